@@ -71,42 +71,21 @@ impl From<WireError> for SnapshotError {
     }
 }
 
-/// The bytes of a snapshot of `state` at the offset `end`: what batches and transactions from there on
-/// have left in it stays out, so that it may be ahead.
-///
-/// A state that counts batches which a crash then loses would have their repetitions taken for
-/// duplicates, and acknowledged.
-pub fn encode(state: &ProducerState, end: Offset) -> Vec<u8> {
-    let below =
-        |entry: &ProducerEntry| entry.batches().partition_point(|batch| batch.last_offset < end);
-    let open_at = |entry: &ProducerEntry| entry.txn_first_offset.filter(|first| *first < end);
-    let known = |(producer_id, entry)| {
-        (producer_id, state.before_marker(producer_id, end).unwrap_or(entry))
-    };
-    let kept = |(_, entry): &(ProducerId, &ProducerEntry)| {
-        entry.batches().is_empty() || below(entry) > 0 || open_at(entry).is_some()
-    };
-    let entries = || state.iter().map(known).filter(kept);
-    let count: usize = entries().map(|(_, entry)| below(entry).max(1)).sum();
+/// The bytes of a snapshot of `state`.
+pub fn encode(state: &ProducerState) -> Vec<u8> {
+    let count: usize = state.iter().map(|(_, entry)| entry.batches().len().max(1)).sum();
     let mut writer = Writer::over(Vec::with_capacity(FRONT_BYTES + 4 + ENTRY_BYTES * count));
     writer.i16(SNAPSHOT_VERSION);
     writer.u32(0);
     writer.array_count(Some(count));
-    for (producer_id, entry) in entries() {
-        let batches = entry.batches().get(..below(entry)).unwrap_or_default();
-        let is_all = batches.len() == entry.batches().len();
-        let open = open_at(entry);
-        match batches.split_last() {
-            None => write_entry(&mut writer, producer_id, entry, (None, open)),
-            Some((last, older)) => {
-                for batch in older {
-                    write_entry(&mut writer, producer_id, entry, (Some(*batch), open));
-                }
-                let timestamp = if is_all { entry.last_timestamp } else { last.timestamp };
-                let last = BatchMetadata { timestamp, ..*last };
-                write_entry(&mut writer, producer_id, entry, (Some(last), open));
-            }
+    for (producer_id, entry) in state.iter() {
+        let older = entry.batches().split_last().map(|(_, older)| older);
+        for batch in older.unwrap_or_default() {
+            write_entry(&mut writer, producer_id, entry, Some(*batch));
         }
+        let timestamp = entry.last_timestamp;
+        let last = entry.last_batch().map(|last| BatchMetadata { timestamp, ..*last });
+        write_entry(&mut writer, producer_id, entry, last);
     }
     let mut bytes = writer.into_vec();
     let crc = crc::crc32c(&bytes[FRONT_BYTES..]);
@@ -118,7 +97,7 @@ fn write_entry(
     writer: &mut Writer,
     producer_id: ProducerId,
     entry: &ProducerEntry,
-    (batch, txn_first_offset): (Option<BatchMetadata>, Option<Offset>),
+    batch: Option<BatchMetadata>,
 ) {
     writer.i64(producer_id.0);
     writer.i16(entry.epoch);
@@ -127,7 +106,7 @@ fn write_entry(
     writer.i32(batch.map_or(0, |batch| batch.offset_delta));
     writer.i64(batch.map_or(entry.last_timestamp, |batch| batch.timestamp));
     writer.i32(entry.coordinator_epoch);
-    writer.i64(txn_first_offset.map_or(-1, |offset| offset.0));
+    writer.i64(entry.txn_first_offset.map_or(-1, |offset| offset.0));
 }
 
 /// The state that a snapshot holds.
@@ -201,9 +180,6 @@ mod tests {
         }
     }
 
-    /// Above every offset here.
-    const END: Offset = Offset(1 << 40);
-
     // Put together by hand from the schema that Kafka's snapshot reader declares.
     const GOLDEN: &[u8] = b"\x00\x01\x72\xce\xf0\x1d\x00\x00\x00\x02\
         \x00\x00\x00\x00\x00\x00\x00\x07\x00\x02\x00\x00\x00\x0b\x00\x00\x00\x00\x00\x00\x00\x66\
@@ -220,13 +196,13 @@ mod tests {
 
     #[test]
     fn a_snapshot_has_kafkas_bytes() {
-        assert_eq!(encode(&golden_state(), END), GOLDEN);
+        assert_eq!(encode(&golden_state()), GOLDEN);
         assert_eq!(decode(GOLDEN, 10), Ok(golden_state()));
         assert_eq!(
             decode(GOLDEN, 10).expect("readable").first_undecided_offset(),
             Some(Offset(103))
         );
-        assert_eq!(encode(&ProducerState::new(10), END).len(), 10);
+        assert_eq!(encode(&ProducerState::new(10)).len(), 10);
     }
 
     // Found by the simulator: after a restart a client's older batches under way were out of order.
@@ -236,42 +212,10 @@ mod tests {
         for (offset, sequence) in [(100, 0), (103, 3), (200, 6), (203, 9), (206, 12), (209, 15)] {
             state.record(&header((7, 2), (offset, sequence), 0));
         }
-        let back = decode(&encode(&state, END), 10).expect("readable");
+        let back = decode(&encode(&state), 10).expect("readable");
         assert_eq!(back, state);
         let again = back.check(&header((7, 2), (0, 3), 0)).expect("a duplicate is no error");
         assert!(matches!(again, crate::Admission::Duplicate(_)), "{again:?}");
-    }
-
-    // Found by the simulator: a segment's snapshot held batches that were still on their way to that
-    // segment; a power loss took them, and their repetitions were acknowledged as duplicates.
-    #[test]
-    fn batches_from_the_end_on_stay_out() {
-        let mut state = ProducerState::new(10);
-        state.record(&header((7, 2), (100, 0), 0));
-        let before = state.clone();
-        state.record(&header((7, 2), (103, 3), 0));
-        state.record(&header((8, 0), (106, 0), 0b1_0000));
-        assert_eq!(decode(&encode(&state, Offset(103)), 10), Ok(before));
-        assert_eq!(decode(&encode(&state, Offset(109)), 10), Ok(state));
-    }
-
-    // Else the marker, which comes again after a crash that loses it, finds its own epoch beside the open
-    // transaction, and ends nothing.
-    #[test]
-    fn a_marker_from_the_end_on_has_raised_no_epoch_yet() {
-        let mut state = ProducerState::new(10);
-        state.record(&header((7, 2), (100, 0), 0b1_0000));
-        let before = state.clone();
-        let marker = crate::producer_state::EndTxn {
-            outcome: crate::producer_state::TxnOutcome::Committed,
-            coordinator_epoch: 5,
-            timestamp: 9,
-        };
-        let raised = header((7, 3), (103, -1), 0b11_0000);
-        state.record_marker(&raised, marker).expect("it was open");
-        let back = decode(&encode(&state, Offset(103)), 10).expect("readable");
-        assert_eq!(back, before);
-        assert_eq!(back.check_raised(&raised), Ok(()));
     }
 
     #[test]
@@ -283,7 +227,7 @@ mod tests {
             timestamp: 9,
         };
         state.record_marker(&header((1, 3), (50, -1), 0b11_0000), marker);
-        let back = decode(&encode(&state, END), 10).expect("readable");
+        let back = decode(&encode(&state), 10).expect("readable");
         let entry = back.entry(ProducerId(1)).expect("there");
         assert_eq!((entry.epoch, entry.coordinator_epoch, entry.last_timestamp), (3, 5, 9));
         assert_eq!(entry.last_batch(), None);

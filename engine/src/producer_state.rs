@@ -277,21 +277,11 @@ pub struct ProducerState {
     producers_max: usize,
     /// Open transactions by their first offset.
     ongoing: BTreeMap<Offset, ProducerId>,
-    /// Ended transactions whose marker is not below the high watermark yet, by their first offset.
-    unreplicated: BTreeMap<Offset, Ended>,
+    /// Ended transactions whose marker is not below the high watermark yet: first offset, and the marker's.
+    unreplicated: BTreeMap<Offset, Offset>,
     evicted_count: u64,
     /// Where producers that are not known must go on, see [`Self::note_refused`].
     refused: VecDeque<Refused>,
-}
-
-/// A transaction with a marker.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Ended {
-    /// The marker's.
-    last_offset: Offset,
-    producer_id: ProducerId,
-    /// What was known of the producer before the marker, which may have raised its epoch.
-    before: ProducerEntry,
 }
 
 /// A batch of a producer that is not known was refused; it will come again.
@@ -456,7 +446,6 @@ impl ProducerState {
         }
         self.make_room_for(producer_id);
         let entry = self.producers.entry(producer_id).or_insert(ProducerEntry::unknown());
-        let before = *entry;
         entry.enter_epoch(header.producer_epoch);
         entry.coordinator_epoch = marker.coordinator_epoch;
         entry.last_timestamp = marker.timestamp;
@@ -464,7 +453,7 @@ impl ProducerState {
         let first_offset = entry.txn_first_offset.take()?;
         let last_offset = header.last_offset();
         self.ongoing.remove(&first_offset);
-        self.unreplicated.insert(first_offset, Ended { last_offset, producer_id, before });
+        self.unreplicated.insert(first_offset, last_offset);
         let undecided = self.first_undecided_offset();
         Some(CompletedTxn {
             producer_id,
@@ -480,18 +469,6 @@ impl ProducerState {
         self.ongoing.keys().next().copied()
     }
 
-    /// What was known of a producer before a marker that lies at `end` or behind it, if one does and ended
-    /// a transaction: whoever knows the log up to there finds that one open.
-    pub(crate) fn before_marker(
-        &self,
-        producer_id: ProducerId,
-        end: Offset,
-    ) -> Option<&ProducerEntry> {
-        let mut ended = self.unreplicated.range(..end).map(|(_, ended)| ended);
-        let ended = ended.find(|it| it.last_offset >= end && it.producer_id == producer_id)?;
-        Some(&ended.before)
-    }
-
     /// First record whose fate consumers may not be told yet: undecided, or decided by a marker at
     /// or above the high watermark. The last stable offset is the smaller of this and the watermark.
     pub fn first_unstable_offset(&self) -> Option<Offset> {
@@ -505,7 +482,7 @@ impl ProducerState {
     /// Forgets ended transactions whose marker is below the high watermark, or below the log start.
     pub fn on_high_watermark(&mut self, high_watermark: Offset) {
         if !self.unreplicated.is_empty() {
-            self.unreplicated.retain(|_, ended| ended.last_offset >= high_watermark);
+            self.unreplicated.retain(|_, marker| *marker >= high_watermark);
         }
     }
 

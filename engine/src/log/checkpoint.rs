@@ -2,7 +2,6 @@
 
 use crate::checkpoint::{PartitionCheckpoint, SegmentCheckpoint};
 use crate::log::Log;
-use crate::producer_snapshot;
 
 impl Log {
     /// What a later start needs to open this log without reading it.
@@ -23,7 +22,7 @@ impl PartitionCheckpoint {
             epochs: log.epoch_entries(),
             // Not the assigned end: what is on its way may fail, and others take its offsets.
             producers_offset: log.written.0,
-            producers: producer_snapshot::encode(&log.producers, log.written),
+            producers: log.written_producers(),
         }
     }
 }

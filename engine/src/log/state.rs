@@ -3,6 +3,8 @@
 //! All of it can be built from the records; the files save the reading. They are written as a whole
 //! (aside, synced, renamed), beside the appends and never in their way.
 
+use std::borrow::Cow;
+
 use bytes::Bytes;
 use millrace_io::{IoError, Now, Op};
 
@@ -15,6 +17,7 @@ use crate::log::{Log, SnapshotRetry};
 use crate::partition_metadata::{PARTITION_METADATA_FILE, write_partition_metadata};
 use crate::producer_state::{Admission, EndTxn, ProducerError, ProducerState};
 use crate::segment::{SNAPSHOT_SUFFIX, file_name};
+use crate::txn_index::AbortedTxn;
 use crate::validate::{ProducerRules, ValidatedBatch};
 use crate::wires::Pending;
 use crate::{LeaderEpoch, Offset, producer_snapshot};
@@ -23,6 +26,11 @@ impl Log {
     /// The producers, for DescribeProducers.
     pub const fn producers(&self) -> &ProducerState {
         &self.producers
+    }
+
+    /// All aborted transactions in the order of their markers, if the index is in memory.
+    pub fn aborted_transactions(&self) -> Option<Vec<AbortedTxn>> {
+        self.aborted.is_loaded().then(|| self.aborted.within(self.log_start..Offset(i64::MAX)))
     }
 
     /// The leader epochs, oldest first.
@@ -134,9 +142,21 @@ impl Log {
         }
     }
 
-    /// Writes the producers' state at `offset`; batches on their way beyond it stay out.
+    /// A snapshot of the producers without what is on its way. After a crash that loses it, a batch would else be
+    /// acknowledged as a duplicate, and a marker find its own epoch there and end nothing.
+    pub(crate) fn written_producers(&self) -> Vec<u8> {
+        let queued = self.appender.queue.iter().map(|it| (it.stamped.header, it.before));
+        let unwritten = self.appender.in_flight.iter().copied().chain(queued);
+        let mut producers = Cow::Borrowed(&self.producers);
+        for (header, before) in unwritten.rev() {
+            producers.to_mut().rewind(header.producer_id, before);
+        }
+        producer_snapshot::encode(&producers)
+    }
+
+    /// Writes the producers' state at `offset`, behind which nothing is written yet.
     pub(crate) fn write_snapshot<M>(&mut self, offset: Offset, ops: &mut Vec<Op<M>>) {
-        let content = Bytes::from(producer_snapshot::encode(&self.producers, offset));
+        let content = Bytes::from(self.written_producers());
         let name = file_name(offset, SNAPSHOT_SUFFIX);
         self.write_small(&name, content, Pending::SnapshotWritten { offset }, ops);
     }

@@ -264,3 +264,18 @@ fn a_marker_that_finds_no_room_leaves_the_transaction_open_and_can_be_repeated()
     assert_eq!(rig.log.last_stable_offset(), Offset(2));
     assert_eq!(committed_from(&mut rig, 0, 1 << 20), []);
 }
+
+#[test]
+fn a_checkpoint_knows_nothing_of_what_is_on_its_way_and_forgets_nothing_for_it() {
+    let mut rig = Rig::new(millrace_engine::LogConfig::default());
+    for batch in [in_transaction(1, 0), in_transaction(2, 0), marker(3, 0, TxnOutcome::Aborted)] {
+        rig.append(&batch).expect("appended");
+    }
+    let before = rig.log.checkpoint().producers;
+    // More batches than are remembered, a new producer, and markers that raise epochs: with a transaction, and without.
+    let batches = (1..7).map(|sequence| in_transaction(1, sequence)).chain([in_transaction(4, 0)]);
+    for batch in batches.chain([2, 3].map(|id| marker(id, 1, TxnOutcome::Aborted))) {
+        rig.queue(&batch).1.expect("queued");
+        assert_eq!(rig.log.checkpoint().producers, before);
+    }
+}

@@ -274,7 +274,9 @@ impl Wal {
                 assert!(self.used_bytes <= self.head.half_bytes, "{} in a half", self.used_bytes);
                 let group = std::mem::take(&mut self.gathered).seal(self.head, self.generation);
                 self.in_flight.append(&mut self.waiting);
-                self.write(Step::Group, position, group, ops);
+                let padding = self.padding_from(position + group.len() as u64);
+                let (token, file) = self.begin(Step::Group);
+                ops.push(Op::Write { token, file, position, chunks: vec![group, padding] });
             }
             Phase::Ending if self.behind.is_empty() => {
                 self.file = None;
@@ -283,6 +285,14 @@ impl Wal {
             }
             Phase::Making | Phase::Open | Phase::Ending | Phase::Gone | Phase::Left(_) => {}
         }
+    }
+
+    /// Zeros up to the end of the page, within the half. To write a part of a page that has left the cache, the
+    /// kernel would read it first, and the shard stand still for that.
+    fn padding_from(&self, end: u64) -> Bytes {
+        let bytes = end.next_multiple_of(PAGE_BYTES) - end;
+        let bytes = bytes.min(self.head.half_bytes - self.used_bytes);
+        Bytes::from_static(&ZEROS[..usize::try_from(bytes).expect("less than a page")])
     }
 
     /// What logs are to be told, in order.
@@ -367,6 +377,7 @@ impl Wal {
 pub const WAL_BYTES_MAX: u64 = 1 << 30;
 /// Logs that sync at the same time to free a half, where there is a hurry.
 const SYNCING_LOGS_MAX: usize = 32;
+const PAGE_BYTES: u64 = 4096;
 const NAME_PREFIX: &str = "millrace-";
 const NAME_SUFFIX: &str = ".wal";
 /// One write of the filling. The page cache keeps a file in pieces as large as its first writes were, and

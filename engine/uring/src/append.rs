@@ -65,15 +65,21 @@ pub struct Times {
     pub ring_ns: u64,
 }
 
+impl Times {
+    /// A worker that costs a little more is worth it: the shard goes on meanwhile. The pages of a log are new ones
+    /// and dearer than those measured, so half as much again is little there.
+    const fn is_ring_dear(self) -> bool {
+        self.ring_ns > self.call_ns / 2 * 3
+    }
+}
+
 impl AppendReport {
     /// What follows from it.
     pub const fn way(&self) -> Option<AppendWay> {
         match self.ring_is_inline {
             None => None,
             Some(true) => Some(AppendWay::Ring),
-            // A worker that costs a little more is worth it: the shard goes on meanwhile. The pages of a
-            // log are new ones and dearer than those measured, so half as much again is little there.
-            Some(false) if self.large.ring_ns > self.large.call_ns / 2 * 3 => Some(AppendWay::Call),
+            Some(false) if self.large.is_ring_dear() => Some(AppendWay::Call),
             Some(false) => Some(AppendWay::SmallByCall),
         }
     }
@@ -145,10 +151,12 @@ pub(crate) fn append_way(device: u64, fs: FsKind) -> AppendWay {
     found().get(&device).copied().unwrap_or(known)
 }
 
-const SMALL_WRITES: usize = 15;
+const SMALL_WRITES: usize = 5;
 const SMALL_BYTES: usize = 16 * 1024;
 /// Over the same pages again and again: what a new page costs is the same both ways.
 const LARGE_WRITES: usize = 9;
+/// A start does not wait for more, once so many more pairs speak for one way than for the other.
+const LARGE_LEAD: usize = 2;
 const LARGE_BYTES: usize = 1024 * 1024;
 
 fn measure(file: &File) -> io::Result<AppendReport> {
@@ -218,6 +226,12 @@ fn measure_large(mut ring: IoUring, file: &File) -> Option<Times> {
                 if by_ring { &mut ring_ns } else { &mut call_ns }.push(used);
             }
             bytes = chunk.into();
+        }
+        let pairs = call_ns.iter().zip(&ring_ns);
+        let pairs = pairs.map(|(&call_ns, &ring_ns)| Times { call_ns, ring_ns });
+        let dear = pairs.filter(|pair| pair.is_ring_dear()).count();
+        if dear.abs_diff(turn - dear) >= LARGE_LEAD {
+            break;
         }
     }
     Some(Times { call_ns: median(call_ns), ring_ns: median(ring_ns) })

@@ -459,7 +459,7 @@ fn what_kafka_had_decided_is_carried_out_and_what_nobody_knows_is_aborted_when_i
 
     let soon = "transaction.abort.timed.out.transaction.cleanup.interval.ms=100";
     let settings = ["--shards", "2", "--set", "transaction.max.timeout.ms=1000", "--set", soon];
-    let broker = Broker::start(dir.path(), &settings);
+    let broker = Broker::start(dir.path(), &[&settings[..], &["--admin", "127.0.0.1:0"]].concat());
     let mut connection = Connection::open(broker.address).unwrap();
     let mut request = fetch_request("t", &[0], 0, 0);
     request.isolation_level = 1;
@@ -489,5 +489,6 @@ fn what_kafka_had_decided_is_carried_out_and_what_nobody_knows_is_aborted_when_i
     }
     ends.sort_by_key(|(producer, _)| *producer);
     assert_eq!(ends, [(DECIDED, TxnOutcome::Committed), (UNKNOWN, TxnOutcome::Aborted)]);
+    assert_eq!(broker.metric("millrace_transactions_hanging_total"), 1);
     assert!(broker.stop());
 }

@@ -16,7 +16,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use millrace_engine::ProducerStamp;
-use support::{Broker, Connection, backends, batch, metrics, wait_until};
+use support::{Broker, Connection, backends, batch, wait_until};
 
 const SYNCED: &[(&str, &str)] = &[("millrace.durability", "group-commit")];
 const SMALL: [&str; 4] = ["--set", "millrace.wal.bytes=1048576", "--admin", "127.0.0.1:0"];
@@ -48,9 +48,7 @@ fn read(connection: &mut Connection, partition: i32) -> Vec<u8> {
 }
 
 fn wal_writes(broker: &Broker) -> u64 {
-    let text = metrics(&broker.admin());
-    let lines = text.lines().filter(|line| line.starts_with("millrace_wal_writes_total"));
-    lines.filter_map(|line| line.rsplit(' ').next()?.parse::<u64>().ok()).sum()
+    broker.metric("millrace_wal_writes_total")
 }
 
 fn wait_for_line(broker: &Broker, words: &str) {

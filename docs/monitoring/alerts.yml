@@ -42,6 +42,12 @@ groups:
         annotations:
           summary: "{{ $labels.instance }}: {{ $value }} transactions stay open"
           description: "Readers of committed records wait for them; `millrace transaction list` says whose they are."
+      - alert: MillraceTransactionsHanging
+        expr: increase(millrace_transactions_hanging_total[1h]) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} aborted transactions that no coordinator knew"
+          description: "Its log names their producers and partitions."
       - alert: MillraceAppendsSlow
         expr: >-
           histogram_quantile(0.99, sum by (instance, le) (rate(millrace_stage_seconds_bucket{stage="append"}[5m]))) > 0.25

@@ -263,6 +263,8 @@ counters! {
     Counter transactions_timed_out,
     /// Transactions in partitions whose producers wrote nothing for `transaction.max.timeout.ms`.
     Gauge transactions_late,
+    /// Late transactions that no coordinator knew, and that a node that is alone has therefore aborted.
+    Counter transactions_hanging,
     /// Records that loading groups has read.
     Counter group_records_loaded,
     /// Times that loading a partition's groups failed; each is tried again.

@@ -169,6 +169,13 @@ impl Broker {
         admin.expect("told")
     }
 
+    /// A counter of its admin port, of all shards together.
+    pub fn metric(&self, name: &str) -> u64 {
+        let text = metrics(&self.admin());
+        let lines = text.lines().filter(|line| line.split(['{', ' ']).next() == Some(name));
+        lines.filter_map(|line| line.rsplit(' ').next()?.parse::<u64>().ok()).sum()
+    }
+
     /// Memory that is its own, bytes: resident and not backed by a file.
     pub fn memory_bytes(&self) -> u64 {
         let path = format!("/proc/{}/status", self.child.id());

@@ -116,6 +116,7 @@ impl Shard {
              open for longer than transaction.max.timeout.ms",
             end.producer.id, id.index
         ));
+        self.counters.transactions_hanging.add(1);
         self.ask_for_transaction(turn, id, TxnPending::Stray, Ask::EndTransaction(end));
     }
 

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Each record once: clients copy a topic in transactions while they and the broker are killed.
+# Each record once: clients copy a topic in transactions while they and the broker are killed, and wake up as zombies.
 #
 # usage: exactly.sh [CLIENT...]
 #   CLIENT     java confluent kafkapython aiokafka franz (default: all of these)
@@ -53,10 +53,8 @@ copy() { # copy CLIENT: one process, until it ends
     local to=out-$1
     case $1 in
         java) exec java -Xmx256m -XX:+UseSerialGC -XX:TieredStopAtLevel=1 \
-            -Dlog4j2.configurationFile="$here/kafka/log4j2-tools.xml" -cp "$KAFKA_HOME/libs/*" \
-            org.apache.kafka.tools.TransactionalMessageCopier --broker-list "$broker" --input-topic in \
-            --input-partition 0 --output-topic "$to" --consumer-group exactly-java --transactional-id java \
-            --transaction-size 100 --use-group-metadata --enable-random-aborts ;;
+            -Dlog4j2.configurationFile="$here/kafka/log4j2-tools.xml" -cp "$KAFKA_HOME/libs/*:$work" \
+            Exactly "$broker" in "$to" ;;
         franz) exec "$INTEROP_CACHE/go/exactly" "$broker" in "$to" ;;
         *) exec "$INTEROP_CACHE/python/bin/python" "$here/python/exactly.py" "$1" "$broker" in "$to" ;;
     esac
@@ -74,7 +72,26 @@ keep_copying() { # keep_copying CLIENT: starts it again until it has copied all 
     done
     rm -f "$work/$1.pid"
 }
+signal_all() { # signal_all SIGNAL
+    local client
+    for client in "${clients[@]}"; do
+        [ -e "$work/$client.pid" ] && kill "-$1" "$(cat "$work/$client.pid")" 2>/dev/null
+    done
+}
+inherit() { # others of the same ids copy what there is; whoever stands still meanwhile will try to do that again
+    local client heirs=()
+    for client in "${clients[@]}"; do
+        copy "$client" >>"$work/$client.log" 2>&1 &
+        heirs+=($!)
+    done
+    for _ in $(seq 300); do
+        kill -0 "${heirs[@]}" 2>/dev/null || return
+        sleep 0.1
+    done
+    kill -9 "${heirs[@]}" 2>/dev/null
+}
 
+javac -nowarn -cp "$KAFKA_HOME/libs/*" -d "$work" "$here/java/Exactly.java" || fail "javac"
 up
 "$millrace" topic create in --partitions 1 --bootstrap "$broker" >/dev/null || fail "no topic"
 seq "$records" >"$work/numbers"
@@ -89,7 +106,9 @@ parts=$((kills * 2 + 2))
 split -n "l/$parts" "$work/numbers" "$work/part-"
 count=0
 for part in "$work"/part-*; do
+    [ "$count" -ne $((kills * 2)) ] || signal_all STOP
     "$millrace" produce in --bootstrap "$broker" <"$part" >/dev/null 2>&1 || fail "produce"
+    [ "$count" -ne $((kills * 2)) ] || { inherit; signal_all CONT; }
     # Soon enough that they are at it, and time to come back behind it.
     sleep 0.3
     count=$((count + 1))
@@ -100,9 +119,7 @@ for part in "$work"/part-*; do
         wait "$server" 2>/dev/null
         up
     else
-        for client in "${clients[@]}"; do
-            [ -e "$work/$client.pid" ] && kill -9 "$(cat "$work/$client.pid")" 2>/dev/null
-        done
+        signal_all KILL
     fi
     sleep 1.5
 done

@@ -3,7 +3,7 @@
 #
 # usage: install.sh [parts...]
 #   parts: python node go java kcat shippers oldjava frameworks     (default: all of these)
-#          telegraf rust, which take minutes to build
+#          telegraf rust, which take minutes to build; flink
 # The cache is $INTEROP_CACHE (default target/interop-cache); Kafka's jars go to $KAFKA_HOME
 # (default: kafka/ in the cache). What is there already is kept. Needs python3 with venv, npm, go,
 # Java 17 with Maven, and apt-get for kcat.
@@ -39,7 +39,7 @@ install_go() {
     local want; want=$(cat "$here"/go/*.* "$here"/go/*/*.go | sha256sum)
     fresh "$INTEROP_CACHE/go/.installed" "$want" && return
     mkdir -p "$INTEROP_CACHE/go"
-    (cd "$here/go" && CGO_ENABLED=0 go build -o "$INTEROP_CACHE/go/" ./exactly ./franz ./lines ./logins ./sarama ./segmentio ./tls)
+    (cd "$here/go" && CGO_ENABLED=0 go build -o "$INTEROP_CACHE/go/" ./exactly ./franz ./lines ./logins ./puppet ./sarama ./segmentio ./tls)
     echo "$want" >"$INTEROP_CACHE/go/.installed"
 }
 
@@ -126,6 +126,12 @@ install_frameworks() {
     # shellcheck disable=SC2086
     maven "$INTEROP_CACHE/frameworks" $FRAMEWORKS
     compile "$INTEROP_CACHE/frameworks" Frameworks
+}
+
+install_flink() {
+    # shellcheck disable=SC2086
+    maven "$INTEROP_CACHE/flink" $FLINK
+    compile "$INTEROP_CACHE/flink" FlinkCopy
 }
 
 install_rust() {

@@ -18,3 +18,5 @@ FRAMEWORKS="org.apache.kafka:kafka-clients:3.9.1 org.springframework.kafka:sprin
     io.projectreactor.kafka:reactor-kafka:1.3.23 io.vertx:vertx-kafka-client:4.5.11
     com.github.danielwegener:logback-kafka-appender:0.2.0-RC2 ch.qos.logback:logback-classic:1.2.13
     org.slf4j:slf4j-api:1.7.36 org.apache.logging.log4j:log4j-core:$LOG4J_VERSION"
+FLINK=${FLINK:-org.apache.flink:flink-connector-kafka:5.0.0-2.2 org.apache.flink:flink-clients:2.2.1
+    org.apache.flink:flink-connector-base:2.2.1 org.slf4j:slf4j-simple:1.7.36}

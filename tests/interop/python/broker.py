@@ -21,14 +21,14 @@ from common import Checks
 from ports import free_port
 
 INTEROP = os.path.dirname(os.path.dirname(os.path.abspath(__file__)))
+CACHE = os.environ.get("INTEROP_CACHE") or os.path.join(INTEROP, "../../target/interop-cache")
 # The longest that a broker may take to answer, s: Kafka's JVM on a busy machine.
 START_SECONDS = 90
 
 
 def kafka_libs():
     """The folder with Apache Kafka's jars."""
-    cache = os.environ.get("INTEROP_CACHE") or os.path.join(INTEROP, "../../target/interop-cache")
-    return os.path.join(os.environ.get("KAFKA_HOME") or os.path.join(cache, "kafka"), "libs")
+    return os.path.join(os.environ.get("KAFKA_HOME") or os.path.join(CACHE, "kafka"), "libs")
 
 
 def java(main, *arguments, classes="", heap="256m", properties=()):

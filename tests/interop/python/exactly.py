@@ -3,7 +3,7 @@
 usage: exactly.py confluent|kafkapython|aiokafka BROKER FROM TO
 
 The first two assign themselves partition 0 and are at work at once; the third is a member of its group, and waits
-after a kill until the one before it has left.
+after a kill until the one before it has left. Each fences those before it, and only then looks up where to go on.
 
 Ends with status 0 once the group has committed all there is. Whatever a producer cannot go on after
 ends the process with another status; it is to be started again.
@@ -29,7 +29,6 @@ def confluent():
         "enable.auto.commit": False,
         "isolation.level": "read_committed",
     })
-    consumer.assign([TopicPartition(source, 0)])
     producer = Producer({
         "bootstrap.servers": broker,
         "transactional.id": group,
@@ -38,6 +37,7 @@ def confluent():
         "metadata.recovery.strategy": "none",
     })
     producer.init_transactions(30)
+    consumer.assign([TopicPartition(source, 0)])
     while True:
         messages = [it for it in consumer.consume(RECORDS_MAX, 1) if it.error() is None]
         parts = consumer.assignment()
@@ -70,10 +70,10 @@ def kafkapython():
     consumer = KafkaConsumer(
         bootstrap_servers=broker, group_id=group, auto_offset_reset="earliest", enable_auto_commit=False,
         isolation_level="read_committed")
-    consumer.assign([TopicPartition(source, 0)])
     producer = KafkaProducer(
         bootstrap_servers=broker, transactional_id=group, transaction_timeout_ms=20000)
     producer.init_transactions()
+    consumer.assign([TopicPartition(source, 0)])
     while True:
         polled = consumer.poll(1000, max_records=RECORDS_MAX)
         parts = consumer.assignment()
@@ -102,8 +102,8 @@ async def aiokafka():
         auto_offset_reset="earliest", enable_auto_commit=False, isolation_level="read_committed")
     producer = AIOKafkaProducer(
         bootstrap_servers=broker, transactional_id=group, transaction_timeout_ms=20000)
-    await consumer.start()
     await producer.start()
+    await consumer.start()
     while True:
         polled = await consumer.getmany(timeout_ms=1000, max_records=RECORDS_MAX)
         parts = consumer.assignment()

@@ -6,6 +6,7 @@ Each was reported by somebody who runs a log broker: something was lost, stuck, 
 librdkafka's. See `broker.py` for the environment.
 """
 
+import os
 import signal
 import subprocess
 import sys
@@ -14,7 +15,8 @@ import time
 import traceback
 
 from confluent_kafka import (
-    OFFSET_INVALID, Consumer, IsolationLevel, KafkaError, KafkaException, Producer, TopicPartition)
+    OFFSET_INVALID, Consumer, ConsumerGroupTopicPartitions, IsolationLevel, KafkaError, KafkaException, Producer,
+    TopicPartition)
 from confluent_kafka.admin import AdminClient, NewTopic, OffsetSpec
 
 from broker import Broker, Steps, run, wait
@@ -568,6 +570,113 @@ def many_share_a_partition(it):
     wait(it.checks, "every second one", lambda: it.read() == [str(number) for number in range(0, 12, 2)])
 
 
+def silent_until_forgotten(it):
+    # https://github.com/redpanda-data/redpanda/issues/15766, https://github.com/micronaut-projects/micronaut-kafka/issues/542
+    folder = os.path.join(it.broker.folder, it.name)
+    os.mkdir(folder)
+    own = Situation(Broker(folder, {
+        "transactional.id.expiration.ms": 3000,
+        "transaction.remove.expired.transaction.cleanup.interval.ms": LOOKS_MS,
+        "transaction.state.log.num.partitions": 1,
+    }).start(), it.name)
+    own.topic()
+    producer = own.producer()
+    own.commit_at_last(producer, "before")
+    time.sleep(7)
+    own.commit_at_last(producer, "after")
+    it.checks.true("it had to abort, for it was forgotten", own.checks.count > 0)
+    wait(it.checks, "both are there", lambda: own.read() == ["before", "after"])
+
+
+def an_admin_waits_for_stable_offsets(it):
+    # https://github.com/databricks/iceberg-kafka-connect/issues/200
+    it.topic()
+    producer = it.producer()
+    producer.begin_transaction()
+    it.offsets(producer, 7)
+
+    def ask(**how):
+        places = [ConsumerGroupTopicPartitions(it.name, [TopicPartition(it.name, 0)])]
+        (place,) = it.admin.list_consumer_group_offsets(places, **how)[it.name].result(60).topic_partitions
+        return place.offset, place.error and place.error.code()
+
+    it.checks.equal("who does not care", ask(), (OFFSET_INVALID, None))
+    it.checks.equal("who does", ask(require_stable=True), (OFFSET_INVALID, KafkaError.UNSTABLE_OFFSET_COMMIT))
+    producer.commit_transaction(30)
+    wait(it.checks, "once it is decided", lambda: ask(require_stable=True) == (7, None))
+
+
+def its_partition_goes_to_another_member(it):
+    # https://github.com/aio-libs/aiokafka/issues/844, https://github.com/akka/alpakka-kafka/issues/369
+    it.topic(partitions=2)
+    for protocol in ("classic", "consumer"):
+        first, second = (it.consumer(f"{it.name}-{protocol}", group_protocol=protocol) for _ in range(2))
+        first.subscribe([it.name])
+        wait(it.checks, "one has both", lambda: (first.poll(0), len(first.assignment()))[1] == 2)
+        stale, producer = first.consumer_group_metadata(), it.producer()
+        producer.begin_transaction()
+        second.subscribe([it.name])
+        wait(it.checks, "each has one", lambda: (first.poll(0), second.poll(0), second.assignment())[2])
+        try:
+            producer.send_offsets_to_transaction([TopicPartition(it.name, at, 1) for at in range(2)], stale, 30)
+            it.checks.fail(f"{protocol}: it commits for a partition that another one has")
+        except KafkaException as error:
+            it.checks.equal(protocol, error.args[0].code(), KafkaError.ILLEGAL_GENERATION)
+        producer.abort_transaction(30)
+        first.close()
+        second.close()
+
+
+def large_and_many(it):
+    # https://github.com/apache/pulsar/issues/20391, https://github.com/confluentinc/confluent-kafka-go/issues/838,
+    # https://github.com/confluentinc/librdkafka/issues/2993
+    it.topic(segment_bytes=1 << 20)
+    producer = it.producer(queue_buffering_max_messages=200_000)
+    values = ["x" * 140_000, "y" * 900_000] + [str(number) for number in range(100_000)]
+    for end in [producer.abort_transaction] * 4 + [producer.commit_transaction]:
+        producer.begin_transaction()
+        for value in values:
+            producer.produce(it.name, value)
+        producer.flush(60)
+        end(60)
+    wait(it.checks, "the last of five, whole", lambda: it.read() == values)
+
+
+def a_refused_offset_is_not_pending(it):
+    # https://github.com/apache/kafka/pull/16072
+    it.topic(partitions=2)
+    producer, consumer = it.producer(), it.consumer()
+    producer.begin_transaction()
+    places = [TopicPartition(it.name, 0, 5, "m" * 5000), TopicPartition(it.name, 1, 5)]
+    try:
+        producer.send_offsets_to_transaction(places, consumer.consumer_group_metadata(), 30)
+        it.checks.fail("more than offset.metadata.max.bytes is taken")
+    except KafkaException as error:
+        it.checks.equal("told", error.args[0].code(), KafkaError.OFFSET_METADATA_TOO_LARGE)
+    it.checks.equal("nobody waits for it", it.committed(), OFFSET_INVALID)
+    producer.abort_transaction(30)
+    consumer.close()
+
+
+def only_markers_are_left(it):
+    # https://github.com/confluentinc/librdkafka/issues/1472, 2460
+    it.topic(cleanup_policy="compact", segment_ms=100, min_cleanable_dirty_ratio=0)
+    producer = it.producer()
+
+    def write(value, end):
+        producer.begin_transaction()
+        producer.produce(it.name, value, key="key")
+        producer.flush(30)
+        end(30)
+
+    for end in [producer.commit_transaction, producer.abort_transaction] * 5:
+        write("old", end)
+    wait(it.checks, "a reader gets past what compaction has emptied",
+         lambda: write("new", producer.commit_transaction) or set(it.read(isolation="read_uncommitted")) == {"new"})
+    write("aborted", producer.abort_transaction)
+    it.checks.equal("up to an abort at the end", set(it.read()), {"new"})
+
+
 SITUATIONS = [aborted_takes_one_offset, a_commit_after_its_time, offsets_stay_after_a_kill,
               another_id_at_each_start, markers_at_the_end_of_segments, a_topic_goes_with_a_transaction_in_it,
               the_later_of_two_offsets_counts, aborted_stays_aborted_when_compacted, purged_and_aborted,
@@ -575,7 +684,9 @@ SITUATIONS = [aborted_takes_one_offset, a_commit_after_its_time, offsets_stay_af
               its_records_are_deleted, a_reader_at_the_end_has_no_lag, an_open_transaction_holds_back_the_end,
               two_begin_at_the_same_moment, records_of_last_year, a_waiting_reader_sees_no_abort,
               more_is_aborted_than_a_fetch_holds, commits_without_a_pause, its_group_is_deleted,
-              offsets_alone_are_left_open, many_share_a_partition]
+              offsets_alone_are_left_open, many_share_a_partition, silent_until_forgotten,
+              an_admin_waits_for_stable_offsets, its_partition_goes_to_another_member, large_and_many,
+              a_refused_offset_is_not_pending, only_markers_are_left]
 
 
 def main(folder):

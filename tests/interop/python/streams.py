@@ -3,7 +3,7 @@
 Two instances of `java/WordCount.java` share the work, with exactly_once_v2 unless the other guarantee is asked
 for. Every word's last count is the true one, also after an instance was killed, and after the broker was; with
 at_least_once it is at least that then. Streams makes its own topics and deletes records behind itself in one of them. See
-`broker.py` for the environment.
+`broker.py` for the environment; `KILLS` says how often each of the two is killed.
 """
 
 import collections
@@ -205,8 +205,9 @@ def main(folder):
     text = Text(broker)
     instances = [Instance(folder, broker, number) for number in range(2)]
     without_trouble(checks, broker, admin, text, instances)
-    an_instance_dies(checks, text, instances)
-    the_broker_dies(checks, broker, text, instances)
+    for _ in range(int(os.environ.get("KILLS", "1"))):
+        an_instance_dies(checks, text, instances)
+        the_broker_dies(checks, broker, text, instances)
     reset(checks, broker, admin, text, folder, instances)
     text.consumer.close()
     checks.done()

@@ -14,14 +14,14 @@ use std::sync::{Arc, Barrier, OnceLock};
 use millrace_io::{Completion, Mono, Now, Op, ShardId, WallMs};
 use millrace_replication::image::Endpoint;
 use millrace_uring::{
-    Backend, Driver, DriverConfig, FolderLock, Shards, StopHandle, start_shards, sys,
+    AppendPolicy, Backend, Driver, DriverConfig, FolderLock, Shards, StopHandle, start_shards, sys,
 };
 
 use self::addresses::Wanted;
 use self::cpus::{shard_count, shard_cpus};
 use self::folders::{Folders, has_gone};
 use crate::admin::Watched;
-use crate::config::{AdvertisedHost, BrokerConfig, IoBackend, Loaded, TABLES};
+use crate::config::{AdvertisedHost, BrokerConfig, IoAppends, IoBackend, Loaded, TABLES};
 use crate::setup::{BoundListener, LogDir, Setup};
 use crate::shard::mail::Mail;
 use crate::shard::{DiskSpace, Shard};
@@ -278,6 +278,16 @@ fn driver_config(loaded: &Loaded, shards: u16, machine: &Machine) -> DriverConfi
             IoBackend::Uring => Backend::Uring,
             IoBackend::Epoll => Backend::Epoll,
         },
+        append_policy: match config.io_appends {
+            IoAppends::Auto => AppendPolicy::Auto,
+            IoAppends::Call => AppendPolicy::Inline,
+            IoAppends::Ring => AppendPolicy::Ring,
+        },
+        batch_wait_us: config.io_batch_wait_us.try_into().unwrap_or(defaults.batch_wait_us),
+        receive_buffer_bytes: config
+            .io_buffer_bytes
+            .try_into()
+            .unwrap_or(defaults.receive_buffer_bytes),
         pin_cpus: shard_cpus(shards, machine.cpus, &sys::allowed_cpus()),
         stop_on_signals: true,
         send_buffer_bytes: bytes("socket.send.buffer.bytes", config.connections.send_buffer_bytes)

@@ -52,7 +52,7 @@ pub enum Tune {
     Search {
         #[command(flatten)]
         place: Place,
-        /// What producers and consumers do: partitions, batch.bytes, record.bytes, consumers, reads, acks.
+        /// What producers and consumers do: partitions, batch.bytes, record.bytes, consumers, reads, acks, rate.
         /// Or what `millrace-bench record` wrote, or a name that `millrace-bench workloads` lists.
         #[arg(long, value_name = "FILE")]
         workload: PathBuf,

@@ -25,6 +25,17 @@ pub enum IoBackend {
     Epoll,
 }
 
+/// Who writes to logs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum IoAppends {
+    /// Whoever was found to cost least.
+    Auto,
+    /// The shard, by plain calls.
+    Call,
+    /// The ring, or a helper thread.
+    Ring,
+}
+
 /// Limits on connections.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ConnectionLimits {
@@ -135,6 +146,12 @@ pub struct BrokerConfig {
     pub shards: Option<u16>,
     /// `millrace.io.backend`.
     pub io_backend: IoBackend,
+    /// `millrace.io.appends`.
+    pub io_appends: IoAppends,
+    /// `millrace.io.batch.wait.us`.
+    pub io_batch_wait_us: i64,
+    /// `millrace.io.buffer.bytes`.
+    pub io_buffer_bytes: i64,
     /// `millrace.admin.listener`, host and port; none is off.
     pub admin: Option<(String, u16)>,
     /// `millrace.admin.password`.
@@ -203,6 +220,13 @@ impl BrokerConfig {
                 Some("epoll") => IoBackend::Epoll,
                 Some(_) | None => IoBackend::Auto,
             },
+            io_appends: match view.text("millrace.io.appends").as_deref().map(str::trim) {
+                Some("call") => IoAppends::Call,
+                Some("ring") => IoAppends::Ring,
+                Some(_) | None => IoAppends::Auto,
+            },
+            io_batch_wait_us: view.number("millrace.io.batch.wait.us"),
+            io_buffer_bytes: view.number("millrace.io.buffer.bytes"),
             admin: admin(view)?,
             admin_password: admin_password(view)?,
             admin_is_default: view.statics.get("millrace.admin.listener").is_none(),

@@ -31,6 +31,7 @@ pub fn check_here(data_dir: &Path) -> io::Result<Vec<Finding>> {
     let mut findings = check(&host, &there, &Kernel::here(), space);
     if let (Some(disk), Ok(Some(probe))) = (Disk::of(&host, &there), Probe::read(&there)) {
         storage::look_at_syncs(&host, &disk, &probe, &mut findings);
+        memory::look_at_backlog(&host, probe.disk.write, &mut findings);
     }
     Ok(findings)
 }

@@ -37,10 +37,7 @@ impl Disk {
         let filesystem = of_filesystem.next()?.to_owned();
         let own = of_filesystem.nth(1).unwrap_or_default();
         let options = options.split(',').chain(own.split(',')).map(str::to_owned).collect();
-        // A partition has no queue of its own: that of the disk serves it.
-        let folders = ["queue", "../queue"];
-        let mut queues = folders.map(|it| format!("/sys/dev/block/{device}/{it}")).into_iter();
-        let queue = queues.find(|queue| host.has(queue));
+        let queue = queue_of(host, &format!("/sys/dev/block/{device}"));
         Some(Self { mount_point: unescaped(mount_point), filesystem, options, queue })
     }
 
@@ -63,6 +60,21 @@ impl Disk {
     pub(crate) fn option(&self, names: &[&str]) -> Option<&str> {
         self.options.iter().map(String::as_str).find(|option| names.contains(option))
     }
+}
+
+/// A partition has no queue of its own: that of the disk serves it.
+fn queue_of(host: &Host, device: &str) -> Option<String> {
+    ["queue", "../queue"].map(|it| format!("{device}/{it}")).into_iter().find(|it| host.has(it))
+}
+
+/// The queues of the disks that a device is made of (LVM, RAID, encryption); of a plain one, its own.
+pub(crate) fn lowest_queues(host: &Host, queue: &str) -> Vec<String> {
+    let names = host.names(&format!("{queue}/../slaves"));
+    if names.is_empty() {
+        return vec![queue.to_owned()];
+    }
+    let below = names.iter().filter_map(|name| queue_of(host, &format!("/sys/class/block/{name}")));
+    below.flat_map(|queue| lowest_queues(host, &queue)).collect()
 }
 
 /// Spaces and the like stand in octal.

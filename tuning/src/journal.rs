@@ -102,7 +102,8 @@ pub fn rollback(host: &Host, journal: &Path) -> Result<Vec<Applied>, JournalErro
         for (path, before) in files {
             // Of two that say the same, the one that counts clears the other.
             let is_cleared = files.len() > 1 && before == "0";
-            if is_cleared || host.choice(path).as_ref() == Some(before) {
+            // A disk or an interrupt may have gone, with a restart above all.
+            if is_cleared || !host.has(path) || host.choice(path).as_ref() == Some(before) {
                 continue;
             }
             let refused = host.write(path, before).err().map(|error| error.to_string());

@@ -39,6 +39,8 @@ pub struct Workload {
     pub reads: u32,
     /// Whether producers wait for all replicas.
     pub acks_all: bool,
+    /// Records a second that one producer has for one partition, if they come by a schedule.
+    pub rate: Option<u32>,
 }
 
 impl Default for Workload {
@@ -50,6 +52,7 @@ impl Default for Workload {
             consumers: 8,
             reads: 4,
             acks_all: false,
+            rate: None,
         }
     }
 }
@@ -81,7 +84,14 @@ impl Workload {
             consumers: count(plan.consumers * plan.groups),
             reads: count(plan.groups),
             acks_all: plan.acks == -1,
+            rate: (rate < f64::MAX).then(|| (rate / f64::from(lanes)).ceil() as u32),
         }
+    }
+
+    /// How long a producer takes to gather a batch of so many bytes, if its rate is known.
+    pub fn fills_in_ms(self, batch_bytes: u32) -> Option<u32> {
+        let records = batch_bytes / self.record_bytes;
+        Some(records.saturating_mul(1000).div_ceil(self.rate?.max(1)))
     }
 
     /// Reads what `millrace-bench record` wrote, or `name = value` lines; `#` begins a comment. What is not told is
@@ -124,6 +134,7 @@ impl Workload {
             "record.bytes" => self.record_bytes = number(16, 4 << 20)?,
             "consumers" => self.consumers = number(1, 200)?,
             "reads" => self.reads = number(1, 100)?,
+            "rate" => self.rate = Some(number(1, 100_000_000)?),
             "acks" => {
                 self.acks_all = match value {
                     "all" | "-1" => true,
@@ -132,7 +143,7 @@ impl Workload {
                 }
             }
             _ => bail!(
-                "the names are partitions, batch.bytes, record.bytes, consumers, reads and acks"
+                "the names are partitions, batch.bytes, record.bytes, consumers, reads, acks and rate"
             ),
         }
         Ok(())
@@ -144,19 +155,20 @@ impl Workload {
 ///
 /// - `program`: `millrace`.
 /// - `folder`: where it makes its own, which goes again.
-/// - `settings`: `name=value`, beside the defaults and one shard.
+/// - `settings`: `name=value`, beside the defaults.
 pub fn broker_cost(
     program: &Path,
     folder: &Path,
     settings: &[String],
     workload: Workload,
 ) -> Result<Cost> {
-    let Workload { partitions, batch_bytes, record_bytes, consumers, reads, acks_all } = workload;
+    let Workload { partitions, batch_bytes, record_bytes, consumers, reads, acks_all, .. } =
+        workload;
     let of_shards = |it: &String| it.strip_prefix(SHARDS)?.parse().ok();
     let spec = Spec::Millrace {
         program: program.to_owned(),
         backend: "auto".to_owned(),
-        shards: settings.iter().find_map(of_shards).unwrap_or(1),
+        shards: settings.iter().find_map(of_shards).unwrap_or(0),
         set: settings.iter().filter(|it| !it.starts_with(SHARDS)).cloned().collect(),
     };
     let server = Server::start(&spec, &Place { dir: folder.to_owned(), server_cpu: None })?;

@@ -85,6 +85,7 @@ fn there_is_nothing_to_say_about_a_good_host_and_much_was_looked_at() {
 fn each_fault_is_found_alone_and_by_its_name() {
     const CPU: &str = "/sys/fs/cgroup/system.slice/cpu.max";
     const MEMORY: &str = "/sys/fs/cgroup/system.slice/millrace.service/memory.max";
+    const THROTTLE: &str = "/sys/fs/cgroup/blkio/blkio.throttle.write_bps_device";
     const CLOCK: &str = "/sys/devices/system/clocksource/clocksource0/current_clocksource";
     let on = |options: &str| format!("30 22 259:3 / /var/lib/millrace rw - {options}\n");
     let unsafe_mount = on("ext4 /dev/nvme0n1p3 rw,barrier=0");
@@ -97,6 +98,8 @@ fn each_fault_is_found_alone_and_by_its_name() {
         ("socket buffers", Grade::Advice, "/proc/sys/net/ipv4/tcp_wmem", "4096\t16384\t212992"),
         ("send buffers", Grade::Advice, "/proc/sys/net/core/wmem_max", "212992"),
         ("open files", Grade::Warning, "/proc/self/limits", "Max open files 1024 4096 files"),
+        ("locked memory", Grade::Advice, "/proc/self/limits", "Max locked memory 65536 unlimited"),
+        ("disk limit", Grade::Warning, THROTTLE, "259:0 1048576"),
         ("I/O scheduler", Grade::Warning, "/sys/dev/block/259:3/queue/scheduler", "none [bfq]"),
         ("read-ahead", Grade::Advice, "/sys/dev/block/259:3/queue/read_ahead_kb", "8192"),
         ("write cache", Grade::Fault, "/sys/dev/block/259:3/queue/write_cache", "write through"),
@@ -240,4 +243,24 @@ fn a_plan_is_written_for_each_place_where_it_can_be_kept() {
     assert_eq!(lines(Form::Tmpfiles), ["w /sys/dev/block/259:3/queue/scheduler - - - - none"]);
     assert_eq!(lines(Form::Systemd), ["[Service]", "LimitNOFILE=1048576"]);
     assert_eq!(lines(Form::Script).len(), 1 + 3, "set -e and three values");
+}
+
+#[test]
+fn the_disks_below_a_volume_are_looked_at_and_one_that_is_gone_holds_no_rollback_up() {
+    const SCHEDULER: &str = "/sys/class/block/sdb/queue/scheduler";
+    let (root, host) = host(&[
+        ("/sys/dev/block/259:3/slaves/md0", ""),
+        ("/sys/class/block/md0/queue/scheduler", "none"),
+        ("/sys/class/block/md0/slaves/sda", ""),
+        ("/sys/class/block/md0/slaves/sdb", ""),
+        ("/sys/class/block/sda/queue/scheduler", "[none] bfq"),
+        (SCHEDULER, "none [bfq]"),
+    ]);
+    let changes: Vec<Change> = found(&host).into_iter().flat_map(|it| it.changes).collect();
+    assert_eq!(changes, [Change::file(SCHEDULER, "none")]);
+    let journal = root.path().join("journal");
+    apply(&host, &changes, &journal).expect("applied");
+    fs::remove_dir_all(host.path("/sys/class/block/sdb")).expect("removed");
+    assert_eq!(rollback(&host, &journal).expect("rolled back"), []);
+    assert!(!journal.exists());
 }

@@ -16,6 +16,8 @@ const BATCHES: [u32; 4] = [16 << 10, 64 << 10, 256 << 10, 1 << 20];
 const BATCH_ROUNDS: usize = 3;
 /// Smaller batches are better for who waits: these may cost so much more.
 const BATCH_SHARE: f64 = 1.05;
+/// No longer a wait is advised to producers, ms.
+const LINGER_MS_MAX: u32 = 100;
 
 /// Searches, and writes a piece of `server.properties`.
 ///
@@ -46,7 +48,7 @@ pub(super) fn run(file: &Path, folder: &Path) -> Result<(), CliError> {
         batches.push((batch_bytes, costs[BATCH_ROUNDS / 2]));
     }
     bar.finish_and_clear();
-    output::raw(fragment(&found, &batches).as_bytes())
+    output::raw(fragment(&found, &batches, workload).as_bytes())
 }
 
 fn workload_of(file: &Path) -> Result<Workload, CliError> {
@@ -66,27 +68,28 @@ fn cpus() -> usize {
 
 /// What is tried. Settings that change what a broker promises are none of them.
 fn knobs() -> Vec<Knob> {
-    let shards = [2, 4, 8, 16].into_iter().filter(|shards| *shards <= cpus());
+    let by_default = (cpus() - 1).max(1);
+    let shards = [1, 2, 4, 8, 16].into_iter().filter(|it| *it <= cpus() && *it != by_default);
     let knob = |name, values: &[&str]| Knob {
         name,
         values: values.iter().map(|value| (*value).to_owned()).collect(),
     };
     vec![
         Knob { name: "millrace.shards", values: shards.map(|it| it.to_string()).collect() },
+        knob("millrace.io.batch.wait.us", &["20", "100"]),
+        knob("millrace.io.appends", &["call", "ring"]),
         knob("millrace.io.backend", &["epoll"]),
+        knob("millrace.io.buffer.bytes", &["16384", "262144"]),
         knob("socket.send.buffer.bytes", &["262144", "4194304"]),
         knob("socket.receive.buffer.bytes", &["262144", "1048576"]),
     ]
 }
 
-fn fragment(found: &Found, batches: &[(u32, f64)]) -> String {
+fn fragment(found: &Found, batches: &[(u32, f64)], workload: Workload) -> String {
     let Found { settings, steps, ratio, measured } = found;
     let cost = |it: &Estimate| format!("{:.2} ({:.2} to {:.2})", it.median, it.low, it.high);
     let mut text = format!("# Found by `millrace tune search` with {measured} measurements.\n");
-    let _ = writeln!(
-        text,
-        "# Cost is CPU time and time together, over that of the defaults with one shard."
-    );
+    let _ = writeln!(text, "# Cost is CPU time and time together, over that of the defaults.");
     if settings.is_empty() {
         let _ = writeln!(text, "# Nothing beats the defaults.");
     } else {
@@ -100,6 +103,10 @@ fn fragment(found: &Found, batches: &[(u32, f64)]) -> String {
     let least = batches.iter().map(|(_, cost)| *cost).fold(f64::INFINITY, f64::min);
     if let Some((bytes, _)) = batches.iter().find(|(_, cost)| *cost <= least * BATCH_SHARE) {
         let _ = writeln!(text, "# For producers, in their own configuration: batch.size={bytes}");
+        if let Some(ms) = workload.fills_in_ms(*bytes) {
+            let linger = ms.min(LINGER_MS_MAX);
+            let _ = writeln!(text, "# and linger.ms={linger}: such a batch fills in {ms} ms");
+        }
     }
     for (bytes, cost) in batches {
         let _ =
@@ -124,7 +131,14 @@ mod tests {
             ratio,
             measured: 30,
         };
-        let text = fragment(&found, &[(16384, 2.0), (65536, 1.04), (262_144, 1.0)]);
+        let at_rate = |lines| {
+            let workload = Workload::parse(lines).expect("a workload");
+            fragment(&found, &[(16384, 2.0), (65536, 1.04), (262_144, 1.0)], workload)
+        };
+        assert!(at_rate("rate=10000").contains("linger.ms=7:"));
+        assert!(at_rate("rate=10").contains("linger.ms=100: such a batch fills in 6500 ms"));
+        let text = at_rate("");
+        assert!(!text.contains("linger"), "{text}");
         let set: Vec<&str> = text.lines().filter(|line| !line.starts_with('#')).collect();
         assert_eq!(set, ["millrace.shards=2"]);
         assert!(text.contains("# no gain: socket.send.buffer.bytes=2"), "{text}");

@@ -442,8 +442,14 @@ pub const BROKER: &[ConfigKey] = keys! {
         "How often consumer lag is worked out for /metrics, ms.";
     "millrace.group.metrics.max" Int Some("10000"), AtLeast(0), ClusterWide, Used,
         "Most groups and partitions of groups in /metrics, divided among the shards; 0 turns consumer lag there off.";
+    "millrace.io.appends" String Some("auto"), OneOf(&["auto", "call", "ring"]), ReadOnly, Used,
+        "Who writes to logs: the shard by plain calls, or the ring (with epoll, a helper thread); auto goes by what was measured.";
     "millrace.io.backend" String Some("auto"), OneOf(&["auto", "uring", "epoll"]), ReadOnly, Used,
         "How the kernel is asked for input and output; auto takes the best that works.";
+    "millrace.io.batch.wait.us" Int Some("0"), Between(0, 10_000), ReadOnly, Used,
+        "With io_uring: how long a busy shard waits for more to do in one turn, microseconds; it saves CPU time and adds latency.";
+    "millrace.io.buffer.bytes" Int Some("65536"), Between(4096, 1_048_576), ReadOnly, Used,
+        "Size of each of a shard's 256 receive buffers: the most that a connection's small requests are read at once.";
     "millrace.join" List Some(""), Any, ReadOnly, Used,
         "Nodes of a cluster, as host:port; this node becomes a broker there and controls nothing.";
     "millrace.shard.listeners" String Some(""), Any, ReadOnly, Used,

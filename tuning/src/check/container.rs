@@ -55,7 +55,11 @@ pub(super) fn look(host: &Host, findings: &mut Vec<Finding>) {
     let is_small = memory.is_some_and(|bytes| bytes < MEMORY_MIN);
     let grade = if is_small { Grade::Warning } else { Grade::Good };
     findings.push(MEMORY.found(found, grade, Vec::new()));
-    let limit = texts("io.max").into_iter().rfind(|text| !text.is_empty());
+    let older = groups(host, "blkio").into_iter().flat_map(|group| {
+        let kinds = ["read_bps", "read_iops", "write_bps", "write_iops"];
+        kinds.map(|kind| host.text(&format!("{group}/blkio.throttle.{kind}_device")))
+    });
+    let limit = texts("io.max").into_iter().chain(older.flatten()).rfind(|text| !text.is_empty());
     let grade = if limit.is_some() { Grade::Warning } else { Grade::Good };
     let found = limit.as_deref().and_then(|text| text.lines().next()).unwrap_or("none");
     findings.push(DISK.found(found, grade, Vec::new()));

@@ -1,6 +1,6 @@
 //! The kernel's age, io_uring, and what a process may open.
 
-use crate::finding::{Change, Finding, Grade, Who, Wish};
+use crate::finding::{Change, Finding, Grade, Who, Wish, bytes_text};
 use crate::host::Host;
 
 /// What only trying can tell of a kernel.
@@ -27,6 +27,8 @@ const RELEASE_MIN: (u64, u64) = (5, 19);
 /// Connections and segments of a busy broker together.
 const FILES_MIN: u64 = 65_536;
 const FILES_WANTED: u64 = 1_048_576;
+/// The kernel's default since 5.16.
+const LOCKED_BYTES_MIN: u64 = 8 << 20;
 
 pub(super) fn look(host: &Host, kernel: &Kernel, findings: &mut Vec<Finding>) {
     const RELEASE: Wish = Wish {
@@ -40,12 +42,6 @@ pub(super) fn look(host: &Host, kernel: &Kernel, findings: &mut Vec<Finding>) {
         wanted: "allowed",
         why: "without it the broker asks by epoll, and pays a system call for each operation",
         who: Who::Container,
-    };
-    const FILES: Wish = Wish {
-        name: "open files",
-        wanted: "65536 or more",
-        why: "connections and log segments are open files; at the limit clients are turned away",
-        who: Who::Root,
     };
     if let Some(text) = host.text("/proc/sys/kernel/osrelease") {
         let mut parts =
@@ -74,13 +70,41 @@ pub(super) fn look(host: &Host, kernel: &Kernel, findings: &mut Vec<Finding>) {
     }
     let grade = if kernel.has_uring { Grade::Good } else { Grade::Warning };
     findings.push(wish.found(found, grade, changes));
+    look_at_limits(host, findings);
+}
+
+fn look_at_limits(host: &Host, findings: &mut Vec<Finding>) {
+    const FILES: Wish = Wish {
+        name: "open files",
+        wanted: "65536 or more",
+        why: "connections and log segments are open files; at the limit clients are turned away",
+        who: Who::Root,
+    };
+    const LOCKED: Wish = Wish {
+        name: "locked memory",
+        wanted: "8 MiB or more",
+        why: "rings count against it on many kernels: shards fall back to epoll, and `tune probe` cannot run",
+        who: Who::Root,
+    };
     let limits = host.text("/proc/self/limits").unwrap_or_default();
-    let files = limits.lines().find_map(|line| line.strip_prefix("Max open files"));
-    if let Some(hard) = files.and_then(|line| line.split_whitespace().nth(1)) {
-        // The broker raises the soft limit by itself.
-        let count = hard.parse().unwrap_or(u64::MAX);
-        let grade = if count < FILES_MIN { Grade::Warning } else { Grade::Good };
+    // Soft and hard; `unlimited` is the only word there.
+    let limit = |name: &str| {
+        let mut values =
+            limits.lines().find_map(|line| line.strip_prefix(name))?.split_whitespace();
+        values.next().zip(values.next())
+    };
+    // The broker raises the soft limit by itself.
+    if let Some((_, hard)) = limit("Max open files") {
+        let is_low = hard.parse().is_ok_and(|count: u64| count < FILES_MIN);
+        let grade = if is_low { Grade::Warning } else { Grade::Good };
         let unit = Change::Unit { key: "LimitNOFILE", value: FILES_WANTED.to_string() };
         findings.push(FILES.found(hard, grade, vec![unit]));
+    }
+    if let Some((soft, _)) = limit("Max locked memory") {
+        let bytes = soft.parse().ok();
+        let is_low = bytes.is_some_and(|bytes| bytes < LOCKED_BYTES_MIN);
+        let grade = if is_low { Grade::Advice } else { Grade::Good };
+        let unit = Change::Unit { key: "LimitMEMLOCK", value: "infinity".to_owned() };
+        findings.push(LOCKED.found(bytes.map_or(soft.to_owned(), bytes_text), grade, vec![unit]));
     }
 }

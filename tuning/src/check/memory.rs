@@ -7,6 +7,7 @@ use crate::host::Host;
 const DIRTY_MIN: u64 = 256 << 20;
 /// Unwritten bytes at which the kernel begins to write: more comes out in one long storm.
 const DIRTY_BACKGROUND_MAX: u64 = 8 << 30;
+const BACKLOG_SECONDS_MAX: u64 = 10;
 /// Kept free for whoever needs a page at once, KiB.
 const MIN_FREE_KIB: u64 = 16 << 10;
 /// Swap that is used before the page cache is short, in the kernel's measure.
@@ -42,6 +43,32 @@ fn meminfo(host: &Host, name: &str) -> Option<u64> {
     Some(line.split_whitespace().next()?.parse::<u64>().ok()? << 10)
 }
 
+/// A limit that is set in bytes, or else as a share of the memory.
+fn dirty_bytes(host: &Host, name: &str) -> Option<u64> {
+    let of = |unit: &str| host.number(&format!("/proc/sys/vm/{name}_{unit}"));
+    let share = || Some(meminfo(host, "MemTotal:")? / 100 * of("ratio")?);
+    of("bytes").filter(|bytes| *bytes > 0).or_else(share)
+}
+
+/// How long the disk takes for what may gather before the kernel begins to write.
+///
+/// - `speed`: of its writes as measured, bytes a second.
+pub(super) fn look_at_backlog(host: &Host, speed: f64, findings: &mut Vec<Finding>) {
+    const BACKLOG: Wish = Wish {
+        name: "unwritten backlog",
+        wanted: "what the disk writes in 10 s, or less",
+        why: "a sync, a new segment and a stop wait until the disk has worked it off",
+        who: Who::Root,
+    };
+    let Some(bytes) = dirty_bytes(host, "dirty_background") else { return };
+    #[allow(clippy::cast_possible_truncation, reason = "no disk comes near")]
+    let speed = (speed as u64).max(1 << 20);
+    let grade = if bytes / speed > BACKLOG_SECONDS_MAX { Grade::Advice } else { Grade::Good };
+    let found = format!("{}: {} s at {}/s", bytes_text(bytes), bytes / speed, bytes_text(speed));
+    let change = Change::sysctl("vm.dirty_background_bytes", (2 * speed).min(1 << 30));
+    findings.push(BACKLOG.found(found, grade, vec![change.beside("vm.dirty_background_ratio")]));
+}
+
 fn dirty(host: &Host, total: u64, findings: &mut Vec<Finding>) {
     const LIMIT: Wish = Wish {
         name: "dirty limit",
@@ -55,13 +82,7 @@ fn dirty(host: &Host, total: u64, findings: &mut Vec<Finding>) {
         why: "what is written late is written all at once, and syncs wait behind it",
         who: Who::Root,
     };
-    let limit = |name: &str| {
-        let of = |unit: &str| host.number(&format!("/proc/sys/vm/{name}_{unit}"));
-        match of("bytes") {
-            Some(bytes) if bytes > 0 => Some(bytes),
-            _ => of("ratio").map(|percent| total / 100 * percent),
-        }
-    };
+    let limit = |name| dirty_bytes(host, name);
     if let Some(bytes) = limit("dirty") {
         let grade = if bytes < DIRTY_MIN { Grade::Warning } else { Grade::Good };
         let wanted = (total / 5).clamp(DIRTY_MIN, 4 << 30);
@@ -127,5 +148,23 @@ fn supply(host: &Host, total: u64, findings: &mut Vec<Finding>) {
     };
     if host.names(BALLOONS).iter().any(reports) {
         findings.push(REPORTING.found("reports free pages", Grade::Advice, Vec::new()));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_same_backlog_is_good_for_a_fast_disk_and_too_much_for_a_slow_one() {
+        let root = tempfile::tempdir().expect("a folder");
+        let host = Host::at(root.path());
+        std::fs::create_dir_all(host.path("/proc/sys/vm")).expect("a folder");
+        host.write("/proc/sys/vm/dirty_background_bytes", "4000000000").expect("a file");
+        let mut findings = Vec::new();
+        look_at_backlog(&host, 2e9, &mut findings);
+        look_at_backlog(&host, 1e8, &mut findings);
+        assert_eq!([findings[0].grade, findings[1].grade], [Grade::Good, Grade::Advice]);
+        assert_eq!(findings[1].found, "3.7 GiB: 40 s at 95 MiB/s");
     }
 }

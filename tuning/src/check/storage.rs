@@ -1,6 +1,6 @@
 //! The filesystem and the disk of the data folder.
 
-use crate::disk::Disk;
+use crate::disk::{Disk, lowest_queues};
 use crate::finding::{Change, Finding, Grade, Who, Wish, bytes_text};
 use crate::host::Host;
 use crate::probe::Probe;
@@ -66,8 +66,10 @@ fn look_at_queue(host: &Host, queue: &str, findings: &mut Vec<Finding>) {
         why: "too little makes catching up slow, too much lets a few cold readers fill memory and disk",
         who: Who::Root,
     };
-    let scheduler = format!("{queue}/scheduler");
-    if let Some(chosen) = host.choice(&scheduler) {
+    // Requests are ordered and cached at the disks; the device that is mounted reads ahead.
+    let disks = lowest_queues(host, queue);
+    for scheduler in disks.iter().map(|queue| format!("{queue}/scheduler")) {
+        let Some(chosen) = host.choice(&scheduler) else { continue };
         let is_fair = ["bfq", "cfq"].contains(&chosen.as_str());
         let grade = if is_fair { Grade::Warning } else { Grade::Good };
         findings.push(SCHEDULER.found(chosen, grade, vec![Change::file(scheduler, "none")]));
@@ -78,7 +80,9 @@ fn look_at_queue(host: &Host, queue: &str, findings: &mut Vec<Finding>) {
         let change = Change::file(read_ahead, 1024);
         findings.push(READ_AHEAD.found(format!("{kib} KiB"), grade, vec![change]));
     }
-    look_at_cache(host, queue, findings);
+    for queue in &disks {
+        look_at_cache(host, queue, findings);
+    }
 }
 
 /// Whether the kernel empties the disk's own cache when a file is synced.

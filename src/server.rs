@@ -398,6 +398,7 @@ fn setup(
         metadata_snapshot_bytes: time(config.metadata_snapshot_bytes),
         group_snapshot_bytes: GROUP_SNAPSHOT_BYTES,
         wal_bytes: time(config.wal_bytes),
+        logs_awaited: LOGS_AWAITED,
         checkpoint_ms: CHECKPOINT_MS,
         offset_files_ms: [
             time(config.intervals.recovery_point_checkpoint_ms),
@@ -443,6 +444,8 @@ const POOL_CLASS_BYTES_MAX: usize = 32 << 20;
 /// The log of a group coordinator that has grown by less is read without a snapshot, bytes: a tenth of
 /// a second's work.
 const GROUP_SNAPSHOT_BYTES: u64 = 4 << 20;
+/// They take a millisecond, and a small broker has told all that it found before it listens.
+const LOGS_AWAITED: usize = 64;
 /// How often shards checkpoint, ms: bounds what a start after a crash reads.
 const CHECKPOINT_MS: u64 = 5_000;
 /// How long a stop waits for requests under way, ms.

@@ -144,6 +144,8 @@ pub struct Setup {
     pub group_snapshot_bytes: u64,
     /// `millrace.wal.bytes`; 0 for no write-ahead logs.
     pub wal_bytes: u64,
+    /// Logs of clients' topics that a shard opens before it serves, after a clean stop.
+    pub logs_awaited: usize,
     /// How often shards checkpoint, ms.
     pub checkpoint_ms: u64,
     /// How often Kafka's checkpoint files are written, ms: recovery points, log starts, high

@@ -41,6 +41,7 @@ impl Shard {
         self.partitions.unopened = unopened.collect();
         self.partitions.occupied.clone_from(&known.occupied);
         self.partitions.directory_ids.clone_from(&known.directory_ids);
+        self.defer_logs(&known);
         self.partitions.known = Some(known);
         self.open_more(turn);
     }
@@ -182,7 +183,7 @@ impl Shard {
     }
 
     /// Takes a partition in if it is this shard's. `known` is there at the start only.
-    fn open_partition(
+    pub(super) fn open_partition(
         &mut self,
         turn: &mut Turn,
         topic: &Arc<Topic>,
@@ -216,9 +217,10 @@ impl Shard {
             self.send(ShardId(0), Letter::Life(LifeLetter::Chosen(id, chosen)));
         }
         let (log_dir, known) = match home {
-            Home::Found(dir) => (dir, known),
+            // Its disk may have gone since the start.
+            Home::Found(dir) if self.partitions.directory_ids[dir].is_some() => (dir, known),
             Home::New(dir) => (dir, None),
-            Home::Offline => return self.add_offline(id),
+            Home::Found(_) | Home::Offline => return self.add_offline(id),
         };
         if known.is_none() && self.partitions.occupied.contains(&(log_dir, folder.clone())) {
             return;

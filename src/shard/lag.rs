@@ -104,7 +104,7 @@ impl Shard {
     /// Somebody wants to know what there is to be read in partitions of this shard.
     pub(super) fn tell_watermarks(&mut self, to: ShardId, number: u64, asked: &[PartitionId]) {
         let watermark = |id: &PartitionId| {
-            let log = &self.partitions.get(*id)?.log;
+            let log = &self.partitions.get(*id).filter(|it| it.is_ready)?.log;
             Some((*id, log.log_start_offset().0..log.high_watermark().0))
         };
         let watermarks = asked.iter().filter_map(watermark).collect();

@@ -20,8 +20,10 @@
 //! Exit ───────────────────────────────────────────────────────────────▶ finished
 //! ```
 //!
-//! Connections that come before `Serve` wait in their sockets.
+//! Connections that come before `Serve` wait in their sockets. After a clean stop most logs are opened behind it
+//! (`deferred.rs`).
 
+mod deferred;
 mod dirs;
 mod files;
 mod homes;
@@ -168,6 +170,8 @@ pub(super) struct Life {
     /// What was found at the start and goes into the log of the process.
     pub(super) notes: Vec<String>,
     renewal: renewal::Renewal,
+    /// While there are logs that the start has not waited for.
+    deferred: Option<deferred::Deferred>,
     /// What the start could not do on a full disk (shard 0 only).
     put_off: put_off::PutOff,
 }
@@ -188,6 +192,7 @@ impl Life {
             registration: Registration::default(),
             notes: Vec::new(),
             renewal: renewal::Renewal::default(),
+            deferred: None,
             put_off: put_off::PutOff::default(),
         }
     }
@@ -246,6 +251,12 @@ impl Shard {
     }
 
     pub(super) fn on_life_letter(&mut self, turn: &mut Turn, from: ShardId, letter: LifeLetter) {
+        if let Some(deferred) = &mut self.life.deferred
+            && self.life.phase >= Phase::Serving
+            && matches!(letter, LifeLetter::Image(..) | LifeLetter::TellOffsets)
+        {
+            return deferred.letters.push(letter);
+        }
         match letter {
             // A stop that came with it, or before it, has ended the start.
             LifeLetter::Open { .. } if self.is_stopping() => {}
@@ -433,7 +444,7 @@ impl Shard {
             self.begin_renewal(turn);
             return true;
         }
-        self.maybe_close_logs(turn)
+        self.open_deferred(turn) || self.maybe_close_logs(turn)
     }
 
     /// Shard 0: the partitions of all shards are open.
@@ -484,7 +495,8 @@ impl Shard {
 
     /// Writes the shard's checkpoints, unless one is being written.
     pub(super) fn on_checkpoint_due(&mut self, turn: &mut Turn) {
-        if !self.is_writing_checkpoints() && !self.is_stopping() && self.partitions.is_changed {
+        let is_due = self.partitions.is_changed && self.life.deferred.is_none();
+        if is_due && !self.is_writing_checkpoints() && !self.is_stopping() {
             self.partitions.is_changed = false;
             self.begin_checkpoints(turn);
         }

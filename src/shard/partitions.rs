@@ -65,7 +65,7 @@ pub(crate) struct Partition {
     /// What the last process left of it, until the log is open.
     pub opening: Option<Box<Opening>>,
     /// The start waits for its log to open, or to fail at that.
-    is_awaited: bool,
+    pub is_awaited: bool,
     /// The stop waits for its log to close, or to fail at that.
     is_closing: bool,
     /// The log takes nothing more until the next start.
@@ -266,6 +266,11 @@ impl Shard {
         self.counters.partitions.set(self.partitions.len() as u64);
     }
 
+    /// The shard's logs, by topic and index, for whoever holds them to a model.
+    pub fn logs(&self) -> impl Iterator<Item = (&str, i32, &Log)> {
+        self.partitions.iter().map(|it| (&*it.topic, it.id.index, &it.log))
+    }
+
     /// The log dirs that are served from, by index.
     pub(crate) fn used_log_dirs(&self) -> impl Iterator<Item = usize> + use<> {
         self.partitions.log_dirs()
@@ -320,21 +325,26 @@ impl Shard {
         }
     }
 
+    /// The asker's image is ahead of ours, or behind it: the partition is being made, or has just gone.
+    /// Source: Kafka's ReplicaManager.getPartitionOrError.
+    fn why_absent(&self, id: PartitionId) -> ErrorCode {
+        if self.partitions.offline.contains(&id) {
+            ErrorCode::KafkaStorageError
+        } else if self.has_peers {
+            // Another broker has it.
+            ErrorCode::NotLeaderOrFollower
+        } else {
+            ErrorCode::UnknownTopicOrPartition
+        }
+    }
+
     /// Does work for a partition of this shard.
     pub(super) fn ask_here(&mut self, turn: &mut Turn, id: PartitionId, ticket: Ticket, ask: Ask) {
+        if let Some(asks) = self.deferred_asks(id) {
+            return asks.push((ticket, ask));
+        }
         let Some(key) = self.partitions.by_id.get(&id).copied() else {
-            // The asker's image is ahead of ours, or behind it: the partition is being made, or
-            // has just gone. Source: Kafka's ReplicaManager.getPartitionOrError.
-            let error = if self.partitions.offline.contains(&id) {
-                ErrorCode::KafkaStorageError
-            } else if self.has_peers {
-                // Another broker has it.
-                ErrorCode::NotLeaderOrFollower
-            } else {
-                ErrorCode::UnknownTopicOrPartition
-            };
-            self.answer(ticket, refuse(&ask, error));
-            return;
+            return self.answer(ticket, refuse(&ask, self.why_absent(id)));
         };
         self.partitions.touch(key.slot);
         if let Ask::Append { batch, .. } | Ask::AppendInTransaction { batch, .. } = &ask

@@ -199,6 +199,12 @@ impl Known {
         !found.is_empty() && (!is_clean || is_by_path || !found.iter().copied().eq(0..shards))
     }
 
+    /// Whether the last process stopped cleanly, with as many shards, and its checkpoints are of that stop.
+    pub(super) fn is_as_left(&self, shards: u16) -> bool {
+        let is_current = |dir| self.epochs.get(&dir).is_some_and(|it| self.clean[dir] == Some(*it));
+        !self.has_stale_checkpoints(shards) && self.used_dirs().all(is_current)
+    }
+
     /// The log dirs that are used, by index.
     pub(super) fn used_dirs(&self) -> impl Iterator<Item = usize> {
         (0..self.directory_ids.len()).filter(|dir| self.directory_ids[*dir].is_some())

@@ -83,7 +83,7 @@ impl Shard {
     /// Once no client is left, the logs close. True if that went on.
     pub(in crate::shard) fn maybe_close_logs(&mut self, turn: &mut Turn) -> bool {
         let before = self.life.phase;
-        if before == Phase::Draining && self.clients.is_empty() {
+        if before == Phase::Draining && self.clients.is_empty() && self.life.deferred.is_none() {
             self.life.phase = Phase::Closing;
             self.close_logs(turn);
         } else if before == Phase::Closing && self.close_more(turn) {

@@ -118,6 +118,7 @@ pub fn setup(
         metadata_snapshot_bytes: 20 << 20,
         group_snapshot_bytes,
         wal_bytes: 16 << 10,
+        logs_awaited: 0,
         checkpoint_ms: 1_000,
         offset_files_ms: [3_000, 3_000, 500],
         stop_grace_ms: 5_000,

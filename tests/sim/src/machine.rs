@@ -47,7 +47,7 @@ pub struct Machine {
     compares: Vec<bool>,
     /// Groups whose ends were written since somebody asked.
     ended: Vec<group_log::End>,
-    /// What was wrong with them.
+    /// See [`Self::violation`].
     violation: Option<String>,
     /// Coordinators that were compared.
     pub compared: u64,
@@ -157,6 +157,8 @@ impl Machine {
         }
         if let Some(history) = &mut self.history {
             history.see(&self.world, &self.ops);
+            let wrong = shard.logs().find_map(|log| history.compare(self.world.disk(), log).err());
+            self.violation = self.violation.take().or(wrong);
         }
         self.world.submit(id, &mut self.ops);
         let at = usize::from(id.0);
@@ -199,7 +201,7 @@ impl Machine {
         }
     }
 
-    /// What was wrong with what coordinators of groups know.
+    /// What was wrong with what coordinators of groups know, or logs of their transactions.
     pub fn violation(&self) -> Option<&str> {
         self.violation.as_deref()
     }
@@ -270,6 +272,11 @@ impl Machine {
     /// Whether clients are served by all shards.
     pub fn is_serving(&self) -> bool {
         self.shards.iter().all(Shard::is_serving)
+    }
+
+    /// Logs that are open, of all shards.
+    pub fn open_logs(&self) -> usize {
+        self.shards.iter().flat_map(Shard::logs).filter(|(.., log)| log.is_running()).count()
     }
 
     /// Why the process ended by itself, if it did.

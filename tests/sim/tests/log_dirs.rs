@@ -9,6 +9,7 @@ use millrace_net::Request;
 use millrace_net::messages::create_topics::{
     CreatableTopic, CreatableTopicConfig, CreateTopicsRequest,
 };
+use millrace_net::messages::delete_topics::DeleteTopicsRequest;
 use millrace_net::messages::fetch::{FetchPartition, FetchRequest, FetchTopic};
 use millrace_net::messages::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
 use millrace_sim::link::Link;
@@ -174,4 +175,61 @@ fn what_was_acknowledged_outlives_any_order_and_any_absence_of_log_dirs() {
         "{refused_starts} starts refused; partitions {offline} times offline, {served} served"
     );
     assert!(refused_starts > 50 && offline > 500 && served > 1000, "too little was played");
+}
+
+/// Stops cleanly, and returns in the moment in which the next process serves; its disk is slow.
+fn start_again(machine: &mut Machine) {
+    machine.stop();
+    run(machine, machine.world.time() + 60_000 * MS);
+    machine.world.set_faults(Faults { spike: 1000, spike_ms_max: 400, ..Faults::none() });
+    machine.restart();
+    while !machine.is_serving() {
+        assert_eq!(machine.failure(), None);
+        run(machine, machine.world.time() + MS);
+    }
+}
+
+#[test]
+fn a_clean_start_serves_before_all_logs_are_open_and_whatever_comes_then_loses_nothing() {
+    let topics: Vec<String> = (0..30).map(|number| format!("topic{number}")).collect();
+    let all = topics.len() * usize::try_from(PARTITIONS).expect("small");
+    for seed in 0..20 {
+        let plan = Plan { faults: Faults::none(), shards: 2, ..Plan::of_seed(seed) };
+        let mut machine = Machine::new(&plan);
+        run(&mut machine, 2_000 * MS);
+        for topic in &topics {
+            create(&mut machine, topic);
+            assert_eq!(produce(&mut machine, topic, 5), 0);
+        }
+        start_again(&mut machine);
+        assert!(machine.open_logs() < all / 2, "seed {seed}: the start has waited for them");
+        match seed % 5 {
+            0 => machine.kill(),
+            1 => machine.lose_power(),
+            2 => start_again(&mut machine),
+            3 => {
+                let topic_names = vec![topics[0].clone()];
+                let request =
+                    DeleteTopicsRequest { topic_names, timeout_ms: 30_000, ..Default::default() };
+                assert_eq!(ask(&mut machine, &request, 5).responses[0].error_code, 0);
+                machine.world.set_faults(Faults::none());
+                let until = machine.world.time() + 5_000 * MS;
+                run(&mut machine, until);
+                create(&mut machine, &topics[0]);
+                assert_eq!(produce(&mut machine, &topics[0], 5), 0);
+            }
+            _ => {
+                assert_eq!(end(&mut machine, &topics[29], 0), Ok(0));
+                assert!(machine.open_logs() < all, "seed {seed}: who asks waits for all");
+            }
+        }
+        machine.world.set_faults(Faults::none());
+        for topic in &topics {
+            assert_eq!(produce(&mut machine, topic, 5), 0, "seed {seed}: {topic}");
+            assert_eq!(end(&mut machine, topic, 5), Ok(2), "seed {seed}: {topic}");
+        }
+        let until = machine.world.time() + 5_000 * MS;
+        run(&mut machine, until);
+        assert_eq!(machine.open_logs(), all, "seed {seed}");
+    }
 }

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use millrace_engine::{BatchIter, BatchView, OpenBatch, TxnOutcome, end_txn_of};
+use millrace_engine::{AbortedTxn, BatchIter, BatchView, Log, OpenBatch, TxnOutcome, end_txn_of};
 use millrace_io::{FileRef, Op};
 use millrace_transactions::Status;
 use millrace_transactions::records::transaction_log_value::TransactionLogValue;
@@ -61,6 +61,8 @@ pub struct History {
     states: BTreeMap<i64, (u64, TransactionLogValue)>,
     written: u64,
     is_ending: bool,
+    /// By partition, as it was last compared: its end, high watermark and size.
+    compared: BTreeMap<i32, (i64, i64, u64)>,
 }
 
 impl History {
@@ -101,6 +103,42 @@ impl History {
     /// Whether a marker went out since the last call: a transaction is decided, and not complete.
     pub fn take_ending(&mut self) -> bool {
         std::mem::take(&mut self.is_ending)
+    }
+
+    /// Holds what a log knows of transactions to a plain reading of it, whenever it has changed (by an append, a
+    /// recovery, a cut, a compaction) and nothing is on its way into it.
+    pub fn compare(
+        &mut self,
+        disk: &Disk,
+        (topic, index, log): (&str, i32, &Log),
+    ) -> Result<(), String> {
+        if topic != TOPIC {
+            return Ok(());
+        }
+        if !log.is_running() || log.written_offset() != log.log_end_offset() {
+            self.compared.remove(&index);
+            return Ok(());
+        }
+        let (start, end) = (log.log_start_offset().0, log.log_end_offset().0);
+        let standing = (end, log.high_watermark().0, log.size_bytes());
+        if self.compared.insert(index, standing) == Some(standing) {
+            return Ok(());
+        }
+        let model = self.model(index, start..end);
+        let wrong = |known: &dyn std::fmt::Debug| {
+            Err(format!("partition {index}, {start} to {end}, has {model:?} and knows {known:?}"))
+        };
+        let due = model.epochs.iter().map(|(id, epoch)| (*id, *epoch, model.open.get(id).copied()));
+        let known = log.producers().iter();
+        if !known.map(|(id, it)| (id.0, it.epoch, it.txn_first_offset.map(|at| at.0))).eq(due) {
+            return wrong(log.producers());
+        }
+        let undecided = self.model(index, start..standing.1).open.into_values().min();
+        if log.last_stable_offset().0 != undecided.unwrap_or(standing.1) {
+            return wrong(&log.last_stable_offset());
+        }
+        let Some(aborted) = log.aborted_transactions() else { return Ok(()) };
+        if is_index_right(disk, index, &model, &aborted) { Ok(()) } else { wrong(&aborted) }
     }
 
     /// Reads a range of a partition.
@@ -160,6 +198,29 @@ impl History {
         }
         Ok(())
     }
+}
+
+/// An index has the aborted transactions and no others. One that was rebuilt leaves out what compaction had taken.
+fn is_index_right(disk: &Disk, index: i32, model: &Model, known: &[AbortedTxn]) -> bool {
+    let mut known = known.iter().peekable();
+    let has_all = model.aborted.iter().all(|(id, range)| {
+        let entry = known.next_if(|it| (it.producer_id.0, it.last_offset.0) == (*id, range.end));
+        let first = entry.map_or(range.end, |it| it.first_offset.0);
+        first == range.start
+            || first > range.start && !has_records(disk, index, *id, &(range.start..first))
+    });
+    has_all && known.next().is_none()
+}
+
+/// Whether a partition's files have records of a producer within some offsets.
+fn has_records(disk: &Disk, index: i32, producer: i64, range: &Range<i64>) -> bool {
+    let folder = wire::folder((TOPIC, index));
+    let paths = disk.list(&folder).unwrap_or_default().into_iter().map(|it| folder.join(it.name));
+    let logs = paths.filter(|path| path.extension().is_some_and(|it| it == "log"));
+    let batches = logs.flat_map(|path| BatchIter::new(disk.content(path).unwrap_or_default()));
+    batches.map(|it| it.header).any(|it| {
+        it.producer_id.0 == producer && it.record_count > 0 && range.contains(&it.base_offset.0)
+    })
 }
 
 /// The coordinator's table of states, with what each step does to id and epoch.

@@ -249,7 +249,14 @@ impl Process {
                     books.has_topics |= topics.iter().all(|it| there.contains(&it.error_code));
                     self.line.rest(time, &mut self.rng);
                 }
-                Ask::Level => drop(link.take::<UpdateFeaturesRequest>(&frame)?),
+                Ask::Level => {
+                    let answer = link.take::<UpdateFeaturesRequest>(&frame)?;
+                    let codes = answer.results.iter().map(|it| it.error_code);
+                    let refusal = ErrorCode::InvalidUpdateVersion.code();
+                    if codes.chain([answer.error_code]).any(|code| code == refusal) {
+                        return Err(format!("transaction.version does not change: {answer:?}"));
+                    }
+                }
                 Ask::Begin => {
                     let response = link.take::<InitProducerIdRequest>(&frame)?;
                     let given = (response.producer_id, response.producer_epoch);

@@ -15,6 +15,7 @@
 //! [`BrokerConfig`] and [`TopicConfig`] are the typed results, [`describe`] is what DescribeConfigs
 //! says.
 
+mod assumed;
 pub mod bearer;
 pub mod broker;
 pub mod decode;

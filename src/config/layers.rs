@@ -285,6 +285,7 @@ pub fn load(inputs: &Inputs<'_>) -> Result<Loaded, ConfigError> {
     warnings.extend(of_no_listener(&statics, &config.listeners));
     warnings.extend(without_tls(&statics, &config.listeners));
     warnings.extend(open_doors(config.authorizer.as_ref(), &config.listeners));
+    warnings.extend(super::assumed::assumed(&super::View::of(&statics), &config));
     let cluster_id = inputs
         .environment
         .iter()

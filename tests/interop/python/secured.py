@@ -7,16 +7,18 @@ openssl's, with an intermediate authority; the clients are librdkafka's. See `br
 """
 
 import os
+import socket
+import ssl
 import subprocess
 import sys
 import threading
 import time
 import traceback
 
-from confluent_kafka import Consumer, KafkaError, Producer
+from confluent_kafka import Consumer, KafkaError, KafkaException, Producer, TopicPartition
 from confluent_kafka.admin import (
-    AclBinding, AclOperation, AclPermissionType, AdminClient, NewTopic, ResourcePatternType, ResourceType,
-    ScramCredentialInfo, ScramMechanism, UserScramCredentialUpsertion)
+    AclBinding, AclBindingFilter, AclOperation, AclPermissionType, AdminClient, NewTopic, ResourcePatternType,
+    ResourceType, ScramCredentialInfo, ScramMechanism, UserScramCredentialUpsertion)
 
 from broker import Broker, Steps, run, wait
 from ports import free_port
@@ -129,8 +131,8 @@ class Situation:
         for future in self.admin.alter_user_scram_credentials([change]).values():
             future.result(30)
 
-    def allow(self, user, kind, name, *operations):
-        acls = [AclBinding(kind, name, ResourcePatternType.LITERAL, f"User:{user}", "*", operation,
+    def allow(self, user, kind, name, *operations, pattern=ResourcePatternType.LITERAL):
+        acls = [AclBinding(kind, name, pattern, f"User:{user}", "*", operation,
                            AclPermissionType.ALLOW) for operation in operations]
         for future in self.admin.create_acls(acls).values():
             future.result(30)
@@ -267,8 +269,94 @@ def clients_come_back_by_themselves(it):
     consumer.close()
 
 
+def names_are_listed_as_they_are(it):
+    # https://github.com/redpanda-data/redpanda/issues/9567, https://github.com/apache/kafka/pull/14094
+    it.topic()
+    for user in ["me@example.org", "Zo\u00eb"]:
+        it.user(user, "x")
+        it.allow(user, ResourceType.TOPIC, it.name, AclOperation.WRITE)
+        it.checks.true(f"{user} is listed", user in it.admin.describe_user_scram_credentials().result(30))
+        # Apache Kafka makes the second, and never lets her in.
+        if user.isascii() or os.environ.get("BROKER") != "kafka":
+            it.checks.equal(user, it.write(it.broker.with_password(user, "x"), ["a"]), [])
+
+
+def a_transaction_takes_three_rights(it):
+    # https://github.com/IBM/event-streams/issues/31, https://github.com/redpanda-data/redpanda/issues/2891, 1272, 1579
+    it.topic()
+    it.broker.certificates.sign(it.name, f"/CN={it.name}", "extendedKeyUsage=clientAuth", "between")
+    user, config = f"CN={it.name}", it.broker.with_certificate(it.name)
+    group = Consumer({**config, "group.id": it.name})
+
+    def refusal():
+        producer = Producer({**config, "transactional.id": it.name})
+        try:
+            producer.init_transactions(30)
+            producer.begin_transaction()
+            producer.produce(it.name, "a")
+            producer.send_offsets_to_transaction([TopicPartition(it.name, 0, 1)], group.consumer_group_metadata(), 30)
+            return producer.commit_transaction(30)
+        except KafkaException as error:
+            return error.args[0].code()
+
+    it.allow(user, ResourceType.TOPIC, it.name[:-1], AclOperation.ALL, pattern=ResourcePatternType.PREFIXED)
+    it.checks.equal("a topic's prefix is not an id's", refusal(), KafkaError.TRANSACTIONAL_ID_AUTHORIZATION_FAILED)
+    it.allow(user, ResourceType.TRANSACTIONAL_ID, it.name, AclOperation.WRITE)
+    it.checks.equal("nor a group's", refusal(), KafkaError.GROUP_AUTHORIZATION_FAILED)
+    # https://github.com/kafbat/kafka-ui/issues/660
+    it.allow(user, ResourceType.GROUP, "*", AclOperation.READ)
+    it.checks.equal("with all three", refusal(), None)
+    of_ids = AclBindingFilter(ResourceType.TRANSACTIONAL_ID, None, ResourcePatternType.ANY, None, None,
+                              AclOperation.ANY, AclPermissionType.ANY)
+    it.checks.equal("found by its kind", [acl.name for acl in it.admin.describe_acls(of_ids).result(30)], [it.name])
+    group.close()
+
+
+def rights_change_under_a_writer(it):
+    # https://github.com/redpanda-data/console/issues/1220
+    it.topic()
+    it.allow("some", ResourceType.TOPIC, it.name, AclOperation.WRITE)
+    producer, errors = Producer(it.broker.with_password("some", "one", "PLAIN", linger_ms=0)), []
+    for number in range(50):
+        producer.produce(it.name, "a", callback=lambda error, _: errors.append(error))
+        it.allow("some", ResourceType.TOPIC, f"{it.name}-{number}", AclOperation.WRITE)
+        producer.flush(60)
+    it.checks.equal("what it had stays", errors, [None] * 50)
+
+
+def secrets_of_kubernetes(it):
+    # https://github.com/redpanda-data/redpanda/issues/9976: a link is turned, and no file written.
+    # https://github.com/redpanda-data/helm-charts/issues/1572: there is no authority's file.
+    # https://github.com/strimzi/strimzi-kafka-operator/issues/12364: of a PEM all of the chain is shown.
+    if os.environ.get("BROKER") == "kafka":
+        return  # It does not watch files.
+    folder = os.path.join(it.broker.folder, it.name)
+    os.mkdir(folder)
+    made = Certificates(folder)
+    made.sign("renewed", "/CN=broker", "subjectAltName=IP:127.0.0.1", "between")
+    for name, link in (("broker", "..data"), ("renewed", "..next")):
+        os.mkdir(made.path(name))
+        os.utime(made.join(f"{name}/tls.pem", f"{name}.key", f"{name}.crt", "between.crt"), (1, 1))
+        os.symlink(name, made.path(link))
+    own = Broker(folder, {"ssl.keystore.type": "PEM", "ssl.keystore.location": made.path("..data/tls.pem")})
+    port = free_port()
+    own.listen = f"PLAINTEXT://{own.bootstrap},SSL://127.0.0.1:{port}"
+    own.start()
+
+    def serial():
+        context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        context.load_verify_locations(made.path("root.crt"))
+        with context.wrap_socket(socket.create_connection(("127.0.0.1", port)), server_hostname="127.0.0.1") as tls:
+            return tls.getpeercert()["serialNumber"]
+
+    first = serial()
+    os.replace(made.path("..next"), made.path("..data"))
+    wait(it.checks, "the renewed one is shown", lambda: serial() != first, 60)
+
+
 SITUATIONS = [only_the_root_is_trusted, a_super_user_has_a_whole_subject, names_with_signs, a_right_to_write_is_enough,
-              one_of_two_topics_may_be_read, it_loops_without_a_right]
+              one_of_two_topics_may_be_read, it_loops_without_a_right, names_are_listed_as_they_are,
+              a_transaction_takes_three_rights, rights_change_under_a_writer, secrets_of_kubernetes]
 # This one kills the broker.
 LAST = [clients_come_back_by_themselves]
 

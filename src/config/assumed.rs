@@ -1,0 +1,47 @@
+//! Lines that a secured configuration lacks and this broker can do without. They are told at the start: one may have
+//! been lost, and Apache Kafka, or a second node, would need it.
+
+use super::sasl::at_mechanism;
+use super::{BrokerConfig, View};
+
+/// One line for each; none without TLS and logins.
+pub(super) fn assumed(view: &View<'_>, config: &BrokerConfig) -> Vec<String> {
+    let mut lines = Vec::new();
+    let listeners = &config.listeners;
+    for (name, security) in &listeners.security {
+        for mechanism in security.sasl.iter().flat_map(|sasl| &sasl.mechanisms) {
+            if at_mechanism(view, name, *mechanism, "sasl.jaas.config").is_none() {
+                let mechanism = mechanism.name();
+                lines.push(format!(
+                    "listener {name}: {mechanism} is served without a sasl.jaas.config; Apache Kafka needs one"
+                ));
+            }
+        }
+        for (kind, location) in [
+            ("ssl.keystore.type", "ssl.keystore.location"),
+            ("ssl.truststore.type", "ssl.truststore.location"),
+        ] {
+            let is_set = view.statics.get(kind).is_some() || view.of_listener(name, kind).is_some();
+            let file =
+                view.at_listener(name, location).filter(|_| security.tls.is_some() && !is_set);
+            if let Some(file) = file.filter(|it| it.rsplit('.').next() != Some("jks")) {
+                lines.push(format!(
+                    "listener {name}: {kind} is not set; {file} is read as what it is, where Apache Kafka tries JKS"
+                ));
+            }
+        }
+    }
+    let inner = &listeners.inter_broker;
+    let is_secured =
+        listeners.security.get(inner).is_some_and(|it| it.tls.is_some() || it.sasl.is_some());
+    let names = ["inter.broker.listener.name", "security.inter.broker.protocol"];
+    if names.iter().any(|name| view.statics.get(name).is_some()) {
+        lines.extend(
+            config.to_brokers.as_ref().err().map(|why| format!("no node can join this one: {why}")),
+        );
+    } else if is_secured && listeners.bound.len() > 1 {
+        lines
+            .push(format!("{} is not set; other nodes are expected at listener {inner}", names[0]));
+    }
+    lines
+}

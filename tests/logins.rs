@@ -178,7 +178,12 @@ fn a_length_that_is_claimed_before_a_login_costs_little() {
     };
     let held: Vec<_> = (0..200).map(|_| claim(524_288)).collect();
     for length in [524_289, 100 << 20, i32::MAX] {
-        assert_eq!(claim(length).stream.read(&mut [0]).unwrap_or(0), 0, "{length}: closed");
+        let mut stream = claim(length).stream;
+        // Sooner than any login is given up.
+        stream.set_read_timeout(Some(std::time::Duration::from_secs(20))).expect("a socket");
+        let read = stream.read(&mut [0]).map_err(|error| error.kind());
+        let is_closed = matches!(read, Ok(0) | Err(std::io::ErrorKind::ConnectionReset));
+        assert!(is_closed, "{length}: {read:?}");
     }
     admin(&broker).metadata().expect("others are served");
     let grown = broker.memory_bytes().saturating_sub(before);

@@ -530,8 +530,11 @@ fn a_value_is_not_looked_at_before_the_right_to_set_it() {
     let dir = tempfile::tempdir().expect("a folder");
     let broker = start(dir.path(), &[]);
     let mut nobody = open(broker.address, "nobody");
-    let altered = nobody.alter_configs((BROKER, "1"), &[("num.io.threads", Some("${env:HOME}"))]);
-    assert_eq!((altered.error_code, altered.error_message), (CLUSTER_DENIED, None));
+    // The controller judges the one, the broker the other.
+    for name in ["num.io.threads", "listener.name.a.plain.sasl.jaas.config"] {
+        let altered = nobody.alter_configs((BROKER, "1"), &[(name, Some("${env:HOME}"))]);
+        assert_eq!((altered.error_code, altered.error_message), (CLUSTER_DENIED, None));
+    }
 }
 
 /// CVE-2018-17196: with a transactional id or a producer id nobody asked for the right to the topic.

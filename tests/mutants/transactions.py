@@ -1,35 +1,9 @@
-#!/usr/bin/env python3
-"""Puts published bugs of transactions into a copy of the broker's sources, and has the simulator find each.
+"""Published bugs of transactions, which the simulator has to find."""
 
-usage: mutants.py [--check] [NAME...]
-  --check  only sees whether each still fits the sources
+from mutant import Mutant
 
-All go into one build, below `target/mutants`; `@` in a replacement is true while its mutant is played.
-"""
-
-import os
-import subprocess
-import sys
-from pathlib import Path
-from typing import NamedTuple
-
-ROOT = Path(__file__).resolve().parents[2]
-COPY = ROOT / "target/mutants"
 COORDINATOR = "replication/transactions/src"
 PARTITION = "src/shard/in_transaction.rs"
-# How many seeds a mutant may survive.
-SEEDS = 1000
-
-
-class Mutant(NamedTuple):
-    name: str
-    mistake: str
-    path: str
-    right: str
-    wrong: str
-    # What the simulator plays.
-    kind: tuple[str, ...] = ("--transactions",)
-
 
 MUTANTS = [
     Mutant("KAFKA-17754", "a late EndTxn ends the next transaction", f"{COORDINATOR}/end.rs",
@@ -88,61 +62,3 @@ MUTANTS = [
            "return Err(LogStartError::OutOfRange);\n        }",
            "return Err(LogStartError::OutOfRange); } if @ { self.producers.clear(); }", kind=()),
 ]
-
-
-def mutated() -> dict[str, str]:
-    """The files that change, by path."""
-    texts: dict[str, str] = {}
-    for it in MUTANTS:
-        text = texts.get(it.path) or (ROOT / it.path).read_text()
-        if text.count(it.right) != 1:
-            sys.exit(f"{it.name}: {it.path} has {text.count(it.right)} times, and not once: {it.right}")
-        is_on = f'std::env::var("MUTANT").is_ok_and(|it| it == "{it.name}")'
-        texts[it.path] = text.replace(it.right, it.wrong.replace("@", is_on))
-    # It reads the environment now.
-    state = f"{COORDINATOR}/state.rs"
-    texts[state] = texts[state].replace("const fn new", "fn new")
-    return texts
-
-
-def build(texts: dict[str, str]) -> Path:
-    listed = subprocess.check_output(["git", "ls-files", "-co", "--exclude-standard"], cwd=ROOT, text=True)
-    for name in listed.splitlines():
-        content = texts[name].encode() if name in texts else (ROOT / name).read_bytes()
-        path = COPY / name
-        if not path.exists() or path.read_bytes() != content:
-            path.parent.mkdir(parents=True, exist_ok=True)
-            path.write_bytes(content)
-    subprocess.run(["cargo", "build", "-p", "millrace-sim", "--target-dir", "target"], cwd=COPY, check=True)
-    return COPY / "target/debug/millrace-sim"
-
-
-def is_found(simulator: Path, it: Mutant) -> bool:
-    """By a seed that finds nothing without it."""
-
-    def play(mutant: str, start: str, seeds: int) -> subprocess.CompletedProcess[str]:
-        command = [simulator, *it.kind, "--start", start, "--seeds", str(seeds)]
-        return subprocess.run(command, env={**os.environ, "MUTANT": mutant}, capture_output=True, text=True)
-
-    run = play(it.name, "0", SEEDS)
-    before, _, replay = run.stdout.partition("replay: ")
-    seed = replay.split("--start ")[1].split()[0] if replay else None
-    if seed is None or play("", seed, 1).returncode != 0:
-        print(f"{it.name} ({it.mistake}): NOT FOUND", flush=True)
-        return False
-    what = " ".join((run.stderr or before.rpartition(f"seed {seed}: ")[2]).split())
-    print(f"{it.name} ({it.mistake}): seed {seed}: {what[:110]}", flush=True)
-    return True
-
-
-def main(arguments: list[str]) -> bool:
-    texts = mutated()
-    if arguments == ["--check"]:
-        return True
-    if set(arguments) - {it.name for it in MUTANTS}:
-        sys.exit(f"{__doc__}\nnames: {' '.join(it.name for it in MUTANTS)}")
-    simulator = build(texts)
-    return all([is_found(simulator, it) for it in MUTANTS if not arguments or it.name in arguments])
-
-
-sys.exit(0 if main(sys.argv[1:]) else 1)

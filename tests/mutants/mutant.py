@@ -1,0 +1,16 @@
+"""A mistake that is put into a copy of the sources."""
+
+from typing import NamedTuple
+
+
+class Mutant(NamedTuple):
+    name: str
+    mistake: str
+    path: str
+    right: str
+    # `@` in it is true while this mutant is played.
+    wrong: str
+    # What the simulator plays to find it.
+    kind: tuple[str, ...] = ("--transactions",)
+    # Or the test that finds it: its target, and a part of its name.
+    test: tuple[str, str] | None = None

@@ -111,7 +111,7 @@ impl Server {
                     let bound = addresses::bind(&mut driver, &wanted).map(|addresses| {
                         let bound: Vec<_> = wanted.iter().zip(addresses).collect();
                         let setup =
-                            setup(&loaded, &machine, &bound, folders, (&secured, &token_keys));
+                            setup(&loaded, &machine, &bound, folders, (&secured, &token_keys), log);
                         let own = bound.iter().filter(|(wanted, _)| wanted.shard.is_none());
                         let addresses = own.map(|(_, address)| *address).collect();
                         Bound { addresses, setup: Arc::new(setup) }
@@ -327,15 +327,12 @@ fn check_hosts(config: &BrokerConfig) -> Result<(), String> {
     Ok(())
 }
 
-fn setup(
-    loaded: &Loaded,
+/// Where clients are told to come.
+fn endpoints(
+    config: &BrokerConfig,
     machine: &Machine,
     bound: &[(&Wanted, SocketAddr)],
-    folders: Folders,
-    (secured, token_keys): (&keystores::Listeners, &token_keys::Listeners),
-) -> Setup {
-    let config = &loaded.config;
-    let shards = shard_count(config.shards, machine.cpus);
+) -> Vec<Endpoint> {
     let whole = bound.iter().filter(|(wanted, _)| wanted.shard.is_none());
     let endpoints = whole.filter_map(|(Wanted { listener, .. }, address)| {
         let advertised = config.listeners.advertised(&listener.name)?;
@@ -347,6 +344,19 @@ fn setup(
             security_protocol: listener.protocol.id(),
         })
     });
+    endpoints.collect()
+}
+
+fn setup(
+    loaded: &Loaded,
+    machine: &Machine,
+    bound: &[(&Wanted, SocketAddr)],
+    folders: Folders,
+    (secured, token_keys): (&keystores::Listeners, &token_keys::Listeners),
+    log: LogLine,
+) -> Setup {
+    let config = &loaded.config;
+    let shards = shard_count(config.shards, machine.cpus);
     let member = config.membership.as_ref().filter(|membership| !membership.is_joining);
     let count = |value: i32| usize::try_from(value).unwrap_or(0);
     let time = |value: i64| u64::try_from(value).unwrap_or(u64::MAX);
@@ -357,11 +367,12 @@ fn setup(
         log_dirs: folders.log_dirs,
         metadata_dir: folders.metadata_dir,
         metadata_home: folders.metadata_home,
-        endpoints: endpoints.collect(),
+        endpoints: endpoints(config, machine, bound),
         listeners: bound_listeners(config, bound),
         authorizer: config.authorizer.clone(),
         delegation: config.delegation.clone(),
         secured: bound.iter().map(|(it, _)| secured.get(&it.listener.name).cloned()).collect(),
+        kernel_tls_bytes: keystores::kernel_tls_bytes(config, secured, log),
         secured_controllers: member
             .and_then(|it| secured.get(&it.to_controllers.listener).cloned()),
         token_keys: bound

@@ -89,6 +89,8 @@ pub struct Setup {
     pub delegation: Option<DelegationConfig>,
     /// The TLS of each, where it has it; in the same order.
     pub secured: secured::Listeners,
+    /// Where the kernel has TLS: the shortest range of a file for which it takes a connection's sends over, bytes.
+    pub kernel_tls_bytes: Option<u32>,
     /// The TLS of connections to controllers elsewhere, where they have it.
     pub secured_controllers: Option<Arc<secured::Secured>>,
     /// The keys that sign the tokens of each, where it takes any; in the same order.

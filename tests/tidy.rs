@@ -72,7 +72,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ),
     ("docs/deploy", &["millrace"]),
     ("tuning", &["millrace-bench", "millrace-uring"]),
-    ("tests/world", &["millrace-io"]),
+    ("tests/world", &["millrace-io", "millrace-tls"]),
     (
         "tests/sim",
         &[

@@ -32,7 +32,8 @@ use millrace_tls::{
     Certificate, ClientConnection, Clock, Connector, HostCheck, Settings, StreamOwned,
 };
 use support::{
-    BROKER, Broker, PRODUCE_VERSION, backends, batch, produce_request, wait_until, wanted,
+    BROKER, Broker, FETCH_VERSION, PRODUCE_VERSION, backends, batch, fetch_request,
+    produce_request, wait_until, wanted,
 };
 
 /// A client's connection.
@@ -44,8 +45,12 @@ fn now() -> WallMs {
 }
 
 fn connector(authority: &Authority) -> Connector {
+    connector_of(authority, "TLSv1.3", &[])
+}
+
+fn connector_of(authority: &Authority, version: &str, suites: &[&str]) -> Connector {
     let trusted = read_trusted(authority.pem().as_bytes(), Passwords::default());
-    let settings = Settings::new(&["TLSv1.3"], &[]).expect("it is served");
+    let settings = Settings::new(&[version], suites).expect("it is served");
     let trusted = trusted.expect("a truststore");
     let connector = Connector::new(&trusted, None, HostCheck::Https, &settings, &Clock::at(now()));
     connector.expect("a connector")
@@ -91,6 +96,18 @@ impl Secured {
         let mut frame = vec![0; usize::try_from(i32::from_be_bytes(length)).expect("positive")];
         self.0.read_exact(&mut frame)?;
         Ok(read_response::<R>(&frame, version).expect("a response").1)
+    }
+
+    /// Makes `t`.
+    fn create_topic(&mut self) {
+        let topic = CreatableTopic {
+            name: "t".to_owned(),
+            num_partitions: 1,
+            replication_factor: 1,
+            ..CreatableTopic::default()
+        };
+        let request = CreateTopicsRequest { topics: vec![topic], ..CreateTopicsRequest::default() };
+        assert_eq!(self.ask(&request, 5).expect("an answer").topics[0].error_code, 0);
     }
 
     /// Whose certificate the broker shows.
@@ -245,6 +262,65 @@ fn a_connection_that_the_broker_closes_ends_in_good_order() {
     }
 }
 
+/// Whether a socket takes a second key, as from Linux 6.14 on.
+fn kernel_renews_keys() -> bool {
+    std::fs::read_to_string("/proc/net/tls_stat").is_ok_and(|it| it.contains("TlsTxRekeyOk"))
+}
+
+/// Where this machine's kernel has no TLS, `tests/guest.sh` runs it on one that has.
+#[test]
+fn large_fetches_arrive_whole_and_by_sendfile_where_the_kernel_has_tls() {
+    let has_kernel = millrace_uring::sys::probe_kernel_tls().is_ok();
+    println!("kernel TLS: {has_kernel}, with new keys: {}", kernel_renews_keys());
+    let authority = Authority::new("test", now(), 10).expect("an authority");
+    let records = batch(ProducerStamp::default(), (0..90).map(|byte| vec![byte; 10_000]));
+    for backend in backends() {
+        let dir = tempfile::tempdir().expect("a folder");
+        let keystore = dir.path().join("broker.pem");
+        write_certificate(&keystore, &authority, "broker", &["127.0.0.1"]);
+        let settings = [
+            "listener.security.protocol.map=PLAINTEXT:SSL",
+            "millrace.admin.listener=127.0.0.1:0",
+            "socket.send.buffer.bytes=100000",
+        ];
+        let broker = broker_with(dir.path(), &keystore, backend, &settings);
+        let mut writer = Secured::open(broker.address, &authority).expect("a handshake");
+        writer.create_topic();
+        writer.ask(&produce_request("t", 0, records.clone()), PRODUCE_VERSION).expect("served");
+        let fetch = |client: &mut Secured| {
+            let mut answer = client.ask(&fetch_request("t", &[0], 0, 0), FETCH_VERSION)?;
+            let read = answer.responses.remove(0).partitions.remove(0).records.expect("records");
+            // Behind the offset and the leader's epoch.
+            assert!(read[16..] == records[16..]);
+            std::io::Result::Ok(())
+        };
+        for (version, suites, is_aes) in [
+            ("TLSv1.3", &["TLS_AES_128_GCM_SHA256"][..], true),
+            ("TLSv1.3", &["TLS_AES_256_GCM_SHA384"], true),
+            ("TLSv1.3", &["TLS_CHACHA20_POLY1305_SHA256"], false),
+            ("TLSv1.2", &[], true),
+        ] {
+            let begun = Secured::begin(broker.address, &connector_of(&authority, version, suites));
+            let mut client = begun.and_then(Secured::shake_hands).expect("a handshake");
+            let sent = || broker.metric("millrace_driver_sendfile_bytes_total");
+            let before = sent();
+            for _ in 0..3 {
+                client.ask(&MetadataRequest::default(), 8).expect("served");
+                fetch(&mut client).expect("served");
+            }
+            let is_kernels = has_kernel && is_aes;
+            assert_eq!(sent() > before, is_kernels, "{backend}, {version}, {suites:?}");
+            let is_renewed = client.0.conn.refresh_traffic_keys().is_ok();
+            let goes_on = !(is_renewed && is_kernels) || kernel_renews_keys();
+            assert_eq!(fetch(&mut client).is_ok(), goes_on, "{backend}, {version}, {suites:?}");
+            if goes_on {
+                client.0.write_all(&i32::MAX.to_be_bytes()).expect("sent");
+                assert_eq!(client.0.read(&mut [0]).expect("an end, and no cut"), 0);
+            }
+        }
+    }
+}
+
 /// This thread takes what CPU others leave: clients elsewhere would take none of the broker's machine.
 fn step_back() {
     let thread = std::fs::read_link("/proc/thread-self").expect("Linux");
@@ -295,14 +371,7 @@ fn clients_that_come_back_at_once_are_let_in_and_hold_up_nobody() {
         let stay =
             |client: Secured| client.shake_hands().and_then(Secured::log_in).expect("let in");
         let mut there = stay(come());
-        let topic = CreatableTopic {
-            name: "t".to_owned(),
-            num_partitions: 1,
-            replication_factor: 1,
-            ..CreatableTopic::default()
-        };
-        let request = CreateTopicsRequest { topics: vec![topic], ..CreateTopicsRequest::default() };
-        assert_eq!(there.ask(&request, 5).expect("an answer").topics[0].error_code, 0);
+        there.create_topic();
         slow_ones(&mut there, |count| count == LEAST);
         for round in 0..rounds {
             let (before, began) = (broker.cpu(), Instant::now());

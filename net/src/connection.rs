@@ -472,7 +472,7 @@ fn coalesce(chunks: &mut Vec<Chunk>, pool: &BufferPool) {
                 run_bytes += bytes.len();
                 run.push(bytes);
             }
-            Chunk::Bytes(_) | Chunk::File { .. } => {
+            Chunk::Bytes(_) | Chunk::File { .. } | Chunk::Tls(_) => {
                 close_run(&mut run, &mut run_bytes, pool, &mut joined);
                 joined.push(chunk);
             }
@@ -611,7 +611,7 @@ mod tests {
                 .iter()
                 .flat_map(|chunk| match chunk {
                     Chunk::Bytes(bytes) => bytes.to_vec(),
-                    Chunk::File { .. } => Vec::new(),
+                    Chunk::File { .. } | Chunk::Tls(_) => Vec::new(),
                 })
                 .collect(),
             _ => Vec::new(),

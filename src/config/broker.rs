@@ -146,6 +146,8 @@ pub struct BrokerConfig {
     pub shards: Option<u16>,
     /// `millrace.io.backend`.
     pub io_backend: IoBackend,
+    /// `millrace.tls.kernel`.
+    pub wants_kernel_tls: bool,
     /// `millrace.io.appends`.
     pub io_appends: IoAppends,
     /// `millrace.io.batch.wait.us`.
@@ -225,6 +227,7 @@ impl BrokerConfig {
                 Some("ring") => IoAppends::Ring,
                 Some(_) | None => IoAppends::Auto,
             },
+            wants_kernel_tls: view.flag("millrace.tls.kernel"),
             io_batch_wait_us: view.number("millrace.io.batch.wait.us"),
             io_buffer_bytes: view.number("millrace.io.buffer.bytes"),
             admin: admin(view)?,

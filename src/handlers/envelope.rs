@@ -90,7 +90,7 @@ impl Shard {
         let bytes = chunks.iter().flat_map(|chunk| match chunk {
             Chunk::Bytes(bytes) => bytes.to_vec(),
             // What the controller decides is said from memory.
-            Chunk::File { .. } => Vec::new(),
+            Chunk::File { .. } | Chunk::Tls(_) => Vec::new(),
         });
         let frame: Vec<u8> = bytes.skip(LENGTH_BYTES).collect();
         self.reply_envelope(turn, &outer, Ok(Bytes::from(frame)));

@@ -77,3 +77,24 @@ fn read(path: &Path) -> Result<Vec<u8>, String> {
     }
     std::fs::read(path).map_err(told)
 }
+
+/// See [`crate::setup::Setup::kernel_tls_bytes`]; says who will encrypt.
+pub(super) fn kernel_tls_bytes(
+    config: &BrokerConfig,
+    secured: &Listeners,
+    log: LogLine,
+) -> Option<u32> {
+    /// Shorter answers cost less as one record that is made here.
+    const BYTES: u32 = 64 << 10;
+    if secured.is_empty() || !config.wants_kernel_tls {
+        return None;
+    }
+    let probed = millrace_uring::sys::probe_kernel_tls();
+    log(match probed {
+        Ok(()) => "TLS: the kernel encrypts large fetches",
+        Err(_) => {
+            "TLS: the broker encrypts all fetches, as the kernel does not (its module is `tls`)"
+        }
+    });
+    probed.ok().map(|()| BYTES)
+}

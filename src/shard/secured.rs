@@ -3,7 +3,6 @@
 //! A plain connection has none, and is not looked at here. The channels that have something to do are on a
 //! list; they are run when the shard settles, so that nothing that they bring up waits for the next turn.
 
-use bytes::Bytes;
 use millrace_io::slab::Key;
 use millrace_io::{Chunk, Completion, ListenerId, Op, SocketId, Token};
 use millrace_replication::SecurityProtocol;
@@ -35,7 +34,7 @@ impl Shard {
         }
         let secured = self.setup.secured.get(number).and_then(Option::as_ref);
         let session = secured.ok_or(NotSecured)?.session(turn.now.wall).map_err(|_| NotSecured)?;
-        Ok(Some(Box::new(Channel::new(socket, session))))
+        Ok(Some(Box::new(Channel::new(socket, session).offloading(self.setup.kernel_tls_bytes))))
     }
 
     /// A connection that has to secure itself or to log in may speak.
@@ -105,8 +104,8 @@ impl Shard {
     }
 
     /// Says on a socket that no client has any more that nothing follows, and then closes it.
-    pub(super) fn part(&mut self, turn: &mut Turn, socket: SocketId, records: Bytes) {
-        turn.ops.push(Op::Send { socket, chunks: vec![Chunk::Bytes(records)] });
+    pub(super) fn part(&mut self, turn: &mut Turn, socket: SocketId, chunks: Vec<Chunk>) {
+        turn.ops.push(Op::Send { socket, chunks });
         let until = turn.now.mono.plus_ms(PARTING_MS_MAX);
         self.parting.insert(socket, until);
         self.deadlines.add(until, Due::Parting(socket));

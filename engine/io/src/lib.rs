@@ -34,6 +34,7 @@ mod op;
 pub mod slab;
 pub mod ticket;
 mod time;
+mod tls;
 mod work;
 
 pub use buffer::{BufferPool, PooledBuffer};
@@ -41,6 +42,7 @@ pub use completion::{CloseReason, Completion, Details, DirEntry, IoError, IoErro
 pub use file::{FileRef, OpenMode};
 pub use op::{Chunk, Op};
 pub use time::{Mono, Now, WallMs};
+pub use tls::{TlsKey, TlsStep};
 pub use work::{Computed, Work};
 
 /// Names one op to whoever emitted it; echoed in its completion, meaningless to the driver.

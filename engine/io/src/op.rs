@@ -319,6 +319,8 @@ pub enum Chunk {
         /// Bytes.
         length: u32,
     },
+    /// Only where the kernel was found to have TLS.
+    Tls(Box<crate::TlsStep>),
 }
 
 impl Chunk {
@@ -327,6 +329,7 @@ impl Chunk {
         match self {
             Self::Bytes(bytes) => bytes.len(),
             Self::File { length, .. } => *length as usize,
+            Self::Tls(step) => step.bytes(),
         }
     }
 

@@ -3,7 +3,7 @@
 use std::io::{self, IoSlice};
 use std::os::fd::{AsFd as _, BorrowedFd};
 
-use millrace_io::{Chunk, CloseReason};
+use millrace_io::{Chunk, CloseReason, TlsStep};
 
 use crate::counters::Counters;
 use crate::files::{SLOW_NS, handle};
@@ -37,6 +37,9 @@ pub(crate) enum Cork {
     Out,
     /// It is in.
     In,
+    /// It stays out, and sends are plain calls: the kernel encrypts them. It hands the last record to TCP when
+    /// there is room, which may be after the push.
+    Never,
 }
 
 /// Where a send stands after a step.
@@ -57,9 +60,9 @@ impl Sending {
         Self { chunks, index: 0, offset: 0, is_new: true }
     }
 
-    /// True if no range of a file is left to send.
+    /// True if nothing but bytes is left to send.
     pub(crate) fn is_bytes_only(&self) -> bool {
-        !self.chunks[self.index..].iter().any(|chunk| matches!(chunk, Chunk::File { .. }))
+        self.chunks[self.index..].iter().all(|chunk| matches!(chunk, Chunk::Bytes(_)))
     }
 
     /// The chunks left to send, and how much of the first of them was sent.
@@ -94,6 +97,7 @@ impl Sending {
             let sent = match chunk {
                 Chunk::Bytes(_) => self.send_bytes(socket, counters),
                 Chunk::File { .. } => self.send_file(socket, share, counters),
+                Chunk::Tls(step) => self.send_step(socket, step, counters),
             };
             match sent {
                 Ok(count) => {
@@ -112,7 +116,10 @@ impl Sending {
     /// Puts the cork in where bytes follow a range of a file, and out for bytes alone.
     fn set_cork(&self, socket: BorrowedFd<'_>, cork: &mut Cork, counters: &Counters) {
         let is_followed = |pair: &[Chunk]| matches!(pair, [Chunk::File { .. }, Chunk::Bytes(_)]);
-        let wanted = if self.chunks.windows(2).any(is_followed) {
+        let is_tls = |chunk: &Chunk| matches!(chunk, Chunk::Tls(_));
+        let wanted = if *cork == Cork::Never || self.chunks.iter().any(is_tls) {
+            Cork::Never
+        } else if self.chunks.windows(2).any(is_followed) {
             Cork::In
         } else if self.is_bytes_only() {
             Cork::Out
@@ -144,8 +151,11 @@ impl Sending {
         let mut count = 0;
         let mut offset = self.offset;
         for chunk in &self.chunks[self.index..] {
-            let Chunk::Bytes(bytes) = chunk else {
-                return (count, sys::More::Follows);
+            let bytes = match chunk {
+                Chunk::Bytes(bytes) => bytes,
+                Chunk::File { .. } => return (count, sys::More::Follows),
+                // A record ends before it.
+                Chunk::Tls(_) => break,
             };
             if count == parts.len() {
                 return (count, sys::More::Follows);
@@ -164,6 +174,21 @@ impl Sending {
         let sent = sys::send_vectored(socket, &parts[..count], more)?;
         counters.send_bytes.add(sent as u64);
         Ok(sent)
+    }
+
+    fn send_step(
+        &self,
+        socket: BorrowedFd<'_>,
+        step: &TlsStep,
+        counters: &Counters,
+    ) -> io::Result<usize> {
+        counters.other_calls.bump();
+        match step {
+            TlsStep::Key(key) => sys::set_tls_key(socket, key).map(|()| step.bytes()),
+            TlsStep::Record { kind, body } => {
+                sys::send_tls_record(socket, *kind, &body[self.offset..])
+            }
+        }
     }
 
     fn send_file(

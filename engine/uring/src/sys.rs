@@ -6,6 +6,7 @@
 mod poll;
 mod process;
 mod socket;
+mod tls;
 
 pub use poll::{Poller, Ready};
 pub use process::{
@@ -18,6 +19,8 @@ pub use socket::{
     sendfile, socket_error,
 };
 pub(crate) use socket::{addresses, push, set_cork};
+pub use tls::probe_kernel_tls;
+pub(crate) use tls::{send_tls_record, set_tls_key};
 
 use std::ffi::c_int;
 use std::io::{self, IoSlice};

@@ -245,7 +245,7 @@ impl Uring {
         let mut sending = Sending::new(chunks);
         sending.settle(0);
         let is_empty = sending.rest().0.is_empty();
-        if is_empty || !sending.is_bytes_only() || socket.cork == Cork::In {
+        if is_empty || !sending.is_bytes_only() || socket.cork != Cork::Out {
             socket.send = SendState::Direct(sending);
             self.enqueue(key);
             return;

@@ -9,6 +9,9 @@
 //!  Op::Send ─▶ outgoing ─▶ window (ranges of files are read) ─▶ records ─▶ Op::Send ─▶ Event::Sent
 //! ```
 //!
+//! Where the kernel has TLS, it gets the key with the first large range of a file, and from then on all that is to
+//! be sent as it is (`records/kernel.rs`).
+//!
 //! Invariants: one send is under way at a time; of what is to be sent at most [`WINDOW_BYTES`] lie here
 //! decrypted or encrypted, whatever the length of the answer; of what arrives at most a piece of the driver's
 //! and a record, and during the handshake [`ARRIVED_BYTES_MAX`] more.
@@ -19,6 +22,7 @@ use bytes::Bytes;
 use millrace_io::slab::{Key, Slab};
 use millrace_io::{BufferPool, Chunk, Computed, IoError, Op, PooledBuffer, SocketId, Token, Work};
 
+use crate::records::Records;
 use crate::session::{Failure, Phase, Session};
 
 /// So much of an answer is read, encrypted and sent at a time. Small enough to stay in a processor's cache
@@ -139,6 +143,8 @@ pub struct Channel {
     /// Records to send; `is_sending` while others are with the driver.
     records: Option<PooledBuffer>,
     is_sending: bool,
+    /// The shortest range of a file for which sending goes over to the kernel, bytes.
+    offload_bytes: Option<u32>,
     is_opened: bool,
     /// The peer's last record has come.
     is_closed: bool,
@@ -161,10 +167,18 @@ impl Channel {
             window: Vec::new(),
             records: None,
             is_sending: false,
+            offload_bytes: None,
             is_opened: false,
             is_closed: false,
             failure: None,
         }
+    }
+
+    /// The same, which has the kernel encrypt from the first range of a file on that has so many bytes.
+    #[must_use]
+    pub const fn offloading(mut self, bytes: Option<u32>) -> Self {
+        self.offload_bytes = bytes;
+        self
     }
 
     /// The channel to a server: this side speaks first, when [`Self::next`] is called.
@@ -177,13 +191,13 @@ impl Channel {
 
     /// What is to be sent before the socket is closed, so that the peer can tell the end from a cut; none where
     /// it would not get it.
-    pub fn part(mut self) -> Option<Bytes> {
+    pub fn part(mut self) -> Option<Vec<Chunk>> {
         if self.is_sending || self.failure.is_some() || !self.is_opened {
             return None;
         }
         let mut records = self.records.take().map(|records| records.to_vec()).unwrap_or_default();
         self.session.as_mut()?.part(&mut records).ok()?;
-        Some(Bytes::from(records))
+        Some([vec![Chunk::Bytes(records.into())], self.take_offloaded()].concat())
     }
 
     /// The session, once the handshake is over.
@@ -325,8 +339,12 @@ impl Channel {
             self.is_closed = false;
             return Some(Event::Closed);
         }
+        if self.maybe_offload() {
+            self.send(ops);
+        }
         self.seal(pool, names, ops);
-        if self.is_asked && !self.is_sending && self.records.is_none() && self.is_all_sealed() {
+        let is_out = !self.is_sending && self.records.is_none() && self.failure.is_none();
+        if self.is_asked && is_out && self.is_all_sealed() {
             self.is_asked = false;
             return Some(Event::Sent);
         }
@@ -431,6 +449,29 @@ impl Channel {
         self.outgoing.is_empty() && self.window.is_empty()
     }
 
+    /// Queues all that is to be sent for the kernel, if that encrypts it or is to from now on. True if it did.
+    fn maybe_offload(&mut self) -> bool {
+        let records = self.session.as_mut().and_then(Session::records);
+        let Some((records, least)) = records.zip(self.offload_bytes) else { return false };
+        let is_large = |it: &Chunk| matches!(it, Chunk::File { length, .. } if *length >= least);
+        let is_due = self.window.is_empty()
+            && !self.is_sending
+            && (records.is_offloaded() || self.outgoing.iter().any(is_large) && records.offload());
+        if is_due {
+            // The kernel would keep a record open for an empty one.
+            let mut chunks = self.outgoing.drain(..).filter(|chunk| !chunk.is_empty());
+            if let Err(error) = chunks.try_for_each(|chunk| records.pass(chunk)) {
+                self.failure = Some(Failure(error));
+            }
+        }
+        is_due
+    }
+
+    fn take_offloaded(&mut self) -> Vec<Chunk> {
+        let records = self.session.as_mut().and_then(Session::records);
+        records.map(Records::take_offloaded).unwrap_or_default()
+    }
+
     /// Encrypts the next piece of what is to be sent, once the last one is with the kernel.
     fn seal<M>(&mut self, pool: &BufferPool, names: &mut Names, ops: &mut Vec<Op<M>>) {
         if self.is_sending || self.is_all_sealed() {
@@ -469,6 +510,7 @@ impl Channel {
             let taken = chunk.len().min(room);
             room -= taken;
             match chunk {
+                Chunk::Tls(_) => unreachable!("what is above a channel knows nothing of TLS"),
                 Chunk::Bytes(mut bytes) => {
                     self.window.push(Ready::Bytes(bytes.split_to(taken)));
                     if !bytes.is_empty() {
@@ -489,13 +531,15 @@ impl Channel {
         }
     }
 
-    /// Gives the driver what is encrypted.
+    /// Gives the driver what is encrypted, and behind it what the kernel is to encrypt.
     fn send<M>(&mut self, ops: &mut Vec<Op<M>>) {
-        if !self.is_sending
-            && let Some(records) = self.records.take()
-        {
+        if self.is_sending {
+            return;
+        }
+        let sealed = self.records.take().map(|records| Chunk::Bytes(records.freeze()));
+        let chunks: Vec<Chunk> = sealed.into_iter().chain(self.take_offloaded()).collect();
+        if !chunks.is_empty() {
             self.is_sending = true;
-            let chunks = vec![Chunk::Bytes(records.freeze())];
             ops.push(Op::Send { socket: self.socket, chunks });
         }
     }

@@ -32,6 +32,7 @@ pub use certificate::{Certificate, CertificateError};
 pub use channel::{Channel, Ended, Event, Names};
 pub use clock::Clock;
 pub use connector::{Connector, HostCheck};
+pub use records::KernelSealer;
 pub use rules::{RuleError, Rules};
 pub use rustls::{ClientConnection, StreamOwned};
 pub use session::{Failure, Phase, Session};

@@ -11,6 +11,9 @@
 //!
 //! Invariants: no number is used twice under a key; a record that is not as it should be ends the connection.
 
+mod kernel;
+
+use millrace_io::TlsStep;
 use ring::aead::{
     AES_128_GCM, AES_256_GCM, Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce, UnboundKey,
 };
@@ -21,6 +24,8 @@ use rustls::{
     AlertDescription, ConnectionTrafficSecrets, Error, ExtractedSecrets, PeerMisbehaved,
     ProtocolVersion,
 };
+
+pub use kernel::KernelSealer;
 
 const HEADER_BYTES: usize = 5;
 const NUMBER_BYTES: usize = 8;
@@ -47,6 +52,8 @@ const KEY_UPDATES_MAX: u32 = 32;
 pub(crate) struct Records {
     connection: Keys,
     sending: Half,
+    /// Once the kernel sends.
+    offload: Option<kernel::Offload>,
     receiving: Half,
     key_updates: u32,
     /// The peer has said that it sends no more.
@@ -81,6 +88,8 @@ impl Keys {
 /// One direction.
 struct Half {
     key: LessSafeKey,
+    /// Its bytes, if it is one that kernels take.
+    aes_key: Option<Vec<u8>>,
     iv: [u8; NONCE_LEN],
     number: u64,
     form: Form,
@@ -109,10 +118,11 @@ impl Half {
             }
             _ => return Err(Error::General("a cipher that is not known".to_owned())),
         };
+        let aes_key = (form == Form::Tls12Aes).then(|| key.as_ref().to_vec());
         let form = if is_old { form } else { Form::Tls13 };
         let key = UnboundKey::new(algorithm, key.as_ref()).map_err(|_| Error::EncryptError)?;
         let iv = *iv.as_ref().first_chunk().ok_or(Error::EncryptError)?;
-        Ok(Self { key: LessSafeKey::new(key), iv, number, form })
+        Ok(Self { key: LessSafeKey::new(key), aes_key, iv, number, form })
     }
 
     /// The IV with the record's number in it.
@@ -227,6 +237,7 @@ impl Records {
             sending: Half::new(version, tx)?,
             receiving: Half::new(version, rx)?,
             connection,
+            offload: None,
             key_updates: 0,
             is_closed: false,
         })
@@ -237,7 +248,7 @@ impl Records {
         self.is_closed
     }
 
-    /// See [`crate::Session::take`]. After an error the alert is in `out`.
+    /// See [`crate::Session::take`]. After an error the alert is in `out`, unless the kernel sends.
     #[expect(clippy::wildcard_enum_match_arm, reason = "a library's enum, which may grow")]
     pub(crate) fn take(
         &mut self,
@@ -271,7 +282,7 @@ impl Records {
                 Error::AlertReceived(_) => return result,
                 _ => AlertDescription::UnexpectedMessage,
             };
-            self.sending.seal(ALERT, &[2, alert.into()], out)?;
+            self.emit(ALERT, &[2, alert.into()], out)?;
         }
         incoming.drain(..taken);
         result
@@ -322,7 +333,7 @@ impl Records {
     /// Appends the record that says that nothing follows.
     pub(crate) fn part(&mut self, out: &mut Vec<u8>) -> Result<(), Error> {
         const WARNING: u8 = 1;
-        self.sending.seal(ALERT, &[WARNING, CLOSE_NOTIFY], out)
+        self.emit(ALERT, &[WARNING, CLOSE_NOTIFY], out)
     }
 
     /// Tells the peer that what follows has another key, and takes it.
@@ -330,9 +341,19 @@ impl Records {
         if self.sending.form != Form::Tls13 {
             return Err(Error::EncryptError);
         }
-        self.sending.seal(HANDSHAKE, &[&KEY_UPDATE[..], &[0]].concat(), out)?;
+        self.emit(HANDSHAKE, &[&KEY_UPDATE[..], &[0]].concat(), out)?;
         let secrets = self.connection.next_to_send()?;
         self.sending = Half::new(ProtocolVersion::TLSv1_3, secrets)?;
+        if let Some(offload) = &mut self.offload {
+            offload.push(TlsStep::Key(self.sending.for_kernel().ok_or(Error::EncryptError)?));
+        }
+        Ok(())
+    }
+
+    /// Appends one record, or queues it for the kernel.
+    fn emit(&mut self, kind: u8, plain: &[u8], out: &mut Vec<u8>) -> Result<(), Error> {
+        let Some(offload) = &mut self.offload else { return self.sending.seal(kind, plain, out) };
+        offload.push(TlsStep::Record { kind, body: plain.to_vec().into() });
         Ok(())
     }
 
@@ -342,7 +363,7 @@ impl Records {
             if self.sending.number >= RECORDS_MAX {
                 self.renew_key(out)?;
             }
-            self.sending.seal(DATA, part, out)?;
+            self.emit(DATA, part, out)?;
         }
         Ok(())
     }

@@ -196,6 +196,11 @@ impl Session {
         }
     }
 
+    /// Its records, from the end of the handshake until it fails.
+    pub(crate) fn records(&mut self) -> Option<&mut Records> {
+        if let Stage::Records(both) = &mut self.stage { Some(both) } else { None }
+    }
+
     /// Says at the end of `records` that nothing follows, once the handshake is over.
     pub(crate) fn part(&mut self, records: &mut Vec<u8>) -> Result<(), Failure> {
         match &mut self.stage {

@@ -10,7 +10,7 @@ use millrace_io::{
 };
 use millrace_net::Connection;
 use millrace_tls::keystore::{Passwords, read_key, read_trusted};
-use millrace_tls::{Acceptor, Channel, ClientAuth, Clock, Event, Names, Settings};
+use millrace_tls::{Acceptor, Channel, ClientAuth, Clock, Event, KernelSealer, Names, Settings};
 use rustls::{ClientConfig, ClientConnection, RootCertStore};
 
 /// 2027-06-01.
@@ -34,8 +34,12 @@ fn client() -> ClientConnection {
 }
 
 fn channel() -> Channel {
+    channel_of("TLSv1.3", &[])
+}
+
+fn channel_of(version: &str, suites: &[&str]) -> Channel {
     let material = read_key(include_bytes!("../testdata/all.pem"), Passwords::default());
-    let settings = Settings::new(&["TLSv1.3"], &[]).expect("it is served");
+    let settings = Settings::new(&[version], suites).expect("it is served");
     let acceptor =
         Acceptor::new(&material.expect("a key"), &[], ClientAuth::None, &settings, &Clock::at(NOW));
     Channel::new(SOCKET, acceptor.expect("an acceptor").session().expect("a session"))
@@ -46,6 +50,7 @@ struct Played {
     pool: BufferPool,
     names: Names,
     channel: Channel,
+    kernel: KernelSealer,
     connection: Connection,
     client: ClientConnection,
     /// What every file holds.
@@ -62,10 +67,15 @@ struct Played {
 
 impl Played {
     fn new() -> Self {
+        Self::with(channel())
+    }
+
+    fn with(channel: Channel) -> Self {
         let mut played = Self {
             pool: BufferPool::new(1 << 24),
             names: Names::new(OWNER),
-            channel: channel(),
+            channel,
+            kernel: KernelSealer::default(),
             connection: Connection::new(SOCKET, 100 << 20),
             client: client(),
             file: (0..3_000_000_u32).map(|index| (index % 253) as u8).collect::<Vec<_>>().into(),
@@ -126,7 +136,14 @@ impl Played {
             Op::Send { chunks, .. } => {
                 self.sends.push(chunks.iter().map(Chunk::len).sum());
                 for chunk in chunks {
-                    let Chunk::Bytes(bytes) = chunk else { panic!("a file would go out in plain") };
+                    let bytes = match chunk {
+                        Chunk::Bytes(bytes) => self.kernel.data(bytes),
+                        Chunk::Tls(step) => self.kernel.step(&step),
+                        Chunk::File { position, length, .. } => {
+                            let from = usize::try_from(position).expect("it is small");
+                            self.kernel.data(self.file.slice(from..from + length as usize))
+                        }
+                    };
                     let mut records = &bytes[..];
                     while !records.is_empty() {
                         self.client.read_tls(&mut records).expect("it reads");
@@ -298,4 +315,27 @@ fn what_is_no_handshake_is_told_and_answered_with_an_alert() {
     played.channel.on_sent();
     played.run(Vec::new());
     assert!(played.end.is_some_and(|end| end.contains("security.protocol")));
+}
+
+#[test]
+fn a_kernel_with_tls_takes_over_at_the_first_large_answer_and_is_given_each_new_key() {
+    for (version, suites, is_taken) in [
+        ("TLSv1.3", &["TLS_AES_128_GCM_SHA256"][..], true),
+        ("TLSv1.3", &["TLS_AES_256_GCM_SHA384"], true),
+        ("TLSv1.3", &["TLS_CHACHA20_POLY1305_SHA256"], false),
+        ("TLSv1.2", &[], true),
+    ] {
+        let mut played = Played::with(channel_of(version, suites).offloading(Some(1000)));
+        played.deliver(1 << 20);
+        for length in [10, 1_000_000, 20, 1_000_000] {
+            let file = Chunk::File { file: FileRef::new(1, Arc::new(())), position: 0, length };
+            let (slot, pool) = (played.connection.expect_reply(), played.pool.clone());
+            played.connection.reply(slot, vec![file]);
+            played.connected(|connection, ops| assert!(connection.flush(&pool, ops)));
+            assert!(std::mem::take(&mut played.received) == played.file[..length as usize]);
+            assert_eq!(played.client.refresh_traffic_keys().is_ok(), version == "TLSv1.3");
+            played.deliver(1 << 20);
+        }
+        assert_eq!(played.sends.contains(&1_000_000), is_taken, "{suites:?}: {:?}", played.sends);
+    }
 }

@@ -458,6 +458,8 @@ pub const BROKER: &[ConfigKey] = keys! {
         "Shards, one thread each; 0 is one for each CPU that the process may use but one.";
     "millrace.small.request.max.bytes" Int Some("4194304"), AtLeast(65536), ReadOnly, Used,
         "Largest request other than Produce, bytes; a larger one ends its connection.";
+    "millrace.tls.kernel" Boolean Some("true"), Any, ReadOnly, Used,
+        "Whether a kernel that has TLS encrypts large fetches, so that they leave by sendfile.";
     "millrace.validation" String Some("header"), OneOf(&["header", "full"]), ClusterWide, Used,
         "How far a batch is opened before it is stored: its header, or every record.";
     "millrace.wal.bytes" Int Some("67108864"), Between(0, 1_073_741_824), ReadOnly, Used,

@@ -111,6 +111,7 @@ impl Machine {
         setup.wal_bytes = self.wal_bytes;
         if self.world.is_veiled() {
             setup::secure(&mut setup);
+            setup.kernel_tls_bytes = (self.lives % 2 == 1).then_some(200);
         }
         let setup: Arc<Setup> = Arc::new(setup);
         let seed = self.rng.word();

@@ -81,6 +81,7 @@ pub fn setup(
         metadata_home: None,
         endpoints: Vec::new(),
         secured: Vec::new(),
+        kernel_tls_bytes: None,
         secured_controllers: None,
         delegation: None,
         token_keys: Vec::new(),

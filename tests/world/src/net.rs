@@ -70,6 +70,7 @@ pub(crate) struct Socket {
     pub(crate) mode: Mode,
     /// What is still to be sent; `None` if no send is pending.
     pub(crate) sending: Option<VecDeque<Chunk>>,
+    pub(crate) sealer: Box<millrace_tls::KernelSealer>,
     /// Bytes in completions that the shard has not seen yet.
     pub(crate) taken_bytes: usize,
     /// The shard was told, or is about to be told, that the connection ended.

@@ -27,6 +27,7 @@ impl<M> World<M> {
                     match chunk {
                         Chunk::Bytes(bytes) if self.is_veiled => trace.number(bytes.len() as u64),
                         Chunk::Bytes(bytes) => trace.bytes(bytes),
+                        Chunk::Tls(step) => trace.number(step.bytes() as u64),
                         Chunk::File { position, length, .. } => {
                             trace.number(*position);
                             trace.number(u64::from(*length));

@@ -253,7 +253,15 @@ impl<M> World<M> {
             let there = chunk.len().min(room).min(64 * 1024);
             let length = if self.rng.chance(600) { there } else { 1 + self.rng.index(there) };
             let piece = match chunk {
-                Chunk::Bytes(bytes) => bytes.split_to(length),
+                Chunk::Bytes(bytes) => socket.sealer.data(bytes.split_to(length)),
+                Chunk::Tls(step) => {
+                    let record = socket.sealer.step(step);
+                    chunks.pop_front();
+                    if record.is_empty() {
+                        continue;
+                    }
+                    record
+                }
                 Chunk::File { file, position, length: left } => {
                     if reads_break || self.rng.chance(self.faults.read_error) {
                         self.break_server(client, CloseReason::Error(EIO));
@@ -268,10 +276,10 @@ impl<M> World<M> {
                     }
                     *position += length as u64;
                     *left -= u32::try_from(length).expect("part of a u32");
-                    Bytes::copy_from_slice(bytes)
+                    socket.sealer.data(Bytes::copy_from_slice(bytes))
                 }
             };
-            link.to_client.wire_bytes += length;
+            link.to_client.wire_bytes += piece.len();
             let delay = self.net_delay();
             let Some(link) = self.net.links.get_mut(&client) else { return };
             let at = (self.time + delay).max(link.to_client.until);
@@ -382,6 +390,7 @@ impl<M> World<M> {
                 shard,
                 id,
                 mode: Mode::Stopped,
+                sealer: Box::default(),
                 sending: None,
                 taken_bytes: 0,
                 told_closed: false,

@@ -68,12 +68,14 @@ impl Secured {
         stream.set_read_timeout(Some(Duration::from_mins(1)))?;
         stream.set_nodelay(true)?;
         let mut secured = Self(StreamOwned::new(tls, stream));
-        secured.0.flush()?;
+        // A flush would go through the whole handshake.
+        secured.0.conn.write_tls(&mut secured.0.sock)?;
         Ok(secured)
     }
 
     fn shake_hands(mut self) -> std::io::Result<Self> {
         while self.0.conn.is_handshaking() {
+            std::thread::yield_now();
             self.0.conn.complete_io(&mut self.0.sock)?;
         }
         Ok(self)
@@ -129,8 +131,8 @@ fn broker(dir: &Path, keystore: &Path, backend: &str) -> Broker {
 
 fn broker_with(dir: &Path, keystore: &Path, backend: &str, more: &[&str]) -> Broker {
     let location = format!("ssl.keystore.location={}", keystore.display());
-    let mut arguments = vec!["--io-backend", backend, "--shards", "2"];
-    for setting in ["ssl.keystore.type=PEM", &location].iter().chain(more) {
+    let mut arguments = vec!["--io-backend", backend];
+    for setting in ["millrace.shards=2", "ssl.keystore.type=PEM", &location].iter().chain(more) {
         arguments.extend(["--set", setting]);
     }
     Broker::start(&dir.join("data"), &arguments)
@@ -329,13 +331,13 @@ fn step_back() {
     let _ = std::process::Command::new("renice").args(["-n", "19", "-p", &id]).output();
 }
 
-/// One small record after the other, each due five milliseconds after the last one, until `is_over`: how long each took
+/// One small record after the other, each due a millisecond after the last one, until `is_over`: how long each took
 /// from when it was due, and the 99th of a hundred of them.
 fn slow_ones(client: &mut Secured, is_over: impl Fn(usize) -> bool) -> Duration {
     let request = produce_request("t", 0, batch(ProducerStamp::default(), [[7; 100]]));
     let (began, mut took) = (Instant::now(), Vec::new());
     while !is_over(took.len()) {
-        let due = began + Duration::from_millis(5 * took.len() as u64);
+        let due = began + Duration::from_millis(took.len() as u64);
         std::thread::sleep(due.saturating_duration_since(Instant::now()));
         let answer = client.ask(&request, PRODUCE_VERSION).expect("served all the while");
         assert_eq!(answer.responses[0].partition_responses[0].error_code, 0);
@@ -363,16 +365,21 @@ fn clients_that_come_back_at_once_are_let_in_and_hold_up_nobody() {
         let settings = [
             "listener.security.protocol.map=PLAINTEXT:SASL_SSL",
             "sasl.enabled.mechanisms=PLAIN",
+            "millrace.shards=0",
             "listener.name.plaintext.plain.sasl.jaas.config=\
              org.apache.kafka.common.security.plain.PlainLoginModule required user_admin=admin;",
         ];
         let broker = broker_with(dir.path(), &keystore, backend, &settings);
-        let come = || Secured::begin(broker.address, &connector).expect("the kernel takes it");
+        let come = || {
+            std::thread::yield_now();
+            Secured::begin(broker.address, &connector).expect("the kernel takes it")
+        };
         let stay =
             |client: Secured| client.shake_hands().and_then(Secured::log_in).expect("let in");
         let mut there = stay(come());
         there.create_topic();
         slow_ones(&mut there, |count| count == LEAST);
+        let mut ratios = Vec::new();
         for round in 0..rounds {
             let (before, began) = (broker.cpu(), Instant::now());
             let beside = std::thread::scope(|scope| {
@@ -392,12 +399,15 @@ fn clients_that_come_back_at_once_are_let_in_and_hold_up_nobody() {
                 slow_ones(&mut there, is_over)
             });
             let (took, cpu) = (began.elapsed(), broker.cpu().saturating_sub(before));
-            let alone = slow_ones(&mut there, |count| count >= LEAST.max(returning / 2));
+            let alone = slow_ones(&mut there, |count| count as u128 >= took.as_millis());
+            ratios.push(beside.div_duration_f64(alone));
             println!(
                 "{backend}, round {round}: {returning} clients in {took:?}, {cpu:?} of CPU; \
                  p99 beside them {beside:?}, alone {alone:?}"
             );
         }
+        ratios.sort_by(f64::total_cmp);
+        println!("{backend}: p99 beside over alone {:.2}, of {ratios:.2?}", ratios[rounds / 2]);
         assert!(broker.stop());
     }
 }

@@ -234,6 +234,10 @@ impl Shared {
             let Some(job) = queue.jobs.pop_front() else { continue };
             drop(queue);
             let is_starved = self.run_job(lane, job);
+            if lane == Lane::Aside {
+                // A shard on this CPU waits for one handshake, and not for all that fit into a time slice.
+                files::give_way();
+            }
             queue = self.lock();
             if is_starved && lane == Lane::Idle {
                 queue.starved_until = Mono(sys::mono().0 + STARVED_FOR_NS);

@@ -286,6 +286,7 @@ fn a_batch_that_lies_about_its_records_stops_nobody_elses_compaction() {
     connection.create_topic("good", 1, &[("cleanup.policy", "compact")]);
     assert_eq!(connection.produce("good", 0, lying()).expect("told").error_code, INVALID_RECORD);
     assert_eq!(connection.produce("spoiled", 0, lying()).expect("told").error_code, 0);
+    let before = broker.memory_bytes();
     let eager = [
         ("cleanup.policy", Some("compact")),
         ("segment.ms", Some("1")),
@@ -312,8 +313,10 @@ fn a_batch_that_lies_about_its_records_stops_nobody_elses_compaction() {
     });
     let first = put("good");
     wait_until("the other one is compacted all the same", || put("good") > first + 1);
+    let grown = broker.memory_bytes().saturating_sub(before);
+    assert!(broker.is_up() && grown < 256 << 20, "{grown} bytes");
     let peak = broker.peak_bytes();
-    assert!(broker.is_up() && peak < 512 << 20, "{peak} bytes");
+    assert!(peak < 512 << 20, "{peak} bytes at the peak");
 }
 
 #[test]

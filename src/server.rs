@@ -86,11 +86,11 @@ impl Server {
         let wanted = addresses::wanted(&config, shards)?;
         addresses::check(&wanted, log)?;
         check_hosts(&config)?;
+        raise_open_files(log);
         let secured = Arc::new(keystores::secure(&config, wall(), log)?);
         let (token_keys, keepers) = token_keys::fetch_all(&config, log)?;
         let token_keys = Arc::new(token_keys);
         let (folders, locks) = Folders::lock(&loaded, machine, log)?;
-        raise_open_files(log);
         folders.probe(log);
         let ready: Arc<OnceLock<Result<Bound, String>>> = Arc::default();
         let barrier = Arc::new(Barrier::new(usize::from(shards) + 1));
@@ -304,14 +304,20 @@ fn driver_config(loaded: &Loaded, shards: u16, machine: &Machine) -> DriverConfi
 
 /// A partition holds a file open and a connection a socket: says so where there can be few.
 fn raise_open_files(log: LogLine) {
-    match sys::raise_open_files() {
-        Ok(files) if files < OPEN_FILES_WARN => log(&format!(
+    let files = match sys::raise_open_files() {
+        Ok(files) => files,
+        Err(error) => {
+            return log(&format!("warning: the limit of open files stays as it is: {error}"));
+        }
+    };
+    if files < OPEN_FILES_WARN {
+        log(&format!(
             "warning: this process may open {files} files, one for each partition and each \
              connection and some to spare; raise the limit (ulimit -Hn, LimitNOFILE)"
-        )),
-        Ok(_) => {}
-        Err(error) => log(&format!("warning: the limit of open files stays as it is: {error}")),
+        ));
     }
+    // Without it the kernel makes room later.
+    let _reserved = sys::reserve_descriptors(u16::try_from(files).unwrap_or(u16::MAX));
 }
 
 /// Hosts that have no address have no limit, and nobody would see.

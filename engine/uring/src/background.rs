@@ -212,7 +212,8 @@ impl Shared {
         // Without the permission to stand back it works all the same.
         match lane {
             Lane::Idle => drop(sys::become_idle().or_else(|_| sys::be_nice(NICENESS))),
-            Lane::Nice | Lane::Aside => drop(sys::be_nice(NICENESS)),
+            Lane::Nice => drop(sys::be_nice(NICENESS)),
+            Lane::Aside => drop(sys::be_patient(NICENESS).or_else(|_| sys::be_nice(NICENESS))),
         }
         let mut queue = self.lock();
         loop {

@@ -10,10 +10,10 @@ mod tls;
 
 pub use poll::{Poller, Ready};
 pub use process::{
-    Usage, allowed_cpus, block_stop_signals, ignore_broken_pipes, pin_thread, process_cpu_ns,
-    resident_bytes, usage, wait_stop_signal,
+    Halt, Usage, allowed_cpus, become_idle, block_stop_signals, halt, ignore_broken_pipes,
+    pin_thread, process_cpu_ns, resident_bytes, usage, wait_stop_signal,
 };
-pub(crate) use process::{be_nice, become_idle, thread_cpu_ns};
+pub(crate) use process::{be_nice, be_patient, thread_cpu_ns};
 pub use socket::{
     More, accept, listen, no_delay_everywhere, receive_append, receive_discard, send_vectored,
     sendfile, socket_error,
@@ -219,6 +219,18 @@ pub fn raise_open_files() -> io::Result<u64> {
     Ok(limit.rlim_cur)
 }
 
+/// Has the kernel make room for so many descriptors now, while the process has one thread. Later, whoever gets the
+/// 64th, the 128th and so on would wait until every processor has been through the scheduler: tens of milliseconds.
+///
+/// - `count`: at most what the process may have open.
+pub fn reserve_descriptors(count: u16) -> io::Result<()> {
+    let any = event()?;
+    // SAFETY: a call without pointers on a descriptor that is open.
+    let last =
+        unsafe { libc::fcntl(any.as_raw_fd(), libc::F_DUPFD_CLOEXEC, c_int::from(count) - 1) };
+    check_int(last).map(owned).map(drop)
+}
+
 /// Locks a whole file for writing, for as long as it stays open, against other processes and other
 /// openings of it. False where somebody else has it. The lock is of the kind that Java's
 /// `FileChannel.lock` takes, so Apache Kafka and this process see each other's.
@@ -305,6 +317,8 @@ pub struct FsInfo {
     pub bytes_total: u64,
     /// What an ordinary user may still write, bytes.
     pub bytes_free: u64,
+    /// Files that can still be made; none where the filesystem has no fixed number of them.
+    pub files_free: Option<u64>,
     /// Nothing can be written there: it was mounted so, or the kernel has found it damaged.
     pub is_read_only: bool,
 }
@@ -328,6 +342,7 @@ pub fn fs_info(fd: BorrowedFd<'_>) -> io::Result<FsInfo> {
         kind,
         bytes_total: info.f_blocks.saturating_mul(block),
         bytes_free: info.f_bavail.saturating_mul(block),
+        files_free: (info.f_files > 0).then_some(info.f_ffree),
         is_read_only: is_read_only(fd)?,
     })
 }

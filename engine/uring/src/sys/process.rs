@@ -37,9 +37,32 @@ pub(crate) fn be_nice(niceness: i32) -> io::Result<()> {
     check_int(unsafe { libc::setpriority(libc::PRIO_PROCESS, 0, niceness) }).map(drop)
 }
 
+/// As [`be_nice`], and a thread that wakes takes this one's CPU at once and not at the end of its time slice: of two
+/// threads that with the shorter slices may do so (Linux 6.12; older kernels pass the length over). The thread's share
+/// of a busy CPU stays what it is.
+///
+/// Source: sched_setattr(2), and Documentation/scheduler/sched-eevdf.rst of the kernel.
+pub(crate) fn be_patient(niceness: i32) -> io::Result<()> {
+    /// Several times what others have, ns.
+    const SLICE_NS: u64 = 20_000_000;
+    let attributes = libc::sched_attr {
+        size: u32::try_from(size_of::<libc::sched_attr>()).expect("a few bytes"),
+        sched_policy: libc::SCHED_OTHER.cast_unsigned(),
+        sched_flags: 0,
+        sched_nice: niceness,
+        sched_priority: 0,
+        sched_runtime: SLICE_NS,
+        sched_deadline: 0,
+        sched_period: 0,
+    };
+    // SAFETY: `attributes` is valid for the length of the call and says how long it is; 0 is the calling thread.
+    let answer = unsafe { libc::syscall(libc::SYS_sched_setattr, 0, &raw const attributes, 0) };
+    if answer == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
+}
+
 /// Lets the calling thread run only where no other wants to, and its reads come behind those of
 /// others, as far as the device's scheduler minds. It cannot be taken back without privileges.
-pub(crate) fn become_idle() -> io::Result<()> {
+pub fn become_idle() -> io::Result<()> {
     let param = libc::sched_param { sched_priority: 0 };
     // SAFETY: `param` is valid for the length of the call; 0 is the calling thread.
     check_int(unsafe { libc::sched_setscheduler(0, libc::SCHED_IDLE, &raw const param) })?;
@@ -117,6 +140,22 @@ pub fn resident_bytes() -> u64 {
     // SAFETY: no memory is passed.
     let page_bytes = unsafe { libc::sysconf(libc::_SC_PAGESIZE) };
     pages.unwrap_or(0) * u64::try_from(page_bytes).unwrap_or(4096)
+}
+
+/// Whether a process is to stand still.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Halt {
+    /// SIGSTOP.
+    Begin,
+    /// SIGCONT.
+    End,
+}
+
+/// Has a child of this process stand still, or go on.
+pub fn halt(child: &std::process::Child, halt: Halt) -> io::Result<()> {
+    let signal = if halt == Halt::Begin { libc::SIGSTOP } else { libc::SIGCONT };
+    // SAFETY: a call without pointers.
+    check_int(unsafe { libc::kill(child.id().cast_signed(), signal) }).map(drop)
 }
 
 fn stop_signals() -> libc::sigset_t {

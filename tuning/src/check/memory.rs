@@ -118,8 +118,8 @@ fn supply(host: &Host, total: u64, findings: &mut Vec<Finding>) {
     };
     const HUGE: Wish = Wish {
         name: "huge pages",
-        wanted: "madvise or always",
-        why: "the broker's memory is touched in larger pieces, at a fraction of the cost",
+        wanted: "madvise or never",
+        why: "the broker takes twice the memory with them, and is no faster",
         who: Who::Root,
     };
     const REPORTING: Wish = Wish {
@@ -136,7 +136,7 @@ fn supply(host: &Host, total: u64, findings: &mut Vec<Finding>) {
     }
     const HUGE_PAGES: &str = "/sys/kernel/mm/transparent_hugepage/enabled";
     if let Some(chosen) = host.choice(HUGE_PAGES) {
-        let grade = if chosen == "never" { Grade::Advice } else { Grade::Good };
+        let grade = if chosen == "always" { Grade::Advice } else { Grade::Good };
         // The kernel keeps more pages free where there are to be large ones.
         let change = Change::file(HUGE_PAGES, "madvise").beside("vm.min_free_kbytes");
         findings.push(HUGE.found(chosen, grade, vec![change]));

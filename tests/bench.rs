@@ -4,24 +4,28 @@
 #![allow(clippy::disallowed_types, clippy::disallowed_methods, reason = "files of reports")]
 
 use std::path::Path;
-use std::process::Command;
 use std::str::FromStr;
+use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
-use std::time::{Duration, Instant};
 
 use millrace_bench::compare::Rounds;
+use millrace_bench::html::versus_page;
 use millrace_bench::report::{Figures, Report, figures_table, read_json, write_json};
+use millrace_bench::run::fault::{Fault, Happened, Own};
 use millrace_bench::run::found::Found;
+use millrace_bench::run::interval_log::IntervalLog;
 use millrace_bench::run::schedule::Step;
 use millrace_bench::run::setup::{Pace, Plan};
 use millrace_bench::run::trace::Trace;
 use millrace_bench::run::{Progress, Target, run, text};
 use millrace_bench::server::{Place, Server, Spec};
 use millrace_bench::suites::{
-    CompactionOptions, GROUP_LOAD_SETTINGS, GroupLoadOptions, ReplicasOptions, ShardsOptions,
-    Suite, SyncedOptions, TransactionsOptions, compaction_beside, compaction_figures,
-    compaction_quiet, failover, group_load, replicas, shards, synced, transactions,
+    CompactionOptions, GROUP_LOAD_SETTINGS, GroupLoadOptions, ReplicasOptions, ReturningOptions,
+    ShardsOptions, Suite, SyncedOptions, TransactionsOptions, compaction_beside,
+    compaction_figures, compaction_quiet, failover, group_load, replicas, returning, shards,
+    synced, transactions,
 };
+use millrace_bench::versus::{Compared, Load, Side};
 
 fn broker(set: &[&str]) -> Spec {
     Spec::Millrace {
@@ -219,36 +223,70 @@ fn a_load_in_transactions_is_committed_and_read_whole() {
 
 #[test]
 fn a_broker_that_a_signal_stops_for_100_ms_shows_in_all_that_was_due_meanwhile() {
-    const RATE: f64 = 1_000.0;
-    let dir = tempfile::tempdir().unwrap();
-    let server = Server::start(&broker(&[]), &place(dir.path())).unwrap();
-    let signal = |name: &str| {
-        let pid = server.pid().to_string();
-        assert!(Command::new("kill").args([name, &pid]).status().unwrap().success());
-    };
-    let plan = Plan {
-        pace: open(RATE),
-        warmup_s: 0.0,
-        duration_s: 5.0,
-        linger_ms: 0.0,
-        ..Plan::default()
-    };
-    let mut stood = None;
-    let found = load(&server, &plan, |_| {
-        // The first second is told when the third is over.
-        if stood.is_none() {
-            signal("-STOP");
-            let begun = Instant::now();
-            std::thread::sleep(Duration::from_millis(100));
-            stood = Some(begun.elapsed());
-            signal("-CONT");
-        }
-    });
-    let (stood_ms, says) = (stood.unwrap().as_secs_f64() * 1e3, text::report(&found));
-    // A record is due each ms, and 5 of 5,000 are slower than the 99.9th percentile. Other work on the machine makes
+    let found = beside(Fault::Halt { ms: 100 }, |_| {});
+    assert_eq!(happened(&found), [Happened::Halted, Happened::GoesOn]);
+    // A record is due each ms, and 3 of 3,000 are slower than the 99.9th percentile. Other work on the machine makes
     // it only longer.
-    assert!(found.publish.max / 1e3 >= stood_ms - 1.5, "{stood_ms} ms: {says}");
-    assert!(found.publish.p999 / 1e3 >= stood_ms - 6.5, "{stood_ms} ms: {says}");
+    let says = text::report(&found);
+    assert!(found.publish.max / 1e3 >= 98.0 && found.publish.p999 / 1e3 >= 94.0, "{says}");
+}
+
+/// A run of 3 s on a broker of its own, to which something is done. Nothing acknowledged is lost by it.
+fn beside(fault: Fault, on_second: impl FnMut(Progress<'_>)) -> Found {
+    let dir = tempfile::tempdir().expect("a folder");
+    let server = Server::start(&broker(&[]), &place(dir.path())).expect("a broker");
+    let bootstrap = server.addr().to_string();
+    let mut target = Target { bootstrap, ..Target::default() };
+    let (pace, fault, stop) = (open(1_000.0), Some(fault), AtomicBool::new(false));
+    let plan =
+        Plan { pace, warmup_s: 0.0, duration_s: 3.0, linger_ms: 0.0, fault, ..Plan::default() };
+    assert!(run(&target, &plan, &stop, |_| {}).is_err(), "not to one that is known by its address");
+    target.own = Some(Arc::new(Own::new(server)));
+    let found = run(&target, &plan, &stop, on_second).expect("a run");
+    assert!(found.integrity.is_whole() && found.integrity.checked > 0, "{}", text::report(&found));
+    found
+}
+
+fn happened(found: &Found) -> Vec<Happened> {
+    found.events.iter().map(|event| event.what).collect()
+}
+
+#[test]
+fn a_broker_that_is_killed_in_a_run_comes_back_and_the_page_marks_it() {
+    let found = beside(Fault::Kill, |_| {});
+    assert_eq!(happened(&found)[..2], [Happened::Killed, Happened::Answers]);
+    let load = Load { name: "crash".to_owned(), why: String::new(), plan: found.plan.clone() };
+    let side = Side { name: "it".to_owned(), runs: vec![found], acks: None, lacks: None };
+    let page = versus_page(&[Compared { load, sides: vec![side], raw_cpu_s_per_gb: Some(0.5) }]);
+    assert!(page.contains("it is killed") && page.contains("raw limit"), "{page}");
+}
+
+#[test]
+fn logs_leave_the_page_cache_and_each_second_goes_to_the_interval_log() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("latency.hlog");
+    let mut log = IntervalLog::create(&path).unwrap();
+    let found = beside(Fault::Cold, |progress| log.take(progress));
+    log.finish().unwrap();
+    assert_eq!(happened(&found), [Happened::Evicted]);
+    let text = std::fs::read_to_string(path).unwrap();
+    let lines = |front: &str| {
+        text.lines().filter(|it| it.starts_with(front) && it.contains(",HIST")).count()
+    };
+    assert_eq!(
+        (lines(""), lines("Tag=end-to-end,")),
+        (2 * found.seconds.len(), found.seconds.len())
+    );
+    assert_eq!(text.matches("#[StartTime").count(), 1, "{text}");
+}
+
+#[test]
+fn clients_that_come_back_are_measured_beside_one_that_is_there() {
+    let dir = tempfile::tempdir().unwrap();
+    let options = ReturningOptions { clients: 7, rounds: 1 };
+    let figures = returning(&[broker(&[])], options, &place(dir.path())).unwrap();
+    assert!(cell::<f64>(&figures, 0, "CPU-ms each") > 0.0);
+    assert_told(&Report { tables: vec![figures], ..Report::default() }, dir.path());
 }
 
 #[test]

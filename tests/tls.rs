@@ -13,7 +13,7 @@ mod support;
 use std::io::{Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
 use std::path::Path;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use millrace_engine::ProducerStamp;
 use millrace_io::WallMs;
@@ -33,7 +33,7 @@ use millrace_tls::{
 };
 use support::{
     BROKER, Broker, FETCH_VERSION, PRODUCE_VERSION, backends, batch, fetch_request,
-    produce_request, wait_until, wanted,
+    produce_request, wait_until,
 };
 
 /// A client's connection.
@@ -323,39 +323,10 @@ fn large_fetches_arrive_whole_and_by_sendfile_where_the_kernel_has_tls() {
     }
 }
 
-/// This thread takes what CPU others leave: clients elsewhere would take none of the broker's machine.
-fn step_back() {
-    let thread = std::fs::read_link("/proc/thread-self").expect("Linux");
-    let id = thread.file_name().expect("PID/task/ID").to_string_lossy().into_owned();
-    // Without it the figures are worse, and nothing is wrong.
-    let _ = std::process::Command::new("renice").args(["-n", "19", "-p", &id]).output();
-}
-
-/// One small record after the other, each due a millisecond after the last one, until `is_over`: how long each took
-/// from when it was due, and the 99th of a hundred of them.
-fn slow_ones(client: &mut Secured, is_over: impl Fn(usize) -> bool) -> Duration {
-    let request = produce_request("t", 0, batch(ProducerStamp::default(), [[7; 100]]));
-    let (began, mut took) = (Instant::now(), Vec::new());
-    while !is_over(took.len()) {
-        let due = began + Duration::from_millis(took.len() as u64);
-        std::thread::sleep(due.saturating_duration_since(Instant::now()));
-        let answer = client.ask(&request, PRODUCE_VERSION).expect("served all the while");
-        assert_eq!(answer.responses[0].partition_responses[0].error_code, 0);
-        took.push(due.elapsed());
-    }
-    took.sort_unstable();
-    took[took.len() * 99 / 100]
-}
-
-/// After a restart or a cut network all clients are back at once, each with a handshake and a login. In turns with and
-/// without them somebody who is there already writes on.
-/// `MILLRACE_RETURNING=1000 MILLRACE_ROUNDS=9 cargo test --release --test tls at_once -- --nocapture` tells what that costs.
+/// After a restart or a cut network all clients are back at once, each with a handshake and a login.
+/// `millrace-bench returning` tells what that costs somebody who is there already.
 #[test]
 fn clients_that_come_back_at_once_are_let_in_and_hold_up_nobody() {
-    const THREADS: usize = 4;
-    const LEAST: usize = 100;
-    let number = |name, usual| usize::try_from(wanted(name, usual)).expect("few");
-    let (returning, rounds) = (number("MILLRACE_RETURNING", 40), number("MILLRACE_ROUNDS", 1));
     let authority = Authority::new("test", now(), 10).expect("an authority");
     let connector = connector(&authority);
     for backend in backends() {
@@ -370,44 +341,18 @@ fn clients_that_come_back_at_once_are_let_in_and_hold_up_nobody() {
              org.apache.kafka.common.security.plain.PlainLoginModule required user_admin=admin;",
         ];
         let broker = broker_with(dir.path(), &keystore, backend, &settings);
-        let come = || {
-            std::thread::yield_now();
-            Secured::begin(broker.address, &connector).expect("the kernel takes it")
-        };
+        let come = |_| Secured::begin(broker.address, &connector).expect("the kernel takes it");
         let stay =
             |client: Secured| client.shake_hands().and_then(Secured::log_in).expect("let in");
-        let mut there = stay(come());
+        let mut there = stay(come(0));
         there.create_topic();
-        slow_ones(&mut there, |count| count == LEAST);
-        let mut ratios = Vec::new();
-        for round in 0..rounds {
-            let (before, began) = (broker.cpu(), Instant::now());
-            let beside = std::thread::scope(|scope| {
-                let each = |_| {
-                    scope.spawn(|| {
-                        step_back();
-                        // All have said hello before the first one goes on.
-                        let hellos: Vec<Secured> =
-                            (0..returning / THREADS).map(|_| come()).collect();
-                        hellos.into_iter().map(stay).collect::<Vec<Secured>>()
-                    })
-                };
-                let clients: Vec<_> = (0..THREADS).map(each).collect();
-                let is_over = |count: usize| {
-                    count >= LEAST && clients.iter().all(std::thread::ScopedJoinHandle::is_finished)
-                };
-                slow_ones(&mut there, is_over)
-            });
-            let (took, cpu) = (began.elapsed(), broker.cpu().saturating_sub(before));
-            let alone = slow_ones(&mut there, |count| count as u128 >= took.as_millis());
-            ratios.push(beside.div_duration_f64(alone));
-            println!(
-                "{backend}, round {round}: {returning} clients in {took:?}, {cpu:?} of CPU; \
-                 p99 beside them {beside:?}, alone {alone:?}"
-            );
+        let request = produce_request("t", 0, batch(ProducerStamp::default(), [[7; 100]]));
+        // All have said hello before the first one goes on.
+        for client in (0..40).map(come).collect::<Vec<Secured>>() {
+            let answer = there.ask(&request, PRODUCE_VERSION).expect("served all the while");
+            assert_eq!(answer.responses[0].partition_responses[0].error_code, 0);
+            stay(client);
         }
-        ratios.sort_by(f64::total_cmp);
-        println!("{backend}: p99 beside over alone {:.2}, of {ratios:.2?}", ratios[rounds / 2]);
         assert!(broker.stop());
     }
 }

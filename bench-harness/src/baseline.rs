@@ -14,6 +14,7 @@
 //! answer to a connection's first request is made by the codec, later ones are copies of it with
 //! the correlation id put in.
 
+mod echo;
 mod frames;
 mod sink;
 mod source;
@@ -26,7 +27,7 @@ use std::io::Write as _;
 use std::net::{SocketAddr, TcpListener};
 use std::path::PathBuf;
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, bail};
 use clap::ValueEnum;
 
 /// Which baseline.
@@ -70,6 +71,10 @@ pub enum Loop {
     Epoll,
     /// One thread a connection, blocking sockets. Cheaper for few busy connections.
     Threads,
+    /// `echo` only: the broker's own loop around io_uring.
+    Ring,
+    /// `echo` only: a task a connection on one executor of glommio, in a build with that feature.
+    Glommio,
 }
 
 /// What a baseline needs to run.
@@ -93,20 +98,29 @@ pub struct Options {
 /// answers.
 pub fn run(options: &Options, port: u16) -> Result<()> {
     let addr = SocketAddr::from(([127, 0, 0, 1], port));
+    let has_threads = match (options.serve, options.kind) {
+        (Loop::Ring, Kind::Echo) => return echo::run_ring(addr),
+        (Loop::Glommio, Kind::Echo) => return echo::run_glommio(addr),
+        (Loop::Ring | Loop::Glommio, _) => bail!("only echo has that loop"),
+        (Loop::Epoll, _) => false,
+        (Loop::Threads, _) => true,
+    };
     let listener = TcpListener::bind(addr).with_context(|| format!("cannot listen on {addr}"))?;
-    let mut out = std::io::stdout();
-    writeln!(out, "listening {}", listener.local_addr()?)?;
-    out.flush()?;
+    announce(listener.local_addr()?)?;
     match options.kind {
-        Kind::Source => match options.serve {
-            Loop::Epoll => source::run_epoll(&listener, &SourceOptions::of(options)),
-            Loop::Threads => source::run_threads(&listener, &SourceOptions::of(options)),
-        },
+        Kind::Source if has_threads => source::run_threads(&listener, &SourceOptions::of(options)),
+        Kind::Source => source::run_epoll(&listener, &SourceOptions::of(options)),
         Kind::Tee => sink::run_epoll(&listener, options),
         Kind::SinkCo | Kind::Syncsink => sink::run_coalesced(&listener, options),
-        Kind::Sink | Kind::Crcsink | Kind::Echo => match options.serve {
-            Loop::Epoll => sink::run_epoll(&listener, options),
-            Loop::Threads => sink::run_threads(&listener, options),
-        },
+        Kind::Sink | Kind::Crcsink | Kind::Echo if has_threads => {
+            sink::run_threads(&listener, options)
+        }
+        Kind::Sink | Kind::Crcsink | Kind::Echo => sink::run_epoll(&listener, options),
     }
+}
+
+fn announce(addr: SocketAddr) -> std::io::Result<()> {
+    let mut out = std::io::stdout();
+    writeln!(out, "listening {addr}")?;
+    out.flush()
 }

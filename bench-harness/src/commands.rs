@@ -4,6 +4,8 @@ pub(crate) mod cluster;
 pub(crate) mod compare;
 pub(crate) mod max;
 pub(crate) mod perf;
+pub(crate) mod returning;
+pub(crate) mod round_trips;
 pub(crate) mod run;
 pub(crate) mod synced;
 
@@ -13,6 +15,8 @@ use anyhow::{Context as _, Result, bail, ensure};
 use clap::Args;
 use millrace_bench::run::Target;
 use millrace_bench::run::content::{Content, Sizes};
+use millrace_bench::run::fault::Fault;
+use millrace_bench::run::headers::Headers;
 use millrace_bench::run::keys::Keys;
 use millrace_bench::run::schedule::{Arrivals, Step};
 use millrace_bench::run::setup::{Pace, Plan};
@@ -49,6 +53,7 @@ impl TargetArgs {
             bootstrap: self.bootstrap.clone(),
             security: security.unwrap_or_default(),
             pid: self.pid,
+            own: None,
         })
     }
 }
@@ -81,7 +86,7 @@ pub(crate) struct PlanArgs {
     /// answers come (closed loop) [default: 10000].
     #[arg(long)]
     rate: Option<String>,
-    /// Rates one after the other, RATE:SECONDS,...; they are the run's length.
+    /// Rates one after the other, RATE:SECONDS,...; 0 is a pause. They are the run's length.
     #[arg(long, conflicts_with_all = ["rate", "duration"])]
     steps: Option<String>,
     /// How records arrive: constant, poisson or burst:COUNT [default: constant].
@@ -106,6 +111,9 @@ pub(crate) struct PlanArgs {
     /// Different keys, and how unevenly they are used: COUNT or COUNT:ZIPF-EXPONENT; 0 for none [default: 0].
     #[arg(long)]
     keys: Option<Keys>,
+    /// Headers of each record, and the bytes of each one's value: COUNT or COUNT:BYTES [default: 0].
+    #[arg(long)]
+    headers: Option<Headers>,
     /// How long a batch waits for more records, ms [default: 5].
     #[arg(long, value_name = "MS")]
     linger: Option<f64>,
@@ -133,6 +141,16 @@ pub(crate) struct PlanArgs {
     /// Threads that produce, and as many that consume [default: 1].
     #[arg(long)]
     threads: Option<usize>,
+    /// Tries the load beforehand until the target takes it evenly, for so long at most.
+    #[arg(long, value_name = "SECONDS")]
+    until_stable: Option<f64>,
+    /// What is done after a third of the run to a target that `compare` has started: kill, halt:MS, cold (its logs
+    /// leave the page cache), or full:MB (so much is left of the disk, for another third).
+    #[arg(long)]
+    fault: Option<Fault>,
+    /// Counts the target's system calls with `perf`, which costs it a little.
+    #[arg(long)]
+    syscalls: bool,
 }
 
 /// A load by name, over which other flags go.
@@ -161,7 +179,7 @@ pub(crate) fn load_named(name: &str) -> Result<Load> {
 
 pub(crate) fn workloads_command() -> Result<()> {
     let mut first = true;
-    for workload in workloads::ALL {
+    for workload in workloads::ALL.into_iter().chain(workloads::FAULTS) {
         let load = load_named(workload.name)?;
         let gap = if std::mem::take(&mut first) { "" } else { "\n" };
         say(&format!("{gap}{}\n  {}\n  {}", load.name, load.why, plan_line(&load.plan)))?;
@@ -230,7 +248,11 @@ fn rate(text: &str, plan: &Plan) -> Result<f64> {
         }
         None => lower.parse().with_context(|| format!("rate {text}"))?,
     };
-    if rate > 0.0 && rate < 1e9 { Ok(rate) } else { bail!("a rate of {text}") }
+    if rate > 0.0 && rate < 1e9 {
+        Ok(rate)
+    } else {
+        bail!("a rate of {text}: it is above 0 and below 10^9, or `max`")
+    }
 }
 
 fn arrivals(text: &str) -> Result<Arrivals> {
@@ -286,6 +308,10 @@ impl PlanArgs {
         plan.codec = self.codec.clone().unwrap_or(plan.codec);
         plan.transaction_records = self.transaction_records.unwrap_or(plan.transaction_records);
         plan.threads = self.threads.unwrap_or(plan.threads);
+        plan.headers = self.headers.unwrap_or(plan.headers);
+        plan.until_stable_s = self.until_stable.unwrap_or(plan.until_stable_s);
+        plan.fault = self.fault.or(plan.fault);
+        plan.counts_calls |= self.syscalls;
         if let Some(text) = &self.arrivals {
             plan.arrivals = arrivals(text)?;
         }
@@ -305,7 +331,8 @@ impl PlanArgs {
                         .split_once(':')
                         .with_context(|| format!("{part} is no RATE:SECONDS"))?;
                     let seconds: f64 = seconds.parse().with_context(|| part.to_owned())?;
-                    steps.push(Step { rate: rate(per_s, &plan)?, seconds });
+                    let rate = if per_s == "0" { 0.0 } else { rate(per_s, &plan)? };
+                    steps.push(Step { rate, seconds });
                 }
                 let all: f64 = steps.iter().map(|step| step.seconds).sum();
                 plan.duration_s = (all - plan.warmup_s).max(0.0);

@@ -179,7 +179,7 @@ pub fn compare(
         }
     }
     for arm in &mut arms {
-        let counter = meter::SyscallCounter::start(arm.server.pid());
+        let counter = meter::SyscallCounter::start(&[arm.server.pid()]);
         let requests = run_once(arm, &workload.times(COUNTED_TIMES), all)?.requests;
         // A server that was started again during the run was another process: nothing is told.
         arm.syscalls = counter.finish().map(|calls| calls as f64 / requests as f64);

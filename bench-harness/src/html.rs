@@ -240,6 +240,7 @@ fn charts(found: &Found) -> Vec<Chart> {
         y,
         series: series.into_iter().filter(|one| !one.points.is_empty()).collect(),
         shaded_to,
+        marks: Vec::new(),
     };
     let publish = |at: usize| move |one: &Second| one.publish.map(|four| four[at]);
     let read = |at: usize| move |one: &Second| one.end_to_end.map(|four| four[at]);
@@ -311,6 +312,7 @@ pub fn distribution(all: &[(&str, &Latency)]) -> Chart {
         y: TIMES,
         series: series.collect(),
         shaded_to: None,
+        marks: Vec::new(),
     }
 }
 

@@ -11,7 +11,8 @@
 //! - [`server`]: the servers as child processes, and what they used; [`targets`]: foreign brokers' scripts.
 //! - [`report`]: tables and JSON; [`plot`]: pictures of them; [`html`]: the page of a run.
 //! - [`compare`]: A-B-B-A pairs, medians, bootstrap intervals; [`suites`] are made of it.
-//! - [`versus`]: the same for loads by schedule, on any targets; [`workloads`] has such loads by name.
+//! - [`versus`]: the same for loads by schedule, on any targets; [`workloads`] has such loads by name,
+//!   [`raw`] what the baselines take for one.
 //!
 //! This crate may read clocks, open files and sockets and start processes; it has no `unsafe`.
 
@@ -27,6 +28,7 @@ pub mod load;
 pub mod meter;
 pub mod perf;
 pub mod plot;
+pub mod raw;
 pub mod report;
 pub mod run;
 pub mod security;

@@ -17,6 +17,8 @@ use commands::cluster::{FailoverArgs, ReplicasArgs};
 use commands::compare::VersusArgs;
 use commands::max::MaxArgs;
 use commands::perf::{ConsumerPerfArgs, EndToEndArgs, ProducerPerfArgs};
+use commands::returning::ReturningArgs;
+use commands::round_trips::RoundTripsArgs;
 use commands::run::RunArgs;
 use commands::synced::SyncedArgs;
 use millrace_bench::baseline::{self, Files, Kind, Loop};
@@ -90,6 +92,10 @@ enum Command {
     Replicas(ReplicasArgs),
     /// Measures how fast three nodes make topics, and lead them anew when one is killed.
     Failover(FailoverArgs),
+    /// Measures what TLS clients that all come back at once do to the latency of one that is there.
+    Returning(ReturningArgs),
+    /// Counts the system calls of a round trip by the broker's ring loop, by epoll and by glommio.
+    RoundTrips(RoundTripsArgs),
     /// Draws a report as SVG.
     Plot(PlotArgs),
     /// What the machine itself costs right now.
@@ -503,7 +509,14 @@ fn new_report() -> Report {
 
 pub(crate) fn say(text: &str) -> Result<()> {
     let mut out = std::io::stdout();
-    writeln!(out, "{text}")?;
+    for line in text.split('\n') {
+        let line = if line.starts_with("FAILED") {
+            console::style(line).red()
+        } else {
+            console::style(line)
+        };
+        writeln!(out, "{line}")?;
+    }
     Ok(out.flush()?)
 }
 
@@ -609,8 +622,9 @@ fn start(args: &StartArgs) -> Result<()> {
     let mut report = new_report();
     let place = args.place.place()?;
     let (partitions, repeats) = (args.partitions, args.repeats);
-    for spec in args.brokers.specs()? {
-        let figures = suites::start(&spec, StartOptions { partitions, repeats }, &place)?;
+    for figures in
+        suites::start(&args.brokers.specs()?, StartOptions { partitions, repeats }, &place)?
+    {
         say(&report::figures_table(&figures))?;
         report.tables.push(figures);
     }
@@ -847,6 +861,8 @@ fn main() -> Result<()> {
         Command::Synced(args) => commands::synced::synced_command(&args),
         Command::Replicas(args) => commands::cluster::replicas_command(&args),
         Command::Failover(args) => commands::cluster::failover_command(&args),
+        Command::Returning(args) => commands::returning::returning_command(&args),
+        Command::RoundTrips(args) => commands::round_trips::round_trips_command(&args),
         Command::Plot(args) => plot(&args),
         Command::Canary(args) => {
             let report = new_report();

@@ -109,15 +109,16 @@ fn percent(part: u64, whole: u64) -> f64 {
     if whole == 0 { 0.0 } else { part as f64 / whole as f64 * 100.0 }
 }
 
-/// Counts a process's system calls through the kernel's tracepoint, with `perf stat`.
+/// Counts the system calls of processes through the kernel's tracepoint, with `perf stat`.
 #[derive(Debug)]
 pub struct SyscallCounter(Option<Child>);
 
 impl SyscallCounter {
     /// Starts counting; where there is no `perf`, nothing is counted.
-    pub fn start(pid: u32) -> Self {
+    pub fn start(pids: &[u32]) -> Self {
+        let pids: Vec<String> = pids.iter().map(u32::to_string).collect();
         let child = Command::new("perf")
-            .args(["stat", "-x,", "-e", "raw_syscalls:sys_enter", "-p", &pid.to_string()])
+            .args(["stat", "-x,", "-e", "raw_syscalls:sys_enter", "-p", &pids.join(",")])
             .stdin(Stdio::null())
             .stdout(Stdio::null())
             .stderr(Stdio::piped())

@@ -9,13 +9,17 @@ mod batch;
 pub mod broker;
 mod consumer;
 pub mod content;
+pub mod fault;
 #[cfg(feature = "foreign")]
 mod foreign;
 pub mod found;
+pub mod headers;
 mod host;
+pub mod interval_log;
 pub mod keys;
 pub mod ledger;
 mod link;
+mod log;
 pub mod max;
 mod producer;
 pub mod protocol;
@@ -27,32 +31,33 @@ pub mod tape;
 pub mod text;
 pub mod trace;
 pub mod verdict;
+mod warmup;
 pub mod watch;
 
 pub use host::Host;
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
+use std::sync::mpsc::channel;
 use std::thread::JoinHandle;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
-use hdrhistogram::Histogram;
 use millrace_uring::sys;
 
-use crate::meter::Machine;
+use crate::meter::SyscallCounter;
 use crate::security::Security;
 use broker::Broker;
 use content::Pool;
-use found::{Found, Integrity, Latency, Process, Second};
+use fault::Own;
+use found::{Found, Integrity, Second};
 use ledger::{Readings, Writings};
+use log::Log;
 use protocol::{Address, Protocol, without_login};
 use setup::{Pace, Place, Plan, Shared, codec_named};
-use tape::{Counts, SECOND_NS, Sheet, histogram};
+use tape::Sheet;
 use trace::Trace;
-use watch::{Use, Watch};
+use watch::Watch;
 
 /// Where to, and how to get there.
 #[derive(Clone, Debug, Default)]
@@ -65,6 +70,8 @@ pub struct Target {
     pub security: Security,
     /// Its process, if the one that listens is not the one to watch.
     pub pid: Option<u32>,
+    /// The server itself, if this program has started it: nothing is done to any other.
+    pub own: Option<Arc<Own>>,
 }
 
 impl Target {
@@ -75,7 +82,17 @@ impl Target {
 
     /// Watches its process, if that is known or listens at `address` on this machine.
     fn watch(&self, address: &str) -> Option<Watch> {
-        self.pid.map(Watch::process).or_else(|| Watch::listener(address))
+        let known = self.own.clone().map(Watch::own).or(self.pid.map(Watch::process));
+        known.or_else(|| Watch::listener(address))
+    }
+
+    /// What of a load it cannot be given, if anything.
+    pub fn lacks(&self, plan: &Plan) -> Option<&'static str> {
+        let is_out_of_reach = plan.fault.is_some() && self.own.is_none();
+        let lacking = self.protocol().and_then(|it| it.lacks(plan));
+        lacking
+            .or(is_out_of_reach
+                .then_some("a fault: that is for those that `compare --target` starts"))
     }
 }
 
@@ -87,6 +104,10 @@ pub const WITHOUT_FOREIGN: &str = "this build has no clients for RabbitMQ and Pu
 pub struct Progress<'a> {
     /// The last whole second.
     pub second: &'a Second,
+    /// Its histograms.
+    pub sheet: &'a Sheet,
+    /// When the load began, since 1970.
+    pub began: Duration,
     /// Seconds of load there will be.
     pub seconds: f64,
     /// Whether it counts.
@@ -106,14 +127,34 @@ pub fn run(
     mut on_second: impl FnMut(Progress<'_>),
 ) -> Result<Found> {
     check(plan)?;
+    if let Some(what) = target.lacks(plan) {
+        bail!("{} cannot be given {what}", without_login(&target.bootstrap));
+    }
+    let warmed = warmup::until_stable(plan, stop, |trial| {
+        run_once(target, trial, stop, &mut |progress| {
+            on_second(Progress { is_warmup: true, ..progress });
+        })
+    })?;
+    let mut found = run_once(target, plan, stop, &mut on_second)?;
+    found.verdicts.extend(warmed);
+    found.verdicts.sort_by_key(|verdict| verdict.state);
+    Ok(found)
+}
+
+fn run_once(
+    target: &Target,
+    plan: &Plan,
+    stop: &AtomicBool,
+    mut on_second: &mut dyn FnMut(Progress<'_>),
+) -> Result<Found> {
     if let Some(address) = Address::parse(&target.bootstrap)? {
-        if let Some(what) = address.protocol.lacks(plan) {
-            bail!("{} cannot be given {what}", address.protocol.scheme());
-        }
         #[cfg(feature = "foreign")]
         return foreign::run((target, address), plan, stop, on_second);
         #[cfg(not(feature = "foreign"))]
-        bail!(WITHOUT_FOREIGN);
+        bail!("{address}: {WITHOUT_FOREIGN}");
+    }
+    if let Some(own) = &target.own {
+        own.prepare_for(plan.fault)?;
     }
     let begun = Begun::now();
     let mut broker = Broker::connect(&target.bootstrap, &target.security)?;
@@ -129,6 +170,7 @@ pub fn run(
     }
     drop(sheets);
     let mut watch = target.watch(&target.bootstrap);
+    let calls = watch.as_ref().filter(|_| plan.counts_calls).map(Watch::count_calls);
     shared.producing.store(producers.len() as u64, Ordering::Release);
     let start_ns = sys::mono().0 + HEAD_START_NS;
     let mut threads = Threads::default();
@@ -144,15 +186,28 @@ pub fn run(
         threads.consumers.push(spawn("consumers", move || worker.run(start_ns))?);
     }
     let mut log = Log::new(plan, start_ns);
-    log.follow(&written, &shared.stop, stop, watch.as_mut(), &mut on_second);
+    let events = std::thread::scope(|scope| {
+        let fault = plan.fault.zip(target.own.as_deref());
+        let fault = fault.map(|(fault, own)| (fault, own, &*shared));
+        let fault = fault
+            .map(|(fault, own, shared)| scope.spawn(move || fault.play(own, shared, start_ns)));
+        log.follow(&written, &shared.stop, stop, watch.as_mut(), &mut on_second);
+        fault.map_or(Ok(Vec::new()), |it| {
+            it.join().map_err(|_| anyhow!("the fault's thread ended"))?
+        })
+    });
     let outcome = threads.join(plan);
+    // Ends the attempts to connect to a target that is gone.
+    shared.stop.store(true, Ordering::Relaxed);
+    let calls = calls.and_then(SyscallCounter::finish);
     if shared.is_own_topic
         && let Err(error) = Broker::connect(&target.bootstrap, &target.security)
             .and_then(|mut broker| broker.delete_topic(&shared.topic))
     {
         log.errors.insert(format!("the run's topic is still there: {error:#}"), 0);
     }
-    Ok(begun.judge(log.finish(plan, watch.as_ref()), target, outcome?, stop))
+    let found = Found { events: events?, ..log.finish(plan, watch.as_ref(), calls) };
+    Ok(begun.judge(found, target, outcome?, stop))
 }
 
 /// Where and when a run began.
@@ -249,6 +304,7 @@ fn prepare(target: &Target, plan: &Plan, run: u32, broker: &mut Broker) -> Resul
         partitions,
         run,
         pool: Arc::new(Pool::new(&plan.content, &plan.sizes)?),
+        headers: plan.headers.encode(),
         trace: Arc::new(match &plan.pace {
             Pace::Trace { path, .. } => Trace::read(path)?,
             Pace::Open(_) | Pace::Closed => Trace::default(),
@@ -318,207 +374,4 @@ fn integrity_of(
         integrity.examples.extend(readings.examples.into_iter().chain(examples));
     }
     integrity
-}
-
-/// The seconds as they come in.
-struct Log {
-    start_ns: u64,
-    warmup_s: f64,
-    load_s: f64,
-    /// Sheets of seconds that are not over for all threads.
-    open: BTreeMap<u64, Sheet>,
-    seconds: Vec<Second>,
-    /// What the target and the machine did, by second.
-    samples: BTreeMap<u64, Sample>,
-    publish: Histogram<u64>,
-    settled: Histogram<u64>,
-    service: Histogram<u64>,
-    end_to_end: Histogram<u64>,
-    lateness: Histogram<u64>,
-    totals: Counts,
-    /// When the last record was acknowledged or received, ns from the start.
-    last_ns: u64,
-    /// When the records began of which some before are left out, ns from the start.
-    settled_ns: u64,
-    errors: BTreeMap<String, u64>,
-    /// By thread: CPU time and waiting over the seconds that count, ns.
-    threads: BTreeMap<usize, (u64, u64)>,
-}
-
-#[derive(Clone, Copy, Default)]
-struct Sample {
-    used: Option<Use>,
-    steal: f64,
-    busy: f64,
-}
-
-/// How long a second may be late before it is told without the threads that are silent, s.
-const SECONDS_OPEN: u64 = 2;
-
-impl Log {
-    fn new(plan: &Plan, start_ns: u64) -> Self {
-        Self {
-            start_ns,
-            warmup_s: plan.warmup_s,
-            load_s: plan.warmup_s + plan.duration_s,
-            open: BTreeMap::new(),
-            seconds: Vec::new(),
-            samples: BTreeMap::new(),
-            publish: histogram(),
-            settled: histogram(),
-            service: histogram(),
-            end_to_end: histogram(),
-            lateness: histogram(),
-            totals: Counts::default(),
-            last_ns: 0,
-            settled_ns: 0,
-            errors: BTreeMap::new(),
-            threads: BTreeMap::new(),
-        }
-    }
-
-    /// Takes sheets until all threads have ended, and looks at the machine once a second.
-    fn follow(
-        &mut self,
-        sheets: &Receiver<Sheet>,
-        ends_load: &AtomicBool,
-        stop: &AtomicBool,
-        mut watch: Option<&mut Watch>,
-        on_second: &mut impl FnMut(Progress<'_>),
-    ) {
-        let mut machine = Machine::read().unwrap_or_default();
-        let first = watch.as_deref_mut().map(Watch::read);
-        self.samples.insert(0, Sample { used: first, ..Sample::default() });
-        let mut second = 1;
-        loop {
-            if stop.load(Ordering::Relaxed) {
-                ends_load.store(true, Ordering::Relaxed);
-            }
-            let now = sys::mono().0;
-            if now >= self.start_ns + second * SECOND_NS {
-                let next = Machine::read().unwrap_or_default();
-                let sample = Sample {
-                    used: watch.as_deref_mut().map(Watch::read),
-                    steal: next.steal_percent_since(machine),
-                    busy: next.busy_percent_since(machine),
-                };
-                self.samples.insert(second, sample);
-                machine = next;
-                second = (now - self.start_ns) / SECOND_NS + 1;
-                self.close(second.saturating_sub(SECONDS_OPEN), on_second);
-            }
-            let next_sample = (self.start_ns + second * SECOND_NS).saturating_sub(now);
-            match sheets.recv_timeout(Duration::from_nanos(next_sample.min(SECOND_NS / 10))) {
-                Ok(sheet) => self.take(sheet),
-                Err(RecvTimeoutError::Timeout) => {}
-                Err(RecvTimeoutError::Disconnected) => break,
-            }
-        }
-        let sample = Sample { used: watch.map(Watch::read), ..Sample::default() };
-        self.samples.entry(second).or_insert(sample);
-        self.close(u64::MAX, on_second);
-    }
-
-    fn take(&mut self, sheet: Sheet) {
-        if sheet.second as f64 >= self.warmup_s {
-            let (cpu, waited) = self.threads.entry(sheet.thread).or_default();
-            *cpu += sheet.counts.cpu_ns;
-            *waited += sheet.counts.waited_ns;
-        }
-        match self.open.get_mut(&sheet.second) {
-            Some(all) => all.add(&sheet),
-            None => {
-                self.open.insert(sheet.second, sheet);
-            }
-        }
-    }
-
-    /// Ends the seconds below `end`.
-    fn close(&mut self, end: u64, on_second: &mut impl FnMut(Progress<'_>)) {
-        while let Some(entry) = self.open.first_entry()
-            && *entry.key() < end
-        {
-            let sheet = entry.remove();
-            let is_warmup = (sheet.second as f64) < self.warmup_s;
-            let mut second = Second::of(&sheet);
-            let at = |second: u64| self.samples.get(&second).copied().unwrap_or_default();
-            let (before, after) = (at(sheet.second), at(sheet.second + 1));
-            (second.steal, second.busy) = (after.steal, after.busy);
-            second.target_memory = after.used;
-            second.target_cpus =
-                before.used.zip(after.used).map(|(before, after)| after.cpu_s - before.cpu_s);
-            for (reason, count) in &sheet.errors {
-                *self.errors.entry(reason.clone()).or_default() += count;
-            }
-            self.last_ns = self.last_ns.max(sheet.last_ns);
-            self.settled_ns = self.settled_ns.max(sheet.settled_ns);
-            if !is_warmup {
-                self.totals.add(&sheet.counts);
-                let both = [
-                    (&mut self.publish, &sheet.publish),
-                    (&mut self.settled, &sheet.settled),
-                    (&mut self.service, &sheet.service),
-                    (&mut self.end_to_end, &sheet.end_to_end),
-                    (&mut self.lateness, &sheet.lateness),
-                ];
-                for (all, one) in both {
-                    all.add(one).expect("a histogram that grows takes all");
-                }
-            }
-            on_second(Progress { second: &second, seconds: self.load_s, is_warmup });
-            self.seconds.push(second);
-        }
-    }
-
-    fn finish(self, plan: &Plan, watch: Option<&Watch>) -> Found {
-        let ended =
-            self.seconds.iter().filter(|one| one.counts.made > 0 || one.counts.received > 0);
-        let mut ended = ended.map(|one| (one.second + 1) as f64).fold(0.0, f64::max);
-        if plan.records_max.is_some() || plan.producers == 0 {
-            // Such a run ends within a second, which may be its only one.
-            ended = ended.min(self.last_ns as f64 / SECOND_NS as f64);
-        }
-        let steady_s = (ended.min(self.load_s) - self.warmup_s).max(0.0);
-        // What a thread does while the last answers come is no load.
-        let wall_ns = (ended - self.warmup_s).max(1e-9) * SECOND_NS as f64;
-        let share = |ns: u64| ns as f64 / wall_ns * 100.0;
-        let most = |figure: &dyn Fn(&(u64, u64)) -> u64| {
-            share(self.threads.values().map(figure).max().unwrap_or(0))
-        };
-        Found {
-            target: String::new(),
-            bootstrap: String::new(),
-            command: std::env::args().map(|argument| without_login(&argument)).collect(),
-            started_s: 0,
-            host: Host::default(),
-            plan: plan.clone(),
-            is_interrupted: false,
-            steady_s,
-            totals: self.totals,
-            publish: Latency::of(&self.publish),
-            settled: Latency::of(&self.settled),
-            settled_after_s: self.settled_ns as f64 / SECOND_NS as f64,
-            service: Latency::of(&self.service),
-            end_to_end: Latency::of(&self.end_to_end),
-            lateness: Latency::of(&self.lateness),
-            process: watch.map(|watch| process(watch, &self.seconds, self.warmup_s)),
-            integrity: Integrity::default(),
-            generator_busy: most(&|(cpu, _)| *cpu),
-            generator_waited: most(&|(_, waited)| *waited),
-            verdicts: Vec::new(),
-            errors: self.errors,
-            seconds: self.seconds,
-        }
-    }
-}
-
-fn process(watch: &Watch, seconds: &[Second], warmup_s: f64) -> Process {
-    let steady = || seconds.iter().filter(|one| one.second as f64 >= warmup_s);
-    let memory = steady().filter_map(|one| one.target_memory.map(|used| used.anonymous));
-    Process {
-        pid: watch.pid(),
-        name: watch.name(),
-        cpu_s: steady().filter_map(|one| one.target_cpus).sum(),
-        anonymous_max: memory.max().unwrap_or(0),
-    }
 }

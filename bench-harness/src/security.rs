@@ -60,13 +60,11 @@ impl Security {
         })
     }
 
-    /// Makes a connection to `host` what the properties say.
-    pub fn secure(&self, stream: TcpStream, host: &str) -> Result<Stream> {
+    /// Begins to make a connection to `host` what the properties say; [`Stream::shake_hands`] goes on.
+    pub fn greet(&self, stream: TcpStream, host: &str) -> Result<Stream> {
         let Some(connector) = &self.tls else { return Ok(Stream::Plain(stream)) };
         let mut tls = StreamOwned::new(connector.connect(host)?, stream);
-        while tls.conn.is_handshaking() {
-            tls.conn.complete_io(&mut tls.sock).context("TLS")?;
-        }
+        tls.conn.write_tls(&mut tls.sock).context("TLS")?;
         Ok(Stream::Tls(Box::new(tls)))
     }
 }
@@ -144,6 +142,16 @@ pub enum Stream {
 }
 
 impl Stream {
+    /// Goes on with the handshake to its end, if there is one.
+    pub fn shake_hands(&mut self) -> Result<()> {
+        while let Self::Tls(tls) = self
+            && tls.conn.is_handshaking()
+        {
+            tls.conn.complete_io(&mut tls.sock).context("TLS")?;
+        }
+        Ok(())
+    }
+
     /// The socket below.
     pub fn socket(&self) -> &TcpStream {
         match self {

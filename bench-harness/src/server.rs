@@ -11,6 +11,7 @@ use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
+use clap::ValueEnum;
 use millrace_uring::sys;
 use tempfile::TempDir;
 
@@ -58,14 +59,9 @@ impl Spec {
         match self {
             Self::Baseline { kind: Kind::Source, serve: Loop::Epoll, .. } => "source".to_owned(),
             Self::Baseline { kind: Kind::Source, .. } => "source threads".to_owned(),
-            Self::Baseline { kind: Kind::Echo, .. } => "echo".to_owned(),
+            Self::Baseline { kind: Kind::Echo, serve, .. } => format!("echo {}", value_name(serve)),
             Self::Baseline { kind, files, serve, .. } => {
-                let files = match files {
-                    Files::Recycled => "recycled",
-                    Files::Fresh => "fresh",
-                    Files::Renamed => "renamed",
-                    Files::Nowhere => "nowhere",
-                };
+                let files = value_name(files);
                 let serve = if *serve == Loop::Threads { " threads" } else { "" };
                 format!("{} {files}{serve}", kind.name())
             }
@@ -93,6 +89,9 @@ pub const SHARD_LISTENERS: &str = "millrace.shard.listeners=";
 
 /// The setting by which each log is synced by itself.
 pub const NO_WAL: &str = "millrace.wal.bytes=0";
+
+/// What the names of servers' folders begin with.
+pub(crate) const FOLDER_PREFIX: &str = "bench-";
 
 /// Where and how servers run.
 #[derive(Clone, Debug)]
@@ -127,15 +126,12 @@ const STOP_PATIENCE: Duration = Duration::from_mins(1);
 impl Server {
     /// Starts a server in an empty folder and waits until it answers.
     pub fn start(spec: &Spec, place: &Place) -> Result<Self> {
-        let root = tempfile::Builder::new().prefix("bench-").tempdir_in(&place.dir)?;
+        let root = tempfile::Builder::new().prefix(FOLDER_PREFIX).tempdir_in(&place.dir)?;
         if let Spec::Kafka { script, .. } = spec {
             format_kafka(script, &root.path().join("data"))?;
         }
         let begun = Instant::now();
-        let (child, addr, admin) = launch(spec, place, root.path(), (free_port()?, &[]))?;
-        let (spec, place) = (spec.clone(), place.clone());
-        let start_took = Duration::ZERO;
-        let mut server = Self { spec, place, child, addr, admin, root, start_took };
+        let mut server = Self::launch_in(root, spec, place, (free_port()?, &[]))?;
         server.await_answer()?;
         server.start_took = begun.elapsed();
         Ok(server)
@@ -150,8 +146,12 @@ impl Server {
         port: u16,
         more: &[String],
     ) -> Result<Self> {
-        let root = tempfile::Builder::new().prefix("bench-").tempdir_in(&place.dir)?;
-        let (child, addr, admin) = launch(spec, place, root.path(), (port, more))?;
+        let root = tempfile::Builder::new().prefix(FOLDER_PREFIX).tempdir_in(&place.dir)?;
+        Self::launch_in(root, spec, place, (port, more))
+    }
+
+    fn launch_in(root: TempDir, spec: &Spec, place: &Place, how: (u16, &[String])) -> Result<Self> {
+        let (child, addr, admin) = launch(spec, place, root.path(), how)?;
         let (spec, place) = (spec.clone(), place.clone());
         Ok(Self { spec, place, child, addr, admin, root, start_took: Duration::ZERO })
     }
@@ -167,12 +167,12 @@ impl Server {
         answer.map(drop).with_context(|| self.log_tail())
     }
 
-    /// Starts it again on the same folder, and tells how long the first answer took.
+    /// Starts it again on the same folder and port, and tells how long the first answer took.
     pub fn restart(&mut self) -> Result<Duration> {
-        ensure!(self.child.try_wait()?.is_some(), "it runs");
+        ensure!(self.has_ended()?, "it runs");
         let begun = Instant::now();
         (self.child, self.addr, self.admin) =
-            launch(&self.spec, &self.place, self.root.path(), (free_port()?, &[]))?;
+            launch(&self.spec, &self.place, self.root.path(), (self.addr.port(), &[]))?;
         self.await_answer()?;
         Ok(begun.elapsed())
     }
@@ -205,6 +205,19 @@ impl Server {
         self.child.kill()?;
         self.child.wait()?;
         Ok(())
+    }
+
+    /// Has the process stand still for so long.
+    pub fn halt(&mut self, time: Duration) -> Result<()> {
+        ensure!(!self.has_ended()?, "it has ended");
+        sys::halt(&self.child, sys::Halt::Begin)?;
+        std::thread::sleep(time);
+        Ok(sys::halt(&self.child, sys::Halt::End)?)
+    }
+
+    /// Whether the process is gone.
+    pub fn has_ended(&mut self) -> Result<bool> {
+        Ok(self.child.try_wait()?.is_some())
     }
 
     /// What was started.
@@ -295,8 +308,8 @@ fn launch(
             let mut command = Command::new(own_program()?);
             command.args(["serve", kind.name(), "--dir"]).arg(&data);
             command.args(["--fetch-bytes", &fetch_bytes.to_string()]);
-            command.args(["--loop", if *serve == Loop::Epoll { "epoll" } else { "threads" }]);
-            command.args(["--files", value_name(*files), "--port", &port.to_string()]).args(more);
+            command.args(["--loop", &value_name(serve)]);
+            command.args(["--files", &value_name(files), "--port", &port.to_string()]).args(more);
             let mut child = spawn(command.stdout(Stdio::piped()).stderr(log), place)?;
             let out = child.stdout.take().context("stdout")?;
             let mut line = String::new();
@@ -328,13 +341,9 @@ fn launch(
     }
 }
 
-fn value_name(files: Files) -> &'static str {
-    match files {
-        Files::Recycled => "recycled",
-        Files::Fresh => "fresh",
-        Files::Renamed => "renamed",
-        Files::Nowhere => "nowhere",
-    }
+/// As the command line has it.
+fn value_name(value: &impl ValueEnum) -> String {
+    value.to_possible_value().map(|it| it.get_name().to_owned()).unwrap_or_default()
 }
 
 /// This program. Tests run from another binary, beside which the program lies one folder up.

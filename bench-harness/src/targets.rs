@@ -13,7 +13,7 @@ use tempfile::TempDir;
 
 use crate::run::WITHOUT_FOREIGN;
 use crate::run::protocol::Protocol;
-use crate::server::free_port;
+use crate::server::{FOLDER_PREFIX, free_port};
 
 /// One node of each; see the scripts' heads.
 const KAFKA: &str = include_str!("../targets/kafka.sh");
@@ -49,7 +49,7 @@ impl Foreign {
     /// Starts one in a new folder below `dir`, and waits until it serves or `stop` is set.
     pub fn start(protocol: Protocol, dir: &Path, stop: &AtomicBool) -> Result<Self> {
         ensure!(cfg!(feature = "foreign"), WITHOUT_FOREIGN);
-        let root = tempfile::Builder::new().prefix("bench-").tempdir_in(dir)?;
+        let root = tempfile::Builder::new().prefix(FOLDER_PREFIX).tempdir_in(dir)?;
         let ports = [free_port()?, free_port()?, free_port()?];
         let (text, port) = match protocol {
             Protocol::Streams => (RABBITMQ, ports[0]),

@@ -37,6 +37,9 @@ pub struct Compared {
     pub load: Load,
     /// The targets; the others are held against the first.
     pub sides: Vec<Side>,
+    /// What the baselines take for the same bytes; see [`crate::raw`].
+    #[serde(default)]
+    pub raw_cpu_s_per_gb: Option<f64>,
 }
 
 /// One target's runs.
@@ -88,6 +91,10 @@ fn per_second(amount: Option<f64>, found: &Found) -> Option<f64> {
     amount.filter(|_| found.steady_s > 0.0).map(|amount| amount / found.steady_s)
 }
 
+fn cpu_s_per_gb(found: &Found) -> Option<f64> {
+    Some(found.process.as_ref()?.cpu_s / (volume(found)? / 1e9))
+}
+
 fn cpu(value: f64) -> String {
     format!("{value:.2} s")
 }
@@ -96,7 +103,7 @@ fn count(value: f64) -> String {
     format!("{value:.1}")
 }
 
-const FIGURES: [Figure; 10] = [
+const FIGURES: [Figure; 13] = [
     Figure {
         name: "records/s",
         of: |found| {
@@ -138,10 +145,26 @@ const FIGURES: [Figure; 10] = [
         show: time,
         has_ratio: true,
     },
+    Figure { name: CPU, of: cpu_s_per_gb, show: cpu, has_ratio: true },
     Figure {
-        name: CPU,
-        of: |found| Some(found.process.as_ref()?.cpu_s / (volume(found)? / 1e9)),
+        name: "CPU for a million",
+        of: |found| {
+            let records = Some(found.totals.acknowledged).filter(|count| *count > 0)?;
+            Some(found.process.as_ref()?.cpu_s / (records as f64 / 1e6))
+        },
         show: cpu,
+        has_ratio: false,
+    },
+    Figure {
+        name: "calls a record",
+        of: |found| found.process.as_ref()?.calls_per_record,
+        show: |calls| format!("{calls:.3}"),
+        has_ratio: false,
+    },
+    Figure {
+        name: "recovered",
+        of: Found::recovered_s,
+        show: |seconds| time(seconds * 1e6),
         has_ratio: true,
     },
     Figure {
@@ -189,7 +212,7 @@ pub fn play(
         name: target.name.clone(),
         runs: Vec::new(),
         acks: target.protocol().map(|it| it.acknowledgement().to_owned()),
-        lacks: target.protocol().and_then(|it| it.lacks(&load.plan)).map(str::to_owned),
+        lacks: target.lacks(&load.plan).map(str::to_owned),
     };
     let mut sides: Vec<Side> = targets.iter().map(side).collect();
     let all = rounds.warmup + rounds.measured;
@@ -214,7 +237,7 @@ pub fn play(
             }
         }
     }
-    Ok(Compared { load: load.clone(), sides })
+    Ok(Compared { load: load.clone(), sides, raw_cpu_s_per_gb: None })
 }
 
 impl Side {
@@ -222,6 +245,11 @@ impl Side {
     fn median(&self, figure: &Figure) -> Option<f64> {
         let all: Vec<f64> = self.runs.iter().filter_map(figure.of).collect();
         (!all.is_empty()).then(|| median(&all))
+    }
+
+    /// CPU-seconds for a GB of records, the median over the runs.
+    pub fn cpu_s_per_gb(&self) -> Option<f64> {
+        self.median(FIGURES.iter().find(|figure| figure.name == CPU)?)
     }
 
     /// The run whose 99th percentile is the middle one: the one to show.
@@ -262,7 +290,7 @@ impl Compared {
     /// What to think of it, the worst first: questions that runs failed, and the noise.
     pub fn verdicts(&self) -> Vec<Verdict> {
         let mut verdicts = Vec::new();
-        for about in ["integrity", "rate", "generator"] {
+        for about in ["integrity", "rate", "generator", "warm-up"] {
             for side in &self.sides {
                 let of =
                     |found: &Found| found.verdicts.iter().find(|one| one.about == about).cloned();
@@ -320,23 +348,26 @@ fn percent(factor: f64) -> String {
 /// One row for each load and target: medians over the rounds.
 pub fn figures(all: &[Compared]) -> Figures {
     let mut columns = vec!["load".to_owned(), "target".to_owned(), "acks".to_owned()];
-    columns.extend(FIGURES.iter().map(|figure| figure.name.to_owned()));
+    let sides = || all.iter().flat_map(|compared| &compared.sides);
+    let known = FIGURES.iter().filter(|figure| sides().any(|side| side.median(figure).is_some()));
+    let known: Vec<&Figure> = known.collect();
+    columns.extend(known.iter().map(|figure| figure.name.to_owned()));
     columns.push("verdict".to_owned());
     let mut rows = Vec::new();
     for compared in all {
         let plan = &compared.load.plan;
         let acks = if plan.acks == -1 { "all".to_owned() } else { plan.acks.to_string() };
+        let synced = plan.topic_configs.iter().find(|(key, _)| key.starts_with("flush."));
+        let acks = synced.map_or(acks.clone(), |(key, value)| format!("{acks}, {key}={value}"));
         let verdicts = compared.verdicts();
-        for side in &compared.sides {
+        for side in compared.sides.iter().filter(|side| side.lacks.is_none()) {
             let mut row = vec![
                 compared.load.name.clone(),
                 side.name.clone(),
                 side.acks.as_ref().unwrap_or(&acks).clone(),
             ];
             row.extend(
-                FIGURES
-                    .iter()
-                    .map(|figure| side.median(figure).map_or("-".to_owned(), figure.show)),
+                known.iter().map(|figure| side.median(figure).map_or("-".to_owned(), figure.show)),
             );
             let failed = verdicts.iter().filter(|one| one.state == State::Failed);
             let own = format!("{}: ", side.name);

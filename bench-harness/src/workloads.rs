@@ -4,6 +4,7 @@
 //! where a published run is meant, its rate is divided by the processors that its brokers had.
 
 use crate::run::content::{Content, Sizes};
+use crate::run::fault::Fault;
 use crate::run::keys::Keys;
 use crate::run::schedule::{Arrivals, Step};
 use crate::run::setup::{Pace, Plan};
@@ -29,7 +30,7 @@ impl Workload {
 
 /// The workload of this name.
 pub fn named(name: &str) -> Option<Workload> {
-    ALL.into_iter().find(|one| one.name == name)
+    ALL.into_iter().chain(FAULTS).find(|one| one.name == name)
 }
 
 fn rate(records_per_s: f64) -> Pace {
@@ -69,7 +70,7 @@ fn synced(cpus: f64, messages: &str) -> Plan {
     }
 }
 
-/// All workloads, in the order in which they are told.
+/// The workloads that any target can be given, in the order in which they are told.
 pub const ALL: [Workload; 16] = [
     Workload {
         name: "paper-1",
@@ -229,15 +230,55 @@ pub const ALL: [Workload; 16] = [
     },
 ];
 
+/// Those in which something is done to the target.
+pub const FAULTS: [Workload; 4] = [
+    Workload {
+        name: "halt",
+        why: "The broker stands still for 100 ms. How long its clients feel that, and whether this program sees it.",
+        plan: |cpus| Plan { linger_ms: 0.0, ..beside(Fault::Halt { ms: 100 }, cpus) },
+    },
+    Workload {
+        name: "crash",
+        why: "kill -9, and a start on the same folder. How long nothing is acknowledged, and whether all is still there.",
+        plan: |cpus| beside(Fault::Kill, cpus),
+    },
+    Workload {
+        name: "cold-backfill",
+        why: "A second reader begins at the first record when the logs have left the page cache. Do those at the tail \
+              notice the disk?",
+        plan: |cpus| Plan {
+            groups: 2,
+            pace: rate(10_000.0 * cpus),
+            batch_bytes: 128 << 10,
+            late: 0.6,
+            ..beside(Fault::Cold, cpus)
+        },
+    },
+    Workload {
+        name: "full-disk",
+        why: "The disk has 16 MB left, runs full, and gets its room back. Who goes on by itself? --dir has to be a \
+              filesystem that holds nothing else.",
+        plan: |cpus| Plan {
+            pace: rate(5_000.0 * cpus),
+            ..beside(Fault::Full { left_mb: 16 }, cpus)
+        },
+    },
+];
+
+fn beside(fault: Fault, cpus: f64) -> Plan {
+    Plan { pace: rate(1_000.0 * cpus), fault: Some(fault), ..Plan::default() }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
     fn every_workload_has_a_name_and_a_reason_of_its_own() {
-        for (index, one) in ALL.iter().enumerate() {
+        let all = [&ALL[..], &FAULTS[..]].concat();
+        for (index, one) in all.iter().enumerate() {
             assert!(!one.why.is_empty() && named(one.name).is_some());
-            assert!(ALL[..index].iter().all(|other| other.name != one.name), "{}", one.name);
+            assert!(all[..index].iter().all(|other| other.name != one.name), "{}", one.name);
             let (small, large) = (one.load(1).plan, one.load(16).plan);
             if let (Pace::Open(small), Pace::Open(large)) = (&small.pace, &large.pace) {
                 assert!(large[0].rate > small[0].rate, "{} grows with the machine", one.name);

@@ -9,7 +9,6 @@ mod mock;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use millrace_bench::compare::Rounds;
-use millrace_bench::html;
 use millrace_bench::perf::end_to_end::{Records, end_to_end};
 use millrace_bench::run::content::Sizes;
 use millrace_bench::run::found::{Found, Integrity};
@@ -19,7 +18,9 @@ use millrace_bench::run::search::Bound;
 use millrace_bench::run::setup::{Pace, Plan};
 use millrace_bench::run::verdict::State;
 use millrace_bench::run::{Target, run, text};
+use millrace_bench::server::Place;
 use millrace_bench::versus::{self, Load};
+use millrace_bench::{html, raw};
 use millrace_uring::sys;
 use mock::Fault;
 
@@ -289,4 +290,17 @@ fn text_of_users_stays_text_in_the_page() {
     let page = html::page(&[found.clone(), found]);
     assert!(!page.contains("<img") && !page.contains("<script") && !page.contains("<b>&quot;"));
     assert!(page.contains("&lt;img src=x onerror=alert(1)&gt;"));
+}
+
+#[test]
+fn the_raw_limit_grows_with_the_readers_and_a_warm_up_says_how_it_went() {
+    let found = play(&Plan { records_max: Some(500), until_stable_s: 1.0, ..plan() }, Fault::None);
+    assert_eq!(state(&found, "warm-up"), State::Failed, "one trial agrees with no other");
+    let dir = tempfile::tempdir().unwrap();
+    let place = Place { dir: dir.path().to_owned(), server_cpu: None };
+    let limit = |groups| {
+        let found = Found { plan: Plan { groups, ..plan() }, ..found.clone() };
+        raw::cpu_s_per_gb(&found, &place).unwrap().unwrap()
+    };
+    assert!(limit(1) > 0.0 && limit(1_000_000) > 1_000.0);
 }

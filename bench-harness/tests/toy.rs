@@ -8,7 +8,10 @@ use millrace_bench::load::{
 use millrace_bench::plot;
 use millrace_bench::report::{Report, read_json, write_json};
 use millrace_bench::server::{Place, Server, Spec};
-use millrace_bench::suites::{LatencyOptions, latency, latency_figures};
+use millrace_bench::suites::{
+    LatencyOptions, RoundTripsOptions, latency, latency_figures, round_trips,
+};
+use millrace_uring::Backend;
 
 const SMALL: BatchShape = BatchShape { batch_bytes: 0, record_bytes: 200, records_max: 1 };
 const LARGE: BatchShape =
@@ -151,4 +154,20 @@ fn latency_is_told_for_every_server_at_every_rate_and_survives_json() {
     let back = read_json(&path).unwrap();
     assert_eq!(back.tables[0].rows, report.tables[0].rows);
     assert_eq!(plot::draw(&back, dir.path()).unwrap().len(), 2);
+}
+
+#[test]
+fn every_loop_of_this_build_echoes() {
+    let dir = tempfile::tempdir().unwrap();
+    let place = Place { dir: dir.path().to_owned(), server_cpu: None };
+    let has_ring = millrace_uring::probe(Backend::Auto).backend == Backend::Uring;
+    let loops = [
+        (Loop::Epoll, true),
+        (Loop::Ring, has_ring),
+        (Loop::Glommio, has_ring && cfg!(feature = "glommio")),
+    ];
+    let loops: Vec<Loop> =
+        loops.into_iter().filter_map(|(it, is_there)| is_there.then_some(it)).collect();
+    let options = RoundTripsOptions { connections: 5, messages: 20, rounds: 1 };
+    assert_eq!(round_trips(&loops, options, &place).unwrap().rows.len(), loops.len());
 }

@@ -1,7 +1,8 @@
 //! `compare --target`: loads on several brokers, wherever they are, in one run.
 
 use std::path::PathBuf;
-use std::sync::atomic::Ordering;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use anyhow::{Context as _, Result, ensure};
 use clap::Args;
@@ -9,12 +10,13 @@ use millrace_bench::compare::Rounds;
 use millrace_bench::html::versus_page;
 use millrace_bench::report::figures_table;
 use millrace_bench::run::Target;
+use millrace_bench::run::fault::{Fault, Own};
 use millrace_bench::run::protocol::{Protocol, without_login};
 use millrace_bench::run::setup::Plan;
 use millrace_bench::security::Security;
 use millrace_bench::server::{Place, Server, Spec};
-use millrace_bench::versus::{Compared, Load, figures, play, ratios};
-use millrace_bench::{targets, workloads};
+use millrace_bench::versus::{Compared, Load, Side, figures, play, ratios};
+use millrace_bench::{raw, targets, workloads};
 use tempfile::TempDir;
 
 use super::run::{progress_bar, show_second, stop_flag};
@@ -32,7 +34,7 @@ pub(crate) struct VersusArgs {
     /// Properties of Kafka's clients that say how to connect to targets that run already.
     #[arg(long, value_name = "FILE")]
     command_config: Option<PathBuf>,
-    /// Loads that `workloads` lists, with commas between them, or `all`; flags beside them change each.
+    /// Loads that `workloads` lists, with commas between them, or `all` for those without a fault; flags beside them change each.
     #[arg(long, value_name = "NAMES", value_delimiter = ',', requires = "target")]
     workload: Vec<String>,
     #[command(flatten)]
@@ -57,7 +59,9 @@ impl VersusArgs {
             loads.push(Load { name, why: String::new(), plan: Plan::default() });
         }
         for load in &mut loads {
-            let base = Plan { warmup_s: WARMUP_S, duration_s: DURATION_S, ..load.plan.clone() };
+            let is_ended = matches!(load.plan.fault, Some(Fault::Kill | Fault::Full { .. }));
+            let duration_s = if is_ended { RECOVERING_DURATION_S } else { DURATION_S };
+            let base = Plan { warmup_s: WARMUP_S, duration_s, ..load.plan.clone() };
             load.plan = self.plan.over(base)?;
         }
         Ok(loads)
@@ -75,6 +79,8 @@ enum What {
 /// Seconds of a run before anything counts. A new process gets whole rounds that do not count, too.
 const WARMUP_S: f64 = 2.0;
 const DURATION_S: f64 = 10.0;
+/// Long enough for a JVM to come back within it.
+const RECOVERING_DURATION_S: f64 = 45.0;
 
 /// Old data is looked for within a run.
 const RETENTION_CHECK: &str = "log.retention.check.interval.ms=1000";
@@ -142,44 +148,35 @@ pub(crate) fn versus_command(
     // All processors are the targets': how well they use them is part of the comparison.
     let json = place.json.as_ref();
     let place = Place { dir: place.folder()?, server_cpu: None };
-    let (mut servers, mut foreign, mut targets) = (Vec::new(), Vec::new(), Vec::new());
+    let (mut foreign, mut targets) = (Vec::new(), Vec::new());
     for (name, what) in named {
         targets.push(match what {
             What::Address(bootstrap) => {
                 let security = security.clone().unwrap_or_default();
-                Target { name, bootstrap, security, pid: None }
+                Target { name, bootstrap, security, ..Target::default() }
             }
             What::Foreign(protocol) => {
                 let broker = targets::Foreign::start(protocol, &place.dir, &stop)
                     .with_context(|| format!("starting {name}"))?;
                 let (bootstrap, pid) = (broker.address.clone(), Some(broker.pid()));
                 foreign.push(broker);
-                Target { name, bootstrap, security: Security::default(), pid }
+                Target { name, bootstrap, pid, ..Target::default() }
             }
             What::Started(spec) => {
                 let server =
                     Server::start(&spec, &place).with_context(|| format!("starting {name}"))?;
-                let (bootstrap, pid) = (server.addr().to_string(), Some(server.pid()));
-                servers.push(server);
-                Target { name, bootstrap, security: Security::default(), pid }
+                let (bootstrap, own) =
+                    (server.addr().to_string(), Some(Arc::new(Own::new(server))));
+                Target { name, bootstrap, own, ..Target::default() }
             }
         });
     }
-    let bar = progress_bar()?;
-    let mut all: Vec<Compared> = Vec::new();
-    for load in &loads {
-        all.push(play(&targets, load, rounds, &stop, |running| {
-            let (round, rounds) = running.round;
-            let name = format!("{} {} {round}/{rounds}", running.load, running.target);
-            show_second(&bar, &name, running.progress);
-        })?);
-        if stop.load(Ordering::Relaxed) {
-            break;
-        }
+    let (all, ended) = play_all(&targets, &loads, rounds, &place, &stop);
+    for own in targets.iter().filter_map(|target| target.own.as_ref()) {
+        own.stop()?;
     }
-    bar.finish_and_clear();
-    for server in servers {
-        server.stop()?;
+    if all.is_empty() {
+        return ended;
     }
     tell(&all)?;
     if let Some(path) = json {
@@ -190,7 +187,34 @@ pub(crate) fn versus_command(
         std::fs::write(path, versus_page(&all)).with_context(|| path.display().to_string())?;
         say(&format!("report: {}", path.display()))?;
     }
-    Ok(())
+    ended
+}
+
+/// One load after the other. What was measured before an error is kept.
+fn play_all(
+    targets: &[Target],
+    loads: &[Load],
+    rounds: Rounds,
+    place: &Place,
+    stop: &AtomicBool,
+) -> (Vec<Compared>, Result<()>) {
+    let mut all = Vec::new();
+    let ended = progress_bar().and_then(|bar| {
+        for load in loads.iter().take_while(|_| !stop.load(Ordering::Relaxed)) {
+            let compared = all.push_mut(play(targets, load, rounds, stop, |running| {
+                let (round, rounds) = running.round;
+                let name = format!("{} {} {round}/{rounds}", running.load, running.target);
+                show_second(&bar, &name, running.progress);
+            })?);
+            let typical = compared.sides.first().and_then(Side::typical);
+            if let Some(found) = typical.filter(|_| !stop.load(Ordering::Relaxed)) {
+                compared.raw_cpu_s_per_gb = raw::cpu_s_per_gb(found, place)?;
+            }
+        }
+        bar.finish_and_clear();
+        Ok(())
+    });
+    (all, ended)
 }
 
 fn tell(all: &[Compared]) -> Result<()> {
@@ -205,5 +229,6 @@ fn tell(all: &[Compared]) -> Result<()> {
         }
     }
     say(&format!("\n{}\n", figures_table(&figures(all))))?;
-    say(&figures_table(&ratios(all)))
+    let ratios = ratios(all);
+    if ratios.rows.is_empty() { Ok(()) } else { say(&figures_table(&ratios)) }
 }

@@ -8,6 +8,7 @@ use anyhow::{Context as _, Result};
 use clap::Args;
 use indicatif::{ProgressBar, ProgressStyle};
 use millrace_bench::run::found::Found;
+use millrace_bench::run::interval_log::IntervalLog;
 use millrace_bench::run::setup::Plan;
 use millrace_bench::run::{self, Progress, text};
 use signal_hook::consts::{SIGINT, SIGTERM};
@@ -27,6 +28,9 @@ pub(crate) struct RunArgs {
     plan: PlanArgs,
     #[command(flatten)]
     files: FileArgs,
+    /// Writes each second's latencies as an interval log of HdrHistogram (V2), in ns.
+    #[arg(long, value_name = "FILE")]
+    hdr_log: Option<PathBuf>,
 }
 
 /// Where reports go.
@@ -84,10 +88,19 @@ pub(crate) fn run_command(args: &RunArgs) -> Result<()> {
     let plan = args.plan.over(args.warmup.over(args.workload.or(Plan::default())?))?;
     let stop = stop_flag()?;
     let bar = progress_bar()?;
-    let show = |progress: Progress<'_>| show_second(&bar, "steady", progress);
+    let create =
+        |path: &PathBuf| IntervalLog::create(path).with_context(|| path.display().to_string());
+    let mut log = args.hdr_log.as_ref().map(create).transpose()?;
+    let show = |progress: Progress<'_>| {
+        show_second(&bar, "steady", progress);
+        if let Some(log) = &mut log {
+            log.take(progress);
+        }
+    };
     let found = run::run(&args.target.target()?, &plan, &stop, show);
     bar.finish_and_clear();
     let found = found?;
     say(&text::report(&found))?;
-    args.files.write(&[found])
+    args.files.write(&[found])?;
+    log.map_or(Ok(()), IntervalLog::finish).context("--hdr-log")
 }

@@ -49,6 +49,8 @@ pub struct Chart {
     pub series: Vec<Series>,
     /// From the left edge up to here nothing counts.
     pub shaded_to: Option<f64>,
+    /// What happened, and where from left to right: each is a numbered line, and told below.
+    pub marks: Vec<(f64, String)>,
 }
 
 /// Colours there are.
@@ -141,6 +143,13 @@ impl Chart {
         for (class, width, height) in [("wide", 760.0, 260.0), ("narrow", 340.0, 230.0)] {
             out.push_str(&self.svg(class, width, height));
         }
+        if !self.marks.is_empty() {
+            out.push_str("<ol class=\"soft\">");
+            for (at, what) in &self.marks {
+                let _written = write!(out, "<li>at {at:.2}: {}</li>", escape(what));
+            }
+            out.push_str("</ol>");
+        }
         out.push_str("</figure>");
         out
     }
@@ -220,6 +229,16 @@ impl Chart {
                 escape(&(self.x.label)(tick))
             );
         }
+        for (number, (at, _)) in (1_u32..).zip(&self.marks) {
+            // Numbers of lines that lie close together stand below each other.
+            let (at, below) = (x(*at), TOP + 12.0 * f64::from((number - 1) % 6 + 1));
+            let _written = write!(
+                out,
+                "<path class=\"mark\" d=\"M{at:.1} {TOP}V{:.1}\"/><text x=\"{:.1}\" y=\"{below}\">{number}</text>",
+                height - BOTTOM,
+                at + 3.0
+            );
+        }
         for (index, series) in self.series.iter().enumerate().rev() {
             let mut path = String::new();
             for (at, (from, to)) in thinned(&series.points).into_iter().enumerate() {
@@ -269,6 +288,7 @@ mod tests {
             y: axis,
             series: vec![Series { name: "\"x\" onload='y'".to_owned(), points: vec![(0.0, 1.0)] }],
             shaded_to: None,
+            marks: vec![(0.5, "<script>".to_owned())],
         };
         let html = chart.html();
         assert!(!html.contains("<script") && !html.contains("'y'") && html.contains("a &amp; b"));

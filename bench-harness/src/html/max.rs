@@ -44,6 +44,6 @@ fn against_throughput(maximum: &Maximum) -> Chart {
             line("p99", |latency| latency.p99),
             line("p99.9", |latency| latency.p999),
         ],
-        shaded_to: None,
+        shaded_to: None, marks: Vec::new(),
     }
 }

@@ -4,8 +4,10 @@
 use std::fmt::Write as _;
 
 use super::chart::{Axis, Chart, Scale, Series};
-use super::{SECONDS, distribution, escape, head, plain, table, verdict_item, where_and_how};
-use crate::run::found::Found;
+use super::{
+    SECONDS, TIMES, distribution, escape, head, plain, table, verdict_item, where_and_how,
+};
+use crate::run::found::{Found, Second};
 use crate::run::text::plan_line;
 use crate::run::verdict::{State, Verdict};
 use crate::versus::{Compared, figures, ratios};
@@ -26,8 +28,8 @@ pub fn versus_page(all: &[Compared]) -> String {
         }
     }
     out.push_str("</ul>");
-    for figures in [figures(all), ratios(all)] {
-        out.push_str(&table(&figures));
+    for figures in [figures(all), ratios(all)].iter().filter(|it| !it.rows.is_empty()) {
+        out.push_str(&table(figures));
     }
     for compared in all {
         let load = &compared.load;
@@ -44,6 +46,7 @@ pub fn versus_page(all: &[Compared]) -> String {
             out.push_str(&verdict_item(verdict, &[]));
         }
         out.push_str("</ul>");
+        out.push_str(&cpu_bars(compared));
         for chart in charts(compared) {
             out.push_str(&chart.html());
         }
@@ -54,6 +57,26 @@ pub fn versus_page(all: &[Compared]) -> String {
     }
     out.push_str("</body></html>\n");
     out
+}
+
+/// CPU time for a GB, of each target and of the baselines.
+fn cpu_bars(compared: &Compared) -> String {
+    let sides = compared.sides.iter().filter_map(|side| Some((&*side.name, side.cpu_s_per_gb()?)));
+    let bars: Vec<(&str, f64)> =
+        sides.chain(compared.raw_cpu_s_per_gb.map(|raw| ("raw limit", raw))).collect();
+    let Some(most) = bars.iter().map(|(_, cpu)| *cpu).reduce(f64::max) else {
+        return String::new();
+    };
+    let mut out = String::from(
+        "<figure><figcaption><h3>CPU-seconds for a GB</h3><p>The raw limit is a server that only receives, writes \
+         and sends the same batches, and never waits.</p></figcaption><dl class=\"bars\">",
+    );
+    for (name, cpu) in bars {
+        let (name, share) = (escape(name), cpu / most.max(1e-9) * 80.0);
+        let _written =
+            write!(out, "<dt>{name}</dt><dd><i style=\"width:{share:.1}%\"></i>{cpu:.2}</dd>");
+    }
+    out + "</dl></figure>"
 }
 
 /// Each target's typical run beside the others'.
@@ -69,21 +92,29 @@ fn charts(compared: &Compared) -> Vec<Chart> {
     for (title, latencies) in [("Publish latency", written), ("End-to-end latency", read)] {
         charts.push(Chart { title: format!("{title} by percentile"), ..distribution(&latencies) });
     }
-    let cpus = typical.iter().map(|(name, found)| {
-        let end = found.plan.warmup_s + found.steady_s;
-        let within = found.seconds.iter().filter(|one| (one.second as f64) < end);
-        let points = within.filter_map(|one| Some((one.second as f64, one.target_cpus?)));
-        Series { name: (*name).to_owned(), points: points.collect() }
+    let shaded_to = Some(compared.load.plan.warmup_s).filter(|end| *end > 0.0);
+    let events = typical.iter().flat_map(|(name, found)| {
+        found.events.iter().map(move |event| (event.at_s, format!("{name} {}", event.what)))
     });
-    charts.push(Chart {
-        title: "Processors".to_owned(),
-        note: "What each target's processes kept busy, in the run whose p99 is the middle one."
-            .to_owned(),
-        x: SECONDS,
-        y: Axis { scale: Scale::Linear, label: plain },
-        series: cpus.filter(|one| !one.points.is_empty()).collect(),
-        shaded_to: Some(compared.load.plan.warmup_s).filter(|end| *end > 0.0),
-    });
+    let marks: Vec<(f64, String)> = events.collect();
+    let over_time = |title: &str, note: &str, y, figure: fn(&Second) -> Option<f64>| {
+        let series = typical.iter().map(|(name, found)| {
+            let end = found.plan.warmup_s + found.steady_s;
+            let within = found.seconds.iter().filter(|one| (one.second as f64) < end);
+            // A second's figure stands at its middle, so that events fall into their own.
+            let points = within.filter_map(|one| Some((one.second as f64 + 0.5, figure(one)?)));
+            Series { name: (*name).to_owned(), points: points.collect() }
+        });
+        let series = series.filter(|one| !one.points.is_empty()).collect();
+        let (title, note) =
+            (title.to_owned(), format!("{note}, in the run whose p99 is the middle one."));
+        Chart { title, note, x: SECONDS, y, series, shaded_to, marks: marks.clone() }
+    };
+    let p99 = |one: &Second| Some(one.publish?[1]);
+    charts.push(over_time("Latency over time", "Publish p99 of each second", TIMES, p99));
+    let (cpus, note) =
+        (Axis { scale: Scale::Linear, label: plain }, "What each target's processes kept busy");
+    charts.push(over_time("Processors", note, cpus, |one| one.target_cpus));
     charts.retain(|chart| !chart.series.is_empty());
     charts
 }

@@ -62,11 +62,13 @@ impl OpenBatch {
     }
 
     /// Appends a record whose value is `stamp` and `content`.
+    ///
+    /// - `headers`: encoded, their count in front.
     pub(super) fn append(
         &mut self,
         key: Option<&[u8]>,
-        stamp: &[u8],
-        content: &[u8],
+        [stamp, content]: [&[u8]; 2],
+        headers: &[u8],
         due: u64,
         now_ms: i64,
     ) {
@@ -74,7 +76,7 @@ impl OpenBatch {
         let index = i32::try_from(self.dues.len()).unwrap_or(i32::MAX);
         let time = now_ms - self.base_timestamp;
         let key_bytes = key.map_or(-1, |key| i32::try_from(key.len()).unwrap_or(i32::MAX));
-        let fixed = 2 + varint_bytes(time) + varint_bytes(index.into());
+        let fixed = 1 + headers.len() + varint_bytes(time) + varint_bytes(index.into());
         let fields = fixed + varint_bytes(key_bytes.into()) + varint_bytes(value_bytes.into());
         let length = fields + key.map_or(0, <[u8]>::len) + stamp.len() + content.len();
         let mut body = Writer::over(std::mem::take(&mut self.bytes));
@@ -87,7 +89,7 @@ impl OpenBatch {
         body.varint(value_bytes);
         body.raw(stamp);
         body.raw(content);
-        body.varint(0);
+        body.raw(headers);
         self.bytes = body.into_vec();
         self.payload_bytes += (key.map_or(0, <[u8]>::len) + stamp.len() + content.len()) as u64;
         self.max_timestamp = self.max_timestamp.max(now_ms);
@@ -214,8 +216,8 @@ mod tests {
 
     fn batch(codec: Codec) -> Vec<u8> {
         let mut open = OpenBatch::new(5, 1_000_000, 1000);
-        open.append(Some(b"key"), b"stamp", &[b'x'; 300], 7, 1_000_000);
-        open.append(None, b"stamp", b"", 8, 1_000_200);
+        open.append(Some(b"key"), [b"stamp", &[b'x'; 300]], &[0], 7, 1_000_000);
+        open.append(None, [b"stamp", b""], &[0], 8, 1_000_200);
         assert_eq!((open.dues.len(), open.payload_bytes), (2, 313));
         open.seal(codec, None).unwrap()
     }

@@ -73,7 +73,8 @@ impl Broker {
     pub fn connect(address: &str, security: &Security) -> Result<Self> {
         let mut last = None;
         for one in address.split(',').map(str::trim).filter(|one| !one.is_empty()) {
-            match Self::try_connect(one, security).with_context(|| format!("broker {one}")) {
+            let opened = Self::greet(one, security).and_then(|stream| Self::open(stream, security));
+            match opened.with_context(|| format!("broker {one}")) {
                 Ok(broker) => return Ok(broker),
                 Err(error) => last = Some(error),
             }
@@ -81,7 +82,8 @@ impl Broker {
         Err(last.unwrap_or_else(|| anyhow::anyhow!("no address of a broker")))
     }
 
-    fn try_connect(address: &str, security: &Security) -> Result<Self> {
+    /// Connects to one `host:port` and says hello, without waiting for an answer.
+    pub(crate) fn greet(address: &str, security: &Security) -> Result<Stream> {
         let mut last = None;
         // Kafka's clients take a port alone for one of this machine.
         let local = format!("localhost{address}");
@@ -94,19 +96,23 @@ impl Broker {
                     stream.set_read_timeout(Some(PATIENCE))?;
                     stream.set_write_timeout(Some(PATIENCE))?;
                     let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
-                    let stream = security.secure(stream, host.trim_matches(['[', ']']))?;
-                    let mut broker =
-                        Self { stream, versions: Versions::default(), correlation_id: 0 };
-                    broker.learn_versions()?;
-                    if let Some(credentials) = &security.login {
-                        broker.log_in(credentials)?;
-                    }
-                    return Ok(broker);
+                    return security.greet(stream, host.trim_matches(['[', ']']));
                 }
                 Err(error) => last = Some(error),
             }
         }
         Err(last.map_or_else(|| anyhow::anyhow!("no such host"), Into::into))
+    }
+
+    /// Goes on from [`Self::greet`] until requests can be sent.
+    pub(crate) fn open(mut stream: Stream, security: &Security) -> Result<Self> {
+        stream.shake_hands()?;
+        let mut broker = Self { stream, versions: Versions::default(), correlation_id: 0 };
+        broker.learn_versions()?;
+        if let Some(credentials) = &security.login {
+            broker.log_in(credentials)?;
+        }
+        Ok(broker)
     }
 
     fn learn_versions(&mut self) -> Result<()> {

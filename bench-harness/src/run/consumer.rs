@@ -440,6 +440,11 @@ fn take_batch(
             continue;
         }
         match Stamp::decode(key, value) {
+            Ok(stamp)
+                if stamp.run == shared.run && !shared.plan.headers.are(record.record.headers) =>
+            {
+                readings.take_changed(partition, record.offset.0);
+            }
             Ok(stamp) if stamp.run == shared.run => {
                 new += u64::from(readings.take(partition, record.offset.0, &stamp));
                 counts.received += 1;

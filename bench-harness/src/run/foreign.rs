@@ -30,7 +30,9 @@ use super::protocol::{Address, Protocol};
 use super::schedule::nanos;
 use super::setup::Plan;
 use super::tape::Tape;
+use super::watch::Watch;
 use super::{Begun, HEAD_START_NS, Log, Progress, Target, integrity_of, spawn};
+use crate::meter::SyscallCounter;
 use books::{Books, Inbox, Receipt};
 use maker::{Batch, Maker};
 
@@ -69,6 +71,7 @@ pub(super) fn run(
 ) -> Result<Found> {
     let begun = Begun::now();
     let mut watch = target.watch(&address.to_string());
+    let calls = watch.as_ref().filter(|_| plan.counts_calls).map(Watch::count_calls);
     let (sheets, written) = channel();
     let books = Arc::new(Books::new(plan, begun.run(), Tape::new(1, sheets.clone())));
     let lanes = 0..plan.producers * books.partitions.len();
@@ -106,7 +109,8 @@ pub(super) fn run(
     let (writings, readings) = books.take_ledger();
     // Nobody here asks where a partition ends: what never came is told as not read.
     let integrity = integrity_of(plan, &writings, readings, false);
-    let found = log.context("the run did not begin")?.finish(plan, watch.as_ref());
+    let calls = calls.and_then(SyscallCounter::finish);
+    let found = log.context("the run did not begin")?.finish(plan, watch.as_ref(), calls);
     Ok(begun.judge(found, target, integrity, stop))
 }
 

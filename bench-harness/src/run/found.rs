@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use hdrhistogram::Histogram;
 use serde::{Deserialize, Serialize};
 
+use super::fault::{Event, Happened};
 use super::host::Host;
 use super::setup::Plan;
 use super::tape::{Counts, Sheet};
@@ -60,6 +61,9 @@ pub struct Found {
     pub generator_waited: f64,
     /// What to think of the figures.
     pub verdicts: Vec<Verdict>,
+    /// What was done to the target, and what came of it.
+    #[serde(default)]
+    pub events: Vec<Event>,
 }
 
 /// One second of a run.
@@ -124,6 +128,9 @@ pub struct Process {
     pub cpu_s: f64,
     /// The most memory that no file backs, bytes.
     pub anonymous_max: u64,
+    /// System calls for each acknowledged record, warm-up included, if they were counted.
+    #[serde(default)]
+    pub calls_per_record: Option<f64>,
 }
 
 /// What came back of what was written.
@@ -165,6 +172,14 @@ impl Found {
             }
         }
         None
+    }
+
+    /// From the end of what was done to the target, a kill or a full disk, until records were acknowledged again, s.
+    pub fn recovered_s(&self) -> Option<f64> {
+        let at = |what: &[Happened]| {
+            self.events.iter().find(|it| what.contains(&it.what)).map(|it| it.at_s)
+        };
+        Some(at(&[Happened::Acknowledges])? - at(&[Happened::Killed, Happened::Freed])?)
     }
 
     /// How a question about the run was answered, by its name.

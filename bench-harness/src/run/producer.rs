@@ -361,7 +361,7 @@ impl Worker {
         }
         let key = key.map(|_| key_bytes.as_slice());
         let bytes = key_bytes.len() + stamp_bytes + content.len();
-        let index = self.lane_with_room(producer, key, bytes);
+        let index = self.lane_with_room(producer, key, bytes + shared.headers.len() - 1);
         let now_ms = wall_ms();
         let lane = self.lanes[index].as_mut().expect("a lane with room is there");
         let number = lane.next_number;
@@ -378,7 +378,7 @@ impl Worker {
         let producer = u32::try_from(self.first_producer + producer)?;
         let stamp = Stamp { run: shared.run, producer, number, due_ns: due };
         let stamp = stamp.encode(key.unwrap_or_default(), content);
-        open.append(key, &stamp[..stamp_bytes], content, due, now_ms);
+        open.append(key, [&stamp[..stamp_bytes], content], &shared.headers, due, now_ms);
         lane.next_number += 1;
         self.key = key_bytes;
         self.waiting_bytes += bytes;

@@ -67,6 +67,8 @@ impl Protocol {
             (plan.topic.is_some() || plan.replicas > 1, "a named topic or a number of replicas"),
             (!plan.topic_configs.is_empty(), "settings of a topic"),
             (plan.codec != "none", "compression"),
+            (plan.headers.count > 0, "headers"),
+            (plan.fault.is_some(), "a fault"),
             (plan.acks == 0, "records without acknowledgements"),
             (plan.has_transactions(), "transactions"),
             (plan.threads > 1, "more threads"),

@@ -163,7 +163,7 @@ pub(crate) fn unit(noise: &mut Noise) -> f64 {
 /// Seconds as ns.
 #[allow(clippy::cast_possible_truncation, reason = "runs last hours, not centuries")]
 pub(crate) fn nanos(seconds: f64) -> u64 {
-    (seconds * 1e9) as u64
+    (seconds * 1e9).round() as u64
 }
 
 #[cfg(test)]

@@ -8,6 +8,8 @@ use millrace_engine::Codec;
 use serde::{Deserialize, Serialize};
 
 use super::content::{Content, Pool, Sizes};
+use super::fault::Fault;
+use super::headers::Headers;
 use super::keys::Keys;
 use super::schedule::{Arrivals, Step};
 use super::stamp::STAMP_BYTES;
@@ -51,6 +53,8 @@ pub struct Plan {
     pub sizes: Sizes,
     /// Their keys.
     pub keys: Keys,
+    /// Their headers.
+    pub headers: Headers,
     /// How long a batch waits for more records, ms.
     pub linger_ms: f64,
     /// Bytes of a batch, at most.
@@ -77,6 +81,12 @@ pub struct Plan {
     pub partition_fetch_bytes: i32,
     /// Records that are left out of [`super::found::Found::settled`].
     pub warmup_records: u64,
+    /// Seconds for which the load may be tried beforehand, until the target takes it evenly; 0 for not at all.
+    pub until_stable_s: f64,
+    /// What is done to the target after a third of the seconds that count.
+    pub fault: Option<Fault>,
+    /// Whether the target's system calls are counted, which costs it a little.
+    pub counts_calls: bool,
 }
 
 /// When records are due.
@@ -113,6 +123,7 @@ impl Default for Plan {
             content: Content::Json,
             sizes: Sizes::Mix(vec![(1000, 1.0)]),
             keys: Keys { count: 0, skew: 0.0 },
+            headers: Headers::default(),
             linger_ms: 5.0,
             batch_bytes: 16_384,
             in_flight: 5,
@@ -126,6 +137,9 @@ impl Default for Plan {
             transaction_ms: 0.0,
             partition_fetch_bytes: 1 << 20,
             warmup_records: 0,
+            until_stable_s: 0.0,
+            fault: None,
+            counts_calls: false,
         }
     }
 }
@@ -194,6 +208,8 @@ pub struct Shared {
     pub run: u32,
     /// What records hold.
     pub pool: Arc<Pool>,
+    /// Each one's headers, as they are written.
+    pub headers: Vec<u8>,
     /// What is played back; empty if nothing is.
     pub trace: Arc<Trace>,
     /// Set when the load is to end.

@@ -65,6 +65,13 @@ pub fn plan_line(plan: &Plan) -> String {
         // Writing to a string does not fail.
         let _written = write!(rest, ", {key}={value}");
     }
+    if plan.headers.count > 0 {
+        let _written =
+            write!(rest, "; {} headers of {} B", plan.headers.count, plan.headers.value_bytes);
+    }
+    if let Some(fault) = plan.fault {
+        let _written = write!(rest, "; fault {fault}");
+    }
     if plan.transaction_records > 0 {
         let _written = write!(rest, "; transactions of {} records", plan.transaction_records);
     }
@@ -132,7 +139,12 @@ pub fn report(found: &Found) -> String {
             process.cpu_s / million.max(1e-9),
             bytes(process.anonymous_max as f64)
         );
+        if let Some(calls) = process.calls_per_record {
+            let _written = writeln!(out, "{:>16}  {calls:.3} for each record", "system calls");
+        }
     }
+    let generator = found.totals.cpu_ns as f64 / 1e9 / found.steady_s.max(1e-9);
+    let _written = writeln!(out, "{:>16}  {generator:.2} CPUs", "generator");
     out
 }
 

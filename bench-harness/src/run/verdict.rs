@@ -119,6 +119,9 @@ fn rate(found: &Found) -> Verdict {
         return verdict("rate", State::Unchecked, "nothing was due".to_owned());
     }
     let share = counts.acknowledged as f64 / due as f64;
+    if refused > 0 && found.recovered_s().is_some() {
+        return verdict("rate", State::Unchecked, format!("refused around the fault: {errors}"));
+    }
     if refused > 0 {
         return verdict("rate", State::Failed, format!("refused: {errors}"));
     }

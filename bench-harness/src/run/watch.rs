@@ -3,16 +3,20 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr, TcpListener, ToSocketAddrs as _};
 use std::path::Path;
+use std::sync::Arc;
 
 use millrace_uring::sys;
 use serde::{Deserialize, Serialize};
 
-use crate::meter;
+use super::fault::Own;
+use crate::meter::{self, SyscallCounter};
 
 /// A process and all that it started.
 #[derive(Debug)]
 pub struct Watch {
     root: u32,
+    /// The server, where its process may become another.
+    own: Option<Arc<Own>>,
     /// CPU time of each process when it was last seen, ns; of ended ones, too.
     cpu: BTreeMap<u32, u64>,
 }
@@ -31,7 +35,17 @@ pub struct Use {
 impl Watch {
     /// Watches this process.
     pub const fn process(pid: u32) -> Self {
-        Self { root: pid, cpu: BTreeMap::new() }
+        Self { root: pid, own: None, cpu: BTreeMap::new() }
+    }
+
+    /// Watches a server that was started here, over its starts.
+    pub fn own(own: Arc<Own>) -> Self {
+        Self { root: own.pid(), own: Some(own), cpu: BTreeMap::new() }
+    }
+
+    /// Begins to count the system calls of the processes that are there now.
+    pub fn count_calls(&self) -> SyscallCounter {
+        SyscallCounter::start(&tree_of(self.root))
     }
 
     /// Watches whoever listens at `address`, if that is this machine and the process may be looked at.
@@ -57,6 +71,7 @@ impl Watch {
     /// What is used now.
     pub fn read(&mut self) -> Use {
         let mut used = Use::default();
+        self.root = self.own.as_ref().map_or(self.root, |own| own.pid());
         for pid in tree_of(self.root) {
             if let Ok(cpu) = sys::process_cpu_ns(pid) {
                 self.cpu.insert(pid, cpu);

@@ -1,8 +1,8 @@
 //! How long a broker takes to its first answer: empty, with partitions, after a kill.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
-use anyhow::Result;
+use anyhow::{Context as _, Result, ensure};
 
 use crate::client::Client;
 use crate::load::{self, BatchShape, Pace, ProducePlan, ProduceShape, RunOptions};
@@ -20,75 +20,114 @@ pub struct StartOptions {
     pub repeats: usize,
 }
 
-/// Measures one broker.
-pub fn start(spec: &Spec, options: StartOptions, place: &Place) -> Result<Figures> {
-    let mut rows = Vec::new();
-    let mut row = |what: String, times: &[Times], server: &Server| -> Result<()> {
-        let cpu = meter::read(server.pid())?.cpu_ns as f64 / 1e6;
-        let rss = meter::memory(server.pid())?.resident as f64 / 1e6;
-        let of = |time: fn(&Times) -> Option<f64>| {
-            let times: Vec<f64> = times.iter().filter_map(time).collect();
-            if times.is_empty() { "-".to_owned() } else { format!("{:.1}", median(&times)) }
-        };
-        let (answer, all) = (of(|it| it.answer_ms), of(|it| Some(it.all_ms)));
-        rows.push(vec![what, answer, all, format!("{cpu:.1}"), format!("{rss:.1}")]);
-        Ok(())
-    };
-    let mut empty = Vec::new();
-    let mut server = None;
-    for _ in 0..options.repeats {
-        drop(server.take());
-        let started = server.insert(Server::start(spec, place)?);
-        let answer_ms = started.start_took().as_secs_f64() * 1000.0;
-        empty.push(Times { answer_ms: Some(answer_ms), all_ms: answer_ms });
-    }
-    let Some(mut server) = server else { anyhow::bail!("no repeat") };
-    row("first start, empty folder".to_owned(), &empty, &server)?;
-    let begun = Instant::now();
-    Client::connect(server.addr())?.create_topic(TOPIC, options.partitions, &[])?;
-    let all_ms = begun.elapsed().as_secs_f64() * 1000.0;
-    let created = Times { answer_ms: None, all_ms };
-    row(format!("create {} partitions", options.partitions), &[created], &server)?;
-    // Something in every partition, so that there is something to recover.
-    let batch = BatchShape { batch_bytes: 0, record_bytes: 1000, records_max: 10 };
-    let shape =
-        ProduceShape { topic: TOPIC.to_owned(), partitions: options.partitions, batch, acks: 1 };
-    let mut plan = ProducePlan::new(&shape)?;
-    let requests = u64::try_from(options.partitions)? * 4;
-    let run = RunOptions { connections: 1, depth: 5, requests, pace: Pace::Closed };
-    load::run(server.addr(), &mut plan, run)?;
-    let (mut stops, mut clean, mut killed) = (Vec::new(), Vec::new(), Vec::new());
-    for _ in 0..options.repeats {
-        stops.push(server.terminate()?.as_secs_f64() * 1000.0);
-        clean.push(restart(&mut server, options.partitions)?);
-    }
-    row(format!("start after a clean stop, {} partitions", options.partitions), &clean, &server)?;
-    for _ in 0..options.repeats {
-        load::run(server.addr(), &mut plan, run)?;
-        server.kill()?;
-        killed.push(restart(&mut server, options.partitions)?);
-    }
-    row(format!("start after kill -9, {} partitions", options.partitions), &killed, &server)?;
-    let stop = median(&stops);
-    let title = format!("{}: a clean stop took {stop:.1} ms", spec.name());
-    let columns = ["state", "first answer ms", "all partitions ms", "CPU ms since start", "RSS MB"];
-    Ok(Figures { title, columns: columns.map(str::to_owned).to_vec(), rows })
-}
-
-/// How long a start took.
+/// One start, or the making of the partitions.
 #[derive(Clone, Copy, Debug)]
-struct Times {
+struct Sample {
     /// To the first answer; none where nothing was started.
     answer_ms: Option<f64>,
     /// To an answer for every partition by its leader.
     all_ms: f64,
+    /// Of the process until then.
+    cpu_ms: f64,
+    resident_mb: f64,
+}
+
+/// One broker's samples.
+#[derive(Debug, Default)]
+struct Arm {
+    server: Option<Server>,
+    empty: Vec<Sample>,
+    created: Vec<Sample>,
+    clean: Vec<Sample>,
+    killed: Vec<Sample>,
+    stops_ms: Vec<f64>,
 }
 
 const TOPIC: &str = "start";
 
-fn restart(server: &mut Server, partitions: i32) -> Result<Times> {
+/// Measures brokers in rounds of alternating order; a table for each.
+pub fn start(specs: &[Spec], options: StartOptions, place: &Place) -> Result<Vec<Figures>> {
+    let StartOptions { partitions, repeats } = options;
+    ensure!(repeats > 0, "no repeat");
+    let mut arms: Vec<Arm> = specs.iter().map(|_| Arm::default()).collect();
+    let last = specs.len().saturating_sub(1);
+    let turns = || {
+        (0..repeats).flat_map(|round| {
+            (0..specs.len()).map(move |at| if round % 2 == 0 { at } else { last - at })
+        })
+    };
+    for at in turns() {
+        drop(arms[at].server.take());
+        let server = Server::start(&specs[at], place)?;
+        let answer_ms = ms(server.start_took());
+        arms[at].empty.push(sample(&server, Some(answer_ms), answer_ms)?);
+        arms[at].server = Some(server);
+    }
+    for Arm { server, created, .. } in &mut arms {
+        let (server, begun) = (server.as_ref().context("it was started")?, Instant::now());
+        Client::connect(server.addr())?.create_topic(TOPIC, partitions, &[])?;
+        created.push(sample(server, None, ms(begun.elapsed()))?);
+        write_to_all(server, partitions)?;
+    }
+    for at in turns() {
+        let Arm { server, clean, stops_ms, .. } = &mut arms[at];
+        let server = server.as_mut().context("it was started")?;
+        stops_ms.push(ms(server.terminate()?));
+        clean.push(restart(server, partitions)?);
+    }
+    for at in turns() {
+        let Arm { server, killed, .. } = &mut arms[at];
+        let server = server.as_mut().context("it was started")?;
+        write_to_all(server, partitions)?;
+        server.kill()?;
+        killed.push(restart(server, partitions)?);
+    }
+    Ok(specs.iter().zip(&arms).map(|(spec, arm)| figures(spec, arm, partitions)).collect())
+}
+
+/// Something in every partition, so that there is something to recover.
+fn write_to_all(server: &Server, partitions: i32) -> Result<()> {
+    let batch = BatchShape { batch_bytes: 0, record_bytes: 1000, records_max: 10 };
+    let mut plan =
+        ProducePlan::new(&ProduceShape { topic: TOPIC.to_owned(), partitions, batch, acks: 1 })?;
+    let requests = u64::try_from(partitions)? * 4;
+    let run = RunOptions { connections: 1, depth: 5, requests, pace: Pace::Closed };
+    load::run(server.addr(), &mut plan, run).map(drop)
+}
+
+fn restart(server: &mut Server, partitions: i32) -> Result<Sample> {
     let begun = Instant::now();
-    let answer_ms = server.restart()?.as_secs_f64() * 1000.0;
+    let answer_ms = ms(server.restart()?);
     Client::connect(server.addr())?.await_leaders(TOPIC, partitions)?;
-    Ok(Times { answer_ms: Some(answer_ms), all_ms: begun.elapsed().as_secs_f64() * 1000.0 })
+    sample(server, Some(answer_ms), ms(begun.elapsed()))
+}
+
+fn sample(server: &Server, answer_ms: Option<f64>, all_ms: f64) -> Result<Sample> {
+    let cpu_ms = meter::read(server.pid())?.cpu_ns as f64 / 1e6;
+    let resident_mb = meter::memory(server.pid())?.resident as f64 / 1e6;
+    Ok(Sample { answer_ms, all_ms, cpu_ms, resident_mb })
+}
+
+fn ms(time: Duration) -> f64 {
+    time.as_secs_f64() * 1000.0
+}
+
+fn figures(spec: &Spec, arm: &Arm, partitions: i32) -> Figures {
+    let row = |(what, samples): (String, &Vec<Sample>)| {
+        let of = |figure: fn(&Sample) -> Option<f64>| {
+            let all: Vec<f64> = samples.iter().filter_map(figure).collect();
+            if all.is_empty() { "-".to_owned() } else { format!("{:.1}", median(&all)) }
+        };
+        let (answer, all) = (of(|it| it.answer_ms), of(|it| Some(it.all_ms)));
+        vec![what, answer, all, of(|it| Some(it.cpu_ms)), of(|it| Some(it.resident_mb))]
+    };
+    let rows = [
+        ("first start, empty folder".to_owned(), &arm.empty),
+        (format!("create {partitions} partitions"), &arm.created),
+        (format!("start after a clean stop, {partitions} partitions"), &arm.clean),
+        (format!("start after kill -9, {partitions} partitions"), &arm.killed),
+    ];
+    let title = format!("{}: a clean stop took {:.1} ms", spec.name(), median(&arm.stops_ms));
+    let columns = ["state", "first answer ms", "all partitions ms", "CPU ms since start", "RSS MB"];
+    Figures { title, columns: columns.map(str::to_owned).to_vec(), rows: rows.map(row).to_vec() }
 }

@@ -1,0 +1,83 @@
+//! `echo` on the loops that a broker could be built on. That on epoll is in `sink.rs`.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+
+use anyhow::{Context as _, Result};
+use millrace_io::{Chunk, Completion, Op};
+use millrace_uring::{Backend, DriverConfig, Mesh};
+
+use super::announce;
+
+/// On the broker's own driver.
+#[expect(clippy::wildcard_enum_match_arm, reason = "nothing is asked that others would answer")]
+pub(super) fn run_ring(addr: SocketAddr) -> Result<()> {
+    let mut mesh =
+        Mesh::<()>::new(&DriverConfig { backend: Backend::Uring, ..DriverConfig::default() })?;
+    let mut driver = mesh.take_seats().pop().context("a mesh has a seat")?.into_driver()?;
+    announce(driver.listen(addr)?.1)?;
+    let (mut ops, mut completions) = (Vec::new(), Vec::new());
+    // Of each socket with a send under way: what has come meanwhile.
+    let mut sending: BTreeMap<_, Vec<Chunk>> = BTreeMap::new();
+    loop {
+        driver.turn(&mut ops, None, &mut completions);
+        for completion in completions.drain(..) {
+            let (socket, chunks) = match completion {
+                Completion::Accepted { socket, .. } => {
+                    ops.push(Op::Receive { socket });
+                    continue;
+                }
+                Completion::Closed { socket, .. } => {
+                    sending.remove(&socket);
+                    ops.push(Op::Close { socket });
+                    continue;
+                }
+                Completion::Received { socket, data } => match sending.get_mut(&socket) {
+                    Some(waiting) => {
+                        waiting.push(Chunk::Bytes(data));
+                        continue;
+                    }
+                    None => (socket, vec![Chunk::Bytes(data)]),
+                },
+                Completion::Sent { socket } => {
+                    (socket, sending.remove(&socket).unwrap_or_default())
+                }
+                _ => continue,
+            };
+            if !chunks.is_empty() {
+                sending.insert(socket, Vec::new());
+                ops.push(Op::Send { socket, chunks });
+            }
+        }
+    }
+}
+
+/// As glommio's own examples do it: a task for each connection, which reads and writes in turn.
+#[cfg(feature = "glommio")]
+pub(super) fn run_glommio(addr: SocketAddr) -> Result<()> {
+    use futures_lite::{AsyncReadExt as _, AsyncWriteExt as _};
+
+    let told = |error| anyhow::anyhow!("glommio: {error}");
+    glommio::LocalExecutorBuilder::default().make().map_err(told)?.run(async {
+        let listener = glommio::net::TcpListener::bind(addr).map_err(told)?;
+        announce(listener.local_addr().map_err(told)?)?;
+        loop {
+            let mut stream = listener.accept().await.map_err(told)?;
+            stream.set_nodelay(true).map_err(told)?;
+            let echo = async move {
+                let mut bytes = vec![0; 16 << 10];
+                while let Ok(count @ 1..) = stream.read(&mut bytes).await
+                    && stream.write_all(&bytes[..count]).await.is_ok()
+                {}
+            };
+            glommio::spawn_local(echo).detach();
+        }
+    })
+}
+
+#[cfg(not(feature = "glommio"))]
+pub(super) fn run_glommio(_: SocketAddr) -> Result<()> {
+    anyhow::bail!(
+        "this build has no glommio: cargo build --release -p millrace-bench --features glommio"
+    )
+}

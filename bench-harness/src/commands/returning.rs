@@ -1,0 +1,31 @@
+//! `returning`: secured clients that all come back at once.
+
+use anyhow::Result;
+use clap::Args;
+use millrace_bench::report::figures_table;
+use millrace_bench::suites::{ReturningOptions, returning};
+
+use crate::{BrokerArgs, PlaceArgs, finish, new_report, say};
+
+#[derive(Args)]
+pub(crate) struct ReturningArgs {
+    /// Clients that come, each with a handshake and a login.
+    #[arg(long, default_value_t = 1000)]
+    clients: usize,
+    /// Rounds.
+    #[arg(long, default_value_t = 9)]
+    pairs: usize,
+    #[command(flatten)]
+    brokers: BrokerArgs,
+    #[command(flatten)]
+    place: PlaceArgs,
+}
+
+pub(crate) fn returning_command(args: &ReturningArgs) -> Result<()> {
+    let mut report = new_report();
+    let options = ReturningOptions { clients: args.clients, rounds: args.pairs };
+    let figures = returning(&args.brokers.specs()?, options, &args.place.place()?)?;
+    say(&format!("{}\n{}", report.machine, figures_table(&figures)))?;
+    report.tables.push(figures);
+    finish(&report, &args.place)
+}

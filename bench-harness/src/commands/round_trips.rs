@@ -1,0 +1,40 @@
+//! `round-trips`: the loops that a broker could be built on.
+
+use anyhow::Result;
+use clap::Args;
+use millrace_bench::baseline::Loop;
+use millrace_bench::report::figures_table;
+use millrace_bench::suites::{RoundTripsOptions, round_trips};
+
+use crate::{PlaceArgs, finish, new_report, say};
+
+#[derive(Args)]
+pub(crate) struct RoundTripsArgs {
+    /// Connections, each with one message on its way.
+    #[arg(long, default_value_t = 64)]
+    connections: usize,
+    /// Messages on each in a run.
+    #[arg(long, default_value_t = 1000)]
+    messages: usize,
+    /// Rounds.
+    #[arg(long, default_value_t = 7)]
+    pairs: usize,
+    #[command(flatten)]
+    place: PlaceArgs,
+}
+
+pub(crate) fn round_trips_command(args: &RoundTripsArgs) -> Result<()> {
+    let mut loops = vec![Loop::Ring, Loop::Epoll];
+    if cfg!(feature = "glommio") {
+        loops.push(Loop::Glommio);
+    } else {
+        say("glommio is left out: cargo build --release -p millrace-bench --features glommio")?;
+    }
+    let RoundTripsArgs { connections, messages, pairs: rounds, .. } = *args;
+    let mut report = new_report();
+    let options = RoundTripsOptions { connections, messages, rounds };
+    let figures = round_trips(&loops, options, &args.place.place()?)?;
+    say(&format!("{}\n{}", report.machine, figures_table(&figures)))?;
+    report.tables.push(figures);
+    finish(&report, &args.place)
+}

@@ -1,0 +1,87 @@
+//! The headers that each record carries: the same ones for all, so that a reader knows them.
+
+use std::str::FromStr;
+
+use anyhow::{Context as _, Result, ensure};
+use millrace_wire::Writer;
+use serde::{Deserialize, Serialize};
+
+/// So many headers, `h0`, `h1` and so on, each with a value of so many bytes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Headers {
+    /// How many.
+    pub count: u8,
+    /// Bytes of each value.
+    pub value_bytes: u16,
+}
+
+/// About what a trace id has.
+const VALUE_BYTES: u16 = 32;
+
+impl Headers {
+    /// As they stand at the end of a record, their count in front.
+    pub(super) fn encode(self) -> Vec<u8> {
+        let mut writer = Writer::default();
+        writer.varint(self.count.into());
+        for index in 0..self.count {
+            let key = format!("h{index}");
+            writer.varint(i32::try_from(key.len()).expect("a few letters"));
+            writer.raw(key.as_bytes());
+            writer.varint(self.value_bytes.into());
+            writer.raw(&vec![letter(index); self.value_bytes.into()]);
+        }
+        writer.into_vec()
+    }
+
+    /// Whether these are what a record has.
+    pub(super) fn are(self, found: millrace_engine::record::Headers<'_>) -> bool {
+        found.count == usize::from(self.count)
+            && found.iter().zip(0..self.count).all(|(header, index)| {
+                let number = header.key.strip_prefix(b"h").and_then(|it| str::from_utf8(it).ok());
+                let value = header.value.filter(|it| it.len() == usize::from(self.value_bytes));
+                number.and_then(|it| it.parse().ok()) == Some(index)
+                    && value.is_some_and(|value| value.iter().all(|byte| *byte == letter(index)))
+            })
+    }
+}
+
+const fn letter(index: u8) -> u8 {
+    b'a' + index % 26
+}
+
+impl FromStr for Headers {
+    type Err = anyhow::Error;
+
+    fn from_str(text: &str) -> Result<Self> {
+        let (count, bytes) = text.split_once(':').map_or((text, None), |(a, b)| (a, Some(b)));
+        let count = count.parse().context("a record has 0 to 255 headers")?;
+        let value_bytes = bytes.map_or(Ok(VALUE_BYTES), str::parse);
+        let value_bytes = value_bytes.context("a header has 0 to 65,535 bytes")?;
+        ensure!(count > 0 || bytes.is_none(), "no headers have no bytes");
+        Ok(Self { count, value_bytes })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use millrace_engine::{BatchView, Codec};
+
+    use super::*;
+    use crate::run::batch::OpenBatch;
+
+    #[test]
+    fn a_reader_knows_them_and_no_others() {
+        let headers: Headers = "12:40".parse().unwrap();
+        let mut open = OpenBatch::new(0, 0, 0);
+        open.append(None, [b"", b"value"], &headers.encode(), 0, 0);
+        let bytes = open.seal(Codec::None, None).unwrap();
+        let view = BatchView::first(&bytes).unwrap();
+        let open = millrace_engine::OpenBatch::open(&view, 1 << 20).unwrap();
+        let found = open.records().next().unwrap().unwrap().record.headers;
+        assert!(headers.are(found));
+        for other in ["0", "11:40", "12:41"] {
+            assert!(!other.parse::<Headers>().unwrap().are(found), "{other}");
+        }
+        assert!("300".parse::<Headers>().is_err() && "1:x".parse::<Headers>().is_err());
+    }
+}

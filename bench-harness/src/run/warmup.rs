@@ -1,0 +1,67 @@
+//! A warm-up that lasts until the target takes the load evenly: a JVM compiles for as long as it does.
+//!
+//! A run's schedule is fixed beforehand, so this is made of short runs before it.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use anyhow::Result;
+
+use super::found::Found;
+use super::setup::Plan;
+use super::verdict::{State, Verdict};
+
+/// Length of each, s.
+const TRIAL_S: f64 = 2.0;
+/// So many in a row have to agree, within this factor.
+const AGREEING: usize = 3;
+const APART_MAX: f64 = 1.15;
+
+/// Has `run` play trials of the plan until they agree in the target's CPU time for a record or, where that is not
+/// known, in the median latency. Tells how that went; nothing if the plan asks for none.
+pub(super) fn until_stable(
+    plan: &Plan,
+    stop: &AtomicBool,
+    mut run: impl FnMut(&Plan) -> Result<Found>,
+) -> Result<Option<Verdict>> {
+    if plan.until_stable_s <= 0.0 || plan.producers == 0 {
+        return Ok(None);
+    }
+    let (warmup_s, duration_s) = (0.0, TRIAL_S);
+    let trial =
+        Plan { warmup_s, duration_s, late: 0.0, fault: None, counts_calls: false, ..plan.clone() };
+    let mut costs = Vec::new();
+    let seconds = |costs: &[f64]| costs.len() as f64 * TRIAL_S;
+    while !is_stable(&costs)
+        && seconds(&costs) < plan.until_stable_s
+        && !stop.load(Ordering::Relaxed)
+    {
+        let found = run(&trial)?;
+        let records = found.totals.acknowledged.max(1) as f64;
+        costs.push(found.process.map_or(found.publish.p50, |process| process.cpu_s / records));
+    }
+    let (state, says) = if is_stable(&costs) {
+        (State::Passed, "the target took the load evenly")
+    } else {
+        (State::Failed, "the target was still changing")
+    };
+    let says = format!("{says} after {:.0} s", seconds(&costs));
+    Ok(Some(Verdict { about: "warm-up".to_owned(), state, says }))
+}
+
+fn is_stable(costs: &[f64]) -> bool {
+    costs.last_chunk::<AGREEING>().is_some_and(|last| {
+        last.iter().all(|one| last.iter().all(|other| *one <= other * APART_MAX))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::is_stable;
+
+    #[test]
+    fn a_target_that_still_gets_cheaper_is_not_stable() {
+        assert!(!is_stable(&[1.0, 1.0]));
+        assert!(!is_stable(&[9.0, 1.3, 1.2, 1.1]));
+        assert!(is_stable(&[9.0, 1.3, 1.2, 1.1, 1.15]));
+    }
+}

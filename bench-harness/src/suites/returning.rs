@@ -1,0 +1,201 @@
+//! After a restart or a cut network all clients are back at once, each with a handshake and a login. What does one
+//! notice that is there already?
+//!
+//! Each round has a new broker. That client writes by a schedule, beside them and then as long alone. Those that come run where this program has CPU
+//! time left: elsewhere they would take none of its.
+
+use std::net::SocketAddr;
+use std::path::Path;
+use std::process::Command;
+use std::thread::ScopedJoinHandle;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, Result, anyhow, bail, ensure};
+use hdrhistogram::Histogram;
+use indicatif::ProgressBar;
+use millrace_net::messages::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
+use millrace_uring::sys::{self, Poller};
+
+use super::latency::micros;
+use crate::load::{BatchShape, build_batch};
+use crate::meter;
+use crate::report::Figures;
+use crate::run::broker::Broker;
+use crate::run::tape::histogram;
+use crate::security::Security;
+use crate::server::{Place, Server, Spec, free_port};
+use crate::stats::{estimate, median};
+
+/// Who comes.
+#[derive(Clone, Copy, Debug)]
+pub struct ReturningOptions {
+    /// So many clients.
+    pub clients: usize,
+    /// So often.
+    pub rounds: usize,
+}
+
+/// One round.
+struct Sample {
+    beside: Histogram<u64>,
+    alone: Histogram<u64>,
+    /// Until the last one was in, ms.
+    took_ms: f64,
+    /// Of the broker for each client, ms.
+    cpu_ms: f64,
+}
+
+const TOPIC: &str = "returning";
+/// Between two records of the one that is there, ns.
+const GAP_NS: u64 = 1_000_000;
+const RECORDS_MIN: u64 = 100;
+const START_PATIENCE: Duration = Duration::from_secs(30);
+
+/// Measures each of `specs`, which are of Millrace, with SASL_SSL and the certificates that it makes for a trial.
+pub fn returning(specs: &[Spec], options: ReturningOptions, place: &Place) -> Result<Figures> {
+    ensure!(options.clients > 0 && options.rounds > 0, "nothing to run");
+    sys::raise_open_files()?;
+    let progress = ProgressBar::new((specs.len() * options.rounds) as u64);
+    let mut rows = Vec::new();
+    for spec in specs {
+        let certificates = tempfile::tempdir_in(&place.dir)?;
+        let (secured, security) = secured(spec, certificates.path())?;
+        let mut samples = Vec::new();
+        for _ in 0..options.rounds {
+            let server = Server::launch_at(&secured, place, free_port()?, &[])?;
+            samples.push(measure(&server, &security, options.clients)?);
+            progress.inc(1);
+        }
+        rows.push(row(spec.name(), &samples));
+    }
+    progress.finish_and_clear();
+    let title = format!(
+        "{} clients come back at once; medians of {} rounds",
+        options.clients, options.rounds
+    );
+    let columns = [
+        "server",
+        "all in, ms",
+        "CPU-ms each",
+        "p50 alone, beside us",
+        "p99 alone, beside us",
+        "p99 ratio",
+    ];
+    Ok(Figures { title, columns: columns.map(str::to_owned).to_vec(), rows })
+}
+
+/// The broker with a secured listener, and how to get in. Certificates go to `folder`.
+fn secured(spec: &Spec, folder: &Path) -> Result<(Spec, Security)> {
+    let mut spec = spec.clone();
+    let Spec::Millrace { program, set, .. } = &mut spec else {
+        bail!("only Millrace is set up for it")
+    };
+    let made = Command::new(program).args(["certs", "make"]).arg(folder).output()?;
+    ensure!(made.status.success(), "{}", String::from_utf8_lossy(&made.stderr));
+    let file = |name: &str| folder.join(name).display().to_string();
+    let module = "org.apache.kafka.common.security.plain.PlainLoginModule required";
+    set.extend([
+        "listener.security.protocol.map=PLAINTEXT:SASL_SSL".to_owned(),
+        "sasl.enabled.mechanisms=PLAIN".to_owned(),
+        format!("listener.name.plaintext.plain.sasl.jaas.config={module} user_bench=bench;"),
+        "ssl.keystore.type=PKCS12".to_owned(),
+        format!("ssl.keystore.location={}", file("broker.p12")),
+        "ssl.keystore.password=changeit".to_owned(),
+    ]);
+    let properties = [
+        ("security.protocol", "SASL_SSL"),
+        ("sasl.username", "bench"),
+        ("sasl.password", "bench"),
+        ("ssl.truststore.location", &file("ca.pem")),
+    ];
+    let security =
+        Security::of(&properties.map(|(key, value)| (key.to_owned(), value.to_owned())).into())?;
+    Ok((spec, security))
+}
+
+fn first_client(addr: SocketAddr, security: &Security) -> Result<Broker> {
+    let begun = Instant::now();
+    let mut broker = loop {
+        match Broker::connect(&addr.to_string(), security) {
+            Err(_) if begun.elapsed() < START_PATIENCE => {
+                std::thread::sleep(Duration::from_millis(20));
+            }
+            connected => break connected?,
+        }
+    };
+    broker.create_topic(TOPIC, 1, 1, &[])?;
+    write_until(&mut broker, |_| true)?;
+    Ok(broker)
+}
+
+fn measure(server: &Server, security: &Security, clients: usize) -> Result<Sample> {
+    let (there, address) =
+        (&mut first_client(server.addr(), security)?, &server.addr().to_string());
+    let come = |count: usize| -> Result<Vec<Broker>> {
+        // Without the permission the figures are worse, and nothing is wrong.
+        let _idle = sys::become_idle();
+        // All have said hello before the first one goes on.
+        let greeted =
+            (0..count).map(|_| Broker::greet(address, security)).collect::<Result<Vec<_>>>()?;
+        greeted.into_iter().map(|stream| Broker::open(stream, security)).collect()
+    };
+    let before = meter::read(server.pid())?;
+    let (beside, come_in) = std::thread::scope(|scope| {
+        let threads =
+            [clients / 2, clients.div_ceil(2)].map(|count| scope.spawn(move || come(count)));
+        let beside = write_until(there, |_| threads.iter().all(ScopedJoinHandle::is_finished));
+        (beside, threads.map(ScopedJoinHandle::join))
+    });
+    // They stay until the end.
+    let come_in =
+        come_in.into_iter().map(|it| it.map_err(|_| anyhow!("a thread of clients ended"))?);
+    let (_all, beside) =
+        (come_in.collect::<Result<Vec<_>>>().context("a client that came back")?, beside?);
+    let cpu_ms = meter::read(server.pid())?.since(before).cpu_ns as f64 / 1e6 / clients as f64;
+    let alone = write_until(there, |count| count >= beside.len())?;
+    Ok(Sample { took_ms: (beside.len() * GAP_NS) as f64 / 1e6, beside, alone, cpu_ms })
+}
+
+/// Writes small records until `is_over` says so of their count. Tells how long each took from when it was due, ns.
+fn write_until(broker: &mut Broker, is_over: impl Fn(u64) -> bool) -> Result<Histogram<u64>> {
+    let (batch, _) =
+        build_batch(BatchShape { batch_bytes: 0, record_bytes: 100, records_max: 1 }, 1);
+    let partition_data = vec![PartitionProduceData { index: 0, records: Some(batch.into()) }];
+    let topic =
+        TopicProduceData { name: TOPIC.to_owned(), partition_data, ..TopicProduceData::default() };
+    let request = ProduceRequest {
+        acks: 1,
+        timeout_ms: 30_000,
+        topic_data: vec![topic],
+        ..ProduceRequest::default()
+    };
+    let (mut clock, mut took, began) = (Poller::new(1)?, histogram(), sys::mono().0);
+    while took.len() < RECORDS_MIN || !is_over(took.len()) {
+        let due = began + took.len() * GAP_NS;
+        while let Some(wait) = due.checked_sub(sys::mono().0) {
+            clock.wait_exact(wait)?.for_each(drop);
+        }
+        let answer = broker.call(&request, 12)?;
+        let mut parts = answer.responses.iter().flat_map(|topic| &topic.partition_responses);
+        ensure!(parts.next().is_some_and(|part| part.error_code == 0), "a record was refused");
+        took.record(sys::mono().0 - due)?;
+    }
+    Ok(took)
+}
+
+fn row(server: String, samples: &[Sample]) -> Vec<String> {
+    let all = |figure: &dyn Fn(&Sample) -> f64| samples.iter().map(figure).collect::<Vec<f64>>();
+    let both = |quantile| {
+        let alone = median(&all(&|it| micros(&it.alone, quantile)));
+        format!("{alone:.0}, {:.0}", median(&all(&|it| micros(&it.beside, quantile))))
+    };
+    let ratio = estimate(&all(&|it| micros(&it.beside, 0.99) / micros(&it.alone, 0.99)));
+    vec![
+        server,
+        format!("{:.0}", median(&all(&|it| it.took_ms))),
+        format!("{:.2}", median(&all(&|it| it.cpu_ms))),
+        both(0.5),
+        both(0.99),
+        format!("{:.2} ({:.2} - {:.2})", ratio.median, ratio.low, ratio.high),
+    ]
+}

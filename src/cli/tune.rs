@@ -56,6 +56,8 @@ pub enum Tune {
         /// Or what `millrace-bench record` wrote, or a name that `millrace-bench workloads` lists.
         #[arg(long, value_name = "FILE")]
         workload: PathBuf,
+        #[command(flatten)]
+        effort: search::Effort,
     },
     /// Shows what `apply` would change, and why.
     Plan {
@@ -137,7 +139,9 @@ impl Tune {
             Self::Probe { place, seconds, peer, json } => {
                 probe::run(&place.data_dir, seconds, peer.as_deref(), Output::new(json))
             }
-            Self::Search { place, workload } => search::run(&workload, &place.there()?),
+            Self::Search { place, workload, effort } => {
+                search::run(&workload, effort, &place.there()?)
+            }
             Self::Plan { place, format } => {
                 let plan = Plan::of(&place.look()?);
                 let form = match format {

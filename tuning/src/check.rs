@@ -26,7 +26,11 @@ pub use storage::Space;
 pub fn check_here(data_dir: &Path) -> io::Result<Vec<Finding>> {
     let there = existing(data_dir)?;
     let space = millrace_uring::sys::fs_info_at(&there).ok();
-    let space = space.map(|info| Space { total: info.bytes_total, free: info.bytes_free });
+    let space = space.map(|info| Space {
+        total: info.bytes_total,
+        free: info.bytes_free,
+        files_free: info.files_free,
+    });
     let host = Host::here();
     let mut findings = check(&host, &there, &Kernel::here(), space);
     if let (Some(disk), Ok(Some(probe))) = (Disk::of(&host, &there), Probe::read(&there)) {

@@ -6,7 +6,7 @@
 //!
 //! - [`verify`] measures what each change brings, and keeps those that help.
 //! - [`Probe`] measures disk, memory and wake-ups, and tells the broker that starts there.
-//! - [`search`] finds the broker's own settings for a [`Workload`].
+//! - [`search`] finds the broker's own settings for a [`Workload`]; [`grade`] holds that against all of them.
 //!
 //! A host is a folder ([`Host`]), so that tests can set one up. Only [`broker_cost`] starts a broker, one of its
 //! own.
@@ -17,6 +17,7 @@
 mod check;
 mod disk;
 mod finding;
+mod grid;
 mod host;
 mod journal;
 mod plan;
@@ -27,6 +28,7 @@ mod workload;
 
 pub use check::{Kernel, Space, check, check_here, existing};
 pub use finding::{Change, Finding, Grade, Who};
+pub use grid::{Graded, grade};
 pub use host::Host;
 pub use journal::{Applied, JournalError, apply, rollback};
 pub use millrace_bench::stats::Estimate;

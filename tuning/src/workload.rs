@@ -18,9 +18,8 @@ use millrace_bench::workloads;
 use crate::verify::Cost;
 
 const TOPIC: &str = "tune";
-/// What is written in one measurement, bytes, and the most batches that this may be.
-const WRITTEN_BYTES: u32 = 128 << 20;
-const BATCHES_MAX: u32 = 60_000;
+/// The most batches for each MiB that a measurement writes.
+const BATCHES_MAX: u32 = 470;
 /// What stands beside a record's value, about.
 const RECORD_HEAD_BYTES: u32 = 10;
 
@@ -41,6 +40,8 @@ pub struct Workload {
     pub acks_all: bool,
     /// Records a second that one producer has for one partition, if they come by a schedule.
     pub rate: Option<u32>,
+    /// What one measurement writes, MiB; less where batches are very small.
+    pub written_mib: u32,
 }
 
 impl Default for Workload {
@@ -53,6 +54,7 @@ impl Default for Workload {
             reads: 4,
             acks_all: false,
             rate: None,
+            written_mib: 128,
         }
     }
 }
@@ -85,6 +87,7 @@ impl Workload {
             reads: count(plan.groups),
             acks_all: plan.acks == -1,
             rate: (rate < f64::MAX).then(|| (rate / f64::from(lanes)).ceil() as u32),
+            ..Self::default()
         }
     }
 
@@ -183,7 +186,8 @@ pub fn broker_cost(
     let batch_bytes = u32::try_from(built.len())?;
     let acks = if acks_all { -1 } else { 1 };
     let shape = ProduceShape { topic: topic.clone(), partitions: count, batch, acks };
-    let batches = (WRITTEN_BYTES / batch_bytes).min(BATCHES_MAX).div_ceil(partitions).max(1);
+    let mib = workload.written_mib;
+    let batches = ((mib << 20) / batch_bytes).min(BATCHES_MAX * mib).div_ceil(partitions).max(1);
     let mut produce = ProducePlan::new(&shape)?;
     let mut fetch = FetchPlan::new(FetchShape {
         topic,

@@ -60,7 +60,7 @@ fn host(changed: &[(&str, &str)]) -> (TempDir, Host) {
     (root, host)
 }
 
-const SPACE: Space = Space { total: 1 << 40, free: 1 << 39 };
+const SPACE: Space = Space { total: 1 << 40, free: 1 << 39, files_free: Some(1 << 26) };
 
 fn found_with(host: &Host, has_uring: bool, space: Space) -> Vec<Finding> {
     let kernel = Kernel { has_uring, why: "as it was tried".to_owned() };
@@ -110,6 +110,12 @@ fn each_fault_is_found_alone_and_by_its_name() {
         ("CPU quota", Grade::Warning, CPU, "150000 100000"),
         ("memory limit", Grade::Warning, MEMORY, "536870912"),
         ("kernel", Grade::Warning, "/proc/sys/kernel/osrelease", "5.4.0-150-generic"),
+        (
+            "huge pages",
+            Grade::Advice,
+            "/sys/kernel/mm/transparent_hugepage/enabled",
+            "[always] never",
+        ),
         ("swap", Grade::Advice, "/proc/meminfo", "MemTotal: 32768000 kB\nSwapTotal: 999 kB\n"),
     ];
     for (name, grade, path, text) in faults {
@@ -168,7 +174,7 @@ fn what_only_trying_tells_is_told_with_its_cause() {
     let (_root, off) = host(&[("/proc/sys/kernel/io_uring_disabled", "2\n")]);
     let findings = found_with(&off, false, SPACE);
     assert_eq!(findings[0].changes, [Change::sysctl("kernel.io_uring_disabled", 0)]);
-    let full = Space { total: 1 << 40, free: 100 << 20 };
+    let full = Space { free: 100 << 20, ..SPACE };
     let findings = found_with(&host(&[]).1, true, full);
     assert!(findings.iter().any(|it| it.name == "free space" && it.grade == Grade::Fault));
 }
@@ -263,4 +269,106 @@ fn the_disks_below_a_volume_are_looked_at_and_one_that_is_gone_holds_no_rollback
     fs::remove_dir_all(host.path("/sys/class/block/sdb")).expect("removed");
     assert_eq!(rollback(&host, &journal).expect("rolled back"), []);
     assert!(!journal.exists());
+}
+
+/// Hosts on which people have seen a broker's tuner fail, or say nothing.
+mod reported {
+    use super::*;
+
+    const CLOCK: &str = "/sys/devices/system/clocksource/clocksource0/current_clocksource";
+    const CLOCKS: &str = "/sys/devices/system/clocksource/clocksource0/available_clocksource";
+    const FOUR_CPUS: [(&str, &str); 3] = [
+        ("/sys/devices/system/cpu/cpu1/online", "1"),
+        ("/sys/devices/system/cpu/cpu2/online", "1"),
+        ("/sys/devices/system/cpu/cpu3/online", "1"),
+    ];
+
+    fn named(changed: &[(&str, &str)]) -> Vec<(&'static str, Vec<Change>)> {
+        let (_root, host) = host(&[&FOUR_CPUS[..], changed].concat());
+        found(&host).into_iter().map(|it| (it.name, it.changes)).collect()
+    }
+
+    /// <https://github.com/redpanda-data/redpanda/issues/10838>
+    #[test]
+    fn a_device_lists_no_interrupts() {
+        let (_root, host) = host(&FOUR_CPUS);
+        fs::create_dir_all(host.path("/sys/class/net/eth0/device/msi_irqs")).expect("a folder");
+        assert_eq!(found(&host), []);
+    }
+
+    /// <https://github.com/redpanda-data/redpanda/issues/22856>
+    #[test]
+    fn bridges_and_the_ends_of_containers_are_no_cards() {
+        let card = "/sys/class/net/eth0/queues/rx-0/rps_cpus";
+        let found = named(&[
+            ("/sys/class/net/bonding_masters", ""),
+            ("/sys/class/net/veth5421a81/queues/rx-0/rps_cpus", "0"),
+            ("/sys/class/net/br-5ce485394f2d/queues/rx-0/rps_cpus", "0"),
+            ("/sys/class/net/eth0/device/vendor", "0x1414"),
+            (card, "0"),
+        ]);
+        assert_eq!(found, [("receive queues", vec![Change::file(card, "f")])]);
+    }
+
+    /// <https://github.com/redpanda-data/redpanda/issues/6809>
+    #[test]
+    fn the_data_lies_on_a_partition_of_a_disk_of_xen() {
+        let (_root, host) = host(&[
+            ("/proc/self/mountinfo", "22 1 202:1 / / rw - ext4 /dev/xvda1 rw"),
+            ("/sys/devices/vbd-768/block/xvda/xvda1/partition", "1"),
+            ("/sys/devices/vbd-768/block/xvda/queue/scheduler", "none [bfq]"),
+        ]);
+        let partition = host.path("/sys/devices/vbd-768/block/xvda/xvda1");
+        std::os::unix::fs::symlink(partition, host.path("/sys/dev/block/202:1")).expect("a link");
+        let changes: Vec<Change> = found(&host).into_iter().flat_map(|it| it.changes).collect();
+        assert_eq!(changes, [Change::file("/sys/dev/block/202:1/../queue/scheduler", "none")]);
+    }
+
+    /// <https://github.com/redpanda-data/redpanda/issues/308>
+    #[test]
+    fn a_container_has_a_volume_whose_device_it_does_not_see() {
+        let mounts = "900 800 0:90 / / rw - overlay overlay rw\n\
+                      901 900 259:9 /pvc-1 /var/lib/millrace/data rw - ext4 /dev/nvme1n1 rw";
+        assert_eq!(named(&[("/proc/self/mountinfo", mounts)]), []);
+    }
+
+    /// <https://github.com/redpanda-data/redpanda/issues/6446>
+    #[test]
+    fn the_clocks_of_arm_and_of_azure_are_good() {
+        for clock in ["arch_sys_counter", "hyperv_clocksource_tsc_page"] {
+            assert_eq!(named(&[(CLOCK, clock), (CLOCKS, clock)]), [], "{clock}");
+        }
+    }
+
+    /// <https://github.com/redpanda-data/redpanda/issues/7403>
+    #[test]
+    fn a_clock_that_the_machine_does_not_have_is_not_asked_for() {
+        assert_eq!(
+            named(&[(CLOCK, "xen"), (CLOCKS, "xen hpet acpi_pm")]),
+            [("clock source", vec![])]
+        );
+    }
+
+    /// <https://github.com/camunda/camunda/issues/6038>: no space left on a disk that is a fifth full.
+    #[test]
+    fn a_disk_has_room_and_no_inodes() {
+        let (_root, host) = host(&[]);
+        let grades = |files_free| {
+            let found = found_with(&host, true, Space { files_free, ..SPACE });
+            found.iter().map(|it| (it.name, it.grade)).collect::<Vec<_>>()
+        };
+        assert_eq!(grades(Some(3)), [("free inodes", Grade::Fault)]);
+        assert_eq!(grades(Some(9_000)), [("free inodes", Grade::Warning)]);
+        assert_eq!(grades(None), []);
+    }
+
+    /// KAFKA-9648: connections without it stay slow for as long as they last.
+    #[test]
+    fn windows_are_not_scaled() {
+        let found = named(&[("/proc/sys/net/ipv4/tcp_window_scaling", "0")]);
+        assert_eq!(
+            found,
+            [("window scaling", vec![Change::sysctl("net.ipv4.tcp_window_scaling", 1)])]
+        );
+    }
 }

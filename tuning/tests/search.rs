@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use millrace_tuning::{Cost, Knob, search};
+use millrace_tuning::{Cost, Knob, grade, search};
 
 const KNOBS: [(&str, &[&str]); 4] = [
     ("shards", &["2", "4", "8"]),
@@ -49,30 +49,48 @@ fn best(costs: &Costs) -> (f64, usize) {
     (least, all.len())
 }
 
-#[test]
-fn it_comes_near_to_the_best_of_all_combinations_with_a_twentieth_of_the_work() {
-    let knobs = KNOBS.map(|(name, values)| Knob {
+fn knobs() -> [Knob; 4] {
+    KNOBS.map(|(name, values)| Knob {
         name,
         values: values.iter().map(|value| (*value).to_owned()).collect(),
-    });
+    })
+}
+
+/// A machine that measures up to four parts in a hundred up or down, and gets slower by a third over a search.
+fn machine(costs: &Costs, mut noise: u64) -> impl FnMut(&[String]) -> anyhow::Result<Cost> {
+    let mut drift: f64 = 1.0;
+    move |settings| {
+        noise = noise.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
+        let parts = u32::try_from((noise >> 33) % 801).expect("below 801");
+        drift = (drift + 0.003).min(2.0);
+        let cost = cost(costs, settings) * drift * (0.96 + f64::from(parts) / 10_000.0);
+        Ok(Cost { cpu: cost * 100.0, wall: cost * 50.0 })
+    }
+}
+
+#[test]
+fn all_combinations_tell_the_best_one_and_how_far_the_defaults_are_from_it() {
+    let costs = &WORKLOADS[5].1;
+    let nothing = search(&[], machine(costs, 1)).expect("nothing to measure");
+    let graded = grade(&knobs(), &nothing, machine(costs, 1)).expect("all of it can be measured");
+    let (least, combinations) = best(costs);
+    assert_eq!(graded.combinations, combinations);
+    assert!(cost(costs, &graded.best) < least * 1.03, "{graded:?}");
+    assert!((graded.reached.median - least).abs() < 0.03, "{graded:?}, {least}");
+}
+
+#[test]
+fn it_comes_near_to_the_best_of_all_combinations_on_a_machine_that_drifts() {
+    let knobs = knobs();
     for seed in 1..=10_u64 {
         for (workload, costs) in &WORKLOADS {
-            let mut noise = seed;
-            let found = search(&knobs, |settings| {
-                // Up to two parts in a hundred up or down.
-                noise = noise.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
-                let parts = u32::try_from((noise >> 33) % 401).expect("below 401");
-                let noise = 0.98 + f64::from(parts) / 10_000.0;
-                let cost = cost(costs, settings) * noise;
-                Ok(Cost { cpu: cost * 100.0, wall: cost * 50.0 })
-            });
+            let found = search(&knobs, machine(costs, seed));
             let found = found.expect("all of it can be measured");
-            let (reached, (best, combinations)) = (cost(costs, &found.settings), best(costs));
+            let (reached, (best, _)) = (cost(costs, &found.settings), best(costs));
             let told = format!("{workload}, seed {seed}: {:?} costs {reached}", found.settings);
             assert!(best / reached >= 0.97, "{told}, the best {best}");
             assert!(reached <= 1.0, "{told}: the defaults are better");
-            // As often as this one looks at a value before it believes it.
-            assert!(found.measured * 20 <= combinations * 12, "{} measurements", found.measured);
+            assert!(found.measured <= 96, "{} measurements", found.measured);
         }
     }
 }

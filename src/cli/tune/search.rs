@@ -3,8 +3,9 @@
 use std::fmt::Write as _;
 use std::path::Path;
 
+use clap::Args;
 use indicatif::ProgressBar;
-use millrace_tuning::{Estimate, Found, Knob, Workload, broker_cost, search};
+use millrace_tuning::{Estimate, Found, Graded, Knob, Workload, broker_cost, grade, search};
 
 use crate::cli::error::CliError;
 use crate::cli::output;
@@ -19,12 +20,23 @@ const BATCH_SHARE: f64 = 1.05;
 /// No longer a wait is advised to producers, ms.
 const LINGER_MS_MAX: u32 = 100;
 
+/// How much is measured.
+#[derive(Clone, Copy, Debug, Args)]
+pub struct Effort {
+    /// What one measurement writes: less is quicker, and noisier.
+    #[arg(long, value_name = "N", default_value_t = 128, value_parser = clap::value_parser!(u32).range(1..=2048))]
+    mebibytes: u32,
+    /// Afterwards measures all combinations, and says how near to the best the search has come. Takes twenty times as long.
+    #[arg(long)]
+    exhaustive: bool,
+}
+
 /// Searches, and writes a piece of `server.properties`.
 ///
 /// - `file`: the workload's, or the name of one of the bench's.
 /// - `folder`: on the disk that counts.
-pub(super) fn run(file: &Path, folder: &Path) -> Result<(), CliError> {
-    let workload = workload_of(file)?;
+pub(super) fn run(file: &Path, effort: Effort, folder: &Path) -> Result<(), CliError> {
+    let workload = Workload { written_mib: effort.mebibytes, ..workload_of(file)? };
     let failed = |error: &dyn std::fmt::Display| CliError::refused(format!("{error:#}"));
     let program = std::env::current_exe().map_err(|error| failed(&error))?;
     let bar = ProgressBar::new_spinner();
@@ -47,8 +59,28 @@ pub(super) fn run(file: &Path, folder: &Path) -> Result<(), CliError> {
         costs.sort_by(f64::total_cmp);
         batches.push((batch_bytes, costs[BATCH_ROUNDS / 2]));
     }
+    bar.suspend(|| output::raw(fragment(&found, &batches, workload).as_bytes()))?;
+    let graded =
+        effort.exhaustive.then(|| grade(&knobs(), &found, |settings| work(settings, workload)));
     bar.finish_and_clear();
-    output::raw(fragment(&found, &batches, workload).as_bytes())
+    let graded = graded.transpose().map_err(|error| failed(&error))?;
+    graded.map_or(Ok(()), |graded| output::raw(comment(&graded).as_bytes()))
+}
+
+fn comment(graded: &Graded) -> String {
+    let Graded { best, combinations, measured, reached, over_defaults } = graded;
+    format!(
+        "# The best of all {combinations} combinations, by {measured} measurements: {}\n\
+         # Its cost over that of what was found: {}\n\
+         # The cost of what was found over that of the defaults, measured anew: {}\n",
+        if best.is_empty() { "the defaults".to_owned() } else { best.join(" ") },
+        cost(reached),
+        cost(over_defaults)
+    )
+}
+
+fn cost(it: &Estimate) -> String {
+    format!("{:.2} ({:.2} to {:.2})", it.median, it.low, it.high)
 }
 
 fn workload_of(file: &Path) -> Result<Workload, CliError> {
@@ -87,7 +119,6 @@ fn knobs() -> Vec<Knob> {
 
 fn fragment(found: &Found, batches: &[(u32, f64)], workload: Workload) -> String {
     let Found { settings, steps, ratio, measured } = found;
-    let cost = |it: &Estimate| format!("{:.2} ({:.2} to {:.2})", it.median, it.low, it.high);
     let mut text = format!("# Found by `millrace tune search` with {measured} measurements.\n");
     let _ = writeln!(text, "# Cost is CPU time and time together, over that of the defaults.");
     if settings.is_empty() {

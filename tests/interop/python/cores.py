@@ -7,6 +7,8 @@ import contextlib
 import glob
 import os
 import re
+import signal
+import socket
 
 from confluent_kafka.admin import NewPartitions
 
@@ -160,9 +162,29 @@ def large_topics_come_and_go(it):
     it.wait("no descriptor is left of them", lambda: descriptors() < before + 150)
 
 
+def segments_take_no_mappings(it):
+    # KAFKA-6343: a broker that maps its indexes dies at vm.max_map_count.
+    node = begin(it, 2)
+    serves(it, node, 1000)
+    with open(f"/proc/{node.process.process.pid}/maps") as maps:
+        it.checks.equal("mapped files of logs", [line for line in maps if node.data in line], [])
+
+
+def all_connect_at_once(it):
+    # KAFKA-9648: beyond a backlog of 50 they were let in by cookies, or not at all.
+    node = begin(it, 2)
+    node.send(signal.SIGSTOP)
+    with contextlib.ExitStack() as stack:
+        stack.callback(node.send, signal.SIGCONT)
+        for _ in range(500):
+            stack.enter_context(socket.create_connection(("127.0.0.1", node.port), timeout=20))
+    serves(it, node, 1)
+
+
 SITUATIONS = [there_are_fewer_after_a_crash, a_node_returns_with_fewer, old_partitions_spread_over_more,
               a_waiting_reader_wakes_nobody, it_may_run_on_one_cpu_alone, locked_memory_is_enough_for_some,
               several_nodes_share_a_users_locked_memory, there_are_many_and_little_memory,
-              a_topic_grows_a_thousandfold_at_work, large_topics_come_and_go]
+              a_topic_grows_a_thousandfold_at_work, large_topics_come_and_go, segments_take_no_mappings,
+              all_connect_at_once]
 
 run(lambda folder: play(SITUATIONS, folder))

@@ -73,7 +73,26 @@ pub(super) fn look(host: &Host, findings: &mut Vec<Finding>) {
         let change = Change::sysctl("net.core.wmem_max", BUFFER_MIN);
         findings.push(SEND.found(bytes_text(bytes), grade, vec![change]));
     }
+    look_at_windows(host, findings);
     look_at_queues(host, findings);
+}
+
+fn look_at_windows(host: &Host, findings: &mut Vec<Finding>) {
+    const SCALING: Wish = Wish {
+        name: "window scaling",
+        wanted: "on",
+        why: "without it no client gets more than 64 KiB for each round trip, whatever the buffers",
+        who: Who::Root,
+    };
+    if let Some(scaling) = host.number("/proc/sys/net/ipv4/tcp_window_scaling") {
+        let (found, grade) =
+            if scaling == 0 { ("off", Grade::Warning) } else { ("on", Grade::Good) };
+        findings.push(SCALING.found(
+            found,
+            grade,
+            vec![Change::sysctl("net.ipv4.tcp_window_scaling", 1)],
+        ));
+    }
 }
 
 /// A card with one queue interrupts one processor for all.

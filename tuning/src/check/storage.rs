@@ -12,10 +12,14 @@ pub struct Space {
     pub total: u64,
     /// What can still be written, bytes.
     pub free: u64,
+    /// Files that can still be made, where there is a fixed number of them.
+    pub files_free: Option<u64>,
 }
 
 /// Below this a busy topic's next segments may not fit.
 const FREE_MIN: u64 = 1 << 30;
+/// A partition begins with five, and each segment takes four more.
+const FILES_FREE_MIN: u64 = 50_000;
 /// What one read of a cold log brings beside what was asked for, KiB.
 const READ_AHEAD_KIB: std::ops::RangeInclusive<u64> = 128..=4096;
 
@@ -138,4 +142,18 @@ pub(super) fn look_at_space(space: Space, findings: &mut Vec<Finding>) {
     };
     let found = format!("{} of {}", bytes_text(space.free), bytes_text(space.total));
     findings.push(SPACE.found(found, grade, Vec::new()));
+    const INODES: Wish = Wish {
+        name: "free inodes",
+        wanted: "50000 or more",
+        why: "without them no segment can be begun, however much room the disk has",
+        who: Who::User,
+    };
+    if let Some(files) = space.files_free {
+        let grade = match files {
+            0..100 => Grade::Fault,
+            100..FILES_FREE_MIN => Grade::Warning,
+            FILES_FREE_MIN.. => Grade::Good,
+        };
+        findings.push(INODES.found(files, grade, Vec::new()));
+    }
 }

@@ -17,6 +17,7 @@ use tempfile::TempDir;
 
 use crate::baseline::{Files, Kind, Loop};
 use crate::client;
+use crate::targets::Leash;
 
 /// What to start.
 #[derive(Clone, Debug)]
@@ -213,6 +214,11 @@ impl Server {
         sys::halt(&self.child, sys::Halt::Begin)?;
         std::thread::sleep(time);
         Ok(sys::halt(&self.child, sys::Halt::End)?)
+    }
+
+    /// Has the process end should this one die.
+    pub(crate) fn leash(&self) -> Result<Leash> {
+        Leash::on(&self.child)
     }
 
     /// Whether the process is gone.

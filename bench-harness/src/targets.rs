@@ -35,6 +35,27 @@ fn script(path: PathBuf, text: &str) -> Result<PathBuf> {
     Ok(path)
 }
 
+/// Asks a broker to end should this program die without stopping it. Dropped, it does nothing.
+#[derive(Debug)]
+pub(crate) struct Leash(Child);
+
+impl Leash {
+    /// The shell's input ends when this process does.
+    pub(crate) fn on(broker: &Child) -> Result<Self> {
+        let mut command = Command::new("sh");
+        command.args(["-c", "read -r _; kill \"$0\"", &broker.id().to_string()]).process_group(0);
+        Ok(Self(command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null()).spawn()?))
+    }
+}
+
+impl Drop for Leash {
+    fn drop(&mut self) {
+        // An error means that it is gone already.
+        let _ended = self.0.kill();
+        let _reaped = self.0.wait();
+    }
+}
+
 /// A broker of another protocol than Kafka's. When this is dropped it is stopped, and its data removed.
 #[derive(Debug)]
 pub struct Foreign {
@@ -42,6 +63,7 @@ pub struct Foreign {
     pub address: String,
     /// Leads a process group: these brokers consist of several processes.
     child: Child,
+    _leash: Leash,
     root: TempDir,
 }
 
@@ -61,8 +83,8 @@ impl Foreign {
         let mut command = Command::new(script(root.path().join("start.sh"), text)?);
         command.arg(root.path()).args(ports.map(|port| port.to_string())).process_group(0);
         let child = command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log).spawn()?;
-        let mut broker =
-            Self { address: format!("{}://127.0.0.1:{port}", protocol.scheme()), child, root };
+        let address = format!("{}://127.0.0.1:{port}", protocol.scheme());
+        let mut broker = Self { address, _leash: Leash::on(&child)?, child, root };
         while !broker.root.path().join("ready").exists() {
             ensure!(!stop.load(Ordering::Relaxed), "interrupted");
             if broker.child.try_wait()?.is_some() || begun.elapsed() > START_PATIENCE {
@@ -92,5 +114,22 @@ impl Drop for Foreign {
                 std::thread::sleep(LOOK);
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::process::ExitStatusExt as _;
+
+    use super::*;
+
+    #[test]
+    fn a_broker_ends_with_whoever_started_it_and_not_with_its_leash() {
+        let mut broker = Command::new("sleep").arg("600").spawn().unwrap();
+        drop(Leash::on(&broker).unwrap());
+        assert!(broker.try_wait().unwrap().is_none());
+        let mut leash = Leash::on(&broker).unwrap();
+        drop(leash.0.stdin.take());
+        assert_eq!(broker.wait().unwrap().signal(), Some(15));
     }
 }

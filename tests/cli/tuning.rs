@@ -61,3 +61,15 @@ fn what_cannot_be_tuned_for_is_refused_with_its_place() {
     let error = refused(&["tune", "search", "--workload", path]);
     assert!(error.contains("line 2 is `acks=2`: acks is 1 or all"), "{error}");
 }
+
+/// Its batches of 1 MiB, tried for producers' sake, were longer than a topic takes by default.
+#[test]
+fn settings_are_found_for_records_as_short_as_lines() {
+    let dir = tempfile::tempdir().unwrap();
+    let (folder, file) = (dir.path().to_str().unwrap(), dir.path().join("work"));
+    std::fs::write(&file, "partitions=1\nrecord.bytes=100\nconsumers=1\nreads=1").unwrap();
+    let words = ["tune", "search", "--mebibytes", "1", "--data-dir", folder, "--workload"];
+    let found = run(&[&words[..], &[file.to_str().unwrap()]].concat(), b"");
+    assert!(found.status.success(), "{}", text(&found.stderr));
+    assert!(text(&found.stdout).contains("batch.size="), "{}", text(&found.stdout));
+}

@@ -177,7 +177,9 @@ pub fn broker_cost(
     let server = Server::start(&spec, &Place { dir: folder.to_owned(), server_cpu: None })?;
     let addr = server.addr();
     let (topic, count) = (TOPIC.to_owned(), i32::try_from(partitions)?);
-    Client::connect(addr)?.create_topic(TOPIC, count, &[])?;
+    // A batch of many small records comes out a little longer than was asked for.
+    let limit = [("max.message.bytes".to_owned(), (2 * batch_bytes).max(1 << 20).to_string())];
+    Client::connect(addr)?.create_topic(TOPIC, count, &limit)?;
     // As many records as there is room for: not each length can be had to the byte.
     let records_max = usize::try_from(batch_bytes / (record_bytes + RECORD_HEAD_BYTES))?.max(1);
     let record_bytes = usize::try_from(record_bytes)?;

@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::fs::{self, File};
+use std::io::ErrorKind;
 use std::os::fd::AsFd as _;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
@@ -16,6 +17,7 @@ use serde::{Deserialize, Serialize};
 
 use super::setup::Shared;
 use crate::server::{FOLDER_PREFIX, Server};
+use crate::targets::Leash;
 
 /// What is done, after a third of the seconds that count.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -66,15 +68,19 @@ pub struct Own {
     server: Mutex<Server>,
     /// Known while the server is busy with a start.
     pid: AtomicU32,
+    leash: Mutex<Option<Leash>>,
 }
 
+/// A disk is filled to within about twice this.
+const FILLED_BYTES_MIN: u64 = 128 << 10;
 /// How often it is looked at whether something has come.
 const LOOK: Duration = Duration::from_millis(1);
 
 impl Own {
     /// Takes a server that runs.
     pub fn new(server: Server) -> Self {
-        Self { pid: AtomicU32::new(server.pid()), server: Mutex::new(server) }
+        let leash = Mutex::new(server.leash().ok());
+        Self { pid: AtomicU32::new(server.pid()), server: Mutex::new(server), leash }
     }
 
     /// Its process, or its last one during a start.
@@ -101,6 +107,7 @@ impl Own {
         let mut server = self.server();
         server.restart()?;
         self.pid.store(server.pid(), Ordering::Relaxed);
+        *self.leash.lock().unwrap_or_else(PoisonError::into_inner) = server.leash().ok();
         Ok(())
     }
 
@@ -184,9 +191,16 @@ fn ensure_apart(dir: &Path) -> Result<()> {
 /// Takes all but `left_bytes` of a filesystem with a file that has no name: it goes with this process at the latest.
 fn fill(dir: &Path, left_bytes: u64) -> Result<File> {
     let ballast = tempfile::tempfile_in(dir)?;
-    let bytes = sys::fs_info_at(dir)?.bytes_free.saturating_sub(left_bytes);
-    if bytes > 0 {
-        sys::allocate(ballast.as_fd(), 0, bytes).context("filling the disk")?;
+    // By halves: the target takes its part meanwhile, and the filesystem some for itself.
+    let mut taken = 0;
+    while let half @ FILLED_BYTES_MIN.. =
+        sys::fs_info_at(dir)?.bytes_free.saturating_sub(left_bytes) / 2
+    {
+        match sys::allocate(ballast.as_fd(), taken, half) {
+            Err(error) if error.kind() == ErrorKind::StorageFull => break,
+            allocated => allocated.context("filling the disk")?,
+        }
+        taken += half;
     }
     Ok(ballast)
 }

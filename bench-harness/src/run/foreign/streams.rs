@@ -1,13 +1,19 @@
 //! RabbitMQ's streams, by their own protocol and its makers' client, which needs RabbitMQ 3.11 or later.
 
 use std::mem::ManuallyDrop;
+use std::sync::Arc;
 
-use anyhow::{Result, bail};
+use anyhow::{Result, bail, ensure};
 use futures_util::StreamExt as _;
 use rabbitmq_stream_client::types::{Message, OffsetSpecification};
 use rabbitmq_stream_client::{Environment, NoDedup, Producer};
 
 use super::{Address, Client, Inbox, Receipt};
+
+/// The most that goes in one frame: a broker ends the connection of whoever sends more than 1 MiB.
+const FRAME_BYTES_MAX: usize = 768 << 10;
+/// What a frame has for each message beside its value, at most.
+const MESSAGE_HEAD_BYTES: usize = 32;
 
 pub(super) struct Streams(Environment);
 
@@ -35,16 +41,27 @@ impl Client for Streams {
         values: Vec<Vec<u8>>,
         receipt: Receipt,
     ) -> Result<()> {
-        let messages = values.into_iter().map(|value| Message::builder().body(value).build());
-        let sent = writer.batch_send(messages.collect(), move |answer| {
-            receipt.answer(match answer {
-                Ok(answer) if answer.confirmed() => Ok(()),
-                Ok(answer) => Err(format!("{:?}", answer.status())),
-                Err(error) => Err(error.to_string()),
+        let longest = values.iter().map(Vec::len).max().unwrap_or(0) + MESSAGE_HEAD_BYTES;
+        ensure!(
+            longest <= FRAME_BYTES_MAX,
+            "a record of {longest} bytes does not fit into a frame"
+        );
+        let receipt = Arc::new(receipt);
+        let mut messages = values.into_iter().map(|value| Message::builder().body(value).build());
+        while messages.len() > 0 {
+            let receipt = Arc::clone(&receipt);
+            let frame = messages.by_ref().take(FRAME_BYTES_MAX / longest).collect();
+            let sent = writer.batch_send(frame, move |answer| {
+                receipt.answer(match answer {
+                    Ok(answer) if answer.confirmed() => Ok(()),
+                    Ok(answer) => Err(format!("{:?}", answer.status())),
+                    Err(error) => Err(error.to_string()),
+                });
+                std::future::ready(())
             });
-            std::future::ready(())
-        });
-        Ok(sent.await?)
+            sent.await?;
+        }
+        Ok(())
     }
 
     async fn reader(

@@ -19,6 +19,7 @@ use std::sync::mpsc::channel;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow};
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use millrace_uring::sys;
 use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 use tokio::task::{JoinSet, LocalSet};
@@ -59,6 +60,8 @@ trait Client: Sized + 'static {
 
 /// How long making partitions and connections may take, and removing them.
 const SETUP_PATIENCE: Duration = Duration::from_mins(3);
+/// Writers or readers that are being made at a time.
+const TOGETHER_MAX: usize = 32;
 /// How often the books are looked at.
 const TICK: Duration = Duration::from_millis(20);
 
@@ -135,8 +138,9 @@ async fn play<C: Client>(
     tasks: &mut JoinSet<Result<()>>,
     ready: impl FnOnce(u64) -> bool,
 ) -> Result<()> {
-    for (mut lane, partition) in lanes.into_iter().zip(books.partitions.iter().cycle()) {
-        let mut writer = patiently(client.writer(partition)).await?;
+    let partitions = books.partitions.iter().cycle().take(lanes.len());
+    let writers = together(partitions.map(|partition| client.writer(partition))).await?;
+    for (mut lane, mut writer) in lanes.into_iter().zip(writers) {
         tasks.spawn_local(async move {
             while let Some((values, receipt)) = lane.recv().await {
                 C::write(&mut writer, values, receipt).await?;
@@ -179,11 +183,20 @@ async fn subscribe(
     group: usize,
     tasks: &mut JoinSet<Result<()>>,
 ) -> Result<()> {
-    for (partition, name) in (0..).zip(&books.partitions) {
-        let inbox = Inbox::new(Arc::clone(books), group, partition);
-        tasks.spawn_local(patiently(client.reader(name, inbox)).await?);
+    let readers = (0..).zip(&books.partitions).map(|(partition, name)| {
+        client.reader(name, Inbox::new(Arc::clone(books), group, partition))
+    });
+    for reader in together(readers).await? {
+        tasks.spawn_local(reader);
     }
     Ok(())
+}
+
+/// Several at a time, as each waits for a few answers; the results are in order.
+async fn together<T>(
+    steps: impl Iterator<Item = impl Future<Output = Result<T>>>,
+) -> Result<Vec<T>> {
+    patiently(stream::iter(steps).buffered(TOGETHER_MAX).try_collect()).await
 }
 
 async fn patiently<T>(step: impl Future<Output = Result<T>>) -> Result<T> {

@@ -5,6 +5,7 @@
 # usage: operators.sh
 #   MILLRACE, MILLRACE_ARGS   the program and further arguments of `serve`
 #   PORT                      the first of fourteen ports (default: free ones)
+# A broker hears of a change after the tool that made it has ended, so what shows one is asked until it does.
 # Two to three minutes. The last line says how many steps were right.
 set -uo pipefail
 . "$(dirname "${BASH_SOURCE[0]}")/cluster/trio.sh"
@@ -34,9 +35,7 @@ for at in kafka millrace; do
         kafka-topics "${b[@]}" --create --topic "u-$at" --replica-assignment 11:99
     refused "not four replicas of three" "InvalidReplicationFactor|larger than|replication factor" \
         kafka-topics "${b[@]}" --create --topic "u-$at" --replication-factor 4
-    check "nothing lacks a replica" "" kafka-topics "${b[@]}" --describe --under-replicated-partitions
-    steps=$((steps + 1))
-    grep -q Partition: "$work/out" && wrong "something lacks a replica"
+    gone "nothing lacks a replica" "Partition:" kafka-topics "${b[@]}" --describe --under-replicated-partitions
 
     check "a topic's configuration" "Completed updating" kafka-configs "${b[@]}" --alter --topic "t-$at" \
         --add-config retention.ms=123456
@@ -63,7 +62,8 @@ for at in kafka millrace; do
     check "and gone" "successful" kafka-consumer-groups "${b[@]}" --delete --group "g-$at"
 
     check "a topic deleted" "" kafka-topics "${b[@]}" --delete --topic "t-$at"
-    soon "which nobody lists" "^spread\$" kafka-topics "${b[@]}" --list --exclude-internal
+    gone "which nobody lists" "^t-$at\$" kafka-topics "${b[@]}" --list --exclude-internal
+    said "^spread\$"
 done
 
 echo "$SECONDS s: leaders are elected"
@@ -92,7 +92,7 @@ move() {
     plan moved "$@"
     check "$name: begun" "Successfully started partition reassignments" kafka-reassign-partitions "${by[@]}" \
         --execute --reassignment-json-file "$work/given" --throttle "$rate"
-    check "$name: throttled" "replication.throttled.replicas" kafka-configs "${by[@]}" --describe --topic moved
+    soon "$name: throttled" "replication.throttled.replicas" kafka-configs "${by[@]}" --describe --topic moved
     TRIES=200 soon "$name: done" "moved-0 is completed" kafka-reassign-partitions "${by[@]}" --verify \
         --reassignment-json-file "$work/given" --preserve-throttles
     soon "$name: done, too" "moved-1 is completed" kafka-reassign-partitions "${by[@]}" --verify \
@@ -101,9 +101,7 @@ move() {
     took=$((SECONDS - begun))
     check "$name: no throttle left" "Clearing topic-level throttles" kafka-reassign-partitions "${by[@]}" --verify \
         --reassignment-json-file "$work/given"
-    check "$name: what is configured" "" kafka-configs "${by[@]}" --describe --topic moved
-    steps=$((steps + 1))
-    grep -q "throttled.replicas=[^ ]" "$work/out" && wrong "$name: the throttle is there"
+    gone "$name: the throttle" "throttled.replicas=[^ ]" kafka-configs "${by[@]}" --describe --topic moved
     ends "$name" moved 16000
 }
 move millrace "to Millrace" 100000000 13 13
@@ -137,5 +135,5 @@ echo "$SECONDS s: records are deleted"
 given '{"version":1,"partitions":[{"topic":"spread","partition":0,"offset":5},{"topic":"spread","partition":1,"offset":7}]}'
 check "records deleted" "partition: spread-1.*low_watermark: 7" kafka-delete-records "${millrace[@]}" --offset-json-file "$work/given"
 said "partition: spread-0.*low_watermark: 5"
-check "where they begin" "^spread:1:7\$" kafka-get-offsets "${kafka[@]}" --topic spread --time earliest
+soon "where they begin" "^spread:1:7\$" kafka-get-offsets "${kafka[@]}" --topic spread --time earliest
 at_last

@@ -4,6 +4,7 @@
 #   tool NAME ARGS...       runs one on $stdin; what it says is in $work/out
 #   check NAME PATTERN TOOL ARGS...     it ends well and prints the pattern
 #   soon NAME PATTERN TOOL ARGS...      the same, after a while
+#   gone NAME PATTERN TOOL ARGS...      after a while it ends well and does not print the pattern
 #   refused NAME PATTERN TOOL ARGS...   it prints the pattern, whatever its status
 #   end_tools               ends the process
 #
@@ -75,4 +76,15 @@ soon() {
         sleep 0.3
     done
     check "$@"
+}
+
+gone() {
+    local name=$1 pattern=$2 try
+    shift 2
+    steps=$((steps + 1))
+    for try in $(seq "${TRIES:-60}"); do
+        tool "$@" && ! grep -Eq -- "$pattern" "$work/out" && return
+        sleep 0.3
+    done
+    wrong "$name: still /$pattern/, or a status not 0: $*"
 }

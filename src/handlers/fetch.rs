@@ -127,6 +127,17 @@ impl Part {
         self.readable() >= u64::from(self.ask.bytes_max(bytes_max))
     }
 
+    /// Whether it has no records, and is as its client knows it; see [`FetchSessions::known`].
+    ///
+    /// [`FetchSessions::known`]: crate::shard::fetch_session::FetchSessions::known
+    fn is_as(&self, (ask, offsets): (&PartitionAsk, (i64, i64))) -> bool {
+        let PartResult::Done(done) = &self.result else { return false };
+        done.first.is_none()
+            && done.plan.as_ref().is_none_or(|plan| plan.length == 0)
+            && (done.high_watermark, done.log_start_offset) == offsets
+            && *ask == self.ask
+    }
+
     fn is_urgent(&self) -> bool {
         match &self.result {
             PartResult::Failed(_) => true,
@@ -221,8 +232,7 @@ impl Shard {
         let (bytes_max, near) = self.fetch_terms(client, replica, body.rack_id);
         let max_bytes = max_bytes.min(bytes_max);
         let wait_ms = u64::try_from(body.max_wait_ms).unwrap_or(0);
-        let mut parts: Vec<Part> =
-            asks.into_iter().map(|ask| self.resolve(ask, replica, request.to.client)).collect();
+        let mut parts = self.resolve_all(asks, replica, request.to.client);
         if body.max_bytes < 0 {
             for part in &mut parts {
                 part.has_negative_limit = true;
@@ -297,12 +307,34 @@ impl Shard {
         }
     }
 
-    /// Finds the partition that a client names.
-    fn resolve(&self, ask: PartitionAsk, replica: i32, client: Key) -> Part {
-        let topic = match &ask.topic {
-            TopicKey::Name(name) => self.image.topic(name),
-            TopicKey::Id(id) => self.image.topic_by_id(*id),
-        };
+    /// Finds the partitions that a client names. Neighbours of one topic share the search for it, and for the right.
+    fn resolve_all(&self, asks: Vec<PartitionAsk>, replica: i32, client: Key) -> Vec<Part> {
+        let mut parts: Vec<Part> = Vec::with_capacity(asks.len());
+        let (mut topic, mut is_denied) = (None, false);
+        for ask in asks {
+            if parts.last().is_none_or(|last| last.ask.topic != ask.topic) {
+                let name;
+                (topic, name) = match &ask.topic {
+                    TopicKey::Name(name) => (self.image.topic(name), Some(name)),
+                    TopicKey::Id(id) => {
+                        let topic = self.image.topic_by_id(*id);
+                        (topic, topic.map(|topic| &topic.name))
+                    }
+                };
+                is_denied = self.has_rights()
+                    && name.is_some_and(|name| !self.may_fetch(client, name, replica));
+            }
+            parts.push(self.resolve(ask, (topic, is_denied), replica));
+        }
+        parts
+    }
+
+    fn resolve(
+        &self,
+        ask: PartitionAsk,
+        (topic, is_denied): (Option<&Arc<Topic>>, bool),
+        replica: i32,
+    ) -> Part {
         let (topic_name, topic_id) = match (&ask.topic, topic) {
             (_, Some(topic)) => (Arc::clone(&topic.name), topic.id),
             (TopicKey::Name(name), None) => (Arc::clone(name), Uuid::ZERO),
@@ -311,9 +343,7 @@ impl Shard {
         let known = topic.is_some_and(|topic| topic.partition(ask.partition).is_some());
         let result = match (&ask.topic, topic) {
             (TopicKey::Id(_), None) => PartResult::Failed(ErrorCode::UnknownTopicId),
-            _ if self.has_rights() && !self.may_fetch(client, &topic_name, replica) => {
-                PartResult::Failed(ErrorCode::TopicAuthorizationFailed)
-            }
+            _ if is_denied => PartResult::Failed(ErrorCode::TopicAuthorizationFailed),
             _ if !known => PartResult::Failed(ErrorCode::UnknownTopicOrPartition),
             // A broker that holds no replica of the partition does not follow us, nor do we.
             _ if replica >= 0
@@ -481,7 +511,13 @@ impl Shard {
         }
     }
 
-    fn finish_fetch(&mut self, turn: &mut Turn, waiting: Waiting) {
+    fn finish_fetch(&mut self, turn: &mut Turn, mut waiting: Waiting) {
+        if let FetchKind::Incremental { session_id } = waiting.kind {
+            // Of thousands of partitions most have no news. They go first, side by side with the session and so
+            // without a search for each.
+            let mut known = self.sessions.known(session_id);
+            waiting.parts.retain(|part| !known.next().is_some_and(|known| part.is_as(known)));
+        }
         let to = waiting.to;
         let mut left = waiting.max_bytes;
         let mut is_first = true;

@@ -249,6 +249,13 @@ impl FetchSessions {
         self.sessions.remove(&id).is_some()
     }
 
+    /// Each partition of a session with the high watermark and the log start offset that its client knows, in the
+    /// order in which [`Self::begin`] gives them; none if there is no such session.
+    pub fn known(&self, session_id: i32) -> impl Iterator<Item = (&PartitionAsk, (i64, i64))> {
+        let all = self.sessions.get(&session_id).into_iter().flat_map(|it| it.turns.values());
+        all.map(|Cached { ask, told }| (ask, (told.high_watermark, told.log_start_offset)))
+    }
+
     /// Whether a partition belongs in an incremental answer, and notes what the client is told.
     ///
     /// - `has_records`: it goes to the end of the session's order, so that partitions take turns.
@@ -262,8 +269,8 @@ impl FetchSessions {
     ) -> bool {
         let Some(session) = self.sessions.get_mut(&session_id) else { return true };
         let key = (topic.clone(), partition);
-        let Some(turn) = session.turn_of.get(&key).copied() else { return true };
-        let Some(mut cached) = session.turns.remove(&turn) else { return true };
+        let Some(turn) = session.turn_of.get_mut(&key) else { return true };
+        let Some(cached) = session.turns.get_mut(turn) else { return true };
         let told = Told {
             high_watermark: answer.high_watermark,
             log_start_offset: answer.log_start_offset,
@@ -271,14 +278,13 @@ impl FetchSessions {
         let include = answer.has_records || answer.failed || cached.told != told;
         // After an error the client is told everything again once it has passed.
         cached.told = if answer.failed { NOTHING_TOLD } else { told };
-        let turn = if answer.has_records {
+        if answer.has_records
+            && let Some(cached) = session.turns.remove(turn)
+        {
+            *turn = session.turn_next;
             session.turn_next += 1;
-            session.turn_next - 1
-        } else {
-            turn
-        };
-        session.turn_of.insert(key, turn);
-        session.turns.insert(turn, cached);
+            session.turns.insert(*turn, cached);
+        }
         include
     }
 }

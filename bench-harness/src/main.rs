@@ -37,6 +37,10 @@ use millrace_bench::suites::{
 use millrace_bench::{canary, meter};
 use millrace_uring::sys;
 
+/// Batches and answers are large and live briefly: glibc would get fresh pages from the kernel for each.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 #[derive(Parser)]
 #[command(
     name = "millrace-bench",

@@ -119,6 +119,11 @@ pub struct Pool {
     sizes: Sizes,
 }
 
+/// The line at which the next record is cut from a pool. One behind the other they come from memory as a stream; taken
+/// at random, each would be waited for.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct NextLine(usize);
+
 /// Bytes of a pool, at least.
 const POOL_BYTES: usize = 8 << 20;
 
@@ -173,7 +178,7 @@ impl Pool {
     }
 
     /// The next record's value, without the `stamp_bytes` that go in front of it and are part of its size.
-    pub fn draw(&self, stamp_bytes: usize, noise: &mut Noise) -> &[u8] {
+    pub fn draw(&self, stamp_bytes: usize, noise: &mut Noise, next: &mut NextLine) -> &[u8] {
         let size = match &self.sizes {
             Sizes::Lines => {
                 let line = self.pick(noise);
@@ -193,13 +198,19 @@ impl Pool {
                 found.or(mix.last()).map_or(0, |(bytes, _)| *bytes)
             }
         };
-        self.cut(size.saturating_sub(stamp_bytes), noise)
+        self.cut(size.saturating_sub(stamp_bytes), next)
     }
 
-    /// So many bytes from the start of some line on.
-    pub fn cut(&self, length: usize, noise: &mut Noise) -> &[u8] {
-        let start = self.starts[self.pick(noise)].min(self.bytes.len() - length);
-        &self.bytes[start..start + length]
+    /// So many bytes from the start of the next line on.
+    pub fn cut(&self, length: usize, NextLine(line): &mut NextLine) -> &[u8] {
+        if self.starts[*line] + length > self.bytes.len() {
+            *line = 0;
+        }
+        let (start, end) = (self.starts[*line], self.starts[*line] + length);
+        while self.starts[*line] < end {
+            *line += 1;
+        }
+        &self.bytes[start..end]
     }
 
     /// The number of some line.
@@ -338,20 +349,29 @@ mod tests {
 
     #[test]
     fn sizes_come_as_they_were_asked_for() {
-        let mut noise = Noise::new(1);
+        let (mut noise, next) = (Noise::new(1), &mut NextLine::default());
         let mix = pool(&Content::Json, "200:80,1000:15,50000:5");
         let mut seen = std::collections::BTreeMap::new();
         for _ in 0..20_000 {
-            *seen.entry(mix.draw(28, &mut noise).len() + 28).or_insert(0) += 1;
+            *seen.entry(mix.draw(28, &mut noise, next).len() + 28).or_insert(0) += 1;
         }
         assert_eq!(seen.keys().copied().collect::<Vec<_>>(), [200, 1000, 50_000]);
         assert!((15_500..16_500).contains(&seen[&200]), "{seen:?}");
         assert!((mix.mean_bytes(28) - 2810.0).abs() < 0.1);
         let range = pool(&Content::Syslog, "100-200");
-        assert!((0..1000).all(|_| (72..=172).contains(&range.draw(28, &mut noise).len())));
+        assert!((0..1000).all(|_| (72..=172).contains(&range.draw(28, &mut noise, next).len())));
         for wrong in ["", "x", "5-2", "10:0", "10:nan", "999999999999", "1,,2"] {
             assert!(wrong.parse::<Sizes>().is_err(), "{wrong}");
         }
+    }
+
+    #[test]
+    fn no_piece_comes_again_before_the_pool_is_through() {
+        let (pool, next) = (pool(&Content::Random, "1000"), &mut NextLine::default());
+        let pieces: Vec<&[u8]> = (0..=POOL_BYTES / 1024).map(|_| pool.cut(1000, next)).collect();
+        let different: std::collections::BTreeSet<_> = pieces.iter().collect();
+        assert_eq!(different.len(), POOL_BYTES / 1024);
+        assert_eq!(pieces.first(), pieces.last());
     }
 
     #[test]
@@ -363,10 +383,10 @@ mod tests {
             (Content::Random, 0.9, 1.01),
         ] {
             let pool = pool(&content, "line");
-            let mut noise = Noise::new(5);
+            let (mut noise, next) = (Noise::new(5), &mut NextLine::default());
             let mut batch = Vec::new();
             while batch.len() < 100_000 {
-                batch.extend_from_slice(pool.draw(28, &mut noise));
+                batch.extend_from_slice(pool.draw(28, &mut noise, next));
             }
             let packed = compress(Codec::Gzip, &batch, None).unwrap().len();
             let ratio = batch.len() as f64 / packed as f64;

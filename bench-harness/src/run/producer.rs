@@ -20,7 +20,7 @@ use millrace_uring::sys::{self, Poller};
 
 use super::batch::{Address, OpenBatch, produce_pieces};
 use super::broker::name_of;
-use super::content::Content;
+use super::content::{Content, NextLine};
 use super::keys::{key_text, partition_of};
 use super::ledger::Writings;
 use super::link::{Link, Remade};
@@ -143,6 +143,7 @@ pub(super) struct Worker {
     writings: Writings,
     back: Remade,
     key: Vec<u8>,
+    next_line: NextLine,
 }
 
 impl Worker {
@@ -213,6 +214,7 @@ impl Worker {
             writings: Writings::default(),
             back: channel(),
             key: Vec::new(),
+            next_line: NextLine::default(),
             shared,
         })
     }
@@ -343,12 +345,12 @@ impl Worker {
         let producer = self.next_producer;
         self.next_producer = (producer + 1) % self.producers.len();
         let noise = &mut self.producers[producer].noise;
-        let stamp_bytes = shared.plan.stamp_bytes();
+        let (stamp_bytes, line) = (shared.plan.stamp_bytes(), &mut self.next_line);
         let number = (shared.plan.content == Content::Numbers).then(|| self.made.to_string());
         let content = match (&number, shape) {
             (Some(number), _) => number.as_bytes(),
-            (None, Some(shape)) => shared.pool.cut(shape.bytes.saturating_sub(stamp_bytes), noise),
-            (None, None) => shared.pool.draw(stamp_bytes, noise),
+            (None, Some(shape)) => shared.pool.cut(shape.bytes.saturating_sub(stamp_bytes), line),
+            (None, None) => shared.pool.draw(stamp_bytes, noise, line),
         };
         let key = match shape {
             Some(shape) => Some(shape.key).filter(|key| *key > 0),

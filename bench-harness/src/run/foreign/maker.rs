@@ -12,7 +12,7 @@ use tokio::sync::mpsc::UnboundedSender;
 
 use super::books::{Books, Receipt};
 use crate::load::Noise;
-use crate::run::content::Pool;
+use crate::run::content::{NextLine, Pool};
 use crate::run::keys::{key_text, partition_of};
 use crate::run::schedule::{Schedule, nanos};
 use crate::run::setup::Pace;
@@ -38,6 +38,7 @@ pub(super) struct Maker {
     pool: Pool,
     tape: Tape,
     noise: Noise,
+    next_line: NextLine,
     /// By producer and partition.
     lanes: Vec<Lane>,
     senders: Vec<UnboundedSender<Batch>>,
@@ -58,7 +59,8 @@ impl Maker {
         let lanes = senders.iter().map(|_| Lane::default()).collect();
         let sticky = (0..books.plan.producers).collect();
         let (noise, lingering) = (Noise::new(0x5851_f42d), VecDeque::new());
-        Self { books, pool, tape, noise, lanes, senders, sticky, lingering, made: 0 }
+        let next_line = NextLine::default();
+        Self { books, pool, tape, noise, next_line, lanes, senders, sticky, lingering, made: 0 }
     }
 
     /// Makes records from `start_ns` until the schedule or the run is over.
@@ -125,7 +127,7 @@ impl Maker {
         if lane.values.is_empty() {
             self.lingering.push_back((due + nanos(plan.linger_ms / 1000.0), index, lane.number));
         }
-        let content = self.pool.draw(plan.stamp_bytes(), &mut self.noise);
+        let content = self.pool.draw(plan.stamp_bytes(), &mut self.noise, &mut self.next_line);
         let (producer, number) = (narrow(producer), lane.number + lane.values.len() as u64);
         let stamp = Stamp { run: books.run, producer, number, due_ns: due }.encode(&[], content);
         let value = [&stamp[..plan.stamp_bytes()], content].concat();

@@ -260,6 +260,8 @@ pub const FAULTS: [Workload; 4] = [
               filesystem that holds nothing else.",
         plan: |cpus| Plan {
             pace: rate(5_000.0 * cpus),
+            // A broker may have set room aside for the rest of a segment.
+            topic_configs: configs(&[("segment.bytes", "1048576")]),
             ..beside(Fault::Full { left_mb: 16 }, cpus)
         },
     },

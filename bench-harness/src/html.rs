@@ -133,13 +133,14 @@ fn verdicts(found: &Found) -> String {
     for verdict in &found.verdicts {
         let is_about_records = verdict.about == "integrity";
         let examples = if is_about_records { &found.integrity.examples[..] } else { &[] };
-        out.push_str(&verdict_item(verdict, examples));
+        out.push_str(&verdict_item(verdict, ("the first ones", examples)));
     }
     out.push_str("</ul>");
     out
 }
 
-fn verdict_item(verdict: &Verdict, examples: &[String]) -> String {
+/// A verdict, and lines that are folded behind a few words.
+fn verdict_item(verdict: &Verdict, (summary, lines): (&str, &[String])) -> String {
     let (class, word) = match verdict.state {
         State::Failed => ("failed", "failed"),
         State::Unchecked => ("unchecked", "unchecked"),
@@ -147,10 +148,10 @@ fn verdict_item(verdict: &Verdict, examples: &[String]) -> String {
     };
     let (about, says) = (escape(&verdict.about), escape(&verdict.says));
     let mut out = format!("<li class=\"{class}\"><b>{about} {word}</b>{says}");
-    if !examples.is_empty() {
-        out.push_str("<details><summary>the first ones</summary>");
-        for example in examples {
-            let _written = write!(out, "<div>{}</div>", escape(example));
+    if !lines.is_empty() {
+        let _written = write!(out, "<details><summary>{summary}</summary>");
+        for line in lines {
+            let _written = write!(out, "<div>{}</div>", escape(line));
         }
         out.push_str("</details>");
     }

@@ -220,6 +220,16 @@ fn targets_are_compared_and_one_that_loses_records_says_so_first() {
     let page = html::versus_page(&all);
     assert!(page.find("class=\"failed\"").unwrap() < page.find("<table").unwrap());
     assert!(page.ends_with("</html>\n") && !page.contains("NaN"));
+    // However much else has failed, each loss is seen first.
+    let mut many = vec![all[0].clone(); 5];
+    for run in many.iter_mut().flat_map(|one| &mut one.sides).flat_map(|side| &mut side.runs) {
+        for verdict in run.verdicts.iter_mut().filter(|one| one.about == "generator") {
+            verdict.state = State::Failed;
+        }
+    }
+    let page = html::versus_page(&many);
+    let (before, _) = page.split_once("<b>generator failed</b>in 10 cases").unwrap();
+    assert_eq!(before.matches("bad: integrity failed").count(), 5);
 }
 
 #[test]

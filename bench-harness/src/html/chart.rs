@@ -216,12 +216,12 @@ impl Chart {
         let mut last = f64::MIN;
         for tick in self.x.scale.ticks(left, right, count) {
             let at = x(tick);
-            // Labels that would touch are left out.
-            if at - last < 52.0 {
+            // Labels that would touch are left out; one at the edge stands left of its tick.
+            let (anchor, room) = if at > width - 40.0 { ("end", 78.0) } else { ("middle", 52.0) };
+            if at - last < room {
                 continue;
             }
             last = at;
-            let anchor = if at > width - 40.0 { "end" } else { "middle" };
             let _written = write!(
                 out,
                 "<text x=\"{at:.1}\" y=\"{:.1}\" text-anchor=\"{anchor}\">{}</text>",

@@ -1,6 +1,7 @@
 //! The page of a comparison: what failed first, the tables over all loads, then each load with its targets' curves in
 //! one picture.
 
+use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
 use super::chart::{Axis, Chart, Scale, Series};
@@ -12,6 +13,10 @@ use crate::run::text::plan_line;
 use crate::run::verdict::{State, Verdict};
 use crate::versus::{Compared, figures, ratios};
 
+/// Failures of one kind that stand each by itself.
+const UNFOLDED_MAX: usize = 2;
+const NO_DETAILS: (&str, &[String]) = ("", &[]);
+
 /// The page.
 pub fn versus_page(all: &[Compared]) -> String {
     let names = all.first().map(|one| one.sides.iter().map(|side| side.name.as_str()));
@@ -19,15 +24,7 @@ pub fn versus_page(all: &[Compared]) -> String {
         .map_or("Nothing was compared".to_owned(), |names| names.collect::<Vec<_>>().join(" and "));
     let lead = "The same loads in rounds of alternating order; ratios are taken within a round.";
     let mut out = head(&title, lead);
-    out.push_str("<ul class=\"verdicts\">");
-    for compared in all {
-        let failed = compared.verdicts().into_iter().filter(|one| one.state == State::Failed);
-        for verdict in failed {
-            let about = format!("{}, {}", compared.load.name, verdict.about);
-            out.push_str(&verdict_item(&Verdict { about, ..verdict }, &[]));
-        }
-    }
-    out.push_str("</ul>");
+    out.push_str(&failures(all));
     for figures in [figures(all), ratios(all)].iter().filter(|it| !it.rows.is_empty()) {
         out.push_str(&table(figures));
     }
@@ -43,7 +40,7 @@ pub fn versus_page(all: &[Compared]) -> String {
         );
         // Failures stand on top of the page.
         for verdict in compared.verdicts().iter().filter(|one| one.state != State::Failed) {
-            out.push_str(&verdict_item(verdict, &[]));
+            out.push_str(&verdict_item(verdict, NO_DETAILS));
         }
         out.push_str("</ul>");
         out.push_str(&cpu_bars(compared));
@@ -57,6 +54,32 @@ pub fn versus_page(all: &[Compared]) -> String {
     }
     out.push_str("</body></html>\n");
     out
+}
+
+/// What has failed, lost records first. Many failures of another kind are folded into one, or they would hide those, and
+/// the figures.
+fn failures(all: &[Compared]) -> String {
+    let mut kinds: BTreeMap<(bool, String), Vec<Verdict>> = BTreeMap::new();
+    for compared in all {
+        for verdict in compared.verdicts().into_iter().filter(|one| one.state == State::Failed) {
+            let kind = verdict.about.rsplit(": ").next().unwrap_or_default().to_owned();
+            let about = format!("{}, {}", compared.load.name, verdict.about);
+            let may_fold = kind != "integrity";
+            kinds.entry((may_fold, kind)).or_default().push(Verdict { about, ..verdict });
+        }
+    }
+    let mut out = String::from("<ul class=\"verdicts\">");
+    for ((may_fold, about), verdicts) in kinds {
+        if may_fold && verdicts.len() > UNFOLDED_MAX {
+            let each = verdicts.iter().map(|one| format!("{}: {}", one.about, one.says));
+            let says = format!("in {} cases", verdicts.len());
+            let folded = Verdict { about, state: State::Failed, says };
+            out.push_str(&verdict_item(&folded, ("which ones", &each.collect::<Vec<_>>())));
+        } else {
+            out.extend(verdicts.iter().map(|verdict| verdict_item(verdict, NO_DETAILS)));
+        }
+    }
+    out + "</ul>"
 }
 
 /// CPU time for a GB, of each target and of the baselines.

@@ -1,9 +1,10 @@
 //! Finds settings that cost less for some work, without trying all of them together.
 //!
 //! Each measurement sets all settings at once, drawn so that within a block every value comes equally often. What a
-//! value brings is then worked out from all measurements, as a factor by itself: settings of a broker hardly depend on
-//! each other. So each value is measured dozens of times by few runs, and a drift of the machine goes with the block.
-//! Halfway, values that are plainly bad are dropped. In the end the whole choice has to beat the defaults, or these stay.
+//! value brings is then worked out from all measurements, as a factor by itself. So each value is measured dozens of times
+//! by few runs, and a drift of the machine goes with the block. Halfway, values that are plainly bad are dropped. A
+//! setting may have looked good only because it makes one of those harmless, so where the halves disagree the second
+//! counts. In the end the whole choice has to beat the defaults, or these stay.
 
 use anyhow::Result;
 use millrace_bench::load::Noise;
@@ -60,6 +61,18 @@ struct Effect {
     error: f64,
 }
 
+impl Effect {
+    /// Together with a later measurement of it, each by how exact it is; the later one alone if they disagree.
+    fn then(self, later: Self) -> Self {
+        let error = self.error.hypot(later.error);
+        if (self.mean - later.mean).abs() >= DISAGREEING_ERRORS * error {
+            return later;
+        }
+        let mean = self.mean + (later.mean - self.mean) * (self.error / error).powi(2);
+        Self { mean, error: self.error * later.error / error }
+    }
+}
+
 /// Measurements of a block: a multiple of two and three, as most settings have so many values.
 const BLOCK: usize = 6;
 /// Blocks before values are dropped, and as many behind that.
@@ -71,6 +84,8 @@ const SHARE_MIN: f64 = 0.01;
 /// Standard errors by which a value has to be better to be kept, and worse than the best to be dropped.
 const KEPT_ERRORS: f64 = 1.0;
 const DROPPED_ERRORS: f64 = 2.0;
+/// Standard errors from which on two measurements of one effect are not of the same thing.
+const DISAGREEING_ERRORS: f64 = 2.0;
 /// Passes over the measurements until the effects have settled.
 const PASSES: usize = 30;
 
@@ -81,22 +96,17 @@ pub fn search(knobs: &[Knob], mut measure: impl FnMut(&[String]) -> Result<Cost>
     let mut noise = Noise::new(1);
     let mut alive: Vec<Vec<usize>> =
         knobs.iter().map(|knob| (0..=knob.values.len()).collect()).collect();
-    let (mut trials, mut effects) = (Vec::new(), Vec::new());
-    for _ in 0..2 {
-        for _ in 0..BLOCKS {
-            let columns: Vec<Vec<usize>> =
-                alive.iter().map(|levels| column(levels, &mut noise)).collect();
-            for row in 0..BLOCK {
-                let levels: Vec<usize> = columns.iter().map(|column| column[row]).collect();
-                let log_cost = measure(&settings(knobs, &levels))?.of_both().ln();
-                trials.push(Trial { levels, log_cost });
-            }
-        }
-        effects = fit(knobs, &trials);
-        for (levels, effects) in alive.iter_mut().zip(&effects) {
-            let least = effects.iter().map(|it| it.mean).fold(0.0, f64::min);
-            let error = effects.iter().map(|it| it.error).fold(0.0, f64::max);
-            levels.retain(|level| effects[*level].mean <= least + DROPPED_ERRORS * error);
+    let mut effects = fit(knobs, &half(knobs, &alive, &mut noise, &mut measure)?);
+    for (levels, effects) in alive.iter_mut().zip(&effects) {
+        let least = effects.iter().map(|it| it.mean).fold(0.0, f64::min);
+        let error = effects.iter().map(|it| it.error).fold(0.0, f64::max);
+        // The default stays: all others are told by it.
+        levels.retain(|at| *at == 0 || effects[*at].mean <= least + DROPPED_ERRORS * error);
+    }
+    let later = fit(knobs, &half(knobs, &alive, &mut noise, &mut measure)?);
+    for ((levels, effects), later) in alive.iter().zip(&mut effects).zip(later) {
+        for level in levels {
+            effects[*level] = effects[*level].then(later[*level]);
         }
     }
     let steps: Vec<Step> =
@@ -104,15 +114,37 @@ pub fn search(knobs: &[Knob], mut measure: impl FnMut(&[String]) -> Result<Cost>
     let kept = steps.iter().filter(|step| step.is_kept);
     let mut chosen: Vec<String> =
         kept.map(|step| format!("{}={}", step.name, step.value)).collect();
-    let (mut ratio, mut measured) = (Estimate { median: 1.0, low: 1.0, high: 1.0 }, trials.len());
+    let mut ratio = Estimate { median: 1.0, low: 1.0, high: 1.0 };
+    let mut measured = 2 * BLOCKS * BLOCK;
     if !chosen.is_empty() {
         ratio = cost_ratio(&chosen, &[], PAIRS, &mut measure)?;
         measured += 2 * PAIRS;
-        if ratio.median >= 1.0 - SHARE_MIN {
+        // The interval is about two standard errors to each side.
+        let error = (ratio.high - ratio.median) / 2.0;
+        if ratio.median >= 1.0 - SHARE_MIN || ratio.median + KEPT_ERRORS * error >= 1.0 {
             chosen.clear();
         }
     }
     Ok(Found { settings: chosen, steps, ratio, measured })
+}
+
+/// Half of the measurements, with each knob's levels drawn from `alive`.
+fn half(
+    knobs: &[Knob],
+    alive: &[Vec<usize>],
+    noise: &mut Noise,
+    measure: &mut impl FnMut(&[String]) -> Result<Cost>,
+) -> Result<Vec<Trial>> {
+    let mut trials = Vec::new();
+    for _ in 0..BLOCKS {
+        let columns: Vec<Vec<usize>> = alive.iter().map(|levels| column(levels, noise)).collect();
+        for row in 0..BLOCK {
+            let levels: Vec<usize> = columns.iter().map(|column| column[row]).collect();
+            let log_cost = measure(&settings(knobs, &levels))?.of_both().ln();
+            trials.push(Trial { levels, log_cost });
+        }
+    }
+    Ok(trials)
 }
 
 /// The cost with some settings over that with others; each pair in another order than the one before.
@@ -197,7 +229,9 @@ fn fit(knobs: &[Knob], trials: &[Trial]) -> Vec<Vec<Effect>> {
         }
     }
     // What was fitted has taken a part of the noise with it.
-    let fitted = trials.len() / BLOCK + knobs.iter().map(|knob| knob.values.len()).sum::<usize>();
+    let tried =
+        |knob: usize| (1..means[knob].len()).filter(move |it| members(knob, *it).count() > 0);
+    let fitted = trials.len() / BLOCK + (0..knobs.len()).flat_map(tried).count();
     spread *= (trials.len() as f64 / trials.len().saturating_sub(fitted).max(1) as f64).sqrt();
     let effects = means.iter().enumerate().map(|(knob, means)| {
         let share = |level| 1.0 / members(knob, level).count() as f64;

@@ -96,6 +96,22 @@ fn it_comes_near_to_the_best_of_all_combinations_on_a_machine_that_drifts() {
 }
 
 #[test]
+fn a_setting_that_only_makes_a_bad_one_harmless_does_not_spoil_the_choice() {
+    // With epoll no receive buffer counts, and two of them are dear without it.
+    let costs: Costs = [&[1.2, 1.3, 1.4], &[1.15], &[1.0, 0.85, 1.0], &[2.5, 2.5, 1.0]];
+    for seed in 1..=10 {
+        let mut measure = machine(&costs, seed);
+        let found = search(&knobs(), |settings| {
+            let is_epoll = settings.iter().any(|it| it == "backend=epoll");
+            let counting = settings.iter().filter(|it| !is_epoll || !it.starts_with("receive"));
+            measure(&counting.cloned().collect::<Vec<String>>())
+        });
+        let settings = found.expect("all of it can be measured").settings;
+        assert!(cost(&costs, &settings) < 0.88, "seed {seed}: {settings:?}");
+    }
+}
+
+#[test]
 fn what_brings_nothing_is_left_at_its_default() {
     let knobs = [Knob { name: "send", values: vec!["small".to_owned(), "large".to_owned()] }];
     let mut asked: BTreeMap<Vec<String>, usize> = BTreeMap::new();

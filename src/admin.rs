@@ -52,8 +52,8 @@ pub struct Watched {
     pub drivers: Vec<Arc<millrace_uring::Counters>>,
     /// The driver's name.
     pub backend: &'static str,
-    /// The first log dir.
-    pub data_dir: PathBuf,
+    /// The log dirs, as they are configured.
+    pub log_dirs: Vec<PathBuf>,
 }
 
 impl Watched {
@@ -239,7 +239,9 @@ fn reply_of(path: &str, watched: &Watched) -> Reply {
         "/metrics" => Reply::metrics(metrics::text(watched)),
         "/slowest" => Reply::json(slowest::json(watched)),
         "/shards" => Reply::json(page::shards(watched)),
-        "/host" => Reply::json(page::host(&watched.data_dir)),
+        "/host" => Reply::json(page::host(watched)),
+        "/topics" => Reply::json(page::topics(watched)),
+        "/storage" => Reply::json(page::storage(watched)),
         "/page" => Reply::page(page::PAGE.to_owned()),
         "/healthz" => Reply::text("alive\n".to_owned()),
         "/readyz" | "/insync" => {
@@ -257,7 +259,7 @@ fn reply_of(path: &str, watched: &Watched) -> Reply {
             }
         }
         "/" => Reply::text(
-            "/metrics\n/slowest\n/healthz\n/readyz\n/page\n/shards\n/host\n/insync\n".to_owned(),
+            "/metrics\n/slowest\n/healthz\n/readyz\n/page\n/shards\n/host\n/insync\n/topics\n/storage\n".to_owned(),
         ),
         _ => Reply::not_found(),
     }

@@ -145,7 +145,7 @@ fn run(loaded: Loaded, machine: &Machine) -> Result<(), String> {
         log(&format!("accepted without effect here: {}", loaded.accepted.join(", ")));
     }
     let dirs = loaded.config.log_dirs.join(", ");
-    let data_dir = loaded.config.log_dirs.first().map(PathBuf::from).unwrap_or_default();
+    let log_dirs = loaded.config.log_dirs.iter().map(PathBuf::from).collect();
     let admin = bind_admin(&loaded.config)?;
     let password = loaded.config.admin_password.clone();
     let server = Server::start(loaded, machine, log)?;
@@ -162,7 +162,7 @@ fn run(loaded: Loaded, machine: &Machine) -> Result<(), String> {
     }
     if let Some(admin) = admin {
         log(&format!("metrics and health on http://{}", admin.address()));
-        let watched = Watched { data_dir, ..server.watched() };
+        let watched = Watched { log_dirs, ..server.watched() };
         admin.serve(watched, password, log).map_err(|error| format!("admin port: {error}"))?;
     }
     server.join()?;

@@ -164,7 +164,7 @@ impl Server {
                 Backend::Epoll => "epoll",
                 Backend::Auto | Backend::Uring => "io_uring",
             },
-            data_dir: std::path::PathBuf::new(),
+            log_dirs: Vec::new(),
         }
     }
 

@@ -49,6 +49,7 @@ mod secured;
 mod shortage;
 mod token_logins;
 mod told;
+mod topic_tally;
 pub(crate) mod topics;
 mod transactions;
 pub(crate) mod transactions_topic;

@@ -7,3 +7,4 @@ pub mod group_lag;
 pub mod published;
 pub mod quota_use;
 pub mod slowest;
+pub mod topics;

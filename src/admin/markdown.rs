@@ -25,8 +25,10 @@ for each. It has no authentication: bind it where only those who may see it can 
 |---|---|
 | `/metrics` | Prometheus text format 0.0.4 |
 | `/slowest` | JSON: the slowest requests of this minute and the last, at most 16 of each shard and minute, with their stages |
-| `/page` | a page for people: throughput, where the time goes, shards, groups, what is in the way on the host. A browser gets it at `/`, too |
+| `/page` | a page for people: throughput, where the time goes, shards, topics, groups, disk and page cache, what is in the way on the host. A browser gets it at `/`, too |
 | `/shards` | JSON: each shard's connections, partitions, and what it has done since its start |
+| `/topics` | JSON: the 20 busiest or else largest topics, by their replicas on this node, worked out every 5 s |
+| `/storage` | JSON: room in each log dir, the machine's page cache, and the bytes that the broker has read from and written for the disks |
 | `/host` | JSON: what `millrace tune check` finds |
 | `/healthz` | 200 while the process lives |
 | `/readyz` | 200 once all shards serve clients; 503 before, and from the moment a stop begins. A second line tells of partitions that are offline |

@@ -3,15 +3,24 @@
 //! The page is one file without anything from elsewhere, so it works where there is no network. It asks
 //! every other second while somebody looks at it.
 
-use std::path::Path;
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::Arc;
 
 use millrace_tuning::{Finding, Grade, check_here};
+use millrace_uring::sys;
 use serde_json::{Value, json};
 
 use super::Watched;
+use super::process::number_behind;
+use crate::watched::topics::TopicTotals;
 
 /// The page.
 pub(super) const PAGE: &str = include_str!("page.html");
+
+/// Topics that are told.
+const TOPICS_MAX: usize = 20;
 
 /// `/shards`: each shard that serves, by its number.
 pub(super) fn shards(watched: &Watched) -> String {
@@ -30,9 +39,55 @@ pub(super) fn shards(watched: &Watched) -> String {
     text(&all.collect())
 }
 
+/// `/topics`: the busiest topics, then the largest, by their replicas on this node.
+pub(super) fn topics(watched: &Watched) -> String {
+    let mut topics: BTreeMap<Arc<str>, TopicTotals> = BTreeMap::new();
+    for shard in watched.shards.iter().filter_map(|shard| shard.get()) {
+        for (topic, totals) in &shard.topics.read().topics {
+            topics.entry(Arc::clone(topic)).or_default().add(*totals);
+        }
+    }
+    let mut topics: Vec<_> = topics.into_iter().collect();
+    topics.sort_by_key(|(_, totals)| Reverse((totals.records_per_s, totals.bytes)));
+    let all = topics.iter().take(TOPICS_MAX).map(|(topic, totals)| {
+        json!({
+            "topic": &**topic,
+            "partitions": totals.partitions,
+            "bytes": totals.bytes,
+            "records_per_second": totals.records_per_s,
+        })
+    });
+    text(&all.collect())
+}
+
+/// `/storage`: room in each log dir, the machine's page cache, and what this process has had the disks do since its
+/// start. What cannot be read is null. Source: proc_meminfo(5), proc_pid_io(5).
+pub(super) fn storage(watched: &Watched) -> String {
+    let log_dirs = watched.log_dirs.iter().map(|dir| {
+        let info = sys::fs_info_at(dir).ok();
+        json!({
+            "path": dir.to_string_lossy(),
+            "bytes": info.map(|it| it.bytes_total),
+            "bytes_free": info.map(|it| it.bytes_free),
+        })
+    });
+    let read = |path| std::fs::read_to_string(path).unwrap_or_default();
+    let (memory, io) = (read("/proc/meminfo"), read("/proc/self/io"));
+    let bytes = |name| number_behind(&memory, name).map(|kib| kib << 10);
+    text(&json!({
+        "log_dirs": log_dirs.collect::<Value>(),
+        "cached_bytes": bytes("Cached:"),
+        "dirty_bytes": bytes("Dirty:"),
+        "writeback_bytes": bytes("Writeback:"),
+        "read_bytes": number_behind(&io, "read_bytes:"),
+        "written_bytes": number_behind(&io, "write_bytes:"),
+    }))
+}
+
 /// `/host`: what is in the broker's way, as `millrace tune check` tells it.
-pub(super) fn host(data_dir: &Path) -> String {
-    let findings = check_here(data_dir).unwrap_or_default();
+pub(super) fn host(watched: &Watched) -> String {
+    let data_dir: PathBuf = watched.log_dirs.first().cloned().unwrap_or_default();
+    let findings = check_here(&data_dir).unwrap_or_default();
     let bad = findings.iter().filter(|finding| finding.grade > Grade::Good);
     let all = bad.map(|Finding { name, grade, found, wanted, why, who, .. }| {
         json!({

@@ -33,16 +33,18 @@ impl ProcessFacts {
     }
 }
 
+/// The number behind `name`, on the first line that begins so.
+pub(super) fn number_behind(text: &str, name: &str) -> Option<u64> {
+    text.lines().find_map(|line| line.strip_prefix(name))?.split_whitespace().next()?.parse().ok()
+}
+
 fn parse(stat: &str, status: &str, system: &str) -> ProcessFacts {
     // The name in parentheses may hold anything; fields are counted behind it. Source: proc(5).
     let fields: Vec<&str> =
         stat.rsplit_once(')').map_or("", |(_, rest)| rest).split_whitespace().collect();
     let field = |number: usize| fields.get(number - 3).and_then(|text| text.parse().ok());
     let ticks = |number| field(number).unwrap_or(0_u64) * (1_000_000 / TICKS_PER_SECOND);
-    let line = |text: &str, name: &str| -> u64 {
-        let rest = text.lines().find_map(|line| line.strip_prefix(name));
-        rest.and_then(|rest| rest.split_whitespace().next()?.parse().ok()).unwrap_or(0)
-    };
+    let line = |text, name| number_behind(text, name).unwrap_or(0);
     ProcessFacts {
         cpu_us: ticks(14) + ticks(15),
         resident_bytes: line(status, "VmRSS:") << 10,

@@ -29,6 +29,7 @@ use crate::shard::mail::{
     Answer, AppendFailure, Appended, Ask, First, FoundOffset, Letter, LogSize, PartitionId,
     ProducerInfo, ReadAsk, ReadDone, WaiterRef, Watch,
 };
+use crate::shard::topic_tally::Tallied;
 use crate::shard::waiters::WaiterList;
 
 /// Partitions one shard can own.
@@ -109,13 +110,15 @@ pub(crate) struct Partitions {
     pub is_changed: bool,
     /// Some log may have moved since shard 0 was told where they stand.
     pub has_moved: bool,
+    /// What the admin port was told of them last.
+    pub(super) tallied: Tallied,
     /// Logs that have no space to write to.
     full: u64,
     events: Vec<LogEvent>,
 }
 
 impl Partitions {
-    pub(super) const fn new() -> Self {
+    pub(super) fn new() -> Self {
         Self {
             slab: Slab::new(PARTITIONS_MAX),
             by_id: BTreeMap::new(),
@@ -131,6 +134,7 @@ impl Partitions {
             unclosed: Vec::new(),
             is_changed: true,
             has_moved: true,
+            tallied: Tallied::default(),
             full: 0,
             events: Vec::new(),
         }

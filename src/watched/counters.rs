@@ -11,6 +11,7 @@ use crate::watched::group_lag::GroupLags;
 use crate::watched::published::Published;
 use crate::watched::quota_use::QuotaUse;
 use crate::watched::slowest::Slowest;
+use crate::watched::topics::TopicTally;
 
 /// A number that one shard writes.
 #[derive(Debug, Default)]
@@ -139,6 +140,8 @@ macro_rules! counters {
             pub group_lags: Published<GroupLags>,
             /// What clients that are held to quotas used.
             pub quota_use: Published<QuotaUse>,
+            /// What topics hold and take.
+            pub topics: Published<TopicTally>,
         }
 
         impl Default for Counters {
@@ -150,6 +153,7 @@ macro_rules! counters {
                     slowest: Slowest::default(),
                     group_lags: Published::default(),
                     quota_use: Published::default(),
+                    topics: Published::default(),
                 }
             }
         }

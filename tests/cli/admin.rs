@@ -2,6 +2,7 @@
 
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
+use std::time::{Duration, Instant};
 
 use crate::broker::{Broker, PATIENCE, run, text};
 
@@ -39,7 +40,7 @@ fn people_get_a_page_that_needs_nothing_from_elsewhere() {
     assert!(broker.admin_get("/").1.starts_with("/metrics\n/slowest\n/healthz\n/readyz\n"));
     let asked = page.split("get('").skip(1).filter_map(|rest| rest.split('\'').next());
     let asked: Vec<&str> = asked.collect();
-    assert_eq!(asked, ["metrics", "shards", "slowest", "host"]);
+    assert_eq!(asked, ["metrics", "shards", "slowest", "topics", "storage", "host"]);
     let json = |path| -> Vec<serde_json::Value> {
         serde_json::from_str(&broker.admin_get(path).1).expect("a list")
     };
@@ -50,6 +51,34 @@ fn people_get_a_page_that_needs_nothing_from_elsewhere() {
     );
     let is_whole = |it: &serde_json::Value| it["name"].is_string() && it["why"].is_string();
     assert!(json("/host").iter().all(is_whole));
+}
+
+#[test]
+fn the_page_is_told_of_topics_over_all_shards_and_of_the_disk() {
+    let broker = Broker::start_with(&["--shards", "2"]);
+    broker.wait_ready();
+    broker.ok(&["topic", "create", "empty"], b"");
+    broker.ok(&["topic", "create", "orders", "--partitions", "3"], b"");
+    broker.ok(&["produce", "orders"], &[b'x'; 5000]);
+    let json = |path| -> serde_json::Value {
+        serde_json::from_str(&broker.admin_get(path).1).expect("JSON")
+    };
+    let begun = Instant::now();
+    loop {
+        let topics = json("/topics");
+        let (first, second) = (&topics[0], &topics[1]);
+        if first["partitions"] == 3 && first["bytes"].as_u64() > Some(0) && second["bytes"] == 0 {
+            assert!(first["topic"] == "orders" && second["topic"] == "empty", "{topics}");
+            break;
+        }
+        assert!(begun.elapsed() < PATIENCE, "{topics}");
+        std::thread::sleep(Duration::from_millis(100));
+    }
+    let storage = json("/storage");
+    let dir = &storage["log_dirs"][0];
+    assert!(dir["bytes_free"].as_u64() > Some(0), "{storage}");
+    assert!(dir["bytes_free"].as_u64() <= dir["bytes"].as_u64(), "{storage}");
+    assert!(storage["cached_bytes"].as_u64() > Some(1 << 20), "{storage}");
 }
 
 #[test]
@@ -97,7 +126,7 @@ fn with_a_password_only_health_checks_are_open() {
         let request = format!("GET {path} HTTP/1.1\r\nauthorization: {shown}\r\n\r\n");
         broker.admin_exchange(request.as_bytes())
     };
-    for path in ["/", "/metrics", "/slowest", "/page", "/shards", "/host"] {
+    for path in ["/", "/metrics", "/slowest", "/page", "/shards", "/host", "/topics", "/storage"] {
         assert_eq!(broker.admin_get(path), ("HTTP/1.1 401 Unauthorized".into(), String::new()));
         // "a:b" is the user a with the password b.
         for wrong in

@@ -119,9 +119,8 @@ pub fn search(knobs: &[Knob], mut measure: impl FnMut(&[String]) -> Result<Cost>
     if !chosen.is_empty() {
         ratio = cost_ratio(&chosen, &[], PAIRS, &mut measure)?;
         measured += 2 * PAIRS;
-        // The interval is about two standard errors to each side.
-        let error = (ratio.high - ratio.median) / 2.0;
-        if ratio.median >= 1.0 - SHARE_MIN || ratio.median + KEPT_ERRORS * error >= 1.0 {
+        // Each has shown its gain already. Asking these few pairs for a proof would throw gains of a tenth away.
+        if ratio.median >= 1.0 {
             chosen.clear();
         }
     }

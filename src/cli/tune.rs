@@ -254,14 +254,15 @@ fn prove(folder: &Path, changes: &[Change], journal: &Path, pairs: usize) -> Res
     let measure = || broker_cost(&program, folder, &[], Workload::default());
     let verified = verify(&Host::here(), changes, journal, pairs, measure, || bar.inc(1));
     bar.finish_and_clear();
-    let verified = verified.map_err(|error| failed(&format!("{error:#}")))?;
+    let (verified, refused) = verified.map_err(|error| failed(&format!("{error:#}")))?;
     let ratio = |it: Estimate| json!(format!("{:.2} ({:.2} - {:.2})", it.median, it.low, it.high));
     let rows = verified.iter().map(|it| {
         let Verified { path, from, to, cpu, wall, verdict } = it;
         vec![json!(path), json!(from), json!(to), ratio(*cpu), ratio(*wall), json!(verdict.name())]
     });
     let names = ["what", "from", "to", "cpu_time_after/before", "time_after/before", "verdict"];
-    Output::new(false).rows(&names, rows.collect(), "nothing was measured")
+    Output::new(false).rows(&names, rows.collect(), "nothing was measured")?;
+    report(&refused)
 }
 
 fn report(applied: &[Applied]) -> Result<(), CliError> {

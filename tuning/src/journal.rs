@@ -14,11 +14,28 @@ use serde::{Deserialize, Serialize};
 use crate::finding::Change;
 use crate::host::Host;
 
+const CONGESTION_CONTROL: &str = "/proc/sys/net/ipv4/tcp_congestion_control";
+/// The kernel adds each default to these, and leaves it there.
+const CONGESTION_CONTROLS_ALLOWED: &str = "/proc/sys/net/ipv4/tcp_allowed_congestion_control";
+
 /// What was in the kernel's files.
 #[derive(Debug, Default, Serialize, Deserialize)]
 struct Journal {
     /// In the order of the changes.
     before: Vec<Before>,
+}
+
+impl Journal {
+    /// Writes down what a file says, unless that is known from before another change.
+    fn note(&mut self, host: &Host, path: &str, twin: Option<&str>) {
+        let files = std::iter::once(path).chain(twin);
+        let files = files.filter_map(|path| Some((path.to_owned(), host.choice(path)?)));
+        let before = Before { files: files.collect() };
+        let is_known = self.before.iter().any(|it| it.files.iter().any(|(has, _)| has == path));
+        if !before.files.is_empty() && !is_known {
+            self.before.push(before);
+        }
+    }
 }
 
 /// One file, or two that change together.
@@ -76,13 +93,10 @@ pub fn apply(
     let mut writes = Vec::new();
     for change in changes {
         let Change::Write { path, value, twin } = change else { continue };
-        let files = std::iter::once(path).chain(twin);
-        let files = files.filter_map(|path| Some((path.clone(), host.choice(path)?)));
-        let before = Before { files: files.collect() };
-        let is_known = known.before.iter().any(|it| it.files.iter().any(|(has, _)| has == path));
-        if !before.files.is_empty() && !is_known {
-            known.before.push(before);
+        if path == CONGESTION_CONTROL {
+            known.note(host, CONGESTION_CONTROLS_ALLOWED, None);
         }
+        known.note(host, path, twin.as_deref());
         writes.push((path, value));
     }
     write(journal, &known)?;

@@ -10,7 +10,7 @@ use millrace_bench::stats::{Estimate, estimate};
 
 use crate::finding::Change;
 use crate::host::Host;
-use crate::journal::apply;
+use crate::journal::{Applied, apply};
 
 /// What some work cost, ms.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -72,7 +72,7 @@ const SHARE_MIN: f64 = 0.03;
 /// Fewer pairs make no interval.
 const PAIRS_MIN: usize = 5;
 
-/// Tries each change beside those before it that have helped.
+/// Tries each change beside those before it that have helped. Beside them it tells those that the kernel did not take.
 ///
 /// - `journal`: as for [`apply`]; [`crate::rollback`] takes back what was kept, and all of it if this dies.
 /// - `measure`: does the work once.
@@ -84,9 +84,9 @@ pub fn verify(
     pairs: usize,
     mut measure: impl FnMut() -> Result<Cost>,
     mut told: impl FnMut(),
-) -> Result<Vec<Verified>> {
+) -> Result<(Vec<Verified>, Vec<Applied>)> {
     ensure!(pairs >= PAIRS_MIN, "{pairs} pairs say nothing: {PAIRS_MIN} at least");
-    let mut all = Vec::new();
+    let (mut all, mut refused) = (Vec::new(), Vec::new());
     for change in changes {
         let Change::Write { path, value, twin } = change else { continue };
         let from = host.choice(path).ok_or_else(|| anyhow!("{path} cannot be read"))?;
@@ -97,8 +97,9 @@ pub fn verify(
             None => (path, from.clone()),
         };
         let applied = apply(host, std::slice::from_ref(change), journal)?;
-        if let Some(why) = applied.iter().find_map(|it| it.refused.clone()) {
-            return Err(anyhow!("{path}: {why}"));
+        if applied.iter().any(|it| it.refused.is_some()) {
+            refused.extend(applied);
+            continue;
         }
         // The first piece of work finds the machine as nobody else does.
         measure()?;
@@ -127,7 +128,7 @@ pub fn verify(
         let (path, to) = (path.clone(), value.clone());
         all.push(Verified { path, from, to, cpu, wall, verdict });
     }
-    Ok(all)
+    Ok((all, refused))
 }
 
 /// Harm in one does not pay for help in the other.

@@ -271,6 +271,20 @@ fn the_disks_below_a_volume_are_looked_at_and_one_that_is_gone_holds_no_rollback
     assert!(!journal.exists());
 }
 
+#[test]
+fn the_congestion_control_that_was_tried_is_not_left_allowed() {
+    const ALLOWED: &str = "/proc/sys/net/ipv4/tcp_allowed_congestion_control";
+    let (root, host) =
+        host(&[("/proc/sys/net/ipv4/tcp_congestion_control", "bbr"), (ALLOWED, "reno bbr")]);
+    let changes: Vec<Change> = found(&host).into_iter().flat_map(|it| it.changes).collect();
+    let journal = root.path().join("journal");
+    apply(&host, &changes, &journal).expect("applied");
+    // As the kernel does.
+    fs::write(host.path(ALLOWED), "reno bbr cubic").expect("written");
+    rollback(&host, &journal).expect("rolled back");
+    assert_eq!(host.text(ALLOWED).as_deref(), Some("reno bbr"));
+}
+
 /// Hosts on which people have seen a broker's tuner fail, or say nothing.
 mod reported {
     use super::*;

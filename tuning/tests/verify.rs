@@ -42,7 +42,7 @@ fn help_is_told_from_harm_and_from_nothing_ten_times_of_ten() {
             Ok(Cost { cpu: cpu * noise.factor(), wall: wall * noise.factor() })
         };
         let verified = verify(&host, &changes, &journal, 12, measure, || done += 1);
-        let verified = verified.expect("measured");
+        let (verified, _) = verified.expect("measured");
         assert_eq!(done, changes.len() * (1 + 2 * 12));
         let verdicts: Vec<Verdict> = verified.iter().map(|it| it.verdict).collect();
         let expected = [Verdict::Helps, Verdict::Harms, Verdict::Nothing];
@@ -52,4 +52,20 @@ fn help_is_told_from_harm_and_from_nothing_ten_times_of_ten() {
         rollback(&host, &journal).expect("taken back");
         assert!(paths.iter().all(|path| host.number(path) == Some(7)));
     }
+}
+
+#[test]
+fn a_change_that_is_refused_is_named_and_the_others_are_measured() {
+    let root = tempfile::tempdir().expect("a folder");
+    let host = Host::at(root.path());
+    fs::create_dir_all(host.path("/proc/sys/vm")).expect("a folder");
+    // It can be read, and not even root can write it.
+    std::os::unix::fs::symlink("/proc/version", host.path("/proc/sys/vm/fixed")).expect("a link");
+    fs::write(host.path("/proc/sys/vm/free"), "7").expect("a file");
+    let changes = ["vm.fixed", "vm.free"].map(|name| Change::sysctl(name, 1));
+    let measure = || Ok(Cost { cpu: 1.0, wall: 1.0 });
+    let verified = verify(&host, &changes, &root.path().join("journal"), 5, measure, || ());
+    let (verified, refused) = verified.expect("measured");
+    assert_eq!((verified.len(), refused.len()), (1, 1));
+    assert!(verified[0].path.ends_with("free") && refused[0].path.ends_with("fixed"));
 }

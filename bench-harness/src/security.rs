@@ -8,6 +8,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use millrace_io::WallMs;
+use millrace_properties::decode::decode;
 use millrace_sasl::{Mechanism, Secret, jaas};
 use millrace_tls::keystore::{KeyMaterial, Passwords, read_key, read_trusted};
 use millrace_tls::{ClientConnection, Clock, Connector, HostCheck, Settings, StreamOwned};
@@ -69,12 +70,14 @@ impl Security {
     }
 }
 
-/// Reads a file of `key=value` lines.
+/// Reads a file of properties, as Java does.
 pub fn properties_of(path: &Path) -> Result<Properties> {
-    let text = std::fs::read_to_string(path).with_context(|| path.display().to_string())?;
-    let lines = text.lines().map(str::trim).filter(|line| !line.starts_with(['#', '!']));
-    let pairs = lines.filter_map(|line| line.split_once('='));
-    Ok(pairs.map(|(key, value)| (key.trim().to_owned(), value.trim().to_owned())).collect())
+    let name = path.display();
+    let bytes = std::fs::read(path).with_context(|| name.to_string())?;
+    let text = decode(&bytes).map_err(|what| anyhow!("{name} is {what}"))?;
+    let all = millrace_properties::parse(&text)
+        .map_err(|bad| anyhow!("{name}, line {}: \\u needs four hex digits", bad.line))?;
+    Ok(all.into_iter().map(|it| (it.key, it.value.trim().to_owned())).collect())
 }
 
 fn credentials(properties: &Properties) -> Result<Credentials> {
@@ -208,6 +211,21 @@ mod tests {
             &[("security.protocol", "SSL"), ("ssl.truststore.location", "/nowhere")],
         ] {
             assert!(of(wrong).is_err(), "{wrong:?}");
+        }
+    }
+
+    #[test]
+    fn a_login_is_read_as_people_write_and_save_it() {
+        let text = "\u{feff}security.protocol: SASL_PLAINTEXT\r\nsasl.jaas.config=\\\r\n  \
+                    org.apache.kafka.common.security.plain.PlainLoginModule required \\\r\n  \
+                    username=\"a\" \\\r\n  password=\"b\";\r\n";
+        let file = tempfile::NamedTempFile::new().expect("a file");
+        for bytes in
+            [text.into(), text.encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<_>>()]
+        {
+            std::fs::write(&file, bytes).expect("room for it");
+            let login = Security::read(file.path()).expect("it is read").login.expect("a login");
+            assert_eq!((login.user.as_str(), login.password.reveal()), ("a", "b"));
         }
     }
 }

@@ -1,7 +1,11 @@
-//! Java's `.properties` syntax, as a KRaft node's `server.properties` is written in.
+//! Java's `.properties` syntax, as a node's `server.properties` and a client's settings are written in.
 //!
 //! Source: `java.util.Properties.load` (documented behaviour): comments `#` and `!`, separators
 //! `=`, `:` or white space, backslash escapes, lines continued by a backslash at their end.
+
+#![forbid(unsafe_code)]
+
+pub mod decode;
 
 /// One key and its value, and where it stands.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -17,6 +17,7 @@ pub mod headers;
 mod host;
 pub mod interval_log;
 pub mod keys;
+pub mod leaders;
 pub mod ledger;
 mod link;
 mod log;
@@ -51,10 +52,11 @@ use broker::Broker;
 use content::Pool;
 use fault::Own;
 use found::{Found, Integrity, Second};
+use leaders::Leaders;
 use ledger::{Readings, Writings};
 use log::Log;
 use protocol::{Address, Protocol, without_login};
-use setup::{Pace, Place, Plan, Shared, codec_named};
+use setup::{Pace, Plan, Shared, codec_named};
 use tape::Sheet;
 use trace::Trace;
 use watch::Watch;
@@ -145,7 +147,7 @@ fn run_once(
     target: &Target,
     plan: &Plan,
     stop: &AtomicBool,
-    mut on_second: &mut dyn FnMut(Progress<'_>),
+    on_second: &mut dyn FnMut(Progress<'_>),
 ) -> Result<Found> {
     if let Some(address) = Address::parse(&target.bootstrap)? {
         #[cfg(feature = "foreign")]
@@ -158,15 +160,43 @@ fn run_once(
     }
     let begun = Begun::now();
     let mut broker = Broker::connect(&target.bootstrap, &target.security)?;
-    let shared = Arc::new(prepare(target, plan, begun.run(), &mut broker)?);
+    let shared = prepare(target, plan, begun.run(), &mut broker).map(Arc::new);
+    let mut addresses = vec![target.bootstrap.clone()];
+    let played = shared.and_then(|shared| {
+        let played = play(target, &shared, stop, on_second);
+        // Ends the attempts to connect to a target that is gone.
+        shared.stop.store(true, Ordering::Relaxed);
+        addresses.extend_from_slice(&shared.leaders.map().brokers);
+        played
+    });
+    // Also behind a run that could not begin.
+    let deleted = plan.topic.is_none().then(|| {
+        let mut broker = Broker::connect(&addresses.join(","), &target.security)?;
+        broker.delete_topic(&topic_of(plan, begun.run()))
+    });
+    let (mut found, integrity) = played?;
+    if let Some(Err(error)) = deleted {
+        found.errors.insert(format!("the run's topic is still there: {error:#}"), 0);
+    }
+    Ok(begun.judge(found, target, integrity, stop))
+}
+
+/// Connects producers and consumers, and follows them to their end.
+fn play(
+    target: &Target,
+    shared: &Arc<Shared>,
+    stop: &AtomicBool,
+    mut on_second: &mut dyn FnMut(Progress<'_>),
+) -> Result<(Found, Integrity)> {
+    let plan = &shared.plan;
     let (sheets, written) = channel();
     let mut producers = Vec::new();
     let mut consumers = Vec::new();
-    for thread in 0..if plan.producers > 0 { plan.threads } else { 0 } {
-        producers.push(producer::Worker::new(Arc::clone(&shared), thread, sheets.clone())?);
+    for thread in 0..plan.producing_threads() {
+        producers.push(producer::Worker::new(Arc::clone(shared), thread, sheets.clone())?);
     }
     for thread in 0..if plan.consumers > 0 { plan.threads } else { 0 } {
-        consumers.push(consumer::Worker::new(Arc::clone(&shared), thread, sheets.clone())?);
+        consumers.push(consumer::Worker::new(Arc::clone(shared), thread, sheets.clone())?);
     }
     drop(sheets);
     let mut watch = target.watch(&target.bootstrap);
@@ -175,7 +205,7 @@ fn run_once(
     let start_ns = sys::mono().0 + HEAD_START_NS;
     let mut threads = Threads::default();
     for worker in producers {
-        let shared = Arc::clone(&shared);
+        let shared = Arc::clone(shared);
         threads.producers.push(spawn("producers", move || {
             let written = worker.run(start_ns);
             shared.producing.fetch_sub(1, Ordering::AcqRel);
@@ -188,7 +218,7 @@ fn run_once(
     let mut log = Log::new(plan, start_ns);
     let events = std::thread::scope(|scope| {
         let fault = plan.fault.zip(target.own.as_deref());
-        let fault = fault.map(|(fault, own)| (fault, own, &*shared));
+        let fault = fault.map(|(fault, own)| (fault, own, &**shared));
         let fault = fault
             .map(|(fault, own, shared)| scope.spawn(move || fault.play(own, shared, start_ns)));
         log.follow(&written, &shared.stop, stop, watch.as_mut(), &mut on_second);
@@ -197,17 +227,8 @@ fn run_once(
         })
     });
     let outcome = threads.join(plan);
-    // Ends the attempts to connect to a target that is gone.
-    shared.stop.store(true, Ordering::Relaxed);
     let calls = calls.and_then(SyscallCounter::finish);
-    if shared.is_own_topic
-        && let Err(error) = Broker::connect(&target.bootstrap, &target.security)
-            .and_then(|mut broker| broker.delete_topic(&shared.topic))
-    {
-        log.errors.insert(format!("the run's topic is still there: {error:#}"), 0);
-    }
-    let found = Found { events: events?, ..log.finish(plan, watch.as_ref(), calls) };
-    Ok(begun.judge(found, target, outcome?, stop))
+    Ok((Found { events: events?, ..log.finish(plan, watch.as_ref(), calls) }, outcome?))
 }
 
 /// Where and when a run began.
@@ -270,29 +291,32 @@ fn check(plan: &Plan) -> Result<()> {
 fn prepare(target: &Target, plan: &Plan, run: u32, broker: &mut Broker) -> Result<Shared> {
     let codec = codec_named(&plan.codec)
         .ok_or_else(|| anyhow!("no codec is called {}; see --codec", plan.codec))?;
-    let name = plan.topic.clone().unwrap_or_else(|| format!("millrace-bench-{run:08x}"));
-    let is_there = plan.topic.is_some() && broker.topic(&name)?.is_some();
-    if !is_there {
+    let pool = Arc::new(Pool::new(&plan.content, &plan.sizes)?);
+    let trace = Arc::new(match &plan.pace {
+        Pace::Trace { path, .. } => Trace::read(path)?,
+        Pace::Open(_) | Pace::Closed => Trace::default(),
+    });
+    let name = topic_of(plan, run);
+    let topic = if plan.topic.is_some() && broker.topic(&name)?.is_some() {
+        broker.await_topic(&name)?
+    } else {
         ensure!(plan.producers > 0, "there is no topic {name}");
         broker.create_topic(&name, plan.partitions, plan.replicas, &plan.topic_configs)?;
-    }
-    let topic = broker.await_topic(&name)?;
-    let mut brokers: Vec<String> = topic.leaders.iter().flatten().cloned().collect();
-    brokers.sort();
-    brokers.dedup();
-    let mut partitions = vec![Place { broker: 0, from: 0 }; topic.leaders.len()];
+        broker.await_partitions(&name, usize::try_from(plan.partitions).unwrap_or(1))?
+    };
+    let leaders = Leaders::follow(&name, &topic, &target.security)?;
+    let map = leaders.map();
+    let mut from = vec![0; map.leaders.len()];
     // What is there already is read only where nothing is written.
-    let from = if plan.producers == 0 && !plan.reads_from_end { -2 } else { -1 };
-    for (index, address) in brokers.iter().enumerate() {
-        let led = topic.leaders.iter().enumerate();
-        let led = led.filter(|(_, leader)| leader.as_ref() == Some(address));
-        let led =
-            led.map(|(partition, _)| i32::try_from(partition)).collect::<Result<Vec<_>, _>>()?;
+    let end = if plan.producers == 0 && !plan.reads_from_end { -2 } else { -1 };
+    for (index, address) in map.brokers.iter().enumerate() {
+        let led = (0..).zip(&map.leaders).filter(|(_, leader)| **leader == index);
+        let led: Vec<i32> = led.map(|(partition, _)| partition).collect();
         let mut leader = Broker::connect(address, &target.security)
             .context("the broker named it as a leader; can it be reached from here?")?;
-        for (partition, offset) in leader.offsets(&name, &led, from)? {
-            let place = usize::try_from(partition).ok().and_then(|at| partitions.get_mut(at));
-            *place.context("a partition that is none")? = Place { broker: index, from: offset };
+        for (partition, offset) in leader.offsets(&name, &led, end)? {
+            let place = usize::try_from(partition).ok().and_then(|at| from.get_mut(at));
+            *place.context("a partition that is none")? = offset;
         }
     }
     Ok(Shared {
@@ -300,21 +324,22 @@ fn prepare(target: &Target, plan: &Plan, run: u32, broker: &mut Broker) -> Resul
         security: target.security.clone(),
         topic: name,
         is_own_topic: plan.topic.is_none(),
-        brokers,
-        partitions,
+        leaders,
+        from,
         run,
-        pool: Arc::new(Pool::new(&plan.content, &plan.sizes)?),
+        pool,
         headers: plan.headers.encode(),
-        trace: Arc::new(match &plan.pace {
-            Pace::Trace { path, .. } => Trace::read(path)?,
-            Pace::Open(_) | Pace::Closed => Trace::default(),
-        }),
+        trace,
         stop: AtomicBool::new(false),
         producing: AtomicU64::new(0),
         acknowledged: AtomicU64::new(0),
         received: (0..plan.groups).map(|_| AtomicU64::new(0)).collect(),
         plan: plan.clone(),
     })
+}
+
+fn topic_of(plan: &Plan, run: u32) -> String {
+    plan.topic.clone().unwrap_or_else(|| format!("millrace-bench-{run:08x}"))
 }
 
 fn spawn<T: Send + 'static>(

@@ -196,13 +196,8 @@ pub const ALL: [Workload; 16] = [
     },
     Workload {
         name: "many-partitions",
-        why: "Thousands of partitions with little in each: what a partition costs.",
-        plan: |cpus| Plan {
-            // A controller of Kafka makes fewer than 10,000 in a request.
-            partitions: if cpus < 4.0 { 5_000 } else { 9_000 },
-            pace: rate(2_500.0 * cpus),
-            ..Plan::default()
-        },
+        why: "10,000 partitions with little in each: what a partition costs.",
+        plan: |cpus| Plan { partitions: 10_000, pace: rate(2_500.0 * cpus), ..Plan::default() },
     },
     Workload {
         name: "fsync-never",

@@ -11,6 +11,7 @@ use anyhow::{Context as _, Result, bail, ensure};
 use bytes::Bytes;
 use millrace_net::header::{read_response, request_frame};
 use millrace_net::messages::api_versions::ApiVersionsRequest;
+use millrace_net::messages::create_partitions::{CreatePartitionsRequest, CreatePartitionsTopic};
 use millrace_net::messages::create_topics::{
     CreatableTopic, CreatableTopicConfig, CreateTopicsRequest,
 };
@@ -19,7 +20,9 @@ use millrace_net::messages::fetch::{FetchPartition, FetchRequest, FetchTopic};
 use millrace_net::messages::list_offsets::{
     ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic,
 };
-use millrace_net::messages::metadata::{MetadataRequest, MetadataRequestTopic};
+use millrace_net::messages::metadata::{
+    MetadataRequest, MetadataRequestTopic, MetadataResponseBroker,
+};
 use millrace_net::messages::sasl_authenticate::SaslAuthenticateRequest;
 use millrace_net::messages::sasl_handshake::SaslHandshakeRequest;
 use millrace_net::{ErrorCode, Request};
@@ -33,6 +36,8 @@ pub const CLIENT_ID: &str = "millrace-bench";
 const PATIENCE: Duration = Duration::from_secs(30);
 /// The largest answer that is read, bytes.
 const ANSWER_BYTES_MAX: usize = 64 << 20;
+/// Partitions that one request makes: a controller of Kafka writes at most 10,000 records for it, settings included.
+const PARTITIONS_MAX: i32 = 5_000;
 
 /// See the file's head.
 #[derive(Debug)]
@@ -66,6 +71,8 @@ impl Versions {
 pub struct Topic {
     /// By partition: the leader's address, or none at the moment.
     pub leaders: Vec<Option<String>>,
+    /// The addresses of all the cluster's brokers.
+    pub brokers: Vec<String>,
 }
 
 impl Broker {
@@ -188,17 +195,11 @@ impl Broker {
         let mut leaders = vec![None; topic.partitions.len()];
         for partition in &topic.partitions {
             let leader = answer.brokers.iter().find(|one| one.node_id == partition.leader_id);
-            let address = leader.map(|one| {
-                if one.host.contains(':') {
-                    format!("[{}]:{}", one.host, one.port)
-                } else {
-                    format!("{}:{}", one.host, one.port)
-                }
-            });
+            let address = leader.map(address_of);
             let index = usize::try_from(partition.partition_index)?;
             *leaders.get_mut(index).context("partitions without numbers of their own")? = address;
         }
-        Ok(Some(Topic { leaders }))
+        Ok(Some(Topic { leaders, brokers: answer.brokers.iter().map(address_of).collect() }))
     }
 
     /// Creates a topic. `replicas` of -1 is the broker's default.
@@ -216,7 +217,7 @@ impl Broker {
         let request = CreateTopicsRequest {
             topics: vec![CreatableTopic {
                 name: name.to_owned(),
-                num_partitions: partitions,
+                num_partitions: partitions.min(PARTITIONS_MAX),
                 replication_factor: replicas,
                 configs: configs.collect(),
                 ..CreatableTopic::default()
@@ -226,19 +227,34 @@ impl Broker {
         };
         let answer = self.call(&request, 5)?;
         let result = answer.topics.first().context("no result")?;
-        if result.error_code != 0 {
-            let says = result.error_message.as_deref().unwrap_or_default();
-            bail!("creating {name}: {} {says}", name_of(result.error_code));
+        made(name, result.error_code, result.error_message.as_deref())?;
+        let mut count = PARTITIONS_MAX;
+        while count < partitions {
+            count = count.saturating_add(PARTITIONS_MAX).min(partitions);
+            let topic = CreatePartitionsTopic { name: name.to_owned(), count, assignments: None };
+            let request = CreatePartitionsRequest {
+                topics: vec![topic],
+                timeout_ms: 30_000,
+                validate_only: false,
+            };
+            let answer = self.call(&request, i16::MAX)?;
+            let result = answer.results.first().context("no result")?;
+            made(name, result.error_code, result.error_message.as_deref())?;
         }
         Ok(())
     }
 
     /// Waits until every partition of a topic has a leader, and tells them.
     pub fn await_topic(&mut self, name: &str) -> Result<Topic> {
+        self.await_partitions(name, 1)
+    }
+
+    /// The same, once it has at least so many: a broker hears of new ones after the controller has answered.
+    pub fn await_partitions(&mut self, name: &str, least: usize) -> Result<Topic> {
         let begun = Instant::now();
         loop {
             if let Some(topic) = self.topic(name)?
-                && !topic.leaders.is_empty()
+                && topic.leaders.len() >= least
                 && topic.leaders.iter().all(Option::is_some)
             {
                 return Ok(topic);
@@ -336,6 +352,16 @@ impl Broker {
 pub fn name_of(code: i16) -> String {
     ErrorCode::from_code(code)
         .map_or_else(|| format!("error {code}"), |code| code.name().to_owned())
+}
+
+fn made(topic: &str, code: i16, says: Option<&str>) -> Result<()> {
+    ensure!(code == 0, "creating {topic}: {} {}", name_of(code), says.unwrap_or_default());
+    Ok(())
+}
+
+fn address_of(broker: &MetadataResponseBroker) -> String {
+    let MetadataResponseBroker { host, port, .. } = broker;
+    if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
 }
 
 fn nonce() -> Result<String> {

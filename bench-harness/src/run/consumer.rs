@@ -6,8 +6,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::mpsc::{Sender, TryRecvError, channel};
-use std::time::Duration;
+use std::sync::mpsc::Sender;
 
 use anyhow::{Result, anyhow, bail};
 use millrace_engine::{BatchIter, BatchView, OpenBatch};
@@ -19,8 +18,9 @@ use millrace_net::messages::fetch::{
 use millrace_uring::sys::{self, Poller};
 
 use super::broker::{CLIENT_ID, name_of};
+use super::leaders::Map;
 use super::ledger::Readings;
-use super::link::{Link, Remade};
+use super::link::{Dials, Link};
 use super::schedule::nanos;
 use super::setup::Shared;
 use super::stamp::Stamp;
@@ -39,8 +39,8 @@ const BODY_BYTES_MAX: usize = 256 << 20;
 const BEHIND_NS_MAX: u64 = 2_000_000_000;
 /// How long reading may go on once nobody produces, ns.
 const DRAIN_NS_MAX: u64 = 60_000_000_000;
-/// How long between two attempts to connect again, or after an answer that was an error.
-const RETRY: Duration = Duration::from_millis(100);
+/// How long nothing is asked after an answer that was an error, ns.
+const RETRY_NS: u64 = 100_000_000;
 
 struct Position {
     partition: i32,
@@ -51,10 +51,14 @@ struct Position {
     is_at_end: bool,
 }
 
+/// Of one consumer to one broker.
+#[derive(Default)]
 struct Connection {
     group: usize,
+    consumer: usize,
     broker: usize,
     link: Option<Link>,
+    /// In the order of their partitions.
     positions: Vec<Position>,
     /// Whether an answer is due, and whether it was asked for after the last producer had ended.
     is_asked: bool,
@@ -93,7 +97,8 @@ pub(super) struct Worker {
     /// By group.
     readings: Vec<Readings>,
     correlation_id: i32,
-    back: Remade,
+    map: Arc<Map>,
+    dials: Dials,
 }
 
 impl Worker {
@@ -102,18 +107,18 @@ impl Worker {
         let (plan, threads) = (&shared.plan, shared.plan.threads);
         let poller = Poller::new(1024)?;
         let mut connections = Vec::new();
+        let map = shared.leaders.map();
         let members = (0..plan.groups)
             .flat_map(|group| (0..plan.consumers).map(move |consumer| (group, consumer)));
         for (_, (group, consumer)) in
             members.enumerate().filter(|(index, _)| index % threads == thread)
         {
-            for (broker, address) in shared.brokers.iter().enumerate() {
-                let own = shared.partitions.iter().enumerate().filter(|(index, place)| {
-                    place.broker == broker && index % plan.consumers == consumer
-                });
-                let positions = own.map(|(index, place)| Position {
+            for (broker, address) in map.brokers.iter().enumerate() {
+                let own = (consumer..map.leaders.len()).step_by(plan.consumers);
+                let own = own.filter(|index| map.leaders[*index] == broker);
+                let positions = own.map(|index| Position {
                     partition: i32::try_from(index).unwrap_or(i32::MAX),
-                    next: place.from,
+                    next: shared.from[index],
                     told: -1,
                     is_at_end: false,
                 });
@@ -125,20 +130,18 @@ impl Worker {
                 link.watch(&poller, connections.len() as u64)?;
                 connections.push(Connection {
                     group,
+                    consumer,
                     broker,
                     link: Some(link),
                     positions,
-                    is_asked: false,
-                    is_last: false,
-                    ask_at: 0,
-                    session: Session::default(),
+                    ..Connection::default()
                 });
             }
         }
         let tape = Tape::new(plan.threads + thread, sheets);
         let readings = vec![Readings::default(); plan.groups];
-        let correlation_id = 0;
-        Ok(Self { shared, tape, poller, connections, readings, correlation_id, back: channel() })
+        let (correlation_id, dials) = (0, Dials::new());
+        Ok(Self { shared, tape, poller, connections, readings, correlation_id, map, dials })
     }
 
     /// Consumes until the last producer has ended and all it wrote was read, or the time for that is over.
@@ -178,8 +181,8 @@ impl Worker {
                 is_whole = false;
                 break;
             }
+            self.follow_leaders()?;
             self.ask(now, is_over)?;
-            self.take_back()?;
             let wait = self.tape.sheet_ends().saturating_sub(now).min(20_000_000);
             let ready: Vec<_> = self.poller.wait_exact(wait)?.collect();
             for event in ready {
@@ -209,7 +212,7 @@ impl Worker {
         for index in 0..self.connections.len() {
             let connection = &mut self.connections[index];
             let Some(link) = &mut connection.link else { continue };
-            if connection.is_asked || now < connection.ask_at {
+            if connection.is_asked || now < connection.ask_at || connection.positions.is_empty() {
                 continue;
             }
             // In the end all partitions have to be heard of, and a session leaves out those without news.
@@ -313,10 +316,11 @@ impl Worker {
 
     /// An error of one partition: told, and asked for again a little later.
     fn refuse(&mut self, index: usize, data: &PartitionData, now: u64) {
+        self.shared.leaders.on_error(data.error_code);
         let reason = format!("fetching: {}", name_of(data.error_code));
         *self.tape.sheet.errors.entry(reason).or_default() += 1;
         let connection = &mut self.connections[index];
-        connection.ask_at = now + u64::try_from(RETRY.as_nanos()).unwrap_or(0);
+        connection.ask_at = now + RETRY_NS;
         // Records that retention took before they were read are lost to this reader.
         if data.error_code == ErrorCode::OffsetOutOfRange.code()
             && data.log_start_offset >= 0
@@ -356,36 +360,59 @@ impl Worker {
     fn lose(&mut self, index: usize, error: &anyhow::Error) -> Result<()> {
         let reason = format!("consumer's connection lost: {error}");
         *self.tape.sheet.errors.entry(reason).or_default() += 1;
+        self.renew(index)
+    }
+
+    /// Forgets a connection's session and what it has asked for, with the connection itself.
+    fn renew(&mut self, index: usize) -> Result<()> {
         let connection = &mut self.connections[index];
         (connection.is_asked, connection.session) = (false, Session::default());
         let Some(link) = connection.link.take() else { return Ok(()) };
         link.unwatch(&self.poller)?;
-        let address = self.shared.brokers[connection.broker].clone();
-        let (shared, back) = (Arc::clone(&self.shared), self.back.0.clone());
-        std::thread::spawn(move || {
-            loop {
-                if let Ok(link) = Link::open(&address, &shared.security) {
-                    // The run may be over.
-                    let _sent = back.send((index, link));
-                    return;
-                }
-                std::thread::sleep(RETRY);
-            }
-        });
+        self.dials.dial(&self.shared, (index, connection.broker));
         Ok(())
     }
 
-    /// Takes connections that were made anew.
-    fn take_back(&mut self) -> Result<()> {
-        loop {
-            match self.back.1.try_recv() {
-                Ok((index, link)) => {
-                    link.watch(&self.poller, index as u64)?;
-                    self.connections[index].link = Some(link);
-                }
-                Err(TryRecvError::Empty | TryRecvError::Disconnected) => return Ok(()),
+    /// Takes connections that were made, and gives each partition to that of its leader.
+    fn follow_leaders(&mut self) -> Result<()> {
+        while let Some((index, link)) = self.dials.take(&self.poller)? {
+            self.connections[index].link = Some(link);
+        }
+        let Some(map) = self.shared.leaders.newer_than(&self.map) else { return Ok(()) };
+        let leader = |it: &Position| usize::try_from(it.partition).map_or(0, |at| map.leaders[at]);
+        for from in 0..self.connections.len() {
+            let Connection { broker, positions, .. } = &mut self.connections[from];
+            let moved: Vec<_> = positions.extract_if(.., |it| leader(it) != *broker).collect();
+            for position in moved {
+                let to = self.connection_beside(from, leader(&position));
+                self.renew(from)?;
+                self.renew(to)?;
+                let positions = &mut self.connections[to].positions;
+                let at = positions.partition_point(|it| it.partition < position.partition);
+                positions.insert(at, position);
             }
         }
+        self.map = map;
+        Ok(())
+    }
+
+    /// The connection to `broker` of the consumer that has connection number `index`; a new one if there is none.
+    fn connection_beside(&mut self, index: usize, broker: usize) -> usize {
+        let Connection { group, consumer, ask_at, .. } = self.connections[index];
+        let is_it =
+            |it: &Connection| (it.group, it.consumer, it.broker) == (group, consumer, broker);
+        self.connections.iter().position(is_it).unwrap_or_else(|| {
+            let index = self.connections.len();
+            self.connections.push(Connection {
+                group,
+                consumer,
+                broker,
+                ask_at,
+                ..Connection::default()
+            });
+            self.dials.dial(&self.shared, (index, broker));
+            index
+        })
     }
 }
 

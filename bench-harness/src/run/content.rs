@@ -146,6 +146,8 @@ impl Pool {
         if let Some((path, between)) = parts {
             let text = std::fs::read(path).with_context(|| path.display().to_string())?;
             ensure!(!between.is_empty(), "nothing stands between the parts");
+            let is_utf16 = matches!(text[..], [0xff, 0xfe, _, 0, ..] | [0xfe, 0xff, 0, _, ..]);
+            ensure!(!is_utf16, "{} is UTF-16; save it as UTF-8", path.display());
             let lines = split(&text, between.as_bytes());
             ensure!(!lines.is_empty(), "{} has no lines", path.display());
             while bytes.len() < wanted {
@@ -278,12 +280,14 @@ const SAYS: [&str; 8] = [
     "upstream closed the connection before sending a response",
 ];
 
-/// The parts of a text that are not empty.
-fn split<'a>(mut text: &'a [u8], between: &[u8]) -> Vec<&'a [u8]> {
+/// The parts of a text that are not empty, without a byte-order mark and, if they are lines, a CR at their ends.
+fn split<'a>(text: &'a [u8], between: &[u8]) -> Vec<&'a [u8]> {
+    let mut text = text.strip_prefix(b"\xef\xbb\xbf").unwrap_or(text);
     let mut parts = Vec::new();
     loop {
         let end = text.windows(between.len()).position(|window| window == between);
-        parts.push(&text[..end.unwrap_or(text.len())]);
+        let part = &text[..end.unwrap_or(text.len())];
+        parts.push(part.strip_suffix(b"\r").filter(|_| between == b"\n").unwrap_or(part));
         let Some(end) = end else { break };
         text = &text[end + between.len()..];
     }

@@ -4,12 +4,16 @@ use std::collections::VecDeque;
 use std::io::{self, IoSlice, Read as _, Write as _};
 use std::net::TcpStream;
 use std::os::fd::AsFd as _;
-use std::sync::mpsc::{Receiver, Sender};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::sync::mpsc::{Receiver, Sender, channel};
+use std::time::Duration;
 
 use anyhow::Result;
 use millrace_uring::sys::{self, More, Poller};
 
 use super::broker::{Broker, Versions};
+use super::setup::Shared;
 use crate::security::{Security, Stream};
 
 /// See the file's head.
@@ -29,9 +33,15 @@ pub(super) struct Link {
     watches_room: bool,
 }
 
-/// Connections that were made anew, with their numbers: a thread of its own makes each.
-pub(super) type Remade = (Sender<(usize, Link)>, Receiver<(usize, Link)>);
+/// Connections that are made while the load goes on, each by a thread of its own.
+#[derive(Debug)]
+pub(super) struct Dials {
+    made: Sender<(usize, Link)>,
+    to_take: Receiver<(usize, Link)>,
+}
 
+/// How long between two attempts to connect.
+const REDIAL: Duration = Duration::from_millis(100);
 /// Pieces that go in one call.
 const PIECES_MAX: usize = 64;
 /// Room for what is received, bytes, as long as no frame needs more.
@@ -40,7 +50,7 @@ const INPUT_BYTES: usize = 64 << 10;
 const FRAME_BYTES_MAX: usize = 512 << 20;
 
 impl Link {
-    /// Connects, blocking, and gives the connection to `poller` under the number `index`.
+    /// Connects, blocking.
     pub(super) fn open(address: &str, security: &Security) -> Result<Self> {
         let (stream, versions) = Broker::connect(address, security)?.into_parts();
         stream.socket().set_nonblocking(true)?;
@@ -170,5 +180,36 @@ impl Link {
         let frame = self.start + 4..self.start + bytes;
         self.start += bytes;
         Ok(Some(&self.input[frame]))
+    }
+}
+
+impl Dials {
+    pub(super) fn new() -> Self {
+        let (made, to_take) = channel();
+        Self { made, to_take }
+    }
+
+    /// Connects to broker number `broker`, for connection number `index`, until it works or the run is over.
+    pub(super) fn dial(&self, shared: &Arc<Shared>, (index, broker): (usize, usize)) {
+        let (shared, made) = (Arc::clone(shared), self.made.clone());
+        let address = shared.leaders.map().brokers[broker].clone();
+        std::thread::spawn(move || {
+            while !shared.stop.load(Ordering::Relaxed) {
+                if let Ok(link) = Link::open(&address, &shared.security) {
+                    // The run may be over.
+                    let _sent = made.send((index, link));
+                    return;
+                }
+                shared.leaders.on_unreachable(broker);
+                std::thread::sleep(REDIAL);
+            }
+        });
+    }
+
+    /// A connection that has been made, with its number, under which `poller` watches it from now on.
+    pub(super) fn take(&self, poller: &Poller) -> io::Result<Option<(usize, Link)>> {
+        let Ok((index, link)) = self.to_take.try_recv() else { return Ok(None) };
+        link.watch(poller, index as u64)?;
+        Ok(Some((index, link)))
     }
 }

@@ -3,14 +3,15 @@
 //! Records are made by the schedule, whatever the broker does. While what waits for the broker takes all the
 //! room there is for it, none are made, but they stay due: their latency counts from then.
 
+mod connections;
 mod transaction;
 mod transactional;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::mpsc::{Sender, TryRecvError, channel};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::sync::mpsc::Sender;
+use std::time::{SystemTime, UNIX_EPOCH};
 
 use anyhow::Result;
 use millrace_engine::{Codec, ProducerStamp};
@@ -22,14 +23,16 @@ use super::batch::{Address, OpenBatch, produce_pieces};
 use super::broker::name_of;
 use super::content::{Content, NextLine};
 use super::keys::{key_text, partition_of};
+use super::leaders::Map;
 use super::ledger::Writings;
-use super::link::{Link, Remade};
+use super::link::{Dials, Link};
 use super::schedule::{Schedule, nanos};
 use super::setup::{Pace, Shared};
 use super::stamp::Stamp;
 use super::tape::{Sheet, Tape};
 use super::trace::Entry;
 use crate::load::Noise;
+use connections::{Connection, mark_ready};
 use transaction::Transaction;
 
 /// Bytes of a request, at most. Kafka: `max.request.size`.
@@ -40,8 +43,8 @@ const TURN_RECORDS: usize = 256;
 const PATIENCE_NS: u64 = 10_000_000_000;
 /// How often it is looked at whether the time of a transaction is over, ns.
 const TRANSACTIONS_LOOKED_AT_NS: u64 = 5_000_000;
-/// How long between two attempts to connect again.
-const RECONNECT: Duration = Duration::from_millis(100);
+/// From here on the poller's numbers are those of producers, for their connections to coordinators.
+const COORDINATORS: u64 = 1 << 32;
 
 /// One producer's records for one partition.
 struct Lane {
@@ -97,14 +100,6 @@ struct Request {
     batches: Vec<Sent>,
 }
 
-struct Connection {
-    broker: usize,
-    /// `None` while it is made anew.
-    link: Option<Link>,
-    ready: VecDeque<usize>,
-    in_flight: VecDeque<Request>,
-}
-
 struct Producer {
     noise: Noise,
     /// Where records without a key go until the batch there has left.
@@ -123,8 +118,9 @@ pub(super) struct Worker {
     next_producer: usize,
     /// By producer and partition.
     lanes: Vec<Option<Box<Lane>>>,
-    /// By producer and broker.
+    /// By broker and producer.
     connections: Vec<Connection>,
+    map: Arc<Map>,
     /// When batches have waited long enough: time, lane, which batch of it.
     lingering: VecDeque<(u64, usize, u64)>,
     waiting_bytes: usize,
@@ -141,7 +137,7 @@ pub(super) struct Worker {
     start_ns: u64,
     correlation_id: i32,
     writings: Writings,
-    back: Remade,
+    dials: Dials,
     key: Vec<u8>,
     next_line: NextLine,
 }
@@ -149,34 +145,34 @@ pub(super) struct Worker {
 impl Worker {
     /// Connects the producers of thread number `thread` of `threads`.
     pub(super) fn new(shared: Arc<Shared>, thread: usize, sheets: Sender<Sheet>) -> Result<Self> {
-        let threads = shared.plan.threads;
+        let threads = shared.plan.producing_threads();
         let plan = &shared.plan;
         let share = |count: usize| (count * thread / threads, count * (thread + 1) / threads);
         let (first_producer, end) = share(plan.producers);
         let poller = Poller::new(1024)?;
         let mut connections = Vec::new();
-        for _ in first_producer..end {
-            for (broker, address) in shared.brokers.iter().enumerate() {
+        let map = shared.leaders.map();
+        for address in &map.brokers {
+            for _ in first_producer..end {
                 let link = Link::open(address, &shared.security)?;
                 link.watch(&poller, connections.len() as u64)?;
-                let (ready, in_flight) = (VecDeque::new(), VecDeque::new());
-                connections.push(Connection { broker, link: Some(link), ready, in_flight });
+                connections.push(Connection { link: Some(link), ..Connection::default() });
             }
         }
         let mut producers = Vec::new();
         for number in first_producer..end {
             let transaction = if plan.has_transactions() {
                 let transaction = Transaction::begin(&shared, number)?;
-                transaction.watch(&poller, (connections.len() + producers.len()) as u64)?;
+                transaction.watch(&poller, COORDINATORS + producers.len() as u64)?;
                 Some(transaction)
             } else {
                 None
             };
             let noise = Noise::new(0x5851_f42d * (number as u64 + 1));
-            let partition = number % shared.partitions.len();
+            let partition = number % shared.from.len();
             producers.push(Producer { noise, partition, transaction });
         }
-        let lanes = (0..producers.len() * shared.partitions.len()).map(|_| None).collect();
+        let lanes = (0..producers.len() * shared.from.len()).map(|_| None).collect();
         let schedule = match &plan.pace {
             Pace::Open(steps) => Some(Schedule::new(steps, plan.arrivals, thread, threads)),
             Pace::Trace { speed, .. } => {
@@ -202,6 +198,7 @@ impl Worker {
             next_producer: 0,
             lanes,
             connections,
+            map,
             lingering: VecDeque::new(),
             waiting_bytes: 0,
             waiting_bytes_max,
@@ -212,7 +209,7 @@ impl Worker {
             start_ns: 0,
             correlation_id: 0,
             writings: Writings::default(),
-            back: channel(),
+            dials: Dials::new(),
             key: Vec::new(),
             next_line: NextLine::default(),
             shared,
@@ -248,8 +245,8 @@ impl Worker {
             self.end_lingering(if is_over { u64::MAX } else { now });
             let linger_ends = self.lingering.front().map_or(u64::MAX, |(time, _, _)| *time);
             self.end_transactions(now, is_over)?;
+            self.follow_leaders()?;
             self.send_ready()?;
-            self.take_back()?;
             let mut until = next_due.min(linger_ends).min(self.tape.sheet_ends());
             if self.shared.plan.transaction_ms > 0.0 {
                 until = until.min(now + TRANSACTIONS_LOOKED_AT_NS);
@@ -257,11 +254,11 @@ impl Worker {
             let wait = until.saturating_sub(sys::mono().0).min(100_000_000);
             let ready: Vec<_> = self.poller.wait_exact(wait)?.collect();
             for event in ready {
-                let index = usize::try_from(event.data)?;
-                if let Some(producer) = index.checked_sub(self.connections.len()) {
-                    self.serve_coordinator(producer)?;
+                if let Some(producer) = event.data.checked_sub(COORDINATORS) {
+                    self.serve_coordinator(usize::try_from(producer)?)?;
                     continue;
                 }
+                let index = usize::try_from(event.data)?;
                 let outcome = self.serve(index, event.readable);
                 if let Err(error) = outcome {
                     self.lose(index, &error.to_string())?;
@@ -396,7 +393,7 @@ impl Worker {
 
     /// The lane of a producer's next record. A batch there that has no room for it is closed.
     fn lane_with_room(&mut self, producer: usize, key: Option<&[u8]>, bytes: usize) -> usize {
-        let partitions = self.shared.partitions.len();
+        let partitions = self.shared.from.len();
         let keyed =
             key.map(|key| partition_of(key, u32::try_from(partitions).unwrap_or(1)) as usize);
         loop {
@@ -415,12 +412,6 @@ impl Worker {
                 self.producers[producer].partition = (partition + 1) % partitions;
             }
         }
-    }
-
-    fn connection_of(&self, lane: usize) -> usize {
-        let partitions = self.shared.partitions.len();
-        let broker = self.shared.partitions[lane % partitions].broker;
-        lane / partitions * self.shared.brokers.len() + broker
     }
 
     /// Marks batches that have waited long enough.
@@ -475,7 +466,8 @@ impl Worker {
     fn send_one(&mut self, index: usize) -> Result<bool> {
         let Connection { link, ready, in_flight, .. } = &mut self.connections[index];
         let Some(link) = link else { return Ok(false) };
-        let state = &mut self.producers[index / self.shared.brokers.len()];
+        let producer = index % self.producers.len();
+        let state = &mut self.producers[producer];
         let (mut batches, mut sent, mut bytes) = (Vec::new(), Vec::new(), 0);
         // Each partition once: a request has one batch for each.
         for _ in 0..ready.len() {
@@ -503,7 +495,7 @@ impl Worker {
                 ready.push_back(lane_index);
             }
             if is_open && i32::try_from(state.partition) == Ok(lane.partition) {
-                state.partition = (state.partition + 1) % self.shared.partitions.len();
+                state.partition = (state.partition + 1) % self.shared.from.len();
             }
             let mut batch = match (again, taken) {
                 (Some(sent), _) => sent,
@@ -595,7 +587,11 @@ impl Worker {
             match parts.find(|part| Some(part.index) == partition).map(|part| part.error_code) {
                 Some(0) => self.acknowledge(now, batch)?,
                 Some(code) if self.goes_again(&batch, code) => self.send_again(batch),
-                Some(code) => self.refuse(&batch, &name_of(code)),
+                Some(code) => {
+                    // It does not go again: a leader that says so may have passed it on, and it would count as doubled.
+                    self.shared.leaders.on_error(code);
+                    self.refuse(&batch, &name_of(code));
+                }
                 None => self.refuse(&batch, "an answer without the partition"),
             }
         }
@@ -666,48 +662,10 @@ impl Worker {
     }
 
     fn lane_name(&self, lane: usize) -> (i32, u32) {
-        let partitions = self.shared.partitions.len();
+        let partitions = self.shared.from.len();
         let producer = self.first_producer + lane / partitions;
         let partition = i32::try_from(lane % partitions).unwrap_or(i32::MAX);
         (partition, u32::try_from(producer).unwrap_or(u32::MAX))
-    }
-
-    /// Gives a broken connection up and has it made anew.
-    fn lose(&mut self, index: usize, why: &str) -> Result<()> {
-        let connection = &mut self.connections[index];
-        let Some(link) = connection.link.take() else { return Ok(()) };
-        link.unwatch(&self.poller)?;
-        let lost = std::mem::take(&mut connection.in_flight);
-        for batch in lost.into_iter().flat_map(|request| request.batches) {
-            self.came_back(batch.lane);
-            self.refuse(&batch, &format!("connection lost: {why}"));
-        }
-        let address = self.shared.brokers[self.connections[index].broker].clone();
-        let (shared, back) = (Arc::clone(&self.shared), self.back.0.clone());
-        std::thread::spawn(move || {
-            while !shared.stop.load(Ordering::Relaxed) {
-                if let Ok(link) = Link::open(&address, &shared.security) {
-                    // The run may be over.
-                    let _sent = back.send((index, link));
-                    return;
-                }
-                std::thread::sleep(RECONNECT);
-            }
-        });
-        Ok(())
-    }
-
-    /// Takes connections that were made anew.
-    fn take_back(&mut self) -> Result<()> {
-        loop {
-            match self.back.1.try_recv() {
-                Ok((index, link)) => {
-                    link.watch(&self.poller, index as u64)?;
-                    self.connections[index].link = Some(link);
-                }
-                Err(TryRecvError::Empty | TryRecvError::Disconnected) => return Ok(()),
-            }
-        }
     }
 
     /// Writes down what was never answered or never left.
@@ -750,16 +708,6 @@ impl Sent {
     ) -> Result<Self> {
         let packed = batch.seal(codec, stamp)?;
         Ok(Self::of(batch, lane, packed))
-    }
-}
-
-/// Has a lane's connection look at it.
-fn mark_ready(lanes: &mut [Option<Box<Lane>>], connection: &mut Connection, index: usize) {
-    if let Some(lane) = &mut lanes[index]
-        && !lane.is_ready
-    {
-        lane.is_ready = true;
-        connection.ready.push_back(index);
     }
 }
 

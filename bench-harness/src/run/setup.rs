@@ -11,6 +11,7 @@ use super::content::{Content, Pool, Sizes};
 use super::fault::Fault;
 use super::headers::Headers;
 use super::keys::Keys;
+use super::leaders::Leaders;
 use super::schedule::{Arrivals, Step};
 use super::stamp::STAMP_BYTES;
 use super::trace::Trace;
@@ -150,6 +151,11 @@ impl Plan {
         if self.consumers > 0 { STAMP_BYTES } else { 0 }
     }
 
+    /// Threads that produce: each has its share of the schedule, so it needs a producer.
+    pub fn producing_threads(&self) -> usize {
+        self.threads.min(self.producers)
+    }
+
     /// Whether records are written in transactions.
     pub fn has_transactions(&self) -> bool {
         self.transaction_records > 0 || self.transaction_ms > 0.0
@@ -200,10 +206,10 @@ pub struct Shared {
     pub topic: String,
     /// Whether only this run writes to it.
     pub is_own_topic: bool,
-    /// Brokers that lead partitions.
-    pub brokers: Vec<String>,
-    /// By partition: which of them leads it, and where its log ended before the run.
-    pub partitions: Vec<Place>,
+    /// Who leads its partitions.
+    pub leaders: Leaders,
+    /// By partition: the offset that the run's first record gets, if nobody else writes.
+    pub from: Vec<i64>,
     /// This run's mark in its records.
     pub run: u32,
     /// What records hold.
@@ -220,13 +226,4 @@ pub struct Shared {
     pub acknowledged: AtomicU64,
     /// By group: different records that were received.
     pub received: Vec<AtomicU64>,
-}
-
-/// Where a partition is.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Place {
-    /// The leader, by its number among the brokers.
-    pub broker: usize,
-    /// The offset that the run's first record gets, if nobody else writes.
-    pub from: i64,
 }

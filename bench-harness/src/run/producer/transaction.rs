@@ -12,7 +12,7 @@
 
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, Result, bail, ensure};
+use anyhow::{Result, bail, ensure};
 use millrace_engine::{ProducerId, ProducerStamp};
 use millrace_net::ErrorCode;
 use millrace_net::header::{read_response, request_frame};
@@ -76,7 +76,7 @@ impl Transaction {
     /// Finds the coordinator of producer number `producer` and logs in there.
     pub(super) fn begin(shared: &Shared, producer: usize) -> Result<Self> {
         let id = format!("millrace-bench-{:08x}-{producer}", shared.run);
-        let bootstrap = shared.brokers.first().context("no broker")?;
+        let bootstrap = shared.leaders.map().brokers.join(",");
         let find = FindCoordinatorRequest {
             key: id.clone(),
             key_type: 1,
@@ -89,7 +89,7 @@ impl Transaction {
             producer_epoch: -1,
         };
         let begun = Instant::now();
-        let mut broker = Broker::connect(bootstrap, &shared.security)?;
+        let mut broker = Broker::connect(&bootstrap, &shared.security)?;
         loop {
             // Its topic is made by who looks for it first, so it may take a while.
             let found = broker.call(&find, 4)?;
@@ -110,7 +110,7 @@ impl Transaction {
                         id,
                         producer_id: answer.producer_id,
                         epoch: answer.producer_epoch,
-                        sequences: vec![0; shared.partitions.len()],
+                        sequences: vec![0; shared.from.len()],
                         link,
                         state: State::Taking,
                         records: 0,

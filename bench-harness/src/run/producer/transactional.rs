@@ -6,7 +6,7 @@ use millrace_net::ErrorCode;
 use millrace_uring::sys;
 
 use super::transaction::Transaction;
-use super::{Producer, Sent, Worker, mark_ready};
+use super::{COORDINATORS, Producer, Sent, Worker, mark_ready};
 use crate::run::schedule::nanos;
 
 impl Worker {
@@ -41,7 +41,7 @@ impl Worker {
     }
 
     pub(super) fn transaction_of(&mut self, batch: &Sent) -> Option<&mut Transaction> {
-        let producer = batch.lane / self.shared.partitions.len();
+        let producer = batch.lane / self.shared.from.len();
         self.producers[producer].transaction.as_mut()
     }
 
@@ -54,7 +54,7 @@ impl Worker {
         let age =
             if plan.transaction_ms > 0.0 { nanos(plan.transaction_ms / 1e3) } else { u64::MAX };
         let age = if is_over { 0 } else { age };
-        let partitions = self.shared.partitions.len();
+        let partitions = self.shared.from.len();
         for producer in 0..self.producers.len() {
             let Some(transaction) = &mut self.producers[producer].transaction else { continue };
             let is_full = transaction.is_full(now, age);
@@ -69,7 +69,7 @@ impl Worker {
                     mark_ready(&mut self.lanes, &mut self.connections[connection], index);
                 }
             }
-            let data = (self.connections.len() + producer) as u64;
+            let data = COORDINATORS + producer as u64;
             if let Some(transaction) = &mut self.producers[producer].transaction {
                 transaction.maybe_end(&self.poller, data)?;
             }
@@ -78,7 +78,7 @@ impl Worker {
     }
 
     pub(super) fn serve_coordinator(&mut self, producer: usize) -> Result<()> {
-        let data = (self.connections.len() + producer) as u64;
+        let data = COORDINATORS + producer as u64;
         let Some(transaction) = &mut self.producers[producer].transaction else { return Ok(()) };
         let ended = transaction.serve(&self.poller, data);
         let Some(ended) = ended.context("the coordinator of transactions")? else { return Ok(()) };

@@ -1,0 +1,164 @@
+//! Who leads the partitions of a run's topic, kept up while it goes on.
+//!
+//! Nobody is asked while all goes well: metadata of thousands of partitions would be measured with the load. A thread
+//! that is refused, or cannot reach a leader, has its doubt looked into by a thread that may block.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use anyhow::Result;
+use millrace_net::ErrorCode;
+
+use super::broker::{Broker, Topic};
+use crate::security::Security;
+
+/// See the file's head.
+#[derive(Debug)]
+pub struct Leaders {
+    known: Arc<Known>,
+    doubts: SyncSender<()>,
+}
+
+/// The leaders at one time.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Map {
+    /// The addresses of all that have led. Each keeps its number.
+    pub brokers: Vec<String>,
+    /// By partition: its leader's number, or the last one's while there is none.
+    pub leaders: Vec<usize>,
+    /// How many maps there were before it.
+    moves: u64,
+}
+
+#[derive(Debug)]
+struct Known {
+    map: Mutex<Arc<Map>>,
+    /// The map's, to be read without the lock.
+    moves: AtomicU64,
+}
+
+/// The least time between two questions to the cluster. Kafka: `retry.backoff.ms`.
+const BACKOFF: Duration = Duration::from_millis(100);
+
+impl Leaders {
+    /// Begins with `topic`, each of whose partitions has a leader. Its thread ends when it is dropped.
+    pub fn follow(name: &str, topic: &Topic, security: &Security) -> Result<Self> {
+        let mut map = Map { leaders: vec![0; topic.leaders.len()], ..Map::default() };
+        map.learn(topic);
+        let known = Arc::new(Known { map: Mutex::new(Arc::new(map)), moves: AtomicU64::new(0) });
+        let (doubts, doubted) = sync_channel(1);
+        let (own, brokers) = (Arc::clone(&known), topic.brokers.clone());
+        let (name, security) = (name.to_owned(), security.clone());
+        super::spawn("leaders", move || own.look_into(&doubted, &name, brokers, &security))?;
+        Ok(Self { known, doubts })
+    }
+
+    /// As they were last heard of.
+    pub fn map(&self) -> Arc<Map> {
+        Arc::clone(&self.known.map())
+    }
+
+    /// The same, if a leader has moved since `old`.
+    pub fn newer_than(&self, old: &Map) -> Option<Arc<Map>> {
+        (self.known.moves.load(Ordering::Acquire) != old.moves).then(|| self.map())
+    }
+
+    /// Takes a partition's error, which may say that another broker leads it.
+    pub fn on_error(&self, code: i16) {
+        let elsewhere = [
+            ErrorCode::NotLeaderOrFollower,
+            ErrorCode::LeaderNotAvailable,
+            ErrorCode::UnknownTopicOrPartition,
+            ErrorCode::KafkaStorageError,
+        ];
+        if elsewhere.iter().any(|it| it.code() == code) {
+            self.doubt();
+        }
+    }
+
+    /// Takes note that broker number `broker` cannot be reached.
+    pub fn on_unreachable(&self, broker: usize) {
+        if self.map().leaders.contains(&broker) {
+            self.doubt();
+        }
+    }
+
+    fn doubt(&self) {
+        // One that waits already stands for this one, too.
+        let _waits = self.doubts.try_send(());
+    }
+}
+
+impl Known {
+    fn look_into(
+        &self,
+        doubts: &Receiver<()>,
+        name: &str,
+        mut brokers: Vec<String>,
+        security: &Security,
+    ) {
+        while doubts.recv().is_ok() {
+            // In turn, because the one that was asked last may be cut off from the others.
+            let turn = brokers.len().min(1);
+            brokers.rotate_left(turn);
+            let asked = Broker::connect(&brokers.join(","), security);
+            if let Ok(Some(topic)) = asked.and_then(|mut broker| broker.topic(name)) {
+                let new: Vec<_> = topic.brokers.iter().filter(|it| !brokers.contains(it)).collect();
+                brokers.extend(new.into_iter().cloned());
+                self.learn(&topic);
+            }
+            std::thread::sleep(BACKOFF);
+        }
+    }
+
+    fn learn(&self, topic: &Topic) {
+        let mut old = self.map();
+        let mut map = Map::clone(&old);
+        map.learn(topic);
+        if map != **old {
+            map.moves += 1;
+            self.moves.store(map.moves, Ordering::Release);
+            *old = Arc::new(map);
+        }
+    }
+
+    fn map(&self) -> MutexGuard<'_, Arc<Map>> {
+        self.map.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Map {
+    /// Partitions that were added since the run began are not of it.
+    fn learn(&mut self, topic: &Topic) {
+        for (leader, address) in self.leaders.iter_mut().zip(&topic.leaders) {
+            let Some(address) = address else { continue };
+            *leader = self.brokers.iter().position(|it| it == address).unwrap_or_else(|| {
+                self.brokers.push(address.clone());
+                self.brokers.len() - 1
+            });
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn brokers_keep_their_numbers_and_partitions_their_last_leader() {
+        let topic = |leaders: &[Option<&str>]| Topic {
+            leaders: leaders.iter().map(|it| it.map(str::to_owned)).collect(),
+            brokers: Vec::new(),
+        };
+        let first = topic(&[Some("a"), Some("b")]);
+        let leaders = Leaders::follow("t", &first, &Security::default()).expect("a thread");
+        let old = leaders.map();
+        leaders.known.learn(&first);
+        assert_eq!(leaders.newer_than(&old), None);
+        leaders.known.learn(&topic(&[Some("c"), None, Some("d")]));
+        let new = leaders.newer_than(&old).expect("one has moved");
+        assert_eq!((new.brokers.join(" "), &new.leaders[..]), ("a b c".to_owned(), &[2, 1][..]));
+    }
+}

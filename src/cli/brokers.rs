@@ -101,7 +101,7 @@ impl Brokers {
             Some(Action::Drain { broker, execute, common }) => {
                 let mut cluster = common.connect()?;
                 let (hosts, placed) = replicas_of(&mut cluster, Some(broker))?;
-                if hosts.is_empty() {
+                if !hosts.iter().any(|it| it.is_up) {
                     return Err(CliError::refused(format!("no other broker serves than {broker}")));
                 }
                 let moves = plan::drain(&hosts, &placed, broker);
@@ -124,26 +124,29 @@ pub(super) fn describe(cluster: &mut Cluster) -> Result<DescribeClusterResponse,
     Ok(answer)
 }
 
-/// The brokers that may get replicas, and where all replicas are.
+/// The brokers that may have replicas, and where all replicas are once the moves under way have ended.
 ///
-/// - `without`: gets none.
+/// - `without`: is to have none.
 fn replicas_of(
     cluster: &mut Cluster,
     without: Option<i32>,
 ) -> Result<(Vec<Host>, Vec<Placed>), CliError> {
+    let moving = moves::under_way(cluster)?;
     let metadata = cluster.metadata(None)?;
-    let hosts = describe(cluster)?.brokers.into_iter();
-    let hosts = hosts.filter(|it| !it.is_fenced && Some(it.broker_id) != without);
-    let hosts = hosts.map(|it| Host { id: it.broker_id, rack: it.rack }).collect();
-    let placed = metadata.topics.into_iter().flat_map(|topic| {
+    let hosts = describe(cluster)?.brokers.into_iter().filter(|it| Some(it.broker_id) != without);
+    let hosts = hosts.map(|it| Host { id: it.broker_id, rack: it.rack, is_up: !it.is_fenced });
+    let mut placed = Vec::new();
+    for topic in metadata.topics {
         let name = topic.name.unwrap_or_default();
-        topic.partitions.into_iter().map(move |partition| Placed {
-            topic: name.clone(),
-            partition: partition.partition_index,
-            replicas: partition.replica_nodes,
-        })
-    });
-    Ok((hosts, placed.collect()))
+        for it in topic.partitions {
+            let (partition, mut replicas) = (it.partition_index, it.replica_nodes);
+            if let Some(leaving) = moving.get(&(name.clone(), partition)) {
+                replicas.retain(|id| !leaving.contains(id));
+            }
+            placed.push(Placed { topic: name.clone(), partition, replicas });
+        }
+    }
+    Ok((hosts.collect(), placed))
 }
 
 /// Takes a broker's vote on who controls the cluster, if it has one: as long as it counts, the others need it.

@@ -2,6 +2,7 @@
 
 #![expect(clippy::disallowed_methods, reason = "a person's client waits")]
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use millrace_net::ErrorCode;
@@ -46,9 +47,7 @@ pub(super) fn show_or_do(
     for part in moves.chunks(MOVES_MAX) {
         ask(cluster, part)?;
     }
-    if !moves.is_empty() {
-        await_end(common, cluster, moves.len())?;
-    }
+    await_end(common, cluster, moves.len())?;
     // The first replicas lead from now on, not only after the controller's next look.
     let request = ElectLeadersRequest {
         topic_partitions: None,
@@ -90,26 +89,37 @@ fn ask(cluster: &mut Cluster, moves: &[Move]) -> Result<(), CliError> {
     Ok(())
 }
 
-/// Waits until all replicas are where they belong.
-fn await_end(common: &Common, cluster: &mut Cluster, count: usize) -> Result<(), CliError> {
+/// Waits until all replicas are where they belong, those of an earlier command, too.
+fn await_end(common: &Common, cluster: &mut Cluster, mut count: usize) -> Result<(), CliError> {
     let mut told = usize::MAX;
     loop {
-        let request = ListPartitionReassignmentsRequest { timeout_ms: TIMEOUT_MS, topics: None };
-        let answer = cluster.bootstrap.call(&request)?;
-        if answer.error_code != ErrorCode::NotController.code() {
-            check("replicas", answer.error_code, answer.error_message.as_deref())?;
-            let left = answer.topics.iter().map(|topic| topic.partitions.len()).sum::<usize>();
-            if left != told && !common.output().is_json() {
-                output::line(&format!(
-                    "{} of {count} partitions moved",
-                    count.saturating_sub(left)
-                ))?;
-            }
-            told = left;
-            if left == 0 {
-                return Ok(());
-            }
+        let left = under_way(cluster)?.len();
+        count = count.max(left);
+        if count > 0 && left != told && !common.output().is_json() {
+            output::line(&format!("{} of {count} partitions moved", count - left))?;
+        }
+        told = left;
+        if left == 0 {
+            return Ok(());
         }
         std::thread::sleep(LOOK_PAUSE);
     }
+}
+
+/// By topic and partition: the replicas that are to go, of each that moves. Waits while no node controls the cluster.
+pub(super) fn under_way(
+    cluster: &mut Cluster,
+) -> Result<BTreeMap<(String, i32), Vec<i32>>, CliError> {
+    let request = ListPartitionReassignmentsRequest { timeout_ms: TIMEOUT_MS, topics: None };
+    let mut answer = cluster.bootstrap.call(&request)?;
+    while answer.error_code == ErrorCode::NotController.code() {
+        std::thread::sleep(LOOK_PAUSE);
+        answer = cluster.bootstrap.call(&request)?;
+    }
+    check("replicas", answer.error_code, answer.error_message.as_deref())?;
+    let each = answer.topics.into_iter().flat_map(|topic| {
+        let all = topic.partitions.into_iter();
+        all.map(move |it| ((topic.name.clone(), it.partition_index), it.removing_replicas))
+    });
+    Ok(each.collect())
 }

@@ -5,13 +5,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-/// A broker that may get replicas.
+/// A broker that may have replicas.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Host {
     /// Its id.
     pub id: i32,
     /// Its rack, if it has one.
     pub rack: Option<String>,
+    /// One that is down gets none, and keeps those it has: it may only be restarting.
+    pub is_up: bool,
 }
 
 /// A partition and its replicas, the one that is to lead in front.
@@ -53,7 +55,7 @@ pub(super) fn drain(hosts: &[Host], placed: &[Placed], broker: i32) -> Vec<Move>
 
 struct Plan<'a> {
     racks: BTreeMap<i32, Option<&'a str>>,
-    /// Replicas of each host.
+    /// Replicas of each host that is up.
     counts: BTreeMap<i32, usize>,
     targets: Vec<Vec<i32>>,
 }
@@ -63,8 +65,8 @@ impl<'a> Plan<'a> {
     fn new(hosts: &'a [Host], placed: &[Placed], replicas_min: usize) -> Self {
         let racks: BTreeMap<i32, Option<&str>> =
             hosts.iter().map(|host| (host.id, host.rack.as_deref())).collect();
-        let mut plan =
-            Self { counts: racks.keys().map(|id| (*id, 0)).collect(), racks, targets: Vec::new() };
+        let counts = hosts.iter().filter(|host| host.is_up).map(|host| (host.id, 0)).collect();
+        let mut plan = Self { racks, counts, targets: Vec::new() };
         for it in placed {
             let staying = it.replicas.iter().copied().filter(|id| plan.racks.contains_key(id));
             let staying: Vec<i32> = staying.collect();
@@ -74,7 +76,7 @@ impl<'a> Plan<'a> {
             plan.targets.push(staying);
         }
         for (index, it) in placed.iter().enumerate() {
-            let wanted = it.replicas.len().max(replicas_min).min(hosts.len());
+            let wanted = it.replicas.len().max(replicas_min);
             while plan.targets[index].len() < wanted
                 && let Some(id) = plan.emptiest(&plan.targets[index])
             {
@@ -86,7 +88,7 @@ impl<'a> Plan<'a> {
     }
 
     fn add(&mut self, id: i32) {
-        *self.counts.entry(id).or_default() += 1;
+        self.counts.entry(id).and_modify(|count| *count += 1);
     }
 
     /// The host for one more replica: in a rack without one if there is such, then with the fewest.
@@ -137,13 +139,14 @@ impl<'a> Plan<'a> {
     fn even_leaders(&mut self) {
         let mut leads: BTreeMap<i32, usize> = self.counts.keys().map(|id| (*id, 0)).collect();
         for first in self.targets.iter().filter_map(|target| target.first()) {
-            *leads.entry(*first).or_default() += 1;
+            leads.entry(*first).and_modify(|count| *count += 1);
         }
         let mut has_changed = true;
         while std::mem::take(&mut has_changed) {
             for target in &mut self.targets {
                 let count = |id: &i32| leads.get(id).copied().unwrap_or(0);
-                let least = (0..target.len()).min_by_key(|at| (count(&target[*at]), *at));
+                let up = (0..target.len()).filter(|at| leads.contains_key(&target[*at]));
+                let least = up.min_by_key(|at| (count(&target[*at]), *at));
                 let Some(at) = least.filter(|at| count(&target[0]) > count(&target[*at]) + 1)
                 else {
                     continue;
@@ -168,7 +171,12 @@ mod tests {
     use super::*;
 
     fn hosts(racks: &[(i32, Option<&str>)]) -> Vec<Host> {
-        racks.iter().map(|(id, rack)| Host { id: *id, rack: rack.map(str::to_owned) }).collect()
+        let host = |(id, rack): &(i32, Option<&str>)| Host {
+            id: *id,
+            rack: rack.map(str::to_owned),
+            is_up: true,
+        };
+        racks.iter().map(host).collect()
     }
 
     fn placed(replicas: &[&[i32]]) -> Vec<Placed> {
@@ -228,5 +236,17 @@ mod tests {
         let moves = drain(&hosts, &before, 2);
         assert_eq!(moves.len(), 3);
         assert!(!after(&before, &moves).contains_key(&2), "{moves:?}");
+    }
+
+    /// Both commands took such a broker's replicas away, and left partitions with fewer.
+    #[test]
+    fn a_broker_that_is_down_keeps_its_replicas_and_gets_none() {
+        let mut hosts = hosts(&[(1, None), (2, None), (3, None)]);
+        hosts[2].is_up = false;
+        let before = placed(&[&[1, 3, 2], &[1, 3, 2], &[3, 1, 2], &[1], &[1]]);
+        let after = after(&before, &balance(&hosts, &before, 1));
+        assert_eq!(after, [(1, (4, 2)), (2, (4, 2)), (3, (3, 1))].into());
+        let moves = drain(&hosts[1..], &placed(&[&[1, 3]]), 1);
+        assert_eq!(moves.iter().map(|one| &one.to[..]).collect::<Vec<_>>(), [[3, 2]]);
     }
 }

@@ -7,11 +7,12 @@ import glob
 import json
 import os
 import signal
+import subprocess
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
 
-from confluent_kafka import TIMESTAMP_LOG_APPEND_TIME, KafkaException, Producer, TopicPartition
+from confluent_kafka import TIMESTAMP_LOG_APPEND_TIME, ElectionType, KafkaError, KafkaException, Producer, TopicPartition
 from confluent_kafka.admin import NewPartitions, NewTopic
 
 from broker import run
@@ -307,11 +308,178 @@ def a_replica_is_taken_from_a_node_that_is_down(it):
     it.checks.equal("its folders", [path[-6:] for path in glob.glob(f"{third.data}/t-0*")], ["-stray"])
 
 
+def reassign(it, *replicas):
+    """Gives the first partition these nodes, by Kafka's tool."""
+    with open(f"{it.folder}/moves.json", "w") as file:
+        json.dump({"version": 1, "partitions": [{"topic": "t", "partition": 0, "replicas": [node.id for node in replicas]}]}, file)
+    tool = ["java", "-Xmx256m", "-XX:TieredStopAtLevel=1", "-cp", f"{os.environ['KAFKA_HOME']}/libs/*",
+            "org.apache.kafka.tools.reassign.ReassignPartitionsCommand", "--bootstrap-server", replicas[0].address]
+    done = subprocess.run([*tool, "--execute", "--reassignment-json-file", file.name], capture_output=True, text=True, timeout=120)
+    it.checks.equal(f"the tool's status: {done.stdout}{done.stderr}", done.returncode, 0)
+    it.wait("it is reassigned", lambda: it.partitions()[0].replicas == [node.id for node in replicas])
+
+
+def a_silent_partition_moves_twice(it):
+    # https://github.com/apache/kafka/pull/14553
+    first, second, third = it.grow(3)
+    it.topic([first])
+    it.write(numbers(0, 5))
+    reassign(it, second)
+    reassign(it, third, second, first)
+    it.await_whole()
+    second.kill()
+    it.await_leader(third)
+    it.holds(numbers(0, 5))
+
+
+def a_replica_that_stays_is_dead(it):
+    # https://github.com/apache/kafka/pull/21114
+    first, second, third = it.grow(3)
+    it.topic([first, third])
+    it.write(numbers(0, 5))
+    third.kill()
+    it.wait("it is out of sync", lambda: it.partitions()[0].isrs == [first.id])
+    it.do("cluster", "drain", first.id, "--execute")
+    it.wait("it has moved", lambda: sorted(it.partitions()[0].replicas) == [second.id, third.id])
+    it.holds(numbers(0, 5))
+
+
+def a_move_is_asked_for_again_while_it_waits(it):
+    # Those who come and those who go were all taken for its replicas, and kept.
+    it.settings["broker.session.timeout.ms"] = 60_000
+    first, second, third = it.grow(3)
+    it.topic([third, first])
+    it.write(numbers(0, 5))
+    second.send(signal.SIGSTOP)
+    with ThreadPoolExecutor(1) as pool:
+        drained = pool.submit(it.tool, "cluster", "drain", third.id, "--execute", at=first)
+        try:
+            it.wait("it moves", lambda: len(it.partitions(bootstrap_servers=first.address)[0].replicas) == 3)
+            planned = it.tool("cluster", "drain", first.id, "--json", at=first)[1]
+        finally:
+            second.send(signal.SIGCONT)
+        it.checks.equal("the first command's status", drained.result()[0], 0)
+    it.checks.equal("the second's plan", [(row["replicas"], row["new replicas"]) for row in json.loads(planned)],
+                    [([first.id, second.id], [second.id, third.id])])
+
+
+def only_the_order_of_replicas_changes(it):
+    # https://github.com/cruise-control-for-kafka/cruise-control/issues/1871
+    first, second, third = it.grow(3)
+    it.topic([first, second, third])
+    reassign(it, third, first, second)
+    admin = it.admin()
+    admin.elect_leaders(ElectionType.PREFERRED, [TopicPartition("t", 0)]).result(30)
+    it.await_leader(third)
+    it.write(numbers(0, 5))
+
+
+def fewer_replicas_under_load(it):
+    # https://github.com/apache/kafka/pull/4696, https://github.com/apache/kafka/pull/2986
+    it.settings["log.segment.delete.delay.ms"] = 100
+    first, second, third = it.grow(3)
+    it.topic([first, second, third], file_delete_delay_ms=100)
+    count = 0
+    with ThreadPoolExecutor(1) as pool:
+        moved = pool.submit(reassign, it, second, third)
+        while not moved.done():
+            count += len(it.write(numbers(count, count + 5)))
+        moved.result()
+    it.await_whole()
+    it.wait("no folder is left", lambda: not glob.glob(f"{first.data}/t-0*"))
+    it.holds(numbers(0, count))
+
+
+def a_topic_is_made_by_its_first_record(it):
+    # https://github.com/wurstmeister/kafka-docker/issues/630
+    it.settings.update({"default.replication.factor": 3, "min.insync.replicas": 2})
+    it.grow(3)
+    it.write(numbers(0, 5))
+    it.checks.equal("its replicas", len(it.partitions()[0].replicas), 3)
+    it.holds(numbers(0, 5))
+
+
+def the_last_in_sync_goes_too(it):
+    # https://github.com/confluentinc/librdkafka/issues/1812
+    _, second, third = it.grow(3)
+    it.topic([third, second])
+    it.checks.true("the follower stops", second.stop())
+    it.write(numbers(0, 5))
+    second.launch()
+    second.send(signal.SIGSTOP)
+    third.kill()
+    second.send(signal.SIGCONT)
+    it.wait("nobody leads", lambda: second.metric("partitions_leaderless") == 1)
+    with ThreadPoolExecutor(1) as pool:
+        written = pool.submit(it.write, numbers(5, 10))
+        it.start(third)
+        written.result()
+    it.holds(numbers(0, 10))
+
+
+def a_reader_without_a_group_commits_on(it):
+    # https://github.com/confluentinc/librdkafka/issues/2791
+    nodes = it.grow(3)
+    it.topic(nodes)
+    consumer = it.consumer()
+    for offset, node in enumerate(nodes, 1):
+        it.wait("it commits", lambda: consumer.commit(offsets=[TopicPartition("t", 0, offset)], asynchronous=False)[0].error is None)
+        it.checks.true("a node stops", node.stop())
+        it.wait("the offset is there", lambda: consumer.committed([TopicPartition("t", 0)], 5)[0].offset == offset)
+        it.start(node)
+
+
+def a_node_dies_as_a_topic_is_deleted(it):
+    # https://github.com/linkedin/kafka/pull/337
+    first, second, third = it.grow(3)
+    it.topic([third, first, second], [third, second, first])
+    it.write([b"old"])
+    third.send(signal.SIGSTOP)
+    it.checks.equal("deleting", it.tool("topic", "delete", "t", at=first)[0], 0)
+    third.kill()
+    it.topic([first, third])
+    it.write([b"new"])
+    it.start(third)
+    it.await_whole()
+    first.kill()
+    it.holds([b"new"])
+
+
+def a_topic_is_given_to_the_dead_alone(it):
+    # https://github.com/apache/kafka/pull/5822
+    first, _, third = it.grow(3)
+    it.checks.true("it stops", third.stop())
+    try:
+        it.topic([third])
+        it.checks.fail("it is made")
+    except KafkaException as error:
+        it.checks.equal("the error", error.args[0].code(), KafkaError.INVALID_REPLICA_ASSIGNMENT)
+    it.topic([third, first])
+    it.write(numbers(0, 5))
+
+
+def a_partition_without_a_leader_is_not_unknown(it):
+    # https://github.com/sentry-kubernetes/charts/pull/1606
+    first, _, third = it.grow(3)
+    it.topic([third], [first])
+    it.write(numbers(0, 5), partitions=2)
+    third.kill()
+    it.wait("nobody leads", lambda: it.partitions()[0].leader == -1)
+    it.checks.equal("what is said of it", it.partitions()[0].error.code(), KafkaError.LEADER_NOT_AVAILABLE)
+    it.checks.equal("the other's ends", it.consumer().get_watermark_offsets(TopicPartition("t", 1), 30), (0, 5))
+    it.start(third)
+    it.wait("its ends", lambda: it.consumer().get_watermark_offsets(TopicPartition("t", 0), 5) == (0, 5))
+
+
 SITUATIONS = [a_replica_comes_back_without_its_disk, sequences_go_on_when_leaders_change, the_latest_offset_never_falls,
               written_as_soon_as_it_is_made, a_follower_catches_up_with_a_compacted_log, a_leader_comes_back_at_another_address,
               groups_have_fewer_replicas_than_are_to_be_in_sync, what_a_dead_node_alone_has_is_counted,
               a_compacted_topic_is_deleted_at_work, a_dead_replica_is_drained, append_times_are_the_same_everywhere,
               the_near_replica_is_not_in_sync, a_batch_is_larger_than_followers_fetch, a_replica_is_taken_from_a_node_that_is_down,
-              a_new_leader_does_not_know_the_end_yet, all_are_killed_in_a_transaction]
+              a_new_leader_does_not_know_the_end_yet, all_are_killed_in_a_transaction, a_silent_partition_moves_twice,
+              a_replica_that_stays_is_dead, a_move_is_asked_for_again_while_it_waits, only_the_order_of_replicas_changes,
+              fewer_replicas_under_load,
+              a_topic_is_made_by_its_first_record, the_last_in_sync_goes_too, a_reader_without_a_group_commits_on,
+              a_node_dies_as_a_topic_is_deleted, a_topic_is_given_to_the_dead_alone, a_partition_without_a_leader_is_not_unknown]
 
 run(lambda folder: play(SITUATIONS, folder))

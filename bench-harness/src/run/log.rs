@@ -36,6 +36,8 @@ pub(super) struct Log {
     totals: Counts,
     /// When the last record was acknowledged or received, ns from the start.
     last_ns: u64,
+    /// When somebody ended the load before its time, ns from the start.
+    stopped_ns: Option<u64>,
     /// When the records began of which some before are left out, ns from the start.
     settled_ns: u64,
     pub(super) errors: BTreeMap<String, u64>,
@@ -71,6 +73,7 @@ impl Log {
             lateness: histogram(),
             totals: Counts::default(),
             last_ns: 0,
+            stopped_ns: None,
             settled_ns: 0,
             errors: BTreeMap::new(),
             threads: BTreeMap::new(),
@@ -91,10 +94,11 @@ impl Log {
         self.samples.insert(0, Sample { used: first, ..Sample::default() });
         let mut second = 1;
         loop {
+            let now = sys::mono().0;
             if stop.load(Ordering::Relaxed) {
                 ends_load.store(true, Ordering::Relaxed);
+                self.stopped_ns.get_or_insert(now.saturating_sub(self.start_ns));
             }
-            let now = sys::mono().0;
             if now >= self.start_ns + second * SECOND_NS {
                 let next = Machine::read().unwrap_or_default();
                 let sample = Sample {
@@ -184,7 +188,9 @@ impl Log {
             // Such a run ends within a second, which may be its only one.
             ended = ended.min(self.last_ns as f64 / SECOND_NS as f64);
         }
-        let steady_s = (ended.min(self.load_s) - self.warmup_s).max(0.0);
+        let load_s =
+            self.stopped_ns.map_or(self.load_s, |ns| self.load_s.min(ns as f64 / SECOND_NS as f64));
+        let steady_s = (ended.min(load_s) - self.warmup_s).max(0.0);
         // What a thread does while the last answers come is no load.
         let wall_ns = (ended - self.warmup_s).max(1e-9) * SECOND_NS as f64;
         let share = |ns: u64| ns as f64 / wall_ns * 100.0;

@@ -83,7 +83,8 @@ def main(folder: str) -> None:
         broker.kill()
         job.end(signal.SIGKILL)
         broker.start()
-        job = copy.start(1)
+        # With POOLING and fewer subtasks Flink itself may leave a transaction open for its whole time: FLINK-40626.
+        job = copy.start(4 if naming == "POOLING" else 1)
         copy.work(checks, "after both")
         wait(checks, f"{naming}: all is copied", lambda: copy.has_copied(copy.given))
         checks.equal(f"{naming}: numbers that came twice", len(copy.seen) - copy.given, 0)

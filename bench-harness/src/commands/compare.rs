@@ -171,7 +171,17 @@ pub(crate) fn versus_command(
             }
         });
     }
-    let (all, ended) = play_all(&targets, &loads, rounds, &place, &stop);
+    let write = |all: &[Compared]| {
+        if let Some(path) = json {
+            let text = serde_json::to_string_pretty(all)?;
+            std::fs::write(path, text).with_context(|| path.display().to_string())?;
+        }
+        if let Some(path) = &args.html {
+            std::fs::write(path, versus_page(all)).with_context(|| path.display().to_string())?;
+        }
+        Ok(())
+    };
+    let (all, ended) = play_all(&targets, &loads, rounds, &place, &stop, write);
     for own in targets.iter().filter_map(|target| target.own.as_ref()) {
         own.stop()?;
     }
@@ -179,24 +189,22 @@ pub(crate) fn versus_command(
         return ended;
     }
     tell(&all)?;
-    if let Some(path) = json {
-        let text = serde_json::to_string_pretty(&all)?;
-        std::fs::write(path, text).with_context(|| path.display().to_string())?;
-    }
     if let Some(path) = &args.html {
-        std::fs::write(path, versus_page(&all)).with_context(|| path.display().to_string())?;
         say(&format!("report: {}", path.display()))?;
     }
     ended
 }
 
 /// One load after the other. What was measured before an error is kept.
+///
+/// - `write`: is given all after each load, so that the files have it whatever ends this process.
 fn play_all(
     targets: &[Target],
     loads: &[Load],
     rounds: Rounds,
     place: &Place,
     stop: &AtomicBool,
+    write: impl Fn(&[Compared]) -> Result<()>,
 ) -> (Vec<Compared>, Result<()>) {
     let mut all = Vec::new();
     let ended = progress_bar().and_then(|bar| {
@@ -207,9 +215,13 @@ fn play_all(
                 show_second(&bar, &name, running.progress);
             })?);
             let typical = compared.sides.first().and_then(Side::typical);
-            if let Some(found) = typical.filter(|_| !stop.load(Ordering::Relaxed)) {
-                compared.raw_cpu_s_per_gb = raw::cpu_s_per_gb(found, place)?;
+            let typical = typical.filter(|_| !stop.load(Ordering::Relaxed));
+            let raw = typical.map_or(Ok(None), |found| raw::cpu_s_per_gb(found, place));
+            compared.raw_cpu_s_per_gb = raw.as_ref().ok().copied().flatten();
+            if all.iter().flat_map(|it| &it.sides).any(|side| !side.runs.is_empty()) {
+                write(&all)?;
             }
+            raw?;
         }
         bar.finish_and_clear();
         Ok(())

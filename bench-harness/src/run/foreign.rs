@@ -84,9 +84,10 @@ pub(super) fn run(
     let (ready, start) = channel();
     let theirs = Arc::clone(&books);
     let clients = spawn("clients", move || {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        let runtime = || tokio::runtime::Builder::new_current_thread().enable_all().build();
         let (ready, books) = (|start_ns| ready.send(start_ns).is_ok(), &theirs);
-        let served = LocalSet::new().block_on(&runtime, async {
+        let first = runtime()?;
+        let mut served = LocalSet::new().block_on(&first, async {
             match address.protocol {
                 Protocol::Streams => {
                     serve::<streams::Streams>(&address, books, batches, ready).await
@@ -100,6 +101,11 @@ pub(super) fn run(
             }
         });
         books.close();
+        drop(first);
+        if address.protocol == Protocol::Streams {
+            let removed = patiently(streams::remove(&address, &books.partitions));
+            served = served.and(runtime()?.block_on(removed));
+        }
         served.with_context(|| address.to_string())
     })?;
     let mut log = None;

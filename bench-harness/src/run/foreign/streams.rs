@@ -23,9 +23,7 @@ impl Client for Streams {
     type Writer = ManuallyDrop<Producer<NoDedup>>;
 
     async fn open(address: &Address, partitions: &[String]) -> Result<Self> {
-        let builder = Environment::builder().host(&address.host).port(address.port);
-        let (user, password) = address.login();
-        let environment = builder.username(user).password(password).build().await?;
+        let environment = connect(address).await?;
         for name in partitions {
             environment.stream_creator().create(name).await?;
         }
@@ -79,10 +77,24 @@ impl Client for Streams {
         })
     }
 
-    async fn close(self, partitions: &[String]) -> Result<()> {
-        for name in partitions {
-            self.0.delete_stream(name).await?;
-        }
+    /// That is left to [`remove`].
+    async fn close(self, _: &[String]) -> Result<()> {
         Ok(())
     }
+}
+
+/// Removes the streams, once no connection that used them is read any more. Each would be told the stream's name, and
+/// the library panics if a name comes in two pieces.
+pub(super) async fn remove(address: &Address, partitions: &[String]) -> Result<()> {
+    let environment = connect(address).await?;
+    for name in partitions {
+        environment.delete_stream(name).await?;
+    }
+    Ok(())
+}
+
+async fn connect(address: &Address) -> Result<Environment> {
+    let builder = Environment::builder().host(&address.host).port(address.port);
+    let (user, password) = address.login();
+    Ok(builder.username(user).password(password).build().await?)
 }

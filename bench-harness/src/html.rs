@@ -201,7 +201,8 @@ fn tiles(found: &Found) -> String {
 }
 
 fn seconds(value: f64) -> String {
-    format!("{value:.0} s")
+    // Those of a short run lie less than a second apart.
+    format!("{} s", (value * 10.0).round() / 10.0)
 }
 
 fn percent(value: f64) -> String {

@@ -286,7 +286,8 @@ fn a_run_that_is_stopped_tells_what_it_measured() {
     assert!(found.is_interrupted && found.publish.count > 0 && found.integrity.is_whole());
     assert_eq!(seconds, found.seconds.len());
     // The last second counted whole, however little of it there was.
-    let rate = (found.totals.made + found.totals.unmade) as f64 / found.steady_s;
+    let due = u32::try_from(found.totals.made + found.totals.unmade).unwrap();
+    let rate = f64::from(due) / found.steady_s;
     assert!(rate > 1_800.0, "{rate} records were due a second");
     let page = html::page(&[found]);
     assert!(page.contains("ended early") && page.contains("<svg") && page.ends_with("</html>\n"));

@@ -148,6 +148,10 @@ impl Ledger {
     pub(super) fn forget_claims_below(&mut self, generation: i32) {
         for view in self.views.values_mut().filter(|view| view.epoch < generation) {
             view.holds.clear();
+            // It may have been put out for not giving up in time, which a late answer must not undo.
+            if let Some(asked) = view.asked_since.filter(|_| view.revoking_since.is_some()) {
+                view.doubted_at = view.doubted_at.max(asked + 1);
+            }
         }
     }
 

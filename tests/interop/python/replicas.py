@@ -15,7 +15,7 @@ from concurrent.futures import ThreadPoolExecutor
 from confluent_kafka import TIMESTAMP_LOG_APPEND_TIME, ElectionType, KafkaError, KafkaException, Producer, TopicPartition
 from confluent_kafka.admin import NewPartitions, NewTopic
 
-from broker import run
+from broker import java, run
 from nodes import numbers, play
 
 
@@ -312,8 +312,7 @@ def reassign(it, *replicas):
     """Gives the first partition these nodes, by Kafka's tool."""
     with open(f"{it.folder}/moves.json", "w") as file:
         json.dump({"version": 1, "partitions": [{"topic": "t", "partition": 0, "replicas": [node.id for node in replicas]}]}, file)
-    tool = ["java", "-Xmx256m", "-XX:TieredStopAtLevel=1", "-cp", f"{os.environ['KAFKA_HOME']}/libs/*",
-            "org.apache.kafka.tools.reassign.ReassignPartitionsCommand", "--bootstrap-server", replicas[0].address]
+    tool = java("org.apache.kafka.tools.reassign.ReassignPartitionsCommand", "--bootstrap-server", replicas[0].address)
     done = subprocess.run([*tool, "--execute", "--reassignment-json-file", file.name], capture_output=True, text=True, timeout=120)
     it.checks.equal(f"the tool's status: {done.stdout}{done.stderr}", done.returncode, 0)
     it.wait("it is reassigned", lambda: it.partitions()[0].replicas == [node.id for node in replicas])

@@ -304,10 +304,11 @@ impl<M: Send> Driver<M> {
                 shared.counters.other_calls.bump();
                 shared.helpers.helpers.aside(&shared.inbox, token, work);
             }
-            Op::Receive { socket } => sockets.receive(socket),
-            Op::ReceiveStop { socket } => sockets.receive_stop(socket),
+            Op::Receive { socket } => sockets.receive(socket, &shared.counters),
+            Op::ReceiveStop { socket } => sockets.receive_stop(socket, &shared.counters),
             Op::ReceiveInto { socket, buffer, bytes_min, bytes_max } => {
-                sockets.receive_into(socket, Target::new(buffer, bytes_min, bytes_max));
+                let target = Target::new(buffer, bytes_min, bytes_max);
+                sockets.receive_into(socket, target, &shared.counters);
             }
             Op::Send { socket, chunks } => sockets.send(socket, chunks),
             Op::Close { socket } => sockets.close(socket, &shared.counters),
@@ -449,23 +450,23 @@ impl Sockets {
         }
     }
 
-    fn receive(&mut self, socket: SocketId) {
+    fn receive(&mut self, socket: SocketId, counters: &Counters) {
         match self {
-            Self::Epoll(epoll) => epoll.receive(socket),
+            Self::Epoll(epoll) => epoll.receive(socket, counters),
             Self::Uring(uring) => uring.receive(socket),
         }
     }
 
-    fn receive_stop(&mut self, socket: SocketId) {
+    fn receive_stop(&mut self, socket: SocketId, counters: &Counters) {
         match self {
-            Self::Epoll(epoll) => epoll.receive_stop(socket),
+            Self::Epoll(epoll) => epoll.receive_stop(socket, counters),
             Self::Uring(uring) => uring.receive_stop(socket),
         }
     }
 
-    fn receive_into(&mut self, socket: SocketId, target: Target) {
+    fn receive_into(&mut self, socket: SocketId, target: Target, counters: &Counters) {
         match self {
-            Self::Epoll(epoll) => epoll.receive_into(socket, target),
+            Self::Epoll(epoll) => epoll.receive_into(socket, target, counters),
             Self::Uring(uring) => uring.receive_into(socket, target),
         }
     }

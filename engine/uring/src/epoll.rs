@@ -20,6 +20,7 @@ use millrace_io::{
 
 use crate::config::DriverConfig;
 use crate::counters::Counters;
+use crate::low_mark::LowMark;
 use crate::mesh::{Connection, Origin};
 use crate::send::{Cork, SendStep, Sending};
 use crate::sys;
@@ -35,6 +36,8 @@ pub(crate) struct Epoll {
     ready: VecDeque<Key>,
     pool: BufferPool,
     receive_buffer_bytes: usize,
+    /// What each socket begins with.
+    low_mark: LowMark,
     turn: u64,
     /// When listeners that ran out of descriptors are tried again.
     accept_again: Option<Mono>,
@@ -58,6 +61,7 @@ struct Socket {
     /// In `ready`.
     queued: bool,
     receive: Receive,
+    low_mark: LowMark,
     /// The last turn that delivered something: the shard may answer it with `ReceiveInto`, so there
     /// is one delivery per turn.
     delivered: u64,
@@ -101,6 +105,11 @@ impl Target {
         self.buffer.len() >= self.length_min
     }
 
+    /// Bytes until it is filled.
+    pub(crate) fn missing(&self) -> usize {
+        self.length_min.saturating_sub(self.buffer.len())
+    }
+
     /// Bytes it may still take.
     pub(crate) fn room(&self) -> usize {
         self.length_max - self.buffer.len()
@@ -123,6 +132,7 @@ impl Epoll {
             ready: VecDeque::new(),
             pool,
             receive_buffer_bytes: config.receive_buffer_bytes as usize,
+            low_mark: LowMark::new(config),
             turn: 0,
             accept_again: None,
         })
@@ -157,6 +167,7 @@ impl Epoll {
             over: false,
             queued: false,
             receive: Receive::Stopped,
+            low_mark: self.low_mark,
             delivered: 0,
             sending: None,
             cork: Cork::default(),
@@ -189,25 +200,27 @@ impl Epoll {
         Some(Connection { fd, origin })
     }
 
-    pub(crate) fn receive(&mut self, socket: SocketId) {
-        self.set_receive(socket, Receive::Pooled);
+    pub(crate) fn receive(&mut self, socket: SocketId, counters: &Counters) {
+        self.set_receive(socket, Receive::Pooled, counters);
     }
 
-    pub(crate) fn receive_stop(&mut self, socket: SocketId) {
-        self.set_receive(socket, Receive::Stopped);
+    pub(crate) fn receive_stop(&mut self, socket: SocketId, counters: &Counters) {
+        self.set_receive(socket, Receive::Stopped, counters);
     }
 
-    pub(crate) fn receive_into(&mut self, socket: SocketId, target: Target) {
-        self.set_receive(socket, Receive::Into(target));
+    pub(crate) fn receive_into(&mut self, socket: SocketId, target: Target, counters: &Counters) {
+        self.set_receive(socket, Receive::Into(target), counters);
     }
 
-    fn set_receive(&mut self, socket: SocketId, receive: Receive) {
+    fn set_receive(&mut self, socket: SocketId, receive: Receive, counters: &Counters) {
         let key = key_of(socket);
         if let Some(socket) = self.sockets.get_mut(key) {
             if matches!(socket.receive, Receive::Into(_)) {
                 // A bulk receive ends by being filled, or with the connection.
                 return;
             }
+            let missing = if let Receive::Into(target) = &receive { target.missing() } else { 1 };
+            socket.low_mark.limit(socket.fd.as_fd(), missing, counters);
             socket.receive = receive;
             self.enqueue(key);
         }
@@ -424,6 +437,10 @@ impl Socket {
                 let result = receive(&self.fd, target.buffer.as_mut_vec(), room, counters);
                 if let Ok(count @ 1..) = result {
                     self.readable = count == room || self.over;
+                    if !target.is_filled() {
+                        self.low_mark.raise(self.fd.as_fd(), target.missing(), counters);
+                        self.low_mark.limit(self.fd.as_fd(), target.missing(), counters);
+                    }
                     return self.maybe_filled(id, completions);
                 }
                 result

@@ -27,6 +27,7 @@ mod epoll;
 mod files;
 mod helpers;
 mod lock;
+mod low_mark;
 mod mesh;
 mod probe;
 mod returns;

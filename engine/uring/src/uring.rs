@@ -42,6 +42,7 @@ use crate::config::DriverConfig;
 use crate::counters::Counters;
 use crate::epoll::{ACCEPT_PAUSE_MS, Target, key_of, socket_id};
 use crate::files::Cursor;
+use crate::low_mark::LowMark;
 use crate::mesh::{Connection, Origin};
 use crate::send::{Cork, SendStep, Sending};
 use crate::sys;
@@ -62,6 +63,8 @@ pub(crate) struct Uring {
     relief: Option<Mono>,
     pool: BufferPool,
     relief_bytes: usize,
+    /// What each socket begins with.
+    low_mark: LowMark,
     inbox: Arc<Inbox>,
     bells: Arc<[Arc<Inbox>]>,
     counters: Arc<Counters>,
@@ -76,6 +79,7 @@ struct Socket {
     fd: Rc<OwnedFd>,
     origin: Origin,
     receive: Want,
+    low_mark: LowMark,
     armed: Option<Armed>,
     /// Received and not delivered.
     backlog: VecDeque<Bytes>,
@@ -155,6 +159,7 @@ impl Uring {
             relief: None,
             pool,
             relief_bytes: buffer_bytes,
+            low_mark: LowMark::new(config),
             inbox,
             bells,
             counters,
@@ -182,6 +187,7 @@ impl Uring {
             fd: Rc::new(fd),
             origin,
             receive: Want::Stopped,
+            low_mark: self.low_mark,
             armed: None,
             backlog: VecDeque::new(),
             ended: None,
@@ -603,7 +609,11 @@ impl Uring {
     fn arm(&mut self, key: Key, flight: impl FnOnce(Key, Rc<OwnedFd>) -> Flight) {
         let Some(socket) = self.sockets.get_mut(key) else { return };
         debug_assert!(socket.armed.is_none(), "armed twice");
-        let flight = self.ring.launch(flight(key, Rc::clone(&socket.fd)));
+        let flight = flight(key, Rc::clone(&socket.fd));
+        let missing =
+            if let Flight::ReceiveInto { target, .. } = &flight { target.missing() } else { 1 };
+        socket.low_mark.limit(socket.fd.as_fd(), missing, &self.counters);
+        let flight = self.ring.launch(flight);
         socket.armed = Some(Armed { flight, cancelled: false });
         socket.flights += 1;
     }
@@ -618,6 +628,7 @@ impl Uring {
             Ok(count) => {
                 self.counters.recv_bytes.add(count as u64);
                 sys::grow(target.buffer.as_mut_vec(), count);
+                socket.low_mark.raise(socket.fd.as_fd(), target.missing(), &self.counters);
             }
             Err(error) => {
                 let errno = error.raw_os_error();

@@ -137,6 +137,16 @@ pub(crate) fn set_cork(fd: BorrowedFd<'_>, is_in: bool) {
     let _is_a_hint = SockRef::from(&fd).set_tcp_cork(is_in);
 }
 
+/// Has the socket count as readable from so many bytes on (`SO_RCVLOWAT`), at its end, or when it can take no more.
+/// A receive that does not wait still gives what there is. If that many are there already, whoever waits is woken.
+pub(crate) fn set_low_mark(fd: BorrowedFd<'_>, bytes: usize) {
+    let bytes = libc::c_int::try_from(bytes).unwrap_or(libc::c_int::MAX);
+    let (level, name) = (libc::SOL_SOCKET, libc::SO_RCVLOWAT);
+    // SAFETY: the kernel reads the four bytes of `bytes`, which outlives the call. A socket that refuses one value
+    // refuses all, and wakes for each byte.
+    unsafe { libc::setsockopt(fd.as_raw_fd(), level, name, (&raw const bytes).cast(), 4) };
+}
+
 /// Sends what a corked socket holds back; the cork stays in.
 pub(crate) fn push(fd: BorrowedFd<'_>) {
     if SockRef::from(&fd).set_tcp_nodelay(true).is_err() {

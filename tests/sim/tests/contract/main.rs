@@ -32,6 +32,10 @@ const ONE_SHARD: &[(&str, Scenario)] = &[
     ("sockets::nothing_before_wanted", sockets::nothing_is_received_before_it_is_wanted),
     ("sockets::order_both_ways", sockets::bytes_keep_their_order_both_ways),
     ("sockets::receive_into", sockets::a_buffer_is_filled_in_place_and_then_the_socket_stops),
+    (
+        "sockets::low_mark",
+        sockets::a_few_bytes_are_heard_at_the_end_of_a_slow_large_frame_and_behind_it,
+    ),
     ("sockets::receive_stop", sockets::stopping_stops_and_loses_nothing),
     ("sockets::end_after_last_byte", sockets::the_end_comes_after_the_last_byte),
     ("sockets::end_while_buffer_waits", sockets::the_end_comes_while_a_buffer_waits),

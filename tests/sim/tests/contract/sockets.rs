@@ -102,6 +102,28 @@ pub(crate) fn a_buffer_is_filled_in_place_and_then_the_socket_stops(rig: &mut dy
     assert!(all == data[..sent], "no byte lost, doubled or moved");
 }
 
+pub(crate) fn a_few_bytes_are_heard_at_the_end_of_a_slow_large_frame_and_behind_it(
+    rig: &mut dyn Rig,
+) {
+    let (client, socket) = connect(rig);
+    let (data, bytes) = (pattern(150_000, 6), 150_000);
+    let buffer = rig.pool().take(bytes);
+    let mut ops = vec![Op::ReceiveInto { socket, buffer, bytes_min: bytes, bytes_max: bytes }];
+    let (mut sent, mut got) = (0, Vec::new());
+    while sent < bytes - 1 {
+        sent += rig.client_send(client, &data[sent..(bytes - 1).min(sent + 5_000)]);
+        rig.turn(SHARD, &mut ops, 1, &mut got);
+    }
+    got.extend(idle(rig, 3));
+    assert!(got.is_empty(), "{got:?}");
+    assert_eq!(rig.client_send(client, &data[sent..]), 1);
+    let got = turns_until(rig, Vec::new(), |completions| !completions.is_empty());
+    assert!(matches!(&got[..], [Completion::Filled { buffer, .. }] if buffer[..] == data));
+    rig.turn(SHARD, &mut vec![Op::Receive { socket }], 1, &mut Vec::new());
+    rig.client_send(client, b"next");
+    turns_until(rig, Vec::new(), |completions| received(completions, socket) == b"next");
+}
+
 pub(crate) fn stopping_stops_and_loses_nothing(rig: &mut dyn Rig) {
     let (client, socket) = connect(rig);
     let data = pattern(30_000, 4);

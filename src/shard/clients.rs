@@ -212,6 +212,12 @@ impl Shard {
         let Some(key) = self.client_of(socket) else {
             return self.on_peer_filled(turn, socket, buffer);
         };
+        if let Some(channel) = self.clients.get_mut(key).and_then(|client| client.channel.as_mut())
+        {
+            channel.on_filled(buffer, &self.pool);
+            self.channels.push(key);
+            return;
+        }
         self.take_filled(turn, key, buffer);
     }
 

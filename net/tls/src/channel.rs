@@ -9,6 +9,9 @@
 //!  Op::Send ─▶ outgoing ─▶ window (ranges of files are read) ─▶ records ─▶ Op::Send ─▶ Event::Sent
 //! ```
 //!
+//! The records of a large frame are received into the frame's own buffer (`Op::ReceiveInto`), a piece at a time, and
+//! decrypted where they lie: there are more of them to come than the frame lacks bytes, so nobody is woken for each.
+//!
 //! Where the kernel has TLS, it gets the key with the first large range of a file, and from then on all that is to
 //! be sent as it is (`records/kernel.rs`).
 //!
@@ -28,6 +31,8 @@ use crate::session::{Failure, Phase, Session};
 /// So much of an answer is read, encrypted and sent at a time. Small enough to stay in a processor's cache
 /// from the one to the other.
 const WINDOW_BYTES: usize = 128 * 1024;
+/// So much of a large frame is received and decrypted at a time; it stays in a processor's cache, too.
+const PIECE_BYTES: usize = 256 * 1024;
 /// A record's plain bytes.
 const RECORD_BYTES: usize = 16 * 1024;
 /// Of a client that goes on sending while its handshake is worked on, so much is taken.
@@ -102,6 +107,8 @@ enum Receiving {
     Pooled,
     /// In this buffer, until it has `full` bytes, and no more than `full_max`.
     Into { buffer: PooledBuffer, full: usize, full_max: usize },
+    /// The same, while the driver has the buffer and puts records behind its `plain` bytes.
+    Lent { plain: usize, full: usize, full_max: usize },
 }
 
 /// A part of what is about to be encrypted.
@@ -214,7 +221,10 @@ impl Channel {
     /// none of its business. [`Self::next`] does what comes of it.
     #[expect(clippy::wildcard_enum_match_arm, reason = "what is not about bytes goes on as it is")]
     pub fn ask<M>(&mut self, op: Op<M>, ops: &mut Vec<Op<M>>) {
+        let is_lent = matches!(self.receiving, Receiving::Lent { .. });
         match op {
+            // As with the driver, a bulk receive ends by being filled or with the connection.
+            Op::Receive { .. } | Op::ReceiveStop { .. } if is_lent => {}
             Op::Receive { .. } => self.receiving = Receiving::Pooled,
             Op::ReceiveStop { .. } => self.receiving = Receiving::Stopped,
             Op::ReceiveInto { buffer, bytes_min, bytes_max, .. } => {
@@ -235,6 +245,24 @@ impl Channel {
         let incoming = self.incoming.get_or_insert_with(|| pool.take(data.len()));
         append(incoming, data, pool);
         self.has_arrived = true;
+    }
+
+    /// The driver has filled the buffer that it was lent.
+    pub fn on_filled(&mut self, mut buffer: PooledBuffer, pool: &BufferPool) {
+        let (Receiving::Lent { plain, full, full_max }, Some(session)) =
+            (&self.receiving, &mut self.session)
+        else {
+            unreachable!("a buffer is filled that nobody gave")
+        };
+        let (bytes, mut records) = (buffer.as_mut_vec(), Vec::new());
+        let (gap, result) = session.take_in_place(&mut bytes[*plain..], &mut records);
+        let begun = &bytes[plain + gap.end..];
+        if !begun.is_empty() {
+            append(self.incoming.insert(pool.take(begun.len())), begun, pool);
+        }
+        bytes.truncate(plain + gap.start);
+        self.receiving = Receiving::Into { buffer, full: *full, full_max: *full_max };
+        self.after_taking(&records, result, pool);
     }
 
     /// The driver has sent what it was given.
@@ -275,7 +303,11 @@ impl Channel {
         if !plain.is_empty() {
             self.rest = Some(plain);
         }
-        self.add_records(&records, pool);
+        self.after_taking(&records, result, pool);
+    }
+
+    fn after_taking(&mut self, records: &[u8], result: Result<Phase, Failure>, pool: &BufferPool) {
+        self.add_records(records, pool);
         match result {
             Ok(phase) => self.is_closed |= phase == Phase::Closed,
             Err(failure) => self.failure = Some(failure),
@@ -373,7 +405,7 @@ impl Channel {
     /// Decrypts what arrived, in the way that the connection above wants it.
     fn deliver(&mut self, pool: &BufferPool) -> Option<Event> {
         match &mut self.receiving {
-            Receiving::Stopped => None,
+            Receiving::Stopped | Receiving::Lent { .. } => None,
             Receiving::Pooled => {
                 if self.rest.is_none() {
                     self.decrypt(None, pool);
@@ -404,7 +436,7 @@ impl Channel {
                 }
                 match std::mem::replace(&mut self.receiving, Receiving::Stopped) {
                     Receiving::Into { buffer, .. } => Some(Event::Filled(buffer)),
-                    Receiving::Stopped | Receiving::Pooled => None,
+                    Receiving::Stopped | Receiving::Pooled | Receiving::Lent { .. } => None,
                 }
             }
         }
@@ -438,11 +470,7 @@ impl Channel {
         if incoming.is_empty() {
             self.incoming = None;
         }
-        self.add_records(&records, pool);
-        match result {
-            Ok(phase) => self.is_closed |= phase == Phase::Closed,
-            Err(failure) => self.failure = Some(failure),
-        }
+        self.after_taking(&records, result, pool);
     }
 
     fn is_all_sealed(&self) -> bool {
@@ -546,7 +574,9 @@ impl Channel {
 
     /// Tells the driver whether to deliver.
     fn arm<M>(&mut self, ops: &mut Vec<Op<M>>) {
+        self.maybe_lend(ops);
         let is_wanted = match self.receiving {
+            Receiving::Lent { .. } => return,
             _ if self.failure.is_some() => false,
             Receiving::Stopped => false,
             Receiving::Pooled | Receiving::Into { .. } => {
@@ -558,6 +588,25 @@ impl Channel {
             self.is_armed = is_wanted;
             let socket = self.socket;
             ops.push(if is_wanted { Op::Receive { socket } } else { Op::ReceiveStop { socket } });
+        }
+    }
+
+    /// Has the driver receive the next piece of a large frame, if one is under way and much of it is missing.
+    fn maybe_lend<M>(&mut self, ops: &mut Vec<Op<M>>) {
+        let Receiving::Into { buffer, full, full_max } = &self.receiving else { return };
+        let (plain, full, full_max) = (buffer.len(), *full, *full_max);
+        // All whole records are decrypted: this is the beginning of one.
+        let begun = self.incoming.as_deref().unwrap_or_default();
+        let piece = full.saturating_sub(plain).min(PIECE_BYTES);
+        if piece < begun.len() + RECORD_BYTES || self.failure.is_some() || !self.is_opened {
+            return;
+        }
+        let (lent, bytes) = (Receiving::Lent { plain, full, full_max }, piece - begun.len());
+        if let Receiving::Into { mut buffer, .. } = std::mem::replace(&mut self.receiving, lent) {
+            buffer.as_mut_vec().extend_from_slice(begun);
+            (self.incoming, self.is_armed) = (None, false);
+            let socket = self.socket;
+            ops.push(Op::ReceiveInto { socket, buffer, bytes_min: bytes, bytes_max: bytes });
         }
     }
 }

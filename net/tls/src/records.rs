@@ -1,7 +1,7 @@
 //! Records once the handshake is over: encrypted and decrypted where they lie.
 //!
 //! rustls makes and renews the keys ([`KernelConnection`], made for kernels that do the rest). Its own records
-//! are copied four times on their way, which costs as much as the encryption; here each is copied once.
+//! are copied four times on their way, which costs as much as the encryption; here each is copied once at most.
 //! Sources: RFC 8446 section 5, RFC 5246 section 6.2.3, RFC 5288, RFC 7905.
 //!
 //! ```text
@@ -12,6 +12,8 @@
 //! Invariants: no number is used twice under a key; a record that is not as it should be ends the connection.
 
 mod kernel;
+
+use std::ops::Range;
 
 use millrace_io::TlsStep;
 use ring::aead::{
@@ -173,26 +175,23 @@ impl Half {
         Ok(())
     }
 
-    /// Decrypts a record in place: its real type and its plain bytes.
+    /// Decrypts a record to the front of the bytes that it ends: its real type and its plain bytes.
     ///
-    /// - `record`: whole, header included.
-    fn open<'a>(&mut self, record: &'a mut [u8]) -> Result<(u8, &'a [u8]), Error> {
-        let (header, body) = record.split_at_mut(HEADER_BYTES);
-        let mut nonce = self.nonce();
-        let body = if self.form == Form::Tls12Aes {
-            let (number, body) =
-                body.split_at_mut_checked(NUMBER_BYTES).ok_or(Error::DecryptError)?;
+    /// - `at`: where its header begins.
+    fn open<'a>(&mut self, bytes: &'a mut [u8], at: usize) -> Result<(u8, &'a [u8]), Error> {
+        let header: [u8; HEADER_BYTES] = *bytes[at..].first_chunk().ok_or(Error::DecryptError)?;
+        let (mut nonce, mut body) = (self.nonce(), at + HEADER_BYTES);
+        if self.form == Form::Tls12Aes {
+            let number = bytes.get(body..body + NUMBER_BYTES).ok_or(Error::DecryptError)?;
             nonce[..4].copy_from_slice(&self.iv[..4]);
             nonce[4..].copy_from_slice(number);
-            body
-        } else {
-            body
-        };
-        let plain_bytes = body.len().checked_sub(TAG_BYTES).ok_or(Error::DecryptError)?;
+            body += NUMBER_BYTES;
+        }
+        let plain_bytes = bytes.len().checked_sub(body + TAG_BYTES).ok_or(Error::DecryptError)?;
         let beside = self.beside(header[0], plain_bytes);
-        let beside = if self.form == Form::Tls13 { &*header } else { &beside[..] };
+        let beside = if self.form == Form::Tls13 { &header[..] } else { &beside[..] };
         let nonce = Nonce::assume_unique_for_key(nonce);
-        let plain = self.key.open_in_place(nonce, Aad::from(beside), body);
+        let plain = self.key.open_within(nonce, Aad::from(beside), bytes, body..);
         let plain: &[u8] = plain.map_err(|_| Error::DecryptError)?;
         self.number += 1;
         let (kind, plain) = if self.form == Form::Tls13 {
@@ -248,15 +247,28 @@ impl Records {
         self.is_closed
     }
 
-    /// See [`crate::Session::take`]. After an error the alert is in `out`, unless the kernel sends.
-    #[expect(clippy::wildcard_enum_match_arm, reason = "a library's enum, which may grow")]
+    /// See [`crate::Session::take`].
     pub(crate) fn take(
         &mut self,
         incoming: &mut Vec<u8>,
         plain: &mut dyn FnMut(&[u8]),
         out: &mut Vec<u8>,
     ) -> Result<(), Error> {
-        let mut taken = 0;
+        let (gap, result) = self.take_in_place(incoming, out);
+        if gap.start > 0 {
+            plain(&incoming[..gap.start]);
+        }
+        incoming.drain(..gap.end);
+        result
+    }
+
+    /// See [`crate::Session::take_in_place`]. After an error the alert is in `out`, unless the kernel sends.
+    pub(crate) fn take_in_place(
+        &mut self,
+        incoming: &mut [u8],
+        out: &mut Vec<u8>,
+    ) -> (Range<usize>, Result<(), Error>) {
+        let (mut plain, mut taken) = (0, 0);
         let mut result = Ok(());
         while let Some(header) = incoming[taken..].first_chunk::<HEADER_BYTES>()
             && !self.is_closed
@@ -267,53 +279,52 @@ impl Records {
                 break;
             }
             let until = taken + HEADER_BYTES + body_bytes;
-            let Some(record) = incoming.get_mut(taken..until) else { break };
-            result = self.take_record(record, plain, out);
+            let Some(bytes) = incoming.get_mut(plain..until) else { break };
+            result = self.take_record(bytes, taken - plain, out).map(|bytes| plain += bytes);
             taken = until;
             if result.is_err() {
                 break;
             }
         }
-        if let Err(error) = &result {
-            let alert = match error {
-                Error::DecryptError => AlertDescription::BadRecordMac,
-                Error::PeerSentOversizedRecord => AlertDescription::RecordOverflow,
-                // Who sent one wants none.
-                Error::AlertReceived(_) => return result,
-                _ => AlertDescription::UnexpectedMessage,
-            };
-            self.emit(ALERT, &[2, alert.into()], out)?;
-        }
-        incoming.drain(..taken);
-        result
+        (plain..taken, result.or_else(|error| self.alert(&error, out).and(Err(error))))
     }
 
+    #[expect(clippy::wildcard_enum_match_arm, reason = "a library's enum, which may grow")]
+    fn alert(&mut self, error: &Error, out: &mut Vec<u8>) -> Result<(), Error> {
+        let alert = match error {
+            Error::DecryptError => AlertDescription::BadRecordMac,
+            Error::PeerSentOversizedRecord => AlertDescription::RecordOverflow,
+            // Who sent one wants none.
+            Error::AlertReceived(_) => return Ok(()),
+            _ => AlertDescription::UnexpectedMessage,
+        };
+        self.emit(ALERT, &[2, alert.into()], out)
+    }
+
+    /// Takes the record that begins `at`, and ends `bytes`. Tells how many bytes of the peer are at their front now.
     fn take_record(
         &mut self,
-        record: &mut [u8],
-        plain: &mut dyn FnMut(&[u8]),
+        bytes: &mut [u8],
+        at: usize,
         out: &mut Vec<u8>,
-    ) -> Result<(), Error> {
+    ) -> Result<usize, Error> {
         const USER_CANCELED: u8 = 90;
         const SESSION_TICKET: u8 = 4;
-        match self.receiving.open(record)? {
+        match self.receiving.open(bytes, at)? {
             (DATA, bytes) => {
                 self.key_updates = 0;
-                if !bytes.is_empty() {
-                    plain(bytes);
-                }
-                Ok(())
+                Ok(bytes.len())
             }
             (ALERT, [_, CLOSE_NOTIFY]) => {
                 self.is_closed = true;
-                Ok(())
+                Ok(0)
             }
             // What it means is said by the close_notify behind it.
-            (ALERT, [_, USER_CANCELED]) => Ok(()),
+            (ALERT, [_, USER_CANCELED]) => Ok(0),
             (ALERT, [_, alert]) => Err(Error::AlertReceived(AlertDescription::from(*alert))),
             // Servers give tickets for the next connection; each begins anew here.
             (HANDSHAKE, [SESSION_TICKET, ..]) if matches!(self.connection, Keys::Client(_)) => {
-                Ok(())
+                Ok(0)
             }
             (HANDSHAKE, [message @ .., is_asked @ (0 | 1)])
                 if *message == KEY_UPDATE && self.receiving.form == Form::Tls13 =>
@@ -324,7 +335,10 @@ impl Records {
                 }
                 let version = ProtocolVersion::TLSv1_3;
                 self.receiving = Half::new(version, self.connection.next_to_receive()?)?;
-                if *is_asked == 1 { self.renew_key(out) } else { Ok(()) }
+                if *is_asked == 1 {
+                    self.renew_key(out)?;
+                }
+                Ok(0)
             }
             _ => Err(Error::General("a record that has no place here".to_owned())),
         }

@@ -15,6 +15,7 @@
 //! Invariants: plain bytes come out in the order of the records; what is sealed leaves in the order of the
 //! calls; of a peer's bytes only records that are not whole are kept.
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use rustls::client::{ClientConnectionData, UnbufferedClientConnection};
@@ -123,7 +124,7 @@ impl Session {
     /// Takes records off the front of `incoming`, whose bytes change on the way; what is left there are the
     /// first bytes of one that is not whole.
     ///
-    /// - `plain`: is given the bytes of the client, record by record.
+    /// - `plain`: is given the bytes of the client, in order.
     /// - `records`: where that goes which is to be sent now, after a failure too.
     pub fn take(
         &mut self,
@@ -143,6 +144,24 @@ impl Session {
             Stage::Records(both) => both.take(incoming, plain, records),
             Stage::Ended => Err(Error::HandshakeNotComplete),
         };
+        self.after_taking(result)
+    }
+
+    /// As [`Self::take`] once the handshake is over, and without a copy. Tells a gap in `incoming`: before it are the
+    /// bytes of the client, behind it the first of a record that is not whole.
+    pub(crate) fn take_in_place(
+        &mut self,
+        incoming: &mut [u8],
+        records: &mut Vec<u8>,
+    ) -> (Range<usize>, Result<Phase, Failure>) {
+        let (gap, result) = match self.records() {
+            Some(both) => both.take_in_place(incoming, records),
+            None => (0..0, Err(Error::HandshakeNotComplete)),
+        };
+        (gap, self.after_taking(result))
+    }
+
+    fn after_taking(&mut self, result: Result<(), Error>) -> Result<Phase, Failure> {
         if let Err(error) = result {
             self.stage = Stage::Ended;
             return Err(Failure(error));

@@ -6,7 +6,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use millrace_io::{
-    BufferPool, Chunk, Completion, FileRef, IoError, IoErrorKind, Op, SocketId, WallMs,
+    BufferPool, Chunk, Completion, FileRef, IoError, IoErrorKind, Op, PooledBuffer, SocketId,
+    WallMs,
 };
 use millrace_net::Connection;
 use millrace_tls::keystore::{Passwords, read_key, read_trusted};
@@ -59,6 +60,10 @@ struct Played {
     received: Vec<u8>,
     /// The driver delivers.
     is_receiving: bool,
+    /// Or it fills this, to a length in that range.
+    filling: Option<(PooledBuffer, usize, usize)>,
+    /// How often it had something for the channel.
+    deliveries: usize,
     /// Of each send, the bytes.
     sends: Vec<usize>,
     /// What ended the connection.
@@ -82,6 +87,8 @@ impl Played {
             frames: Vec::new(),
             received: Vec::new(),
             is_receiving: false,
+            filling: None,
+            deliveries: 0,
             sends: Vec::new(),
             end: None,
         };
@@ -133,6 +140,11 @@ impl Played {
         match op {
             Op::Receive { .. } => self.is_receiving = true,
             Op::ReceiveStop { .. } => self.is_receiving = false,
+            Op::ReceiveInto { buffer, bytes_min, bytes_max, .. } => {
+                assert!(0 < bytes_min && bytes_min <= bytes_max, "{bytes_min} to {bytes_max}");
+                let (full, full_max) = (buffer.len() + bytes_min, buffer.len() + bytes_max);
+                (self.filling, self.is_receiving) = (Some((buffer, full, full_max)), false);
+            }
             Op::Send { chunks, .. } => {
                 self.sends.push(chunks.iter().map(Chunk::len).sum());
                 for chunk in chunks {
@@ -188,12 +200,33 @@ impl Played {
         while self.client.wants_write() && self.end.is_none() {
             let mut sent = Vec::new();
             self.client.write_tls(&mut sent).expect("a vector takes all");
-            for piece in sent.chunks(piece) {
-                assert!(self.is_receiving, "nothing stopped it");
-                self.channel.on_received(piece, &self.pool);
-                self.run(Vec::new());
+            for mut piece in sent.chunks(piece) {
+                while !piece.is_empty() {
+                    piece = self.arrive(piece);
+                }
             }
         }
+    }
+
+    /// Returns what the driver had no place for yet.
+    fn arrive<'a>(&mut self, bytes: &'a [u8]) -> &'a [u8] {
+        let mut rest = &[][..];
+        if let Some((mut buffer, full, full_max)) = self.filling.take() {
+            let taken;
+            (taken, rest) = bytes.split_at(bytes.len().min(full_max - buffer.len()));
+            buffer.as_mut_vec().extend_from_slice(taken);
+            if buffer.len() < full {
+                self.filling = Some((buffer, full, full_max));
+                return rest;
+            }
+            self.channel.on_filled(buffer, &self.pool);
+        } else {
+            assert!(self.is_receiving, "nothing stopped it");
+            self.channel.on_received(bytes, &self.pool);
+        }
+        self.deliveries += 1;
+        self.run(Vec::new());
+        rest
     }
 
     /// The client asks, with a frame of so many bytes.
@@ -222,6 +255,46 @@ fn frames_come_out_whole_however_the_records_are_cut() {
         played.client.send_close_notify();
         played.deliver(piece);
         assert_eq!(played.end.as_deref(), Some("closed"));
+    }
+}
+
+#[test]
+fn a_large_frame_comes_in_few_pieces_and_waits_for_no_byte_behind_it() {
+    for bytes in [16_385, 40_000, 262_140, 262_145, 278_528, 1_000_000] {
+        let mut played = Played::new();
+        played.client.set_buffer_limit(None);
+        played.deliver(1 << 20);
+        played.deliveries = 0;
+        played.ask(bytes, 7);
+        played.deliver(16_406);
+        assert_eq!(played.frames.iter().map(Bytes::len).collect::<Vec<_>>(), [bytes]);
+        assert!(played.deliveries <= 6 + bytes / 128_000, "{bytes}: {}", played.deliveries);
+    }
+}
+
+#[test]
+fn in_the_middle_of_a_large_frame_a_new_key_is_taken_and_a_changed_record_is_not() {
+    let body: Vec<u8> = (0..900_000_u32).map(|at| (at % 251) as u8).collect();
+    for is_changed in [false, true] {
+        let mut played = Played::new();
+        played.client.set_buffer_limit(None);
+        played.deliver(1 << 20);
+        let first = [&900_000_u32.to_be_bytes(), &body[..400_000]].concat();
+        played.client.writer().write_all(&first).expect("it takes all");
+        played.deliver(16_406);
+        played.client.refresh_traffic_keys().expect("TLS 1.3");
+        played.client.writer().write_all(&body[400_000..]).expect("it takes all");
+        let mut sent = Vec::new();
+        while played.client.wants_write() {
+            played.client.write_tls(&mut sent).expect("a vector takes all");
+        }
+        sent[200_000] ^= u8::from(is_changed);
+        let mut rest = &sent[..];
+        while !rest.is_empty() && played.end.is_none() {
+            rest = played.arrive(rest);
+        }
+        assert_eq!(played.end.is_some(), is_changed, "{:?}", played.end);
+        assert!(if is_changed { played.frames.is_empty() } else { played.frames == [&body[..]] });
     }
 }
 

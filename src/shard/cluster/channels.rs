@@ -381,9 +381,13 @@ impl Shard {
         socket: SocketId,
         buffer: PooledBuffer,
     ) {
-        if let Some(channel) = self.peers.sockets.get(&socket).copied() {
-            self.take_filled_of(turn, channel, buffer);
+        let Some(channel) = self.peers.sockets.get(&socket).copied() else { return };
+        let Some(link) = self.peers.links.get_mut(&channel) else { return };
+        if let Some(tls) = &mut link.protection.tls {
+            tls.on_filled(buffer, &self.pool);
+            return self.peers.secured.push(channel);
         }
+        self.take_filled_of(turn, channel, buffer);
     }
 
     /// The same, decrypted.

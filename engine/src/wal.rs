@@ -237,26 +237,32 @@ impl Wal {
     ///
     /// - `has_synced`: whether a log has done so up to an offset; if not, it is to begin.
     ///
-    /// One log at a time, so that the disk is there for those who wait; many, once the other half fills faster
-    /// than they get on.
+    /// They keep step with the filling of the other half, and are through when a quarter of that is left: each
+    /// sync takes the disk from those who wait, and many in a row would stand in every answer of that time.
     pub fn urge(&mut self, mut has_synced: impl FnMut(LogId, Offset) -> bool) {
-        let room = self.head.half_bytes - self.used_bytes;
-        let is_late = self.behind.len() as u64 * (self.head.half_bytes / 4 * 3)
-            > self.previous.len() as u64 * room;
-        let mut places = if is_late { SYNCING_LOGS_MAX } else { 1 };
+        let mut places =
+            self.behind.len().saturating_sub(self.logs_not_due()).min(SYNCING_LOGS_MAX);
         let mut synced = Vec::new();
         for (log, end) in &self.behind {
-            if has_synced(*log, *end) {
-                synced.push(*log);
-            } else if places > 1 {
-                places -= 1;
-            } else {
+            if places == 0 {
                 break;
+            } else if has_synced(*log, *end) {
+                synced.push(*log);
+            } else {
+                places -= 1;
             }
         }
         for log in synced {
             self.behind.remove(&log);
         }
+    }
+
+    /// How many logs of the full half need not have synced yet.
+    fn logs_not_due(&self) -> usize {
+        let way = self.head.half_bytes / 4 * 3;
+        let left = if self.phase == Phase::Open { way.saturating_sub(self.used_bytes) } else { 0 };
+        let logs = self.previous.len() as u64 * left / way.max(1);
+        usize::try_from(logs).expect("no more than there are")
     }
 
     /// Begins what is next, if nothing is under way.

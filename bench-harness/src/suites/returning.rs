@@ -1,8 +1,9 @@
 //! After a restart or a cut network all clients are back at once, each with a handshake and a login. What does one
 //! notice that is there already?
 //!
-//! Each round has a new broker. That client writes by a schedule, beside them and then as long alone. Those that come run where this program has CPU
-//! time left: elsewhere they would take none of its.
+//! Each round has a new broker. That client writes by a schedule, beside them and then as long alone. Elsewhere each
+//! would have a machine of its own, so here it goes first and they take what is left: else its waits for this
+//! program's processor would be measured. The broker has no priority.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -56,21 +57,34 @@ pub fn returning(specs: &[Spec], options: ReturningOptions, place: &Place) -> Re
     ensure!(options.clients > 0 && options.rounds > 0, "nothing to run");
     sys::raise_open_files()?;
     let progress = ProgressBar::new((specs.len() * options.rounds) as u64);
-    let mut rows = Vec::new();
+    let (mut rows, mut is_fair) = (Vec::new(), true);
     for spec in specs {
         let certificates = tempfile::tempdir_in(&place.dir)?;
         let (secured, security) = secured(spec, certificates.path())?;
         let mut samples = Vec::new();
         for _ in 0..options.rounds {
             let server = Server::launch_at(&secured, place, free_port()?, &[])?;
-            samples.push(measure(&server, &security, options.clients)?);
+            let first = || {
+                let is_first = sys::become_urgent().is_ok();
+                Ok((measure(&server, &security, options.clients)?, is_first))
+            };
+            let measured: Result<_> = std::thread::scope(|scope| scope.spawn(first).join())
+                .map_err(|_| anyhow!("the measuring thread ended"))?;
+            let (sample, is_first) = measured?;
+            samples.push(sample);
+            is_fair &= is_first;
             progress.inc(1);
         }
         rows.push(row(spec.name(), &samples));
     }
     progress.finish_and_clear();
+    let doubt = if is_fair {
+        ""
+    } else {
+        "; without CAP_SYS_NICE the one that is there waits for them here"
+    };
     let title = format!(
-        "{} clients come back at once; medians of {} rounds",
+        "{} clients come back at once; medians of {} rounds{doubt}",
         options.clients, options.rounds
     );
     let columns = [

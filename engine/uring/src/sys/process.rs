@@ -6,13 +6,20 @@ use super::{check_int, errno};
 
 /// Pins the calling thread to a CPU.
 pub fn pin_thread(cpu: usize) -> io::Result<()> {
-    if cpu >= libc::CPU_SETSIZE as usize {
+    confine_thread(&[cpu])
+}
+
+/// Lets the calling thread, and what it starts from now on, run on these CPUs alone.
+pub fn confine_thread(cpus: &[usize]) -> io::Result<()> {
+    if cpus.iter().any(|cpu| *cpu >= libc::CPU_SETSIZE as usize) {
         return Err(errno(libc::EINVAL));
     }
     // SAFETY: an all-zero cpu_set_t is the empty set.
     let mut set = unsafe { std::mem::zeroed::<libc::cpu_set_t>() };
-    // SAFETY: `cpu` was checked against the set's size.
-    unsafe { libc::CPU_SET(cpu, &mut set) };
+    for cpu in cpus {
+        // SAFETY: `cpu` was checked against the set's size.
+        unsafe { libc::CPU_SET(*cpu, &mut set) };
+    }
     // SAFETY: `set` outlives the call and its size is the one passed; 0 is the calling thread.
     let answer = unsafe { libc::sched_setaffinity(0, size_of_val(&set), &raw const set) };
     check_int(answer).map(drop)
@@ -58,6 +65,15 @@ pub(crate) fn be_patient(niceness: i32) -> io::Result<()> {
     // SAFETY: `attributes` is valid for the length of the call and says how long it is; 0 is the calling thread.
     let answer = unsafe { libc::syscall(libc::SYS_sched_setattr, 0, &raw const attributes, 0) };
     if answer == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
+}
+
+/// Lets the calling thread run before all ordinary ones (`SCHED_FIFO`), which takes privileges. What it starts is
+/// ordinary again.
+pub fn become_urgent() -> io::Result<()> {
+    let param = libc::sched_param { sched_priority: 1 };
+    let policy = libc::SCHED_FIFO | libc::SCHED_RESET_ON_FORK;
+    // SAFETY: `param` is valid for the length of the call; 0 is the calling thread.
+    check_int(unsafe { libc::sched_setscheduler(0, policy, &raw const param) }).map(drop)
 }
 
 /// Lets the calling thread run only where no other wants to, and its reads come behind those of

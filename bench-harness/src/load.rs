@@ -18,7 +18,7 @@ mod produce;
 
 pub use batch::{BatchShape, Noise, build_batch, build_keyed_batch, stamp_batch};
 pub use chatter::{Chatter, ChatterPlan};
-pub use engine::{Outcome, Pace, RunOptions, run, run_at};
+pub use engine::{Connected, Outcome, Pace, RunOptions, run, run_at};
 pub use fetch::{Consume, FetchPlan, FetchShape};
 pub use produce::{ProducePlan, ProduceShape};
 

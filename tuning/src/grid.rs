@@ -5,10 +5,9 @@
 
 use anyhow::Result;
 use millrace_bench::load::Noise;
-use millrace_bench::stats::{Estimate, median};
+use millrace_bench::stats::{Estimate, estimate};
 
-use crate::search::{Found, Knob, cost_ratio, settings, shuffle};
-use crate::verify::Cost;
+use crate::search::{Found, Knob, combinations, settings, shuffle};
 
 /// A search beside all combinations.
 #[derive(Clone, Debug)]
@@ -25,9 +24,7 @@ pub struct Graded {
     pub over_defaults: Estimate,
 }
 
-/// Measurements to each side of one that say how fast the machine was then.
-const NEIGHBOURS: usize = 12;
-/// Pairs of the last two comparisons.
+/// Pairs of the last comparison.
 const PAIRS: usize = 60;
 
 /// See the file's head.
@@ -36,37 +33,30 @@ const PAIRS: usize = 60;
 pub fn grade(
     knobs: &[Knob],
     found: &Found,
-    mut measure: impl FnMut(&[String]) -> Result<Cost>,
+    mut measure: impl FnMut(&[String]) -> Result<f64>,
 ) -> Result<Graded> {
-    // Each with the sum of what it has cost more than its neighbours, as logarithms.
-    let mut left: Vec<(Vec<usize>, f64)> = vec![(Vec::new(), 0.0)];
-    for knob in knobs {
-        let with = |(levels, _): &(Vec<usize>, f64)| {
-            (0..=knob.values.len())
-                .map(|level| ([&levels[..], &[level]].concat(), 0.0))
-                .collect::<Vec<_>>()
-        };
-        left = left.iter().flat_map(with).collect();
-    }
+    // Each with the sum of the logarithms of its costs.
+    let mut left: Vec<_> =
+        combinations(knobs).iter().map(|it| (settings(knobs, it), 0.0)).collect();
     let (combinations, mut measured, mut noise) = (left.len(), 0, Noise::new(2));
     while left.len() > 1 {
         shuffle(&mut left, &mut noise);
-        let costs =
-            left.iter().map(|(levels, _)| Ok(measure(&settings(knobs, levels))?.of_both().ln()));
-        let costs = costs.collect::<Result<Vec<f64>>>()?;
-        for (at, (_, sum)) in left.iter_mut().enumerate() {
-            let around = at.saturating_sub(NEIGHBOURS)..costs.len().min(at + NEIGHBOURS + 1);
-            *sum += costs[at] - median(&costs[around]);
+        for (settings, sum) in &mut left {
+            *sum += measure(settings)?.ln();
         }
         measured += left.len();
-        left.sort_by(|(_, one), (_, other)| one.total_cmp(other));
+        left.sort_by(|(_, one), (_, other)| f64::total_cmp(one, other));
         left.truncate(left.len().div_ceil(2));
     }
-    let best = settings(knobs, &left[0].0);
-    let mut ratio = |with: &[String], over: &[String]| {
-        let same = Estimate { median: 1.0, low: 1.0, high: 1.0 };
-        if with == over { Ok(same) } else { cost_ratio(with, over, PAIRS, &mut measure) }
-    };
-    let (reached, over_defaults) = (ratio(&best, &found.settings)?, ratio(&found.settings, &[])?);
+    let (best, _) = left.swap_remove(0);
+    let mut cost =
+        |settings: &[String]| if settings.is_empty() { Ok(1.0) } else { measure(settings) };
+    let (mut reached, mut over_defaults) = (Vec::new(), Vec::new());
+    for _ in 0..PAIRS {
+        let of_found = cost(&found.settings)?;
+        reached.push(if best == found.settings { 1.0 } else { cost(&best)? / of_found });
+        over_defaults.push(of_found);
+    }
+    let (reached, over_defaults) = (estimate(&reached), estimate(&over_defaults));
     Ok(Graded { best, combinations, measured, reached, over_defaults })
 }

@@ -8,8 +8,8 @@
 //! - [`Probe`] measures disk, memory and wake-ups, and tells the broker that starts there.
 //! - [`search`] finds the broker's own settings for a [`Workload`]; [`grade`] holds that against all of them.
 //!
-//! A host is a folder ([`Host`]), so that tests can set one up. Only [`broker_cost`] starts a broker, one of its
-//! own.
+//! A host is a folder ([`Host`]), so that tests can set one up. Only [`broker_cost`] and [`cost_over_defaults`] start
+//! brokers, of their own.
 
 #![forbid(unsafe_code)]
 #![allow(clippy::cast_precision_loss, reason = "figures for people")]
@@ -23,6 +23,8 @@ mod journal;
 mod plan;
 mod probe;
 mod search;
+mod surface;
+mod trial;
 mod verify;
 mod workload;
 
@@ -35,5 +37,6 @@ pub use millrace_bench::stats::Estimate;
 pub use plan::{Form, Plan};
 pub use probe::{DiskSpeed, MachineSpeed, PROBE_FILE, PROBE_STEPS, Probe};
 pub use search::{Found, Knob, Step, search};
+pub use trial::{broker_cost, cost_over_defaults};
 pub use verify::{Cost, Verdict, Verified, verify};
-pub use workload::{Workload, broker_cost};
+pub use workload::Workload;

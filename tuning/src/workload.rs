@@ -1,27 +1,10 @@
 //! What a broker does for a living, in half a second: batches in and out again over loopback.
 
-use std::path::Path;
-
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
-use millrace_bench::client::Client;
-use millrace_bench::load::{
-    self, BatchShape, Consume, FetchPlan, FetchShape, Pace, ProducePlan, ProduceShape, RunOptions,
-    build_batch,
-};
-use millrace_bench::meter;
 use millrace_bench::run::content::Pool;
 use millrace_bench::run::setup::{self, Plan};
 use millrace_bench::run::trace::Trace;
-use millrace_bench::server::{Place, Server, Spec};
 use millrace_bench::workloads;
-
-use crate::verify::Cost;
-
-const TOPIC: &str = "tune";
-/// The most batches for each MiB that a measurement writes.
-const BATCHES_MAX: u32 = 470;
-/// What stands beside a record's value, about.
-const RECORD_HEAD_BYTES: u32 = 10;
 
 /// Work for a broker, as somebody's producers and consumers make it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -152,70 +135,6 @@ impl Workload {
         Ok(())
     }
 }
-
-/// Starts a broker with an empty folder, so that what its sockets and files take over from the host is of
-/// now, and measures it.
-///
-/// - `program`: `millrace`.
-/// - `folder`: where it makes its own, which goes again.
-/// - `settings`: `name=value`, beside the defaults.
-pub fn broker_cost(
-    program: &Path,
-    folder: &Path,
-    settings: &[String],
-    workload: Workload,
-) -> Result<Cost> {
-    let Workload { partitions, batch_bytes, record_bytes, consumers, reads, acks_all, .. } =
-        workload;
-    let of_shards = |it: &String| it.strip_prefix(SHARDS)?.parse().ok();
-    let spec = Spec::Millrace {
-        program: program.to_owned(),
-        backend: "auto".to_owned(),
-        shards: settings.iter().find_map(of_shards).unwrap_or(0),
-        set: settings.iter().filter(|it| !it.starts_with(SHARDS)).cloned().collect(),
-    };
-    let server = Server::start(&spec, &Place { dir: folder.to_owned(), server_cpu: None })?;
-    let addr = server.addr();
-    let (topic, count) = (TOPIC.to_owned(), i32::try_from(partitions)?);
-    // A batch of many small records comes out a little longer than was asked for.
-    let limit = [("max.message.bytes".to_owned(), (2 * batch_bytes).max(1 << 20).to_string())];
-    Client::connect(addr)?.create_topic(TOPIC, count, &limit)?;
-    // As many records as there is room for: not each length can be had to the byte.
-    let records_max = usize::try_from(batch_bytes / (record_bytes + RECORD_HEAD_BYTES))?.max(1);
-    let record_bytes = usize::try_from(record_bytes)?;
-    let batch = BatchShape { batch_bytes: 0, record_bytes, records_max };
-    let (built, batch_records) = build_batch(batch, 1);
-    let batch_bytes = u32::try_from(built.len())?;
-    let acks = if acks_all { -1 } else { 1 };
-    let shape = ProduceShape { topic: topic.clone(), partitions: count, batch, acks };
-    let mib = workload.written_mib;
-    let batches = ((mib << 20) / batch_bytes).min(BATCHES_MAX * mib).div_ceil(partitions).max(1);
-    let mut produce = ProducePlan::new(&shape)?;
-    let mut fetch = FetchPlan::new(FetchShape {
-        topic,
-        partitions: count,
-        fetch_bytes: batch_bytes,
-        batch_bytes,
-        batch_records,
-        batches,
-        consume: Consume::Copy,
-        leaders: vec![0; usize::try_from(partitions)?],
-    })?;
-    let run =
-        |connections, requests| RunOptions { connections, depth: 4, requests, pace: Pace::Closed };
-    let before = meter::read(server.pid())?;
-    // One connection goes round all partitions in turn, so each gets the same.
-    let all = u64::from(batches) * u64::from(partitions);
-    let written = load::run(addr, &mut produce, run(1, all))?;
-    let read =
-        load::run(addr, &mut fetch, run(usize::try_from(consumers)?, all * u64::from(reads)))?;
-    let used = meter::read(server.pid())?.since(before);
-    let wall_ns = written.wall_ns + read.wall_ns;
-    Ok(Cost { cpu: used.cpu_ns as f64 / 1e6, wall: wall_ns as f64 / 1e6 })
-}
-
-/// The bench gives it to the broker by itself.
-const SHARDS: &str = "millrace.shards=";
 
 #[cfg(test)]
 mod tests {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use millrace_tuning::{Cost, Knob, grade, search};
+use millrace_tuning::{Knob, grade, search};
 
 const KNOBS: [(&str, &[&str]); 4] = [
     ("shards", &["2", "4", "8"]),
@@ -56,15 +56,13 @@ fn knobs() -> [Knob; 4] {
     })
 }
 
-/// A machine that measures up to four parts in a hundred up or down, and gets slower by a third over a search.
-fn machine(costs: &Costs, mut noise: u64) -> impl FnMut(&[String]) -> anyhow::Result<Cost> {
-    let mut drift: f64 = 1.0;
+/// A machine that measures up to four parts in a hundred up or down, and one time in thirty far too much.
+fn machine(costs: &Costs, mut noise: u64) -> impl FnMut(&[String]) -> anyhow::Result<f64> {
     move |settings| {
         noise = noise.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
         let parts = u32::try_from((noise >> 33) % 801).expect("below 801");
-        drift = (drift + 0.003).min(2.0);
-        let cost = cost(costs, settings) * drift * (0.96 + f64::from(parts) / 10_000.0);
-        Ok(Cost { cpu: cost * 100.0, wall: cost * 50.0 })
+        let spoiled = if (noise >> 48).is_multiple_of(30) { 1.4 } else { 1.0 };
+        Ok(cost(costs, settings) * spoiled * (0.96 + f64::from(parts) / 10_000.0))
     }
 }
 
@@ -80,7 +78,7 @@ fn all_combinations_tell_the_best_one_and_how_far_the_defaults_are_from_it() {
 }
 
 #[test]
-fn it_comes_near_to_the_best_of_all_combinations_on_a_machine_that_drifts() {
+fn it_comes_near_to_the_best_of_all_combinations_on_a_noisy_machine() {
     let knobs = knobs();
     for seed in 1..=10_u64 {
         for (workload, costs) in &WORKLOADS {
@@ -117,7 +115,7 @@ fn what_brings_nothing_is_left_at_its_default() {
     let mut asked: BTreeMap<Vec<String>, usize> = BTreeMap::new();
     let found = search(&knobs, |settings| {
         *asked.entry(settings.to_vec()).or_default() += 1;
-        Ok(Cost { cpu: 10.0, wall: 10.0 })
+        Ok(1.0)
     });
     let found = found.expect("all of it can be measured");
     assert!(found.settings.is_empty() && !found.steps[0].is_kept);

@@ -70,8 +70,8 @@ struct Link<C> {
 struct Engine<'a, P: Plan> {
     plan: &'a mut P,
     options: RunOptions,
-    links: Vec<Link<P::Connection>>,
-    poller: Poller,
+    links: &'a mut [Link<P::Connection>],
+    poller: &'a mut Poller,
     issued: u64,
     answered: u64,
     latency: Histogram<u64>,
@@ -86,36 +86,59 @@ pub fn run<P: Plan>(addr: SocketAddr, plan: &mut P, options: RunOptions) -> Resu
 
 /// The same, each connection to the leader that its plan says.
 pub fn run_at<P: Plan>(leaders: &[Leader], plan: &mut P, options: RunOptions) -> Result<Outcome> {
-    ensure!(options.connections > 0 && options.depth > 0, "no connection, or no request in flight");
-    let poller = Poller::new(options.connections)?;
-    let mut links = Vec::with_capacity(options.connections);
-    for index in 0..options.connections {
-        let addr = leaders.get(plan.server(index)).context("a leader for each connection")?.addr;
-        let stream = TcpStream::connect(addr).with_context(|| format!("connecting to {addr}"))?;
-        stream.set_nodelay(true)?;
-        stream.set_nonblocking(true)?;
-        poller.add(stream.as_fd(), index as u64)?;
-        let plan = plan.connect(index);
-        let (in_flight, backlog) = (VecDeque::new(), VecDeque::new());
-        links.push(Link { stream, plan, in_flight, backlog, blocked: false });
+    Connected::open(leaders, plan, options.connections)?.run(plan, options)
+}
+
+/// The connections of a plan, for one run after the other.
+pub struct Connected<P: Plan> {
+    links: Vec<Link<P::Connection>>,
+    poller: Poller,
+}
+
+impl<P: Plan> Connected<P> {
+    /// Makes so many, each to the leader that its plan says.
+    pub fn open(leaders: &[Leader], plan: &P, connections: usize) -> Result<Self> {
+        ensure!(connections > 0, "no connection");
+        let poller = Poller::new(connections)?;
+        let mut links = Vec::with_capacity(connections);
+        for index in 0..connections {
+            let leader = leaders.get(plan.server(index)).context("a leader for each connection")?;
+            let addr = leader.addr;
+            let stream =
+                TcpStream::connect(addr).with_context(|| format!("connecting to {addr}"))?;
+            stream.set_nodelay(true)?;
+            stream.set_nonblocking(true)?;
+            poller.add(stream.as_fd(), index as u64)?;
+            let plan = plan.connect(index);
+            let (in_flight, backlog) = (VecDeque::new(), VecDeque::new());
+            links.push(Link { stream, plan, in_flight, backlog, blocked: false });
+        }
+        Ok(Self { links, poller })
     }
-    let empty = || Histogram::new_with_bounds(1, LATENCY_NS_MAX, 3).context("histogram");
-    let (latency, lateness) = (empty()?, empty()?);
-    let bytes_before = plan.record_bytes();
-    let engine = Engine { plan, options, links, poller, issued: 0, answered: 0, latency, lateness };
-    let cpu = sys::usage();
-    let start = sys::mono().0;
-    let (latency, lateness) = engine.run(start)?;
-    let end = sys::mono().0;
-    let used = sys::usage();
-    Ok(Outcome {
-        requests: options.requests,
-        record_bytes: plan.record_bytes() - bytes_before,
-        wall_ns: end - start,
-        client_cpu_ns: used.user_ns + used.system_ns - cpu.user_ns - cpu.system_ns,
-        latency,
-        lateness,
-    })
+
+    /// As [`run`], over the first `options.connections` of them. After an error they are of no use.
+    pub fn run(&mut self, plan: &mut P, options: RunOptions) -> Result<Outcome> {
+        ensure!(options.connections > 0 && options.depth > 0, "no request in flight");
+        let links = self.links.get_mut(..options.connections).context("too few connections")?;
+        let empty = || Histogram::new_with_bounds(1, LATENCY_NS_MAX, 3).context("histogram");
+        let (latency, lateness, poller) = (empty()?, empty()?, &mut self.poller);
+        let bytes_before = plan.record_bytes();
+        let engine =
+            Engine { plan, options, links, poller, issued: 0, answered: 0, latency, lateness };
+        let cpu = sys::usage();
+        let start = sys::mono().0;
+        let (latency, lateness) = engine.run(start)?;
+        let end = sys::mono().0;
+        let used = sys::usage();
+        Ok(Outcome {
+            requests: options.requests,
+            record_bytes: plan.record_bytes() - bytes_before,
+            wall_ns: end - start,
+            client_cpu_ns: used.user_ns + used.system_ns - cpu.user_ns - cpu.system_ns,
+            latency,
+            lateness,
+        })
+    }
 }
 
 impl<P: Plan> Engine<'_, P> {

@@ -5,7 +5,9 @@ use std::path::Path;
 
 use clap::Args;
 use indicatif::ProgressBar;
-use millrace_tuning::{Estimate, Found, Graded, Knob, Workload, broker_cost, grade, search};
+use millrace_tuning::{
+    Estimate, Found, Graded, Knob, Workload, broker_cost, cost_over_defaults, grade, search,
+};
 
 use crate::cli::error::CliError;
 use crate::cli::output;
@@ -40,15 +42,19 @@ pub(super) fn run(file: &Path, effort: Effort, folder: &Path) -> Result<(), CliE
     let failed = |error: &dyn std::fmt::Display| CliError::refused(format!("{error:#}"));
     let program = std::env::current_exe().map_err(|error| failed(&error))?;
     let bar = ProgressBar::new_spinner();
-    let work = |settings: &[String], workload| {
+    let tell = |settings: &[String]| {
         bar.inc(1);
         bar.set_message(format!("{}: {}", bar.position(), settings.join(" ")));
+    };
+    let work = |settings: &[String], workload| {
+        tell(settings);
         broker_cost(&program, folder, settings, workload)
     };
-    // The first piece of work finds the machine as nobody else does.
-    work(&[], workload).map_err(|error| failed(&error))?;
-    let found =
-        search(&knobs(), |settings| work(settings, workload)).map_err(|error| failed(&error))?;
+    let compare = |settings: &[String]| {
+        tell(settings);
+        cost_over_defaults(&program, folder, settings, workload)
+    };
+    let found = search(&knobs(), compare).map_err(|error| failed(&error))?;
     let mut batches = Vec::new();
     for batch_bytes in BATCHES.into_iter().filter(|bytes| *bytes >= workload.record_bytes * 2) {
         let mut costs = Vec::new();
@@ -60,8 +66,7 @@ pub(super) fn run(file: &Path, effort: Effort, folder: &Path) -> Result<(), CliE
         batches.push((batch_bytes, costs[BATCH_ROUNDS / 2]));
     }
     bar.suspend(|| output::raw(fragment(&found, &batches, workload).as_bytes()))?;
-    let graded =
-        effort.exhaustive.then(|| grade(&knobs(), &found, |settings| work(settings, workload)));
+    let graded = effort.exhaustive.then(|| grade(&knobs(), &found, compare));
     bar.finish_and_clear();
     let graded = graded.transpose().map_err(|error| failed(&error))?;
     graded.map_or(Ok(()), |graded| output::raw(comment(&graded).as_bytes()))

@@ -1,0 +1,175 @@
+//! What a workload costs a broker that is started for it.
+//!
+//! A virtual machine's processors change their speed by half, each by itself and several times a second. That is more
+//! than most settings bring. So settings are measured beside a twin without them, which gets the same processors and
+//! the same work in turns of milliseconds.
+
+use std::path::Path;
+
+use anyhow::{Result, anyhow};
+use millrace_bench::client::Client;
+use millrace_bench::load::{
+    BatchShape, Connected, Consume, FetchPlan, FetchShape, Leader, Pace, ProducePlan, ProduceShape,
+    RunOptions, build_batch,
+};
+use millrace_bench::meter;
+use millrace_bench::server::{Place, Server, Spec};
+use millrace_uring::sys;
+
+use crate::verify::Cost;
+use crate::workload::Workload;
+
+/// Starts a broker with an empty folder, so that what its sockets and files take over from the host is of
+/// now, and tells what a MiB of the workload costs.
+///
+/// - `program`: `millrace`.
+/// - `folder`: where it makes its own, which goes again.
+/// - `settings`: `name=value`, beside the defaults.
+pub fn broker_cost(
+    program: &Path,
+    folder: &Path,
+    settings: &[String],
+    workload: Workload,
+) -> Result<Cost> {
+    Trial::start(&spec(program, settings, 0), folder, workload, 1)?.turn()
+}
+
+/// The cost with some settings over that without them, as [`Cost::of_both`]. The arguments are those of
+/// [`broker_cost`].
+pub fn cost_over_defaults(
+    program: &Path,
+    folder: &Path,
+    settings: &[String],
+    workload: Workload,
+) -> Result<f64> {
+    let cpus = sys::allowed_cpus();
+    // A broker that is kept off a processor would count one less.
+    let by_default = u16::try_from(std::thread::available_parallelism()?.get() - 1)?.max(1);
+    let start = |settings: &[String]| {
+        let shards = shards_of(settings).unwrap_or(by_default);
+        if usize::from(shards) < cpus.len() {
+            sys::confine_thread(&cpus[1..])?;
+        }
+        Trial::start(&spec(program, settings, shards), folder, workload, TURNS)
+    };
+    let compare = |mut trials: [Trial; 2]| {
+        sys::confine_thread(&cpus[..cpus.len().min(1)])?;
+        let mut ratios = Vec::new();
+        for turn in 0..=TURNS {
+            let mut costs = [0.0; 2];
+            for side in if turn % 2 == 0 { [0, 1] } else { [1, 0] } {
+                costs[side] = trials[side].turn()?.of_both();
+            }
+            ratios.push(costs[0] / costs[1]);
+        }
+        // The first turn makes files and touches memory.
+        Ok(middle_mean(&mut ratios[1..]))
+    };
+    // Threads, since their processors are not to be the caller's afterwards.
+    std::thread::scope(|scope| {
+        let ended = |_| anyhow!("a measuring thread ended");
+        let [with, without] = [settings, &[]].map(|settings| scope.spawn(move || start(settings)));
+        let trials = [with.join().map_err(ended)??, without.join().map_err(ended)??];
+        scope.spawn(move || compare(trials)).join().map_err(ended)?
+    })
+}
+
+/// The mean without the lowest and the highest quarter: a turn in which the machine stood still does not count.
+fn middle_mean(ratios: &mut [f64]) -> f64 {
+    ratios.sort_by(f64::total_cmp);
+    let middle = &ratios[ratios.len() / 4..ratios.len() - ratios.len() / 4];
+    middle.iter().sum::<f64>() / middle.len() as f64
+}
+
+fn shards_of(settings: &[String]) -> Option<u16> {
+    settings.iter().find_map(|it| it.strip_prefix(SHARDS)?.parse().ok())
+}
+
+/// - `shards`: where the settings do not say; 0 leaves it to the broker.
+fn spec(program: &Path, settings: &[String], shards: u16) -> Spec {
+    Spec::Millrace {
+        program: program.to_owned(),
+        backend: "auto".to_owned(),
+        shards: shards_of(settings).unwrap_or(shards),
+        set: settings.iter().filter(|it| !it.starts_with(SHARDS)).cloned().collect(),
+    }
+}
+
+/// A broker with its producer and its consumers.
+struct Trial {
+    produce: (ProducePlan, Connected<ProducePlan>),
+    fetch: (FetchPlan, Connected<FetchPlan>),
+    server: Server,
+    consumers: usize,
+    /// Batches that a turn writes, and reads.
+    written: u64,
+    read: u64,
+}
+
+impl Trial {
+    /// - `turns`: so many do the workload's work between them.
+    fn start(spec: &Spec, folder: &Path, workload: Workload, turns: u32) -> Result<Self> {
+        let Workload { partitions, batch_bytes, record_bytes, reads, written_mib, .. } = workload;
+        let server = Server::start(spec, &Place { dir: folder.to_owned(), server_cpu: None })?;
+        let (topic, count) = (TOPIC.to_owned(), i32::try_from(partitions)?);
+        // A batch of many small records comes out a little longer than was asked for.
+        let limit = [("max.message.bytes".to_owned(), (2 * batch_bytes).max(1 << 20).to_string())];
+        Client::connect(server.addr())?.create_topic(TOPIC, count, &limit)?;
+        // As many records as there is room for: not each length can be had to the byte.
+        let records_max = usize::try_from(batch_bytes / (record_bytes + RECORD_HEAD_BYTES))?.max(1);
+        let record_bytes = usize::try_from(record_bytes)?;
+        let batch = BatchShape { batch_bytes: 0, record_bytes, records_max };
+        let (built, batch_records) = build_batch(batch, 1);
+        let batch_bytes = u32::try_from(built.len())?;
+        let acks = if workload.acks_all { -1 } else { 1 };
+        let shape = ProduceShape { topic: topic.clone(), partitions: count, batch, acks };
+        let batches = ((written_mib << 20) / batch_bytes).min(BATCHES_MAX * written_mib);
+        let batches = batches.div_ceil(partitions * turns).max(1);
+        let produce = ProducePlan::new(&shape)?;
+        let fetch = FetchPlan::new(FetchShape {
+            topic,
+            partitions: count,
+            fetch_bytes: batch_bytes,
+            batch_bytes,
+            batch_records,
+            batches,
+            consume: Consume::Copy,
+            leaders: vec![0; usize::try_from(partitions)?],
+        })?;
+        let leaders = Leader::of_all(server.addr(), 1);
+        let consumers = usize::try_from(workload.consumers)?;
+        // One connection goes round all partitions in turn, so each gets the same.
+        let producing = Connected::open(&leaders, &produce, 1)?;
+        let fetching = Connected::open(&leaders, &fetch, consumers)?;
+        let written = u64::from(batches) * u64::from(partitions);
+        let (produce, fetch) = ((produce, producing), (fetch, fetching));
+        Ok(Self { produce, fetch, server, consumers, written, read: written * u64::from(reads) })
+    }
+
+    /// Writes, and reads. Tells the cost for each MiB that was written.
+    fn turn(&mut self) -> Result<Cost> {
+        let run = |connections, requests| RunOptions {
+            connections,
+            depth: 4,
+            requests,
+            pace: Pace::Closed,
+        };
+        let before = meter::read(self.server.pid())?;
+        let written = self.produce.1.run(&mut self.produce.0, run(1, self.written))?;
+        let read = self.fetch.1.run(&mut self.fetch.0, run(self.consumers, self.read))?;
+        let used = meter::read(self.server.pid())?.since(before);
+        let mib = written.record_bytes as f64 / f64::from(1 << 20);
+        let ms = |ns: u64| ns as f64 / 1e6 / mib;
+        Ok(Cost { cpu: ms(used.cpu_ns), wall: ms(written.wall_ns + read.wall_ns) })
+    }
+}
+
+const TOPIC: &str = "tune";
+/// The most batches for each MiB that a measurement writes.
+const BATCHES_MAX: u32 = 470;
+/// What stands beside a record's value, about.
+const RECORD_HEAD_BYTES: u32 = 10;
+/// Turns of a broker and its twin that count.
+const TURNS: u32 = 12;
+/// The bench gives it to the broker by itself.
+const SHARDS: &str = "millrace.shards=";

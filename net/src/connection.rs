@@ -68,6 +68,10 @@ impl std::fmt::Display for FrameError {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             Self::Negative(length) => write!(f, "frame length {length} is negative"),
+            // A record of a handshake begins with 22 and 3 (RFC 8446 section 5.1).
+            Self::TooLarge { length, .. } if length >> 16 == 0x1603 => {
+                f.write_str("it speaks TLS where none is expected")
+            }
             Self::TooLarge { length, length_max } => {
                 write!(f, "frame of {length} bytes exceeds socket.request.max.bytes = {length_max}")
             }

@@ -9,6 +9,7 @@ use millrace_io::{ListenerId, Mono, Op, PooledBuffer, ShardId, SocketId};
 use millrace_net::{Connection, FrameError};
 use millrace_replication::Image;
 
+use super::audit::Audited;
 use super::{Due, Request, Shard, Turn};
 use crate::config::{View, connections, topic_config};
 use crate::setup::{BoundListener, Setup};
@@ -240,8 +241,11 @@ impl Shard {
         result: Result<(), FrameError>,
     ) {
         let Some(client) = self.clients.get_mut(key) else { return };
-        if result.is_err() {
+        if let Err(error) = result {
             self.counters.frames_refused.add(1);
+            let listener = &self.setup.listeners[usize::from(client.listener)].name;
+            let note = format!("listener {listener}: {} was sent away: {error}", client.peer);
+            self.audit(turn.now.mono, Audited::Refusal, note);
             self.close_client(turn, key);
             return;
         }

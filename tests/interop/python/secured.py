@@ -18,7 +18,7 @@ import traceback
 from confluent_kafka import Consumer, KafkaError, KafkaException, Producer, TopicPartition
 from confluent_kafka.admin import (
     AclBinding, AclBindingFilter, AclOperation, AclPermissionType, AdminClient, NewTopic, ResourcePatternType,
-    ResourceType, ScramCredentialInfo, ScramMechanism, UserScramCredentialUpsertion)
+    ResourceType, ScramCredentialInfo, ScramMechanism, UserScramCredentialDeletion, UserScramCredentialUpsertion)
 
 from broker import Broker, Steps, run, wait
 from ports import free_port
@@ -26,6 +26,9 @@ from ports import free_port
 OPERATOR = "/O=Example/OU=staff/CN=operator"
 # How long a login holds, ms: every client here has to renew its own.
 LOGIN_MS = 2_000
+# ApiVersions of version 0, without a client's id.
+VERSIONS_REQUEST = bytes.fromhex("0000000a 0012 0000 00000001 ffff")
+IS_KAFKA = os.environ.get("BROKER") == "kafka"
 
 
 class Certificates:
@@ -44,13 +47,15 @@ class Certificates:
     def openssl(self, *arguments):
         subprocess.run(["openssl", *arguments], cwd=self.folder, check=True, capture_output=True)
 
-    def sign(self, name, subject, extension, by):
+    def sign(self, name, subject, extension, by, days=9):
+        """Without an extension the certificate is of version 1."""
         with open(self.path(f"{name}.ext"), "w") as file:
             file.write(extension)
         self.openssl("req", "-new", "-newkey", "rsa:2048", "-nodes", "-subj", subject,
                      "-keyout", f"{name}.key", "-out", f"{name}.csr")
-        self.openssl("x509", "-req", "-in", f"{name}.csr", "-days", "9", "-extfile", f"{name}.ext",
-                     "-CA", f"{by}.crt", "-CAkey", f"{by}.key", "-CAcreateserial", "-out", f"{name}.crt")
+        self.openssl("x509", "-req", "-in", f"{name}.csr", "-days", str(days),
+                     *(["-extfile", f"{name}.ext"] if extension else []),
+                     "-CA", f"{by}.crt", "-CAkey", f"{by}.key", "-set_serial", str(time.time_ns()), "-out", f"{name}.crt")
 
     def path(self, name):
         return os.path.join(self.folder, name)
@@ -93,7 +98,7 @@ class Secured(Broker):
             "super.users": "User:ANONYMOUS;User:CN=operator,OU=staff,O=Example",
         })
         self.listen = f"PLAINTEXT://{self.bootstrap},SASL_SSL://{self.passwords},SSL://{self.by_certificate}"
-        if os.environ.get("BROKER") == "kafka":
+        if IS_KAFKA:
             self.settings += [
                 f"listeners={self.listen},CONTROLLER://127.0.0.1:{self.port + 1}", f"advertised.listeners={self.listen}",
                 "listener.security.protocol.map=PLAINTEXT:PLAINTEXT,CONTROLLER:PLAINTEXT,SASL_SSL:SASL_SSL,SSL:SSL"]
@@ -131,9 +136,8 @@ class Situation:
         for future in self.admin.alter_user_scram_credentials([change]).values():
             future.result(30)
 
-    def allow(self, user, kind, name, *operations, pattern=ResourcePatternType.LITERAL):
-        acls = [AclBinding(kind, name, pattern, f"User:{user}", "*", operation,
-                           AclPermissionType.ALLOW) for operation in operations]
+    def allow(self, user, kind, name, *operations, pattern=ResourcePatternType.LITERAL, permission=AclPermissionType.ALLOW):
+        acls = [AclBinding(kind, name, pattern, f"User:{user}", "*", operation, permission) for operation in operations]
         for future in self.admin.create_acls(acls).values():
             future.result(30)
 
@@ -145,6 +149,44 @@ class Situation:
             producer.produce(topic or self.name, value, callback=lambda error, _: error and errors.append(error.code()))
         left = producer.flush(60)
         return errors + [None] * left
+
+    def read(self, config, count):
+        consumer = Consumer({**config, "group.id": self.name, "enable.auto.commit": False})
+        consumer.assign([TopicPartition(self.name, 0, 0)])
+        values = [message.value() for message in consumer.consume(count, 60)]
+        consumer.close()
+        return values
+
+    def is_answered(self, address, name):
+        """Whether a client with the certificate of this name, or with none, hears the broker's versions."""
+        certificates, context = self.broker.certificates, ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        context.load_verify_locations(certificates.path("root.crt"))
+        if name:
+            context.load_cert_chain(certificates.path(f"{name}.crt"), certificates.path(f"{name}.key"))
+        try:
+            with context.wrap_socket(connect(address), server_hostname="127.0.0.1") as tls:
+                tls.sendall(VERSIONS_REQUEST)
+                return bool(tls.recv(4))
+        except OSError:
+            return False
+
+    def own_broker(self, **settings):
+        """One whose log nobody else fills, and the address of its listener with TLS."""
+        folder, made, address = os.path.join(self.broker.folder, self.name), self.broker.certificates, f"127.0.0.1:{free_port()}"
+        os.mkdir(folder)
+        own = Broker(folder, {"ssl.keystore.location": made.path("broker.p12"), "ssl.keystore.password": "changeit",
+                              "ssl.truststore.location": made.path("between.jks"),
+                              **{name.replace("_", "."): value for name, value in settings.items()}})
+        own.listen = f"PLAINTEXT://{own.bootstrap},SSL://{address}"
+        return own.start(), address
+
+    def is_told(self, broker, words):
+        wait(self.checks, f"the log says `{words}`", lambda: words in broker.process.errors(1000).lower(), 20)
+
+
+def connect(address):
+    host, port = address.split(":")
+    return socket.create_connection((host, int(port)), 30)
 
 
 def only_the_root_is_trusted(it):
@@ -277,7 +319,7 @@ def names_are_listed_as_they_are(it):
         it.allow(user, ResourceType.TOPIC, it.name, AclOperation.WRITE)
         it.checks.true(f"{user} is listed", user in it.admin.describe_user_scram_credentials().result(30))
         # Apache Kafka makes the second, and never lets her in.
-        if user.isascii() or os.environ.get("BROKER") != "kafka":
+        if user.isascii() or not IS_KAFKA:
             it.checks.equal(user, it.write(it.broker.with_password(user, "x"), ["a"]), [])
 
 
@@ -328,7 +370,7 @@ def secrets_of_kubernetes(it):
     # https://github.com/redpanda-data/redpanda/issues/9976: a link is turned, and no file written.
     # https://github.com/redpanda-data/helm-charts/issues/1572: there is no authority's file.
     # https://github.com/strimzi/strimzi-kafka-operator/issues/12364: of a PEM all of the chain is shown.
-    if os.environ.get("BROKER") == "kafka":
+    if IS_KAFKA:
         return  # It does not watch files.
     folder = os.path.join(it.broker.folder, it.name)
     os.mkdir(folder)
@@ -354,9 +396,131 @@ def secrets_of_kubernetes(it):
     wait(it.checks, "the renewed one is shown", lambda: serial() != first, 60)
 
 
+def records_of_any_size(it):
+    # https://github.com/kafka-rust/kafka-rust/issues/217: more than a record of TLS holds.
+    # https://github.com/confluentinc/confluent-kafka-python/issues/476: about a million bytes.
+    it.topic()
+    sizes = [size + step for size in (16_384, 32_768, 262_144, 278_528, 999_960) for step in range(-150, 80, 23)]
+    values = [os.urandom(size) for size in sizes]
+    config = it.broker.with_certificate("operator", message_max_bytes=1_040_000)
+    it.checks.equal("written", it.write({**config, "batch.num.messages": 1, "max.in.flight": 1}, values), [])
+    it.checks.true("read", it.read(config, len(values)) == values)
+
+
+def the_network_is_slow(it):
+    # https://github.com/confluentinc/librdkafka/issues/1958
+    it.topic()
+    values = [b"%300d" % number for number in range(20_000)]
+    config = it.broker.with_certificate("operator")
+    slow = {**config, "socket.send.buffer.bytes": 4096, "enable.idempotence": True}
+    it.checks.equal("written", it.write(slow, values), [])
+    it.checks.true("read", it.read(config, len(values)) == values)
+
+
+def the_port_is_the_other_one(it):
+    if IS_KAFKA:
+        return  # It tells of a size of 369,295,616.
+    own, secured = it.own_broker()
+    # https://github.com/linkedin/Burrow/issues/435, https://github.com/tulios/kafkajs/issues/1643
+    it.checks.true("TLS gets no answer without TLS", not it.is_answered(own.bootstrap, None))
+    it.is_told(own, "speaks tls")
+    # https://github.com/logstash-plugins/logstash-input-kafka/issues/153
+    with connect(secured) as plain:
+        plain.sendall(VERSIONS_REQUEST)
+        it.checks.true("the connection ends", len(b"".join(iter(lambda: plain.recv(100), b""))) <= 7)
+    it.is_told(own, "was not let in")
+
+
+def a_certificate_is_asked_for_and_is_bad(it):
+    made = it.broker.certificates
+    made.sign("over", "/CN=over", "extendedKeyUsage=clientAuth", "between", days=-1)
+    made.sign("serving", "/CN=serving", "extendedKeyUsage=serverAuth", "between")
+    made.sign("foreign", "/CN=foreign", "extendedKeyUsage=clientAuth", "root")
+    if IS_KAFKA:
+        own, address = None, it.broker.by_certificate
+    else:
+        # https://github.com/kroxylicious/kroxylicious/issues/2744: a bad one is not as good as none.
+        own, address = it.own_broker(ssl_client_auth="requested")
+        it.checks.true("without one", it.is_answered(address, None))
+    # https://github.com/apache/kafka/pull/20747, https://github.com/bitnami/containers/issues/46945
+    for name, cause in [("over", "expired"), ("serving", "key usage"), ("foreign", "issuer")]:
+        it.checks.true(f"{name} is refused", not it.is_answered(address, name))
+        if own:
+            it.is_told(own, cause)
+    # https://github.com/strimzi/strimzi-kafka-operator/issues/3815: somebody tries again and again.
+    begun = time.time()
+    it.checks.true("each time", not any(it.is_answered(address, "over") for _ in range(200)))
+    lines = own.process.errors(1000).count("was not let in") if own else 0
+    it.checks.true(f"{lines} lines", lines <= 12 * (time.time() - begun + 2))
+
+
+def a_certificate_has_no_extensions(it):
+    # https://github.com/bitnami/containers/issues/71831: as the script that is passed round signs them.
+    it.broker.certificates.sign("bare", "/CN=bare", "", "between")
+    it.checks.true("it is let in", it.is_answered(it.broker.by_certificate, "bare"))
+
+
+def all_but_one_may_write(it):
+    # https://github.com/aiven/terraform-provider-aiven/issues/663
+    it.topic()
+    it.user(it.name, "x")
+    it.allow("*", ResourceType.TOPIC, it.name, AclOperation.WRITE)
+    it.allow(it.name, ResourceType.TOPIC, it.name, AclOperation.WRITE, permission=AclPermissionType.DENY)
+    it.checks.equal("another", it.write(it.broker.with_password("some", "one", "PLAIN"), ["a"]), [])
+    it.checks.equal("that one", it.write(it.broker.with_password(it.name, "x"), ["a"]), [KafkaError.TOPIC_AUTHORIZATION_FAILED])
+
+
+def a_star_is_no_prefix(it):
+    # https://github.com/confluentinc/kafka/issues/1617
+    it.topic()
+    it.user(it.name, "x")
+    admin = AdminClient(it.broker.with_password(it.name, "x"))
+    it.allow(it.name, ResourceType.TOPIC, "*", AclOperation.DESCRIBE, pattern=ResourcePatternType.PREFIXED)
+    it.checks.true("as a prefix", it.name not in admin.list_topics(timeout=30).topics)
+    it.allow(it.name, ResourceType.TOPIC, "*", AclOperation.DESCRIBE)
+    wait(it.checks, "as a name", lambda: it.name in admin.list_topics(timeout=30).topics, 30)
+
+
+def the_rights_of_one_user_go(it):
+    # https://github.com/deviceinsight/kafkactl/issues/276
+    # https://github.com/StephenSorriaux/ansible-kafka-admin/issues/190: one prefix begins with another.
+    def those(name, user):
+        return AclBindingFilter(ResourceType.GROUP, name, ResourcePatternType.PREFIXED, user and f"User:{user}", None,
+                                AclOperation.ANY, AclPermissionType.ANY)
+
+    prefixes = [it.name, f"{it.name}-test"]
+    for user in ("one", "two"):
+        for prefix in prefixes:
+            it.allow(user, ResourceType.GROUP, prefix, AclOperation.READ, pattern=ResourcePatternType.PREFIXED)
+    for future in it.admin.delete_acls([those(None, "one"), those(prefixes[1], "two")]).values():
+        future.result(30)
+    left = lambda: [(acl.principal, acl.name) for acl in it.admin.describe_acls(those(None, None)).result(30)]
+    wait(it.checks, "one is left", lambda: left() == [("User:two", it.name)], 30)
+
+
+def a_password_changes_and_goes(it):
+    def is_let_in(password):
+        try:
+            return AdminClient(it.broker.with_password(it.name, password)).list_topics(timeout=4) is not None
+        except KafkaException:
+            return False
+
+    # https://github.com/bitnami/charts/issues/30622
+    it.user(it.name, "first")
+    it.user(it.name, "second")
+    wait(it.checks, "the new one", lambda: is_let_in("second"), 60)
+    it.checks.true("not the old one", not is_let_in("first"))
+    # https://github.com/streamthoughts/jikkou/pull/734
+    it.admin.alter_user_scram_credentials([UserScramCredentialDeletion(it.name, ScramMechanism.SCRAM_SHA_256)])[it.name].result(30)
+    wait(it.checks, "none", lambda: not is_let_in("second"), 30)
+
+
 SITUATIONS = [only_the_root_is_trusted, a_super_user_has_a_whole_subject, names_with_signs, a_right_to_write_is_enough,
               one_of_two_topics_may_be_read, it_loops_without_a_right, names_are_listed_as_they_are,
               a_transaction_takes_three_rights, rights_change_under_a_writer, secrets_of_kubernetes]
+MORE = [records_of_any_size, the_network_is_slow, the_port_is_the_other_one, a_certificate_is_asked_for_and_is_bad,
+        a_certificate_has_no_extensions, all_but_one_may_write, a_star_is_no_prefix, the_rights_of_one_user_go,
+        a_password_changes_and_goes]
 # This one kills the broker.
 LAST = [clients_come_back_by_themselves]
 
@@ -377,7 +541,7 @@ def main(folder):
         count += it.checks.count
 
     names = sys.argv[1:]
-    for situations in (SITUATIONS, LAST):
+    for situations in (SITUATIONS, MORE, LAST):
         chosen = [it for it in situations if not names or it.__name__ in names]
         threads = [threading.Thread(target=play, args=[it]) for it in chosen]
         for thread in threads:

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, anyhow, ensure};
 use glommio::io::{DmaFile, OpenOptions};
-use glommio::{GlommioError, LocalExecutorBuilder, Placement, spawn_local};
+use glommio::{ExecutorJoinHandle, GlommioError, LocalExecutorBuilder, Placement, spawn_local};
 use millrace_bench::load::Noise;
 use millrace_bench::stats::median;
 use serde::{Deserialize, Serialize};
@@ -92,9 +92,10 @@ fn on_executor(path: &Path, bytes: u64, time: Duration, work: Work) -> Result<f6
         speed
     };
     let builder = LocalExecutorBuilder::new(Placement::Fixed(cpu)).name("probe");
-    let started = builder.spawn(run).map_err(|error| anyhow!("{error}"));
-    let started = started.context("direct I/O takes io_uring, and memory that may be locked")?;
-    let speed = started.join().map_err(|error| anyhow!("{error}"))?;
+    let speed = builder.spawn(run).and_then(ExecutorJoinHandle::join);
+    let speed = speed.map_err(|error| anyhow!("{error}"));
+    let speed =
+        speed.context("direct I/O takes io_uring, and 512 KiB of locked memory (`ulimit -l`)")?;
     speed.map_err(|error| anyhow!(error))
 }
 

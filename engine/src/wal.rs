@@ -389,3 +389,34 @@ const NAME_SUFFIX: &str = ".wal";
 /// One write of the filling. The page cache keeps a file in pieces as large as its first writes were, and
 /// looks at all of a piece to sync a part of it.
 static ZEROS: [u8; 32 << 10] = [0; 32 << 10];
+
+#[cfg(test)]
+mod tests {
+    use millrace_io::{Op, Token};
+    use millrace_wire::Uuid;
+
+    use super::{LogId, Offset, Phase, Wal, WalSpec};
+
+    #[test]
+    fn logs_sync_in_step_with_the_other_half_and_all_before_it_is_full() {
+        let token = Token { owner: 0, seq: 0 };
+        let spec = WalSpec { token, dir: "logs".into(), unique: 1, salt: 2, bytes: 8_000 };
+        let mut wal = Wal::create(spec, &mut Vec::<Op<()>>::new());
+        wal.phase = Phase::Open;
+        wal.current = (0..300).map(|index| (LogId { topic: Uuid(7), index }, Offset(1))).collect();
+        wal.switch_halves();
+        let asked_at = |wal: &mut Wal, used_bytes| {
+            let mut asked = 0;
+            wal.used_bytes = used_bytes;
+            wal.urge(|_, _| {
+                asked += 1;
+                false
+            });
+            asked
+        };
+        assert_eq!([0, 1, 100, 2_000].map(|used| asked_at(&mut wal, used)), [0, 1, 10, 32]);
+        wal.used_bytes = 3_000;
+        wal.urge(|_, _| true);
+        assert!(wal.behind.is_empty(), "{} are left", wal.behind.len());
+    }
+}

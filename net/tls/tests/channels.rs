@@ -12,7 +12,7 @@ use millrace_io::{
 use millrace_net::Connection;
 use millrace_tls::keystore::{Passwords, read_key, read_trusted};
 use millrace_tls::{Acceptor, Channel, ClientAuth, Clock, Event, KernelSealer, Names, Settings};
-use rustls::{ClientConfig, ClientConnection, RootCertStore};
+use rustls::{AlertDescription, ClientConfig, ClientConnection, RootCertStore};
 
 /// 2027-06-01.
 const NOW: WallMs = WallMs(1_811_808_000_000);
@@ -66,6 +66,8 @@ struct Played {
     deliveries: usize,
     /// Of each send, the bytes.
     sends: Vec<usize>,
+    /// What the client was told of an error.
+    alert: Option<AlertDescription>,
     /// What ended the connection.
     end: Option<String>,
 }
@@ -90,6 +92,7 @@ impl Played {
             filling: None,
             deliveries: 0,
             sends: Vec::new(),
+            alert: None,
             end: None,
         };
         played.connected(Connection::start);
@@ -159,7 +162,10 @@ impl Played {
                     let mut records = &bytes[..];
                     while !records.is_empty() {
                         self.client.read_tls(&mut records).expect("it reads");
-                        self.client.process_new_packets().expect("good records");
+                        match self.client.process_new_packets() {
+                            Err(rustls::Error::AlertReceived(alert)) => self.alert = Some(alert),
+                            state => drop(state.expect("good records")),
+                        }
                         // It says that it would wait once there is no more.
                         let _ = self.client.reader().read_to_end(&mut self.received);
                     }
@@ -294,6 +300,7 @@ fn in_the_middle_of_a_large_frame_a_new_key_is_taken_and_a_changed_record_is_not
             rest = played.arrive(rest);
         }
         assert_eq!(played.end.is_some(), is_changed, "{:?}", played.end);
+        assert_eq!(played.alert, is_changed.then_some(AlertDescription::BadRecordMac));
         assert!(if is_changed { played.frames.is_empty() } else { played.frames == [&body[..]] });
     }
 }

@@ -83,7 +83,7 @@ pub enum Tune {
         place: Place,
         #[command(flatten)]
         journal: Journal,
-        /// How often each is measured with and without.
+        /// How often each is measured with and without; twice as often if it looks like a gain.
         #[arg(long, value_name = "N", default_value_t = 12)]
         pairs: usize,
         /// Also try this value of a kernel parameter, NAME=VALUE; may be repeated.
@@ -252,7 +252,12 @@ fn prove(folder: &Path, changes: &[Change], journal: &Path, pairs: usize) -> Res
     let program = std::env::current_exe().map_err(|error| failed(&error))?;
     let bar = ProgressBar::new((changes.len() * (1 + 2 * pairs)) as u64);
     let measure = || broker_cost(&program, folder, &[], Workload::default());
-    let verified = verify(&Host::here(), changes, journal, pairs, measure, || bar.inc(1));
+    let told = || {
+        // What looks like a gain takes longer.
+        bar.inc(1);
+        bar.set_length(bar.length().unwrap_or(0).max(bar.position()));
+    };
+    let verified = verify(&Host::here(), changes, journal, pairs, measure, told);
     bar.finish_and_clear();
     let (verified, refused) = verified.map_err(|error| failed(&format!("{error:#}")))?;
     let ratio = |it: Estimate| json!(format!("{:.2} ({:.2} - {:.2})", it.median, it.low, it.high));

@@ -1,12 +1,13 @@
 //! Whether a change brings anything: the same work with and without it, in turn.
 //!
-//! Pairs run in alternating order, so that a drift of the machine meets both sides alike; a ratio is taken
-//! within a pair. What does not help is taken back.
+//! Pairs run in both orders equally often, so that a drift of the machine meets both sides alike, and by no period
+//! that the machine could share; a ratio is taken within a pair. What looks like a gain is measured as often again:
+//! among many useless changes one is lucky. What does not help is taken back.
 
 use std::path::Path;
 
 use anyhow::{Result, anyhow, ensure};
-use millrace_bench::stats::{Estimate, estimate};
+use millrace_bench::stats::{Estimate, estimate, median};
 
 use crate::finding::Change;
 use crate::host::Host;
@@ -105,9 +106,13 @@ pub fn verify(
         measure()?;
         told();
         let (mut cpu, mut wall) = (Vec::new(), Vec::new());
-        for pair in 0..pairs {
+        for pair in 0..2 * pairs {
+            if pair == pairs && median(&cpu).min(median(&wall)) >= 1.0 - SHARE_MIN {
+                break;
+            }
             let mut costs = [Cost { cpu: 0.0, wall: 0.0 }; 2];
-            let order = if pair % 2 == 0 { [0, 1] } else { [1, 0] };
+            // The Thue-Morse sequence.
+            let order = if pair.count_ones() % 2 == 0 { [0, 1] } else { [1, 0] };
             for side in order {
                 let (path, value) = if side == 1 { (path, value) } else { (back_path, &back) };
                 host.write(path, value)?;

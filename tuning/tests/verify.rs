@@ -55,6 +55,23 @@ fn help_is_told_from_harm_and_from_nothing_ten_times_of_ten() {
 }
 
 #[test]
+fn a_useless_change_is_not_kept_for_some_lucky_pairs() {
+    let root = tempfile::tempdir().expect("a folder");
+    let (host, path) = (Host::at(root.path()), "/proc/sys/net/core/somaxconn");
+    fs::create_dir_all(host.path("/proc/sys/net/core")).expect("a folder");
+    fs::write(host.path(path), "4096").expect("a file");
+    let mut count = 0;
+    let measure = || {
+        count += 1;
+        let is_lucky = count <= 25 && fs::read_to_string(host.path(path))?.trim() == "8192";
+        Ok(Cost { cpu: 1.0, wall: if is_lucky { 0.95 } else { 1.0 } })
+    };
+    let changes = [Change::sysctl("net.core.somaxconn", "8192")];
+    let verified = verify(&host, &changes, &root.path().join("journal"), 12, measure, || ());
+    assert_eq!(verified.expect("it is measured").0[0].verdict, Verdict::Nothing);
+}
+
+#[test]
 fn a_change_that_is_refused_is_named_and_the_others_are_measured() {
     let root = tempfile::tempdir().expect("a folder");
     let host = Host::at(root.path());

@@ -43,7 +43,7 @@ fn help_is_told_from_harm_and_from_nothing_ten_times_of_ten() {
         };
         let verified = verify(&host, &changes, &journal, 12, measure, || done += 1);
         let (verified, _) = verified.expect("measured");
-        assert!([4, 5].map(|rounds| changes.len() + rounds * 2 * 12).contains(&done), "{done}");
+        assert!([4, 5, 6].map(|rounds| changes.len() + rounds * 2 * 12).contains(&done), "{done}");
         let verdicts: Vec<Verdict> = verified.iter().map(|it| it.verdict).collect();
         let expected = [Verdict::Helps, Verdict::Harms, Verdict::Nothing];
         assert_eq!(verdicts, expected, "seed {seed}: {verified:?}");

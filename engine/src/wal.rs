@@ -73,6 +73,8 @@ pub struct Wal {
     generation: u64,
     /// Bytes of its half that are taken.
     used_bytes: u64,
+    /// That half had no room for a write.
+    has_refused: bool,
     gathered: Group,
     /// What is answered once the gathered group is durable, and once the one under way is.
     waiting: Vec<(LogId, WalAnswer)>,
@@ -126,6 +128,7 @@ impl Wal {
             head: Head { salt: spec.salt, half_bytes: spec.bytes / 2, oldest: 0 },
             generation: 0,
             used_bytes: 0,
+            has_refused: false,
             gathered: Group::default(),
             waiting: Vec::new(),
             in_flight: Vec::new(),
@@ -171,6 +174,7 @@ impl Wal {
             self.current.insert(log, end);
             self.waiting.push((log, WalAnswer::Safe(end)));
         } else {
+            self.has_refused = true;
             self.answers.push((log, WalAnswer::Refused(end)));
         }
     }
@@ -184,7 +188,7 @@ impl Wal {
 
     fn switch_halves(&mut self) {
         self.generation += 1;
-        self.used_bytes = 0;
+        (self.used_bytes, self.has_refused) = (0, false);
         self.previous = std::mem::take(&mut self.current);
         self.behind.clone_from(&self.previous);
         // What has gathered goes into the new half.
@@ -257,10 +261,12 @@ impl Wal {
         }
     }
 
-    /// How many logs of the full half need not have synced yet.
+    /// How many logs of the full half need not have synced yet. With many logs and little room the other one
+    /// refuses writes early, and fills no further.
     fn logs_not_due(&self) -> usize {
         let way = self.head.half_bytes / 4 * 3;
-        let left = if self.phase == Phase::Open { way.saturating_sub(self.used_bytes) } else { 0 };
+        let is_filling = self.phase == Phase::Open && !self.has_refused;
+        let left = if is_filling { way.saturating_sub(self.used_bytes) } else { 0 };
         let logs = self.previous.len() as u64 * left / way.max(1);
         usize::try_from(logs).expect("no more than there are")
     }
@@ -278,7 +284,7 @@ impl Wal {
                 let position = self.head.start_of(self.generation) + self.used_bytes;
                 self.used_bytes += self.gathered.bytes();
                 assert!(self.used_bytes <= self.head.half_bytes, "{} in a half", self.used_bytes);
-                let group = std::mem::take(&mut self.gathered).seal(self.head, self.generation);
+                let group = self.gathered.take().seal(self.head, self.generation);
                 self.in_flight.append(&mut self.waiting);
                 let padding = self.padding_from(position + group.len() as u64);
                 let (token, file) = self.begin(Step::Group);
@@ -395,16 +401,36 @@ mod tests {
     use millrace_io::{Op, Token};
     use millrace_wire::Uuid;
 
-    use super::{LogId, Offset, Phase, Wal, WalSpec};
+    use super::{LogId, Offset, Phase, Wal, WalAnswer, WalSpec, Write};
 
-    #[test]
-    fn logs_sync_in_step_with_the_other_half_and_all_before_it_is_full() {
+    fn log(index: i32) -> LogId {
+        LogId { topic: Uuid(7), index }
+    }
+
+    /// With halves of 4,000 bytes, of which one is full with writes of 300 logs.
+    fn half_full() -> Wal {
         let token = Token { owner: 0, seq: 0 };
         let spec = WalSpec { token, dir: "logs".into(), unique: 1, salt: 2, bytes: 8_000 };
         let mut wal = Wal::create(spec, &mut Vec::<Op<()>>::new());
         wal.phase = Phase::Open;
-        wal.current = (0..300).map(|index| (LogId { topic: Uuid(7), index }, Offset(1))).collect();
+        wal.current = (0..300).map(|index| (log(index), Offset(1))).collect();
         wal.switch_halves();
+        wal
+    }
+
+    #[test]
+    fn a_half_that_refuses_early_has_the_other_freed() {
+        let mut wal = half_full();
+        let write = Write { segment: Offset(0), position: 0, chunks: vec!["batch".into()] };
+        wal.append(log(0), &write, Offset(2));
+        assert_eq!(wal.answers, [(log(0), WalAnswer::Refused(Offset(2)))]);
+        wal.urge(|_, _| true);
+        assert!(wal.behind.is_empty(), "{} are left", wal.behind.len());
+    }
+
+    #[test]
+    fn logs_sync_in_step_with_the_other_half_and_all_before_it_is_full() {
+        let mut wal = half_full();
         let asked_at = |wal: &mut Wal, used_bytes| {
             let mut asked = 0;
             wal.used_bytes = used_bytes;

@@ -143,6 +143,13 @@ impl Group {
         self.0.len() as u64
     }
 
+    /// Leaves an empty one with room for as much: groups that follow each other are about alike.
+    pub(crate) fn take(&mut self) -> Self {
+        let mut next = Vec::with_capacity(self.0.len());
+        next.resize(GROUP_FRONT_BYTES, 0);
+        Self(std::mem::replace(&mut self.0, next))
+    }
+
     pub(crate) fn push(&mut self, log: LogId, write: &Write) {
         self.0.put_u128(log.topic.0);
         self.0.put_i32(log.index);

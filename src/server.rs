@@ -18,7 +18,8 @@ use millrace_uring::{
 };
 
 use self::addresses::Wanted;
-use self::cpus::{shard_count, shard_cpus};
+pub(crate) use self::cpus::shard_count;
+use self::cpus::shard_cpus;
 use self::folders::{Folders, has_gone};
 use crate::admin::Watched;
 use crate::config::{AdvertisedHost, BrokerConfig, IoAppends, IoBackend, Loaded, TABLES};

@@ -253,9 +253,11 @@ fn prove(folder: &Path, changes: &[Change], journal: &Path, pairs: usize) -> Res
     let bar = ProgressBar::new((changes.len() * (1 + 2 * pairs)) as u64);
     let measure = || broker_cost(&program, folder, &[], Workload::default());
     let told = || {
-        // What looks like a gain takes longer.
+        // What looks like a gain is measured a second time.
+        if bar.length() == Some(bar.position()) {
+            bar.inc_length(2 * pairs as u64);
+        }
         bar.inc(1);
-        bar.set_length(bar.length().unwrap_or(0).max(bar.position()));
     };
     let verified = verify(&Host::here(), changes, journal, pairs, measure, told);
     bar.finish_and_clear();

@@ -36,26 +36,27 @@ pub fn broker_cost(
 
 /// The cost with some settings over that without them, as [`Cost::of_both`]. The arguments are those of
 /// [`broker_cost`].
+///
+/// - `default_shards`: how many a broker has on this machine. One that is kept off a processor would count one less.
 pub fn cost_over_defaults(
     program: &Path,
     folder: &Path,
     settings: &[String],
     workload: Workload,
+    default_shards: u16,
 ) -> Result<f64> {
-    let cpus = sys::allowed_cpus();
-    // A broker that is kept off a processor would count one less.
-    let by_default = u16::try_from(std::thread::available_parallelism()?.get() - 1)?.max(1);
+    let (cpus, turns) = (sys::allowed_cpus(), turns_for(workload));
     let start = |settings: &[String]| {
-        let shards = shards_of(settings).unwrap_or(by_default);
+        let shards = shards_of(settings).unwrap_or(default_shards);
         if usize::from(shards) < cpus.len() {
             sys::confine_thread(&cpus[1..])?;
         }
-        Trial::start(&spec(program, settings, shards), folder, workload, TURNS)
+        Trial::start(&spec(program, settings, shards), folder, workload, turns)
     };
     let compare = |mut trials: [Trial; 2]| {
         sys::confine_thread(&cpus[..cpus.len().min(1)])?;
         let mut ratios = Vec::new();
-        for turn in 0..=TURNS {
+        for turn in 0..=turns {
             let mut costs = [0.0; 2];
             for side in if turn % 2 == 0 { [0, 1] } else { [1, 0] } {
                 costs[side] = trials[side].turn()?.of_both();
@@ -72,6 +73,14 @@ pub fn cost_over_defaults(
         let trials = [with.join().map_err(ended)??, without.join().map_err(ended)??];
         scope.spawn(move || compare(trials)).join().map_err(ended)?
     })
+}
+
+/// Turns that count. Each writes a batch to every partition at least, so with many and large ones there are fewer.
+fn turns_for(workload: Workload) -> u32 {
+    let turn_bytes = u64::from(workload.partitions) * u64::from(workload.batch_bytes);
+    let turns = (u64::from(workload.written_mib.max(TURNS_MIB)) << 20) / turn_bytes.max(1);
+    // Each of the two goes first as often as the other.
+    u32::try_from(turns).map_or(TURNS_MAX, |turns| (turns / 2 * 2).clamp(2, TURNS_MAX))
 }
 
 /// The mean without the lowest and the highest quarter: a turn in which the machine stood still does not count.
@@ -169,7 +178,24 @@ const TOPIC: &str = "tune";
 const BATCHES_MAX: u32 = 470;
 /// What stands beside a record's value, about.
 const RECORD_HEAD_BYTES: u32 = 10;
-/// Turns of a broker and its twin that count.
-const TURNS: u32 = 12;
+/// The most turns of a broker and its twin that count.
+const TURNS_MAX: u32 = 12;
+/// What they may write together though less was asked for, MiB.
+const TURNS_MIB: u32 = 256;
 /// The bench gives it to the broker by itself.
 const SHARDS: &str = "millrace.shards=";
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn turns_are_fewer_where_each_has_to_write_much() {
+        let usual = Workload::parse("").expect("a workload");
+        let turns = |partitions, written_mib| {
+            turns_for(Workload { partitions, batch_bytes: 1 << 20, written_mib, ..usual })
+        };
+        assert_eq!([6, 50, 1_000].map(|partitions| turns(partitions, 8)), [12, 4, 2]);
+        assert_eq!(turns(50, 2_048), 12);
+    }
+}

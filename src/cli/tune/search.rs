@@ -12,6 +12,7 @@ use millrace_tuning::{
 use crate::cli::error::CliError;
 use crate::cli::output;
 use crate::config::decode::decode;
+use crate::server::shard_count;
 
 /// What a producer may gather for a partition, bytes: from Kafka's default on.
 const BATCHES: [u32; 4] = [16 << 10, 64 << 10, 256 << 10, 1 << 20];
@@ -52,7 +53,7 @@ pub(super) fn run(file: &Path, effort: Effort, folder: &Path) -> Result<(), CliE
     };
     let compare = |settings: &[String]| {
         tell(settings);
-        cost_over_defaults(&program, folder, settings, workload)
+        cost_over_defaults(&program, folder, settings, workload, shard_count(None, cpus()))
     };
     let found = search(&knobs(), compare).map_err(|error| failed(&error))?;
     let mut batches = Vec::new();
@@ -105,7 +106,7 @@ fn cpus() -> usize {
 
 /// What is tried. Settings that change what a broker promises are none of them.
 fn knobs() -> Vec<Knob> {
-    let by_default = (cpus() - 1).max(1);
+    let by_default = usize::from(shard_count(None, cpus()));
     let shards = [1, 2, 4, 8, 16].into_iter().filter(|it| *it <= cpus() && *it != by_default);
     let knob = |name, values: &[&str]| Knob {
         name,

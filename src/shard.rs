@@ -622,7 +622,8 @@ impl Shard {
     fn post(&mut self, turn: &mut Turn) {
         for (shard, letters) in (0..).zip(&mut self.outbox) {
             if !letters.is_empty() {
-                let mail = Mail(std::mem::take(letters));
+                // The next mail is about as long.
+                let mail = Mail(std::mem::replace(letters, Vec::with_capacity(letters.len())));
                 turn.ops.push(Op::Mail { to: ShardId(shard), mail });
             }
         }

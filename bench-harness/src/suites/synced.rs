@@ -9,6 +9,7 @@ use anyhow::{Result, ensure};
 use indicatif::ProgressBar;
 
 use super::latency::{LatencyResult, micros, result};
+use crate::canary;
 use crate::client::Client;
 use crate::load::{self, BatchShape, Outcome, Pace, ProducePlan, ProduceShape, RunOptions};
 use crate::report::Figures;
@@ -50,6 +51,7 @@ struct Sample {
 }
 
 const CONNECTIONS: usize = 16;
+const RECORD_BYTES: usize = 1000;
 /// The case that other latencies are held against.
 const ONE_PARTITION: usize = 1;
 
@@ -109,8 +111,9 @@ fn cases(options: SyncedOptions) -> [Case; 8] {
         Case { is_first: true, requests: requests.div_ceil(4), ..one },
         one,
         Case { partitions: many, is_first: true, requests: many as u64, ..one },
-        Case { partitions: many, ..one },
         Case { requests: requests * 3, ..closed },
+        // Behind that one, so that a half of the write-ahead log is full and its logs sync meanwhile.
+        Case { partitions: many, ..one },
         Case { records: 16, requests: requests.div_ceil(3), ..closed },
         Case {
             partitions: 16,
@@ -126,7 +129,8 @@ fn cases(options: SyncedOptions) -> [Case; 8] {
 fn measure(server: &Server, case: Case) -> Result<Sample> {
     let Case { partitions, requests, pace, .. } = case;
     let topic = format!("bench-synced-{partitions}");
-    let batch = BatchShape { batch_bytes: 0, record_bytes: 1000, records_max: case.records };
+    let batch =
+        BatchShape { batch_bytes: 0, record_bytes: RECORD_BYTES, records_max: case.records };
     let mut plan =
         ProducePlan::new(&ProduceShape { topic: topic.clone(), partitions, batch, acks: -1 })?;
     plan.spread(usize::try_from(partitions)?.div_ceil(CONNECTIONS));
@@ -136,6 +140,8 @@ fn measure(server: &Server, case: Case) -> Result<Sample> {
         Client::connect(server.addr())?.create_topic(&topic, partitions, &configs)?;
     }
     let created_ms = begun.elapsed().as_secs_f64() * 1000.0;
+    // Else one server would get pages that another has freed, and the next untouched ones, which cost more.
+    canary::warm_up(&server.place().dir, usize::try_from(requests)? * case.records * RECORD_BYTES)?;
     let before = syncs(server);
     let depth = if pace == Pace::Closed { 5 } else { 64 };
     let run = RunOptions { connections: CONNECTIONS, depth, requests, pace };

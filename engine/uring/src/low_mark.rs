@@ -58,7 +58,7 @@ fn is_reliable(release: &str) -> bool {
 
 /// Less comes in a packet or two, and is not worth the calls.
 const BYTES_MIN: usize = 32 << 10;
-/// So much is copied in some 30 µs, which a request is later for.
+/// So much is copied in some 60 µs, which a request is later for.
 const BYTES_MAX: usize = 256 << 10;
 
 #[cfg(test)]

@@ -284,6 +284,9 @@ impl Log {
     /// End of what counts as appended under the topic's contract.
     pub fn committed_offset(&self) -> Offset {
         match self.appender.contract {
+            Durability::PageCache if self.is_sync_demanded() => {
+                self.safe_offset().max(self.cover.demanded.start).max(self.log_start)
+            }
             Durability::PageCache => self.written,
             Durability::GroupCommit | Durability::EveryBatch => {
                 self.safe_offset().max(self.log_start)

@@ -22,6 +22,19 @@ pub(crate) const BACKGROUND_SYNC_BYTES: u64 = 256 << 20;
 pub(crate) const BACKGROUND_SYNC_MS: u64 = 60_000;
 
 impl Log {
+    /// The next record that is appended is committed only once it is synced, also under the page-cache contract.
+    /// Those behind it wait for that, too.
+    pub fn demand_sync(&mut self) {
+        let (safe, demanded) = (self.safe_offset(), &mut self.cover.demanded);
+        let start = if safe < demanded.end { demanded.start } else { self.log_end };
+        *demanded = start.min(self.log_end)..self.log_end.next();
+    }
+
+    /// Whether something is written that waits for such a sync.
+    pub(crate) fn is_sync_demanded(&self) -> bool {
+        self.cover.demanded.start < self.written && self.safe_offset() < self.cover.demanded.end
+    }
+
     /// Starts a round of syncs if the contract, `flush.*`, a roll or the bound on the tail asks.
     pub(crate) fn maybe_sync<M>(&mut self, now: Now, ops: &mut Vec<Op<M>>) {
         let is_clean = self.durable == self.written
@@ -177,7 +190,8 @@ impl Log {
         }
         let messages = u64::try_from(self.written.0 - self.durable.0).unwrap_or(0);
         let segment = self.active();
-        messages >= config.flush_messages
+        self.is_sync_demanded()
+            || messages >= config.flush_messages
             || segment.bytes - segment.synced_bytes >= BACKGROUND_SYNC_BYTES
             || self.sync_deadline().is_some_and(|deadline| now.mono >= deadline)
     }

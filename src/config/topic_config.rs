@@ -41,6 +41,16 @@ pub(crate) fn resolve(setup: &Setup, image: &Image, topic: &str) -> Resolved {
     }
 }
 
+/// Whether a topic's own configuration has its acknowledgements wait for a sync.
+pub(crate) fn is_any_topic_synced(setup: &Setup, image: &Image) -> bool {
+    const DECIDING: [&str; 3] = ["millrace.durability", "flush.messages", "flush.ms"];
+    image.topics().any(|topic| {
+        let own = image.topic_config(&topic.name);
+        own.is_some_and(|own| DECIDING.iter().any(|name| own.contains_key(*name)))
+            && resolve(setup, image, &topic.name).log.contract() != Durability::PageCache
+    })
+}
+
 fn log_config(producer_id_expiration_ms: u64, config: &TopicConfig) -> LogConfig {
     LogConfig {
         segment_bytes: u32::try_from(config.segment_bytes).unwrap_or(u32::MAX),

@@ -11,6 +11,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use millrace_engine::Durability;
 use millrace_io::slab::Key;
 use millrace_io::ticket::Ticket;
 use millrace_io::{Completion, Mono, Now, Op, Token, WallMs};
@@ -414,6 +415,7 @@ impl Shard {
         for effect in effects {
             match effect {
                 Effect::Append { transactional_id, key, value } => {
+                    self.maybe_demand_sync(id, &transactional_id);
                     let batch = transactions_topic::encode(turn.now, &key, value.as_deref());
                     let ask = Ask::Append { batch: Box::new(batch), acks: Acks::All };
                     let pending = TxnPending::Append { home, transactional_id };
@@ -442,6 +444,25 @@ impl Shard {
         let open: usize =
             self.transactions.hosted.values().map(|hosted| hosted.coordinator.counts().1).sum();
         self.counters.transactions_open.set(open as u64);
+    }
+
+    /// A transaction with a synced topic in it has its states synced. Else a power loss would keep its records and
+    /// take their commit, or leave an earlier commit to be repeated over them. A new producer has not said yet where
+    /// it writes, and its epoch must not be given out twice.
+    fn maybe_demand_sync(&mut self, id: PartitionId, transactional_id: &str) {
+        let Some(Hosted { coordinator, .. }) = self.transactions.hosted.get(&id) else { return };
+        let mut names = coordinator.topics_in_change(transactional_id).peekable();
+        let is_synced = if names.peek().is_some() {
+            let mut topics =
+                names.filter_map(|it| self.topics.by_name(&self.setup, &self.image, it));
+            topics.any(|topic| topic.log_config.contract() != Durability::PageCache)
+        } else {
+            coordinator.is_producer_in_change(transactional_id)
+                && topic_config::is_any_topic_synced(&self.setup, &self.image)
+        };
+        if is_synced && let Some(partition) = self.partitions.get_mut(id) {
+            partition.log.demand_sync();
+        }
     }
 
     fn epoch_of(&self, id: PartitionId) -> i32 {

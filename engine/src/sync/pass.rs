@@ -1,5 +1,7 @@
 //! A round of syncs, as far as it is, and what a write-ahead log spares it.
 
+use std::ops::Range;
+
 use millrace_io::{FileRef, Mono};
 
 use crate::Offset;
@@ -85,6 +87,8 @@ pub(crate) struct Cover {
     pub(crate) own_end: Offset,
     /// The log is to sync up to here, though no producer waits for it.
     pub(crate) asked_end: Offset,
+    /// What counts only once it is synced, whatever the contract.
+    pub(crate) demanded: Range<Offset>,
     /// Everything below is durable, there or in the log.
     pub(crate) safe: Offset,
 }

@@ -74,3 +74,15 @@ fn a_cut_waits_until_the_writes_are_synced_and_taken_back() {
     assert_eq!(rig.log.log_end_offset(), Offset(2));
     assert_eq!(ends(&rig).0, ends(&rig).1, "what was safe before the cut says nothing of this one");
 }
+
+#[test]
+fn a_demanded_sync_holds_that_record_back_and_none_before_it() {
+    let mut rig = Rig::new(small());
+    rig.append(&batch(1, 100, NOW)).unwrap();
+    rig.log.demand_sync();
+    assert_eq!(ends(&rig), (1, 0));
+    write(&mut rig, 100);
+    assert_eq!(ends(&rig), (2, 2));
+    write(&mut rig, 100);
+    assert_eq!(ends(&rig), (3, 2), "the next one is not synced");
+}

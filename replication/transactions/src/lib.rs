@@ -422,6 +422,22 @@ impl TxnCoordinator {
         self.set_check();
     }
 
+    /// The topics that the record of [`Effect::Append`] names, until it is answered.
+    pub fn topics_in_change(&self, id: &str) -> impl Iterator<Item = &str> {
+        let value = self.ids.get(id).and_then(|txn| txn.change.as_ref()?.value.as_ref());
+        let partitions = value.and_then(|value| value.transaction_partitions.as_ref());
+        partitions.into_iter().flatten().map(|it| it.topic.as_str())
+    }
+
+    /// Whether that record gives out a producer id or an epoch.
+    pub fn is_producer_in_change(&self, id: &str) -> bool {
+        let producer = |value: &TransactionLogValue| (value.producer_id, value.producer_epoch);
+        self.ids.get(id).is_some_and(|txn| {
+            let next = txn.change.as_ref().and_then(|change| change.value.as_ref());
+            next.is_some_and(|next| producer(next) != producer(&txn.value))
+        })
+    }
+
     /// The record of [`Effect::Append`] is in the log, or why it is not.
     pub fn on_appended(&mut self, now: Now, id: &str, result: Result<(), ErrorCode>) {
         self.now = now;

@@ -5,6 +5,7 @@ usage: synced.py [SITUATION...]
 A power loss is ext4's own: the filesystem is shut down without writing what it holds in memory.
 """
 
+import contextlib
 import fcntl
 import glob
 import os
@@ -25,8 +26,9 @@ SHUTDOWN, NO_FLUSH = 0x8004587D, 2
 class Disk:
     """A filesystem in a file."""
 
-    def __init__(self, it, size):
-        self.file, self.path = f"{it.folder}/disk", f"{it.folder}/mounted"
+    def __init__(self, it, size, within=None):
+        folder = within.path if within else it.folder
+        self.file, self.path = f"{folder}/disk", f"{folder}/mounted"
         os.mkdir(self.path)
         subprocess.run(["mkfs.ext4", "-q", "-m0", self.file, size], check=True, capture_output=True)
 
@@ -37,17 +39,28 @@ class Disk:
     def __exit__(self, *_):
         subprocess.run(["umount", "-l", self.path], check=True)
 
-    def lose_power(self, node):
+    @contextlib.contextmanager
+    def frozen(self):
+        """A disk within this one takes writes into the page cache meanwhile, and ends no sync."""
+        subprocess.run(["fsfreeze", "--freeze", self.path], check=True)
+        try:
+            yield
+        finally:
+            subprocess.run(["fsfreeze", "--unfreeze", self.path], check=True)
+
+    def lose_power(self, *nodes):
         folder = os.open(self.path, os.O_RDONLY)
         fcntl.ioctl(folder, SHUTDOWN, struct.pack("I", NO_FLUSH))
         os.close(folder)
-        node.kill()
+        for node in nodes:
+            node.kill()
         subprocess.run(["umount", self.path], check=True)
         self.__enter__()
 
 
 def begin(it, disk=None, partitions=1, **config):
-    node = it.node(**{"millrace.wal.bytes": WAL_BYTES, "log.retention.check.interval.ms": 100, "log.initial.task.delay.ms": 0})
+    node = it.node(**{"millrace.wal.bytes": WAL_BYTES, "log.retention.check.interval.ms": 100, "log.initial.task.delay.ms": 0,
+                      **it.settings})
     if disk:
         node.data = f"{disk.path}/data"
     it.start(node)
@@ -225,9 +238,180 @@ def it_is_smaller_at_the_next_start(it):
         it.holds(numbers(0, 20))
 
 
+def segments_have_just_been_made(it):
+    # https://github.com/apache/kafka/pull/10405
+    with Disk(it, "64M") as disk:
+        node = begin(it, disk, flush_messages=1, segment_bytes=1 << 20)
+        values = [b"%d" % number * 15_000 for number in range(10, 82)]
+        it.write(values, batch_num_messages=1)
+        it.checks.true("it has rolled", len(glob.glob(f"{node.data}/t-0/*.log")) > 1)
+        disk.lose_power(node)
+        it.start(node)
+        it.holds(values)
+
+
+def only_a_time_is_set(it):
+    # https://github.com/apache/kafka/pull/19479
+    with Disk(it, "64M") as disk:
+        node = begin(it, disk, flush_ms=100)
+        it.write([b"soon"])
+        time.sleep(3)
+        disk.lose_power(node)
+        it.start(node)
+        it.holds([b"soon"])
+
+
+def the_disk_stands_still(it):
+    # https://github.com/apache/kafka/pull/14242
+    with Disk(it, "128M") as outer, Disk(it, "64M", within=outer) as disk:
+        node = begin(it, disk)
+        fill(it, node)
+        it.holds(numbers(0, 20))
+        producer, errors = Producer(it.config(linger_ms=0)), []
+        with outer.frozen():
+            producer.produce("t", b"late", on_delivery=lambda error, _: errors.append(error))
+            producer.flush(1)
+            it.checks.equal("answers before the sync", errors, [])
+            it.checks.equal("who leads", it.partitions()[0].leader, node.id)
+            it.checks.equal("what readers see", [message.value() for message in it.messages()], numbers(0, 20))
+        producer.flush(30)
+        it.checks.equal("answers behind it", errors, [None])
+        it.holds(numbers(0, 20) + [b"late"])
+
+
+def the_power_goes_after_a_kill(it):
+    # https://github.com/apache/kafka/pull/8812
+    with Disk(it, "64M") as disk:
+        node = begin(it, disk)
+        fill(it, node)
+        node.kill()
+        it.start(node)
+        it.holds(numbers(0, 20))
+        disk.lose_power(node)
+        it.start(node)
+        it.holds(numbers(0, 20))
+
+
+def nobody_writes(it):
+    # https://github.com/twitter-archive/kestrel/pull/68
+    node = begin(it)
+    fill(it, node)
+    before = node.metric("driver_syncs_total")
+    time.sleep(3)
+    it.checks.equal("syncs of an idle broker", node.metric("driver_syncs_total"), before)
+
+
+def there_are_more_than_ten(it):
+    # https://github.com/sbtourist/Journal.IO/issues/15
+    it.settings["millrace.shards"] = 12
+    with Disk(it, "256M") as disk:
+        node = begin(it, disk, partitions=24)
+        fill(it, node, count=3, partitions=24)
+        it.checks.equal("write-ahead logs", len(glob.glob(f"{node.data}/*.wal")), 12)
+        disk.lose_power(node)
+        node.settings["millrace.shards"] = 1
+        it.start(node)
+        for partition in range(24):
+            it.holds(numbers(0, 3), partition=partition)
+
+
+def it_may_not_be_read(it):
+    # https://github.com/apache/bookkeeper/pull/3623
+    with Disk(it, "64M") as disk:
+        node = begin(it, disk)
+        fill(it, node)
+        disk.lose_power(node)
+        (path,) = glob.glob(f"{node.data}/*.wal")
+        os.chmod(path, 0)
+        node.wrapper = ["setpriv", "--bounding-set=-dac_override,-dac_read_search"]
+        node.launch()
+        it.wait("the start ends", lambda: not node.process.is_up())
+        it.checks.true(f"file and cause are named: {node.said()}", path in node.said() and "ermission" in node.said())
+        os.chmod(path, 0o644)
+        it.start(node)
+        it.holds(numbers(0, 20))
+
+
+def a_group_has_committed(it):
+    # https://github.com/nats-io/nats-server/issues/8036
+    it.settings["log.flush.interval.messages"] = 1
+    with Disk(it, "64M") as disk:
+        node = begin(it, disk, retention_ms=-1)
+        fill(it, node)
+        consumer = it.consumer()
+        for offset in range(1, 18):
+            it.wait("a commit", lambda: consumer.commit(offsets=[TopicPartition("t", 0, offset)], asynchronous=False))
+        disk.lose_power(node)
+        it.start(node)
+        it.wait("the last commit", lambda: consumer.committed([TopicPartition("t", 0)], 5)[0].offset == 17)
+        consumer.close()
+
+
+def transactions_have_ended(it):
+    # https://github.com/apache/pulsar/issues/20150
+    with Disk(it, "64M") as disk:
+        node = begin(it, disk, partitions=2)
+        producer = Producer(it.config(transactional_id="x"))
+        producer.init_transactions(30)
+        for value, end in [(b"first", producer.commit_transaction), (b"aborted", producer.abort_transaction),
+                           (b"last", producer.commit_transaction)]:
+            producer.begin_transaction()
+            for partition in range(2):
+                producer.produce("t", value, partition=partition)
+            producer.flush(30)
+            end(30)
+        disk.lose_power(node)
+        it.start(node)
+        for partition in range(2):
+            it.holds([b"first", b"last"], partition=partition, isolation_level="read_committed")
+
+
+def all_nodes_lose_their_power(it):
+    # https://github.com/nats-io/nats-server/issues/5876
+    with Disk(it, "512M") as disk:
+        nodes = [it.node(**{"millrace.wal.bytes": WAL_BYTES}) for _ in range(3)]
+        for node in nodes:
+            node.data = f"{disk.path}/{node.port}"
+            it.start(node, *([] if node is nodes[0] else nodes[:1]))
+        it.grow(3)
+        it.topic(nodes, flush_messages=1)
+        fill(it, nodes[0])
+        disk.lose_power(*nodes)
+        for node in nodes:
+            node.launch()
+        it.holds(numbers(0, 20))
+
+
+def a_follower_copies_an_unsynced_topic(it):
+    # https://github.com/cloudamqp/lavinmq/issues/2177
+    leader, follower = it.grow(2)
+    it.topic([leader, follower])
+    it.write([b"first"])
+    before = follower.metric("driver_syncs_total")
+    for value in numbers(0, 40):
+        it.write([value])
+    syncs = follower.metric("driver_syncs_total") - before
+    it.checks.true(f"{syncs} syncs for 40 records", syncs < 10)
+    it.checks.equal("write-ahead logs", glob.glob(f"{follower.data}/*.wal"), [])
+
+
+def it_is_smaller_than_a_record(it):
+    # https://github.com/rabbitmq/rabbitmq-server/issues/9727, at the other end of a size's range
+    it.settings["millrace.wal.bytes"] = 1
+    with Disk(it, "64M") as disk:
+        node = begin(it, disk)
+        it.write(numbers(0, 20), batch_num_messages=1)
+        disk.lose_power(node)
+        it.start(node)
+        it.holds(numbers(0, 20))
+
+
 SITUATIONS = [it_is_empty, garbage_follows_its_last_entry, a_byte_in_its_middle_is_wrong, somebody_has_deleted_it,
               the_disk_is_full_at_a_crash, its_topic_is_deleted, some_of_its_records_are_deleted,
               all_of_its_records_have_expired, the_contract_changes_at_work, syncs_are_shared_by_partitions,
-              it_is_smaller_at_the_next_start]
+              it_is_smaller_at_the_next_start, segments_have_just_been_made, only_a_time_is_set, the_disk_stands_still,
+              the_power_goes_after_a_kill, nobody_writes, there_are_more_than_ten, it_may_not_be_read, a_group_has_committed,
+              transactions_have_ended, all_nodes_lose_their_power, a_follower_copies_an_unsynced_topic,
+              it_is_smaller_than_a_record]
 
 run(lambda folder: play(SITUATIONS, folder))

@@ -43,6 +43,8 @@ pub struct Habits {
     heritage: Option<i16>,
     /// Of the ledger.
     is_compacted: bool,
+    /// Whether the coordinator's topic is told to be durable, as the others are.
+    are_states_synced: bool,
     replicas: i16,
     /// How often the broker is killed between a decision and its completion, per mille.
     pub kills: u32,
@@ -63,7 +65,8 @@ impl Habits {
         // Where offsets may expire or be lost, nothing could be said of this one.
         let keeps_offsets = groups.as_ref().is_none_or(groups::Habits::keeps_offsets);
         let partitions = groups.as_ref().map_or(1, groups::Habits::offsets_partitions);
-        rng.chance(500).then(|| Self::any(&mut rng, keeps_offsets.then_some(partitions)))
+        let any = rng.chance(500).then(|| Self::any(&mut rng, keeps_offsets.then_some(partitions)));
+        any.map(|any| Self { are_states_synced: seed.is_multiple_of(2), ..any })
     }
 
     fn any(rng: &mut Rng, offsets: Option<i32>) -> Self {
@@ -71,6 +74,7 @@ impl Habits {
             dialect: [Some(Dialect::V1), Some(Dialect::V2), None][rng.index(3)],
             heritage: [None, None, Some(32_761), Some(32_764), Some(32_765)][rng.index(5)],
             is_compacted: rng.chance(400),
+            are_states_synced: true,
             replicas: 1,
             kills: 0,
             timeout_ms: [500, 20_000, 60_000][rng.index(3)],

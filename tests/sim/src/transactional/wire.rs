@@ -82,8 +82,9 @@ pub(super) fn topics(habits: &Habits) -> CreateTopicsRequest {
     let compact = ("cleanup.policy", "compact");
     let busy = [compact, ("segment.ms", "150"), ("min.cleanable.dirty.ratio", "0")];
     let ledger = if habits.is_compacted { &busy[..] } else { &[] };
-    let mut topics =
-        vec![topic(STATES, STATE_PARTITIONS, &[compact]), topic(TOPIC, PARTITIONS, ledger)];
+    let mut states = topic(STATES, STATE_PARTITIONS, &[compact]);
+    states.configs.retain(|it| habits.are_states_synced || it.name != "millrace.durability");
+    let mut topics = vec![states, topic(TOPIC, PARTITIONS, ledger)];
     topics.extend(habits.offsets.map(|partitions| topic(OFFSETS, partitions, &[compact])));
     CreateTopicsRequest { topics, timeout_ms: 10_000, validate_only: false }
 }

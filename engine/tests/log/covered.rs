@@ -80,8 +80,13 @@ fn a_demanded_sync_holds_that_record_back_and_none_before_it() {
     let mut rig = Rig::new(small());
     rig.append(&batch(1, 100, NOW)).unwrap();
     rig.log.demand_sync();
+    rig.queue(&batch(1, 100, NOW)).1.unwrap();
+    rig.log.end_turn(rig.world.now(), &mut rig.ops);
+    while rig.log.written_offset() < Offset(2) {
+        rig.step(None);
+    }
     assert_eq!(ends(&rig), (1, 0));
-    write(&mut rig, 100);
+    rig.settle();
     assert_eq!(ends(&rig), (2, 2));
     write(&mut rig, 100);
     assert_eq!(ends(&rig), (3, 2), "the next one is not synced");

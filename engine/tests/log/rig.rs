@@ -24,7 +24,7 @@ pub(crate) struct Rig {
     pub(crate) log: Log,
     pub(crate) config: Arc<LogConfig>,
     pub(crate) events: Vec<LogEvent>,
-    ops: Vec<Op<()>>,
+    pub(crate) ops: Vec<Op<()>>,
     ticket: u64,
     last_read: Option<Bytes>,
     /// The last read was answered by [`Log::read_recent`] too.
@@ -88,7 +88,7 @@ impl Rig {
     }
 
     /// One turn of the driver.
-    fn step(&mut self, deadline: Option<Mono>) {
+    pub(crate) fn step(&mut self, deadline: Option<Mono>) {
         let mut completions: Vec<Completion<()>> = Vec::new();
         let now = self.world.turn(ShardId(0), &mut self.ops, deadline, &mut completions);
         for completion in completions {

@@ -75,6 +75,24 @@ def fill(it, node, count=20, **more):
     it.checks.true("the write-ahead log has them", node.metric("wal_writes_total") > 0)
 
 
+def transact(it):
+    """Two commits around an abort, in two partitions."""
+    producer = Producer(it.config(transactional_id="x"))
+    producer.init_transactions(30)
+    for value, end in [(b"first", producer.commit_transaction), (b"aborted", producer.abort_transaction),
+                       (b"last", producer.commit_transaction)]:
+        producer.begin_transaction()
+        for partition in range(2):
+            producer.produce("t", value, partition=partition)
+        producer.flush(30)
+        end(30)
+
+
+def holds_committed(it):
+    for partition in range(2):
+        it.holds([b"first", b"last"], partition=partition, isolation_level="read_committed")
+
+
 def spoil(node, change):
     """Changes the bytes of the write-ahead log."""
     (path,) = glob.glob(f"{node.data}/*.wal")
@@ -351,19 +369,21 @@ def transactions_have_ended(it):
     # https://github.com/apache/pulsar/issues/20150
     with Disk(it, "64M") as disk:
         node = begin(it, disk, partitions=2)
-        producer = Producer(it.config(transactional_id="x"))
-        producer.init_transactions(30)
-        for value, end in [(b"first", producer.commit_transaction), (b"aborted", producer.abort_transaction),
-                           (b"last", producer.commit_transaction)]:
-            producer.begin_transaction()
-            for partition in range(2):
-                producer.produce("t", value, partition=partition)
-            producer.flush(30)
-            end(30)
+        transact(it)
         disk.lose_power(node)
         it.start(node)
-        for partition in range(2):
-            it.holds([b"first", b"last"], partition=partition, isolation_level="read_committed")
+        holds_committed(it)
+
+
+def nodes_are_killed_behind_them(it):
+    # The same report, of a cluster.
+    nodes = it.grow(3)
+    it.topic(nodes, nodes[::-1], flush_messages=1)
+    transact(it)
+    for node in nodes:
+        node.kill()
+        it.start(node)
+    holds_committed(it)
 
 
 def all_nodes_lose_their_power(it):
@@ -411,7 +431,7 @@ SITUATIONS = [it_is_empty, garbage_follows_its_last_entry, a_byte_in_its_middle_
               all_of_its_records_have_expired, the_contract_changes_at_work, syncs_are_shared_by_partitions,
               it_is_smaller_at_the_next_start, segments_have_just_been_made, only_a_time_is_set, the_disk_stands_still,
               the_power_goes_after_a_kill, nobody_writes, there_are_more_than_ten, it_may_not_be_read, a_group_has_committed,
-              transactions_have_ended, all_nodes_lose_their_power, a_follower_copies_an_unsynced_topic,
-              it_is_smaller_than_a_record]
+              transactions_have_ended, nodes_are_killed_behind_them, all_nodes_lose_their_power,
+              a_follower_copies_an_unsynced_topic, it_is_smaller_than_a_record]
 
 run(lambda folder: play(SITUATIONS, folder))

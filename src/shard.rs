@@ -622,8 +622,7 @@ impl Shard {
     fn post(&mut self, turn: &mut Turn) {
         for (shard, letters) in (0..).zip(&mut self.outbox) {
             if !letters.is_empty() {
-                // The next mail is about as long.
-                let mail = Mail(std::mem::replace(letters, Vec::with_capacity(letters.len())));
+                let mail = Mail(std::mem::take(letters));
                 turn.ops.push(Op::Mail { to: ShardId(shard), mail });
             }
         }

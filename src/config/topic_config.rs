@@ -41,14 +41,10 @@ pub(crate) fn resolve(setup: &Setup, image: &Image, topic: &str) -> Resolved {
     }
 }
 
-/// Whether a topic's own configuration has its acknowledgements wait for a sync.
-pub(crate) fn is_any_topic_synced(setup: &Setup, image: &Image) -> bool {
+/// Whether a topic's own configuration has a say in its contract.
+pub(crate) fn sets_contract(image: &Image, topic: &str) -> bool {
     const DECIDING: [&str; 3] = ["millrace.durability", "flush.messages", "flush.ms"];
-    image.topics().any(|topic| {
-        let own = image.topic_config(&topic.name);
-        own.is_some_and(|own| DECIDING.iter().any(|name| own.contains_key(*name)))
-            && resolve(setup, image, &topic.name).log.contract() != Durability::PageCache
-    })
+    image.topic_config(topic).is_some_and(|own| DECIDING.iter().any(|name| own.contains_key(*name)))
 }
 
 fn log_config(producer_id_expiration_ms: u64, config: &TopicConfig) -> LogConfig {

@@ -451,16 +451,19 @@ impl Shard {
     /// it writes, and its epoch must not be given out twice.
     fn maybe_demand_sync(&mut self, id: PartitionId, transactional_id: &str) {
         let Some(Hosted { coordinator, .. }) = self.transactions.hosted.get(&id) else { return };
-        let mut names = coordinator.topics_in_change(transactional_id).peekable();
-        let is_synced = if names.peek().is_some() {
-            let mut topics =
-                names.filter_map(|it| self.topics.by_name(&self.setup, &self.image, it));
-            topics.any(|topic| topic.log_config.contract() != Durability::PageCache)
-        } else {
-            coordinator.is_producer_in_change(transactional_id)
-                && topic_config::is_any_topic_synced(&self.setup, &self.image)
+        let is_synced = |name: &str| {
+            let topic = self.topics.by_name(&self.setup, &self.image, name);
+            topic.is_some_and(|topic| topic.log_config.contract() != Durability::PageCache)
         };
-        if is_synced && let Some(partition) = self.partitions.get_mut(id) {
+        let mut named = coordinator.topics_in_change(transactional_id).peekable();
+        let is_wanted = if named.peek().is_some() {
+            named.any(is_synced)
+        } else {
+            let all = self.image.topics().map(|topic| &*topic.name);
+            coordinator.is_producer_in_change(transactional_id)
+                && all.filter(|name| topic_config::sets_contract(&self.image, name)).any(is_synced)
+        };
+        if is_wanted && let Some(partition) = self.partitions.get_mut(id) {
             partition.log.demand_sync();
         }
     }

@@ -698,6 +698,7 @@ impl Controller {
             | LogEvent::Compaction(_)
             | LogEvent::SpaceGone
             | LogEvent::Wrote { .. }
+            | LogEvent::Held { .. }
             | LogEvent::Void
             | LogEvent::Exhausted { .. }
             | LogEvent::Corrupt { .. }

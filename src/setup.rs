@@ -32,6 +32,8 @@ pub struct LogDir {
     /// A filesystem of its own is mounted there: were it empty, it would be a new disk and not the
     /// mount point of one that is missing.
     pub is_mount: bool,
+    /// A write into blocks that were reserved finds room there, however full the disk is.
+    pub keeps_reservations: bool,
     /// Why it cannot be used, if that is known.
     pub failure: Option<String>,
     /// Device and inode that its path led to at the start.
@@ -43,7 +45,15 @@ impl LogDir {
     pub fn at(path: impl Into<PathBuf>, cache_id: u128) -> Self {
         let path = path.into();
         let name = path.display().to_string();
-        Self { name, path, cache_id, is_mount: false, failure: None, identity: None }
+        Self {
+            name,
+            path,
+            cache_id,
+            is_mount: false,
+            keeps_reservations: true,
+            failure: None,
+            identity: None,
+        }
     }
 }
 
@@ -148,7 +158,7 @@ pub struct Setup {
     pub metadata_snapshot_bytes: u64,
     /// Bytes by which the log of a group coordinator grows at least before a snapshot is taken.
     pub group_snapshot_bytes: u64,
-    /// `millrace.wal.bytes`; 0 for no write-ahead logs.
+    /// `millrace.wal.bytes`: the largest write-ahead log; 0 for none.
     pub wal_bytes: u64,
     /// Logs of clients' topics that a shard opens before it serves, after a clean stop.
     pub logs_awaited: usize,

@@ -4,7 +4,8 @@
 //! Producers, one per partition, keep several batches in flight and remember what was answered.
 //! The broker is killed at a random moment and started again on the same folder; the producers
 //! reconnect and send again what was not answered, as real ones do. Every record carries its
-//! number, so reading the partition back must give 0, 1, 2, … without gap or repeat.
+//! number, so reading the partition back must give 0, 1, 2, … without gap or repeat. Every other kill
+//! comes while acknowledged batches are in the write-ahead log alone.
 //!
 //! Rounds per driver: a few here; `MILLRACE_KILLS=200 cargo test --release --test kill9` for more.
 
@@ -20,14 +21,14 @@ mod support;
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
 use millrace_engine::{BatchIter, ProducerId, ProducerStamp, RecordIter};
 use millrace_net::messages::produce::ProduceRequest;
-use support::{Broker, Connection, batch, produce_request, wanted};
+use support::{Broker, Connection, batch, produce_request, wait_until, wanted};
 
 /// The topics, named as their contracts.
 const TOPICS: [&str; 2] = ["page-cache", "group-commit"];
@@ -124,7 +125,8 @@ fn run(backend: &str) {
     let mut checked = vec![0; TOPICS.len() * usize::try_from(PARTITIONS).expect("a few")];
     let mut random = millrace_replication::random::Random::new(0x6b69_6c6c);
     for round in 0..=kills() {
-        let broker = Broker::start(dir.path(), &["--io-backend", backend, "--set", WAL_BYTES]);
+        let arguments = ["--io-backend", backend, "--set", WAL_BYTES, "--admin", "127.0.0.1:0"];
+        let broker = Broker::start(dir.path(), &arguments);
         if round == 0 {
             producers = set_up(broker.address);
         }
@@ -146,7 +148,7 @@ fn run(backend: &str) {
         }
         let stop = Arc::new(AtomicBool::new(false));
         let address = broker.address;
-        let shared = Mutex::new(Some(broker));
+        let waits_for_held = round % 2 == 1 && millrace_uring::keeps_reservations(dir.path());
         std::thread::scope(|scope| {
             for producer in &mut producers {
                 let stop = Arc::clone(&stop);
@@ -154,10 +156,11 @@ fn run(backend: &str) {
             }
             let ms = 20 + random.u64() % 180;
             scope.spawn(move || {
+                wait_until("segments follow the write-ahead log", || {
+                    !waits_for_held || broker.metric("millrace_wal_writes_held_total") > 0
+                });
                 std::thread::sleep(Duration::from_millis(ms));
-                if let Some(broker) = shared.lock().expect("not poisoned").take() {
-                    broker.kill();
-                }
+                broker.kill();
             });
         });
     }

@@ -99,7 +99,7 @@ fn what_logs_have_lost_comes_back_whatever_shards_settings_and_path_the_next_sta
             assert_eq!(&read(&mut connection, partition), log, "{backend}, {partition}");
             produce(&mut connection, partition, "more");
         }
-        wait_for_line(&broker, "2 batches that their logs had lost are restored");
+        wait_for_line(&broker, "2 batches that their logs did not have are restored");
         assert!(wals(&moved).is_empty());
     }
 }

@@ -162,6 +162,9 @@ struct ProduceArgs {
     /// Requests in flight on each.
     #[arg(long, default_value_t = 5)]
     depth: usize,
+    /// Each connection goes through the partitions in turn, and begins so many behind the one before it.
+    #[arg(long, default_value_t = 1)]
+    spread: usize,
     /// Requests in all.
     #[arg(long, default_value_t = 16_384)]
     requests: u64,
@@ -773,6 +776,7 @@ fn produce(args: &ProduceArgs) -> Result<()> {
         BatchShape { batch_bytes: args.batch_bytes, record_bytes: args.record_bytes, records_max };
     let (topic, partitions, acks) = (args.topic.clone(), args.partitions, args.acks);
     let mut plan = ProducePlan::new(&ProduceShape { topic, partitions, batch, acks })?;
+    plan.spread(args.spread);
     let pace = args.rate.map_or(Pace::Closed, Pace::Open);
     let (connections, depth, requests) = (args.connections, args.depth, args.requests);
     let before = args.pid.map(meter::read).transpose()?;

@@ -132,12 +132,17 @@ impl Log {
     pub(crate) fn maybe_write<M>(&mut self, now: Now, ops: &mut Vec<Op<M>>) {
         let waits_for_sync =
             self.appender.contract == Durability::EveryBatch && self.durable < self.written;
-        if !self.appender.in_flight.is_empty() || waits_for_sync {
+        let is_following = self.cover.held.following.is_some();
+        if !self.appender.in_flight.is_empty() || is_following || waits_for_sync {
             return;
         }
         let Some(front) = self.appender.queue.front() else {
             return;
         };
+        if self.may_hold(now) {
+            return self.hold(now, ops);
+        }
+        assert!(self.cover.held.is_empty(), "what is held goes into the file first");
         let rolls = front.rolls;
         if !self.aborted.is_stored() && !self.store_next_aborted(ops) {
             return;
@@ -223,6 +228,16 @@ impl Log {
             return;
         }
         let position = self.active().bytes;
+        self.take_in_flight(now);
+        self.cover_write(now, position, &mut chunks);
+        chunks.clear();
+        self.appender.pieces = chunks;
+        self.after_write(now, ops);
+        self.note_busy(now);
+    }
+
+    /// The batches in flight are written.
+    pub(crate) fn take_in_flight(&mut self, now: Now) {
         let interval = self.spec.config.index_interval_bytes;
         let headers = std::mem::take(&mut self.appender.in_flight);
         for (header, _) in &headers {
@@ -234,10 +249,6 @@ impl Log {
         }
         self.appender.in_flight = headers;
         self.appender.in_flight.clear();
-        self.cover_write(now, position, &mut chunks);
-        chunks.clear();
-        self.appender.pieces = chunks;
-        self.after_write(ops);
     }
 
     /// Tells everybody whose batch is committed now. `before`: where the committed offset was.

@@ -40,6 +40,7 @@ impl Log {
         let is_due = matches!(self.phase, Phase::Closing)
             && !self.janitor.is_flushed
             && self.compaction.is_none()
+            && self.cover.held.is_empty()
             && self.wires.count() == 0
             && (self.appender.is_idle() || self.appender.storage != Storage::Healthy);
         if !is_due {

@@ -55,6 +55,11 @@ pub enum LogEvent {
         /// The offset behind it.
         end: Offset,
     },
+    /// For a write-ahead log: the batches in flight of [`Log::held`], which no file has.
+    Held {
+        /// The offset behind them.
+        end: Offset,
+    },
     /// For a write-ahead log: no start may repeat what the log has written so far.
     Void,
     /// [`Log::committed_offset`] moved.

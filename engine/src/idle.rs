@@ -29,7 +29,7 @@ impl Log {
     pub(crate) fn become_idle<M>(&mut self, now: Now, ops: &mut Vec<Op<M>>) {
         // Not everything goes in one step: a sync or a flush must end first, then it comes here again.
         self.last_activity = now.mono;
-        if !self.appender.is_idle() || self.reader.is_busy() {
+        if !self.appender.is_idle() || self.reader.is_busy() || !self.cover.held.is_empty() {
             return;
         }
         let is_unsynced =
@@ -59,6 +59,7 @@ impl Log {
             }
         }
         self.appender.shrink();
+        self.cover.held.bytes = Vec::new();
         self.reader.shrink();
         self.aborted.shrink();
         self.events.shrink_to_fit();

@@ -89,7 +89,7 @@ pub struct Log {
     pub(crate) high_watermark: Offset,
     /// Assigned.
     pub(crate) log_end: Offset,
-    /// In the page cache.
+    /// In the page cache: of the segments, or of a write-ahead log (`wal/held.rs`).
     pub(crate) written: Offset,
     /// On the device, as far as it tells the truth.
     pub(crate) durable: Offset,
@@ -232,7 +232,7 @@ impl Log {
         self.appender.on_config(&config);
         self.spec.config = config;
         if !self.wants_wal() {
-            self.ask_to_sync(self.written);
+            self.ask_to_sync(self.log_end);
         }
     }
 
@@ -357,6 +357,7 @@ impl Log {
         indexes
             + self.segments.capacity() * size_of::<Segment>()
             + self.appender.memory_bytes()
+            + self.cover.held.bytes.capacity()
             + self.reader.memory_bytes()
             + self.spec.dir.capacity()
     }

@@ -62,7 +62,7 @@ impl Log {
         }
         let index = self.segments.len().checked_sub(1)?;
         let segment = &self.segments[index];
-        if request.offset < segment.base_offset {
+        if request.offset < segment.base_offset || self.cover.held.written_bytes > 0 {
             return None;
         }
         let file = segment.file.get()?;
@@ -85,6 +85,7 @@ impl Log {
             None => ReadOutcome::Empty,
         };
         self.last_activity = now.mono;
+        self.note_read();
         self.ticks = self.ticks.wrapping_add(1);
         self.segments[index].last_use = self.ticks;
         Some(outcome)
@@ -196,7 +197,7 @@ impl Log {
         self.walk_on(job, walk, ops)
     }
 
-    /// The segment's file; asks for it if it is not open.
+    /// The segment's file, once it is open and has all that is written; else that is seen to.
     fn file_of<M>(&mut self, index: usize, ops: &mut Vec<Op<M>>) -> Option<FileRef> {
         self.ticks = self.ticks.wrapping_add(1);
         let ticks = self.ticks;
@@ -206,7 +207,7 @@ impl Log {
         if file.is_none() {
             self.open_segment(index, ops);
         }
-        file
+        file.filter(|_| self.is_readable(index, ops))
     }
 
     /// Reads the next headers of a walk.

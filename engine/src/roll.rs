@@ -30,8 +30,11 @@ pub const INDEX_FLUSH_BYTES: usize = 4096;
 pub const RESERVE_BYTES_MIN: u64 = 1 << 20;
 /// See [`RESERVE_BYTES_MIN`].
 pub const RESERVE_BYTES_MAX: u64 = 64 << 20;
-/// A segment with fewer bytes reserves nothing.
+/// A segment with fewer bytes reserves nothing; or this much, if its writes could then be held.
 pub const RESERVE_FROM_BYTES: u64 = 256 << 10;
+/// Where acknowledgements wait for syncs, a flush of the indexes also starts once the segment has grown by so many
+/// bytes and so many ms have passed since the last. A start after a crash reads on from the last entry on disk.
+const INDEX_LAG_MAX: (u64, u64) = (512 << 10, 5_000);
 
 impl Log {
     /// Whether a batch has to start a new segment. Kafka's `LogSegment.shouldRoll`.
@@ -193,8 +196,8 @@ impl Log {
     }
 
     /// What a write leaves to do: reserve more, write back early, flush a full index tail.
-    pub(crate) fn after_write<M>(&mut self, ops: &mut Vec<Op<M>>) {
-        self.maybe_reserve(ops);
+    pub(crate) fn after_write<M>(&mut self, now: Now, ops: &mut Vec<Op<M>>) {
+        self.maybe_reserve(now, ops);
         self.maybe_write_back(ops);
         // A first epoch is found again in the batches above the recovery point, so its file can wait for the
         // log's own first sync: two syncs for each of many new logs would hold up the write-ahead log.
@@ -204,22 +207,31 @@ impl Log {
         let active = self.active();
         let base = active.base_offset;
         let is_due = |bytes: usize| bytes >= INDEX_FLUSH_BYTES;
-        if is_due(active.offsets.unflushed_bytes()) || is_due(active.times.unflushed_bytes()) {
+        let (lag_bytes, lag_ms) = INDEX_LAG_MAX;
+        let (flushed_bytes, flushed_at) = self.appender.index_flushed;
+        let lags = self.appender.contract != Durability::PageCache
+            && active.bytes >= flushed_bytes + lag_bytes
+            && now.mono >= flushed_at.plus_ms(lag_ms);
+        if lags || is_due(active.offsets.unflushed_bytes().max(active.times.unflushed_bytes())) {
+            self.appender.index_flushed = (active.bytes, now.mono);
             self.flush_indexes(base, ops);
         }
     }
 
-    fn maybe_reserve<M>(&mut self, ops: &mut Vec<Op<M>>) {
+    fn maybe_reserve<M>(&mut self, now: Now, ops: &mut Vec<Op<M>>) {
         let limit = u64::from(self.spec.config.segment_bytes);
         let always = self.spec.config.reserve_bytes;
         let is_on = self.spec.config.preallocate || always > 0;
         let is_running = self.is_running();
+        let wants_to_hold = self.wants_to_hold(now);
         let active = self.active_mut();
+        let is_small = active.bytes < RESERVE_FROM_BYTES;
         let window = match always {
+            0 if is_small => RESERVE_FROM_BYTES,
             0 => active.bytes.clamp(RESERVE_BYTES_MIN, RESERVE_BYTES_MAX),
             bytes => bytes,
         };
-        let is_due = (active.bytes >= RESERVE_FROM_BYTES || always > 0)
+        let is_due = (!is_small || wants_to_hold || always > 0)
             && active.reserved_bytes < limit
             && active.reserved_bytes < active.bytes + window / 2;
         if !is_on || active.is_reserving || !is_due || !is_running {
@@ -245,7 +257,7 @@ impl Log {
         &mut self,
         base: Offset,
         end: u64,
-        _result: Result<(), IoError>,
+        result: Result<(), IoError>,
         ops: &mut Vec<Op<M>>,
     ) {
         let is_active = self.segments.last().is_some_and(|active| active.base_offset == base);
@@ -255,6 +267,9 @@ impl Log {
         };
         segment.is_reserving = false;
         segment.reserved_bytes = segment.reserved_bytes.max(end);
+        if result.is_err() {
+            segment.reserved_from = segment.reserved_bytes;
+        }
         // The active one of a log that closes is trimmed when nothing is written to it any more.
         if !is_active || !is_healthy {
             self.maybe_trim(base, ops);

@@ -111,6 +111,8 @@ pub(crate) struct Segment {
     pub(crate) is_cut: bool,
     /// End of the reserved blocks, bytes from the start; 0 if none were reserved.
     pub(crate) reserved_bytes: u64,
+    /// End of the last reservation that failed: only from here on the blocks are certainly there.
+    pub(crate) reserved_from: u64,
     /// A reservation is under way.
     pub(crate) is_reserving: bool,
     /// Reserved blocks are being freed, by cutting the file at its end: nothing may be written there
@@ -156,6 +158,7 @@ impl Segment {
             synced_bytes: 0,
             is_cut: false,
             reserved_bytes: 0,
+            reserved_from: 0,
             is_reserving: false,
             is_trimming: false,
             max_timestamp: Some(MaxTimestamp::NONE),

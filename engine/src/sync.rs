@@ -56,7 +56,8 @@ impl Log {
             return;
         }
         self.sync.retry_at = None;
-        if self.opens_for_sync(ops) || !self.is_marked_for_sync(ops) {
+        let waits_for_held = self.cover.held.written_bytes > 0;
+        if waits_for_held || self.opens_for_sync(ops) || !self.is_marked_for_sync(ops) {
             return;
         }
         self.sync.is_settling =
@@ -180,7 +181,7 @@ impl Log {
         !waiting.is_empty()
     }
 
-    fn is_sync_due(&self, now: Now) -> bool {
+    pub(crate) fn is_sync_due(&self, now: Now) -> bool {
         let config = &self.spec.config;
         if self.sync.is_wanted || self.durable < self.cover.asked_end {
             return true;
@@ -199,7 +200,7 @@ impl Log {
     /// When what is written has to be synced at the latest.
     pub(crate) fn sync_deadline(&self) -> Option<Mono> {
         let ms = self.spec.config.flush_ms.min(BACKGROUND_SYNC_MS);
-        if self.sync.is_running() {
+        if self.sync.is_running() || self.cover.held.written_bytes > 0 {
             return None;
         }
         let due = self.sync.dirty_since.map(|since| since.plus_ms(ms));

@@ -67,6 +67,7 @@ impl Log {
                 self.on_space_step(now, &pending, outcome.done(), ops);
             }
             Pending::Written => self.on_written(now, outcome, ops),
+            Pending::Followed => self.on_followed(now, outcome, ops),
             Pending::Synced { base, bytes } => self.on_synced(base, bytes, outcome.done()),
             Pending::FolderSynced => self.on_folder_synced(now, outcome.done()),
             Pending::SyncMarked => self.on_sync_marked(now, outcome.done(), ops),
@@ -131,7 +132,8 @@ impl Log {
         let idle = self.is_holding().then(|| self.last_activity.plus_ms(IDLE_MS));
         let swap = self.compaction.as_ref().and_then(|run| run.retry_at);
         let sync = self.sync.retry_at.filter(|_| !self.sync.is_running());
-        let deadlines = [space, idle, swap, sync, self.sync_deadline(), self.janitor.deadline()];
+        let write = self.follow_deadline().or_else(|| self.sync_deadline());
+        let deadlines = [space, idle, swap, sync, write, self.janitor.deadline()];
         deadlines.into_iter().flatten().min()
     }
 
@@ -157,7 +159,9 @@ impl Log {
             return;
         }
         if self.cutting.is_some() {
-            if self.stands_alone() {
+            let stands_alone = self.stands_alone();
+            self.maybe_follow(now, ops);
+            if stands_alone {
                 self.maybe_cut(ops);
             } else {
                 self.maybe_sync(now, ops);
@@ -166,6 +170,7 @@ impl Log {
         }
         if self.appender.storage == Storage::Healthy {
             self.prepare_next(ops);
+            self.maybe_follow(now, ops);
             self.maybe_write(now, ops);
         } else {
             self.pursue_space(now, ops);

@@ -17,11 +17,12 @@
 //! | `Open` | an error, or [`Wal::close`] | `Ending` |
 //! | `Ending` | its logs are synced, and the file is durably removed | `Gone`; after an error `Left` |
 //!
-//! Not here: a log's side of it (`wal/cover.rs`), the start after a crash (`wal/replay.rs`), and why no
-//! record is lost (FORMAT.md).
+//! Not here: a log's side of it (`wal/cover.rs`, `wal/held.rs`), the start after a crash (`wal/replay.rs`), and
+//! why no record is lost (FORMAT.md).
 
 mod cover;
 pub mod format;
+mod held;
 pub mod replay;
 
 use std::collections::BTreeMap;
@@ -31,7 +32,10 @@ use bytes::Bytes;
 use millrace_io::{Completion, FileRef, IoError, Op, OpenMode, Token};
 
 use crate::Offset;
-use crate::wal::format::{ENTRY_FRONT_BYTES, GROUP_FRONT_BYTES, Group, Head, LogId, Write};
+use crate::wal::format::{
+    ENTRY_FRONT_BYTES, GROUP_FRONT_BYTES, Group, Head, LogId, Place, bytes_of,
+};
+pub use crate::wal::held::HeldBatches;
 use crate::wires::Outcome;
 
 /// Where a write-ahead log is made, and how.
@@ -147,6 +151,11 @@ impl Wal {
         self.spec.dir.join(format!("{NAME_PREFIX}{:016x}{NAME_SUFFIX}", self.spec.unique))
     }
 
+    /// Its room for entries, bytes.
+    pub const fn bytes(&self) -> u64 {
+        self.spec.bytes
+    }
+
     /// Whether it does not take writes yet.
     pub fn is_making(&self) -> bool {
         self.phase == Phase::Making
@@ -163,14 +172,15 @@ impl Wal {
     }
 
     /// Takes a copy of a write that ends at `end`; `Safe` or `Refused` follows.
-    pub fn append(&mut self, log: LogId, write: &Write, end: Offset) {
+    pub fn append(&mut self, log: LogId, place: Place, chunks: &[impl AsRef<[u8]>], end: Offset) {
+        let bytes = bytes_of(chunks);
         let is_open = self.phase == Phase::Open;
         let is_other_free = self.generation == self.head.oldest;
-        if is_open && is_other_free && self.used_bytes > 0 && !self.has_room_for(write) {
+        if is_open && is_other_free && self.used_bytes > 0 && !self.has_room_for(bytes) {
             self.switch_halves();
         }
-        if is_open && self.has_room_for(write) {
-            self.gathered.push(log, write);
+        if is_open && self.has_room_for(bytes) {
+            self.gathered.push(log, place, chunks);
             self.current.insert(log, end);
             self.waiting.push((log, WalAnswer::Safe(end)));
         } else {
@@ -180,10 +190,10 @@ impl Wal {
     }
 
     /// Room is kept for a void of each log that has writes here: those cannot be refused.
-    fn has_room_for(&self, write: &Write) -> bool {
+    fn has_room_for(&self, bytes: u64) -> bool {
         let entries = self.current.len() + self.previous.len() + 2;
         let kept = (entries * (GROUP_FRONT_BYTES + ENTRY_FRONT_BYTES)) as u64;
-        self.used_bytes + self.gathered.bytes() + write.bytes() + kept <= self.head.half_bytes
+        self.used_bytes + self.gathered.bytes() + bytes + kept <= self.head.half_bytes
     }
 
     fn switch_halves(&mut self) {
@@ -401,7 +411,7 @@ mod tests {
     use millrace_io::{Op, Token};
     use millrace_wire::Uuid;
 
-    use super::{LogId, Offset, Phase, Wal, WalAnswer, WalSpec, Write};
+    use super::{LogId, Offset, Phase, Place, Wal, WalAnswer, WalSpec};
 
     fn log(index: i32) -> LogId {
         LogId { topic: Uuid(7), index }
@@ -421,8 +431,7 @@ mod tests {
     #[test]
     fn a_half_that_refuses_early_has_the_other_freed() {
         let mut wal = half_full();
-        let write = Write { segment: Offset(0), position: 0, chunks: vec!["batch".into()] };
-        wal.append(log(0), &write, Offset(2));
+        wal.append(log(0), Place { segment: Offset(0), position: 0 }, &["batch"], Offset(2));
         assert_eq!(wal.answers, [(log(0), WalAnswer::Refused(Offset(2)))]);
         wal.urge(|_, _| true);
         assert!(wal.behind.is_empty(), "{} are left", wal.behind.len());

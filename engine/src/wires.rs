@@ -32,6 +32,8 @@ pub(crate) enum Pending {
         base: Offset,
     },
     Written,
+    /// What was held is in the segment.
+    Followed,
     Cut,
     CutSynced,
     Probed,

@@ -18,6 +18,8 @@ mod compaction;
 mod covered;
 #[path = "log/exhausted.rs"]
 mod exhausted;
+#[path = "log/held.rs"]
+mod held;
 #[path = "log/legacy.rs"]
 mod legacy;
 #[path = "log/life.rs"]

@@ -11,7 +11,9 @@ use std::time::Duration;
 
 use millrace_engine::partition_metadata::META_PROPERTIES_FILE;
 use millrace_tuning::{PROBE_FILE, Probe};
-use millrace_uring::{FolderLock, LOCK_FILE, lock_folder, probe_append, set_append_way};
+use millrace_uring::{
+    FolderLock, LOCK_FILE, keeps_reservations, lock_folder, probe_append, set_append_way,
+};
 
 use super::{LogLine, Machine};
 use crate::config::Loaded;
@@ -64,6 +66,7 @@ impl Folders {
             let locked = identity.and_then(|_| lock_folder(&dir.path, LOCK_PATIENCE));
             match locked {
                 Ok(Some(lock)) => {
+                    dir.keeps_reservations = keeps_reservations(&dir.path);
                     dir.cache_id = settle(&dir.path, &lock, machine, log);
                     locks.push(lock);
                 }

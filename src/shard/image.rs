@@ -243,7 +243,7 @@ impl Shard {
             }
         });
         if is_new {
-            self.prepare_for_syncs(turn, id);
+            self.prepare_for_syncs(id);
         }
         if self.is_shared(id) {
             // Its coordinator comes to be if it is led here.

@@ -244,7 +244,7 @@ impl Shard {
         let owner = LOG_OWNER_BASE + self.partitions.slab.next_slot();
         let mut log = make(owner, turn);
         if self.setup.wal_bytes > 0 {
-            log.offer_wal();
+            log.offer_wal(self.setup.dir(log_dir).keeps_reservations);
         }
         let partition = Partition {
             id,

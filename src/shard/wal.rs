@@ -3,7 +3,7 @@
 //!
 //! Not here: how one works (`engine/src/wal.rs`), what a start does with one (`life/replay.rs`).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use millrace_engine::Offset;
 use millrace_engine::crc::crc32c;
@@ -19,6 +19,10 @@ use crate::watched::counters::Stage;
 const RETRY_MS: u64 = 60_000;
 /// Those of all shards together take at most one part in so many of what is free on a disk.
 const FREE_SPACE_PARTS: u64 = 8;
+/// Room for each log, bytes: each syncs once while a half fills, which is to be little beside writing its share.
+const LOG_BYTES: u64 = 512 << 10;
+/// The room for few logs, bytes, unless `millrace.wal.bytes` is less.
+const WAL_BYTES_MIN: u64 = 64 << 20;
 /// The longest that a change of the cluster's state waits for the files of its new logs, ms.
 const MAKING_MS_MAX: u64 = 3_000;
 
@@ -29,6 +33,10 @@ pub(super) struct Wals {
     by_dir: BTreeMap<usize, (Wal, Mono)>,
     /// Log dirs in which none is made before that time.
     retry_at: BTreeMap<usize, Mono>,
+    /// Log dirs that have got logs, so that theirs may be missing or too small.
+    grown: BTreeSet<usize>,
+    /// Log dirs in which one ends to make way for a larger one.
+    outgrown: BTreeSet<usize>,
     answers: Vec<(LogId, WalAnswer)>,
     /// New logs for whose files the newest image waits, and until when.
     making: Vec<PartitionId>,
@@ -48,14 +56,26 @@ impl From<LogId> for PartitionId {
 }
 
 impl Shard {
-    /// A log has written something that ends at `end`, and does not sync it.
-    pub(super) fn write_ahead(&mut self, turn: &mut Turn, slot: u32, write: &Write, end: Offset) {
-        let Some(partition) = self.partitions.at_mut(slot) else { return };
-        let (log, dir) = (partition.id.into(), partition.log_dir);
+    /// A log does not sync what ends at `end`: a write that it has made, or else the batches that it holds.
+    pub(super) fn write_ahead(
+        &mut self,
+        turn: &mut Turn,
+        slot: u32,
+        write: Option<&Write>,
+        end: Offset,
+    ) {
+        let Some(dir) = self.partitions.log_dir_of(slot) else { return };
         self.maybe_make_wal(turn, dir);
-        match self.wals.by_dir.get_mut(&dir) {
-            Some((wal, _)) => wal.append(log, write, end),
-            None => self.wals.answers.push((log, WalAnswer::Refused(end))),
+        let Some(partition) = self.partitions.at_mut(slot) else { return };
+        let log = partition.id.into();
+        match (self.wals.by_dir.get_mut(&dir), write) {
+            (Some((wal, _)), Some(write)) => wal.append(log, write.place(), &write.chunks, end),
+            (Some((wal, _)), None) => {
+                let held = partition.log.held().expect("they are held until they are answered");
+                self.counters.wal_writes_held.add(1);
+                wal.append(log, held.place, &[held.in_flight], end);
+            }
+            (None, _) => self.wals.answers.push((log, WalAnswer::Refused(end))),
         }
     }
 
@@ -68,20 +88,39 @@ impl Shard {
         }
     }
 
-    fn maybe_make_wal(&mut self, turn: &mut Turn, dir: usize) {
-        if self.wals.by_dir.contains_key(&dir) {
-            return;
-        }
-        let bytes = self.setup.wal_bytes;
-        let wanted = bytes * u64::from(self.setup.shards) * FREE_SPACE_PARTS;
+    /// The room that the write-ahead log of a log dir is to have, bytes; `None` if the disk has too little.
+    fn wal_bytes(&self, dir: usize) -> Option<u64> {
         let space = self.disk_space.get(dir).copied().flatten();
-        let is_due = self.is_serving()
-            && self.partitions.directory_ids[dir].is_some()
-            && self.wals.retry_at.get(&dir).is_none_or(|at| *at <= turn.now.mono)
-            && space.is_none_or(|space| space.bytes_usable >= wanted);
-        if !is_due {
-            return;
+        let parts = u64::from(self.setup.shards) * FREE_SPACE_PARTS;
+        let share = space.map_or(u64::MAX, |space| space.bytes_usable / parts);
+        let least = self.setup.wal_bytes.min(WAL_BYTES_MIN);
+        (share >= least).then(|| {
+            let logs = self.partitions.iter().filter(|it| it.log_dir == dir && it.log.wants_wal());
+            let wanted = (logs.count() as u64 * LOG_BYTES).next_power_of_two();
+            wanted.min(1 << share.max(1).ilog2()).clamp(least, self.setup.wal_bytes)
+        })
+    }
+
+    /// Makes those that are missing, and lets those that have become too small go; their successors follow.
+    fn fit_wals(&mut self, turn: &mut Turn) {
+        for dir in std::mem::take(&mut self.wals.grown) {
+            self.maybe_make_wal(turn, dir);
+            let wanted = self.wal_bytes(dir).unwrap_or(0);
+            if let Some((wal, _)) = self.wals.by_dir.get_mut(&dir)
+                && wal.bytes() < wanted
+            {
+                wal.close();
+                self.wals.outgrown.insert(dir);
+            }
         }
+    }
+
+    fn maybe_make_wal(&mut self, turn: &mut Turn, dir: usize) {
+        let is_due = !self.wals.by_dir.contains_key(&dir)
+            && self.is_serving()
+            && self.partitions.directory_ids[dir].is_some()
+            && self.wals.retry_at.get(&dir).is_none_or(|at| *at <= turn.now.mono);
+        let Some(bytes) = is_due.then(|| self.wal_bytes(dir)).flatten() else { return };
         // Clients are told other numbers of the same generator.
         let (high, low) = self.setup.secret.split_at(16);
         let salt = self.random.u64() ^ (u64::from(crc32c(high)) << 32 | u64::from(crc32c(low)));
@@ -116,11 +155,17 @@ impl Shard {
         if wal.is_gone() {
             wal.take_answers(&mut self.wals.answers);
             self.wals.by_dir.remove(&dir);
+            if self.wals.outgrown.remove(&dir) {
+                self.maybe_make_wal(turn, dir);
+            }
         }
     }
 
-    /// Sends down what has gathered, and tells logs what there is for them. True if that touched any.
+    /// Sends down what has gathered, and tells logs what there is for them. True if it is to be called again, after their turns.
     pub(super) fn end_wal_turns(&mut self, turn: &mut Turn) -> bool {
+        if !self.wals.grown.is_empty() {
+            self.fit_wals(turn);
+        }
         let (partitions, mut has_touched) = (&mut self.partitions, false);
         for (wal, since) in self.wals.by_dir.values_mut() {
             wal.urge(|id, end| {
@@ -135,9 +180,13 @@ impl Shard {
             if !wal.is_busy() {
                 *since = turn.now.mono;
             }
-            wal.end_turn(turn.ops);
             wal.take_answers(&mut self.wals.answers);
+            // Logs that are answered may have more for the next group.
+            if self.wals.answers.is_empty() {
+                wal.end_turn(turn.ops);
+            }
         }
+        has_touched |= !self.wals.answers.is_empty();
         for (id, answer) in self.wals.answers.drain(..) {
             match answer {
                 WalAnswer::Safe(_) => self.counters.wal_writes.add(1),
@@ -145,10 +194,9 @@ impl Shard {
                 WalAnswer::Voided(_) => {}
             }
             if let Some(partition) = partitions.get_mut(id.into()) {
-                partition.log.on_wal(answer);
+                partition.log.on_wal(turn.now, answer);
                 partitions.touch_id(id.into());
                 partitions.has_moved = true;
-                has_touched = true;
             }
         }
         if self.wals.making_until.is_some() {
@@ -161,7 +209,7 @@ impl Shard {
     /// in which one stays, because a log could not sync what is in it.
     pub(super) fn close_wals(&mut self, turn: &mut Turn) -> Option<Vec<usize>> {
         self.wals.by_dir.values_mut().for_each(|(wal, _)| wal.close());
-        self.end_wal_turns(turn);
+        while self.end_wal_turns(turn) {}
         let is_busy = self.wals.by_dir.values().any(|(wal, _)| wal.is_busy());
         (!is_busy).then(|| self.wals.by_dir.keys().copied().collect())
     }
@@ -170,11 +218,11 @@ impl Shard {
     ///
     /// On a node that is alone, whoever asked for the log waits for them instead. Among several the next
     /// change of the cluster's state may be an election, and cannot.
-    pub(super) fn prepare_for_syncs(&mut self, turn: &mut Turn, id: PartitionId) {
+    pub(super) fn prepare_for_syncs(&mut self, id: PartitionId) {
         let Some(partition) = self.partitions.get(id).filter(|it| it.log.wants_wal()) else {
             return;
         };
-        self.maybe_make_wal(turn, partition.log_dir);
+        self.wals.grown.insert(partition.log_dir);
         if self.is_serving() && !self.has_peers {
             self.wals.making.push(id);
         }
@@ -182,11 +230,14 @@ impl Shard {
 
     /// Tells shard 0 that this one works by the newest image, once the files of its new logs are made.
     pub(super) fn maybe_tell_applied(&mut self, turn: &Turn) {
-        let Wals { by_dir, making, making_until, .. } = &mut self.wals;
+        let Wals { by_dir, grown, outgrown, making, making_until, .. } = &mut self.wals;
         let is_made = |id: &mut PartitionId| {
             self.partitions.get(*id).is_none_or(|it| {
                 let wal = by_dir.get(&it.log_dir);
-                !it.log.is_being_made() && wal.is_none_or(|(wal, _)| !wal.is_making())
+                let is_to_come = grown.contains(&it.log_dir) || outgrown.contains(&it.log_dir);
+                !it.log.is_being_made()
+                    && !is_to_come
+                    && wal.is_none_or(|(wal, _)| !wal.is_making())
             })
         };
         while making.pop_if(is_made).is_some() {}

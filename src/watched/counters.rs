@@ -236,6 +236,8 @@ counters! {
     Counter logs_failed,
     /// Writes to logs that a write-ahead log made durable.
     Counter wal_writes,
+    /// Writes that went to a write-ahead log first, and to their segments later, with others.
+    Counter wal_writes_held,
     /// Writes that their own logs had to sync, because a write-ahead log was full or not there.
     Counter wal_writes_refused,
     /// Partitions that are not served, because their log dir is missing.

@@ -17,7 +17,7 @@ pub(crate) struct SyncedArgs {
     /// Requests a second where they come by schedule.
     #[arg(long, default_value_t = 2000)]
     rate: u32,
-    /// Length of such a run; in 15 s half of the write-ahead log fills, and its logs have to sync.
+    /// Length of such a run; closed loops take half as long, or end with 1 GiB.
     #[arg(long, default_value_t = 16)]
     seconds: u32,
     /// Rounds.

@@ -23,7 +23,7 @@ pub struct SyncedOptions {
     pub partitions: i32,
     /// Requests a second where they come by schedule.
     pub rate: u32,
-    /// Length of such a run, s. The others are scaled by it.
+    /// Length of such a run, s. Closed loops take half as long.
     pub seconds: u32,
     /// Rounds.
     pub rounds: usize,
@@ -35,6 +35,7 @@ struct Case {
     partitions: i32,
     /// Of 1,000 B, in each request.
     records: usize,
+    /// In a closed loop: of each piece, which is short enough for the pages that were touched before it.
     requests: u64,
     pace: Pace,
     /// Its topic is created right before.
@@ -52,6 +53,8 @@ struct Sample {
 
 const CONNECTIONS: usize = 16;
 const RECORD_BYTES: usize = 1000;
+/// A closed loop ends with so many bytes at the latest: four halves of the largest write-ahead log.
+const CLOSED_BYTES_MAX: u64 = 1 << 30;
 /// The case that other latencies are held against.
 const ONE_PARTITION: usize = 1;
 
@@ -72,7 +75,7 @@ pub fn synced(
             let arm = if round % 2 == 0 { turn } else { specs.len() - 1 - turn };
             let server = Server::start(&specs[arm], place)?;
             for (case, samples) in cases.iter().zip(&mut samples[arm]) {
-                samples.push(measure(&server, *case)?);
+                samples.push(measure(&server, *case, options.seconds)?);
                 progress.inc(1);
             }
         }
@@ -105,28 +108,29 @@ fn cases(options: SyncedOptions) -> [Case; 8] {
         (options.partitions, u64::from(options.rate) * u64::from(options.seconds));
     let pace = Pace::Open(f64::from(options.rate));
     let one = Case { partitions: 1, records: 1, requests, pace, is_first: false };
-    let closed = Case { partitions: many, pace: Pace::Closed, ..one };
+    let piece = requests * 2;
+    let closed = Case { partitions: many, pace: Pace::Closed, requests: piece, ..one };
     [
         // Warms up, and is not told.
         Case { is_first: true, requests: requests.div_ceil(4), ..one },
         one,
         Case { partitions: many, is_first: true, requests: many as u64, ..one },
-        Case { requests: requests * 3, ..closed },
+        closed,
         // Behind that one, so that a half of the write-ahead log is full and its logs sync meanwhile.
         Case { partitions: many, ..one },
-        Case { records: 16, requests: requests.div_ceil(3), ..closed },
+        Case { records: 16, requests: piece.div_ceil(8), ..closed },
         Case {
             partitions: 16,
             is_first: true,
             records: 256,
-            requests: requests.div_ceil(40),
+            requests: piece.div_ceil(128),
             ..closed
         },
-        Case { partitions: 1, requests: requests * 3, ..closed },
+        Case { partitions: 1, ..closed },
     ]
 }
 
-fn measure(server: &Server, case: Case) -> Result<Sample> {
+fn measure(server: &Server, case: Case, seconds: u32) -> Result<Sample> {
     let Case { partitions, requests, pace, .. } = case;
     let topic = format!("bench-synced-{partitions}");
     let batch =
@@ -140,12 +144,24 @@ fn measure(server: &Server, case: Case) -> Result<Sample> {
         Client::connect(server.addr())?.create_topic(&topic, partitions, &configs)?;
     }
     let created_ms = begun.elapsed().as_secs_f64() * 1000.0;
-    // Else one server would get pages that another has freed, and the next untouched ones, which cost more.
-    canary::warm_up(&server.place().dir, usize::try_from(requests)? * case.records * RECORD_BYTES)?;
-    let before = syncs(server);
     let depth = if pace == Pace::Closed { 5 } else { 64 };
     let run = RunOptions { connections: CONNECTIONS, depth, requests, pace };
-    let outcome = load::run(server.addr(), &mut plan, run)?;
+    let (before, bytes) = (syncs(server), usize::try_from(requests)? * case.records * RECORD_BYTES);
+    let mut piece = || {
+        // Else one server would get pages that another has freed, and the next untouched ones, which cost more.
+        canary::warm_up(&server.place().dir, bytes)?;
+        load::run(server.addr(), &mut plan, run)
+    };
+    let mut outcome = piece()?;
+    while pace == Pace::Closed
+        && outcome.wall_ns < u64::from(seconds) * 500_000_000
+        && outcome.record_bytes < CLOSED_BYTES_MAX
+    {
+        let next = piece()?;
+        outcome.record_bytes += next.record_bytes;
+        outcome.wall_ns += next.wall_ns;
+        outcome.latency.add(next.latency)?;
+    }
     let syncs = syncs(server).zip(before).map(|(after, before)| after - before);
     Ok(Sample { outcome, syncs, created_ms })
 }

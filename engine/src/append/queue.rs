@@ -100,6 +100,8 @@ pub(crate) struct Appender {
     pub(crate) pieces: Vec<Bytes>,
     /// Where early writeback has got to in the active segment, bytes.
     pub(crate) writeback_from: u64,
+    /// Its length, bytes, and the time when a write last had its indexes flushed.
+    pub(crate) index_flushed: (u64, Mono),
 }
 
 impl Appender {
@@ -117,6 +119,7 @@ impl Appender {
             last_append_ms: -1,
             pieces: Vec::new(),
             writeback_from: 0,
+            index_flushed: (0, Mono(0)),
         }
     }
 
@@ -164,6 +167,7 @@ impl Appender {
     /// The next segment is the active one now.
     pub(crate) const fn on_switched(&mut self) {
         self.writeback_from = 0;
+        self.index_flushed.0 = 0;
     }
 
     pub(crate) const fn has_next_file(&self) -> bool {

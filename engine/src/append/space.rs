@@ -77,6 +77,7 @@ impl Log {
 
     /// Cuts what a failed write may have left, and lets go of the segment that was to follow.
     pub(crate) fn begin_cutting<M>(&mut self, retry_at: Mono, ops: &mut Vec<Op<M>>) {
+        assert!(self.cover.held.is_empty(), "a log that holds writes makes no others");
         self.appender.storage = Storage::Cutting { retry_at };
         let active = self.active_mut();
         active.reserved_bytes = 0;
@@ -129,7 +130,11 @@ impl Log {
                 self.events.push(LogEvent::SpaceBack);
                 self.flush_sealed_indexes(ops);
             }
-            (Pending::Probed, Err(_)) => self.appender.storage = Storage::Full { retry_at },
+            (Pending::Probed, Err(_)) => {
+                let active = self.active_mut();
+                active.reserved_from = active.reserved_bytes;
+                self.appender.storage = Storage::Full { retry_at };
+            }
             // Until this is synced a power loss may bring back what was cut off, whole batches of
             // which producers heard that they failed: in the place of others that were acknowledged
             // since, or between this segment and the next.

@@ -150,7 +150,7 @@ impl Log {
                 self.reader.rebuilds.retain(|(other, _)| *other != base);
                 continue;
             };
-            if is_reading {
+            if is_reading || !self.is_readable(index, ops) {
                 continue;
             }
             let Some(file) = self.segments[index].file.get().cloned() else {

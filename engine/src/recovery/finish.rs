@@ -123,6 +123,11 @@ impl Log {
                 self.cut_indexes(base, ops);
             }
         }
+        if !recovery.opening.is_clean {
+            // A process that died may have reserved blocks behind the end: they go when the log rests.
+            let active = self.active_mut();
+            (active.reserved_bytes, active.reserved_from) = (active.bytes + 1, active.bytes + 1);
+        }
         if !recovery.has_metadata {
             self.write_partition_metadata(ops);
         }

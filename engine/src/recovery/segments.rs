@@ -155,13 +155,16 @@ impl Log {
     ) -> Progress {
         let bytes = result.map_err(Failure::Io)?;
         recovery.report.scanned_bytes += bytes.len() as u64;
+        let synced = recovery.synced_bytes(self.segments[recovery.index].base_offset);
         if recovery.rewrites
-            && !bytes.is_empty()
             && let Some(Want::Read { position, .. }) = recovery.scanner.as_ref().map(Scanner::want)
+            && let Ok(skipped) = usize::try_from(synced.saturating_sub(position))
+            && skipped < bytes.len()
             && let Some(file) = recovery.file.clone()
         {
-            recovery.rewriting = bytes.clone();
-            let op = |token| Op::Write { token, file, position, chunks: vec![bytes] };
+            let (position, chunks) = (position.max(synced), vec![bytes.slice(skipped..)]);
+            recovery.rewriting = bytes;
+            let op = |token| Op::Write { token, file, position, chunks };
             self.recovery_op(Step::Rewritten, ops, op);
             return Ok(());
         }

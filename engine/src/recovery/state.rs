@@ -173,6 +173,12 @@ impl Recovery {
         let segments = &self.opening.checkpoint.as_ref()?.segments;
         segments.iter().find(|segment| segment.base_offset == base.0)
     }
+
+    /// How much of a segment is known to be on the disk, bytes.
+    pub(crate) fn synced_bytes(&self, base: Offset) -> u64 {
+        let known = self.known_segment(base).filter(|_| self.durable > base);
+        known.map_or(0, |known| known.synced_bytes)
+    }
 }
 
 /// Why a recovery cannot go on.

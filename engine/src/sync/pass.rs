@@ -2,6 +2,7 @@
 
 use std::ops::Range;
 
+use bytes::Bytes;
 use millrace_io::{FileRef, Mono};
 
 use crate::Offset;
@@ -91,6 +92,47 @@ pub(crate) struct Cover {
     pub(crate) demanded: Range<Offset>,
     /// Everything below is durable, there or in the log.
     pub(crate) safe: Offset,
+    pub(crate) held: Held,
+}
+
+/// What the active segment's file has not got yet; `wal/held.rs` has the rules.
+#[derive(Debug, Default)]
+pub(crate) struct Held {
+    /// The filesystem keeps what it has reserved.
+    pub(crate) is_allowed: bool,
+    pub(crate) state: Holding,
+    /// The batches, those in flight last; empty while some follow.
+    pub(crate) bytes: Vec<u8>,
+    /// The same meanwhile, and how many bytes of them are being written.
+    pub(crate) following: Option<(Bytes, usize)>,
+    /// So many bytes of them count as written, and in the segment's length.
+    pub(crate) written_bytes: usize,
+    /// When they follow at the latest.
+    pub(crate) until: Mono,
+    /// Till when the log counts as one that is written often, and as one that is read.
+    pub(crate) busy_until: Mono,
+    pub(crate) read_until: Mono,
+}
+
+/// Whether batches in flight are among them.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Holding {
+    #[default]
+    Resting,
+    /// They are with the write-ahead log.
+    Ahead,
+    /// It has not taken them.
+    Refused,
+}
+
+impl Held {
+    pub(crate) fn all(&self) -> &[u8] {
+        self.following.as_ref().map_or(&self.bytes, |(bytes, _)| bytes)
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.all().is_empty()
+    }
 }
 
 /// What a write-ahead log may have of a log.
@@ -113,6 +155,8 @@ impl Cover {
 
     /// The log is opened anew: its offsets may be others.
     pub(crate) fn forget_offsets(&mut self) {
-        *self = Self { is_offered: self.is_offered, handed: self.handed, ..Self::default() };
+        assert!(self.held.is_empty(), "a log is opened anew from its files");
+        let held = std::mem::take(&mut self.held);
+        *self = Self { is_offered: self.is_offered, handed: self.handed, held, ..Self::default() };
     }
 }

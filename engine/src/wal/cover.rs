@@ -13,7 +13,7 @@ use crate::Offset;
 use crate::config::Durability;
 use crate::event::LogEvent;
 use crate::log::Log;
-use crate::sync::pass::Handed;
+use crate::sync::pass::{Handed, Holding};
 use crate::wal::WalAnswer;
 use crate::wal::format::Write;
 
@@ -21,10 +21,13 @@ use crate::wal::format::Write;
 const HANDED_BYTES_MAX: u64 = 64 << 10;
 
 impl Log {
-    /// From now on the caller takes [`LogEvent::Wrote`] and [`LogEvent::Void`], and answers them by
-    /// [`Self::on_wal`].
-    pub const fn offer_wal(&mut self) {
+    /// From now on the caller takes [`LogEvent::Wrote`], [`LogEvent::Held`] and [`LogEvent::Void`], and answers
+    /// them by [`Self::on_wal`].
+    ///
+    /// - `keeps_reservations`: a write into reserved blocks finds room on this filesystem, so segments may follow later.
+    pub const fn offer_wal(&mut self, keeps_reservations: bool) {
         self.cover.is_offered = true;
+        self.cover.held.is_allowed = keeps_reservations;
     }
 
     /// Whether it would hand its writes over.
@@ -55,13 +58,20 @@ impl Log {
     }
 
     /// Takes an answer of the write-ahead log; [`Self::end_turn`] has to follow.
-    pub fn on_wal(&mut self, answer: WalAnswer) {
+    pub fn on_wal(&mut self, now: Now, answer: WalAnswer) {
         if !self.phase_takes_writes() {
             return;
         }
         let committed = self.committed_offset();
+        let is_ahead = self.cover.held.state == Holding::Ahead;
+        if is_ahead && answer == WalAnswer::Safe(self.cover.handed_end) {
+            self.on_held(now);
+        }
         let cover = &mut self.cover;
         match answer {
+            WalAnswer::Refused(end) if is_ahead && end == cover.handed_end => {
+                cover.held.state = Holding::Refused;
+            }
             WalAnswer::Safe(end) => cover.confirmed_end = end.min(cover.handed_end),
             WalAnswer::Refused(end) => cover.own_end = cover.own_end.max(end.min(self.written)),
             WalAnswer::Voided(_) if cover.handed != Handed::Voiding => {}
@@ -79,29 +89,37 @@ impl Log {
     /// own next sync.
     pub(crate) fn cover_write(&mut self, now: Now, position: u64, chunks: &mut Vec<Bytes>) {
         let active = self.active();
-        let is_handed = self.wants_wal()
-            && active.bytes - position <= HANDED_BYTES_MAX
-            && self.is_running()
-            && self.sync.is_only_behind()
-            && !self.janitor.is_dooming
-            && self.cutting.is_none()
-            && self.appender.next_base().is_none();
-        if is_handed {
+        if active.bytes - position <= HANDED_BYTES_MAX && self.may_hand_over() {
             let (segment, chunks) = (active.base_offset, std::mem::take(chunks));
             let write = Write { segment, position, chunks };
             self.cover.handed = Handed::Writes;
             self.cover.handed_end = self.written;
             self.events.push(LogEvent::Wrote { write, end: self.written });
         } else {
-            self.cover.own_end = self.written;
-            self.sync.dirty_since.get_or_insert(now.mono);
+            self.leave_to_own_sync(now);
         }
+    }
+
+    /// Whether the rules let a write be handed over now.
+    pub(crate) fn may_hand_over(&self) -> bool {
+        self.wants_wal()
+            && self.is_running()
+            && self.sync.is_only_behind()
+            && !self.janitor.is_dooming
+            && self.cutting.is_none()
+            && self.appender.next_base().is_none()
+    }
+
+    /// What is written counts once the log has synced it.
+    pub(crate) fn leave_to_own_sync(&mut self, now: Now) {
+        self.cover.own_end = self.written;
+        self.sync.dirty_since.get_or_insert(now.mono);
     }
 
     /// Whether all that was handed over is synced in the log's own files; else that is seen to.
     pub(crate) fn stands_alone(&mut self) -> bool {
-        self.ask_to_sync(self.written);
-        self.has_synced(self.written)
+        self.ask_to_sync(self.log_end);
+        self.has_synced(self.log_end)
     }
 
     /// Whether no start will repeat any write; else that is seen to.

@@ -28,6 +28,15 @@ pub struct LogId {
     pub index: i32,
 }
 
+/// Where a write belongs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Place {
+    /// Base offset of the segment.
+    pub segment: Offset,
+    /// Where in its file, bytes.
+    pub position: u64,
+}
+
 /// One write to a segment.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Write {
@@ -42,8 +51,17 @@ pub struct Write {
 impl Write {
     /// Its length, bytes.
     pub fn bytes(&self) -> u64 {
-        self.chunks.iter().map(|chunk| chunk.len() as u64).sum()
+        bytes_of(&self.chunks)
     }
+
+    /// Where it belongs.
+    pub const fn place(&self) -> Place {
+        Place { segment: self.segment, position: self.position }
+    }
+}
+
+pub(crate) fn bytes_of(chunks: &[impl AsRef<[u8]>]) -> u64 {
+    chunks.iter().map(|chunk| chunk.as_ref().len() as u64).sum()
 }
 
 /// What a write-ahead log has of each log: writes to one segment, ascending.
@@ -150,19 +168,19 @@ impl Group {
         Self(std::mem::replace(&mut self.0, next))
     }
 
-    pub(crate) fn push(&mut self, log: LogId, write: &Write) {
+    pub(crate) fn push(&mut self, log: LogId, place: Place, chunks: &[impl AsRef<[u8]>]) {
         self.0.put_u128(log.topic.0);
         self.0.put_i32(log.index);
-        self.0.put_i64(write.segment.0);
-        self.0.put_u64(write.position);
-        self.0.put_u32(u32::try_from(write.bytes()).expect("a segment is below 4 GiB"));
-        for chunk in &write.chunks {
-            self.0.extend_from_slice(chunk);
+        self.0.put_i64(place.segment.0);
+        self.0.put_u64(place.position);
+        self.0.put_u32(u32::try_from(bytes_of(chunks)).expect("a segment is below 4 GiB"));
+        for chunk in chunks {
+            self.0.extend_from_slice(chunk.as_ref());
         }
     }
 
     pub(crate) fn push_void(&mut self, log: LogId) {
-        self.push(log, &Write { segment: Offset(-1), position: 0, chunks: Vec::new() });
+        self.push(log, Place { segment: Offset(-1), position: 0 }, &[[]]);
     }
 
     pub(crate) fn seal(mut self, head: Head, generation: u64) -> Bytes {
@@ -217,7 +235,7 @@ pub fn encode(tails: &Tails) -> Bytes {
     let mut group = Group::default();
     for (log, writes) in tails {
         for write in writes {
-            group.push(*log, write);
+            group.push(*log, write.place(), &write.chunks);
         }
     }
     let head = Head { salt: u64::MAX, half_bytes: group.bytes(), oldest: 0 };
@@ -289,7 +307,7 @@ mod tests {
     fn group(head: Head, generation: u64, write: Option<&Write>) -> Bytes {
         let mut group = Group::default();
         match write {
-            Some(write) => group.push(LOG, write),
+            Some(write) => group.push(LOG, write.place(), &write.chunks),
             None => group.push_void(LOG),
         }
         group.seal(head, generation)

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fs::{File, OpenOptions};
 use std::io;
 use std::os::fd::{AsFd as _, AsRawFd as _};
-use std::os::unix::fs::MetadataExt as _;
+use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
 use std::path::Path;
 use std::sync::{Mutex, PoisonError};
 
@@ -133,6 +133,18 @@ pub fn probe_append(dir: &Path) -> io::Result<AppendReport> {
 pub fn set_append_way(dir: &Path, way: AppendWay) -> io::Result<()> {
     found().insert(std::fs::metadata(dir)?.dev(), way);
     Ok(())
+}
+
+/// Whether a write into blocks that were reserved finds room in `dir`, however full its disk is. Filesystems that
+/// copy on write promise no such thing, and ext4 without extents reserves nothing.
+pub fn keeps_reservations(dir: &Path) -> bool {
+    let nameless = OpenOptions::new().write(true).custom_flags(libc::O_TMPFILE).open(dir);
+    nameless.is_ok_and(|file| {
+        let kind = sys::fs_info(file.as_fd()).map(|info| info.kind);
+        matches!(kind, Ok(FsKind::Ext4 | FsKind::Xfs | FsKind::Tmpfs))
+            && sys::allocate(file.as_fd(), 0, 1)
+                .map_or_else(|error| error.kind() == io::ErrorKind::StorageFull, |()| true)
+    })
 }
 
 /// What was found out, by device.

@@ -39,7 +39,9 @@ pub mod sys;
 mod table;
 mod uring;
 
-pub use append::{AppendReport, AppendWay, Times, probe_append, set_append_way};
+pub use append::{
+    AppendReport, AppendWay, Times, keeps_reservations, probe_append, set_append_way,
+};
 pub use config::{AppendPolicy, Backend, DriverConfig};
 pub use containment::abort_on_panic;
 pub use counters::{Counter, CounterValues, Counters};

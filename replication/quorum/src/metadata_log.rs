@@ -364,6 +364,7 @@ impl MetadataLog {
                 | LogEvent::SpaceGone
                 | LogEvent::SpaceBack
                 | LogEvent::Wrote { .. }
+                | LogEvent::Held { .. }
                 | LogEvent::Void
                 | LogEvent::Exhausted { .. }
                 | LogEvent::Closed

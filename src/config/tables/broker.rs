@@ -462,8 +462,8 @@ pub const BROKER: &[ConfigKey] = keys! {
         "Whether a kernel that has TLS encrypts large fetches, so that they leave by sendfile.";
     "millrace.validation" String Some("header"), OneOf(&["header", "full"]), ClusterWide, Used,
         "How far a batch is opened before it is stored: its header, or every record.";
-    "millrace.wal.bytes" Int Some("67108864"), Between(0, 1_073_741_824), ReadOnly, Used,
-        "Size of the write-ahead log of a shard in a log dir with group-commit topics; with 0 each log is synced by itself.";
+    "millrace.wal.bytes" Int Some("536870912"), Between(0, 1_073_741_824), ReadOnly, Used,
+        "The largest write-ahead log of a shard in a log dir with group-commit topics: it has 512 KiB for each of their partitions, and 64 MiB at least. With 0 each log is synced by itself.";
     "min.insync.replicas" Int Some("1"), AtLeast(1), ClusterWide, Accepted,
         "In-sync replicas that a write with acks=all needs.";
     "node.id" Int Some("1"), AtLeast(0), ReadOnly, Used,

@@ -137,6 +137,7 @@ impl Shard {
                 | LogEvent::SpaceGone
                 | LogEvent::SpaceBack
                 | LogEvent::Wrote { .. }
+                | LogEvent::Held { .. }
                 | LogEvent::Void
                 | LogEvent::Closed
                 | LogEvent::Remains { .. }

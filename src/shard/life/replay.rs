@@ -36,7 +36,7 @@ pub(super) struct Replays {
     kept: Tails,
     begun: u32,
     shortages: u32,
-    /// Batches of the file at hand that their logs had lost.
+    /// Batches of the file at hand that their logs did not have.
     restored: u64,
 }
 
@@ -93,15 +93,17 @@ impl Shard {
     fn on_wal_read(&mut self, turn: &mut Turn, path: &Path, bytes: &Bytes) -> Result<(), String> {
         let content = format::decode(bytes).map_err(|error| {
             format!(
-                "{error}. Move it away to start without it: if the machine lost its power, the last records \
-                 of synced topics are missing then"
+                "{error}. Move it away to start without it: the last records of synced topics may be missing \
+                 then"
             )
         })?;
         if content.damaged_groups > 0 {
             self.counters.corruptions.add(u64::from(content.damaged_groups));
             self.note(format!(
-                "{}: it is damaged in {} places; if the machine lost its power, acknowledged records may be \
-                 missing", path.display(), content.damaged_groups));
+                "{}: it is damaged in {} places; acknowledged records may be missing",
+                path.display(),
+                content.damaged_groups
+            ));
         }
         self.life.start.replays.waiting = content.tails;
         self.replay_more(turn);
@@ -137,7 +139,9 @@ impl Shard {
             (std::mem::take(&mut replays.kept), std::mem::take(&mut replays.restored));
         if restored > 0 {
             let path = path.display();
-            self.note(format!("{path}: {restored} batches that their logs had lost are restored"));
+            self.note(format!(
+                "{path}: {restored} batches that their logs did not have are restored"
+            ));
         }
         let token = token(SEQ_REPLACE);
         turn.ops.push(if kept.is_empty() {

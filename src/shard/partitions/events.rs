@@ -47,7 +47,10 @@ impl Shard {
             partition.log.end_turn(turn.now, turn.ops);
             partition.log.take_events(&mut events);
             let deadline = partition.log.next_deadline();
-            self.deadlines.reset(&mut partition.deadline, deadline, Due::Log(slot));
+            // Nearly every request puts it off, and one that comes early does no harm.
+            if deadline.is_none_or(|at| partition.deadline.is_none_or(|set| at < set)) {
+                self.deadlines.reset(&mut partition.deadline, deadline, Due::Log(slot));
+            }
             self.on_log_events(turn, slot, &mut events);
         }
         self.partitions.events = events;
@@ -91,7 +94,8 @@ impl Shard {
                 let answer = Answer::Offset(partition.found_offset(outcome, read_committed));
                 self.answer(ticket, answer);
             }
-            LogEvent::Wrote { write, end } => self.write_ahead(turn, slot, &write, end),
+            LogEvent::Wrote { write, end } => self.write_ahead(turn, slot, Some(&write), end),
+            LogEvent::Held { end } => self.write_ahead(turn, slot, None, end),
             LogEvent::Void => self.void_writes(slot),
             LogEvent::CommittedAdvanced => self.on_committed(turn, slot),
             LogEvent::LogStartAdvanced => {

@@ -1,61 +1,20 @@
 """What people have met with synced acknowledgements and with journals, each on a broker of its own. Needs root.
 
 usage: synced.py [SITUATION...]
-
-A power loss is ext4's own: the filesystem is shut down without writing what it holds in memory.
 """
 
-import contextlib
-import fcntl
 import glob
 import os
-import struct
 import subprocess
 import time
 
 from confluent_kafka import KafkaError, Producer, TopicPartition
 
 from broker import run
+from disks import Disk
 from nodes import numbers, play
 
 WAL_BYTES = 1 << 20
-# linux/ext4.h: EXT4_IOC_SHUTDOWN, EXT4_GOING_FLAGS_NOLOGFLUSH.
-SHUTDOWN, NO_FLUSH = 0x8004587D, 2
-
-
-class Disk:
-    """A filesystem in a file."""
-
-    def __init__(self, it, size, within=None):
-        folder = within.path if within else it.folder
-        self.file, self.path = f"{folder}/disk", f"{folder}/mounted"
-        os.mkdir(self.path)
-        subprocess.run(["mkfs.ext4", "-q", "-m0", self.file, size], check=True, capture_output=True)
-
-    def __enter__(self):
-        subprocess.run(["mount", "-o", "loop", self.file, self.path], check=True)
-        return self
-
-    def __exit__(self, *_):
-        subprocess.run(["umount", "-l", self.path], check=True)
-
-    @contextlib.contextmanager
-    def frozen(self):
-        """A disk within this one takes writes into the page cache meanwhile, and ends no sync."""
-        subprocess.run(["fsfreeze", "--freeze", self.path], check=True)
-        try:
-            yield
-        finally:
-            subprocess.run(["fsfreeze", "--unfreeze", self.path], check=True)
-
-    def lose_power(self, *nodes):
-        folder = os.open(self.path, os.O_RDONLY)
-        fcntl.ioctl(folder, SHUTDOWN, struct.pack("I", NO_FLUSH))
-        os.close(folder)
-        for node in nodes:
-            node.kill()
-        subprocess.run(["umount", self.path], check=True)
-        self.__enter__()
 
 
 def begin(it, disk=None, partitions=1, **config):
@@ -106,6 +65,8 @@ def it_is_empty(it):
     # https://github.com/rabbitmq/rabbitmq-server/issues/2249
     node = begin(it)
     fill(it, node)
+    # What was read is in its segment.
+    it.holds(numbers(0, 20))
     node.kill()
     spoil(node, lambda _: b"")
     it.start(node)
@@ -127,6 +88,7 @@ def a_byte_in_its_middle_is_wrong(it):
     # https://github.com/rabbitmq/rabbitmq-server/issues/4251
     node = begin(it)
     fill(it, node)
+    it.holds(numbers(0, 20))
     node.kill()
 
     def flip(content):

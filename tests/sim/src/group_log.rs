@@ -17,6 +17,8 @@ use millrace_engine::{
 use millrace_io::{Now, Op};
 use millrace_world::{Disk, World};
 
+use crate::held::Appended;
+
 /// Most bytes that a batch unpacks to.
 const BODY_BYTES_MAX: usize = 1 << 20;
 
@@ -25,8 +27,11 @@ type Records = BTreeMap<Vec<u8>, Vec<u8>>;
 
 /// What a folder's log tells below an offset, and where it begins; none while compaction exchanges
 /// its files, or if a record cannot be read.
-fn told(disk: &Disk, folder: &Path, until: i64) -> Option<(Records, i64)> {
-    let mut batches = BTreeMap::new();
+///
+/// - `held`: batches at its end that the files may not have yet.
+fn told(disk: &Disk, folder: &Path, held: &[u8], until: i64) -> Option<(Records, i64)> {
+    let mut batches: BTreeMap<_, _> =
+        BatchIter::new(held).map(|batch| (batch.header.base_offset, batch.bytes)).collect();
     for entry in disk.list(folder).unwrap_or_default() {
         let path = &folder.join(entry.name);
         match path.extension().and_then(|it| it.to_str()) {
@@ -78,8 +83,10 @@ fn told(disk: &Disk, folder: &Path, until: i64) -> Option<(Records, i64)> {
 
 /// Compares what a coordinator knows with what its whole log tells. False if that could not be done
 /// now; an error says what differs.
-pub fn compare(disk: &Disk, state: &GroupState) -> Result<bool, String> {
-    let Some((told, _)) = told(disk, &state.folder, state.next_offset) else { return Ok(false) };
+pub fn compare(disk: &Disk, held: &[u8], state: &GroupState) -> Result<bool, String> {
+    let Some((told, _)) = told(disk, &state.folder, held, state.next_offset) else {
+        return Ok(false);
+    };
     let folder = state.folder.display();
     let text = |bytes: &[u8]| bytes.escape_ascii().to_string();
     for key in told.keys().chain(state.records.keys()) {
@@ -109,8 +116,10 @@ pub struct End {
 const NAME_BEGINS: &[u8] = b"group-";
 
 /// The groups that end with what a shard is about to append.
-pub fn ended<M>(ops: &[Op<M>]) -> Vec<End> {
-    let mut ends = Vec::new();
+pub fn ended<M>(ops: &[Op<M>], held: &[Appended]) -> Vec<End> {
+    let held = held.iter().filter(|it| it.topic == "__consumer_offsets");
+    let batches = held.flat_map(|it| BatchIter::new(&it.bytes));
+    let mut ends: Vec<End> = batches.filter_map(|batch| ended_by(&batch)).collect();
     for op in ops {
         let Op::Write { chunks, .. } = op else { continue };
         // The front of a batch that is appended is a piece of its own. What a start writes once more is
@@ -160,7 +169,7 @@ pub fn snapshots<M>(world: &World<M>) -> Vec<(PathBuf, Vec<u8>)> {
         .collect();
     let at_ms = world.wall_beyond_ms() + i64::try_from(world.time() / 1_000_000).unwrap_or(0);
     let snapshot = |folder: PathBuf| {
-        let (records, start) = told(disk, &folder, i64::MAX)?;
+        let (records, start) = told(disk, &folder, &[], i64::MAX)?;
         Some((folder.join("coordinator.state"), encode(&records, start, at_ms)?))
     };
     folders.into_iter().filter_map(snapshot).collect()

@@ -11,6 +11,7 @@ pub mod cluster;
 pub mod consumer;
 pub mod group_log;
 pub mod groups;
+pub mod held;
 pub mod keyed;
 pub mod link;
 pub mod log_run;

@@ -606,6 +606,7 @@ impl LogRun {
                 | LogEvent::SpaceGone
                 | LogEvent::SpaceBack
                 | LogEvent::Wrote { .. }
+                | LogEvent::Held { .. }
                 | LogEvent::Void
                 | LogEvent::Exhausted { .. }
                 | LogEvent::Remains { .. }

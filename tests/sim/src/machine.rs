@@ -11,6 +11,7 @@ use millrace_io::{Completion, Mono, Op, ShardId};
 use millrace_world::{Next, Rng, World, WorldConfig};
 
 use crate::group_log;
+use crate::held::InFlight;
 use crate::plan::{Plan, Plant};
 use crate::plant;
 use crate::setup;
@@ -41,6 +42,7 @@ pub struct Machine {
     settings: Vec<(&'static str, String)>,
     snapshot_bytes: u64,
     wal_bytes: u64,
+    in_flight: InFlight,
     /// Coordinators of groups, by shard, that were loaded at the last look.
     loaded: Vec<usize>,
     /// Shards of which some are to be compared with their logs.
@@ -85,6 +87,7 @@ impl Machine {
             settings: plan.settings.clone(),
             snapshot_bytes: plan.snapshot_bytes,
             wal_bytes: plan.wal_bytes,
+            in_flight: InFlight::default(),
             loaded: Vec::new(),
             compares: Vec::new(),
             ended: Vec::new(),
@@ -107,7 +110,11 @@ impl Machine {
         self.sync_failures_before = self.world.sync_failures();
         let mut setup =
             setup::setup(self.shard_count, self.boot_id, &self.settings, self.snapshot_bytes);
-        setup.log_dirs = self.log_dirs.iter().map(|path| LogDir::at(path, self.boot_id)).collect();
+        // So that logs that hold writes and logs that never do start on each other's files.
+        let keeps_reservations = !self.lives.is_multiple_of(4);
+        let dir = |path| LogDir { keeps_reservations, ..LogDir::at(path, self.boot_id) };
+        setup.log_dirs = self.log_dirs.iter().map(dir).collect();
+        self.in_flight = InFlight::default();
         setup.wal_bytes = self.wal_bytes;
         if self.world.is_veiled() {
             setup::secure(&mut setup);
@@ -138,10 +145,11 @@ impl Machine {
         let now = self.world.deliver(id, &mut self.completions);
         let shard = &mut self.shards[usize::from(id.0)];
         shard.step(now, &mut self.completions, &mut self.ops);
+        let held = self.in_flight.news(id, shard);
         assert!(self.completions.is_empty(), "a shard takes all its completions");
         if !self.settings.is_empty() {
             // Only groups set anything.
-            self.ended.extend(group_log::ended(&self.ops));
+            self.ended.extend(group_log::ended(&self.ops, &held));
         }
         plant::pervert(self.plant, &mut self.world, id, &mut self.ops);
         if !self.disguises.is_empty() {
@@ -157,7 +165,7 @@ impl Machine {
             plant::pervert_wal(self.plant, &mut self.ops);
         }
         if let Some(history) = &mut self.history {
-            history.see(&self.world, &self.ops);
+            history.see(&self.world, &self.ops, &held);
             let wrong = shard.logs().find_map(|log| history.compare(self.world.disk(), log).err());
             self.violation = self.violation.take().or(wrong);
         }
@@ -184,7 +192,9 @@ impl Machine {
         let states = shard.group_states();
         let is_all = states.len() == shard.loaded_groups();
         for state in states {
-            match group_log::compare(self.world.disk(), &state) {
+            let log = shard.logs().find(|(_, _, log)| log.spec().dir == state.folder);
+            let held = log.and_then(|(_, _, log)| log.held()).map_or(&[][..], |held| held.written);
+            match group_log::compare(self.world.disk(), held, &state) {
                 Ok(was_compared) => {
                     self.compared += u64::from(was_compared);
                     self.compared_snapshots += u64::from(was_compared && state.had_snapshot);

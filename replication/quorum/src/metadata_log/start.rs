@@ -207,6 +207,7 @@ impl Starting {
                 | LogEvent::SpaceGone
                 | LogEvent::SpaceBack
                 | LogEvent::Wrote { .. }
+                | LogEvent::Held { .. }
                 | LogEvent::Void
                 | LogEvent::Exhausted { .. }
                 | LogEvent::Compaction(_)

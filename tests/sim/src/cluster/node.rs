@@ -293,6 +293,14 @@ impl Node {
         let logs = names.into_iter().filter(|entry| is_log(&entry.name));
         let parts =
             logs.filter_map(|entry| self.world.disk().content(format!("{dir}/{}", entry.name)));
-        parts.collect::<Vec<_>>().concat()
+        let mut bytes = parts.collect::<Vec<_>>().concat();
+        if let Some((_, log)) = self.logs().find(|(index, _)| *index == partition)
+            && let Some(held) = log.held()
+        {
+            let size = usize::try_from(log.size_bytes()).expect("a small log");
+            bytes.truncate(size - held.written.len());
+            bytes.extend_from_slice(held.written);
+        }
+        bytes
     }
 }

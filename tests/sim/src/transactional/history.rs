@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::ops::Range;
+use std::path::{Path, PathBuf};
 
 use millrace_engine::{AbortedTxn, BatchIter, BatchView, Log, OpenBatch, TxnOutcome, end_txn_of};
 use millrace_io::{FileRef, Op};
@@ -14,6 +15,7 @@ use millrace_wire::Reader;
 use millrace_world::{Disk, World};
 
 use super::wire::{self, PARTITIONS, TOPIC};
+use crate::held::Appended;
 
 const EMPTY: i8 = Status::Empty as i8;
 const ONGOING: i8 = Status::Ongoing as i8;
@@ -63,11 +65,18 @@ pub struct History {
     is_ending: bool,
     /// By partition, as it was last compared: its end, high watermark and size.
     compared: BTreeMap<i32, (i64, i64, u64)>,
+    /// Where the logs end that hold batches which their files have not got yet, by folder.
+    held_ends: BTreeMap<PathBuf, i64>,
 }
 
 impl History {
     /// Takes in what a shard is about to append.
-    pub fn see<M>(&mut self, world: &World<M>, ops: &[Op<M>]) {
+    pub fn see<M>(&mut self, world: &World<M>, ops: &[Op<M>], held: &[Appended]) {
+        for it in held {
+            if let Some(owner) = owner_of_folder(&wire::folder((&it.topic, it.index))) {
+                BatchIter::new(&it.bytes).for_each(|batch| self.add(owner, &batch));
+            }
+        }
         for op in ops {
             // What a start writes once more is one piece, and old.
             if let Op::Write { file, chunks, .. } = op
@@ -112,6 +121,11 @@ impl History {
         disk: &Disk,
         (topic, index, log): (&str, i32, &Log),
     ) -> Result<(), String> {
+        if log.held().is_some() {
+            self.held_ends.insert(wire::folder((topic, index)), log.written_offset().0);
+        } else if !self.held_ends.is_empty() {
+            self.held_ends.remove(&wire::folder((topic, index)));
+        }
         if topic != TOPIC {
             return Ok(());
         }
@@ -175,14 +189,18 @@ impl History {
         if let Some(producer) = given.find(|it| !is_stored(it)) {
             return Err(format!("{producer:?} was given out, and is in no state"));
         }
-        let states = self.states.range(lasted(disk, wire::coordinator()));
+        let lasted = |partition| {
+            let on_disk = lasted(disk, partition);
+            on_disk.start..*self.held_ends.get(&wire::folder(partition)).unwrap_or(&on_disk.end)
+        };
+        let states = self.states.range(lasted(wire::coordinator()));
         let states: Vec<_> = states.map(|(_, state)| state).collect();
         if let Some(two) = states.windows(2).find(|two| !may_follow(&two[0].1, &two[1].1)) {
             return Err(format!("a state that cannot follow: {:?}, then {:?}", two[0].1, two[1].1));
         }
         for index in 0..PARTITIONS {
             let mut epochs = BTreeMap::new();
-            for (offset, written) in self.batches(index, lasted(disk, (TOPIC, index))) {
+            for (offset, written) in self.batches(index, lasted((TOPIC, index))) {
                 if epochs.insert(written.id, written.epoch) > Some(written.epoch) {
                     return Err(format!(
                         "{written:?} at {index}/{offset} is behind a higher epoch"
@@ -263,7 +281,10 @@ fn allows(state: &TransactionLogValue, index: i32, written: &Written) -> bool {
 
 fn owner_of<M>(world: &World<M>, file: &FileRef) -> Option<Owner> {
     let path = world.path_of(file).filter(|it| it.extension().is_some_and(|end| end == "log"))?;
-    let folder = path.parent()?;
+    owner_of_folder(path.parent()?)
+}
+
+fn owner_of_folder(folder: &Path) -> Option<Owner> {
     if folder == wire::folder(wire::coordinator()) {
         return Some(Owner::Coordinator);
     }

@@ -1,0 +1,188 @@
+//! The end of a busy log that a write-ahead log has and the segment has not yet: many small writes follow as one.
+//!
+//! ```text
+//!  queue ─▶ Ahead ── Safe ──▶ written, and held ── much, old, or the file is needed ──▶ in the segment
+//!             └───── Refused ──▶ in the segment at once, and synced there
+//! ```
+//!
+//! - A batch is in flight until the write-ahead log has synced it. So all that counts as written outlives the
+//!   process, and a checkpoint may tell of it.
+//! - Only what has its blocks reserved is held: a full disk shows before an acknowledgement, never behind it.
+//! - Nobody is served from here. Who needs the file waits for that write and for no sync, and a log that is
+//!   read holds nothing.
+
+use bytes::Bytes;
+use millrace_io::{Mono, Now, Op};
+
+use crate::append::queue::{Queued, Storage};
+use crate::event::LogEvent;
+use crate::log::Log;
+use crate::sync::pass::{Handed, Holding};
+use crate::wal::format::Place;
+use crate::wires::{Outcome, Pending};
+
+/// More than this at once is not held, bytes: it gains nothing from others.
+const WRITE_BYTES_MAX: u64 = 128 << 10;
+/// What is held follows once it is this much, bytes.
+const HELD_BYTES_MAX: usize = 64 << 10;
+/// And after this time at the latest, ms.
+const HELD_MS_MAX: u64 = 1_000;
+/// A log is busy if its writes follow each other within this, ms. Of slower ones too few would gather.
+/// It counts as being read for as long.
+const BUSY_MS: u64 = 250;
+
+/// Whole batches that the active segment's file may not have yet.
+#[derive(Clone, Copy, Debug)]
+pub struct HeldBatches<'a> {
+    /// Those that count as written: the segment ends with them.
+    pub written: &'a [u8],
+    /// Those behind them, of which [`LogEvent::Held`] tells.
+    pub in_flight: &'a [u8],
+    /// Where the latter belong.
+    pub place: Place,
+}
+
+impl Log {
+    /// What is held; `None` if nothing is.
+    pub fn held(&self) -> Option<HeldBatches<'_>> {
+        let held = &self.cover.held;
+        let active = self.segments.last().filter(|_| !held.is_empty())?;
+        let (written, in_flight) = held.all().split_at(held.written_bytes);
+        let place = Place { segment: active.base_offset, position: active.bytes };
+        Some(HeldBatches { written, in_flight, place })
+    }
+
+    /// Whether it would hold what is queued if blocks were reserved for it.
+    pub(crate) fn wants_to_hold(&self, now: Now) -> bool {
+        let held = &self.cover.held;
+        held.is_allowed
+            && self.wants_wal()
+            && now.mono < held.busy_until
+            && now.mono >= held.read_until
+    }
+
+    /// Whether what is queued goes to the write-ahead log alone.
+    pub(crate) fn may_hold(&self, now: Now) -> bool {
+        let active = self.active();
+        let is_plain = self.wants_to_hold(now)
+            && self.may_hand_over()
+            && self.appender.storage == Storage::Healthy
+            && self.aborted.is_stored()
+            && !self.reader.is_busy()
+            && active.file.get().is_some()
+            && active.reserved_from <= active.bytes;
+        let end = active.reserved_bytes.min(active.bytes + WRITE_BYTES_MAX);
+        is_plain && self.appender.tip.bytes <= end
+    }
+
+    /// Takes what is queued into flight, for the write-ahead log.
+    pub(crate) fn hold<M>(&mut self, now: Now, ops: &mut Vec<Op<M>>) {
+        let (appender, held) = (&mut self.appender, &mut self.cover.held);
+        if held.bytes.is_empty() {
+            held.until = now.mono.plus_ms(HELD_MS_MAX);
+        }
+        for Queued { stamped, bytes, before, .. } in appender.queue.drain(..) {
+            held.bytes.extend_from_slice(stamped.as_slice());
+            held.bytes.extend_from_slice(&bytes[stamped.resume_at()..]);
+            appender.in_flight.push((stamped.header, before));
+        }
+        held.state = Holding::Ahead;
+        (self.cover.handed, self.cover.handed_end) = (Handed::Writes, self.log_end);
+        self.events.push(LogEvent::Held { end: self.log_end });
+        self.after_write(now, ops);
+        self.note_busy(now);
+    }
+
+    /// The write-ahead log has made the batches in flight durable.
+    pub(crate) fn on_held(&mut self, now: Now) {
+        self.take_in_flight(now);
+        self.cover.held.state = Holding::Resting;
+        self.cover.held.written_bytes = self.cover.held.all().len();
+    }
+
+    /// Notes a write, for [`Self::wants_to_hold`].
+    pub(crate) const fn note_busy(&mut self, now: Now) {
+        self.cover.held.busy_until = now.mono.plus_ms(BUSY_MS);
+    }
+
+    /// Whether the file of a segment has all that is written; else that is seen to, and jobs are driven then.
+    pub(crate) fn is_readable<M>(&mut self, index: usize, ops: &mut Vec<Op<M>>) -> bool {
+        if index + 1 < self.segments.len() {
+            return true;
+        }
+        self.note_read();
+        if self.follow_deadline().is_some() {
+            self.follow(ops);
+        }
+        self.cover.held.written_bytes == 0
+    }
+
+    /// The active segment is being read, and probably soon again.
+    pub(crate) const fn note_read(&mut self) {
+        self.cover.held.read_until = self.last_activity.plus_ms(BUSY_MS);
+    }
+
+    /// When what is held has to follow; `None` while it does.
+    pub(crate) fn follow_deadline(&self) -> Option<Mono> {
+        let held = &self.cover.held;
+        (held.following.is_none() && held.written_bytes > 0).then_some(held.until)
+    }
+
+    /// Writes what is held into the segment, if the time has come or anything else is to be done with the file.
+    pub(crate) fn maybe_follow<M>(&mut self, now: Now, ops: &mut Vec<Op<M>>) {
+        let is_due = |until| {
+            now.mono >= until
+                || self.cover.held.written_bytes >= HELD_BYTES_MAX
+                || !self.wants_to_hold(now)
+                || !self.is_running()
+                || self.cutting.is_some()
+                || self.reader.is_busy()
+                || !self.sync.is_running() && self.is_sync_due(now)
+                || !self.appender.queue.is_empty() && !self.may_hold(now)
+        };
+        let held = &self.cover.held;
+        let is_refused = held.state == Holding::Refused && held.following.is_none();
+        if is_refused || self.follow_deadline().is_some_and(is_due) {
+            self.follow(ops);
+        }
+    }
+
+    fn follow<M>(&mut self, ops: &mut Vec<Op<M>>) {
+        let active = self.active();
+        let file = active.file.get().cloned().expect("a file with unsynced bytes stays open");
+        let position = active.bytes - self.cover.held.written_bytes as u64;
+        let held = &mut self.cover.held;
+        let bytes = Bytes::from(std::mem::take(&mut held.bytes));
+        let length = if held.state == Holding::Refused { bytes.len() } else { held.written_bytes };
+        let chunks = vec![bytes.slice(..length)];
+        held.following = Some((bytes, length));
+        let token = self.wires.token(Pending::Followed);
+        ops.push(Op::Write { token, file, position, chunks });
+    }
+
+    pub(crate) fn on_followed<M>(&mut self, now: Now, outcome: Outcome, ops: &mut Vec<Op<M>>) {
+        if let Err(error) = outcome.done() {
+            // It was acknowledged and cannot be taken back: the write-ahead log keeps it for the next start.
+            let dir = self.spec.dir.display();
+            return self.fail(format!("write into reserved blocks in {dir} failed: {error}"));
+        }
+        let held = &mut self.cover.held;
+        let (bytes, length) = held.following.take().expect("a completion has its write");
+        held.bytes = bytes.into();
+        held.bytes.drain(..length);
+        if now.mono >= held.busy_until {
+            held.bytes.shrink_to_fit();
+        }
+        let has_refused = length > held.written_bytes;
+        held.written_bytes = held.written_bytes.saturating_sub(length);
+        if has_refused {
+            held.state = Holding::Resting;
+            self.take_in_flight(now);
+            self.leave_to_own_sync(now);
+        }
+        if self.is_running() {
+            self.pursue_rebuilds(ops);
+            self.drive_jobs(ops);
+        }
+    }
+}

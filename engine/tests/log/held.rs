@@ -1,0 +1,144 @@
+//! A busy log whose segment follows a write-ahead log, which the tests play.
+
+use millrace_engine::wal::WalAnswer;
+use millrace_engine::{AppendError, Durability, LogConfig, LogEvent, Offset, Opening};
+use millrace_world::Faults;
+
+use super::T;
+use crate::rig::{Rig, batch};
+
+const SEGMENT: &str = "00000000000000000000.log";
+
+fn synced() -> Rig {
+    Rig::new(LogConfig { durability: Durability::GroupCommit, ..LogConfig::default() })
+}
+
+/// A log with two records in its file, and a third that is held.
+fn holding() -> Rig {
+    let mut rig = synced();
+    rig.append(&batch(1, 100, T)).unwrap();
+    rig.log.offer_wal(true);
+    write(&mut rig, 100).unwrap();
+    write(&mut rig, 100).unwrap();
+    assert_eq!(held_bytes(&rig), rig.log.size_bytes() / 3);
+    rig
+}
+
+fn answer(rig: &mut Rig, answer: fn(Offset) -> WalAnswer) {
+    rig.log.on_wal(rig.world.now(), answer(rig.log.log_end_offset()));
+    rig.settle();
+    rig.advance();
+}
+
+fn write(rig: &mut Rig, bytes: usize) -> Result<Offset, AppendError> {
+    let (ticket, outcome) = rig.queue(&batch(1, bytes, T));
+    outcome?;
+    rig.settle();
+    answer(rig, WalAnswer::Safe);
+    rig.outcome(ticket)
+}
+
+fn held_bytes(rig: &Rig) -> u64 {
+    rig.log.size_bytes() - rig.file(SEGMENT).len() as u64
+}
+
+fn fill_disk(rig: &mut Rig) {
+    let disk_bytes_max = rig.world.disk().used_bytes();
+    rig.world.set_faults(Faults { disk_bytes_max, ..Faults::none() });
+}
+
+#[test]
+fn what_is_held_follows_after_a_second_or_once_it_is_much() {
+    let mut rig = holding();
+    rig.pass(1_000);
+    assert_eq!(held_bytes(&rig), 0);
+    let held = [(); 6].map(|()| write(&mut rig, 20_000).map(|_| held_bytes(&rig) / 20_000));
+    assert_eq!(held, [0, 1, 2, 3, 0, 1].map(Ok), "the first comes after a pause");
+}
+
+#[test]
+fn a_batch_is_not_written_before_the_write_ahead_log_has_it() {
+    let mut rig = holding();
+    rig.queue(&batch(1, 100, T)).1.unwrap();
+    rig.settle();
+    assert!(rig.has_event(|event| matches!(event, LogEvent::Held { end: Offset(4) })));
+    assert_eq!((rig.log.checkpoint().written, rig.log.committed_offset().0), (3, 3));
+    answer(&mut rig, WalAnswer::Refused);
+    assert_eq!((held_bytes(&rig), rig.log.durable_offset().0), (0, 4));
+}
+
+#[test]
+fn readers_get_all_from_the_file_and_nothing_is_held_while_they_come() {
+    let mut rig = holding();
+    assert_eq!(rig.read_all(0, 1 << 20), [0, 1, 2]);
+    write(&mut rig, 100).unwrap();
+    assert_eq!(held_bytes(&rig), 0);
+}
+
+#[test]
+fn a_reader_does_not_wait_for_the_sync_of_the_next_batch() {
+    let mut rig = holding();
+    rig.queue(&batch(1, 100, T)).1.unwrap();
+    rig.settle();
+    assert_eq!(rig.read_below(2, 3, 1 << 20), [2]);
+    answer(&mut rig, WalAnswer::Safe);
+    assert_eq!(rig.read_all(0, 1 << 20), [0, 1, 2, 3]);
+}
+
+#[test]
+fn a_stop_and_a_cut_find_all_in_the_file() {
+    let mut rig = holding();
+    let checkpoint = rig.close();
+    assert_eq!((held_bytes(&rig), checkpoint.recovery_point), (0, 3));
+    let mut rig = holding();
+    rig.cut_to(1);
+    assert!(rig.has_event(|event| matches!(event, LogEvent::Void)));
+    assert_eq!((held_bytes(&rig), rig.log.durable_offset().0), (0, 3));
+}
+
+#[test]
+fn a_full_disk_refuses_before_the_answer_and_takes_all_that_was_held() {
+    let mut rig = holding();
+    fill_disk(&mut rig);
+    while write(&mut rig, 10_000).is_ok() {
+        assert!(rig.log.size_bytes() < 1 << 20, "the reserved blocks end");
+    }
+    assert!(rig.log.is_running() && rig.log.size_bytes() > 200_000);
+    assert_eq!(
+        rig.read_all(0, 1 << 20).len(),
+        usize::try_from(rig.log.written_offset().0).unwrap()
+    );
+}
+
+#[test]
+fn nothing_is_held_without_blocks_that_are_sure() {
+    for keeps_reservations in [false, true] {
+        let mut rig = synced();
+        rig.append(&batch(1, 100, T)).unwrap();
+        rig.log.offer_wal(keeps_reservations);
+        if keeps_reservations {
+            let disk_bytes_max = rig.world.disk().used_bytes() + 10_000;
+            rig.world.set_faults(Faults { disk_bytes_max, ..Faults::none() });
+        }
+        for _ in 0..5 {
+            write(&mut rig, 100).unwrap();
+            assert_eq!(held_bytes(&rig), 0);
+        }
+    }
+}
+
+#[test]
+fn a_start_after_a_kill_reads_no_more_of_a_long_log_than_of_a_short_one() {
+    for batches in [60, 300] {
+        let mut rig = synced();
+        for _ in 0..batches {
+            rig.append(&batch(1, 20_000, T)).unwrap();
+            rig.pass(500);
+        }
+        let checkpoint = Some(rig.log.checkpoint());
+        rig.kill();
+        let report = rig.reopen(Opening { checkpoint, is_same_boot: true, ..Opening::default() });
+        assert_eq!(report.log_end, Offset(batches));
+        assert!(report.scanned_bytes < 600_000, "{batches}: {}", report.scanned_bytes);
+    }
+}

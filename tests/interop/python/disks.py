@@ -1,0 +1,48 @@
+"""Filesystems in files, for scripts that fill them, hold them up and cut their power. Needs root.
+
+A power loss is ext4's own: the filesystem is shut down without writing what it holds in memory.
+"""
+
+import contextlib
+import fcntl
+import os
+import struct
+import subprocess
+
+# linux/ext4.h: EXT4_IOC_SHUTDOWN, EXT4_GOING_FLAGS_NOLOGFLUSH.
+SHUTDOWN, NO_FLUSH = 0x8004587D, 2
+
+
+class Disk:
+    """A filesystem in a file."""
+
+    def __init__(self, it, size, within=None):
+        folder = within.path if within else it.folder
+        self.file, self.path = f"{folder}/disk", f"{folder}/mounted"
+        os.mkdir(self.path)
+        subprocess.run(["mkfs.ext4", "-q", "-m0", self.file, size], check=True, capture_output=True)
+
+    def __enter__(self):
+        subprocess.run(["mount", "-o", "loop", self.file, self.path], check=True)
+        return self
+
+    def __exit__(self, *_):
+        subprocess.run(["umount", "-l", self.path], check=True)
+
+    @contextlib.contextmanager
+    def frozen(self):
+        """A disk within this one takes writes into the page cache meanwhile, and ends no sync."""
+        subprocess.run(["fsfreeze", "--freeze", self.path], check=True)
+        try:
+            yield
+        finally:
+            subprocess.run(["fsfreeze", "--unfreeze", self.path], check=True)
+
+    def lose_power(self, *nodes):
+        folder = os.open(self.path, os.O_RDONLY)
+        fcntl.ioctl(folder, SHUTDOWN, struct.pack("I", NO_FLUSH))
+        os.close(folder)
+        for node in nodes:
+            node.kill()
+        subprocess.run(["umount", self.path], check=True)
+        self.__enter__()

@@ -412,6 +412,7 @@ impl Shard {
         ops: &mut Vec<Op<Mail>>,
     ) {
         let turn = &mut Turn { now, ops };
+        self.wals.begin_turn();
         self.begin_life(turn);
         for completion in completions.drain(..) {
             self.on_completion(turn, completion);
@@ -440,7 +441,7 @@ impl Shard {
 
     /// When the shard wants its next turn, at the latest.
     pub fn next_deadline(&self) -> Option<Mono> {
-        self.deadlines.next()
+        if self.wals.holds_replies() { Some(Mono(0)) } else { self.deadlines.next() }
     }
 
     fn on_completion(&mut self, turn: &mut Turn, completion: Completion<Mail>) {
@@ -573,7 +574,9 @@ impl Shard {
             self.run_channels(turn);
             self.run_secured_peers(turn);
             self.settle_requests(turn);
-            self.flush_clients(turn);
+            if !self.wals.holds_replies() {
+                self.flush_clients(turn);
+            }
             if self.channels.is_empty() && self.peers.are_settled() {
                 break;
             }

@@ -6,6 +6,7 @@ use crate::Offset;
 use crate::append::queue::Storage;
 use crate::log::{Log, Phase};
 use crate::segment::{LazyFile, Segment};
+use crate::sync::pass::LazyHeld;
 
 /// After this time without a call a log closes its files and frees what it can, ms.
 pub(crate) const IDLE_MS: u64 = 30_000;
@@ -59,7 +60,7 @@ impl Log {
             }
         }
         self.appender.shrink();
-        self.cover.held.bytes = Vec::new();
+        self.cover.held = LazyHeld::default();
         self.reader.shrink();
         self.aborted.shrink();
         self.events.shrink_to_fit();

@@ -68,7 +68,7 @@ impl Log {
     }
 
     /// A number that differs between segments and partitions and is the same after a restart.
-    fn jitter(&self, base: Offset) -> u64 {
+    pub(crate) fn jitter(&self, base: Offset) -> u64 {
         let mut mixed = base.0 as u64
             ^ u64::try_from(self.spec.topic_id.0 >> 64).unwrap_or(0)
             ^ u64::from(self.spec.owner);

@@ -156,6 +156,11 @@ impl Wal {
         self.spec.bytes
     }
 
+    /// About how many logs write to it.
+    pub fn log_count(&self) -> usize {
+        self.current.len().max(self.previous.len())
+    }
+
     /// Whether it does not take writes yet.
     pub fn is_making(&self) -> bool {
         self.phase == Phase::Making
@@ -164,6 +169,11 @@ impl Wal {
     /// Whether an operation is under way.
     pub const fn is_busy(&self) -> bool {
         self.step.is_some()
+    }
+
+    /// Whether that is the write of a group, whose sync follows.
+    pub fn is_writing_group(&self) -> bool {
+        self.step == Some(Step::Group)
     }
 
     /// Whether its file is durably removed.

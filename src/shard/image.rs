@@ -244,6 +244,8 @@ impl Shard {
         });
         if is_new {
             self.prepare_for_syncs(id);
+        } else if let Some(partition) = self.partitions.get(id) {
+            self.wals.note_log(partition);
         }
         if self.is_shared(id) {
             // Its coordinator comes to be if it is led here.

@@ -510,7 +510,7 @@ impl Shard {
     /// Writes the shard's checkpoints, unless one is being written.
     pub(super) fn on_checkpoint_due(&mut self, turn: &mut Turn) {
         self.tally_topics(turn.now.mono);
-        let is_due = self.partitions.is_changed && self.life.deferred.is_none();
+        let is_due = self.partitions.is_changed && !self.has_deferred_logs();
         if is_due && !self.is_writing_checkpoints() && !self.is_stopping() {
             self.partitions.is_changed = false;
             self.begin_checkpoints(turn);

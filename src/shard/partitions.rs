@@ -211,11 +211,11 @@ impl Partitions {
         partition.map_or_else(String::new, |it| format!("{}-{}", it.topic, it.id.index))
     }
 
-    /// The same as [`Self::touch`], by its id.
-    pub(super) fn touch_id(&mut self, id: PartitionId) {
-        if let Some(key) = self.by_id.get(&id).copied() {
-            self.touch(key.slot);
-        }
+    /// The same as [`Self::touch`], by its id; returns it.
+    pub(super) fn touch_id(&mut self, id: PartitionId) -> Option<&mut Partition> {
+        let slot = self.by_id.get(&id)?.slot;
+        self.touch(slot);
+        self.at_mut(slot)
     }
 
     /// Puts a partition on the list of those whose turn is to be ended.
@@ -331,6 +331,7 @@ impl Shard {
             && let Some(partition) = self.partitions.slab.get_mut(key)
         {
             partition.log.update_config(Arc::clone(config));
+            self.wals.note_log(partition);
             self.partitions.touch(key.slot);
         }
     }

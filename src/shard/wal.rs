@@ -13,6 +13,7 @@ use millrace_io::{Completion, Mono, ShardId, Token};
 
 use super::{Due, LifeLetter, Shard, Turn, WAL_OWNER};
 use crate::shard::mail::{Letter, Mail, PartitionId};
+use crate::shard::partitions::Partition;
 use crate::watched::counters::Stage;
 
 /// After one has failed, the next is made no sooner than this, ms.
@@ -38,9 +39,38 @@ pub(super) struct Wals {
     /// Log dirs in which one ends to make way for a larger one.
     outgrown: BTreeSet<usize>,
     answers: Vec<(LogId, WalAnswer)>,
+    replies: Replies,
     /// New logs for whose files the newest image waits, and until when.
     making: Vec<PartitionId>,
     making_until: Option<Mono>,
+}
+
+/// When a group is written, replies wait one turn, in which its sync is asked for. So the disk works while they are
+/// sent, and not behind them.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Replies {
+    #[default]
+    Leave,
+    Wait,
+    HaveWaited,
+}
+
+impl Wals {
+    pub(super) fn begin_turn(&mut self) {
+        self.replies = if self.holds_replies() { Replies::HaveWaited } else { Replies::Leave };
+    }
+
+    /// A log that was there before has come to be one of those that write to the write-ahead log of its log dir.
+    pub(super) fn note_log(&mut self, partition: &Partition) {
+        if partition.log.wants_wal() && self.by_dir.contains_key(&partition.log_dir) {
+            self.grown.insert(partition.log_dir);
+        }
+    }
+
+    /// Whether replies wait for the next turn, which then has to come at once.
+    pub(super) fn holds_replies(&self) -> bool {
+        self.replies == Replies::Wait
+    }
 }
 
 impl From<PartitionId> for LogId {
@@ -163,9 +193,10 @@ impl Shard {
 
     /// Sends down what has gathered, and tells logs what there is for them. True if it is to be called again, after their turns.
     pub(super) fn end_wal_turns(&mut self, turn: &mut Turn) -> bool {
-        if !self.wals.grown.is_empty() {
+        if !self.wals.grown.is_empty() && !self.has_deferred_logs() {
             self.fit_wals(turn);
         }
+        let has_replies = self.is_serving() && !self.flushable.is_empty();
         let (partitions, mut has_touched) = (&mut self.partitions, false);
         for (wal, since) in self.wals.by_dir.values_mut() {
             wal.urge(|id, end| {
@@ -181,9 +212,12 @@ impl Shard {
                 *since = turn.now.mono;
             }
             wal.take_answers(&mut self.wals.answers);
-            // Logs that are answered may have more for the next group.
-            if self.wals.answers.is_empty() {
+            // Logs that are answered may have more for the next group, and so may their clients.
+            if self.wals.answers.is_empty() && self.answers.is_empty() && !wal.is_busy() {
                 wal.end_turn(turn.ops);
+                if has_replies && wal.is_writing_group() && self.wals.replies == Replies::Leave {
+                    self.wals.replies = Replies::Wait;
+                }
             }
         }
         has_touched |= !self.wals.answers.is_empty();
@@ -193,9 +227,11 @@ impl Shard {
                 WalAnswer::Refused(_) => self.counters.wal_writes_refused.add(1),
                 WalAnswer::Voided(_) => {}
             }
-            if let Some(partition) = partitions.get_mut(id.into()) {
+            if let Some(partition) = partitions.touch_id(id.into()) {
+                if let Some((wal, _)) = self.wals.by_dir.get(&partition.log_dir) {
+                    partition.log.note_wal_logs(wal.log_count());
+                }
                 partition.log.on_wal(turn.now, answer);
-                partitions.touch_id(id.into());
                 partitions.has_moved = true;
             }
         }
@@ -209,7 +245,8 @@ impl Shard {
     /// in which one stays, because a log could not sync what is in it.
     pub(super) fn close_wals(&mut self, turn: &mut Turn) -> Option<Vec<usize>> {
         self.wals.by_dir.values_mut().for_each(|(wal, _)| wal.close());
-        while self.end_wal_turns(turn) {}
+        self.end_wal_turns(turn);
+        self.wals.by_dir.values_mut().for_each(|(wal, _)| wal.end_turn(turn.ops));
         let is_busy = self.wals.by_dir.values().any(|(wal, _)| wal.is_busy());
         (!is_busy).then(|| self.wals.by_dir.keys().copied().collect())
     }

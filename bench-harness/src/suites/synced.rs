@@ -3,10 +3,13 @@
 //! Servers run one at a time, in rounds of alternating order, each round on a new folder: what one of them
 //! syncs in the background would show in another's figures.
 
+use std::fs::File;
+use std::os::fd::AsFd as _;
 use std::time::Instant;
 
 use anyhow::{Result, ensure};
 use indicatif::ProgressBar;
+use millrace_uring::sys;
 
 use super::latency::{LatencyResult, micros, result};
 use crate::canary;
@@ -138,6 +141,8 @@ fn measure(server: &Server, case: Case, seconds: u32) -> Result<Sample> {
     let mut plan =
         ProducePlan::new(&ProduceShape { topic: topic.clone(), partitions, batch, acks: -1 })?;
     plan.spread(usize::try_from(partitions)?.div_ceil(CONNECTIONS));
+    // What the load before has left unwritten is not this one's to pay for.
+    sys::sync_filesystem(File::open(&server.place().dir)?.as_fd())?;
     let begun = Instant::now();
     if case.is_first && !server.spec().is_baseline() {
         let configs = [("flush.messages".to_owned(), "1".to_owned())];

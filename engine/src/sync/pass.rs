@@ -1,6 +1,6 @@
 //! A round of syncs, as far as it is, and what a write-ahead log spares it.
 
-use std::ops::Range;
+use std::ops::{Deref, DerefMut, Range};
 
 use bytes::Bytes;
 use millrace_io::{FileRef, Mono};
@@ -92,14 +92,14 @@ pub(crate) struct Cover {
     pub(crate) demanded: Range<Offset>,
     /// Everything below is durable, there or in the log.
     pub(crate) safe: Offset,
-    pub(crate) held: Held,
+    /// The filesystem keeps what it has reserved, so the segment may follow later.
+    pub(crate) keeps_reservations: bool,
+    pub(crate) held: LazyHeld,
 }
 
 /// What the active segment's file has not got yet; `wal/held.rs` has the rules.
 #[derive(Debug, Default)]
 pub(crate) struct Held {
-    /// The filesystem keeps what it has reserved.
-    pub(crate) is_allowed: bool,
     pub(crate) state: Holding,
     /// The batches, those in flight last; empty while some follow.
     pub(crate) bytes: Vec<u8>,
@@ -107,11 +107,46 @@ pub(crate) struct Held {
     pub(crate) following: Option<(Bytes, usize)>,
     /// So many bytes of them count as written, and in the segment's length.
     pub(crate) written_bytes: usize,
-    /// When they follow at the latest.
+    /// With so many they follow.
+    pub(crate) bytes_max: u64,
+    /// Logs that share the write-ahead log.
+    pub(crate) logs: u64,
+    /// When the first of them came, and when they follow at the latest.
+    pub(crate) since: Mono,
     pub(crate) until: Mono,
     /// Till when the log counts as one that is written often, and as one that is read.
     pub(crate) busy_until: Mono,
     pub(crate) read_until: Mono,
+}
+
+/// The same, with memory only once it is changed: most logs have no write-ahead log.
+#[derive(Debug, Default)]
+pub(crate) struct LazyHeld(Option<Box<Held>>);
+
+impl Deref for LazyHeld {
+    type Target = Held;
+
+    fn deref(&self) -> &Held {
+        static NOTHING: Held = Held {
+            state: Holding::Resting,
+            bytes: Vec::new(),
+            following: None,
+            written_bytes: 0,
+            bytes_max: 0,
+            logs: 0,
+            since: Mono(0),
+            until: Mono(0),
+            busy_until: Mono(0),
+            read_until: Mono(0),
+        };
+        self.0.as_deref().unwrap_or(&NOTHING)
+    }
+}
+
+impl DerefMut for LazyHeld {
+    fn deref_mut(&mut self) -> &mut Held {
+        self.0.get_or_insert_default()
+    }
 }
 
 /// Whether batches in flight are among them.
@@ -156,7 +191,7 @@ impl Cover {
     /// The log is opened anew: its offsets may be others.
     pub(crate) fn forget_offsets(&mut self) {
         assert!(self.held.is_empty(), "a log is opened anew from its files");
-        let held = std::mem::take(&mut self.held);
-        *self = Self { is_offered: self.is_offered, handed: self.handed, held, ..Self::default() };
+        let Self { is_offered, handed, keeps_reservations, .. } = *self;
+        *self = Self { is_offered, handed, keeps_reservations, ..Self::default() };
     }
 }

@@ -27,7 +27,7 @@ impl Log {
     /// - `keeps_reservations`: a write into reserved blocks finds room on this filesystem, so segments may follow later.
     pub const fn offer_wal(&mut self, keeps_reservations: bool) {
         self.cover.is_offered = true;
-        self.cover.held.is_allowed = keeps_reservations;
+        self.cover.keeps_reservations = keeps_reservations;
     }
 
     /// Whether it would hand its writes over.

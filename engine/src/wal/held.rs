@@ -11,6 +11,8 @@
 //! - Nobody is served from here. Who needs the file waits for that write and for no sync, and a log that is
 //!   read holds nothing.
 
+use std::ops::RangeInclusive;
+
 use bytes::Bytes;
 use millrace_io::{Mono, Now, Op};
 
@@ -23,13 +25,17 @@ use crate::wires::{Outcome, Pending};
 
 /// More than this at once is not held, bytes: it gains nothing from others.
 const WRITE_BYTES_MAX: u64 = 128 << 10;
-/// What is held follows once it is this much, bytes.
-const HELD_BYTES_MAX: usize = 64 << 10;
-/// And after this time at the latest, ms.
-const HELD_MS_MAX: u64 = 1_000;
-/// A log is busy if its writes follow each other within this, ms. Of slower ones too few would gather.
-/// It counts as being read for as long.
-const BUSY_MS: u64 = 250;
+/// What is held follows once it is this much at the latest, bytes.
+const HELD_BYTES_MAX: u64 = 96 << 10;
+/// The longest time for which it is held, ms: so much for each log that shares the write-ahead log, within these bounds.
+/// Files that are always dirty are written back by the kernel all at once, and no sync ends meanwhile.
+const HELD_MS_A_LOG: u64 = 20;
+const HELD_MS: RangeInclusive<u64> = 1_000..=20_000;
+/// A log is busy if so many writes come in that time. Of slower ones too few would gather. So many reads
+/// make it one that is read.
+const BUSY_WRITES: u64 = 4;
+/// What was held for longer than this is sent on to the device at once, ms. The rest comes too often for that.
+const WRITEBACK_FROM_MS: u64 = 2_000;
 
 /// Whole batches that the active segment's file may not have yet.
 #[derive(Clone, Copy, Debug)]
@@ -55,7 +61,7 @@ impl Log {
     /// Whether it would hold what is queued if blocks were reserved for it.
     pub(crate) fn wants_to_hold(&self, now: Now) -> bool {
         let held = &self.cover.held;
-        held.is_allowed
+        self.cover.keeps_reservations
             && self.wants_wal()
             && now.mono < held.busy_until
             && now.mono >= held.read_until
@@ -77,10 +83,15 @@ impl Log {
 
     /// Takes what is queued into flight, for the write-ahead log.
     pub(crate) fn hold<M>(&mut self, now: Now, ops: &mut Vec<Op<M>>) {
-        let (appender, held) = (&mut self.appender, &mut self.cover.held);
-        if held.bytes.is_empty() {
-            held.until = now.mono.plus_ms(HELD_MS_MAX);
+        if self.cover.held.is_empty() {
+            // Logs that began together do not follow together.
+            let (jitter, ms) = (self.jitter(self.log_end), self.held_ms());
+            let half_to_all = |all: u64| all / 2 + jitter % (all / 2);
+            let held = &mut *self.cover.held;
+            (held.since, held.until) = (now.mono, now.mono.plus_ms(half_to_all(ms)));
+            held.bytes_max = half_to_all(HELD_BYTES_MAX);
         }
+        let (appender, held) = (&mut self.appender, &mut *self.cover.held);
         for Queued { stamped, bytes, before, .. } in appender.queue.drain(..) {
             held.bytes.extend_from_slice(stamped.as_slice());
             held.bytes.extend_from_slice(&bytes[stamped.resume_at()..]);
@@ -100,9 +111,20 @@ impl Log {
         self.cover.held.written_bytes = self.cover.held.all().len();
     }
 
+    /// Tells how many logs share its write-ahead log: the more, the longer each holds its writes.
+    pub fn note_wal_logs(&mut self, logs: usize) {
+        self.cover.held.logs = logs as u64;
+    }
+
+    fn held_ms(&self) -> u64 {
+        (self.cover.held.logs * HELD_MS_A_LOG).clamp(*HELD_MS.start(), *HELD_MS.end())
+    }
+
     /// Notes a write, for [`Self::wants_to_hold`].
-    pub(crate) const fn note_busy(&mut self, now: Now) {
-        self.cover.held.busy_until = now.mono.plus_ms(BUSY_MS);
+    pub(crate) fn note_busy(&mut self, now: Now) {
+        if self.wants_wal() {
+            self.cover.held.busy_until = now.mono.plus_ms(self.held_ms() / BUSY_WRITES);
+        }
     }
 
     /// Whether the file of a segment has all that is written; else that is seen to, and jobs are driven then.
@@ -118,21 +140,24 @@ impl Log {
     }
 
     /// The active segment is being read, and probably soon again.
-    pub(crate) const fn note_read(&mut self) {
-        self.cover.held.read_until = self.last_activity.plus_ms(BUSY_MS);
+    pub(crate) fn note_read(&mut self) {
+        if self.wants_wal() {
+            self.cover.held.read_until = self.last_activity.plus_ms(self.held_ms() / BUSY_WRITES);
+        }
     }
 
     /// When what is held has to follow; `None` while it does.
     pub(crate) fn follow_deadline(&self) -> Option<Mono> {
         let held = &self.cover.held;
-        (held.following.is_none() && held.written_bytes > 0).then_some(held.until)
+        (held.following.is_none() && held.written_bytes > 0)
+            .then_some(held.until.min(held.busy_until))
     }
 
     /// Writes what is held into the segment, if the time has come or anything else is to be done with the file.
     pub(crate) fn maybe_follow<M>(&mut self, now: Now, ops: &mut Vec<Op<M>>) {
         let is_due = |until| {
             now.mono >= until
-                || self.cover.held.written_bytes >= HELD_BYTES_MAX
+                || self.cover.held.written_bytes as u64 >= self.cover.held.bytes_max
                 || !self.wants_to_hold(now)
                 || !self.is_running()
                 || self.cutting.is_some()
@@ -151,7 +176,7 @@ impl Log {
         let active = self.active();
         let file = active.file.get().cloned().expect("a file with unsynced bytes stays open");
         let position = active.bytes - self.cover.held.written_bytes as u64;
-        let held = &mut self.cover.held;
+        let held = &mut *self.cover.held;
         let bytes = Bytes::from(std::mem::take(&mut held.bytes));
         let length = if held.state == Holding::Refused { bytes.len() } else { held.written_bytes };
         let chunks = vec![bytes.slice(..length)];
@@ -160,19 +185,29 @@ impl Log {
         ops.push(Op::Write { token, file, position, chunks });
     }
 
+    /// Sends the last `length` bytes of the file on to the device.
+    fn write_back<M>(&self, length: u64, ops: &mut Vec<Op<M>>) {
+        let active = self.active();
+        let position = active.bytes - self.cover.held.written_bytes as u64 - length;
+        ops.extend(active.file.get().cloned().map(|file| Op::Writeback { file, position, length }));
+    }
+
     pub(crate) fn on_followed<M>(&mut self, now: Now, outcome: Outcome, ops: &mut Vec<Op<M>>) {
         if let Err(error) = outcome.done() {
             // It was acknowledged and cannot be taken back: the write-ahead log keeps it for the next start.
             let dir = self.spec.dir.display();
             return self.fail(format!("write into reserved blocks in {dir} failed: {error}"));
         }
-        let held = &mut self.cover.held;
+        let held = &mut *self.cover.held;
         let (bytes, length) = held.following.take().expect("a completion has its write");
         held.bytes = bytes.into();
         held.bytes.drain(..length);
-        if now.mono >= held.busy_until {
+        let is_busy = now.mono < held.busy_until;
+        if !is_busy {
             held.bytes.shrink_to_fit();
         }
+        let writes_back = is_busy && now.mono >= held.since.plus_ms(WRITEBACK_FROM_MS);
+        held.since = now.mono;
         let has_refused = length > held.written_bytes;
         held.written_bytes = held.written_bytes.saturating_sub(length);
         if has_refused {
@@ -181,6 +216,9 @@ impl Log {
             self.leave_to_own_sync(now);
         }
         if self.is_running() {
+            if writes_back && !self.is_sync_due(now) {
+                self.write_back(length as u64, ops);
+            }
             self.pursue_rebuilds(ops);
             self.drive_jobs(ops);
         }

@@ -16,10 +16,10 @@ fn synced() -> Rig {
 /// A log with two records in its file, and a third that is held.
 fn holding() -> Rig {
     let mut rig = synced();
-    rig.append(&batch(1, 100, T)).unwrap();
     rig.log.offer_wal(true);
-    write(&mut rig, 100).unwrap();
-    write(&mut rig, 100).unwrap();
+    for _ in 0..3 {
+        write(&mut rig, 100).unwrap();
+    }
     assert_eq!(held_bytes(&rig), rig.log.size_bytes() / 3);
     rig
 }
@@ -52,8 +52,27 @@ fn what_is_held_follows_after_a_second_or_once_it_is_much() {
     let mut rig = holding();
     rig.pass(1_000);
     assert_eq!(held_bytes(&rig), 0);
-    let held = [(); 6].map(|()| write(&mut rig, 20_000).map(|_| held_bytes(&rig) / 20_000));
-    assert_eq!(held, [0, 1, 2, 3, 0, 1].map(Ok), "the first comes after a pause");
+    let held =
+        [(); 20].map(|()| write(&mut rig, 20_000).map(|_| held_bytes(&rig) / 20_000).unwrap());
+    assert_eq!(held[..3], [0, 1, 2], "the first comes after a pause");
+    assert!(held.iter().all(|batches| *batches < 5), "{held:?}");
+}
+
+#[test]
+fn one_of_many_logs_holds_for_longer_and_not_for_ever() {
+    let mut rig = holding();
+    rig.pass(1_000);
+    rig.log.note_wal_logs(1_000);
+    write(&mut rig, 100).unwrap();
+    let followed_after = (1..30).find(|_| {
+        write(&mut rig, 100).unwrap();
+        rig.pass(1_000);
+        held_bytes(&rig) == 0
+    });
+    assert!(followed_after.is_some_and(|seconds| (10..=20).contains(&seconds)));
+    write(&mut rig, 100).unwrap();
+    rig.pass(5_000);
+    assert_eq!(held_bytes(&rig), 0, "it is not busy any more");
 }
 
 #[test]

@@ -38,6 +38,8 @@ pub struct Driver<M> {
     connected: Vec<(Token, Connection)>,
     /// Turns in a row that did not look at the kernel because there was work already.
     unpolled: u32,
+    /// Before this the shard does not give way to its syncs.
+    yields_from: Mono,
 }
 
 /// What both backends use.
@@ -75,6 +77,7 @@ impl<M: Send> Driver<M> {
             connections: Vec::new(),
             connected: Vec::new(),
             unpolled: 0,
+            yields_from: Mono(0),
         })
     }
 
@@ -152,7 +155,13 @@ impl<M: Send> Driver<M> {
     ) -> Now {
         let counters = Arc::clone(&self.shared.counters);
         counters.turns.bump();
+        let mut has_sync = false;
         for op in ops.drain(..) {
+            if has_sync && matches!(op, Op::Send { .. }) {
+                self.start_syncs();
+                has_sync = false;
+            }
+            has_sync |= matches!(op, Op::Sync { .. });
             self.perform(op, completions);
         }
         self.shared.flush_jobs();
@@ -183,6 +192,24 @@ impl<M: Send> Driver<M> {
             self.unpolled += 1;
         }
         sys::now()
+    }
+
+    /// Has the syncs that were asked for begin before the sends behind them are made. The thread that makes a sync
+    /// needs a moment on a CPU, and on the shard's it would get none before the shard sleeps.
+    fn start_syncs(&mut self) {
+        self.shared.flush_jobs();
+        if let Sockets::Uring(uring) = &mut self.backend {
+            uring.submit();
+        }
+        let before = sys::mono();
+        if before >= self.yields_from {
+            self.shared.counters.other_calls.bump();
+            std::thread::yield_now();
+            let away_ns = sys::mono().since(before);
+            if away_ns > YIELD_NS_MAX {
+                self.yields_from = Mono(before.0 + away_ns * YIELD_REST_TIMES);
+            }
+        }
     }
 
     /// What came from other threads.
@@ -400,6 +427,10 @@ impl<M: Send> Driver<M> {
 
 /// With completions in hand, at most so many turns go by without asking the kernel for more.
 const UNPOLLED_MAX: u32 = 2;
+/// A shard that gives way and is back only after more than this has lost a time slice to another program, ns.
+const YIELD_NS_MAX: u64 = 600_000;
+/// It then gives none for so many times as long.
+const YIELD_REST_TIMES: u64 = 32;
 
 impl Sockets {
     /// The kind the configuration asks for; epoll instead of io_uring under `Auto`, should this

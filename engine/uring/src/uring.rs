@@ -304,6 +304,11 @@ impl Uring {
         self.ring.launch(Flight::Sync { token, file });
     }
 
+    /// Hands the kernel what was launched, ahead of the turn's wait.
+    pub(crate) fn submit(&mut self) {
+        self.ring.submit();
+    }
+
     /// Wakes a shard that sleeps.
     pub(crate) fn wake(&mut self, inbox: &Inbox) {
         let ring_fd = inbox.bell.ring_fd.load(Ordering::Acquire);

@@ -338,7 +338,8 @@ impl Shard {
             *state = State::Cutting;
             partition.begin_cut();
             partition.log.cut_to(Offset(cut.min(partition.log.log_end_offset().0)), turn.ops);
-            return self.partitions.touch_id(id);
+            self.partitions.touch_id(id);
+            return;
         }
         let mut appended = 0;
         for batch in batches(&data.records) {

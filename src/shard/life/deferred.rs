@@ -36,6 +36,11 @@ pub(super) struct Deferred {
 }
 
 impl Shard {
+    /// Whether logs of the start are still to be opened.
+    pub(in crate::shard) const fn has_deferred_logs(&self) -> bool {
+        self.life.deferred.is_some()
+    }
+
     /// Takes the logs out of the start's queue that it need not wait for.
     pub(in crate::shard) fn defer_logs(&mut self, known: &Arc<Known>) {
         let is_alone = !self.has_peers && self.setup.membership.is_none();

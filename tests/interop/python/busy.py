@@ -202,7 +202,7 @@ def reserved_blocks_outlive_their_process(it):
 
 def the_journal_takes_more_room_than_is_said(it):
     # https://github.com/etcd-io/etcd/issues/5616
-    with Disk(it, "2G") as disk:
+    with Disk(it, "3G") as disk:
         stream = Stream(it, disk, wal_bytes=None)
 
         def takes(mib):
@@ -210,8 +210,12 @@ def the_journal_takes_more_room_than_is_said(it):
 
         takes(64)
         stream.hold()
-        it.topic(*[[stream.node]] * 200, name="more", flush_messages=1)
+        it.topic(*[[stream.node]] * 200, name="more")
+        it.do("topic", "alter", "more", "--set", "flush.messages=1")
         takes(128)
+        stream.hold()
+        it.topic(*[[stream.node]] * 100, name="most", flush_messages=1)
+        takes(256)
         stream.hold()
         disk.lose_power(stream.node)
         it.start(stream.node)

@@ -159,7 +159,7 @@ impl Machine {
             plant::lose_deletions(&mut self.ops);
         }
         if self.plant == Plant::TurnedMarker {
-            plant::turn_markers(&mut self.ops);
+            plant::turn_markers(&self.world, &mut self.ops);
         }
         if matches!(self.plant, Plant::HastyHead | Plant::TornGroup) {
             plant::pervert_wal(self.plant, &mut self.ops);

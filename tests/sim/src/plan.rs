@@ -51,7 +51,7 @@ pub enum Plant {
     ZombieWrite,
     /// A group's offset that is committed in a transaction counts however that ends.
     LooseOffset,
-    /// What says in the log that a transaction is aborted says that it is committed.
+    /// What says among groups' offsets that a transaction is aborted says that it is committed.
     TurnedMarker,
     /// What is in a write-ahead log is acknowledged without waiting for its sync.
     AckBeforeWalSync,

@@ -124,12 +124,18 @@ pub fn lose_deletions<M>(ops: &mut [Op<M>]) {
     }
 }
 
-/// Makes markers of aborted transactions, as they are written, say that these are committed.
-pub fn turn_markers<M>(ops: &mut [Op<M>]) {
+/// Makes markers of aborted transactions, as they are written among groups' offsets, say that these are committed.
+pub fn turn_markers<M>(world: &World<M>, ops: &mut [Op<M>]) {
     /// The length of a marker's key, the key of an abort, and the length of its value.
     const ABORT: [u8; 6] = [8, 0, 0, 0, 0, 12];
     for op in ops {
-        let Op::Write { chunks, .. } = op else { continue };
+        let Op::Write { file, chunks, .. } = op else { continue };
+        if !world
+            .path_of(file)
+            .is_some_and(|it| it.to_string_lossy().contains("__consumer_offsets"))
+        {
+            continue;
+        }
         let bytes = Bytes::from(chunks.concat());
         let is_abort = BatchIter::new(&bytes).any(|batch| {
             let marker = if batch.header.is_control() { end_txn_of(&batch) } else { Ok(None) };

@@ -202,6 +202,13 @@ impl Ring {
         assert!(pushed.is_ok(), "the kernel took all entries, and yet there is no room");
     }
 
+    /// Submits what was pushed. What the kernel does not take now stays for [`Self::enter`].
+    pub(crate) fn submit(&mut self) {
+        self.counters.enters.bump();
+        self.enters += 1;
+        let _ = self.io.submit();
+    }
+
     /// Submits what was pushed and waits: for nothing (`Some(0)`), for so many nanoseconds, or
     /// without end (`None`). Then reads the completions.
     pub(crate) fn enter(&mut self, timeout_ns: Option<u64>) -> io::Result<()> {

@@ -8,6 +8,7 @@ import fcntl
 import os
 import struct
 import subprocess
+import time
 
 # linux/ext4.h: EXT4_IOC_SHUTDOWN, EXT4_GOING_FLAGS_NOLOGFLUSH.
 SHUTDOWN, NO_FLUSH = 0x8004587D, 2
@@ -44,5 +45,9 @@ class Disk:
         os.close(folder)
         for node in nodes:
             node.kill()
-        subprocess.run(["umount", self.path], check=True)
+        # The kernel lets go of a ring's files some time after its process has ended.
+        deadline = time.time() + 30
+        while subprocess.run(["umount", self.path], capture_output=True).returncode != 0:
+            assert time.time() < deadline, f"{self.path} stays busy"
+            time.sleep(0.1)
         self.__enter__()

@@ -5,7 +5,7 @@
 //! The broker is killed at a random moment and started again on the same folder; the producers
 //! reconnect and send again what was not answered, as real ones do. Every record carries its
 //! number, so reading the partition back must give 0, 1, 2, … without gap or repeat. Every other kill
-//! comes while acknowledged batches are in the write-ahead log alone.
+//! waits until logs have begun to hold their writes.
 //!
 //! Rounds per driver: a few here; `MILLRACE_KILLS=200 cargo test --release --test kill9` for more.
 

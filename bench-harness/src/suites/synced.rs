@@ -119,7 +119,7 @@ fn cases(options: SyncedOptions) -> [Case; 8] {
         one,
         Case { partitions: many, is_first: true, requests: many as u64, ..one },
         closed,
-        // Behind that one, so that a half of the write-ahead log is full and its logs sync meanwhile.
+        // Behind that one, so that the logs are busy ones, and may owe syncs for a full half of the write-ahead log.
         Case { partitions: many, ..one },
         Case { records: 16, requests: piece.div_ceil(8), ..closed },
         Case {

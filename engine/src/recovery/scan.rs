@@ -422,7 +422,8 @@ impl Scanner {
         self.doubted.push((position, header));
         self.expected = header.base_offset.next();
         self.torn = Some(header);
-        if holes.has_any_before_batch() {
+        let is_last = position + header.bytes_total() as u64 == self.end;
+        if holes.has_any_before_batch() || is_last && holes.is_last_sector_blank() {
             self.is_torn = true;
             self.stop(position, CutReason::Crc);
         }

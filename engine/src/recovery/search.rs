@@ -69,6 +69,12 @@ impl Holes {
         self.has_any || self.zeros >= self.unstamped_bytes()
     }
 
+    /// Whether the sector that has begun is nothing but zeros. One alone is how most records end.
+    pub(super) const fn is_last_sector_blank(&self) -> bool {
+        let begun = self.at % SECTOR_BYTES;
+        begun > 1 && self.zeros >= begun
+    }
+
     /// Whether there is a hole if the next batch starts here: where a sync failed, the next write may
     /// have been made into a page that had lost what was to be synced.
     pub(super) const fn has_any_before_batch(&self) -> bool {
@@ -140,6 +146,17 @@ mod tests {
         let mut holes = Holes::from(from);
         bytes.chunks(piece).for_each(|piece| holes.feed(piece));
         holes.has_any()
+    }
+
+    #[test]
+    fn a_last_sector_of_zeros_is_blank_however_short() {
+        let is_blank = |tail: &[u8]| {
+            let mut holes = Holes::from(0);
+            holes.feed(&[&[7; 512], tail].concat());
+            holes.is_last_sector_blank()
+        };
+        assert!(is_blank(&[0; 2]) && is_blank(&[0; 11]));
+        assert!(!is_blank(&[]) && !is_blank(&[0]) && !is_blank(&[7, 0, 0, 0]));
     }
 
     #[test]

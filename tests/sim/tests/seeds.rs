@@ -10,8 +10,22 @@ const SEEDS: u64 = 60;
 const LOG_SEEDS: u64 = 300;
 /// Seeds that found something once; what a seed means changes with the simulator, so that most of
 /// them tell another story now.
-const LOG_SEEDS_MENDED: &[u64] =
-    &[708, 1198, 1428, 1916, 2111, 2874, 4977, 5534, 6090, 8290, 8958, 9426, 9745];
+const LOG_SEEDS_MENDED: &[u64] = &[
+    708,
+    1198,
+    1428,
+    1916,
+    2111,
+    2874,
+    4977,
+    5534,
+    6090,
+    8290,
+    8958,
+    9426,
+    9745,
+    146_858_915_506_412,
+];
 /// The same of transactions: compaction took the marker by which a producer was fenced.
 const TRANSACTION_SEED_MENDED: u64 = 35_859;
 /// The same of the whole broker.

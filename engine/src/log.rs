@@ -107,6 +107,8 @@ pub struct Log {
     pub(crate) producers: ProducerState,
     pub(crate) aborted: AbortedTxns,
     pub(crate) epochs: LeaderEpochs,
+    /// It leads by [`Log::begin_epoch`]: its epoch stays known without a record.
+    pub(crate) is_elected: bool,
     /// The epochs changed since they were written down.
     pub(crate) is_epochs_dirty: bool,
     /// The newest offset at which the producers' state is stored somewhere; while a snapshot is
@@ -209,6 +211,7 @@ impl Log {
             producers: ProducerState::new(spec.config.producers_max),
             aborted: AbortedTxns::none(),
             epochs: LeaderEpochs::new(),
+            is_elected: false,
             is_epochs_dirty: false,
             producers_stored: Offset(0),
             snapshot_retry: SnapshotRetry::None,
@@ -313,6 +316,7 @@ impl Log {
     /// The leader epoch that is stamped from now on; never smaller than before.
     pub fn become_leader(&mut self, epoch: LeaderEpoch) {
         assert!(epoch >= self.spec.leader_epoch, "leader epochs grow: {epoch}");
+        self.is_elected &= epoch == self.spec.leader_epoch;
         self.spec.leader_epoch = epoch;
     }
 

@@ -94,6 +94,7 @@ impl Log {
     pub fn begin_epoch<M>(&mut self, epoch: LeaderEpoch, ops: &mut Vec<Op<M>>) {
         self.become_leader(epoch);
         if self.is_running() {
+            self.is_elected = true;
             self.note_epoch(epoch, self.log_end);
             self.maybe_write_epochs(ops);
         }

@@ -148,6 +148,15 @@ impl Leading {
         true
     }
 
+    /// The leader's log ends at `end` again: what lay behind could not be written, and other records will take its
+    /// place. A follower that has those from the leader before has not got the new ones.
+    pub fn on_end_fallen(&mut self, end: i64) {
+        self.epoch_start = self.epoch_start.min(end);
+        for follower in self.followers.values_mut() {
+            follower.end = follower.end.min(end);
+        }
+    }
+
     /// From where on records are gone from all replicas that can be asked: those of living brokers.
     ///
     /// - `log_start`: of the leader's log.
@@ -491,6 +500,18 @@ mod tests {
         assert_eq!(ids(&proposal), [1, 2]);
         // It counts before the controller has decided.
         assert_eq!(leading.high_watermark(&image(&[]), 150, 1, (4, LAG)), Some(100));
+    }
+
+    #[test]
+    fn what_a_new_leader_could_not_write_counts_for_nobody() {
+        let image = image(&[]);
+        let mut leading = Leading::new(ME, &partition(&[1, 2], 0), 7, 1);
+        fetch(&mut leading, 2, 7, 3, 2);
+        leading.on_end_fallen(3);
+        assert_eq!(leading.high_watermark(&image, 5, 2, (3, LAG)), Some(3), "2 has other records");
+        fetch(&mut leading, 3, 3, 3, 3);
+        let proposal = leading.propose(&image, (3, 3), (3, LAG));
+        assert_eq!(proposal.as_ref().map(ids), Some(vec![1, 2, 3]), "the epoch begins at 3");
     }
 
     #[test]

@@ -70,6 +70,10 @@ impl Log {
         if self.epochs.truncate_from_end(self.log_end) == EpochChange::Changed {
             self.is_epochs_dirty = true;
         }
+        if self.is_elected && error == AppendError::NoSpace {
+            // Followers that have what was given up learn only from this where to cut.
+            self.note_epoch(self.spec.leader_epoch, self.log_end);
+        }
         if !self.segments.is_empty() {
             self.appender.reset_tip(&self.segments);
         }

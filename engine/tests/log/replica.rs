@@ -1,8 +1,9 @@
 //! A log that follows another: what it takes over, and how it is cut.
 
 use millrace_engine::{
-    BatchBuilder, BatchSpec, LeaderEpoch, Offset, Opening, ProducerRules, ValidatedBatch,
+    BatchBuilder, BatchSpec, LeaderEpoch, LogConfig, Offset, Opening, ProducerRules, ValidatedBatch,
 };
+use millrace_world::Faults;
 
 use crate::rig::{Rig, batch, small};
 
@@ -131,4 +132,23 @@ fn an_empty_log_begins_with_a_batch_that_its_start_lies_in() {
     rig.advance();
     assert_eq!(bounds(&rig), (1000, 1012));
     assert_eq!(rig.read_all(1000, 1 << 20), [990, 1010]);
+}
+
+#[test]
+fn a_leader_whose_disk_refuses_what_it_was_copying_begins_its_epoch_at_the_written_end() {
+    for is_elected in [true, false] {
+        let mut rig = Rig::new(LogConfig { preallocate: false, ..LogConfig::default() });
+        fill(&mut rig, 2);
+        let disk_bytes_max = rig.world.disk().used_bytes();
+        rig.world.set_faults(Faults { disk_bytes_max, ..Faults::none() });
+        rig.log.become_leader(LeaderEpoch(2));
+        rig.replicate(&stored(4, 3, 2)).unwrap();
+        if is_elected {
+            rig.log.begin_epoch(LeaderEpoch(3), &mut rig.ops);
+        }
+        rig.settle();
+        assert_eq!(rig.log.log_end_offset(), Offset(4));
+        let latest = rig.log.epochs().latest().map(|it| (it.epoch.0, it.start_offset.0));
+        assert_eq!(latest, Some(if is_elected { (3, 4) } else { (0, 0) }));
+    }
 }

@@ -138,9 +138,13 @@ impl Replica {
         matches!(self.role, Role::Leading(_))
     }
 
-    /// An append that waited for the ISR has failed.
-    pub(in crate::shard) fn forget(&mut self, ticket: Ticket) {
+    /// An append has failed, perhaps one from before the election, and the log goes on at `end`.
+    pub(in crate::shard) fn on_append_failed(&mut self, ticket: Ticket, end: i64) {
         self.queued.retain(|(queued, _)| *queued != ticket);
+        self.epoch_start = self.epoch_start.min(end);
+        if let Role::Leading(leading) = &mut self.role {
+            leading.on_end_fallen(end);
+        }
     }
 }
 

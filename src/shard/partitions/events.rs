@@ -165,7 +165,7 @@ impl Shard {
         let is_held = match &result {
             Ok(appended) => replica.hold(turn.now.mono, ticket, *appended),
             Err(_) => {
-                replica.forget(ticket);
+                replica.on_append_failed(ticket, partition.log.log_end_offset().0);
                 false
             }
         };

@@ -29,6 +29,12 @@ fn nodes_that_elect_their_controller_lose_nothing_and_become_whole() {
     assert_clean(Terms::of_quorum, "--quorum");
 }
 
+/// Its disk is full while the last batches of the leader before are on their way there.
+#[test]
+fn a_new_leader_that_loses_its_end_gets_its_followers_back() {
+    assert_eq!(play(Terms::of_brokers(150_870_985_358_607, Plant::None), None).violation, None);
+}
+
 #[test]
 fn the_same_seed_gives_the_same_cluster_twice() {
     for terms in [Terms::of_brokers, Terms::of_quorum] {

@@ -207,7 +207,8 @@ impl<M: Send> Driver<M> {
             std::thread::yield_now();
             let away_ns = sys::mono().since(before);
             if away_ns > YIELD_NS_MAX {
-                self.yields_from = Mono(before.0 + away_ns * YIELD_REST_TIMES);
+                self.yields_from =
+                    Mono(before.0 + (away_ns * YIELD_REST_TIMES).min(YIELD_REST_NS_MAX));
             }
         }
     }
@@ -431,6 +432,8 @@ const UNPOLLED_MAX: u32 = 2;
 const YIELD_NS_MAX: u64 = 600_000;
 /// It then gives none for so many times as long.
 const YIELD_REST_TIMES: u64 = 32;
+/// But for no longer than this, ns: the whole machine may have stood still.
+const YIELD_REST_NS_MAX: u64 = 1_000_000_000;
 
 impl Sockets {
     /// The kind the configuration asks for; epoll instead of io_uring under `Auto`, should this

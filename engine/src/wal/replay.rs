@@ -30,6 +30,8 @@ pub struct Replayed {
     /// From this offset on the segment has other batches, and was left as it is: another program has served
     /// the folder since the crash.
     pub foreign_from: Option<Offset>,
+    /// Neither the segment is there nor a later one: somebody has removed it.
+    pub is_segment_gone: bool,
 }
 
 /// See the file's head.
@@ -74,7 +76,9 @@ impl Replay {
         let next = match outcome {
             // A segment with another behind it was synced, and may have been compacted or removed since.
             Outcome::Listed(entries) => {
-                (last_segment(&entries?) == Some(self.segment)).then(|| {
+                let last = last_segment(&entries?);
+                self.outcome.is_segment_gone = last < Some(self.segment);
+                (last == Some(self.segment)).then(|| {
                     let path = self.dir.join(log_name(self.segment));
                     Op::Open { token, path, mode: OpenMode::ReadWrite }
                 })

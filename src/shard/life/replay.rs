@@ -161,9 +161,16 @@ impl Shard {
         let Some((log, writes, mut replay)) = replays.running.remove(&seq) else { return Ok(()) };
         match replay.on_completion(completion, turn.ops) {
             Ok(None) => drop(replays.running.insert(seq, (log, writes, replay))),
-            Ok(Some(Replayed { restored, foreign_from })) => {
+            Ok(Some(Replayed { restored, foreign_from, is_segment_gone })) => {
                 replays.shortages = 0;
                 replays.restored += restored;
+                if is_segment_gone {
+                    self.note(format!(
+                        "{}: its last segment is missing; acknowledged records from offset {} on are lost",
+                        self.folder_of(log),
+                        writes[0].segment
+                    ));
+                }
                 if let Some(offset) = foreign_from {
                     self.note(format!(
                         "{}: from offset {offset} on it has other records than a write-ahead log, and keeps \

@@ -14,59 +14,7 @@ from confluent_kafka import KafkaError, Producer, TopicPartition
 from broker import run
 from disks import Disk
 from nodes import play
-
-MIB = 1 << 20
-
-
-class Stream:
-    """A broker with a synced topic, and a producer that writes the same numbered records to each partition."""
-
-    def __init__(self, it, disk, partitions=1, value_bytes=100, wal_bytes=MIB, **config):
-        self.it, self.partitions, self.value_bytes = it, partitions, value_bytes
-        self.node = it.node(**{"millrace.shards": 1, **({"millrace.wal.bytes": wal_bytes} if wal_bytes else {})})
-        self.node.data = f"{disk.path}/data"
-        it.start(self.node)
-        it.topic(*[[self.node]] * partitions, flush_messages=1, **config)
-        self.producer = Producer(it.config(linger_ms=0, retries=0))
-        self.values = []
-
-    def send(self, value, **more):
-        """Returns the list that the answers come into."""
-        errors = []
-        for partition in range(self.partitions):
-            self.producer.produce("t", value, partition=partition, on_delivery=lambda error, _: errors.append(error), **more)
-        return errors
-
-    def write(self, count=1, **more):
-        for _ in range(count):
-            self.values.append((b"%d" % len(self.values)).ljust(self.value_bytes))
-            errors = self.send(self.values[-1], **more)
-            self.producer.flush(60)
-            assert errors == [None] * self.partitions, errors
-
-    def hold(self):
-        """Writes until the segment of a partition lacks what was acknowledged last."""
-        deadline = time.time() + 60
-        while time.time() < deadline:
-            before = self.node.metric("wal_writes_held_total")
-            self.write(3)
-            if self.node.metric("wal_writes_held_total") > before:
-                return
-        raise AssertionError("nothing is held")
-
-    def is_whole(self):
-        for partition in {0, self.partitions // 2, self.partitions - 1}:
-            self.it.holds(self.values, partition=partition)
-
-    def files(self, pattern):
-        return [os.stat(path) for path in glob.glob(f"{self.node.data}/{pattern}")]
-
-    def reserved_bytes(self):
-        return sum(max(0, file.st_blocks * 512 - file.st_size) for file in self.files("t-*/*.log"))
-
-    def process_figure(self, file, name):
-        with open(f"/proc/{self.node.process.process.pid}/{file}") as lines:
-            return next(int(line.split()[1]) for line in lines if line.startswith(name))
+from numbered import MIB, Stream
 
 
 def a_record_is_asked_for_right_after_its_answer(it):

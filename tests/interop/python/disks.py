@@ -39,10 +39,14 @@ class Disk:
         finally:
             subprocess.run(["fsfreeze", "--unfreeze", self.path], check=True)
 
-    def lose_power(self, *nodes):
+    def fail(self):
+        """Every call on it ends in an I/O error from now on."""
         folder = os.open(self.path, os.O_RDONLY)
         fcntl.ioctl(folder, SHUTDOWN, struct.pack("I", NO_FLUSH))
         os.close(folder)
+
+    def lose_power(self, *nodes):
+        self.fail()
         for node in nodes:
             node.kill()
         # The kernel lets go of a ring's files some time after its process has ended.

@@ -131,9 +131,7 @@ def segments_are_small(it):
             largest = max(file.st_blocks * 512 for file in stream.files("t-*/*.log"))
             it.checks.true(f"a segment takes {largest} bytes", largest <= MIB + 8192)
         stream.hold()
-        disk.lose_power(stream.node)
-        it.start(stream.node)
-        stream.is_whole()
+        stream.outlives_a_power_loss()
 
 
 def reserved_blocks_outlive_their_process(it):
@@ -165,9 +163,7 @@ def the_journal_takes_more_room_than_is_said(it):
         it.topic(*[[stream.node]] * 100, name="most", flush_messages=1)
         takes(256)
         stream.hold()
-        disk.lose_power(stream.node)
-        it.start(stream.node)
-        stream.is_whole()
+        stream.outlives_a_power_loss()
 
 
 def the_journal_has_left_the_page_cache(it):

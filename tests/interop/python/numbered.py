@@ -13,7 +13,7 @@ class Stream:
     """A broker with a synced topic, and a producer that writes the same numbered records to each partition."""
 
     def __init__(self, it, disk, partitions=1, value_bytes=100, wal_bytes=MIB, **config):
-        self.it, self.partitions, self.value_bytes = it, partitions, value_bytes
+        self.it, self.disk, self.partitions, self.value_bytes = it, disk, partitions, value_bytes
         self.node = it.node(**{"millrace.shards": 1, **({"millrace.wal.bytes": wal_bytes} if wal_bytes else {})})
         self.node.data = f"{disk.path}/data"
         it.start(self.node)
@@ -48,6 +48,11 @@ class Stream:
     def is_whole(self):
         for partition in {0, self.partitions // 2, self.partitions - 1}:
             self.it.holds(self.values, partition=partition)
+
+    def outlives_a_power_loss(self):
+        self.disk.lose_power(self.node)
+        self.it.start(self.node)
+        self.is_whole()
 
     def files(self, pattern):
         return [os.stat(path) for path in glob.glob(f"{self.node.data}/{pattern}")]

@@ -19,8 +19,8 @@ from nodes import numbers, play
 from numbered import MIB, Stream
 
 
-def segment(stream, partition=0):
-    return f"{stream.node.data}/t-{partition}/{0:020}.log"
+def first_segment(stream):
+    return f"{stream.node.data}/t-0/{0:020}.log"
 
 
 def kill_behind_a_reader(stream):
@@ -111,9 +111,7 @@ def a_quiet_topic_lies_beside_one_that_waits_for_nothing(it):
                 hasty.produce("hasty", bytes(100))
             stream.write()
         hasty.flush(60)
-        disk.lose_power(stream.node)
-        it.start(stream.node)
-        stream.is_whole()
+        stream.outlives_a_power_loss()
 
 
 def indexes_are_blank(it):
@@ -124,7 +122,7 @@ def indexes_are_blank(it):
         stream.hold()
         disk.lose_power(stream.node)
         for kind, length in ("index", 1024), ("timeindex", 1200):
-            with open(segment(stream).removesuffix("log") + kind, "wb") as file:
+            with open(first_segment(stream).removesuffix("log") + kind, "wb") as file:
                 file.write(bytes(length))
         it.start(stream.node)
         stream.is_whole()
@@ -139,9 +137,7 @@ def the_journal_is_nearly_empty(it):
     with Disk(it, "1G") as disk:
         stream = Stream(it, disk, wal_bytes=64 * MIB)
         stream.hold()
-        disk.lose_power(stream.node)
-        it.start(stream.node)
-        stream.is_whole()
+        stream.outlives_a_power_loss()
         read = stream.process_figure("io", "read_bytes")
         it.checks.true(f"{read} bytes are read for 64 MiB", 0 < read < 96 * MIB)
 
@@ -151,7 +147,7 @@ def a_segment_ends_too_early(it):
     with Disk(it, "64M") as disk:
         stream = Stream(it, disk)
         kill_behind_a_reader(stream)
-        os.truncate(segment(stream), os.path.getsize(segment(stream)) - 30)
+        os.truncate(first_segment(stream), os.path.getsize(first_segment(stream)) - 30)
         it.start(stream.node)
         stream.is_whole()
 
@@ -161,7 +157,7 @@ def a_segments_last_batch_is_wrong(it):
     with Disk(it, "64M") as disk:
         stream = Stream(it, disk)
         kill_behind_a_reader(stream)
-        with open(segment(stream), "r+b") as file:
+        with open(first_segment(stream), "r+b") as file:
             file.seek(-30, os.SEEK_END)
             file.write(b"wrong")
         it.start(stream.node)
@@ -173,7 +169,7 @@ def a_segment_is_gone(it):
     with Disk(it, "64M") as disk:
         stream = Stream(it, disk, partitions=2)
         kill_behind_a_reader(stream)
-        os.remove(segment(stream))
+        os.remove(first_segment(stream))
         stream.node.launch()
         it.holds(stream.values, partition=1)
         it.checks.true(f"the loss is told: {stream.node.said()}", "t-0: its last segment is missing" in stream.node.said())
@@ -185,7 +181,7 @@ def a_segment_refuses_what_was_acknowledged(it):
         stream = Stream(it, disk, partitions=2)
         stream.hold()
         stream.write()
-        with unwritable(segment(stream)):
+        with unwritable(first_segment(stream)):
             it.wait("the failure is told", lambda: "t-0" in stream.node.said())
             it.checks.equal("its answer", answer(it, "t"), KafkaError.KAFKA_STORAGE_ERROR)
             it.checks.equal("the other one's", answer(it, "t", partition=1), None)
@@ -204,9 +200,7 @@ def the_power_goes_while_the_journal_is_made(it):
         it.topic(*[[stream.node]] * 300, name="more")
         it.do("topic", "alter", "more", "--set", "flush.messages=1")
         it.wait("a larger one is begun", lambda: set(glob.glob(f"{stream.node.data}/*.wal")) - before)
-        disk.lose_power(stream.node)
-        it.start(stream.node)
-        stream.is_whole()
+        stream.outlives_a_power_loss()
 
 
 def the_broker_syncs_and_a_topic_says_nothing(it):
@@ -242,9 +236,7 @@ def the_disk_fails_under_both_contracts(it):
         disk.fail()
         for name in "unsynced", "t":
             it.checks.equal(f"the answer of {name}", answer(it, name), KafkaError.KAFKA_STORAGE_ERROR)
-        disk.lose_power(stream.node)
-        it.start(stream.node)
-        stream.is_whole()
+        stream.outlives_a_power_loss()
 
 
 SITUATIONS = [nodes_are_killed_again_while_they_start, the_power_goes_while_the_journal_is_made, a_group_is_ahead_of_its_partition,

@@ -11,6 +11,7 @@ mod token_keys;
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
 use std::sync::{Arc, Barrier, OnceLock};
 
+use millrace_io::spare::Spare as _;
 use millrace_io::{Completion, Mono, Now, Op, ShardId, WallMs};
 use millrace_replication::image::Endpoint;
 use millrace_uring::{
@@ -211,7 +212,9 @@ fn run(
         if std::mem::replace(&mut accept_pauses, pauses) != pauses {
             shard.on_accept_paused();
         }
+        ops.release_spare();
         step(&mut shard, now, &mut completions, &mut ops);
+        completions.release_spare();
         deadline = shard.next_deadline();
         for note in shard.take_notes() {
             log(&note);

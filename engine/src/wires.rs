@@ -147,6 +147,10 @@ impl Wires {
     /// A token for an op that is for `pending`.
     pub(crate) fn token(&mut self, pending: Pending) -> Token {
         self.seq = self.seq.wrapping_add(1);
+        if self.pending.capacity() == 0 {
+            // Of many logs most have one op at a time.
+            self.pending.reserve_exact(1);
+        }
         self.pending.push((self.seq, pending));
         Token { owner: self.owner, seq: self.seq }
     }
@@ -154,7 +158,7 @@ impl Wires {
     pub(crate) fn take(&mut self, token: Token) -> Option<Pending> {
         let index = self.pending.iter().position(|(seq, _)| *seq == token.seq)?;
         let (_, pending) = self.pending.swap_remove(index);
-        if self.pending.is_empty() && self.pending.capacity() > 16 {
+        if self.pending.is_empty() && self.pending.capacity() > 1 {
             self.pending = Vec::new();
         }
         Some(pending)

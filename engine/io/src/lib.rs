@@ -32,6 +32,7 @@ pub mod deadlines;
 mod file;
 mod op;
 pub mod slab;
+pub mod spare;
 pub mod ticket;
 mod time;
 mod tls;

@@ -11,6 +11,7 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::{io, mem, thread};
 
 use bytes::Bytes;
+use millrace_io::spare::Spare as _;
 use millrace_io::{BufferPool, Details, FileRef, OpenMode, Token, Work};
 
 use crate::background::{Background, Behind};
@@ -145,6 +146,7 @@ impl Helpers {
             }
         }
         drop(queue);
+        jobs.release_spare();
         if count == 1 {
             self.work.notify_one();
         } else {
@@ -211,6 +213,10 @@ impl Helpers {
             } else if queue.closing {
                 return;
             } else {
+                queue.opens.release_spare();
+                queue.quick.release_spare();
+                queue.cold.release_spare();
+                queue.chores.release_spare();
                 queue = self.work.wait(queue).unwrap_or_else(PoisonError::into_inner);
             }
         }

@@ -60,6 +60,7 @@ mod wal;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
+use millrace_io::spare::Spare as _;
 use millrace_io::{BufferPool, Completion, Mono, Now, Op, ShardId, SocketId};
 use millrace_net::messages::api_versions::ApiVersion;
 use millrace_replication::{BrokerId, Image, Principal};
@@ -424,6 +425,8 @@ impl Shard {
             self.settle(turn);
         }
         self.post(turn);
+        self.answers.release_spare();
+        self.inbox.release_spare();
     }
 
     /// Why the process must end, once something has happened that it cannot go on after.
@@ -441,7 +444,7 @@ impl Shard {
 
     /// When the shard wants its next turn, at the latest.
     pub fn next_deadline(&self) -> Option<Mono> {
-        if self.wals.holds_replies() { Some(Mono(0)) } else { self.deadlines.next() }
+        self.deadlines.next().into_iter().chain(self.wals.next_deadline()).min()
     }
 
     fn on_completion(&mut self, turn: &mut Turn, completion: Completion<Mail>) {

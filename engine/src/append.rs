@@ -27,6 +27,7 @@ use crate::config::Durability;
 use crate::event::{AppendError, LogEvent};
 use crate::log::{Log, Phase};
 use crate::producer_state::{Admission, BatchMetadata};
+use crate::sync::pass::Holding;
 use crate::validate::ValidatedBatch;
 use crate::wires::{Outcome, Pending};
 
@@ -133,7 +134,8 @@ impl Log {
         let waits_for_sync =
             self.appender.contract == Durability::EveryBatch && self.durable < self.written;
         let is_following = self.cover.held.following.is_some();
-        if !self.appender.in_flight.is_empty() || is_following || waits_for_sync {
+        let is_ahead = self.cover.held.state == Holding::Ahead;
+        if !self.appender.in_flight.is_empty() && !is_ahead || is_following || waits_for_sync {
             return;
         }
         let Some(front) = self.appender.queue.front() else {
@@ -141,6 +143,8 @@ impl Log {
         };
         if self.may_hold(now) {
             return self.hold(now, ops);
+        } else if is_ahead {
+            return;
         }
         assert!(self.cover.held.is_empty(), "what is held goes into the file first");
         let rolls = front.rolls;
@@ -228,7 +232,7 @@ impl Log {
             return;
         }
         let position = self.active().bytes;
-        self.take_in_flight(now);
+        self.take_in_flight(now, self.log_end);
         self.cover_write(now, position, &mut chunks);
         chunks.clear();
         self.appender.pieces = chunks;
@@ -236,19 +240,21 @@ impl Log {
         self.note_busy(now);
     }
 
-    /// The batches in flight are written.
-    pub(crate) fn take_in_flight(&mut self, now: Now) {
+    /// The batches in flight are written, up to `end`. Returns their length, bytes.
+    pub(crate) fn take_in_flight(&mut self, now: Now, end: Offset) -> usize {
         let interval = self.spec.config.index_interval_bytes;
-        let headers = std::mem::take(&mut self.appender.in_flight);
-        for (header, _) in &headers {
-            let active = self.segments.last_mut().expect("a running log has an active segment");
-            self.reader.remember(active, header);
-            active.take_in(*header, interval);
+        let in_flight = &mut self.appender.in_flight;
+        let count = in_flight.partition_point(|(header, _)| header.next_offset() <= end);
+        let active = self.segments.last_mut().expect("a running log has an active segment");
+        let mut bytes = 0;
+        for (header, _) in in_flight.drain(..count) {
+            self.reader.remember(active, &header);
+            active.take_in(header, interval);
             active.touched_ms = now.wall.0;
             self.written = header.next_offset();
+            bytes += header.bytes_total();
         }
-        self.appender.in_flight = headers;
-        self.appender.in_flight.clear();
+        bytes
     }
 
     /// Tells everybody whose batch is committed now. `before`: where the committed offset was.

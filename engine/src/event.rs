@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 
+use bytes::Bytes;
 use millrace_io::IoError;
 
 use crate::Offset;
@@ -9,7 +10,7 @@ use crate::compaction::CompactionEvent;
 use crate::producer_state::ProducerError;
 use crate::read::request::{ReadOutcome, TimestampOutcome};
 use crate::recovery::report::RecoveryReport;
-use crate::wal::format::Write;
+use crate::wal::format::Place;
 
 /// What happened in the log.
 #[derive(Debug)]
@@ -50,13 +51,19 @@ pub enum LogEvent {
     },
     /// For a write-ahead log, if one was offered: this is written, and the log does not sync it.
     Wrote {
-        /// What, and where.
-        write: Write,
-        /// The offset behind it.
+        /// Where.
+        place: Place,
+        /// Whole batches, in pieces.
+        chunks: Vec<Bytes>,
+        /// The offset behind them.
         end: Offset,
     },
-    /// For a write-ahead log: the batches in flight of [`Log::held`], which no file has.
+    /// For a write-ahead log: batches that no file has, and [`Log::held_at`] gives.
     Held {
+        /// Where they belong.
+        place: Place,
+        /// Their length, bytes.
+        length: usize,
         /// The offset behind them.
         end: Offset,
     },

@@ -9,7 +9,7 @@
 //!   and no room.
 //! - It is a shortcut and never in the way. A write that it does not take (it is being made, is full, has
 //!   failed) is synced by its own log.
-//! - One operation is under way at a time.
+//! - One operation is under way at a time. Under load a group may wait for more (`wal/linger.rs`).
 //!
 //! | Phase | Until | Then |
 //! | --- | --- | --- |
@@ -23,19 +23,21 @@
 mod cover;
 pub mod format;
 mod held;
+mod linger;
 pub mod replay;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use bytes::Bytes;
-use millrace_io::{Completion, FileRef, IoError, Op, OpenMode, Token};
+use millrace_io::{Completion, FileRef, IoError, Mono, Op, OpenMode, Token};
 
 use crate::Offset;
 use crate::wal::format::{
     ENTRY_FRONT_BYTES, GROUP_FRONT_BYTES, Group, Head, LogId, Place, bytes_of,
 };
 pub use crate::wal::held::HeldBatches;
+use crate::wal::linger::Linger;
 use crate::wires::Outcome;
 
 /// Where a write-ahead log is made, and how.
@@ -80,6 +82,7 @@ pub struct Wal {
     /// That half had no room for a write.
     has_refused: bool,
     gathered: Group,
+    linger: Linger,
     /// What is answered once the gathered group is durable, and once the one under way is.
     waiting: Vec<(LogId, WalAnswer)>,
     in_flight: Vec<(LogId, WalAnswer)>,
@@ -134,6 +137,7 @@ impl Wal {
             used_bytes: 0,
             has_refused: false,
             gathered: Group::default(),
+            linger: Linger::default(),
             waiting: Vec::new(),
             in_flight: Vec::new(),
             answers: Vec::new(),
@@ -176,27 +180,41 @@ impl Wal {
         self.step == Some(Step::Group)
     }
 
+    /// Whether that is the write of a group which has waited for more.
+    pub fn is_writing_lingered(&self) -> bool {
+        self.is_writing_group() && self.linger.has_waited()
+    }
+
     /// Whether its file is durably removed.
     pub fn is_gone(&self) -> bool {
         self.phase == Phase::Gone
     }
 
-    /// Takes a copy of a write that ends at `end`; `Safe` or `Refused` follows.
-    pub fn append(&mut self, log: LogId, place: Place, chunks: &[impl AsRef<[u8]>], end: Offset) {
+    /// Takes a copy of a write that ends at `end`; `Safe` or `Refused` follows. False if it is refused at once.
+    pub fn append(
+        &mut self,
+        now: Mono,
+        log: LogId,
+        (place, end): (Place, Offset),
+        chunks: &[impl AsRef<[u8]>],
+    ) -> bool {
         let bytes = bytes_of(chunks);
         let is_open = self.phase == Phase::Open;
         let is_other_free = self.generation == self.head.oldest;
         if is_open && is_other_free && self.used_bytes > 0 && !self.has_room_for(bytes) {
             self.switch_halves();
         }
-        if is_open && self.has_room_for(bytes) {
+        let is_taken = is_open && self.has_room_for(bytes);
+        if is_taken {
             self.gathered.push(log, place, chunks);
+            self.linger.on_gathered(now, bytes);
             self.current.insert(log, end);
             self.waiting.push((log, WalAnswer::Safe(end)));
         } else {
             self.has_refused = true;
             self.answers.push((log, WalAnswer::Refused(end)));
         }
+        is_taken
     }
 
     /// Room is kept for a void of each log that has writes here: those cannot be refused.
@@ -263,7 +281,11 @@ impl Wal {
     ///
     /// They keep step with the filling of the other half, and are through when a quarter of that is left: each
     /// sync takes the disk from those who wait, and many in a row would stand in every answer of that time.
+    /// None is asked while a group is under way: the disk is free when one has ended.
     pub fn urge(&mut self, mut has_synced: impl FnMut(LogId, Offset) -> bool) {
+        if self.is_busy() {
+            return;
+        }
         let mut places =
             self.behind.len().saturating_sub(self.logs_not_due()).min(SYNCING_LOGS_MAX);
         let mut synced = Vec::new();
@@ -291,8 +313,13 @@ impl Wal {
         usize::try_from(logs).expect("no more than there are")
     }
 
+    /// When [`Self::end_turn`] is due, though nothing has happened.
+    pub fn next_deadline(&self) -> Option<Mono> {
+        self.linger.deadline().filter(|_| self.phase == Phase::Open && !self.is_busy())
+    }
+
     /// Begins what is next, if nothing is under way.
-    pub fn end_turn<M>(&mut self, ops: &mut Vec<Op<M>>) {
+    pub fn end_turn<M>(&mut self, now: Mono, ops: &mut Vec<Op<M>>) {
         if self.is_busy() {
             return;
         }
@@ -300,7 +327,8 @@ impl Wal {
             Phase::Open if self.generation > self.head.oldest && self.behind.is_empty() => {
                 self.write_head(Head { oldest: self.generation, ..self.head }, ops);
             }
-            Phase::Open if !self.gathered.is_empty() => {
+            Phase::Open if !self.gathered.is_empty() && !self.linger.waits(now) => {
+                self.linger.on_sent(now);
                 let position = self.head.start_of(self.generation) + self.used_bytes;
                 self.used_bytes += self.gathered.bytes();
                 assert!(self.used_bytes <= self.head.half_bytes, "{} in a half", self.used_bytes);
@@ -335,6 +363,7 @@ impl Wal {
     /// Takes the completion of its operation. After an `Err`, which is for the operator, it takes nothing more.
     pub fn on_completion<M>(
         &mut self,
+        now: Mono,
         completion: Completion<M>,
         ops: &mut Vec<Op<M>>,
     ) -> Result<(), IoError> {
@@ -364,7 +393,10 @@ impl Wal {
                 self.head = head;
                 self.previous.clear();
             }
-            (Step::Sync(None), Ok(())) => self.answers.append(&mut self.in_flight),
+            (Step::Sync(None), Ok(())) => {
+                self.linger.on_synced(now);
+                self.answers.append(&mut self.in_flight);
+            }
             (Step::SyncName, Ok(())) => self.phase = Phase::Open,
         }
         result
@@ -418,7 +450,7 @@ static ZEROS: [u8; 32 << 10] = [0; 32 << 10];
 
 #[cfg(test)]
 mod tests {
-    use millrace_io::{Op, Token};
+    use millrace_io::{Mono, Op, Token};
     use millrace_wire::Uuid;
 
     use super::{LogId, Offset, Phase, Place, Wal, WalAnswer, WalSpec};
@@ -432,7 +464,7 @@ mod tests {
         let token = Token { owner: 0, seq: 0 };
         let spec = WalSpec { token, dir: "logs".into(), unique: 1, salt: 2, bytes: 8_000 };
         let mut wal = Wal::create(spec, &mut Vec::<Op<()>>::new());
-        wal.phase = Phase::Open;
+        (wal.phase, wal.step) = (Phase::Open, None);
         wal.current = (0..300).map(|index| (log(index), Offset(1))).collect();
         wal.switch_halves();
         wal
@@ -441,7 +473,8 @@ mod tests {
     #[test]
     fn a_half_that_refuses_early_has_the_other_freed() {
         let mut wal = half_full();
-        wal.append(log(0), Place { segment: Offset(0), position: 0 }, &["batch"], Offset(2));
+        let place = Place { segment: Offset(0), position: 0 };
+        wal.append(Mono(0), log(0), (place, Offset(2)), &["batch"]);
         assert_eq!(wal.answers, [(log(0), WalAnswer::Refused(Offset(2)))]);
         wal.urge(|_, _| true);
         assert!(wal.behind.is_empty(), "{} are left", wal.behind.len());

@@ -5,9 +5,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use bytes::Bytes;
 use millrace_engine::Offset;
 use millrace_engine::crc::crc32c;
-use millrace_engine::wal::format::{LogId, Write};
+use millrace_engine::wal::format::{LogId, Place};
 use millrace_engine::wal::{Wal, WalAnswer, WalSpec};
 use millrace_io::{Completion, Mono, ShardId, Token};
 
@@ -40,9 +41,22 @@ pub(super) struct Wals {
     outgrown: BTreeSet<usize>,
     answers: Vec<(LogId, WalAnswer)>,
     replies: Replies,
+    /// When the first group that lingers goes.
+    deadline: Option<Mono>,
+    /// Logs that write what they hold once the next group's sync is asked for: the shard has nothing else to do then.
+    to_follow: Vec<PartitionId>,
     /// New logs for whose files the newest image waits, and until when.
     making: Vec<PartitionId>,
     making_until: Option<Mono>,
+}
+
+/// What a log hands over.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Batches<'a> {
+    /// A write that it has made, in pieces.
+    Written(&'a [Bytes]),
+    /// So many bytes of those that it holds.
+    Held { length: usize },
 }
 
 /// When a group is written, replies wait one turn, in which its sync is asked for. So the disk works while they are
@@ -67,6 +81,11 @@ impl Wals {
         }
     }
 
+    /// When a turn is due, though nothing happens.
+    pub(super) fn next_deadline(&self) -> Option<Mono> {
+        if self.holds_replies() { Some(Mono(0)) } else { self.deadline }
+    }
+
     /// Whether replies wait for the next turn, which then has to come at once.
     pub(super) fn holds_replies(&self) -> bool {
         self.replies == Replies::Wait
@@ -86,26 +105,29 @@ impl From<LogId> for PartitionId {
 }
 
 impl Shard {
-    /// A log does not sync what ends at `end`: a write that it has made, or else the batches that it holds.
+    /// A log does not sync the batches that belong at `place` and end at `end`.
     pub(super) fn write_ahead(
         &mut self,
         turn: &mut Turn,
         slot: u32,
-        write: Option<&Write>,
-        end: Offset,
+        (place, end): (Place, Offset),
+        batches: Batches<'_>,
     ) {
         let Some(dir) = self.partitions.log_dir_of(slot) else { return };
         self.maybe_make_wal(turn, dir);
         let Some(partition) = self.partitions.at_mut(slot) else { return };
-        let log = partition.id.into();
-        match (self.wals.by_dir.get_mut(&dir), write) {
-            (Some((wal, _)), Some(write)) => wal.append(log, write.place(), &write.chunks, end),
-            (Some((wal, _)), None) => {
-                let held = partition.log.held().expect("they are held until they are answered");
-                self.counters.wal_writes_held.add(1);
-                wal.append(log, held.place, &[held.in_flight], end);
+        let (now, log) = (turn.now.mono, partition.id.into());
+        let Some((wal, _)) = self.wals.by_dir.get_mut(&dir) else {
+            return self.wals.answers.push((log, WalAnswer::Refused(end)));
+        };
+        match batches {
+            Batches::Written(chunks) => _ = wal.append(now, log, (place, end), chunks),
+            Batches::Held { length } => {
+                if wal.append(now, log, (place, end), &[partition.log.held_at(place, length)]) {
+                    self.counters.wal_writes_held.add(1);
+                    self.wals.to_follow.extend(partition.log.holds_much().then_some(partition.id));
+                }
             }
-            (None, _) => self.wals.answers.push((log, WalAnswer::Refused(end))),
         }
     }
 
@@ -173,7 +195,14 @@ impl Shard {
         let dir = token.seq as usize;
         let Some((wal, since)) = self.wals.by_dir.get_mut(&dir) else { return };
         let was_making = wal.is_making();
-        if let Err(error) = wal.on_completion(completion, turn.ops) {
+        if wal.is_writing_group() {
+            for id in self.wals.to_follow.drain(..) {
+                if let Some(partition) = self.partitions.touch_id(id) {
+                    partition.log.follow_soon(turn.now);
+                }
+            }
+        }
+        if let Err(error) = wal.on_completion(turn.now.mono, completion, turn.ops) {
             self.wals.retry_at.insert(dir, turn.now.mono.plus_ms(RETRY_MS));
             self.life.notes.push(format!(
                 "{}: {error}; without this write-ahead log each log is synced by itself, which is slower",
@@ -214,12 +243,15 @@ impl Shard {
             wal.take_answers(&mut self.wals.answers);
             // Logs that are answered may have more for the next group, and so may their clients.
             if self.wals.answers.is_empty() && self.answers.is_empty() && !wal.is_busy() {
-                wal.end_turn(turn.ops);
+                wal.end_turn(turn.now.mono, turn.ops);
+                self.counters.wal_groups_lingered.add(u64::from(wal.is_writing_lingered()));
                 if has_replies && wal.is_writing_group() && self.wals.replies == Replies::Leave {
                     self.wals.replies = Replies::Wait;
                 }
             }
         }
+        self.wals.deadline =
+            self.wals.by_dir.values().filter_map(|(wal, _)| wal.next_deadline()).min();
         has_touched |= !self.wals.answers.is_empty();
         for (id, answer) in self.wals.answers.drain(..) {
             match answer {
@@ -246,7 +278,7 @@ impl Shard {
     pub(super) fn close_wals(&mut self, turn: &mut Turn) -> Option<Vec<usize>> {
         self.wals.by_dir.values_mut().for_each(|(wal, _)| wal.close());
         self.end_wal_turns(turn);
-        self.wals.by_dir.values_mut().for_each(|(wal, _)| wal.end_turn(turn.ops));
+        self.wals.by_dir.values_mut().for_each(|(wal, _)| wal.end_turn(turn.now.mono, turn.ops));
         let is_busy = self.wals.by_dir.values().any(|(wal, _)| wal.is_busy());
         (!is_busy).then(|| self.wals.by_dir.keys().copied().collect())
     }

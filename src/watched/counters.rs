@@ -238,6 +238,8 @@ counters! {
     Counter wal_writes,
     /// Writes that went to a write-ahead log first, and to their segments later, with others.
     Counter wal_writes_held,
+    /// Groups of writes that waited for more before a write-ahead log synced them, one sync's time at most.
+    Counter wal_groups_lingered,
     /// Writes that their own logs had to sync, because a write-ahead log was full or not there.
     Counter wal_writes_refused,
     /// Partitions that are not served, because their log dir is missing.

@@ -107,7 +107,7 @@ pub(crate) struct Held {
     pub(crate) following: Option<(Bytes, usize)>,
     /// So many bytes of them count as written, and in the segment's length.
     pub(crate) written_bytes: usize,
-    /// With so many they follow.
+    /// So many are enough for a write.
     pub(crate) bytes_max: u64,
     /// Logs that share the write-ahead log.
     pub(crate) logs: u64,

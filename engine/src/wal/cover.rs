@@ -15,7 +15,7 @@ use crate::event::LogEvent;
 use crate::log::Log;
 use crate::sync::pass::{Handed, Holding};
 use crate::wal::WalAnswer;
-use crate::wal::format::Write;
+use crate::wal::format::Place;
 
 /// Larger writes are synced where they are, bytes: to write them twice takes longer than a sync of their own.
 const HANDED_BYTES_MAX: u64 = 64 << 10;
@@ -64,15 +64,17 @@ impl Log {
         }
         let committed = self.committed_offset();
         let is_ahead = self.cover.held.state == Holding::Ahead;
-        if is_ahead && answer == WalAnswer::Safe(self.cover.handed_end) {
-            self.on_held(now);
+        if is_ahead && let WalAnswer::Safe(end) = answer {
+            self.on_held(now, end);
         }
         let cover = &mut self.cover;
         match answer {
-            WalAnswer::Refused(end) if is_ahead && end == cover.handed_end => {
+            WalAnswer::Refused(end) if is_ahead && end > self.written => {
                 cover.held.state = Holding::Refused;
             }
-            WalAnswer::Safe(end) => cover.confirmed_end = end.min(cover.handed_end),
+            WalAnswer::Safe(end) => {
+                cover.confirmed_end = end.min(cover.handed_end).min(self.written);
+            }
             WalAnswer::Refused(end) => cover.own_end = cover.own_end.max(end.min(self.written)),
             WalAnswer::Voided(_) if cover.handed != Handed::Voiding => {}
             WalAnswer::Voided(Ok(())) => cover.handed = Handed::Nothing,
@@ -90,11 +92,11 @@ impl Log {
     pub(crate) fn cover_write(&mut self, now: Now, position: u64, chunks: &mut Vec<Bytes>) {
         let active = self.active();
         if active.bytes - position <= HANDED_BYTES_MAX && self.may_hand_over() {
-            let (segment, chunks) = (active.base_offset, std::mem::take(chunks));
-            let write = Write { segment, position, chunks };
+            let (place, chunks) =
+                (Place { segment: active.base_offset, position }, std::mem::take(chunks));
             self.cover.handed = Handed::Writes;
             self.cover.handed_end = self.written;
-            self.events.push(LogEvent::Wrote { write, end: self.written });
+            self.events.push(LogEvent::Wrote { place, chunks, end: self.written });
         } else {
             self.leave_to_own_sync(now);
         }

@@ -6,7 +6,7 @@
 //! ```
 //!
 //! - A batch is in flight until the write-ahead log has synced it. So all that counts as written outlives the
-//!   process, and a checkpoint may tell of it.
+//!   process, and a checkpoint may tell of it. More may join meanwhile; if any is refused, all in flight are.
 //! - Only what has its blocks reserved is held: a full disk shows before an acknowledgement, never behind it.
 //! - Nobody is served from here. Who needs the file waits for that write and for no sync, and a log that is
 //!   read holds nothing.
@@ -16,6 +16,7 @@ use std::ops::RangeInclusive;
 use bytes::Bytes;
 use millrace_io::{Mono, Now, Op};
 
+use crate::Offset;
 use crate::append::queue::{Queued, Storage};
 use crate::event::LogEvent;
 use crate::log::Log;
@@ -42,20 +43,36 @@ const WRITEBACK_FROM_MS: u64 = 2_000;
 pub struct HeldBatches<'a> {
     /// Those that count as written: the segment ends with them.
     pub written: &'a [u8],
-    /// Those behind them, of which [`LogEvent::Held`] tells.
+    /// Those behind them, which the write-ahead log has not synced yet.
     pub in_flight: &'a [u8],
-    /// Where the latter belong.
-    pub place: Place,
 }
 
 impl Log {
     /// What is held; `None` if nothing is.
     pub fn held(&self) -> Option<HeldBatches<'_>> {
         let held = &self.cover.held;
-        let active = self.segments.last().filter(|_| !held.is_empty())?;
         let (written, in_flight) = held.all().split_at(held.written_bytes);
-        let place = Place { segment: active.base_offset, position: active.bytes };
-        Some(HeldBatches { written, in_flight, place })
+        (!held.is_empty()).then_some(HeldBatches { written, in_flight })
+    }
+
+    /// The batches of a [`LogEvent::Held`] that has not been answered.
+    pub fn held_at(&self, place: Place, length: usize) -> &[u8] {
+        let held = &self.cover.held;
+        let behind =
+            usize::try_from(place.position - self.active().bytes).expect("it is in memory");
+        &held.all()[held.written_bytes + behind..][..length]
+    }
+
+    /// Whether it holds enough for a write of its own; [`Self::follow_soon`] chooses the moment.
+    pub fn holds_much(&self) -> bool {
+        self.cover.held.all().len() as u64 >= self.cover.held.bytes_max
+    }
+
+    /// Has the next turn write what is held: nobody waits for the shard now.
+    pub fn follow_soon(&mut self, now: Now) {
+        if self.follow_deadline().is_some() {
+            self.cover.held.until = now.mono;
+        }
     }
 
     /// Whether it would hold what is queued if blocks were reserved for it.
@@ -84,31 +101,41 @@ impl Log {
     /// Takes what is queued into flight, for the write-ahead log.
     pub(crate) fn hold<M>(&mut self, now: Now, ops: &mut Vec<Op<M>>) {
         if self.cover.held.is_empty() {
-            // Logs that began together do not follow together.
-            let (jitter, ms) = (self.jitter(self.log_end), self.held_ms());
-            let half_to_all = |all: u64| all / 2 + jitter % (all / 2);
-            let held = &mut *self.cover.held;
-            (held.since, held.until) = (now.mono, now.mono.plus_ms(half_to_all(ms)));
-            held.bytes_max = half_to_all(HELD_BYTES_MAX);
+            self.begin_piece(now);
         }
+        let (segment, written_end) = (self.active().base_offset, self.active().bytes);
         let (appender, held) = (&mut self.appender, &mut *self.cover.held);
+        let before = held.bytes.len();
+        let position = written_end + (before - held.written_bytes) as u64;
         for Queued { stamped, bytes, before, .. } in appender.queue.drain(..) {
             held.bytes.extend_from_slice(stamped.as_slice());
             held.bytes.extend_from_slice(&bytes[stamped.resume_at()..]);
             appender.in_flight.push((stamped.header, before));
         }
         held.state = Holding::Ahead;
+        let (place, length) = (Place { segment, position }, held.bytes.len() - before);
         (self.cover.handed, self.cover.handed_end) = (Handed::Writes, self.log_end);
-        self.events.push(LogEvent::Held { end: self.log_end });
+        self.events.push(LogEvent::Held { place, length, end: self.log_end });
         self.after_write(now, ops);
         self.note_busy(now);
     }
 
-    /// The write-ahead log has made the batches in flight durable.
-    pub(crate) fn on_held(&mut self, now: Now) {
-        self.take_in_flight(now);
-        self.cover.held.state = Holding::Resting;
-        self.cover.held.written_bytes = self.cover.held.all().len();
+    /// Sets when what is held from now on follows. Logs that began together do not follow together.
+    fn begin_piece(&mut self, now: Now) {
+        let (jitter, ms) = (self.jitter(self.log_end), self.held_ms());
+        let half_to_all = |all: u64| all / 2 + jitter % (all / 2);
+        let held = &mut *self.cover.held;
+        (held.since, held.until) = (now.mono, now.mono.plus_ms(half_to_all(ms)));
+        held.bytes_max = half_to_all(HELD_BYTES_MAX);
+    }
+
+    /// The write-ahead log has made the batches in flight durable, up to `end`.
+    pub(crate) fn on_held(&mut self, now: Now, end: Offset) {
+        let bytes = self.take_in_flight(now, end);
+        self.cover.held.written_bytes += bytes;
+        if self.appender.in_flight.is_empty() {
+            self.cover.held.state = Holding::Resting;
+        }
     }
 
     /// Tells how many logs share its write-ahead log: the more, the longer each holds its writes.
@@ -157,7 +184,7 @@ impl Log {
     pub(crate) fn maybe_follow<M>(&mut self, now: Now, ops: &mut Vec<Op<M>>) {
         let is_due = |until| {
             now.mono >= until
-                || self.cover.held.written_bytes as u64 >= self.cover.held.bytes_max
+                || self.cover.held.written_bytes as u64 >= HELD_BYTES_MAX
                 || !self.wants_to_hold(now)
                 || !self.is_running()
                 || self.cutting.is_some()
@@ -207,13 +234,15 @@ impl Log {
             held.bytes.shrink_to_fit();
         }
         let writes_back = is_busy && now.mono >= held.since.plus_ms(WRITEBACK_FROM_MS);
-        held.since = now.mono;
         let has_refused = length > held.written_bytes;
         held.written_bytes = held.written_bytes.saturating_sub(length);
         if has_refused {
             held.state = Holding::Resting;
-            self.take_in_flight(now);
+            self.take_in_flight(now, self.log_end);
             self.leave_to_own_sync(now);
+        }
+        if !self.cover.held.is_empty() {
+            self.begin_piece(now);
         }
         if self.is_running() {
             if writes_back && !self.is_sync_due(now) {

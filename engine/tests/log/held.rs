@@ -24,8 +24,23 @@ fn holding() -> Rig {
     rig
 }
 
+/// A holding log that has handed over three more batches, one after the other.
+fn three_in_flight() -> Rig {
+    let mut rig = holding();
+    for _ in 0..3 {
+        rig.queue(&batch(1, 100, T)).1.unwrap();
+        rig.settle();
+    }
+    assert!(rig.has_event(|event| matches!(event, LogEvent::Held { end: Offset(6), .. })));
+    rig
+}
+
 fn answer(rig: &mut Rig, answer: fn(Offset) -> WalAnswer) {
-    rig.log.on_wal(rig.world.now(), answer(rig.log.log_end_offset()));
+    tell(rig, answer(rig.log.log_end_offset()));
+}
+
+fn tell(rig: &mut Rig, answer: WalAnswer) {
+    rig.log.on_wal(rig.world.now(), answer);
     rig.settle();
     rig.advance();
 }
@@ -80,10 +95,44 @@ fn a_batch_is_not_written_before_the_write_ahead_log_has_it() {
     let mut rig = holding();
     rig.queue(&batch(1, 100, T)).1.unwrap();
     rig.settle();
-    assert!(rig.has_event(|event| matches!(event, LogEvent::Held { end: Offset(4) })));
+    assert!(rig.has_event(|event| matches!(event, LogEvent::Held { end: Offset(4), .. })));
     assert_eq!((rig.log.checkpoint().written, rig.log.committed_offset().0), (3, 3));
     answer(&mut rig, WalAnswer::Refused);
     assert_eq!((held_bytes(&rig), rig.log.durable_offset().0), (0, 4));
+}
+
+#[test]
+fn batches_in_flight_count_as_far_as_they_are_synced() {
+    let mut rig = three_in_flight();
+    tell(&mut rig, WalAnswer::Safe(Offset(4)));
+    assert_eq!((rig.log.checkpoint().written, rig.log.committed_offset().0), (4, 4));
+    assert_eq!(rig.read_below(0, 4, 1 << 20), [0, 1, 2, 3]);
+    tell(&mut rig, WalAnswer::Safe(Offset(6)));
+    assert_eq!(rig.read_all(0, 1 << 20), [0, 1, 2, 3, 4, 5]);
+}
+
+#[test]
+fn no_batch_counts_behind_a_refused_one_before_the_log_has_synced() {
+    let mut rig = three_in_flight();
+    let now = rig.world.now();
+    rig.log.on_wal(now, WalAnswer::Refused(Offset(5)));
+    rig.log.on_wal(now, WalAnswer::Safe(Offset(4)));
+    rig.log.on_wal(now, WalAnswer::Safe(Offset(6)));
+    assert_eq!(rig.log.committed_offset().0, 3);
+    rig.settle();
+    assert_eq!((rig.log.durable_offset().0, rig.log.committed_offset().0), (6, 6));
+}
+
+#[test]
+fn what_is_much_follows_when_the_shard_has_time() {
+    let mut rig = holding();
+    while !rig.log.holds_much() {
+        write(&mut rig, 100).unwrap();
+    }
+    assert!(held_bytes(&rig) >= 48 << 10);
+    rig.log.follow_soon(rig.world.now());
+    rig.settle();
+    assert_eq!(held_bytes(&rig), 0);
 }
 
 #[test]

@@ -155,11 +155,12 @@ impl<M: Send> Driver<M> {
     ) -> Now {
         let counters = Arc::clone(&self.shared.counters);
         counters.turns.bump();
-        let mut has_sync = false;
+        let (mut has_sync, mut has_started) = (false, false);
         for op in ops.drain(..) {
-            if has_sync && matches!(op, Op::Send { .. }) {
+            let is_first_write = !has_started && matches!(op, Op::Write { .. });
+            if has_sync && (is_first_write || matches!(op, Op::Send { .. })) {
                 self.start_syncs();
-                has_sync = false;
+                (has_sync, has_started) = (false, true);
             }
             has_sync |= matches!(op, Op::Sync { .. });
             self.perform(op, completions);
@@ -194,7 +195,7 @@ impl<M: Send> Driver<M> {
         sys::now()
     }
 
-    /// Has the syncs that were asked for begin before the sends behind them are made. The thread that makes a sync
+    /// Has the syncs that were asked for begin before the sends and writes behind them are made. The thread that makes a sync
     /// needs a moment on a CPU, and on the shard's it would get none before the shard sleeps.
     fn start_syncs(&mut self) {
         self.shared.flush_jobs();

@@ -7,6 +7,7 @@ use millrace_net::ErrorCode;
 
 use super::append_failure;
 use crate::shard::mail::{Answer, AppendFailure, Appended, Mail};
+use crate::shard::wal::Batches;
 use crate::shard::{Due, Shard, Turn};
 use crate::watched::counters::Stage;
 
@@ -94,8 +95,12 @@ impl Shard {
                 let answer = Answer::Offset(partition.found_offset(outcome, read_committed));
                 self.answer(ticket, answer);
             }
-            LogEvent::Wrote { write, end } => self.write_ahead(turn, slot, Some(&write), end),
-            LogEvent::Held { end } => self.write_ahead(turn, slot, None, end),
+            LogEvent::Wrote { place, chunks, end } => {
+                self.write_ahead(turn, slot, (place, end), Batches::Written(&chunks));
+            }
+            LogEvent::Held { place, length, end } => {
+                self.write_ahead(turn, slot, (place, end), Batches::Held { length });
+            }
             LogEvent::Void => self.void_writes(slot),
             LogEvent::CommittedAdvanced => self.on_committed(turn, slot),
             LogEvent::LogStartAdvanced => {

@@ -1,0 +1,185 @@
+//! How long a group waits for the producers whom the one before it has answered.
+//!
+//! ```text
+//!  at once    sync of A │ sync of B │ sync of A │ …     each waits for the other half's sync, then for its own
+//!  lingering  sync of A and B │ they return │ sync of A and B │ …
+//! ```
+//!
+//! Producers that send again when they are answered are served as fast with half the syncs. To all others the wait
+//! is a loss, so each is judged, and after one that did not pay ever more groups go at once.
+
+use millrace_io::Mono;
+
+/// After a group of fewer bytes the next one does not wait: a broker with little to do answers at once.
+const GROUP_BYTES_MIN: u64 = 8 << 10;
+/// Groups that go at once after waits that did not pay, at most.
+const REST_GROUPS_MAX: u32 = 1023;
+/// When most have come, the wait ends with a pause of one part in so many of a sync.
+const PAUSE_PARTS: u64 = 8;
+
+/// See the file's head. Bytes are those of batches.
+#[derive(Debug, Default)]
+pub(crate) struct Linger {
+    /// A moving mean of the time from a group's write to the end of its sync, ns.
+    sync_ns: u64,
+    /// Bytes that have gathered, and when the last of them came.
+    bytes: u64,
+    came_at: Mono,
+    /// The next group goes with so many, or at that time.
+    expected_bytes: u64,
+    until: Mono,
+    /// Its bytes when it first had to wait.
+    waits_from: Option<u64>,
+    sent: Sent,
+    /// The length of the last rest, and what is left of it, in groups.
+    rest: u32,
+    rest_left: u32,
+}
+
+/// The group that is under way.
+#[derive(Clone, Copy, Debug, Default)]
+struct Sent {
+    at: Mono,
+    bytes: u64,
+    /// `None` if it has not waited; else whether batches came all the while.
+    has_grown: Option<bool>,
+}
+
+impl Linger {
+    pub(crate) const fn on_gathered(&mut self, now: Mono, bytes: u64) {
+        self.bytes += bytes;
+        self.came_at = now;
+    }
+
+    /// Whether the gathered group, which could go now, waits.
+    pub(crate) fn waits(&mut self, now: Mono) -> bool {
+        let waits = now < self.end();
+        if waits {
+            self.waits_from.get_or_insert(self.bytes);
+        }
+        waits
+    }
+
+    /// When the group that waits goes, unless more comes.
+    pub(crate) fn deadline(&self) -> Option<Mono> {
+        self.waits_from.map(|_| self.end())
+    }
+
+    /// Whether the last group that was sent has waited.
+    pub(crate) const fn has_waited(&self) -> bool {
+        self.sent.has_grown.is_some()
+    }
+
+    fn end(&self) -> Mono {
+        if self.bytes >= self.expected_bytes {
+            Mono(0)
+        } else if self.bytes >= self.expected_bytes / 4 * 3 {
+            self.until.min(Mono(self.came_at.0 + self.sync_ns / PAUSE_PARTS))
+        } else {
+            self.until
+        }
+    }
+
+    pub(crate) fn on_sent(&mut self, now: Mono) {
+        let bytes = std::mem::take(&mut self.bytes);
+        let is_recent = now.since(self.came_at) <= self.sync_ns / 2;
+        let has_grown = self.waits_from.take().map(|before| bytes > before && is_recent);
+        self.sent = Sent { at: now, bytes, has_grown };
+    }
+
+    pub(crate) fn on_synced(&mut self, now: Mono) {
+        // A stall of the disk says little about its next sync.
+        let took_ns = now.since(self.sent.at).min(self.sync_ns * 2 + 100_000);
+        self.sync_ns = (self.sync_ns * 7 + took_ns) / 8;
+        // Much that comes during the sync is of producers who wait for no answer, or of more than a wait can gather.
+        match self.sent.has_grown.map(|has_grown| has_grown && self.bytes <= self.sent.bytes / 3) {
+            Some(true) => self.rest /= 2,
+            Some(false) => {
+                self.rest_left = self.rest;
+                self.rest = (self.rest * 2 + 1).min(REST_GROUPS_MAX);
+            }
+            None => self.rest_left = self.rest_left.saturating_sub(1),
+        }
+        let lingers = self.rest_left == 0 && self.sent.bytes >= GROUP_BYTES_MIN;
+        self.expected_bytes = if lingers { self.sent.bytes + self.bytes } else { 0 };
+        self.until = Mono(now.0 + self.sync_ns);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use super::{Linger, Mono};
+
+    const SYNC_US: u64 = 1_000;
+    const RUN_US: u64 = 4_000_000;
+
+    /// Syncs, requests, and the mean time to an answer, us.
+    #[derive(Debug)]
+    struct Served {
+        syncs: u64,
+        requests: u64,
+        mean_us: u64,
+    }
+
+    /// Plays requests, given as times and bytes, against a disk. `again`: what follows the answer to the n-th of a group.
+    fn play(
+        requests: impl Iterator<Item = (u64, u64)>,
+        mut again: impl FnMut(u64) -> Option<(u64, u64)>,
+    ) -> Served {
+        let mut due: BTreeMap<u64, Vec<u64>> = BTreeMap::new();
+        requests.for_each(|(at, bytes)| due.entry(at).or_default().push(bytes));
+        let (mut linger, mut gathered, mut sent) = (Linger::default(), Vec::new(), Vec::new());
+        let (mut ends_at, mut syncs, mut requests, mut waited_us) = (None, 0, 0, 0);
+        for us in 0..RUN_US {
+            let now = Mono(us * 1_000);
+            for bytes in due.remove(&us).unwrap_or_default() {
+                linger.on_gathered(now, bytes);
+                gathered.push(us);
+            }
+            if ends_at.take_if(|at| *at == us).is_some() {
+                linger.on_synced(now);
+                for (nth, came_us) in (0..).zip(sent.drain(..)) {
+                    (requests, waited_us) = (requests + 1, waited_us + us - came_us);
+                    if let Some((after_us, bytes)) = again(nth) {
+                        due.entry(us + after_us).or_default().push(bytes);
+                    }
+                }
+            }
+            if ends_at.is_none() && !gathered.is_empty() && !linger.waits(now) {
+                linger.on_sent(now);
+                sent.append(&mut gathered);
+                (ends_at, syncs) = (Some(us + SYNC_US), syncs + 1);
+            }
+        }
+        Served { syncs, requests, mean_us: waited_us / requests }
+    }
+
+    #[test]
+    fn producers_that_return_share_one_sync_and_wait_for_one() {
+        let served = play((0..80).map(|n| (n * 20, 1_000)), |nth| Some((50 + nth * 5, 1_000)));
+        assert!(served.requests > served.syncs * 78, "{served:?}");
+        assert!(served.mean_us < SYNC_US * 13 / 10, "{served:?}");
+    }
+
+    #[test]
+    fn a_steady_stream_waits_for_a_sync_and_a_half() {
+        let served = play((0..RUN_US / 25).map(|n| (n * 25, 1_000)), |_| None);
+        assert!(served.mean_us < SYNC_US * 152 / 100, "{served:?}");
+    }
+
+    #[test]
+    fn the_end_of_a_burst_waits_for_nobody() {
+        let times = (0..800).flat_map(|burst| (0..10).map(move |n| burst * 5_000 + n * 10));
+        let served = play(times.map(|at| (at, 20_000)), |_| None);
+        assert!(served.mean_us < SYNC_US * 189 / 100, "{served:?}");
+    }
+
+    #[test]
+    fn a_producer_that_is_alone_does_not_wait_for_itself() {
+        let mut sizes = [90_000, 80_000, 30_000, 20_000].into_iter().cycle();
+        let served = play(std::iter::once((0, 1_000)), |_| sizes.next().map(|bytes| (50, bytes)));
+        assert!(served.mean_us < SYNC_US * 101 / 100, "{served:?}");
+    }
+}

@@ -17,7 +17,7 @@ pub(crate) struct SyncedArgs {
     /// Requests a second where they come by schedule.
     #[arg(long, default_value_t = 2000)]
     rate: u32,
-    /// Length of such a run; closed loops take half as long, or end with 1 GiB.
+    /// Length of such a run; closed loops take half as long, or end with 1 GiB; that of new logs as long, or 512 MiB.
     #[arg(long, default_value_t = 16)]
     seconds: u32,
     /// Rounds.

@@ -43,6 +43,8 @@ struct Case {
     pace: Pace,
     /// Its topic is created right before.
     is_first: bool,
+    /// It lasts until every log has made its first sync, with which comes a file of its epochs.
+    is_young: bool,
 }
 
 /// One load on one server, once.
@@ -58,6 +60,8 @@ const CONNECTIONS: usize = 16;
 const RECORD_BYTES: usize = 1000;
 /// A closed loop ends with so many bytes at the latest: four halves of the largest write-ahead log.
 const CLOSED_BYTES_MAX: u64 = 1 << 30;
+/// Logs are young for so many bytes: two halves of it.
+const YOUNG_BYTES: u64 = 512 << 20;
 /// The case that other latencies are held against.
 const ONE_PARTITION: usize = 1;
 
@@ -89,7 +93,7 @@ pub fn synced(
         for (spec, own) in specs.iter().zip(&samples) {
             let is_closed = case.pace == Pace::Closed;
             let against = if is_closed { &samples[0][at] } else { &own[ONE_PARTITION] };
-            rows.push(row(*case, spec.name(), &own[at], against));
+            rows.push(row(*case, spec.name(), &own[at], against, &samples[0][at]));
             if !is_closed && !case.is_first && case.partitions == options.partitions {
                 let runs: Vec<Outcome> = own[at].iter().map(|it| it.outcome.clone()).collect();
                 curves.push(result(spec.name(), f64::from(options.rate), &runs)?);
@@ -101,16 +105,25 @@ pub fn synced(
          schedule p99 over that of one partition, else MB/s over those of the first server",
         options.rounds
     );
-    let columns =
-        ["load", "server", "p50 ms", "p99 ms", "MB/s", "syncs/s", "ratio", "created in ms"];
+    let columns = [
+        "load",
+        "server",
+        "p50 ms",
+        "p99 ms",
+        "MB/s",
+        "syncs/s",
+        "ratio",
+        "created in ms",
+        "syncs over the first's",
+    ];
     Ok((Figures { title, columns: columns.map(str::to_owned).to_vec(), rows }, curves))
 }
 
-fn cases(options: SyncedOptions) -> [Case; 8] {
+fn cases(options: SyncedOptions) -> [Case; 9] {
     let (many, requests) =
         (options.partitions, u64::from(options.rate) * u64::from(options.seconds));
     let pace = Pace::Open(f64::from(options.rate));
-    let one = Case { partitions: 1, records: 1, requests, pace, is_first: false };
+    let one = Case { partitions: 1, records: 1, requests, pace, is_first: false, is_young: false };
     let piece = requests * 2;
     let closed = Case { partitions: many, pace: Pace::Closed, requests: piece, ..one };
     [
@@ -118,6 +131,7 @@ fn cases(options: SyncedOptions) -> [Case; 8] {
         Case { is_first: true, requests: requests.div_ceil(4), ..one },
         one,
         Case { partitions: many, is_first: true, requests: many as u64, ..one },
+        Case { is_young: true, ..closed },
         closed,
         // Behind that one, so that the logs are busy ones, and may owe syncs for a full half of the write-ahead log.
         Case { partitions: many, ..one },
@@ -158,10 +172,10 @@ fn measure(server: &Server, case: Case, seconds: u32) -> Result<Sample> {
         load::run(server.addr(), &mut plan, run)
     };
     let mut outcome = piece()?;
-    while pace == Pace::Closed
-        && outcome.wall_ns < u64::from(seconds) * 500_000_000
-        && outcome.record_bytes < CLOSED_BYTES_MAX
-    {
+    let whole_ns = u64::from(seconds) * 1_000_000_000;
+    let (ns_max, bytes_max) =
+        if case.is_young { (whole_ns, YOUNG_BYTES) } else { (whole_ns / 2, CLOSED_BYTES_MAX) };
+    while pace == Pace::Closed && outcome.wall_ns < ns_max && outcome.record_bytes < bytes_max {
         let next = piece()?;
         outcome.record_bytes += next.record_bytes;
         outcome.wall_ns += next.wall_ns;
@@ -180,19 +194,34 @@ fn syncs(server: &Server) -> Option<f64> {
     io.lines().find_map(|line| line.strip_prefix("syscw: ")?.parse().ok())
 }
 
-fn row(case: Case, server: String, samples: &[Sample], against: &[Sample]) -> Vec<String> {
+/// - `against`: what latency or throughput is held against. `first`: the same load on the first server.
+fn row(
+    case: Case,
+    server: String,
+    samples: &[Sample],
+    against: &[Sample],
+    first: &[Sample],
+) -> Vec<String> {
     type Figure = fn(&Sample) -> f64;
     let of = |figure: Figure| median(&samples.iter().map(figure).collect::<Vec<_>>());
     let p99: Figure = |it| micros(&it.outcome.latency, 0.99) / 1000.0;
     let mb: Figure = |it| it.outcome.record_bytes as f64 * 1000.0 / it.outcome.wall_ns as f64;
-    let syncs = of(|it| it.syncs.unwrap_or(0.0) * 1e9 / it.outcome.wall_ns as f64);
+    let syncs: Figure = |it| it.syncs.unwrap_or(0.0) * 1e9 / it.outcome.wall_ns as f64;
     let (how, compared) = match case.pace {
         Pace::Open(_) if case.is_first => ("first records".to_owned(), p99),
         Pace::Open(rate) => (format!("{rate}/s"), p99),
+        Pace::Closed if case.is_young => {
+            (format!("closed loop, {} kB, new logs", case.records), mb)
+        }
         Pace::Closed => (format!("closed loop, {} kB", case.records), mb),
     };
-    let ratios = samples.iter().zip(against).map(|(it, other)| compared(it) / compared(other));
-    let ratio = estimate(&ratios.collect::<Vec<_>>());
+    let ratio = |figure: Figure, others: &[Sample]| {
+        let ratios = samples.iter().zip(others).map(|(it, other)| figure(it) / figure(other));
+        let ratio = estimate(&ratios.collect::<Vec<_>>());
+        format!("{:.2} ({:.2} - {:.2})", ratio.median, ratio.low, ratio.high)
+    };
+    let are_counted =
+        samples.iter().chain(first).all(|it| it.syncs.is_some_and(|count| count > 0.0));
     let whole = |value: f64| if value < 1.0 { "-".to_owned() } else { format!("{value:.0}") };
     vec![
         format!("{how}, {} partition(s)", case.partitions),
@@ -200,8 +229,9 @@ fn row(case: Case, server: String, samples: &[Sample], against: &[Sample]) -> Ve
         format!("{:.2}", of(|it| micros(&it.outcome.latency, 0.5) / 1000.0)),
         format!("{:.2}", of(p99)),
         format!("{:.1}", of(mb)),
-        whole(syncs),
-        format!("{:.2} ({:.2} - {:.2})", ratio.median, ratio.low, ratio.high),
+        whole(of(syncs)),
+        ratio(compared, against),
         whole(of(|it| it.created_ms)),
+        if are_counted { ratio(syncs, first) } else { "-".to_owned() },
     ]
 }

@@ -329,7 +329,7 @@ fn synced_acknowledgements_are_measured_with_their_syncs() {
     let specs = [broker(&["millrace.wal.bytes=1048576"])];
     let (figures, latencies) = synced(&specs, options, &place(dir.path())).expect("measured");
     assert!(cell::<u64>(&figures, 0, "syncs/s") > 0);
-    assert_eq!((figures.rows.len(), latencies.len()), (7, 1));
+    assert_eq!((figures.rows.len(), latencies.len()), (8, 1));
     assert_told(&Report { tables: vec![figures], latencies, ..Report::default() }, dir.path());
 }
 

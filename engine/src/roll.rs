@@ -35,6 +35,8 @@ pub const RESERVE_FROM_BYTES: u64 = 256 << 10;
 /// Where acknowledgements wait for syncs, a flush of the indexes also starts once the segment has grown by so many
 /// bytes and so many ms have passed since the last. A start after a crash reads on from the last entry on disk.
 const INDEX_LAG_MAX: (u64, u64) = (512 << 10, 5_000);
+/// The window of early writeback while a write-ahead log stands in, bytes: its next sync stands behind each.
+const WAL_WRITEBACK_BYTES: u32 = 256 << 10;
 
 impl Log {
     /// Whether a batch has to start a new segment. Kafka's `LogSegment.shouldRoll`.
@@ -279,7 +281,8 @@ impl Log {
     /// Sends the window before the current one to the device, so that the kernel's own write-back
     /// never finds so much that it stops the writer.
     fn maybe_write_back<M>(&mut self, ops: &mut Vec<Op<M>>) {
-        let window = u64::from(self.spec.config.writeback_bytes);
+        let most = if self.has_synced(self.log_end) { u32::MAX } else { WAL_WRITEBACK_BYTES };
+        let window = u64::from(self.spec.config.writeback_bytes.min(most));
         let from = self.appender.writeback_from;
         let active = self.active();
         if window == 0 || active.bytes < from + 2 * window {

@@ -161,9 +161,9 @@ impl Group {
         self.0.len() as u64
     }
 
-    /// Leaves an empty one with room for as much: groups that follow each other are about alike.
+    /// Leaves an empty one with room for a little more: groups that follow each other are about alike.
     pub(crate) fn take(&mut self) -> Self {
-        let mut next = Vec::with_capacity(self.0.len());
+        let mut next = Vec::with_capacity(self.0.len() + self.0.len() / 4);
         next.resize(GROUP_FRONT_BYTES, 0);
         Self(std::mem::replace(&mut self.0, next))
     }

@@ -213,10 +213,13 @@ impl Log {
     }
 
     /// Sends the last `length` bytes of the file on to the device.
-    fn write_back<M>(&self, length: u64, ops: &mut Vec<Op<M>>) {
+    fn write_back<M>(&mut self, length: u64, ops: &mut Vec<Op<M>>) {
         let active = self.active();
         let position = active.bytes - self.cover.held.written_bytes as u64 - length;
         ops.extend(active.file.get().cloned().map(|file| Op::Writeback { file, position, length }));
+        if self.appender.writeback_from >= position {
+            self.appender.writeback_from = position + length;
+        }
     }
 
     pub(crate) fn on_followed<M>(&mut self, now: Now, outcome: Outcome, ops: &mut Vec<Op<M>>) {

@@ -74,6 +74,20 @@ fn what_is_held_follows_after_a_second_or_once_it_is_much() {
 }
 
 #[test]
+fn what_only_the_write_ahead_log_has_synced_goes_to_the_device_in_small_pieces() {
+    let mut rig = holding();
+    for _ in 0..70 {
+        write(&mut rig, 20_000).unwrap();
+    }
+    assert_eq!(rig.written_back, [0, 1, 2, 3].map(|nth| (nth << 18, 256 << 10)));
+    let mut rig = synced();
+    for _ in 0..70 {
+        rig.append(&batch(1, 20_000, T)).unwrap();
+    }
+    assert_eq!(rig.written_back, [], "its own syncs see to that");
+}
+
+#[test]
 fn one_of_many_logs_holds_for_longer_and_not_for_ever() {
     let mut rig = holding();
     rig.pass(1_000);

@@ -31,6 +31,8 @@ pub(crate) struct Rig {
     pub(crate) is_recent: bool,
     /// Whether reads ask for aborted transactions.
     pub(crate) skips_aborted: bool,
+    /// Positions and lengths of all that was sent to the device early.
+    pub(crate) written_back: Vec<(u64, u64)>,
 }
 
 pub(crate) fn spec(config: &Arc<LogConfig>) -> LogSpec {
@@ -67,6 +69,7 @@ impl Rig {
             last_read: None,
             is_recent: false,
             skips_aborted: false,
+            written_back: Vec::new(),
         };
         rig.settle();
         rig.report();
@@ -89,6 +92,11 @@ impl Rig {
 
     /// One turn of the driver.
     pub(crate) fn step(&mut self, deadline: Option<Mono>) {
+        for op in &self.ops {
+            if let Op::Writeback { position, length, .. } = op {
+                self.written_back.push((*position, *length));
+            }
+        }
         let mut completions: Vec<Completion<()>> = Vec::new();
         let now = self.world.turn(ShardId(0), &mut self.ops, deadline, &mut completions);
         for completion in completions {

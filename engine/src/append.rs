@@ -74,7 +74,7 @@ impl Log {
         self.note_epoch(self.spec.leader_epoch, base_offset);
         let bytes = batch.bytes.clone();
         let ack = Ack { ticket, base_offset, end: self.log_end, log_append_time_ms };
-        self.appender.push(Queued { stamped, bytes, rolls, before }, ack);
+        self.appender.push(now.mono, Queued { stamped, bytes, rolls, before }, ack);
         Ok(AppendOutcome::Queued { base_offset, last_offset: header.last_offset() })
     }
 
@@ -274,6 +274,7 @@ impl Log {
         }
         if committed > before {
             self.events.push(LogEvent::CommittedAdvanced);
+            self.appender.on_acknowledged();
         }
     }
 

@@ -89,6 +89,10 @@ impl LeaderEpochs {
         {
             self.entries.pop();
         }
+        if self.entries.is_empty() {
+            // Of many logs most know one epoch.
+            self.entries.reserve_exact(1);
+        }
         self.entries.push(entry);
         EpochChange::Changed
     }

@@ -64,7 +64,7 @@ impl Log {
         self.note_epoch(header.leader_epoch, base_offset);
         let ack = Ack { ticket, base_offset, end: self.log_end, log_append_time_ms: -1 };
         let bytes = batch.bytes.clone();
-        self.appender.push(Queued { stamped, bytes, rolls, before }, ack);
+        self.appender.push(now.mono, Queued { stamped, bytes, rolls, before }, ack);
         Ok(())
     }
 

@@ -11,6 +11,10 @@ use crate::config::{Durability, LogConfig};
 use crate::producer_state::ProducerEntry;
 use crate::segment::{LazyFile, Segment};
 
+/// A log whose batches come further apart keeps no room for them meanwhile, ns. Most of many thousand logs are such:
+/// what one gives back the next takes, and finds it in the processor's cache.
+const SELDOM_NS: u64 = 2_000_000;
+
 /// What became of an append.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AppendOutcome {
@@ -102,6 +106,9 @@ pub(crate) struct Appender {
     pub(crate) writeback_from: u64,
     /// Its length, bytes, and the time when a write last had its indexes flushed.
     pub(crate) index_flushed: (u64, Mono),
+    /// When a batch last came that found no other, and whether that was long after the one before.
+    woken_at: Mono,
+    is_seldom: bool,
 }
 
 impl Appender {
@@ -120,6 +127,8 @@ impl Appender {
             pieces: Vec::new(),
             writeback_from: 0,
             index_flushed: (0, Mono(0)),
+            woken_at: Mono(0),
+            is_seldom: true,
         }
     }
 
@@ -128,7 +137,10 @@ impl Appender {
     }
 
     /// Puts a batch on the queue, and who is to be told of it.
-    pub(crate) fn push(&mut self, queued: Queued, ack: Ack) {
+    pub(crate) fn push(&mut self, now: Mono, queued: Queued, ack: Ack) {
+        if self.acks.is_empty() {
+            self.is_seldom = now.since(std::mem::replace(&mut self.woken_at, now)) >= SELDOM_NS;
+        }
         if self.queue.capacity() == 0 {
             // Of many partitions most get one batch at a time, and room for four is 2 KB a partition.
             self.queue.reserve_exact(1);
@@ -179,6 +191,13 @@ impl Appender {
             + self.in_flight.capacity() * size_of::<(BatchHeader, Option<ProducerEntry>)>()
             + self.acks.capacity() * size_of::<Ack>()
             + self.pieces.capacity() * size_of::<Bytes>()
+    }
+
+    /// Batches were acknowledged.
+    pub(crate) fn on_acknowledged(&mut self) {
+        if self.is_seldom && self.acks.is_empty() {
+            self.shrink();
+        }
     }
 
     /// Gives back what only a busy partition needs.

@@ -193,7 +193,7 @@ fn run(
     setup: &Setup,
     log: LogLine,
 ) -> Result<(), String> {
-    let mut disk_space_due = Mono(0);
+    let (mut disk_space_due, mut turns) = (Mono(0), 0_u64);
     let counters = Arc::clone(driver.counters());
     let mut accept_pauses = 0;
     let mut completions = Vec::new();
@@ -201,7 +201,11 @@ fn run(
     let mut deadline = Some(Mono(0));
     while !shard.is_finished() {
         let now = driver.turn(&mut ops, deadline, &mut completions);
+        turns += 1;
         if now.mono >= disk_space_due {
+            if std::mem::take(&mut turns) <= QUIET_TURNS_MAX {
+                sys::give_back_memory();
+            }
             shard.set_disk_space(setup.log_dirs.iter().map(disk_space).collect());
             for (index, _) in setup.dirs().enumerate().filter(|(_, dir)| has_gone(dir)) {
                 shard.lose_dir(index);
@@ -465,6 +469,8 @@ fn addresses_of(host: &str) -> (String, Vec<IpAddr>) {
 const OPEN_FILES_WARN: u64 = 10_000;
 /// How old what clients are told of the disks' space may be, ms.
 const DISK_SPACE_MS: u64 = 1_000;
+/// A shard with no more turns in that time has leisure to give back what a burst has left.
+const QUIET_TURNS_MAX: u64 = 200;
 /// Bytes of requests that the broker holds unless `queued.max.request.bytes` says otherwise.
 const QUEUED_BYTES_MAX: usize = 512 << 20;
 /// Bytes of free receive buffers kept per size class and shard.

@@ -1,5 +1,5 @@
 //! Many consumers that wait for nothing: what each costs in memory, and that all of them together
-//! cost no CPU until something comes.
+//! cost no CPU until something comes. And what a broker keeps while nothing comes.
 //!
 //! A few here; `ulimit -n 40000; MILLRACE_POLLS=10000 cargo test --release --test idle_polls --
 //! --nocapture` for the figures of docs/TESTING.md.
@@ -91,5 +91,21 @@ fn idle_long_polls_cost_little_memory_and_no_cpu() {
     assert!(grown < grown_max, "{grown} bytes for {polls} polls, {each} for each");
     drop(connections);
     wait_until("the polls are gone", || broker.memory_bytes() < before + (64 << 20));
+    assert!(broker.stop());
+}
+
+#[test]
+fn a_broker_at_rest_gives_back_what_a_burst_has_left() {
+    let dir = tempfile::tempdir().expect("a folder");
+    let broker = Broker::start(dir.path(), &["--shards", "2"]);
+    let mut connection = Connection::open(broker.address).expect("it listens");
+    connection.create_topic("first", 2, &[]);
+    let before = broker.memory_bytes();
+    connection.create_topic("many", 5_000, &[]);
+    wait_until("the checkpoint files, which take memory for a moment, tell of them", || {
+        let file = std::fs::read_to_string(dir.path().join("replication-offset-checkpoint"));
+        file.is_ok_and(|text| text.lines().count() > 5_000)
+    });
+    wait_until("each takes less than 4 kB", || broker.memory_bytes() < before + 5_000 * 4_000);
     assert!(broker.stop());
 }

@@ -1,6 +1,8 @@
 //! What many partitions cost: the same batches into one of them and over all of them, and the memory that
 //! each keeps.
 
+use std::time::Duration;
+
 use anyhow::Result;
 
 use crate::canary;
@@ -10,6 +12,9 @@ use crate::meter;
 use crate::report::Figures;
 use crate::server::{Place, Server, Spec};
 use crate::stats::{estimate, median};
+
+/// The broker is left alone for so long before it is asked what it keeps: its next checkpoints are over by then.
+const REST: Duration = Duration::from_secs(20);
 
 /// What is compared.
 #[derive(Clone, Copy, Debug)]
@@ -50,6 +55,8 @@ pub fn partitions(spec: &Spec, options: PartitionsOptions, place: &Place) -> Res
     let created = meter::memory(server.pid())?.anonymous;
     let first = produce(&server, &mut many, run)?;
     let written = meter::memory(server.pid())?.anonymous;
+    std::thread::sleep(REST);
+    let rested = meter::memory(server.pid())?.anonymous;
     let (mut alone, mut spread) = (Vec::new(), Vec::new());
     for pair in 0..options.pairs {
         if pair % 2 == 0 {
@@ -78,6 +85,7 @@ pub fn partitions(spec: &Spec, options: PartitionsOptions, place: &Place) -> Res
         vec![format!("{count} created"), none(), none(), none(), each(created, empty)],
         row("into one partition".to_owned(), &alone, none(), none()),
         row(format!("over {count}, first time"), &[first], none(), each(written, created)),
+        vec!["both, after a rest".to_owned(), none(), none(), none(), each(rested, empty)],
         row(
             format!("over {count}"),
             &spread,

@@ -57,6 +57,13 @@ pub fn mono() -> Mono {
     Mono(clock(libc::CLOCK_MONOTONIC))
 }
 
+/// Has mimalloc look through this thread's memory, and give the kernel what is free. By itself it does so only as it
+/// allocates.
+pub fn give_back_memory() {
+    // SAFETY: it takes no pointer, touches nothing that is in use, and may be called on any thread.
+    unsafe { libmimalloc_sys::mi_collect(true) };
+}
+
 fn clock(id: libc::clockid_t) -> u64 {
     let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
     // SAFETY: `time` is a valid timespec for the length of the call.

@@ -112,6 +112,8 @@ pub(super) struct OffsetFiles {
     due: Vec<OffsetFile>,
     /// When each file is due next.
     next: [Mono; OFFSET_FILES.len()],
+    /// For each file, whether no log has moved since it was made up.
+    is_current: [bool; OFFSET_FILES.len()],
     /// What each file of each log dir holds.
     contents: Vec<[Bytes; OFFSET_FILES.len()]>,
 }
@@ -178,13 +180,19 @@ impl Shard {
             (standings, files.standings.get_mut(usize::from(from.0)))
         {
             *known = standings;
+            files.is_current.fill(false);
         }
         files.shards_left = files.shards_left.saturating_sub(1);
         if files.shards_left > 0 || self.is_stopping() {
             return;
         }
-        let due = std::mem::take(&mut self.life.offset_files.due);
-        let all = self.life.offset_files.standings.concat();
+        let files = &mut self.life.offset_files;
+        let mut due = std::mem::take(&mut files.due);
+        due.retain(|file| !std::mem::replace(&mut files.is_current[file.index()], true));
+        if due.is_empty() {
+            return;
+        }
+        let all = files.standings.concat();
         for dir in self.partitions.log_dirs() {
             for file in &due {
                 let content = file.content(dir, &all);

@@ -116,7 +116,10 @@ fn target(
         records_max: usize::MAX,
     };
     let shape = ProduceShape { topic: name.to_owned(), partitions, batch, acks: 1 };
-    Ok(Target { name: name.to_owned(), plan: ProducePlan::new(&shape)? })
+    let mut plan = ProducePlan::new(&shape)?;
+    // Every run begins where the first one did: side by side, the connections would never come to most partitions.
+    plan.spread(usize::try_from(partitions)?.div_ceil(options.connections.max(1)));
+    Ok(Target { name: name.to_owned(), plan })
 }
 
 fn run_options(options: PartitionsOptions) -> Result<RunOptions> {

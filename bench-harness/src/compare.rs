@@ -62,10 +62,15 @@ impl Workload {
     /// The same with more requests.
     fn times(&self, times: u64) -> Self {
         let mut more = self.clone();
-        let (Self::Produce { run, .. } | Self::Fetch { run, .. } | Self::Chatter { run, .. }) =
-            &mut more;
-        run.requests *= times;
+        more.run_mut().requests *= times;
         more
+    }
+
+    /// Connections, depth, requests, pace.
+    pub const fn run_mut(&mut self) -> &mut RunOptions {
+        let (Self::Produce { run, .. } | Self::Fetch { run, .. } | Self::Chatter { run, .. }) =
+            self;
+        run
     }
 }
 

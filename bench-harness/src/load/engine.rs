@@ -15,6 +15,8 @@ use super::{Leader, Plan};
 pub enum Pace {
     /// As soon as an answer makes room.
     Closed,
+    /// The same, and each connection makes its share of the requests: the fastest would else make nearly all.
+    Shared,
     /// By a schedule: so many requests a second, evenly spread.
     Open(f64),
 }
@@ -65,6 +67,8 @@ struct Link<C> {
     backlog: VecDeque<u64>,
     /// Waits for room in the socket.
     blocked: bool,
+    /// Requests that it may still make in a closed loop.
+    share: u64,
 }
 
 struct Engine<'a, P: Plan> {
@@ -111,7 +115,7 @@ impl<P: Plan> Connected<P> {
             poller.add(stream.as_fd(), index as u64)?;
             let plan = plan.connect(index);
             let (in_flight, backlog) = (VecDeque::new(), VecDeque::new());
-            links.push(Link { stream, plan, in_flight, backlog, blocked: false });
+            links.push(Link { stream, plan, in_flight, backlog, blocked: false, share: 0 });
         }
         Ok(Self { links, poller })
     }
@@ -143,8 +147,10 @@ impl<P: Plan> Connected<P> {
 
 impl<P: Plan> Engine<'_, P> {
     fn run(mut self, start: u64) -> Result<(Histogram<u64>, Histogram<u64>)> {
-        if self.options.pace == Pace::Closed {
+        if !matches!(self.options.pace, Pace::Open(_)) {
+            let sharing = if self.options.pace == Pace::Shared { self.links.len() } else { 1 };
             for index in 0..self.links.len() {
+                self.links[index].share = self.options.requests.div_ceil(sharing as u64);
                 self.fill(index, start)?;
             }
         }
@@ -203,17 +209,21 @@ impl<P: Plan> Engine<'_, P> {
     fn fill(&mut self, index: usize, now: u64) -> Result<()> {
         let link = &mut self.links[index];
         let before = link.in_flight.len();
-        if self.options.pace == Pace::Closed {
-            while link.in_flight.len() < self.options.depth && self.issued < self.options.requests {
-                self.issued += 1;
-                link.in_flight.push_back(now);
-                self.plan.queue(&mut link.plan);
-            }
-        } else {
+        if let Pace::Open(_) = self.options.pace {
             while link.in_flight.len() < self.options.depth
                 && let Some(due) = link.backlog.pop_front()
             {
                 link.in_flight.push_back(due);
+                self.plan.queue(&mut link.plan);
+            }
+        } else {
+            while link.in_flight.len() < self.options.depth
+                && self.issued < self.options.requests
+                && link.share > 0
+            {
+                self.issued += 1;
+                link.share -= 1;
+                link.in_flight.push_back(now);
                 self.plan.queue(&mut link.plan);
             }
         }

@@ -7,6 +7,7 @@ use anyhow::{Context as _, Result};
 
 use super::{Suite, recipe};
 use crate::compare::{ArmResult, Rounds, Sample, compare};
+use crate::load::Pace;
 use crate::report::Figures;
 use crate::server::{Place, SHARD_LISTENERS, Spec};
 use crate::stats::estimate;
@@ -23,9 +24,10 @@ pub struct ShardsOptions {
 }
 
 /// Counted by the drivers: how they are called in the table.
-const COUNTED: [(&str, &str); 3] = [
+const COUNTED: [(&str, &str); 4] = [
     ("mail/req", "millrace_driver_mail_posted_total"),
     ("wakes/req", "millrace_driver_wakes_sent_total"),
+    ("stand-ins/req", "millrace_driver_stand_in_turns_total"),
     ("turns/req", "millrace_driver_turns_total"),
 ];
 
@@ -37,7 +39,9 @@ pub fn shards(
     options: &ShardsOptions,
     place: &Place,
 ) -> Result<Figures> {
-    let recipe = recipe(suite, options.scale);
+    let mut recipe = recipe(suite, options.scale);
+    // Or it would be the connections that happen to be on their partition's shard that are measured.
+    recipe.workload.run_mut().pace = Pace::Shared;
     let mut specs = Vec::new();
     for count in &options.counts {
         specs.push(with_shards(broker, *count, false)?);

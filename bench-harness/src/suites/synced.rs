@@ -210,10 +210,10 @@ fn row(
     let (how, compared) = match case.pace {
         Pace::Open(_) if case.is_first => ("first records".to_owned(), p99),
         Pace::Open(rate) => (format!("{rate}/s"), p99),
-        Pace::Closed if case.is_young => {
+        Pace::Closed | Pace::Shared if case.is_young => {
             (format!("closed loop, {} kB, new logs", case.records), mb)
         }
-        Pace::Closed => (format!("closed loop, {} kB", case.records), mb),
+        Pace::Closed | Pace::Shared => (format!("closed loop, {} kB", case.records), mb),
     };
     let ratio = |figure: Figure, others: &[Sample]| {
         let ratios = samples.iter().zip(others).map(|(it, other)| figure(it) / figure(other));

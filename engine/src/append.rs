@@ -69,7 +69,7 @@ impl Log {
         let rolls = self.must_roll(now, &header);
         self.advance_tip(now, &header, rolls);
         self.log_end = header.next_offset();
-        let before = self.producers.entry(header.producer_id).copied();
+        let before = self.producers.entry(header.producer_id).copied().map(Box::new);
         self.note_producer(&header, Some(&batch.bytes));
         self.note_epoch(self.spec.leader_epoch, base_offset);
         let bytes = batch.bytes.clone();

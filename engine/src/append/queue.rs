@@ -11,9 +11,13 @@ use crate::config::{Durability, LogConfig};
 use crate::producer_state::ProducerEntry;
 use crate::segment::{LazyFile, Segment};
 
-/// A log whose batches come further apart keeps no room for them meanwhile, ns. Most of many thousand logs are such:
+/// A log whose batches come further apart, on average, keeps no room for them meanwhile, ns. Most of many thousand logs are such:
 /// what one gives back the next takes, and finds it in the processor's cache.
 const SELDOM_NS: u64 = 2_000_000;
+
+/// What was known of a batch's producer before it, if anything. Boxed: it would be half of what a waiting batch takes,
+/// also where there is none.
+pub(crate) type Before = Option<Box<ProducerEntry>>;
 
 /// What became of an append.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -42,7 +46,7 @@ pub(crate) struct Queued {
     /// The batch starts a new segment.
     pub(crate) rolls: bool,
     /// What was known of its producer before it, to go back to if the write fails.
-    pub(crate) before: Option<ProducerEntry>,
+    pub(crate) before: Before,
 }
 
 /// Somebody to be told once `end` is committed.
@@ -88,7 +92,7 @@ pub(crate) struct Appender {
     pub(crate) contract: Durability,
     pub(crate) queue: VecDeque<Queued>,
     /// Headers of the batches in the write that is under way; empty if none is.
-    pub(crate) in_flight: Vec<(BatchHeader, Option<ProducerEntry>)>,
+    pub(crate) in_flight: Vec<(BatchHeader, Before)>,
     /// Ascending by `end`.
     pub(crate) acks: VecDeque<Ack>,
     pub(crate) tip: Tip,
@@ -108,7 +112,8 @@ pub(crate) struct Appender {
     pub(crate) index_flushed: (u64, Mono),
     /// When a batch last came that found no other, and whether that was long after the one before.
     woken_at: Mono,
-    is_seldom: bool,
+    /// From the time before to then, ns.
+    gap_ns: u64,
 }
 
 impl Appender {
@@ -128,7 +133,7 @@ impl Appender {
             writeback_from: 0,
             index_flushed: (0, Mono(0)),
             woken_at: Mono(0),
-            is_seldom: true,
+            gap_ns: u64::MAX,
         }
     }
 
@@ -139,10 +144,10 @@ impl Appender {
     /// Puts a batch on the queue, and who is to be told of it.
     pub(crate) fn push(&mut self, now: Mono, queued: Queued, ack: Ack) {
         if self.acks.is_empty() {
-            self.is_seldom = now.since(std::mem::replace(&mut self.woken_at, now)) >= SELDOM_NS;
+            self.gap_ns = now.since(std::mem::replace(&mut self.woken_at, now));
         }
         if self.queue.capacity() == 0 {
-            // Of many partitions most get one batch at a time, and room for four is 2 KB a partition.
+            // Of many partitions most get one batch at a time, and room for four is 1 KB a partition.
             self.queue.reserve_exact(1);
             self.acks.reserve_exact(1);
         }
@@ -188,14 +193,15 @@ impl Appender {
 
     pub(crate) fn memory_bytes(&self) -> usize {
         self.queue.capacity() * size_of::<Queued>()
-            + self.in_flight.capacity() * size_of::<(BatchHeader, Option<ProducerEntry>)>()
+            + self.in_flight.capacity() * size_of::<(BatchHeader, Before)>()
             + self.acks.capacity() * size_of::<Ack>()
             + self.pieces.capacity() * size_of::<Bytes>()
     }
 
     /// Batches were acknowledged.
     pub(crate) fn on_acknowledged(&mut self) {
-        if self.is_seldom && self.acks.is_empty() {
+        let is_seldom = self.gap_ns >= SELDOM_NS * self.acks.capacity() as u64;
+        if is_seldom && self.acks.is_empty() {
             self.shrink();
         }
     }

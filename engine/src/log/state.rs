@@ -145,11 +145,11 @@ impl Log {
     /// A snapshot of the producers without what is on its way. After a crash that loses it, a batch would else be
     /// acknowledged as a duplicate, and a marker find its own epoch there and end nothing.
     pub(crate) fn written_producers(&self) -> Vec<u8> {
-        let queued = self.appender.queue.iter().map(|it| (it.stamped.header, it.before));
-        let unwritten = self.appender.in_flight.iter().copied().chain(queued);
+        let queued = self.appender.queue.iter().map(|it| (&it.stamped.header, &it.before));
+        let in_flight = self.appender.in_flight.iter().map(|(header, before)| (header, before));
         let mut producers = Cow::Borrowed(&self.producers);
-        for (header, before) in unwritten.rev() {
-            producers.to_mut().rewind(header.producer_id, before);
+        for (header, before) in in_flight.chain(queued).rev() {
+            producers.to_mut().rewind(header.producer_id, before.as_deref().copied());
         }
         producer_snapshot::encode(&producers)
     }

@@ -25,7 +25,7 @@
 
 use std::collections::VecDeque;
 
-use bytes::Bytes;
+use bytes::{Buf as _, Bytes};
 use millrace_io::{BufferPool, Chunk, Op, PooledBuffer, SocketId};
 
 /// A frame's length prefix, bytes.
@@ -89,6 +89,8 @@ enum Slot {
     Waiting,
     /// The reply, prefix and header included.
     Ready(Vec<Chunk>),
+    /// The same in one piece of memory, which small replies behind it can join.
+    Frame(Vec<u8>),
 }
 
 /// How the connection receives at the moment.
@@ -262,7 +264,7 @@ impl Connection {
                 break;
             }
             frames.push(data.slice(PREFIX_BYTES..PREFIX_BYTES + length));
-            data = data.slice(PREFIX_BYTES + length..);
+            data.advance(PREFIX_BYTES + length);
         }
         if data.is_empty() {
             return Ok(());
@@ -413,14 +415,22 @@ impl Connection {
 
     /// Puts a reply, prefix included, in its place. An empty one sends nothing and frees the place.
     pub fn reply(&mut self, slot: ReplySlot, chunks: Vec<Chunk>) {
+        self.ready_bytes += memory_bytes(&chunks);
+        *self.waiting_place(slot) = Slot::Ready(chunks);
+    }
+
+    /// The same for a reply that is one piece of memory.
+    pub fn reply_frame(&mut self, slot: ReplySlot, frame: Vec<u8>) {
+        self.ready_bytes += frame.len();
+        *self.waiting_place(slot) = Slot::Frame(frame);
+    }
+
+    fn waiting_place(&mut self, slot: ReplySlot) -> &mut Slot {
         let index =
             slot.0.checked_sub(self.first_slot).and_then(|index| usize::try_from(index).ok());
         let place = index.and_then(|index| self.slots.get_mut(index));
-        assert!(matches!(place, Some(Slot::Waiting)), "reply to {slot:?} which does not wait");
-        if let Some(place) = place {
-            self.ready_bytes += memory_bytes(&chunks);
-            *place = Slot::Ready(chunks);
-        }
+        let place = place.filter(|place| matches!(place, Slot::Waiting));
+        place.unwrap_or_else(|| panic!("reply to {slot:?} which does not wait"))
     }
 
     /// Sends the longest ready prefix of replies, unless a send is under way. True if it sent.
@@ -428,16 +438,30 @@ impl Connection {
         if self.sending {
             return false;
         }
+        let is_ready = |slot: &&Slot| !matches!(slot, Slot::Waiting);
+        let replies = self.slots.iter().take(SEND_REPLIES_MAX).take_while(is_ready).count();
+        self.first_slot += replies as u64;
         let mut chunks = Vec::new();
-        let mut replies = 0;
-        while replies < SEND_REPLIES_MAX
-            && let Some(Slot::Ready(ready)) = self.slots.front_mut()
-        {
-            chunks.append(ready);
-            self.slots.pop_front();
-            self.first_slot += 1;
-            replies += 1;
+        let mut ready = self.slots.drain(..replies).peekable();
+        while let Some(slot) = ready.next() {
+            match slot {
+                Slot::Waiting => unreachable!("only what is ready was counted"),
+                Slot::Ready(mut more) => chunks.append(&mut more),
+                Slot::Frame(mut frame) => {
+                    while let Some(Slot::Frame(next)) = ready.peek()
+                        && frame.len() + next.len() <= COALESCE_BYTES_MAX
+                    {
+                        if frame.capacity() < frame.len() + next.len() {
+                            frame.reserve(self.ready_bytes.min(COALESCE_BYTES_MAX) - frame.len());
+                        }
+                        frame.extend_from_slice(next);
+                        ready.next();
+                    }
+                    chunks.push(Chunk::Bytes(Bytes::from(frame)));
+                }
+            }
         }
+        drop(ready);
         if chunks.is_empty() {
             return false;
         }
@@ -640,6 +664,25 @@ mod tests {
         assert!(connection.flush(&pool, &mut ops));
         assert_eq!(sent(&mut ops), b"c");
         assert_eq!(connection.in_flight(), 0);
+    }
+
+    #[test]
+    fn whole_frames_keep_their_places_among_chunks_and_only_small_ones_are_joined() {
+        let pool = BufferPool::new(1 << 20);
+        let mut connection = Connection::new(SOCKET, 1000);
+        let mut ops: Vec<Op<()>> = Vec::new();
+        let slots: Vec<_> = (0..6).map(|_| connection.expect_reply()).collect();
+        let large = vec![b'e'; COALESCE_BYTES_MAX];
+        connection.reply(slots[2], text("c"));
+        for (index, frame) in [(4, &large[..]), (3, b"d"), (1, b"b"), (0, b"a")] {
+            connection.reply_frame(slots[index], frame.to_vec());
+        }
+        assert!(connection.flush(&pool, &mut ops));
+        let Some(Op::Send { chunks, .. }) = ops.last() else { panic!("no send") };
+        assert_eq!(chunks.iter().map(Chunk::len).collect::<Vec<_>>(), [4, large.len()]);
+        assert_eq!(sent(&mut ops), [b"abcd", &large[..]].concat());
+        connection.on_sent();
+        assert_eq!((connection.in_flight(), connection.unsent_bytes()), (1, 0));
     }
 
     #[test]

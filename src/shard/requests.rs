@@ -297,8 +297,14 @@ impl Shard {
         if to.throttle_ms > 0 {
             tell_wait(&mut frame, to, header_bytes);
         }
-        let frame = Bytes::from(frame);
-        self.reply_chunks(turn, to, vec![Chunk::Bytes(frame)]);
+        if let Some(slot) = to.slot
+            && let Some(client) = self.clients.get_mut(to.client)
+        {
+            client.connection.reply_frame(slot, frame);
+            self.end_request(turn, to);
+        } else {
+            self.reply_chunks(turn, to, vec![Chunk::Bytes(Bytes::from(frame))]);
+        }
     }
 
     /// Replies with finished chunks, prefix and header included, and ends the request.
@@ -310,6 +316,10 @@ impl Shard {
         } else {
             self.reply_in_envelope(turn, to, &chunks);
         }
+        self.end_request(turn, to);
+    }
+
+    fn end_request(&mut self, turn: &mut Turn, to: &ReplyTo) {
         let took_ns = turn.now.mono.since(to.began);
         self.counters.api(to.api).observe(took_ns);
         self.note_if_slow(turn, to, took_ns);

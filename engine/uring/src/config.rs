@@ -77,7 +77,8 @@ pub struct DriverConfig {
     pub socket_receive_buffer_bytes: Option<u32>,
     /// Connections the kernel may hold before they are accepted.
     pub backlog: u16,
-    /// Mail that fits between two shards before the sender has to keep it (a power of two).
+    /// Mail that fits between two shards before the sender has to keep it (a power of two). A turn posts one; each
+    /// slot more is memory that goes cold in between, for every pair of shards.
     pub mail_capacity: usize,
     /// Where appends run.
     pub append_policy: AppendPolicy,
@@ -113,7 +114,7 @@ impl Default for DriverConfig {
             send_buffer_bytes: Some(1024 * 1024),
             socket_receive_buffer_bytes: None,
             backlog: 1024,
-            mail_capacity: 1024,
+            mail_capacity: 32,
             append_policy: AppendPolicy::Auto,
             inline_write_bytes_max: 384 * 1024,
             read_pool_class_bytes: 16 * 1024 * 1024,
@@ -123,3 +124,6 @@ impl Default for DriverConfig {
         }
     }
 }
+
+/// Up to so many received bytes a copy costs less than what holding their buffer may.
+pub(crate) const COPY_BYTES_MAX: usize = 2048;

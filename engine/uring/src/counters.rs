@@ -115,6 +115,8 @@ counters! {
     mail_overflowed,
     /// Wake-ups sent to shards that slept.
     wakes_sent,
+    /// Turns taken for shards that slept, instead of waking them.
+    stand_in_turns,
     /// Bytes the driver copied in user space.
     copied_bytes,
     /// All other system calls (accept, addresses, close, eventfd …).

@@ -35,10 +35,15 @@ impl Doze {
         self.asleep.store(false, Ordering::Relaxed);
     }
 
+    /// After publishing work: false if the shard will find it by itself.
+    pub(crate) fn is_asleep(&self) -> bool {
+        fence(Ordering::SeqCst);
+        self.asleep.load(Ordering::Relaxed)
+    }
+
     /// After publishing work: true if the sleeper is to be woken by the caller.
     pub(crate) fn must_wake(&self) -> bool {
-        fence(Ordering::SeqCst);
-        self.asleep.load(Ordering::Relaxed) && self.asleep.swap(false, Ordering::Relaxed)
+        self.is_asleep() && self.asleep.swap(false, Ordering::Relaxed)
     }
 }
 

@@ -1,27 +1,29 @@
 //! One shard's driver: ops in, completions out, one wait per turn.
 
+mod sockets;
+mod stand_in;
+
 use std::io;
 use std::net::SocketAddr;
 use std::os::fd::{AsFd as _, OwnedFd};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use millrace_io::{
-    BufferPool, Chunk, Completion, FileRef, ListenerId, Mono, Now, Op, ShardId, SocketId, Token,
-};
+use millrace_io::{BufferPool, Completion, FileRef, ListenerId, Mono, Now, Op, ShardId, Token};
 
-use crate::append::AppendWay;
+use self::sockets::Sockets;
 use crate::background::Behind;
 use crate::bell::Inbox;
-use crate::config::{AppendPolicy, Backend, DriverConfig};
+use crate::config::{AppendPolicy, DriverConfig};
 use crate::connect::{SocketBuffers, connect};
 use crate::counters::Counters;
-use crate::epoll::{Epoll, Target, adopted};
+use crate::crowd::Crowd;
+use crate::desk::{Desk, StandIn, Undone};
+use crate::epoll::{Target, adopted};
 use crate::files::{self, Cursor, handle};
 use crate::helpers::{Chore, HelpersGuard, Job, Task};
 use crate::mesh::{Connection, Envelope, MeshEnd};
 use crate::sys;
-use crate::uring::Uring;
 
 /// One shard's driver. Made on the shard's own thread by [`crate::Seat::into_driver`] and used there.
 ///
@@ -30,7 +32,18 @@ use crate::uring::Uring;
 /// `shard.step(now, &mut completions, &mut ops)`.
 #[derive(Debug)]
 pub struct Driver<M> {
+    shard: ShardId,
+    /// On the shard's desk while it sleeps.
     mesh: MeshEnd<M>,
+    bells: Arc<[Arc<Inbox>]>,
+    desks: Arc<[Desk<M>]>,
+    stand_in: Option<StandIn<M>>,
+    /// Shards that have light mail, and may sleep without knowing.
+    lightly_asked: Vec<ShardId>,
+    /// Of the shard that this one stands in for.
+    work: Undone<M>,
+    /// Where shards outnumber the processors.
+    crowd: Option<Crowd>,
     backend: Sockets,
     shared: Shared,
     connections: Vec<Connection>,
@@ -54,15 +67,10 @@ pub(crate) struct Shared {
     pub(crate) jobs: Vec<Job>,
 }
 
-#[derive(Debug)]
-enum Sockets {
-    Epoll(Box<Epoll>),
-    Uring(Box<Uring>),
-}
-
 impl<M: Send> Driver<M> {
     pub(crate) fn new(
-        mesh: MeshEnd<M>,
+        (mesh, desks): (MeshEnd<M>, Arc<[Desk<M>]>),
+        crowd: Option<Crowd>,
         config: DriverConfig,
         counters: Arc<Counters>,
         helpers: Arc<HelpersGuard>,
@@ -71,7 +79,14 @@ impl<M: Send> Driver<M> {
         let inbox = Arc::clone(&mesh.bells[usize::from(mesh.shard.0)]);
         let backend = Sockets::new(&config, &pool, &inbox, &mesh.bells, &counters)?;
         Ok(Self {
+            shard: mesh.shard,
+            bells: Arc::clone(&mesh.bells),
             mesh,
+            desks,
+            stand_in: None,
+            lightly_asked: Vec::new(),
+            work: Undone::new(),
+            crowd,
             backend,
             shared: Shared { config, counters, inbox, helpers, pool, jobs: Vec::new() },
             connections: Vec::new(),
@@ -83,7 +98,7 @@ impl<M: Send> Driver<M> {
 
     /// The shard this is.
     pub const fn shard(&self) -> ShardId {
-        self.mesh.shard
+        self.shard
     }
 
     /// `uring` or `epoll`.
@@ -107,10 +122,10 @@ impl<M: Send> Driver<M> {
         }
     }
 
-    /// True if mail waits here because its target's ring is full. A shard that ends goes on turning
-    /// until this is false, or what it posted is lost.
+    /// True if mail waits here because its target's ring is full, or its target has not been told. A shard that
+    /// ends goes on turning until this is false, or what it posted is lost.
     pub fn has_unsent_mail(&self) -> bool {
-        self.mesh.has_overflow()
+        self.mesh.has_overflow() || !self.lightly_asked.is_empty()
     }
 
     /// Listens on an address; port 0 takes a free one. Connections come as
@@ -137,7 +152,7 @@ impl<M: Send> Driver<M> {
         socket.set_nonblocking(true)?;
         let (peer, local) = sys::addresses(fd.as_fd())?;
         let origin = adopted(peer, local);
-        let envelope = Envelope::Connection(Connection { fd, origin });
+        let envelope = Envelope::Connection(Box::new(Connection { fd, origin }));
         self.mesh.post(self.mesh.shard, envelope, &self.shared.counters);
         Ok(())
     }
@@ -153,8 +168,36 @@ impl<M: Send> Driver<M> {
         deadline: Option<Mono>,
         completions: &mut Vec<Completion<M>>,
     ) -> Now {
-        let counters = Arc::clone(&self.shared.counters);
-        counters.turns.bump();
+        self.shared.counters.turns.bump();
+        self.perform_all(ops, completions);
+        let counters = &self.shared.counters;
+        match &mut self.backend {
+            Sockets::Epoll(epoll) => {
+                epoll.maybe_resume_accepting();
+                epoll.begin(completions, counters);
+            }
+            Sockets::Uring(uring) => uring.begin(completions),
+        }
+        let goes_round = self.crowd.as_mut().is_some_and(|crowd| {
+            crowd.is_busy(sys::mono(), || sys::process_cpu_ns(0).unwrap_or(0))
+        });
+        if !goes_round || self.lightly_asked.len() < GATHERING_SHARDS_MIN {
+            self.see_to_light_mail();
+            self.collect(completions);
+        }
+        if !completions.is_empty() && self.unpolled < UNPOLLED_MAX {
+            self.unpolled += 1;
+            return sys::now();
+        }
+        self.unpolled = 0;
+        let deadline = if goes_round { self.give_way(deadline, completions) } else { deadline };
+        self.wait(deadline, completions);
+        self.collect(completions);
+        sys::now()
+    }
+
+    /// Does all of `ops`, and shows other shards their mail.
+    fn perform_all(&mut self, ops: &mut Vec<Op<M>>, completions: &mut Vec<Completion<M>>) {
         let (mut has_sync, mut has_started) = (false, false);
         for op in ops.drain(..) {
             let is_first_write = !has_started && matches!(op, Op::Write { .. });
@@ -166,33 +209,8 @@ impl<M: Send> Driver<M> {
             self.perform(op, completions);
         }
         self.shared.flush_jobs();
-        let backend = &mut self.backend;
-        self.mesh.publish(|inbox| {
-            counters.wakes_sent.bump();
-            match backend {
-                Sockets::Epoll(_) => {
-                    counters.other_calls.bump();
-                    sys::event_ring(inbox.bell.event.as_fd());
-                }
-                Sockets::Uring(uring) => uring.wake(inbox),
-            }
-        });
-        match &mut self.backend {
-            Sockets::Epoll(epoll) => {
-                epoll.maybe_resume_accepting();
-                epoll.begin(completions, &counters);
-            }
-            Sockets::Uring(uring) => uring.begin(completions),
-        }
-        self.collect(completions);
-        if completions.is_empty() || self.unpolled >= UNPOLLED_MAX {
-            self.unpolled = 0;
-            self.wait(deadline, completions);
-            self.collect(completions);
-        } else {
-            self.unpolled += 1;
-        }
-        sys::now()
+        let (backend, counters) = (&mut self.backend, &self.shared.counters);
+        self.mesh.publish(|inbox| backend.wake(inbox, counters));
     }
 
     /// Has the syncs that were asked for begin before the sends and writes behind them are made. The thread that makes a sync
@@ -212,6 +230,26 @@ impl<M: Send> Driver<M> {
                     Mono(before.0 + (away_ns * YIELD_REST_TIMES).min(YIELD_REST_NS_MAX));
             }
         }
+    }
+
+    /// Lets the shards run that share the processor, once this one's replies have left; see `crowd.rs`. Returns until
+    /// when it may sleep afterwards.
+    fn give_way(
+        &mut self,
+        deadline: Option<Mono>,
+        completions: &mut Vec<Completion<M>>,
+    ) -> Option<Mono> {
+        if let Sockets::Uring(uring) = &mut self.backend {
+            uring.submit();
+        }
+        self.shared.counters.other_calls.bump();
+        // No stand-in may take a turn with later mail than what has been collected.
+        self.leave_desk(if completions.is_empty() { deadline } else { Some(Mono(0)) });
+        std::thread::yield_now();
+        let deadline = self.return_to_desk(completions);
+        self.see_to_light_mail();
+        self.collect(completions);
+        deadline
     }
 
     /// What came from other threads.
@@ -260,16 +298,26 @@ impl<M: Send> Driver<M> {
                 timeout_ns = deadline.map(|at| at.since(sys::mono()));
             }
         }
-        let counters = &self.shared.counters;
-        let bell = self.shared.inbox.bell.event.as_fd();
+        let is_away = self.stand_in.is_some() && timeout_ns != Some(0);
+        if is_away {
+            self.leave_desk(deadline);
+        }
         let waited = match &mut self.backend {
-            Sockets::Epoll(epoll) => {
-                epoll.poll(timeout_ns, bell, &mut self.connections, completions, counters)
-            }
-            Sockets::Uring(uring) => uring.poll(timeout_ns, &mut self.connections, completions),
+            Sockets::Epoll(epoll) => epoll.wait(timeout_ns, &self.shared.counters),
+            Sockets::Uring(uring) => uring.wait(timeout_ns),
         };
         self.shared.inbox.bell.doze.up();
         waited.expect("the kernel lets a thread wait on its own descriptors");
+        if is_away {
+            self.return_to_desk(completions);
+        }
+        match &mut self.backend {
+            Sockets::Epoll(epoll) => {
+                let bell = self.shared.inbox.bell.event.as_fd();
+                epoll.reap(bell, &mut self.connections, completions, &self.shared.counters);
+            }
+            Sockets::Uring(uring) => uring.reap(&mut self.connections, completions),
+        }
     }
 
     fn perform(&mut self, op: Op<M>, completions: &mut Vec<Completion<M>>) {
@@ -287,8 +335,7 @@ impl<M: Send> Driver<M> {
                 shared.behind(token, Behind::Read { file, position, length });
             }
             Op::WriteBehind { token, file, position, chunks } => {
-                let bytes: usize = chunks.iter().map(Bytes::len).sum();
-                shared.counters.write_bytes.add(bytes as u64);
+                shared.counters.write_bytes.add(bytes_of(&chunks) as u64);
                 shared.behind(token, Behind::Write { file, position, chunks });
             }
             Op::Sync { token, file } => {
@@ -343,7 +390,7 @@ impl<M: Send> Driver<M> {
             Op::Close { socket } => sockets.close(socket, &shared.counters),
             Op::HandOver { socket, to } => {
                 if let Some(connection) = sockets.release(socket, &shared.counters) {
-                    let envelope = Envelope::Connection(connection);
+                    let envelope = Envelope::Connection(Box::new(connection));
                     self.mesh.post(to, envelope, &shared.counters);
                 }
             }
@@ -354,7 +401,16 @@ impl<M: Send> Driver<M> {
                 };
                 connect(&shared.inbox, token, (host, port), buffers);
             }
-            Op::Mail { to, mail } => self.mesh.post(to, Envelope::Mail(mail), &shared.counters),
+            Op::Mail { to, mail } => self.post(to, mail),
+        }
+    }
+
+    fn post(&mut self, to: ShardId, mail: M) {
+        if self.stand_in.as_ref().is_some_and(|it| (it.is_light)(&mail)) {
+            self.lightly_asked.push(to);
+            self.mesh.post_silently(to, Envelope::Mail(mail), &self.shared.counters);
+        } else {
+            self.mesh.post(to, Envelope::Mail(mail), &self.shared.counters);
         }
     }
 
@@ -387,19 +443,13 @@ impl<M: Send> Driver<M> {
         completions: &mut Vec<Completion<M>>,
     ) {
         let shared = &mut self.shared;
-        let bytes: usize = chunks.iter().map(Bytes::len).sum();
-        shared.counters.write_bytes.add(bytes as u64);
         let start = sys::mono();
-        let inline = match shared.config.append_policy {
-            AppendPolicy::Auto => self.backend.prefers_inline(&file, bytes, &shared.config, start),
-            AppendPolicy::Inline => true,
-            AppendPolicy::Ring => false,
-        };
-        if inline {
+        if shared.writes_inline(&self.backend, &file, &chunks, start) {
             let result = shared.write_inline(&file, position, &chunks, start);
             completions.push(Completion::Wrote { token, chunks, result });
             return;
         }
+        shared.counters.write_bytes.add(bytes_of(&chunks) as u64);
         match &mut self.backend {
             Sockets::Epoll(_) => {
                 shared.counters.write_helper.bump();
@@ -429,104 +479,15 @@ impl<M: Send> Driver<M> {
 
 /// With completions in hand, at most so many turns go by without asking the kernel for more.
 const UNPOLLED_MAX: u32 = 2;
-/// A shard that gives way and is back only after more than this has lost a time slice to another program, ns.
+/// A shard that goes round and has light mail for so many others leaves it to them: each takes what all have for it in
+/// one turn, with one write a log.
+const GATHERING_SHARDS_MIN: usize = 3;
+/// A shard that gives way to its syncs and is back only after more than this has lost a time slice to another program, ns.
 const YIELD_NS_MAX: u64 = 600_000;
 /// It then gives none for so many times as long.
 const YIELD_REST_TIMES: u64 = 32;
 /// But for no longer than this, ns: the whole machine may have stood still.
 const YIELD_REST_NS_MAX: u64 = 1_000_000_000;
-
-impl Sockets {
-    /// The kind the configuration asks for; epoll instead of io_uring under `Auto`, should this
-    /// thread's ring be refused although the probe's was not.
-    fn new(
-        config: &DriverConfig,
-        pool: &BufferPool,
-        inbox: &Arc<Inbox>,
-        bells: &Arc<[Arc<Inbox>]>,
-        counters: &Arc<Counters>,
-    ) -> io::Result<Self> {
-        let epoll = || Epoll::new(config, pool.clone(), inbox.bell.event.as_fd());
-        let uring = || {
-            let (inbox, bells) = (Arc::clone(inbox), Arc::clone(bells));
-            Uring::new(config, pool.clone(), inbox, bells, Arc::clone(counters))
-        };
-        match config.backend {
-            Backend::Epoll => epoll().map(|epoll| Self::Epoll(Box::new(epoll))),
-            Backend::Uring => uring().map(|uring| Self::Uring(Box::new(uring))),
-            Backend::Auto => match uring() {
-                Ok(uring) => Ok(Self::Uring(Box::new(uring))),
-                Err(_) => epoll().map(|epoll| Self::Epoll(Box::new(epoll))),
-            },
-        }
-    }
-
-    /// Whether a write is better made by a plain call. With epoll the alternative is a helper
-    /// thread, which only a slow file is worth. With io_uring it is the ring, which completes
-    /// writes inline on some filesystems and hands them to a worker on others.
-    fn prefers_inline(
-        &self,
-        file: &FileRef,
-        bytes: usize,
-        config: &DriverConfig,
-        now: Mono,
-    ) -> bool {
-        let handle = handle(file);
-        if handle.is_slow(now) {
-            return false;
-        }
-        match self {
-            Self::Epoll(_) => true,
-            Self::Uring(_) => match handle.append_way() {
-                AppendWay::Ring => false,
-                AppendWay::SmallByCall => bytes <= config.inline_write_bytes_max,
-                AppendWay::Call => true,
-            },
-        }
-    }
-
-    fn receive(&mut self, socket: SocketId, counters: &Counters) {
-        match self {
-            Self::Epoll(epoll) => epoll.receive(socket, counters),
-            Self::Uring(uring) => uring.receive(socket),
-        }
-    }
-
-    fn receive_stop(&mut self, socket: SocketId, counters: &Counters) {
-        match self {
-            Self::Epoll(epoll) => epoll.receive_stop(socket, counters),
-            Self::Uring(uring) => uring.receive_stop(socket),
-        }
-    }
-
-    fn receive_into(&mut self, socket: SocketId, target: Target, counters: &Counters) {
-        match self {
-            Self::Epoll(epoll) => epoll.receive_into(socket, target, counters),
-            Self::Uring(uring) => uring.receive_into(socket, target),
-        }
-    }
-
-    fn send(&mut self, socket: SocketId, chunks: Vec<Chunk>) {
-        match self {
-            Self::Epoll(epoll) => epoll.send(socket, chunks),
-            Self::Uring(uring) => uring.send(socket, chunks),
-        }
-    }
-
-    fn close(&mut self, socket: SocketId, counters: &Counters) {
-        match self {
-            Self::Epoll(epoll) => epoll.close(socket, counters),
-            Self::Uring(uring) => uring.close(socket),
-        }
-    }
-
-    fn release(&mut self, socket: SocketId, counters: &Counters) -> Option<Connection> {
-        match self {
-            Self::Epoll(epoll) => epoll.release(socket, counters),
-            Self::Uring(uring) => uring.release(socket),
-        }
-    }
-}
 
 impl Shared {
     pub(crate) fn job(&mut self, token: Token, task: Task) {
@@ -582,6 +543,21 @@ impl Shared {
         Some(buffer.freeze())
     }
 
+    /// Whether a write is made by a plain call.
+    fn writes_inline(
+        &self,
+        backend: &Sockets,
+        file: &FileRef,
+        chunks: &[Bytes],
+        now: Mono,
+    ) -> bool {
+        match self.config.append_policy {
+            AppendPolicy::Auto => backend.prefers_inline(file, bytes_of(chunks), &self.config, now),
+            AppendPolicy::Inline => true,
+            AppendPolicy::Ring => false,
+        }
+    }
+
     pub(crate) fn write_inline(
         &self,
         file: &FileRef,
@@ -592,9 +568,14 @@ impl Shared {
         let handle = handle(file);
         let (calls, result) = files::write_all(handle.as_fd(), chunks, Cursor::default(), position);
         self.counters.write_calls.add(calls);
+        self.counters.write_bytes.add(bytes_of(chunks) as u64);
         if handle.note_write(start, sys::mono()) {
             self.counters.write_slow.bump();
         }
         result.map_err(|error| sys::io_error(&error))
     }
+}
+
+fn bytes_of(chunks: &[Bytes]) -> usize {
+    chunks.iter().map(Bytes::len).sum()
 }

@@ -14,11 +14,12 @@ use std::net::SocketAddr;
 use std::os::fd::{AsFd as _, BorrowedFd, OwnedFd};
 use std::{io, mem};
 
+use bytes::Bytes;
 use millrace_io::{
     BufferPool, Chunk, CloseReason, Completion, ListenerId, Mono, PooledBuffer, SocketId,
 };
 
-use crate::config::DriverConfig;
+use crate::config::{COPY_BYTES_MAX, DriverConfig};
 use crate::counters::Counters;
 use crate::low_mark::LowMark;
 use crate::mesh::{Connection, Origin};
@@ -34,8 +35,7 @@ pub(crate) struct Epoll {
     listeners: Vec<Listener>,
     /// Sockets with something to do. A key may be stale.
     ready: VecDeque<Key>,
-    pool: BufferPool,
-    receive_buffer_bytes: usize,
+    pieces: Pieces,
     /// What each socket begins with.
     low_mark: LowMark,
     turn: u64,
@@ -69,6 +69,33 @@ struct Socket {
     cork: Cork,
     told_eof: bool,
     told_error: bool,
+}
+
+/// Memory for what sockets receive without a target.
+#[derive(Debug)]
+struct Pieces {
+    pool: BufferPool,
+    /// Of one piece, at most.
+    bytes: usize,
+    /// Empty, or holds what was received a moment ago.
+    next: PooledBuffer,
+}
+
+impl Pieces {
+    fn new(pool: BufferPool, bytes: usize) -> Self {
+        Self { next: pool.take(bytes), pool, bytes }
+    }
+
+    /// What was received. A small piece is copied out, so that the next one finds the buffer warm.
+    fn take(&mut self, counters: &Counters) -> Bytes {
+        if self.next.len() > COPY_BYTES_MAX {
+            return mem::replace(&mut self.next, self.pool.take(self.bytes)).freeze();
+        }
+        counters.copied_bytes.add(self.next.len() as u64);
+        let data = Bytes::copy_from_slice(&self.next);
+        self.next.as_mut_vec().clear();
+        data
+    }
 }
 
 /// What a socket's owner wants of it.
@@ -130,8 +157,7 @@ impl Epoll {
             sockets: Table::new(),
             listeners: Vec::new(),
             ready: VecDeque::new(),
-            pool,
-            receive_buffer_bytes: config.receive_buffer_bytes as usize,
+            pieces: Pieces::new(pool, config.receive_buffer_bytes as usize),
             low_mark: LowMark::new(config),
             turn: 0,
             accept_again: None,
@@ -273,17 +299,20 @@ impl Epoll {
         self.accept_again
     }
 
-    /// Waits up to `timeout_ns` and does what became possible. New connections go to `connections`.
-    pub(crate) fn poll<M>(
+    /// Waits up to `timeout_ns`; [`Self::reap`] follows.
+    pub(crate) fn wait(&mut self, timeout_ns: Option<u64>, counters: &Counters) -> io::Result<()> {
+        counters.epoll_waits.bump();
+        sys::epoll_wait(self.watch.as_fd(), &mut self.events, timeout_ns)
+    }
+
+    /// Does what became possible in the wait. New connections go to `connections`.
+    pub(crate) fn reap<M>(
         &mut self,
-        timeout_ns: Option<u64>,
         bell: BorrowedFd<'_>,
         connections: &mut Vec<Connection>,
         completions: &mut Vec<Completion<M>>,
         counters: &Counters,
-    ) -> io::Result<()> {
-        counters.epoll_waits.bump();
-        sys::epoll_wait(self.watch.as_fd(), &mut self.events, timeout_ns)?;
+    ) {
         let events = mem::take(&mut self.events);
         for event in &events {
             let (mask, data) = (event.events, event.u64);
@@ -298,7 +327,6 @@ impl Epoll {
         }
         self.events = events;
         self.advance_ready(completions, counters);
-        Ok(())
     }
 
     fn on_edge(&mut self, mask: u32, data: u64) {
@@ -325,13 +353,8 @@ impl Epoll {
             };
             socket.queued = false;
             if socket.delivered != self.turn {
-                let delivered = socket.advance_receive(
-                    socket_id(key),
-                    &self.pool,
-                    self.receive_buffer_bytes,
-                    completions,
-                    counters,
-                );
+                let delivered =
+                    socket.advance_receive(socket_id(key), &mut self.pieces, completions, counters);
                 if delivered {
                     socket.delivered = self.turn;
                 }
@@ -411,8 +434,7 @@ impl Socket {
     fn advance_receive<M>(
         &mut self,
         id: SocketId,
-        pool: &BufferPool,
-        piece_bytes: usize,
+        pieces: &mut Pieces,
         completions: &mut Vec<Completion<M>>,
         counters: &Counters,
     ) -> bool {
@@ -422,11 +444,11 @@ impl Socket {
         let result = match &mut self.receive {
             Receive::Stopped => return false,
             Receive::Pooled => {
-                let mut buffer = pool.take(piece_bytes);
-                let result = receive(&self.fd, buffer.as_mut_vec(), piece_bytes, counters);
+                let piece_bytes = pieces.bytes;
+                let result = receive(&self.fd, pieces.next.as_mut_vec(), piece_bytes, counters);
                 if let Ok(count @ 1..) = result {
                     self.readable = count == piece_bytes || self.over;
-                    let data = buffer.freeze();
+                    let data = pieces.take(counters);
                     completions.push(Completion::Received { socket: id, data });
                     return true;
                 }

@@ -11,6 +11,8 @@
 //!   └── helper threads ◀┴──── slow file operations ────────────────┘
 //! ```
 //!
+//! A driver that has a little work for a shard that sleeps does it itself ([`StandIn`]).
+//!
 //! This is the only crate with `unsafe`, and the only one that reads clocks, opens files and
 //! sockets or makes threads. It imports `millrace-io` and nothing else of Millrace's.
 
@@ -21,6 +23,8 @@ mod config;
 mod connect;
 mod containment;
 mod counters;
+mod crowd;
+mod desk;
 mod doze;
 mod driver;
 mod epoll;
@@ -45,6 +49,7 @@ pub use append::{
 pub use config::{AppendPolicy, Backend, DriverConfig};
 pub use containment::abort_on_panic;
 pub use counters::{Counter, CounterValues, Counters};
+pub use desk::{StandIn, Step};
 pub use driver::Driver;
 pub use files::{FileHandle, handle};
 pub use lock::{FolderLock, LOCK_FILE, lock_folder};

@@ -15,7 +15,8 @@ use crate::spsc;
 #[derive(Debug)]
 pub(crate) enum Envelope<M> {
     Mail(M),
-    Connection(Connection),
+    /// Boxed: every slot of every ring has room for the larger one.
+    Connection(Box<Connection>),
 }
 
 /// A connection on its way into a shard.
@@ -55,6 +56,22 @@ struct Outbox<M> {
     /// What the ring had no room for, in order. Unbounded here: the shards bound what they post by
     /// what they have received.
     overflow: VecDeque<Envelope<M>>,
+    /// Its target is to be woken for something that it has not been shown yet.
+    rings: bool,
+}
+
+impl<M> Default for MeshEnd<M> {
+    /// The end of no mesh.
+    fn default() -> Self {
+        Self {
+            shard: ShardId(0),
+            outboxes: Vec::new(),
+            inboxes: Vec::new(),
+            own: VecDeque::new(),
+            bells: Arc::default(),
+            to_wake: Vec::new(),
+        }
+    }
 }
 
 impl<M: Send> MeshEnd<M> {
@@ -79,7 +96,7 @@ impl<M: Send> MeshEnd<M> {
                 }
                 let (ring, receiver) = spsc::ring(capacity);
                 let overflow = VecDeque::new();
-                ends[from].outboxes.push(Some(Outbox { ring, overflow }));
+                ends[from].outboxes.push(Some(Outbox { ring, overflow, rings: false }));
                 ends[to].inboxes[from] = Some(receiver);
             }
         }
@@ -88,6 +105,19 @@ impl<M: Send> MeshEnd<M> {
 
     /// Posts; the target sees it after [`Self::publish`].
     pub(crate) fn post(&mut self, to: ShardId, envelope: Envelope<M>, counters: &Counters) {
+        self.post_silently(to, envelope, counters);
+        if let Some(outbox) = &mut self.outboxes[usize::from(to.0)] {
+            outbox.rings = true;
+        }
+    }
+
+    /// The same, and it is the caller who sees to it that a sleeper gets it.
+    pub(crate) fn post_silently(
+        &mut self,
+        to: ShardId,
+        envelope: Envelope<M>,
+        counters: &Counters,
+    ) {
         let outbox = self.outboxes.get_mut(usize::from(to.0));
         let outbox = outbox.unwrap_or_else(|| panic!("there is no shard {}", to.0));
         let Some(outbox) = outbox else {
@@ -108,7 +138,8 @@ impl<M: Send> MeshEnd<M> {
     pub(crate) fn publish(&mut self, mut wake: impl FnMut(&Inbox)) {
         for (outbox, bell) in self.outboxes.iter_mut().zip(self.bells.iter()) {
             let Some(outbox) = outbox else { continue };
-            if outbox.ring.is_closed() {
+            outbox.rings |= !outbox.overflow.is_empty();
+            if !outbox.overflow.is_empty() && outbox.ring.is_closed() {
                 // The shard has ended; nobody waits for this any more.
                 outbox.overflow.clear();
             }
@@ -118,7 +149,8 @@ impl<M: Send> MeshEnd<M> {
                     break;
                 }
             }
-            if outbox.ring.publish() && bell.bell.doze.must_wake() {
+            let rings = std::mem::take(&mut outbox.rings);
+            if outbox.ring.publish() && rings && bell.bell.doze.must_wake() {
                 wake(bell);
             }
         }
@@ -140,6 +172,11 @@ impl<M: Send> MeshEnd<M> {
             || outboxes.any(|outbox| !outbox.overflow.is_empty() && outbox.ring.has_room())
     }
 
+    /// True if `to` has not taken all that it was shown.
+    pub(crate) fn has_unread(&self, to: ShardId) -> bool {
+        self.outboxes[usize::from(to.0)].as_ref().is_some_and(|outbox| !outbox.ring.is_drained())
+    }
+
     /// True if a target's ring was full and what was posted to it still waits here.
     pub(crate) fn has_overflow(&self) -> bool {
         self.outboxes.iter().flatten().any(|outbox| !outbox.overflow.is_empty())
@@ -154,7 +191,7 @@ impl<M: Send> MeshEnd<M> {
     ) {
         let mut take = |from: ShardId, envelope: Envelope<M>| match envelope {
             Envelope::Mail(mail) => completions.push(Completion::Mail { from, mail }),
-            Envelope::Connection(connection) => connections.push(connection),
+            Envelope::Connection(connection) => connections.push(*connection),
         };
         for envelope in self.own.drain(..) {
             take(self.shard, envelope);

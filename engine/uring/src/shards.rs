@@ -8,6 +8,8 @@ use millrace_io::{BufferPool, ShardId};
 use crate::bell::Inbox;
 use crate::config::{Backend, DriverConfig};
 use crate::counters::{CounterValues, Counters};
+use crate::crowd::Crowd;
+use crate::desk::Desk;
 use crate::driver::Driver;
 use crate::helpers::HelpersGuard;
 use crate::mesh::MeshEnd;
@@ -27,6 +29,7 @@ pub struct Mesh<M> {
 #[derive(Debug)]
 pub struct Seat<M> {
     mesh: MeshEnd<M>,
+    desks: Arc<[Desk<M>]>,
     config: DriverConfig,
     counters: Arc<Counters>,
     helpers: Arc<HelpersGuard>,
@@ -77,8 +80,10 @@ impl<M: Send> Mesh<M> {
         }
         let counters: Vec<Arc<Counters>> = (0..config.shards).map(|_| Arc::default()).collect();
         let ends = MeshEnd::connect(&inboxes, config.mail_capacity);
+        let desks: Arc<[Desk<M>]> = (0..config.shards).map(|_| Desk::new()).collect();
         let seats = ends.into_iter().zip(&counters).map(|(mesh, counters)| Seat {
             mesh,
+            desks: Arc::clone(&desks),
             config: config.clone(),
             counters: Arc::clone(counters),
             helpers: Arc::clone(&helpers),
@@ -116,12 +121,21 @@ impl<M: Send> Seat<M> {
 
     /// Makes the driver, for this thread, which is pinned if the configuration says so.
     pub fn into_driver(self) -> io::Result<Driver<M>> {
+        // Before the thread is pinned, which would hide the others.
+        let crowd = Crowd::of(self.config.shards, sys::allowed_cpus().len());
         let cpu = self.config.pin_cpus.get(usize::from(self.shard().0));
         if let Some(&cpu) = cpu {
             // A CPU we may not use is no reason not to serve.
             let _ = sys::pin_thread(cpu);
         }
-        Driver::new(self.mesh, self.config, self.counters, self.helpers, self.pool)
+        Driver::new(
+            (self.mesh, self.desks),
+            crowd,
+            self.config,
+            self.counters,
+            self.helpers,
+            self.pool,
+        )
     }
 }
 

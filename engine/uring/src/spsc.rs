@@ -111,6 +111,11 @@ impl<T: Send> Sender<T> {
         self.tail.wrapping_sub(self.head_seen) < self.ring.slots.len()
     }
 
+    /// True if the consumer has released all that was published.
+    pub(crate) fn is_drained(&self) -> bool {
+        self.ring.head.load(Ordering::Acquire) == self.published
+    }
+
     /// True if nobody will ever pop again.
     pub(crate) fn is_closed(&self) -> bool {
         self.ring.closed.load(Ordering::Relaxed)

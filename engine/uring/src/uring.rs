@@ -346,14 +346,17 @@ impl Uring {
         self.accept_again.into_iter().chain(self.relief).min()
     }
 
-    /// Submits, waits up to `timeout_ns` and does what became possible.
-    pub(crate) fn poll<M>(
+    /// Submits, and waits up to `timeout_ns`; [`Self::reap`] follows.
+    pub(crate) fn wait(&mut self, timeout_ns: Option<u64>) -> io::Result<()> {
+        self.ring.enter(timeout_ns)
+    }
+
+    /// Does what became possible in the wait. New connections go to `connections`.
+    pub(crate) fn reap<M>(
         &mut self,
-        timeout_ns: Option<u64>,
         connections: &mut Vec<Connection>,
         completions: &mut Vec<Completion<M>>,
-    ) -> io::Result<()> {
-        self.ring.enter(timeout_ns)?;
+    ) {
         let entries = self.ring.take_reaped();
         if self.ring.take_wake_failed() {
             // Whoever it was for sleeps on: wake them all, the other way.
@@ -367,7 +370,6 @@ impl Uring {
         }
         self.ring.give_back(entries);
         self.advance_ready(completions);
-        Ok(())
     }
 
     fn on_completion<M>(
@@ -713,10 +715,8 @@ impl Uring {
                 return false;
             }
             Want::Pooled => {
-                if let Some(data) = socket.backlog.front() {
-                    if had_its_say {
-                        let data = data.clone();
-                        socket.backlog.pop_front();
+                if !socket.backlog.is_empty() {
+                    if had_its_say && let Some(data) = socket.backlog.pop_front() {
                         socket.delivered = turn;
                         completions.push(Completion::Received { socket: socket_id(key), data });
                     }

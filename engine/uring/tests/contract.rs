@@ -10,10 +10,11 @@ mod contract {
     pub(crate) mod rig;
     pub(crate) mod shards;
     pub(crate) mod sockets;
+    pub(crate) mod stand_ins;
     pub(crate) mod storm;
 }
 
-use contract::{files, shards, sockets, storm};
+use contract::{files, shards, sockets, stand_ins, storm};
 use millrace_uring::Backend;
 
 /// Makes one test per claim and driver. Where io_uring is refused its half says so and passes.
@@ -75,4 +76,8 @@ on_both_drivers! {
     shards::a_deadline_ends_the_wait,
     shards::stop_reaches_every_shard,
     shards::a_parked_shard_makes_no_calls,
+    stand_ins::a_sleeper_sleeps_through_light_mail,
+    stand_ins::other_mail_wakes_it,
+    stand_ins::it_is_woken_for_what_a_stand_in_cannot_do,
+    stand_ins::nothing_is_lost_where_all_ask_all,
 }

@@ -139,6 +139,8 @@ pub fn usage() -> Usage {
 /// ns; exact where /proc rounds to 10 ms. A thread that runs this moment may be short of its last
 /// tick.
 ///
+/// - `pid`: 0 for this process.
+///
 /// The clock's number is what `clock_getcpuclockid(3)` computes.
 pub fn process_cpu_ns(pid: u32) -> io::Result<u64> {
     let clock = libc::clockid_t::try_from(pid).map_or(0, |pid| (!pid << 3) | 2);

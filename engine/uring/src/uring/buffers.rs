@@ -17,6 +17,7 @@ use bytes::Bytes;
 use io_uring::types::BufRingEntry;
 use io_uring::{IoUring, cqueue};
 
+use crate::config::COPY_BYTES_MAX;
 use crate::returns::Returns;
 use crate::sys::Pages;
 
@@ -141,9 +142,6 @@ impl ProvidedBuffers {
         Some((Bytes::from_owner(buffer), 0))
     }
 }
-
-/// Up to so many bytes a copy costs less than what holding a buffer may.
-const COPY_BYTES_MAX: usize = 2048;
 
 impl Shared {
     fn address_of(&self, index: u16) -> *mut u8 {

@@ -54,15 +54,14 @@ pub(crate) struct Writing {
 /// A message header and its vectors, at addresses that do not move.
 #[derive(Debug)]
 pub(crate) struct Message {
-    header: Box<libc::msghdr>,
+    /// Most sends are of one piece, and need none.
+    header: Option<Box<libc::msghdr>>,
     vectors: Vec<libc::iovec>,
 }
 
 impl Message {
-    pub(crate) fn new() -> Self {
-        // SAFETY: an all-zero msghdr is a valid one that names no address, vectors or control data.
-        let header = Box::new(unsafe { std::mem::zeroed::<libc::msghdr>() });
-        Self { header, vectors: Vec::new() }
+    pub(crate) const fn new() -> Self {
+        Self { header: None, vectors: Vec::new() }
     }
 }
 
@@ -127,9 +126,11 @@ fn send_entry(fd: &Rc<OwnedFd>, sending: &Sending, message: &mut Message) -> squ
         message.vectors.push(vector(&bytes[offset..]));
         offset = 0;
     }
-    message.header.msg_iov = message.vectors.as_mut_ptr();
-    message.header.msg_iovlen = message.vectors.len() as _;
-    opcode::SendMsg::new(fd, &raw const *message.header).flags(flags as u32).build()
+    // SAFETY: an all-zero msghdr is a valid one that names no address, vectors or control data.
+    let header = message.header.insert(Box::new(unsafe { std::mem::zeroed::<libc::msghdr>() }));
+    header.msg_iov = message.vectors.as_mut_ptr();
+    header.msg_iovlen = message.vectors.len() as _;
+    opcode::SendMsg::new(fd, &raw const **header).flags(flags as u32).build()
 }
 
 impl Writing {

@@ -204,9 +204,13 @@ impl Ring {
 
     /// Submits what was pushed. What the kernel does not take now stays for [`Self::enter`].
     pub(crate) fn submit(&mut self) {
+        if self.pushed == 0 {
+            return;
+        }
         self.counters.enters.bump();
         self.enters += 1;
         let _ = self.io.submit();
+        self.pushed = u32::try_from(self.io.submission().len()).unwrap_or(u32::MAX);
     }
 
     /// Submits what was pushed and waits: for nothing (`Some(0)`), for so many nanoseconds, or

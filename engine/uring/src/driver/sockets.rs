@@ -1,0 +1,127 @@
+//! The two kinds of driver behind one interface.
+
+use std::io;
+use std::os::fd::AsFd as _;
+use std::sync::Arc;
+
+use millrace_io::{BufferPool, Chunk, FileRef, Mono, SocketId};
+
+use crate::append::AppendWay;
+use crate::bell::Inbox;
+use crate::config::{Backend, DriverConfig};
+use crate::counters::Counters;
+use crate::epoll::{Epoll, Target};
+use crate::files::handle;
+use crate::mesh::Connection;
+use crate::sys;
+use crate::uring::Uring;
+
+#[derive(Debug)]
+pub(super) enum Sockets {
+    Epoll(Box<Epoll>),
+    Uring(Box<Uring>),
+}
+
+impl Sockets {
+    /// The kind the configuration asks for; epoll instead of io_uring under `Auto`, should this
+    /// thread's ring be refused although the probe's was not.
+    pub(super) fn new(
+        config: &DriverConfig,
+        pool: &BufferPool,
+        inbox: &Arc<Inbox>,
+        bells: &Arc<[Arc<Inbox>]>,
+        counters: &Arc<Counters>,
+    ) -> io::Result<Self> {
+        let epoll = || Epoll::new(config, pool.clone(), inbox.bell.event.as_fd());
+        let uring = || {
+            let (inbox, bells) = (Arc::clone(inbox), Arc::clone(bells));
+            Uring::new(config, pool.clone(), inbox, bells, Arc::clone(counters))
+        };
+        match config.backend {
+            Backend::Epoll => epoll().map(|epoll| Self::Epoll(Box::new(epoll))),
+            Backend::Uring => uring().map(|uring| Self::Uring(Box::new(uring))),
+            Backend::Auto => match uring() {
+                Ok(uring) => Ok(Self::Uring(Box::new(uring))),
+                Err(_) => epoll().map(|epoll| Self::Epoll(Box::new(epoll))),
+            },
+        }
+    }
+
+    /// Whether a write is better made by a plain call. With epoll the alternative is a helper
+    /// thread, which only a slow file is worth. With io_uring it is the ring, which completes
+    /// writes inline on some filesystems and hands them to a worker on others.
+    pub(super) fn prefers_inline(
+        &self,
+        file: &FileRef,
+        bytes: usize,
+        config: &DriverConfig,
+        now: Mono,
+    ) -> bool {
+        let handle = handle(file);
+        if handle.is_slow(now) {
+            return false;
+        }
+        match self {
+            Self::Epoll(_) => true,
+            Self::Uring(_) => match handle.append_way() {
+                AppendWay::Ring => false,
+                AppendWay::SmallByCall => bytes <= config.inline_write_bytes_max,
+                AppendWay::Call => true,
+            },
+        }
+    }
+
+    /// Wakes another shard.
+    pub(super) fn wake(&mut self, inbox: &Inbox, counters: &Counters) {
+        counters.wakes_sent.bump();
+        match self {
+            Self::Epoll(_) => {
+                counters.other_calls.bump();
+                sys::event_ring(inbox.bell.event.as_fd());
+            }
+            Self::Uring(uring) => uring.wake(inbox),
+        }
+    }
+
+    pub(super) fn receive(&mut self, socket: SocketId, counters: &Counters) {
+        match self {
+            Self::Epoll(epoll) => epoll.receive(socket, counters),
+            Self::Uring(uring) => uring.receive(socket),
+        }
+    }
+
+    pub(super) fn receive_stop(&mut self, socket: SocketId, counters: &Counters) {
+        match self {
+            Self::Epoll(epoll) => epoll.receive_stop(socket, counters),
+            Self::Uring(uring) => uring.receive_stop(socket),
+        }
+    }
+
+    pub(super) fn receive_into(&mut self, socket: SocketId, target: Target, counters: &Counters) {
+        match self {
+            Self::Epoll(epoll) => epoll.receive_into(socket, target, counters),
+            Self::Uring(uring) => uring.receive_into(socket, target),
+        }
+    }
+
+    pub(super) fn send(&mut self, socket: SocketId, chunks: Vec<Chunk>) {
+        match self {
+            Self::Epoll(epoll) => epoll.send(socket, chunks),
+            Self::Uring(uring) => uring.send(socket, chunks),
+        }
+    }
+
+    pub(super) fn close(&mut self, socket: SocketId, counters: &Counters) {
+        match self {
+            Self::Epoll(epoll) => epoll.close(socket, counters),
+            Self::Uring(uring) => uring.close(socket),
+        }
+    }
+
+    pub(super) fn release(&mut self, socket: SocketId, counters: &Counters) -> Option<Connection> {
+        match self {
+            Self::Epoll(epoll) => epoll.release(socket, counters),
+            Self::Uring(uring) => uring.release(socket),
+        }
+    }
+}

@@ -1,18 +1,18 @@
 //! The running broker: binds the listeners, starts one thread per shard, waits for the end.
 //!
-//! With `folders.rs` the only file of the library that meets the world; everything below it is told.
+//! With `server/` the only part of the library that meets the world; everything below it is told.
 
 mod addresses;
 mod cpus;
 mod folders;
 pub(crate) mod keystores;
 mod token_keys;
+mod turns;
 
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
 use std::sync::{Arc, Barrier, OnceLock};
 
-use millrace_io::spare::Spare as _;
-use millrace_io::{Completion, Mono, Now, Op, ShardId, WallMs};
+use millrace_io::{ShardId, WallMs};
 use millrace_replication::image::Endpoint;
 use millrace_uring::{
     AppendPolicy, Backend, Driver, DriverConfig, FolderLock, Shards, StopHandle, start_shards, sys,
@@ -21,12 +21,13 @@ use millrace_uring::{
 use self::addresses::Wanted;
 pub(crate) use self::cpus::shard_count;
 use self::cpus::shard_cpus;
-use self::folders::{Folders, has_gone};
+use self::folders::Folders;
+use self::turns::Posts;
 use crate::admin::Watched;
 use crate::config::{AdvertisedHost, BrokerConfig, IoAppends, IoBackend, Loaded, TABLES};
-use crate::setup::{BoundListener, LogDir, Setup};
+use crate::setup::{BoundListener, Setup};
+use crate::shard::Shard;
 use crate::shard::mail::Mail;
-use crate::shard::{DiskSpace, Shard};
 use crate::watched::counters::Counters;
 
 /// What only the process can know.
@@ -99,10 +100,11 @@ impl Server {
         let counters: Vec<Arc<OnceLock<Arc<Counters>>>> =
             (0..shards).map(|_| Arc::default()).collect();
         let stop: Arc<OnceLock<StopHandle>> = Arc::default();
+        let posts = Posts::new(shards, log);
         let (loaded, wanted) = (Arc::new(loaded), Arc::new(wanted));
         let threads = start_shards(&driver, |id| {
             let (ready, barrier) = (Arc::clone(&ready), Arc::clone(&barrier));
-            let stop = Arc::clone(&stop);
+            let (stop, posts) = (Arc::clone(&stop), posts.clone());
             let counters = Arc::clone(&counters[usize::from(id.0)]);
             let (loaded, machine, folders) =
                 (Arc::clone(&loaded), machine.clone(), folders.clone());
@@ -125,7 +127,7 @@ impl Server {
                 let Some(Ok(bound)) = ready.get() else { return Ok(()) };
                 let shard = Shard::new(id, Arc::clone(&bound.setup), machine.seed);
                 let _ = counters.set(shard.counters());
-                let ended = run(shard, driver, &bound.setup, log);
+                let ended = posts.run(shard, driver);
                 if ended.is_err() {
                     // None can serve without the others; they would wait for this one.
                     stop.get().inspect(|stop| stop.stop());
@@ -185,83 +187,6 @@ impl Server {
         let ended = self.shards.join().map_err(|error| error.to_string())?;
         ended.into_iter().collect()
     }
-}
-
-fn run(
-    mut shard: Shard,
-    mut driver: Driver<Mail>,
-    setup: &Setup,
-    log: LogLine,
-) -> Result<(), String> {
-    let (mut disk_space_due, mut turns) = (Mono(0), 0_u64);
-    let counters = Arc::clone(driver.counters());
-    let mut accept_pauses = 0;
-    let mut completions = Vec::new();
-    let mut ops = Vec::new();
-    let mut deadline = Some(Mono(0));
-    while !shard.is_finished() {
-        let now = driver.turn(&mut ops, deadline, &mut completions);
-        turns += 1;
-        if now.mono >= disk_space_due {
-            if std::mem::take(&mut turns) <= QUIET_TURNS_MAX {
-                sys::give_back_memory();
-            }
-            shard.set_disk_space(setup.log_dirs.iter().map(disk_space).collect());
-            for (index, _) in setup.dirs().enumerate().filter(|(_, dir)| has_gone(dir)) {
-                shard.lose_dir(index);
-            }
-            disk_space_due = now.mono.plus_ms(DISK_SPACE_MS);
-        }
-        let pauses = counters.accept_pauses.value();
-        if std::mem::replace(&mut accept_pauses, pauses) != pauses {
-            shard.on_accept_paused();
-        }
-        ops.release_spare();
-        step(&mut shard, now, &mut completions, &mut ops);
-        completions.release_spare();
-        deadline = shard.next_deadline();
-        for note in shard.take_notes() {
-            log(&note);
-        }
-    }
-    // What the last turn decided still has to reach the kernel and the other shards.
-    driver.turn(&mut ops, Some(Mono(0)), &mut completions);
-    while driver.has_unsent_mail() {
-        driver.turn(&mut ops, Some(Mono(0)), &mut completions);
-    }
-    shard.failure().map_or(Ok(()), |reason| Err(reason.to_owned()))
-}
-
-/// One turn, measured where somebody is held to the time that requests take.
-#[expect(
-    clippy::disallowed_methods,
-    reason = "the shard is told how long it took, and has no clock"
-)]
-fn step(
-    shard: &mut Shard,
-    now: Now,
-    completions: &mut Vec<Completion<Mail>>,
-    ops: &mut Vec<Op<Mail>>,
-) {
-    if !shard.wants_step_time() {
-        shard.step(now, completions, ops);
-        return;
-    }
-    let begun = std::time::Instant::now();
-    shard.step(now, completions, ops);
-    shard.note_step_time(u64::try_from(begun.elapsed().as_nanos()).unwrap_or(u64::MAX));
-}
-
-fn disk_space(dir: &LogDir) -> Option<DiskSpace> {
-    if dir.failure.is_some() {
-        return None;
-    }
-    let info = sys::fs_info_at(&dir.path).ok()?;
-    Some(DiskSpace {
-        bytes_total: info.bytes_total,
-        bytes_usable: info.bytes_free,
-        is_read_only: info.is_read_only,
-    })
 }
 
 fn driver_config(loaded: &Loaded, shards: u16, machine: &Machine) -> DriverConfig {
@@ -467,10 +392,6 @@ fn addresses_of(host: &str) -> (String, Vec<IpAddr>) {
 
 /// Fewer open files than this deserve a warning.
 const OPEN_FILES_WARN: u64 = 10_000;
-/// How old what clients are told of the disks' space may be, ms.
-const DISK_SPACE_MS: u64 = 1_000;
-/// A shard with no more turns in that time has leisure to give back what a burst has left.
-const QUIET_TURNS_MAX: u64 = 200;
 /// Bytes of requests that the broker holds unless `queued.max.request.bytes` says otherwise.
 const QUEUED_BYTES_MAX: usize = 512 << 20;
 /// Bytes of free receive buffers kept per size class and shard.

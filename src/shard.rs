@@ -40,6 +40,7 @@ mod logins;
 pub mod mail;
 pub(crate) mod observers;
 pub(crate) mod offsets_topic;
+mod outbox;
 mod partitions;
 mod quota_use;
 mod quotas;
@@ -279,8 +280,8 @@ pub struct Shard {
     shortage: shortage::Shortage,
     uncreated: uncreated::Uncreated,
     life: life::Life,
-    /// Letters of this turn, by shard.
-    outbox: Vec<Vec<Letter>>,
+    /// Letters of this turn.
+    outbox: outbox::Outbox,
     /// Answers to this shard's own requests.
     answers: VecDeque<(Ticket, Answer)>,
     /// Letters to itself, of the kinds that are not answers.
@@ -330,13 +331,10 @@ impl Shard {
         let image = Arc::new(Image::empty());
         let is_member = setup.membership.is_some();
         let controller = (id.0 == 0 && !is_member).then(|| Controller::new(&setup, random.u64()));
-        let member = (id.0 == 0 && is_member).then(|| Box::new(cluster::Member::new()));
-        let secret = (random.u64(), random.u64());
         Self {
             id,
             image: Arc::clone(&image),
             pool: BufferPool::new(setup.pool_class_bytes_max),
-            random,
             counters: Arc::new(Counters::default()),
             clients: Slab::new(CLIENTS_MAX),
             anonymous: Principal::anonymous(),
@@ -351,7 +349,7 @@ impl Shard {
             partitions: partitions::Partitions::new(),
             wals: wal::Wals::default(),
             controller,
-            member,
+            member: (id.0 == 0 && is_member).then(|| Box::new(cluster::Member::new())),
             quorum: None,
             control: if is_member { cluster::Control::Elsewhere } else { cluster::Control::Own },
             doors: clients::Doors::default(),
@@ -368,13 +366,14 @@ impl Shard {
             groups: groups::Groups::default(),
             lag: lag::LagRounds::default(),
             transactions: transactions::Transactions::default(),
-            compactions: compaction::Compactions::new(secret),
+            compactions: compaction::Compactions::new((random.u64(), random.u64())),
+            random,
             quotas: quotas::Quotas::new(&setup),
             quota_use: quota_use::QuotaReport::default(),
             shortage: shortage::Shortage::default(),
             uncreated: uncreated::Uncreated::default(),
             life: life::Life::new(setup.shards),
-            outbox: (0..setup.shards).map(|_| Vec::new()).collect(),
+            outbox: outbox::Outbox::new(setup.shards),
             answers: VecDeque::new(),
             inbox: VecDeque::new(),
             channels: Vec::new(),
@@ -424,7 +423,7 @@ impl Shard {
         while self.advance_life(turn) {
             self.settle(turn);
         }
-        self.post(turn);
+        self.outbox.post(turn.ops);
         self.answers.release_spare();
         self.inbox.release_spare();
     }
@@ -457,10 +456,11 @@ impl Shard {
             Completion::Filled { socket, buffer } => self.on_filled(turn, socket, buffer),
             Completion::Sent { socket } => self.on_sent(turn, socket),
             Completion::Closed { socket, reason: _ } => self.on_closed(turn, socket),
-            Completion::Mail { from, mail: Mail(letters) } => {
-                for letter in letters {
+            Completion::Mail { from, mail: Mail { mut letters, .. } } => {
+                for letter in letters.drain(..) {
                     self.on_letter(turn, from, letter);
                 }
+                self.outbox.reuse(letters);
             }
             Completion::Stop => self.begin_stop(turn),
             Completion::Opened { token, .. }
@@ -614,7 +614,7 @@ impl Shard {
         if to == self.id {
             self.inbox.push_back(letter);
         } else {
-            self.outbox[usize::from(to.0)].push(letter);
+            self.outbox.put(to, letter);
         }
     }
 
@@ -622,15 +622,6 @@ impl Shard {
     pub(crate) fn send_all(&mut self, mut letter: impl FnMut() -> Letter) {
         for shard in 0..self.setup.shards {
             self.send(ShardId(shard), letter());
-        }
-    }
-
-    fn post(&mut self, turn: &mut Turn) {
-        for (shard, letters) in (0..).zip(&mut self.outbox) {
-            if !letters.is_empty() {
-                let mail = Mail(std::mem::take(letters));
-                turn.ops.push(Op::Mail { to: ShardId(shard), mail });
-            }
         }
     }
 }

@@ -38,7 +38,11 @@ pub(crate) struct PartitionId {
 
 /// All that one shard says to another in one turn, in order.
 #[derive(Debug)]
-pub struct Mail(pub(crate) Vec<Letter>);
+pub struct Mail {
+    pub(crate) letters: Vec<Letter>,
+    /// It is less work than waking its receiver is worth: the sender's thread may take that turn.
+    pub(crate) is_light: bool,
+}
 
 /// One thing a shard says to another.
 #[derive(Debug)]

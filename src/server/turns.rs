@@ -1,0 +1,161 @@
+//! The loop of a shard's thread, and the turns that it takes for shards that sleep.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use millrace_io::spare::Spare as _;
+use millrace_io::{Completion, Mono, Now, Op, ShardId};
+use millrace_uring::{Driver, StandIn, sys};
+
+use super::LogLine;
+use super::folders::has_gone;
+use crate::setup::LogDir;
+use crate::shard::mail::Mail;
+use crate::shard::{DiskSpace, Shard};
+
+/// The places of all shards. Nobody waits at a lock here: the drivers let one thread at a time take a shard's turn.
+#[derive(Clone)]
+pub(super) struct Posts {
+    /// By shard; taken while it runs.
+    all: Arc<[Mutex<Option<Post>>]>,
+    log: LogLine,
+}
+
+struct Post {
+    shard: Shard,
+    disk_space_due: Mono,
+}
+
+impl Posts {
+    pub(super) fn new(shards: u16, log: LogLine) -> Self {
+        Self { all: (0..shards).map(|_| Mutex::new(None)).collect(), log }
+    }
+
+    /// Runs a shard on this thread until it ends. The error says why it ended by itself.
+    pub(super) fn run(&self, shard: Shard, mut driver: Driver<Mail>) -> Result<(), String> {
+        let id = driver.shard();
+        *self.lock(id) = Some(Post { shard, disk_space_due: Mono(0) });
+        if self.all.len() > 1 {
+            driver.stand_in_with(self.stand_in());
+        }
+        let (mut leisure_due, mut turns) = (Mono(0), 0_u64);
+        let counters = Arc::clone(driver.counters());
+        let mut accept_pauses = 0;
+        let mut completions = Vec::new();
+        let mut ops = Vec::new();
+        let mut deadline = Some(Mono(0));
+        let ended = loop {
+            let now = driver.turn(&mut ops, deadline, &mut completions);
+            turns += 1;
+            if now.mono >= leisure_due {
+                if std::mem::take(&mut turns) <= QUIET_TURNS_MAX {
+                    sys::give_back_memory();
+                }
+                leisure_due = now.mono.plus_ms(QUIET_MS);
+            }
+            let mut place = self.lock(id);
+            let post = place.as_mut().expect("it is taken away below");
+            let pauses = counters.accept_pauses.value();
+            if std::mem::replace(&mut accept_pauses, pauses) != pauses {
+                post.shard.on_accept_paused();
+            }
+            deadline = post.step(now, &mut completions, &mut ops, self.log);
+            if let Some(post) = place.take_if(|post| post.shard.is_finished()) {
+                break post.shard;
+            }
+        };
+        // What the last turn decided still has to reach the kernel and the other shards.
+        driver.turn(&mut ops, Some(Mono(0)), &mut completions);
+        while driver.has_unsent_mail() {
+            driver.turn(&mut ops, Some(Mono(0)), &mut completions);
+        }
+        ended.failure().map_or(Ok(()), |reason| Err(reason.to_owned()))
+    }
+
+    fn stand_in(&self) -> StandIn<Mail> {
+        let posts = self.clone();
+        StandIn {
+            is_light: |mail| mail.is_light,
+            step: Box::new(move |id, now, completions, ops| {
+                let mut place = posts.lock(id);
+                let post = place.as_mut().expect("a shard that has ended does not sleep");
+                post.step(now, completions, ops, posts.log)
+            }),
+        }
+    }
+
+    fn lock(&self, shard: ShardId) -> MutexGuard<'_, Option<Post>> {
+        self.all[usize::from(shard.0)].lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Post {
+    /// One turn. Tells when the shard's own thread is to be awake, at the latest.
+    fn step(
+        &mut self,
+        now: Now,
+        completions: &mut Vec<Completion<Mail>>,
+        ops: &mut Vec<Op<Mail>>,
+        log: LogLine,
+    ) -> Option<Mono> {
+        if now.mono >= self.disk_space_due {
+            self.look_at_disks();
+            self.disk_space_due = now.mono.plus_ms(DISK_SPACE_MS);
+        }
+        let shard = &mut self.shard;
+        if !shard.is_finished() {
+            ops.release_spare();
+            timed_step(shard, now, completions, ops);
+        }
+        completions.release_spare();
+        for note in shard.take_notes() {
+            log(&note);
+        }
+        if shard.is_finished() { Some(Mono(0)) } else { shard.next_deadline() }
+    }
+
+    fn look_at_disks(&mut self) {
+        let setup = Arc::clone(&self.shard.setup);
+        self.shard.set_disk_space(setup.log_dirs.iter().map(disk_space).collect());
+        for (index, _) in setup.dirs().enumerate().filter(|(_, dir)| has_gone(dir)) {
+            self.shard.lose_dir(index);
+        }
+    }
+}
+
+/// One turn, measured where somebody is held to the time that requests take.
+#[expect(
+    clippy::disallowed_methods,
+    reason = "the shard is told how long it took, and has no clock"
+)]
+fn timed_step(
+    shard: &mut Shard,
+    now: Now,
+    completions: &mut Vec<Completion<Mail>>,
+    ops: &mut Vec<Op<Mail>>,
+) {
+    if !shard.wants_step_time() {
+        shard.step(now, completions, ops);
+        return;
+    }
+    let begun = std::time::Instant::now();
+    shard.step(now, completions, ops);
+    shard.note_step_time(u64::try_from(begun.elapsed().as_nanos()).unwrap_or(u64::MAX));
+}
+
+fn disk_space(dir: &LogDir) -> Option<DiskSpace> {
+    if dir.failure.is_some() {
+        return None;
+    }
+    let info = sys::fs_info_at(&dir.path).ok()?;
+    Some(DiskSpace {
+        bytes_total: info.bytes_total,
+        bytes_usable: info.bytes_free,
+        is_read_only: info.is_read_only,
+    })
+}
+
+/// How old what clients are told of the disks' space may be, ms.
+const DISK_SPACE_MS: u64 = 1_000;
+/// A thread with no more than [`QUIET_TURNS_MAX`] turns in so many ms has leisure to give back what a burst has left.
+const QUIET_MS: u64 = 1_000;
+const QUIET_TURNS_MAX: u64 = 200;

@@ -61,6 +61,7 @@ mod wal;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
+use bytes::Bytes;
 use millrace_io::spare::Spare as _;
 use millrace_io::{BufferPool, Completion, Mono, Now, Op, ShardId, SocketId};
 use millrace_net::messages::api_versions::ApiVersion;
@@ -80,6 +81,7 @@ pub(crate) use told::Telling;
 use clients::connection_limits;
 
 use crate::controller::Controller;
+use crate::handlers::produce;
 use crate::setup::Setup;
 use crate::shard::client::Client;
 use crate::shard::fetch_session::FetchSessions;
@@ -280,6 +282,9 @@ pub struct Shard {
     shortage: shortage::Shortage,
     uncreated: uncreated::Uncreated,
     life: life::Life,
+    pub(crate) produce_spares: produce::Spares,
+    /// Frames between their connection and its queue; empty otherwise.
+    frames: Vec<Bytes>,
     /// Letters of this turn.
     outbox: outbox::Outbox,
     /// Answers to this shard's own requests.
@@ -373,6 +378,8 @@ impl Shard {
             shortage: shortage::Shortage::default(),
             uncreated: uncreated::Uncreated::default(),
             life: life::Life::new(setup.shards),
+            produce_spares: produce::Spares::default(),
+            frames: Vec::new(),
             outbox: outbox::Outbox::new(setup.shards),
             answers: VecDeque::new(),
             inbox: VecDeque::new(),

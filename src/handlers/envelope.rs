@@ -65,8 +65,7 @@ impl Shard {
             throttle_ms: 0,
             ..request.to
         };
-        let client_id = header.client_id.map(Box::from);
-        let inner = Request { to, body_at: reader.position(), client_id, frame: frame.clone() };
+        let inner = Request { to, body_at: reader.position(), frame: frame.clone() };
         let handled = if self.has_rights() {
             self.handle_by_rights(turn, &inner)
         } else {

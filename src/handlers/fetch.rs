@@ -228,7 +228,7 @@ impl Shard {
         };
         let max_bytes = u32::try_from(body.max_bytes).unwrap_or(0);
         let replica = body.replica.replica_id;
-        let client = (request.to.client, request.client_id.as_deref());
+        let client = (request.to.client, request.client_id());
         let (bytes_max, near) = self.fetch_terms(client, replica, body.rack_id);
         let max_bytes = max_bytes.min(bytes_max);
         let wait_ms = u64::try_from(body.max_wait_ms).unwrap_or(0);

@@ -243,7 +243,7 @@ impl Shard {
     pub(crate) fn requester(&self, request: &Request) -> Requester {
         let peer = self.clients.get(request.to.client).map(|client| client.peer.ip());
         Requester {
-            client_id: request.client_id.as_deref().unwrap_or_default().to_owned(),
+            client_id: request.client_id().unwrap_or_default().to_owned(),
             // As Java writes an address without a name.
             client_host: peer.map(|peer| format!("/{peer}")).unwrap_or_default(),
             version: request.to.version,

@@ -4,6 +4,7 @@
 //! partition's owner. The reply leaves when every partition has answered. What belongs to a transaction is in
 //! `produce/transaction.rs`.
 
+mod spares;
 mod transaction;
 
 use bytes::Bytes;
@@ -11,16 +12,17 @@ use millrace_authorizer::Operation;
 use millrace_engine::{Origin, ProduceError, validate};
 use millrace_io::Mono;
 use millrace_io::slab::Key;
+use millrace_io::spare::Spare as _;
 use millrace_io::ticket::ITEMS_MAX;
 use millrace_net::ErrorCode;
 use millrace_net::messages::produce::{
     BatchIndexAndErrorMessage, LeaderIdAndEpoch, PartitionProduceResponse, ProduceResponse,
-    TopicProduceResponse,
 };
 use millrace_net::produce::{ProducePartitionView, ProduceRequestView, ProduceTopicView};
 use millrace_wire::{Reader, WireError};
 
 use crate::error_map;
+pub(crate) use crate::handlers::produce::spares::Spares;
 use crate::handlers::produce::transaction::InTransaction;
 use crate::shard::cluster::Acks;
 use crate::shard::mail::{Answer, AppendFailure, Ask, PartitionId};
@@ -46,6 +48,7 @@ pub(crate) struct Waiting {
 }
 
 /// What a partition's owner is to be asked once the request waits.
+#[derive(Debug)]
 struct Planned {
     partition: PartitionId,
     ask: Ask,
@@ -88,17 +91,9 @@ impl Shard {
         let is_granted = view
             .transactional_id
             .is_none_or(|id| self.may_transaction(request.to.client, Operation::Write, id));
-        let mut planned = Vec::with_capacity(view.partition_count);
-        let throttle_time_ms = self.charge_produce(turn, request);
-        let mut waiting = Waiting {
-            to: request.to,
-            response: ProduceResponse { throttle_time_ms, ..ProduceResponse::default() },
-            items: Vec::with_capacity(view.partition_count),
-            left: 0,
-            failed: false,
-            transaction: None,
-            deadline: None,
-        };
+        let mut planned = std::mem::take(&mut self.produce_spares.planned);
+        let mut waiting = self.produce_spares.waiting(request.to);
+        waiting.response.throttle_time_ms = self.charge_produce(turn, request);
         for topic in view.topics() {
             let denied = if !is_granted {
                 Some(ErrorCode::TransactionalIdAuthorizationFailed)
@@ -122,14 +117,16 @@ impl Shard {
         let deadline = turn.now.mono.plus_ms(wait_ms);
         let waits = self.has_peers && view.acks == -1;
         waiting.deadline = waits.then_some(deadline);
-        let key = self.park(&request.to, Pending::Produce(Box::new(waiting)));
+        let key = self.park(&request.to, Pending::Produce(waiting));
         if waits {
             self.set_deadline(deadline, key);
         }
-        for (planned, item) in planned.into_iter().zip(0..) {
+        for (planned, item) in planned.drain(..).zip(0..) {
             let ticket = self.ticket(key, item);
             self.ask(turn, planned.partition, ticket, planned.ask);
         }
+        planned.release_spare();
+        self.produce_spares.planned = planned;
         Ok(())
     }
 
@@ -148,11 +145,7 @@ impl Shard {
             self.topics.by_name(&self.setup, &self.image, topic.name)
         };
         let topic_index = u32::try_from(waiting.response.responses.len()).unwrap_or(u32::MAX);
-        let mut response = TopicProduceResponse {
-            name: topic.name.to_owned(),
-            topic_id: topic.topic_id,
-            partition_responses: Vec::with_capacity(topic.partition_count),
-        };
+        let mut response = self.produce_spares.topic(topic);
         for partition in topic.partitions() {
             let unknown =
                 if by_id { ErrorCode::UnknownTopicId } else { ErrorCode::UnknownTopicOrPartition };
@@ -212,7 +205,7 @@ impl Shard {
         if info.topic.partition(partition.index).is_none() {
             return Err(failure(ErrorCode::UnknownTopicOrPartition).into());
         }
-        if info.is_internal && request.client_id.as_deref() != Some(ADMIN_CLIENT_ID) {
+        if info.is_internal && request.client_id() != Some(ADMIN_CLIENT_ID) {
             let message = Some(format!("Cannot append to internal topic {}", info.topic.name));
             let failure = failure(ErrorCode::InvalidTopicException);
             return Err(AppendFailure { message, ..failure }.into());
@@ -234,7 +227,6 @@ impl Shard {
         self.counters.records_in.add(u64::from(batch.header.record_count.unsigned_abs()));
         let is_transactional =
             batch.header.is_transactional() && batch.header.producer_id.is_some();
-        let batch = Box::new(batch);
         let ask = if is_transactional {
             Ask::AppendInTransaction { batch, verified: None }
         } else {
@@ -289,7 +281,7 @@ impl Shard {
             }
             let append_ns = turn.now.mono.since(waiting.to.began);
             self.counters.stage(Stage::Append).observe(append_ns);
-            self.finish_produce(turn, *waiting);
+            self.finish_produce(turn, waiting);
         }
     }
 
@@ -304,25 +296,26 @@ impl Shard {
                 refuse(place, failure(ErrorCode::RequestTimedOut));
             }
         }
-        self.finish_produce(turn, *waiting);
+        self.finish_produce(turn, waiting);
     }
 
-    fn finish_produce(&mut self, turn: &mut Turn, mut waiting: Waiting) {
+    fn finish_produce(&mut self, turn: &mut Turn, mut waiting: Box<Waiting>) {
         if waiting.failed {
             self.counters.produce_failed.add(1);
             self.hint_leaders(&mut waiting);
         }
         if waiting.to.slot.is_some() {
-            let response = waiting.response;
+            let response = &waiting.response;
             self.reply(turn, &waiting.to, |writer, version| response.encode(writer, version));
-            return;
+        } else {
+            if waiting.failed {
+                // Nobody listens for an answer, so the connection tells: its client looks up the
+                // leaders again.
+                self.close_client_after_replies(waiting.to.client);
+            }
+            self.finish_silently(turn, &waiting.to);
         }
-        if waiting.failed {
-            // Nobody listens for an answer, so the connection tells: its client looks up the
-            // leaders again.
-            self.close_client_after_replies(waiting.to.client);
-        }
-        self.finish_silently(turn, &waiting.to);
+        self.produce_spares.keep(waiting);
     }
 
     /// Tells the leader where the client asked the wrong one. Source: KIP-951.

@@ -5,6 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use bytes::Bytes;
 use millrace_io::slab::Key;
+use millrace_io::spare::Spare as _;
 use millrace_io::{ListenerId, Mono, Op, PooledBuffer, ShardId, SocketId};
 use millrace_net::{Connection, FrameError};
 use millrace_replication::Image;
@@ -202,7 +203,7 @@ impl Shard {
     /// Plain bytes came.
     pub(super) fn take_received(&mut self, turn: &mut Turn, key: Key, data: Bytes) {
         let Some(client) = self.clients.get_mut(key) else { return };
-        let mut frames = Vec::new();
+        let mut frames = std::mem::take(&mut self.frames);
         let result = client.drive((key, &mut self.channels), turn.ops, |connection, ops| {
             connection.on_received(data, &self.pool, &mut frames, ops)
         });
@@ -225,7 +226,7 @@ impl Shard {
     /// Plain bytes came that a connection had given a buffer for.
     pub(super) fn take_filled(&mut self, turn: &mut Turn, key: Key, buffer: PooledBuffer) {
         let Some(client) = self.clients.get_mut(key) else { return };
-        let mut frames = Vec::new();
+        let mut frames = std::mem::take(&mut self.frames);
         let result = client.drive((key, &mut self.channels), turn.ops, |connection, ops| {
             connection.on_filled(buffer, &self.pool, &mut frames, ops)
         });
@@ -237,7 +238,7 @@ impl Shard {
         &mut self,
         turn: &mut Turn,
         key: Key,
-        frames: Vec<Bytes>,
+        mut frames: Vec<Bytes>,
         result: Result<(), FrameError>,
     ) {
         let Some(client) = self.clients.get_mut(key) else { return };
@@ -253,10 +254,12 @@ impl Shard {
         if frames.is_empty() {
             return;
         }
-        for frame in frames {
+        for frame in frames.drain(..) {
             self.request_bytes += frame.len();
             client.enqueue(turn.now.mono, frame);
         }
+        frames.release_spare();
+        self.frames = frames;
         if client.is_saturated() {
             client.drive((key, &mut self.channels), turn.ops, Connection::pause);
         } else if self.request_bytes > self.setup.request_bytes_in_flight_max {

@@ -23,11 +23,14 @@ pub(crate) struct Request {
     pub frame: Bytes,
     /// Where the body starts in it.
     pub body_at: usize,
-    /// The name the client gives itself.
-    pub client_id: Option<Box<str>>,
 }
 
 impl Request {
+    /// The name the client gives itself.
+    pub(crate) fn client_id(&self) -> Option<&str> {
+        RequestHeader::decode(&mut Reader::new(&self.frame)).ok()?.client_id
+    }
+
     /// Decodes the body. Bytes behind it are ignored, as Kafka does.
     pub(crate) fn decode<R: Api>(&self) -> Result<R, WireError> {
         let mut reader = Reader::new(&self.frame);
@@ -196,9 +199,8 @@ impl Shard {
             park_ns: 0,
         };
         self.counters.stage(Stage::Queue).observe(to.queue_ns);
-        let client_id = header.client_id.map(Box::from);
         self.counters.requests.add(1);
-        let request = Request { to, frame, body_at, client_id };
+        let request = Request { to, frame, body_at };
         if self.is_member() && !self.is_serving() && !is_for_quorum(&request) {
             return self.doors.waiting.push(request);
         }

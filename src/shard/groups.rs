@@ -265,7 +265,6 @@ impl Shard {
             match output {
                 Output::Append { id: append, records, producer } => {
                     let batch = offsets_topic::encode(turn.now, &records, producer);
-                    let batch = Box::new(batch);
                     self.count_tail(id, batch.bytes.len());
                     self.append_for_groups(
                         turn,

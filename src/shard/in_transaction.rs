@@ -101,7 +101,7 @@ impl Shard {
         asker: Ticket,
         end: EndTransaction,
     ) {
-        let batch = Box::new(marker(turn.now, end));
+        let batch = marker(turn.now, end);
         if !self.hosts_groups(partition) {
             self.ask_here(turn, partition, asker, Ask::Append { batch, acks: Acks::All });
             return;

@@ -171,7 +171,7 @@ pub(crate) enum Ask {
     /// Append a batch.
     Append {
         /// What the connection's shard found out about it; holds the bytes.
-        batch: Box<ValidatedBatch>,
+        batch: ValidatedBatch,
         /// When it counts as appended.
         acks: Acks,
     },
@@ -179,7 +179,7 @@ pub(crate) enum Ask {
     /// answered with [`Answer::Unverified`] unless its coordinator was asked.
     AppendInTransaction {
         /// As for [`Self::Append`].
-        batch: Box<ValidatedBatch>,
+        batch: ValidatedBatch,
         /// What the coordinator was asked for.
         verified: Option<Verified>,
     },

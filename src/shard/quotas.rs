@@ -178,7 +178,7 @@ impl Shard {
         let is_strict = request.to.version >= strict_from;
         Charge {
             user: self.user_of(request.to.client),
-            client_id: request.client_id.as_deref().unwrap_or_default().into(),
+            client_id: request.client_id().unwrap_or_default().into(),
             in_debt: if is_strict { InDebt::Refused } else { InDebt::ToldToWait },
         }
     }
@@ -259,7 +259,7 @@ impl Shard {
             return to.throttle_ms;
         }
         let bytes = i64::try_from(request.frame.len()).unwrap_or(i64::MAX);
-        let client_id = request.client_id.as_deref();
+        let client_id = request.client_id();
         let wait_ms = self.charge(turn, QuotaKind::Produce, (to.client, client_id), bytes);
         if wait_ms > 0 {
             self.counters.produce_throttled.add(1);

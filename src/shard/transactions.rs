@@ -417,7 +417,7 @@ impl Shard {
                 Effect::Append { transactional_id, key, value } => {
                     self.maybe_demand_sync(id, &transactional_id);
                     let batch = transactions_topic::encode(turn.now, &key, value.as_deref());
-                    let ask = Ask::Append { batch: Box::new(batch), acks: Acks::All };
+                    let ask = Ask::Append { batch, acks: Acks::All };
                     let pending = TxnPending::Append { home, transactional_id };
                     self.ask_for_transaction(turn, id, pending, ask);
                 }

@@ -32,7 +32,7 @@ pub(super) struct InTransaction {
 #[derive(Debug)]
 struct Unverified {
     partition: PartitionId,
-    batch: Box<ValidatedBatch>,
+    batch: ValidatedBatch,
     guard: i64,
     tries: u32,
 }

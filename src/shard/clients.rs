@@ -9,6 +9,7 @@ use millrace_io::spare::Spare as _;
 use millrace_io::{ListenerId, Mono, Op, PooledBuffer, ShardId, SocketId};
 use millrace_net::{Connection, FrameError};
 use millrace_replication::Image;
+use millrace_replication::random::Random;
 
 use super::audit::Audited;
 use super::{Due, Request, Shard, Turn};
@@ -35,7 +36,7 @@ pub(super) struct Doors {
 
 impl Shard {
     /// A connection arrives. Shard 0 accepts for all and hands each to the shard whose address it asked
-    /// for, or else to the least loaded one.
+    /// for, or else to one of the least loaded.
     pub(super) fn on_accepted(
         &mut self,
         turn: &mut Turn,
@@ -94,10 +95,8 @@ impl Shard {
 
     fn place(&mut self, turn: &mut Turn, arrival: Arrival) {
         let listener = self.setup.listeners.get(usize::from(arrival.listener.0));
-        let shard = listener.and_then(|listener| listener.shard).unwrap_or_else(|| {
-            let loads = self.loads.iter().zip(0..);
-            loads.min_by_key(|(load, _)| **load).map_or(self.id, |(_, shard)| ShardId(shard))
-        });
+        let asked = listener.and_then(|listener| listener.shard);
+        let shard = asked.unwrap_or_else(|| least_loaded(&self.loads, arrival.peer.port()));
         self.loads[usize::from(shard.0)] += 1;
         if shard == self.id {
             self.take_client(turn, arrival);
@@ -517,4 +516,31 @@ pub(super) fn connection_limits(setup: &Setup, image: &Image) -> Limits {
 /// A count that is never negative.
 fn unsigned(count: i32) -> u32 {
     u32::try_from(count).unwrap_or(0)
+}
+
+/// A shard with the fewest connections; of several, one drawn by the client's port. In any fixed order, clients that
+/// keep an idle connection beside a busy one, as Java's do, would bring all busy ones to every second shard.
+///
+/// - `loads`: connections by shard; at least one.
+fn least_loaded(loads: &[u32], port: u16) -> ShardId {
+    let least = loads.iter().min();
+    let shards = (0..).zip(loads).filter(|(_, load)| Some(*load) == least);
+    let lot = Random::new(port.into()).u32() as usize % shards.clone().count().max(1);
+    ShardId(shards.map(|(shard, _)| shard).nth(lot).unwrap_or(0))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_of_the_least_loaded_shards_is_drawn_and_no_other() {
+        let mut drawn = [0; 4];
+        // Linux gives connections even ports.
+        for port in (40_000..41_200).step_by(2) {
+            drawn[usize::from(least_loaded(&[3, 4, 3, 3], port).0)] += 1;
+        }
+        assert_eq!(drawn.map(|count| count > 150), [true, false, true, true], "{drawn:?}");
+        assert_eq!(drawn[1], 0);
+    }
 }

@@ -72,6 +72,9 @@ impl<M> World<M> {
         match completion {
             Completion::Received { data, .. } if self.is_veiled => trace.number(data.len() as u64),
             Completion::Received { data, .. } => trace.bytes(data),
+            Completion::Filled { buffer, .. } if self.is_veiled => {
+                trace.number(buffer.len() as u64);
+            }
             Completion::Filled { buffer, .. } => trace.bytes(buffer),
             Completion::Read { result, .. } => trace.bytes(result.as_deref().unwrap_or_default()),
             Completion::Wrote { token, result, .. } | Completion::Done { token, result } => {

@@ -11,8 +11,8 @@ use crate::config::{Durability, LogConfig};
 use crate::producer_state::ProducerEntry;
 use crate::segment::{LazyFile, Segment};
 
-/// A log whose batches come further apart, on average, keeps no room for them meanwhile, ns. Most of many thousand logs are such:
-/// what one gives back the next takes, and finds it in the processor's cache.
+/// A log whose batches come further apart, on average, keeps no room for them meanwhile, ns. Most of many
+/// thousand logs are such: what one gives back the next takes, and finds it in the processor's cache.
 const SELDOM_NS: u64 = 2_000_000;
 
 /// What was known of a batch's producer before it, if anything. Boxed: it would be half of what a waiting batch takes,
@@ -110,9 +110,9 @@ pub(crate) struct Appender {
     pub(crate) writeback_from: u64,
     /// Its length, bytes, and the time when a write last had its indexes flushed.
     pub(crate) index_flushed: (u64, Mono),
-    /// When a batch last came that found no other, and whether that was long after the one before.
+    /// When a batch last came that found no other.
     woken_at: Mono,
-    /// From the time before to then, ns.
+    /// How long after the one before that was, ns.
     gap_ns: u64,
 }
 

@@ -1,7 +1,7 @@
 //! Where a sleeping shard leaves its end of the mesh, so that whoever sends it a little work can do that work itself.
 //!
-//! Waking a thread and being woken by its answer costs more than a small append or a read, and takes
-//! longer. So the sender *stands in*: it takes the sleeper's turn on its own thread, and finds the answer in its mail.
+//! Waking a thread and being woken by its answer costs more than a small append or a read. So the sender *stands in*:
+//! it takes the sleeper's turn on its own thread, and finds the answer in its mail.
 //!
 //! ```text
 //!  sleeper   leave ─────────────── waits in the kernel ───────────────────────── take back

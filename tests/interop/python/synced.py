@@ -200,7 +200,12 @@ def syncs_are_shared_by_partitions(it):
     node = begin(it, partitions=200)
     it.write([b"first"], partitions=200)
     before = node.metric("driver_syncs_total")
-    it.write([b"second"], partitions=200, linger_ms=100)
+    # Not an idempotent one: with its five requests in flight no sync could serve more than five partitions.
+    producer, errors = Producer(it.config(linger_ms=100)), []
+    for partition in range(200):
+        producer.produce("t", b"second", partition=partition, on_delivery=lambda error, _: errors.append(error))
+    producer.flush(60)
+    it.checks.equal("what came of the records", errors, [None] * 200)
     syncs = node.metric("driver_syncs_total") - before
     it.checks.true(f"{syncs} syncs for 200 partitions", 0 < syncs <= 100)
 

@@ -16,12 +16,6 @@ from broker import run
 from nodes import numbers, play
 
 
-def begin(it, shards=None, wrapper=()):
-    node = it.node(**({"millrace.shards": shards} if shards else {}))
-    node.wrapper = list(wrapper)
-    return it.start(node, *it.nodes[:-1][:1])
-
-
 def unprivileged(locked_bytes):
     """A command line's beginning, after which the limit of locked memory holds for root, too."""
     return ["prlimit", f"--memlock={locked_bytes}", "setpriv", "--bounding-set=-ipc_lock", "--inh-caps=-ipc_lock"]
@@ -45,7 +39,7 @@ def serves(it, node, partitions):
 
 def there_are_fewer_after_a_crash(it):
     # https://github.com/redpanda-data/redpanda/issues/350
-    node = begin(it, 4)
+    node = it.add(4)
     it.topic(*[[node]] * 8, flush_messages=1)
     for value in numbers(0, 5):
         it.write([value], partitions=8)
@@ -61,7 +55,7 @@ def there_are_fewer_after_a_crash(it):
 
 def a_node_returns_with_fewer(it):
     # https://github.com/redpanda-data/redpanda/issues/3668
-    nodes = [begin(it, 3) for _ in range(3)]
+    nodes = [it.add(3) for _ in range(3)]
     it.topic(*[nodes[::-1]] * 6, min_insync_replicas=3)
     it.write(numbers(0, 5), partitions=6)
     nodes[2].kill()
@@ -74,7 +68,7 @@ def a_node_returns_with_fewer(it):
 def old_partitions_spread_over_more(it):
     # https://github.com/redpanda-data/redpanda/issues/1463
     it.settings["millrace.shard.listeners"] = "PLAINTEXT://127.0.0.1:0"
-    node = begin(it, 1)
+    node = it.add(1)
     serves(it, node, 8)
     it.checks.true("it stops", node.stop())
     node.settings["millrace.shards"] = 2
@@ -85,7 +79,7 @@ def old_partitions_spread_over_more(it):
 
 def a_waiting_reader_wakes_nobody(it):
     # https://github.com/redpanda-data/redpanda/issues/4620
-    node = begin(it, 4)
+    node = it.add(4)
     it.topic(*[[node]] * 16)
     consumer = it.consumer(fetch_wait_max_ms=500, enable_partition_eof=False)
     consumer.subscribe(["t"])
@@ -103,7 +97,7 @@ def it_may_run_on_one_cpu_alone(it):
     cpu = str(max(os.sched_getaffinity(0)))
     for shards in None, 2:
         it.nodes.clear()
-        node = begin(it, shards, ["taskset", "-c", cpu])
+        node = it.add(shards, ["taskset", "-c", cpu])
         serves(it, node, 4)
         it.checks.equal("its shards", node.metric("shards"), shards or 1)
         it.checks.equal("where its threads run", set(status(node, "Cpus_allowed_list")), {cpu})
@@ -114,21 +108,21 @@ def locked_memory_is_enough_for_some(it):
     # https://github.com/apache/iggy/pull/2375
     for kib in 64, 512, 2048:
         it.nodes.clear()
-        node = begin(it, 16, unprivileged(kib << 10))
+        node = it.add(16, unprivileged(kib << 10))
         serves(it, node, 32)
         node.kill()
 
 
 def several_nodes_share_a_users_locked_memory(it):
     # https://github.com/redpanda-data/redpanda/issues/17104
-    nodes = [begin(it, 8, unprivileged(8 << 20)) for _ in range(3)]
+    nodes = [it.add(8, unprivileged(8 << 20)) for _ in range(3)]
     it.topic(*[nodes] * 16, min_insync_replicas=3)
     it.write([b"one"], partitions=16)
 
 
 def there_are_many_and_little_memory(it):
     # https://github.com/redpanda-data/redpanda/issues/1855
-    node = begin(it, 64)
+    node = it.add(64)
     serves(it, node, 64)
     resident = int(status(node, "VmRSS")[0])
     it.checks.true(f"{resident} kB for 64 shards", resident < 512 << 10)
@@ -136,7 +130,7 @@ def there_are_many_and_little_memory(it):
 
 def a_topic_grows_a_thousandfold_at_work(it):
     # https://github.com/redpanda-data/redpanda/issues/3809
-    node = begin(it, 2)
+    node = it.add(2)
     it.topic([node], [node])
     admin = it.admin()
     growing = admin.create_partitions([NewPartitions("t", 2000)])["t"]
@@ -149,7 +143,7 @@ def a_topic_grows_a_thousandfold_at_work(it):
 def large_topics_come_and_go(it):
     # https://github.com/redpanda-data/redpanda/issues/15591
     it.settings["log.segment.delete.delay.ms"] = 0
-    node = begin(it, 4)
+    node = it.add(4)
 
     def descriptors():
         return len(os.listdir(f"/proc/{node.process.process.pid}/fd"))
@@ -164,7 +158,7 @@ def large_topics_come_and_go(it):
 
 def segments_take_no_mappings(it):
     # KAFKA-6343: a broker that maps its indexes dies at vm.max_map_count.
-    node = begin(it, 2)
+    node = it.add(2)
     serves(it, node, 1000)
     with open(f"/proc/{node.process.process.pid}/maps") as maps:
         it.checks.equal("mapped files of logs", [line for line in maps if node.data in line], [])
@@ -172,7 +166,7 @@ def segments_take_no_mappings(it):
 
 def all_connect_at_once(it):
     # KAFKA-9648: beyond a backlog of 50 they were let in by cookies, or not at all.
-    node = begin(it, 2)
+    node = it.add(2)
     node.send(signal.SIGSTOP)
     with contextlib.ExitStack() as stack:
         stack.callback(node.send, signal.SIGCONT)

@@ -112,6 +112,12 @@ class Cluster:
         self.wait(f"{node.address} is in sync", lambda: node.get("/insync"))
         return node
 
+    def add(self, shards=None, wrapper=()):
+        """Starts one more node with so many shards, which joins the first if there is one."""
+        node = self.node(**({"millrace.shards": shards} if shards else {}))
+        node.wrapper = list(wrapper)
+        return self.start(node, *self.nodes[:-1][:1])
+
     def grow(self, count):
         """Adds nodes until there are so many, and three of them vote. Returns all."""
         while len(self.nodes) < count:

@@ -60,9 +60,7 @@ class Link:
 
 
 def begin(it, shards, partitions=0, wrapper=(), **config):
-    node = it.node(**{"millrace.shards": shards})
-    node.wrapper = list(wrapper)
-    it.start(node, *it.nodes[:-1][:1])
+    node = it.add(shards, wrapper)
     if partitions:
         it.topic(*[[node]] * partitions, **config)
     return node

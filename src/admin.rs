@@ -31,8 +31,8 @@ use std::time::{Duration, Instant};
 use http::{HEAD_BYTES_MAX, Head, Reply};
 use millrace_sasl::Secret;
 
+use crate::metrics::counters::Counters;
 use crate::server::LogLine;
-use crate::watched::counters::Counters;
 
 /// Connections at once; one more is told to come back.
 const CONNECTIONS_MAX: usize = 16;
@@ -45,7 +45,7 @@ const STACK_BYTES: usize = 256 << 10;
 
 /// What the port tells about.
 #[derive(Clone, Debug, Default)]
-pub struct Watched {
+pub struct MetricSources {
     /// All shards' counters, each there once its shard has begun.
     pub shards: Vec<Arc<OnceLock<Arc<Counters>>>>,
     /// All drivers' counters.
@@ -56,7 +56,7 @@ pub struct Watched {
     pub log_dirs: Vec<PathBuf>,
 }
 
-impl Watched {
+impl MetricSources {
     /// Shards that serve clients.
     fn serving_count(&self) -> usize {
         let serves = |shard: &&Arc<OnceLock<Arc<Counters>>>| {
@@ -96,13 +96,18 @@ impl Admin {
     ///
     /// - `password`: what all but health checks have to show, if anything.
     /// - The error: the thread cannot be made.
-    pub fn serve(self, watched: Watched, password: Option<Secret>, log: LogLine) -> io::Result<()> {
-        let watched = Arc::new(watched);
-        let accept = move || self.accept(&watched, password.as_ref(), log);
+    pub fn serve(
+        self,
+        sources: MetricSources,
+        password: Option<Secret>,
+        log: LogLine,
+    ) -> io::Result<()> {
+        let sources = Arc::new(sources);
+        let accept = move || self.accept(&sources, password.as_ref(), log);
         thread::Builder::new().name("millrace-admin".to_owned()).spawn(accept).map(drop)
     }
 
-    fn accept(self, watched: &Arc<Watched>, password: Option<&Secret>, log: LogLine) {
+    fn accept(self, sources: &Arc<MetricSources>, password: Option<&Secret>, log: LogLine) {
         let open = Arc::new(AtomicUsize::new(0));
         let mut failed_before = false;
         loop {
@@ -125,12 +130,12 @@ impl Admin {
                 continue;
             }
             open.fetch_add(1, Ordering::AcqRel);
-            let (watched, guard) = (Arc::clone(watched), OpenGuard(Arc::clone(&open)));
+            let (sources, guard) = (Arc::clone(sources), OpenGuard(Arc::clone(&open)));
             let password = password.cloned();
             let converse = move || {
                 let _guard = guard;
                 // A client that went away or was too slow is its own business.
-                let _ = converse(&stream, &watched, password.as_ref());
+                let _ = converse(&stream, &sources, password.as_ref());
             };
             let builder = thread::Builder::new().name("millrace-admin-client".to_owned());
             // Without a thread the client and the guard are dropped, and the port goes on.
@@ -159,12 +164,12 @@ fn refuse(stream: &TcpStream) {
 
 fn converse(
     mut stream: &TcpStream,
-    watched: &Watched,
+    sources: &MetricSources,
     password: Option<&Secret>,
 ) -> io::Result<()> {
     let deadline = Instant::now() + CLIENT_TIME_MAX;
     let reply = match read_head(stream, password, deadline)? {
-        Some(head) => answer(&head, watched),
+        Some(head) => response(&head, sources),
         None => return Ok(()),
     };
     stream.set_write_timeout(Some(CLIENT_TIME_MAX))?;
@@ -226,29 +231,29 @@ fn time_left(deadline: Instant) -> Option<Duration> {
     Some(deadline.saturating_duration_since(Instant::now())).filter(|left| !left.is_zero())
 }
 
-fn answer(head: &Head, watched: &Watched) -> Reply {
+fn response(head: &Head, sources: &MetricSources) -> Reply {
     match head.path() {
-        Ok(path) if matches!(head, Head::Bodyless(_)) => reply_of(path, watched).without_body(),
-        Ok(path) => reply_of(path, watched),
+        Ok(path) if matches!(head, Head::Bodyless(_)) => reply_of(path, sources).without_body(),
+        Ok(path) => reply_of(path, sources),
         Err(reply) => reply,
     }
 }
 
-fn reply_of(path: &str, watched: &Watched) -> Reply {
+fn reply_of(path: &str, sources: &MetricSources) -> Reply {
     match path {
-        "/metrics" => Reply::metrics(metrics::text(watched)),
-        "/slowest" => Reply::json(slowest::json(watched)),
-        "/shards" => Reply::json(page::shards(watched)),
-        "/host" => Reply::json(page::host(watched)),
-        "/topics" => Reply::json(page::topics(watched)),
-        "/storage" => Reply::json(page::storage(watched)),
+        "/metrics" => Reply::metrics(metrics::text(sources)),
+        "/slowest" => Reply::json(slowest::json(sources)),
+        "/shards" => Reply::json(page::shards(sources)),
+        "/host" => Reply::json(page::host(sources)),
+        "/topics" => Reply::json(page::topics(sources)),
+        "/storage" => Reply::json(page::storage(sources)),
         "/page" => Reply::page(page::PAGE.to_owned()),
         "/healthz" => Reply::text("alive\n".to_owned()),
         "/readyz" | "/insync" => {
-            let (serving, all) = (watched.serving_count(), watched.shards.len());
-            let offline = watched.sum(|it| it.partitions_offline.get());
-            let behind = offline + watched.sum(|it| it.replicas_out_of_sync.get());
-            let first = watched.shards.first().and_then(|it| it.get());
+            let (serving, all) = (sources.serving_count(), sources.shards.len());
+            let offline = sources.sum(|it| it.partitions_offline.get());
+            let behind = offline + sources.sum(|it| it.replicas_out_of_sync.get());
+            let first = sources.shards.first().and_then(|it| it.get());
             let blocker = first.and_then(|it| (*it.restart_blocker.read()).clone());
             if serving == all && behind > 0 && path == "/insync" {
                 Reply::unavailable(format!("not ready: {behind} replicas here are not in sync\n"))

@@ -16,6 +16,7 @@
 //! says.
 
 mod assumed;
+mod authorization;
 pub mod bearer;
 pub mod broker;
 pub mod delegation;
@@ -30,7 +31,6 @@ pub mod nearest;
 pub mod peers;
 mod providers;
 pub mod resources;
-mod rights;
 pub mod sasl;
 pub mod security;
 pub mod tables;

@@ -36,7 +36,7 @@ use millrace_replication::control::ControlRecord;
 use millrace_replication::controller::{
     self, AclFilter, AlterQuota, AlterResource, Context, CreatedTopic, FeatureUpdate,
     METADATA_VERSION, Mode, NewPartitions, NewTopic, ProducerIdBlock, Refusal, TokenChange,
-    TokenLives, TokenRefused, TopicRef, UserAnswers,
+    TokenLifetimes, TokenRefused, TopicRef, UserResponses,
 };
 use millrace_replication::image::{AccessControlEntry, DelegationToken};
 use millrace_replication::random::Random;
@@ -46,7 +46,7 @@ use millrace_replication::{
 };
 use millrace_wire::Uuid;
 
-pub(crate) use brokers::{BrokerAnswer, BrokerAsk};
+pub(crate) use brokers::{BrokerRequest, BrokerResponse};
 
 use brokers::Brokers;
 use lead::Lead;
@@ -54,11 +54,11 @@ use lead::Lead;
 use crate::config::View;
 use crate::setup::Setup;
 use crate::shard::CONTROLLER_OWNER;
-use crate::shard::mail::{Mail, PartitionId};
+use crate::shard::message_batch::{MessageBatch, PartitionId};
 
 /// A change of cluster state.
 #[derive(Debug)]
-pub(crate) enum AdminAsk {
+pub(crate) enum AdminRequest {
     /// Create topics. Their ids are given out here.
     CreateTopics(Vec<NewTopic>, Mode),
     /// Delete topics.
@@ -72,18 +72,18 @@ pub(crate) enum AdminAsk {
     /// Change client quotas.
     AlterClientQuotas(Vec<AlterQuota>, Mode),
     /// Change who may log in, or what anybody may do.
-    Security(SecurityAsk),
+    Security(SecurityRequest),
     /// Set feature levels: all of them, or none.
     UpdateFeatures(Vec<FeatureUpdate>, Mode),
     /// Hand out a block of producer ids.
     ProducerIds,
     /// Something for brokers.
-    Brokers(BrokerAsk),
+    Brokers(BrokerRequest),
 }
 
 /// A change of users or rights.
 #[derive(Debug)]
-pub(crate) enum SecurityAsk {
+pub(crate) enum SecurityRequest {
     /// Take SCRAM credentials away (user and mechanism), and set others.
     AlterScramCredentials(Vec<(String, i8)>, Vec<UserScramCredentialRecord>),
     /// Add access control entries. Their ids are given out here.
@@ -118,9 +118,9 @@ pub(crate) struct Charge {
     pub in_debt: InDebt,
 }
 
-/// What came of an [`AdminAsk`]: an answer per item, in its order.
+/// What came of an [`AdminRequest`]: an answer per item, in its order.
 #[derive(Debug)]
-pub(crate) enum AdminAnswer {
+pub(crate) enum AdminResponse {
     /// Of creating topics.
     CreatedTopics(Vec<Result<CreatedTopic, Refusal>>),
     /// Of deleting topics.
@@ -132,7 +132,7 @@ pub(crate) enum AdminAnswer {
     /// Of changing client quotas.
     AlteredQuotas(Vec<Result<(), Refusal>>),
     /// Of changing SCRAM credentials: each user, in no order of the request's.
-    AlteredScramCredentials(UserAnswers),
+    AlteredScramCredentials(UserResponses),
     /// Of adding access control entries.
     CreatedAcls(Vec<Result<(), Refusal>>),
     /// Of taking them away: what went, by filter.
@@ -144,16 +144,16 @@ pub(crate) enum AdminAnswer {
     /// Of asking for producer ids.
     ProducerIds(Result<ProducerIdBlock, Refusal>),
     /// Of what was asked for brokers.
-    Brokers(BrokerAnswer),
+    Brokers(BrokerResponse),
     /// The metadata log takes no records: its disk failed or is full.
     LogFailed,
 }
 
 /// What the controller wants its shard to do.
 #[derive(Debug)]
-pub(crate) enum Wish {
+pub(crate) enum ControllerAction {
     /// Send an answer, and the time that the asker has to wait, ms.
-    Answer(Ticket, AdminAnswer, u64),
+    Response(Ticket, AdminResponse, u64),
     /// Give an image to every shard.
     Publish(Arc<Image>, Arc<ImageDelta>),
     /// Hand records of the log on that an observer asked for.
@@ -175,12 +175,12 @@ pub(crate) enum Wish {
 }
 
 /// Who asked, the answer, and how long it has to wait, ms.
-type Answered = (Ticket, AdminAnswer, u64);
+type Responded = (Ticket, AdminResponse, u64);
 
 /// Who waits for the change under way.
 #[derive(Debug)]
-enum Asker {
-    Clients(Vec<Answered>),
+enum Requester {
+    Clients(Vec<Responded>),
     /// The broker itself, at its start.
     Registration,
     /// Nobody: it is the controller's own wish.
@@ -196,12 +196,12 @@ enum Change {
     HandingOver,
     /// Appended; waits for the log.
     Appending {
-        asker: Asker,
+        requester: Requester,
         entries: Entries,
     },
     /// In force; waits for so many shards.
     Applying {
-        asker: Asker,
+        requester: Requester,
         shards_left: u16,
     },
 }
@@ -245,12 +245,12 @@ pub(crate) struct Controller {
     lead: Option<Lead>,
     /// Other brokers, if there are any.
     brokers: Option<Box<Brokers>>,
-    queue: VecDeque<(Ticket, AdminAsk, Option<Charge>)>,
+    queue: VecDeque<(Ticket, AdminRequest, Option<Charge>)>,
     /// What clients may create and delete.
     buckets: Buckets,
     change: Change,
     random: Random,
-    wishes: Vec<Wish>,
+    actions: Vec<ControllerAction>,
     /// The id of the folder that holds the metadata log.
     directory: Uuid,
     /// What it will say, while its registration waits for room on the disk.
@@ -276,7 +276,7 @@ impl Controller {
             buckets: Buckets::new(quota_window(setup)),
             change: Change::None,
             random: Random::new(seed),
-            wishes: Vec::new(),
+            actions: Vec::new(),
             directory: Uuid::ZERO,
             unregistered: None,
             has_space_again: false,
@@ -287,8 +287,8 @@ impl Controller {
     }
 
     /// What its shard is to do.
-    pub(crate) fn take_wishes(&mut self) -> Vec<Wish> {
-        std::mem::take(&mut self.wishes)
+    pub(crate) fn take_actions(&mut self) -> Vec<ControllerAction> {
+        std::mem::take(&mut self.actions)
     }
 
     /// The metadata log is read: this is the state it led to.
@@ -309,13 +309,18 @@ impl Controller {
 
     /// Registers this broker, on a new cluster after the records that it starts with: those that
     /// `kafka-storage format` has left, or this broker's own.
-    pub(crate) fn register(&mut self, now: Now, ops: &mut Vec<Op<Mail>>, own: Registration) {
+    pub(crate) fn register(
+        &mut self,
+        now: Now,
+        ops: &mut Vec<Op<MessageBatch>>,
+        own: Registration,
+    ) {
         let Some(log) = &self.log else { return };
         self.directory = own.metadata;
         self.unregistered = Some(own);
         let level = self.image.feature_level(METADATA_VERSION);
         if let Err(why) = controller::metadata_version_check(level) {
-            self.wishes.push(Wish::End(why));
+            self.actions.push(ControllerAction::End(why));
         } else if level > 0 {
             self.append_registration(now, ops, None);
         } else {
@@ -329,7 +334,7 @@ impl Controller {
     fn on_bootstrap(
         &mut self,
         now: Now,
-        ops: &mut Vec<Op<Mail>>,
+        ops: &mut Vec<Op<MessageBatch>>,
         seq: u32,
         result: Result<Bytes, IoError>,
     ) {
@@ -358,7 +363,7 @@ impl Controller {
             Err(why) => {
                 let reason =
                     format!("what the new cluster was formatted with cannot be read: {why}");
-                self.wishes.push(Wish::End(reason));
+                self.actions.push(ControllerAction::End(reason));
             }
         }
     }
@@ -366,7 +371,7 @@ impl Controller {
     fn append_registration(
         &mut self,
         now: Now,
-        ops: &mut Vec<Op<Mail>>,
+        ops: &mut Vec<Op<MessageBatch>>,
         formatted: Option<Vec<Record>>,
     ) {
         let (Some(log), Some(own)) = (&self.log, self.unregistered.clone()) else { return };
@@ -398,10 +403,10 @@ impl Controller {
         };
         match registration {
             Ok(records) => entries.records.extend(records),
-            Err(refusal) => return self.wishes.push(Wish::End(refusal.message)),
+            Err(refusal) => return self.actions.push(ControllerAction::End(refusal.message)),
         }
         entries.records.extend(assigned);
-        self.append(now, ops, Asker::Registration, entries);
+        self.append(now, ops, Requester::Registration, entries);
     }
 
     /// `min.insync.replicas` as file, environment and flags say.
@@ -424,18 +429,18 @@ impl Controller {
     /// Takes a change up, or queues it.
     ///
     /// - `charge`: who is held to a quota of what it creates and deletes; none for the broker itself.
-    pub(crate) fn ask(
+    pub(crate) fn request(
         &mut self,
         now: Now,
-        ops: &mut Vec<Op<Mail>>,
+        ops: &mut Vec<Op<MessageBatch>>,
         ticket: Ticket,
-        (ask, charge): (AdminAsk, Option<Charge>),
+        (request, charge): (AdminRequest, Option<Charge>),
     ) {
-        self.queue.push_back((ticket, ask, charge));
+        self.queue.push_back((ticket, request, charge));
         self.pump(now, ops);
     }
 
-    fn pump(&mut self, now: Now, ops: &mut Vec<Op<Mail>>) {
+    fn pump(&mut self, now: Now, ops: &mut Vec<Op<MessageBatch>>) {
         if self.has_space_again
             && matches!(self.change, Change::None)
             && let Some(own) = self.unregistered.take()
@@ -445,26 +450,30 @@ impl Controller {
         }
         while matches!(self.change, Change::None)
             && !self.act_by_itself(now, ops)
-            && let Some((entries, asker)) = self.decide_next(now)
+            && let Some((entries, requester)) = self.decide_next(now)
         {
             if entries.is_empty() {
-                self.wishes.push(Wish::Answer(asker.0, asker.1, asker.2));
+                self.actions.push(ControllerAction::Response(
+                    requester.0,
+                    requester.1,
+                    requester.2,
+                ));
             } else if self.lead.is_some() {
-                self.append_together(now, entries.records, asker);
+                self.append_together(now, entries.records, requester);
             } else {
-                self.append(now, ops, Asker::Clients(vec![asker]), entries);
+                self.append(now, ops, Requester::Clients(vec![requester]), entries);
             }
         }
     }
 
-    fn decide_next(&mut self, now: Now) -> Option<(Entries, Answered)> {
-        let (ticket, ask, charge) = self.queue.pop_front()?;
+    fn decide_next(&mut self, now: Now) -> Option<(Entries, Responded)> {
+        let (ticket, request, charge) = self.queue.pop_front()?;
         let mut wait_ms = 0;
-        let (entries, answer) = self.decide(now, ask, charge.as_ref(), &mut wait_ms);
+        let (entries, response) = self.decide(now, request, charge.as_ref(), &mut wait_ms);
         if let Some(charge) = charge.filter(|_| wait_ms > 0) {
             self.buckets.note_wait((charge.user.name(), &charge.client_id), wait_ms);
         }
-        Some((entries, (ticket, answer, wait_ms)))
+        Some((entries, (ticket, response, wait_ms)))
     }
 
     /// Holds clients to other quotas of what they create and delete.
@@ -480,10 +489,10 @@ impl Controller {
     fn decide(
         &mut self,
         now: Now,
-        ask: AdminAsk,
+        request: AdminRequest,
         charge: Option<&Charge>,
         wait_ms: &mut u64,
-    ) -> (Entries, AdminAnswer) {
+    ) -> (Entries, AdminResponse) {
         let buckets = &mut self.buckets;
         let meter = &mut |count: usize| {
             let Some(Charge { user, client_id, in_debt }) = charge else { return true };
@@ -500,41 +509,41 @@ impl Controller {
             partitions_default: self.setup.partitions_default,
             replication_factor_default: self.setup.replication_factor_default,
         };
-        match ask {
-            AdminAsk::CreateTopics(mut topics, mode) => {
+        match request {
+            AdminRequest::CreateTopics(mut topics, mode) => {
                 for topic in &mut topics {
                     topic.id = self.random.uuid();
                 }
                 let decision = controller::create_topics(&context, &topics, mode, meter);
-                (decision.records.into(), AdminAnswer::CreatedTopics(decision.answers))
+                (decision.records.into(), AdminResponse::CreatedTopics(decision.responses))
             }
-            AdminAsk::DeleteTopics(topics) => {
+            AdminRequest::DeleteTopics(topics) => {
                 let decision = controller::delete_topics(&self.image, &topics, meter);
-                (decision.records.into(), AdminAnswer::DeletedTopics(decision.answers))
+                (decision.records.into(), AdminResponse::DeletedTopics(decision.responses))
             }
-            AdminAsk::CreatePartitions(topics, mode) => {
+            AdminRequest::CreatePartitions(topics, mode) => {
                 let decision = controller::create_partitions(&context, &topics, mode, meter);
-                (decision.records.into(), AdminAnswer::CreatedPartitions(decision.answers))
+                (decision.records.into(), AdminResponse::CreatedPartitions(decision.responses))
             }
-            AdminAsk::IncrementalAlterConfigs(resources, mode) => {
+            AdminRequest::IncrementalAlterConfigs(resources, mode) => {
                 let decision = controller::incremental_alter_configs(&context, &resources, mode);
-                (decision.records.into(), AdminAnswer::AlteredConfigs(decision.answers))
+                (decision.records.into(), AdminResponse::AlteredConfigs(decision.responses))
             }
-            AdminAsk::AlterConfigs(resources, mode) => {
+            AdminRequest::AlterConfigs(resources, mode) => {
                 let decision = controller::alter_configs(&context, &resources, mode);
-                (decision.records.into(), AdminAnswer::AlteredConfigs(decision.answers))
+                (decision.records.into(), AdminResponse::AlteredConfigs(decision.responses))
             }
-            AdminAsk::AlterClientQuotas(quotas, mode) => {
+            AdminRequest::AlterClientQuotas(quotas, mode) => {
                 let decision = controller::alter_client_quotas(&self.image, &quotas, mode);
-                (decision.records.into(), AdminAnswer::AlteredQuotas(decision.answers))
+                (decision.records.into(), AdminResponse::AlteredQuotas(decision.responses))
             }
-            AdminAsk::Security(ask) => {
-                let lives = self.setup.delegation.as_ref().map(|config| config.lives);
-                let (records, answer) =
-                    decide_security(&self.image, ask, &mut self.random, (now.wall, lives));
-                (records.into(), answer)
+            AdminRequest::Security(request) => {
+                let lifetimes = self.setup.delegation.as_ref().map(|config| config.lifetimes);
+                let (records, response) =
+                    decide_security(&self.image, request, &mut self.random, (now.wall, lifetimes));
+                (records.into(), response)
             }
-            AdminAsk::UpdateFeatures(updates, mode) => {
+            AdminRequest::UpdateFeatures(updates, mode) => {
                 let by = (self.setup.node_id, self.min_isr());
                 match controller::update_features(&self.image, (by.0, &by.1), &updates, mode) {
                     Ok(decision) => {
@@ -543,27 +552,33 @@ impl Controller {
                         let level = decision.kraft_version.filter(|_| self.lead.is_none());
                         let controls = level.map(|_| voter()).unwrap_or_default();
                         let entries = Entries { controls, records: decision.records };
-                        (entries, AdminAnswer::UpdatedFeatures(Ok(())))
+                        (entries, AdminResponse::UpdatedFeatures(Ok(())))
                     }
                     Err(refusal) => {
-                        (Entries::default(), AdminAnswer::UpdatedFeatures(Err(refusal)))
+                        (Entries::default(), AdminResponse::UpdatedFeatures(Err(refusal)))
                     }
                 }
             }
-            AdminAsk::Brokers(ask) => self.decide_for_brokers(now, ask),
-            AdminAsk::ProducerIds => {
+            AdminRequest::Brokers(request) => self.decide_for_brokers(now, request),
+            AdminRequest::ProducerIds => {
                 let broker = BrokerId(self.setup.node_id);
                 let epoch = self.image.broker(broker).map_or(-1, |broker| broker.epoch);
                 match controller::allocate_producer_ids(&self.image, broker, epoch) {
-                    Ok((block, records)) => (records.into(), AdminAnswer::ProducerIds(Ok(block))),
-                    Err(refusal) => (Entries::default(), AdminAnswer::ProducerIds(Err(refusal))),
+                    Ok((block, records)) => (records.into(), AdminResponse::ProducerIds(Ok(block))),
+                    Err(refusal) => (Entries::default(), AdminResponse::ProducerIds(Err(refusal))),
                 }
             }
         }
     }
 
     /// Appends a change: the quorum's own records first, the others once those are committed.
-    fn append(&mut self, now: Now, ops: &mut Vec<Op<Mail>>, asker: Asker, entries: Entries) {
+    fn append(
+        &mut self,
+        now: Now,
+        ops: &mut Vec<Op<MessageBatch>>,
+        requester: Requester,
+        entries: Entries,
+    ) {
         let batch = if entries.controls.is_empty() {
             // By the version that holds from this batch on, if it says one.
             let version = entries.records.iter().rev().find_map(snapshot::metadata_version_in);
@@ -573,34 +588,36 @@ impl Controller {
             encode_controls(now, &entries.controls)
         };
         if let Some(lead) = &self.lead {
-            self.wishes.push(Wish::Append(Box::new(batch), lead.next_offset));
-            self.change = Change::Appending { asker, entries };
+            self.actions.push(ControllerAction::Append(Box::new(batch), lead.next_offset));
+            self.change = Change::Appending { requester, entries };
             return;
         }
         let Some(log) = &mut self.log else { return };
         if log.append(now, &batch, 0).is_err() {
-            self.fail(asker);
+            self.fail(requester);
             return;
         }
         self.bytes_since_snapshot += batch.bytes.len() as u64;
-        self.change = Change::Appending { asker, entries };
+        self.change = Change::Appending { requester, entries };
         log.end_turn(now, ops);
     }
 
-    fn fail(&mut self, asker: Asker) {
+    fn fail(&mut self, requester: Requester) {
         self.change = Change::None;
-        match asker {
-            Asker::Clients(all) => {
-                let failed = |(ticket, _, _)| Wish::Answer(ticket, AdminAnswer::LogFailed, 0);
-                self.wishes.extend(all.into_iter().map(failed));
+        match requester {
+            Requester::Clients(all) => {
+                let failed = |(ticket, _, _)| {
+                    ControllerAction::Response(ticket, AdminResponse::LogFailed, 0)
+                };
+                self.actions.extend(all.into_iter().map(failed));
             }
             // It wishes for it again.
-            Asker::Nobody => {}
+            Requester::Nobody => {}
             // The disk is full. With the registration of an earlier life all that is there can be
             // served; it is done anew when there is room. A new broker has nothing to serve.
-            Asker::Registration => {
+            Requester::Registration => {
                 if self.image.broker(BrokerId(self.setup.node_id)).is_some() {
-                    self.wishes.push(Wish::Registered);
+                    self.actions.push(ControllerAction::Registered);
                 }
             }
         }
@@ -610,8 +627,8 @@ impl Controller {
     pub(crate) fn on_completion(
         &mut self,
         now: Now,
-        completion: Completion<Mail>,
-        ops: &mut Vec<Op<Mail>>,
+        completion: Completion<MessageBatch>,
+        ops: &mut Vec<Op<MessageBatch>>,
     ) {
         if let Completion::Done { token, result } = &completion
             && token.owner == CONTROLLER_OWNER
@@ -634,7 +651,7 @@ impl Controller {
     }
 
     /// The metadata log's time has come.
-    pub(crate) fn on_timer(&mut self, now: Now, ops: &mut Vec<Op<Mail>>) {
+    pub(crate) fn on_timer(&mut self, now: Now, ops: &mut Vec<Op<MessageBatch>>) {
         let Some(log) = &mut self.log else { return };
         log.on_timer(now, ops);
         let mut events = Vec::new();
@@ -642,7 +659,7 @@ impl Controller {
         self.on_events(now, ops, events);
     }
 
-    fn on_events(&mut self, now: Now, ops: &mut Vec<Op<Mail>>, events: Vec<LogEvent>) {
+    fn on_events(&mut self, now: Now, ops: &mut Vec<Op<MessageBatch>>, events: Vec<LogEvent>) {
         for event in events {
             self.on_event(now, ops, event);
         }
@@ -651,7 +668,7 @@ impl Controller {
     }
 
     /// Writes the image down once enough has been appended since the last time.
-    fn maybe_snapshot(&mut self, now: Now, ops: &mut Vec<Op<Mail>>) {
+    fn maybe_snapshot(&mut self, now: Now, ops: &mut Vec<Op<MessageBatch>>) {
         let is_due = self.bytes_since_snapshot >= self.setup.metadata_snapshot_bytes;
         if !is_due || self.snapshot.is_some() || !matches!(self.change, Change::Applying { .. }) {
             return;
@@ -667,7 +684,7 @@ impl Controller {
     }
 
     /// A snapshot is there: the log below it may go. Without one (a full disk) the log just stays.
-    fn on_snapshot(&mut self, now: Now, ops: &mut Vec<Op<Mail>>, is_written: bool) {
+    fn on_snapshot(&mut self, now: Now, ops: &mut Vec<Op<MessageBatch>>, is_written: bool) {
         let Some(end) = self.snapshot.take().filter(|_| is_written) else { return };
         if let Some(log) = &mut self.log {
             // Only whole segments go; what cannot go now goes with the next snapshot.
@@ -676,14 +693,14 @@ impl Controller {
         }
     }
 
-    fn on_event(&mut self, now: Now, ops: &mut Vec<Op<Mail>>, event: LogEvent) {
+    fn on_event(&mut self, now: Now, ops: &mut Vec<Op<MessageBatch>>, event: LogEvent) {
         match event {
             LogEvent::Appended { base_offset, .. } => self.apply(now, ops, base_offset.0),
             LogEvent::AppendFailed { .. } => {
-                if let Change::Appending { asker, .. } =
+                if let Change::Appending { requester, .. } =
                     std::mem::replace(&mut self.change, Change::None)
                 {
-                    self.fail(asker);
+                    self.fail(requester);
                 }
             }
             LogEvent::CommittedAdvanced => {
@@ -692,10 +709,11 @@ impl Controller {
                 }
             }
             LogEvent::Fatal { reason } => {
-                self.wishes.push(Wish::End(format!("the metadata log failed: {reason}")));
+                self.actions
+                    .push(ControllerAction::End(format!("the metadata log failed: {reason}")));
             }
             LogEvent::ReadReady { ticket, outcome } => {
-                self.wishes.push(Wish::Found(ticket, outcome));
+                self.actions.push(ControllerAction::Found(ticket, outcome));
             }
             LogEvent::Ready(_)
             | LogEvent::TimestampReady { .. }
@@ -715,8 +733,8 @@ impl Controller {
     }
 
     /// The records under way are committed: they make the next image.
-    fn apply(&mut self, now: Now, ops: &mut Vec<Op<Mail>>, base_offset: i64) {
-        let Change::Appending { asker, mut entries } =
+    fn apply(&mut self, now: Now, ops: &mut Vec<Op<MessageBatch>>, base_offset: i64) {
+        let Change::Appending { requester, mut entries } =
             std::mem::replace(&mut self.change, Change::None)
         else {
             return;
@@ -731,7 +749,7 @@ impl Controller {
                 if let Some(brokers) = &mut self.brokers {
                     brokers.state.become_image(Arc::clone(&self.image));
                 }
-                self.append(now, ops, asker, entries);
+                self.append(now, ops, requester, entries);
                 return;
             }
         }
@@ -750,35 +768,39 @@ impl Controller {
         self.image = Arc::clone(&image);
         let is_own_log = self.lead.is_none();
         if is_own_log {
-            self.wishes.push(Wish::Publish(image, Arc::new(delta)));
+            self.actions.push(ControllerAction::Publish(image, Arc::new(delta)));
         }
         // Otherwise this node's broker gives it to the shards, as it does on any other node.
         let shards_left = if is_own_log { self.setup.shards } else { 1 };
-        self.change = Change::Applying { asker, shards_left };
+        self.change = Change::Applying { requester, shards_left };
     }
 
     /// A shard works by the newest image.
-    pub(crate) fn on_applied(&mut self, now: Now, ops: &mut Vec<Op<Mail>>) {
+    pub(crate) fn on_applied(&mut self, now: Now, ops: &mut Vec<Op<MessageBatch>>) {
         let Change::Applying { shards_left, .. } = &mut self.change else { return };
         *shards_left -= 1;
         if *shards_left > 0 {
             return;
         }
-        if let Change::Applying { asker, .. } = std::mem::replace(&mut self.change, Change::None) {
-            match asker {
-                Asker::Clients(all) => {
-                    let answer = |(ticket, answer, wait_ms)| Wish::Answer(ticket, answer, wait_ms);
-                    self.wishes.extend(all.into_iter().map(answer));
+        if let Change::Applying { requester, .. } =
+            std::mem::replace(&mut self.change, Change::None)
+        {
+            match requester {
+                Requester::Clients(all) => {
+                    let response = |(ticket, response, wait_ms)| {
+                        ControllerAction::Response(ticket, response, wait_ms)
+                    };
+                    self.actions.extend(all.into_iter().map(response));
                 }
-                Asker::Registration => {
-                    let let_in = self.let_own_in(now);
-                    if !let_in.is_empty() {
-                        return self.append(now, ops, Asker::Registration, let_in.into());
+                Requester::Registration => {
+                    let unfenced = self.let_own_in(now);
+                    if !unfenced.is_empty() {
+                        return self.append(now, ops, Requester::Registration, unfenced.into());
                     }
                     self.unregistered = None;
-                    self.wishes.push(Wish::Registered);
+                    self.actions.push(ControllerAction::Registered);
                 }
-                Asker::Nobody => {}
+                Requester::Nobody => {}
             }
         }
         self.pump(now, ops);
@@ -787,38 +809,38 @@ impl Controller {
 
 fn decide_security(
     image: &Image,
-    ask: SecurityAsk,
+    request: SecurityRequest,
     random: &mut Random,
-    (now, lives): (WallMs, Option<TokenLives>),
-) -> (Vec<Record>, AdminAnswer) {
-    match ask {
-        SecurityAsk::AlterScramCredentials(gone, set) => {
-            let (records, answers) = controller::alter_scram_credentials(image, &gone, set);
-            (records, AdminAnswer::AlteredScramCredentials(answers))
+    (now, lifetimes): (WallMs, Option<TokenLifetimes>),
+) -> (Vec<Record>, AdminResponse) {
+    match request {
+        SecurityRequest::AlterScramCredentials(gone, set) => {
+            let (records, responses) = controller::alter_scram_credentials(image, &gone, set);
+            (records, AdminResponse::AlteredScramCredentials(responses))
         }
-        SecurityAsk::CreateAcls(mut entries) => {
+        SecurityRequest::CreateAcls(mut entries) => {
             for entry in &mut entries {
                 entry.id = random.uuid();
             }
-            let (records, answers) = controller::create_acls(image, entries);
-            (records, AdminAnswer::CreatedAcls(answers))
+            let (records, responses) = controller::create_acls(image, entries);
+            (records, AdminResponse::CreatedAcls(responses))
         }
-        SecurityAsk::DeleteAcls(filters) => {
-            let (records, answers) = controller::delete_acls(image, &filters);
-            (records, AdminAnswer::DeletedAcls(answers))
+        SecurityRequest::DeleteAcls(filters) => {
+            let (records, responses) = controller::delete_acls(image, &filters);
+            (records, AdminResponse::DeletedAcls(responses))
         }
-        SecurityAsk::ChangeToken(change) => {
-            let Some(lives) = lives else {
-                return (Vec::new(), AdminAnswer::ChangedToken(Err(TokenRefused::NotFound)));
+        SecurityRequest::ChangeToken(change) => {
+            let Some(lifetimes) = lifetimes else {
+                return (Vec::new(), AdminResponse::ChangedToken(Err(TokenRefused::NotFound)));
             };
             let id = random.uuid().to_string();
-            let (records, answer) = controller::change_token(image, change, lives, now.0, id);
-            (records, AdminAnswer::ChangedToken(answer))
+            let (records, response) = controller::change_token(image, change, lifetimes, now.0, id);
+            (records, AdminResponse::ChangedToken(response))
         }
     }
 }
 
-fn read_bootstrap(seq: u32, path: PathBuf) -> Op<Mail> {
+fn read_bootstrap(seq: u32, path: PathBuf) -> Op<MessageBatch> {
     let token = Token { owner: CONTROLLER_OWNER, seq };
     Op::ReadWhole { token, path, length_max: BOOTSTRAP_BYTES_MAX }
 }

@@ -7,7 +7,7 @@ use millrace_engine::{
 };
 use millrace_net::ErrorCode;
 
-use crate::shard::mail::AppendFailure;
+use crate::shard::message_batch::AppendFailure;
 
 /// Why a log did not append a batch.
 pub(crate) fn append_error(error: &AppendError) -> (ErrorCode, Option<String>) {

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use millrace::admin::{Admin, Watched};
+use millrace::admin::{Admin, MetricSources};
 use millrace::cli::civil::instant_text;
 use millrace::cli::{self, Arguments, Command, Serve};
 use millrace::config::decode::decode;
@@ -123,7 +123,8 @@ fn join(mut loaded: Loaded, mut flags: Serve, machine: &Machine) -> Result<Loade
     }
     if let Some(peers) = cli::founding::plan(&loaded.config, &machine.host_name, log)? {
         flags.set.push((JOIN.to_owned(), String::new()));
-        if let Some(id) = loaded.config.log_dirs.iter().find_map(|it| cli::join::id_of_folder(it))
+        if let Some(id) =
+            loaded.config.log_dirs.iter().find_map(|it| cli::join::id_of_directory(it))
             && loaded.statics.get("node.id").is_none()
         {
             flags.set.push(("node.id".to_owned(), id.to_string()));
@@ -135,16 +136,17 @@ fn join(mut loaded: Loaded, mut flags: Serve, machine: &Machine) -> Result<Loade
     if loaded.statics.get("node.id").is_some() {
         return Ok(loaded);
     }
-    let folders = &loaded.config.log_dirs;
+    let directories = &loaded.config.log_dirs;
     let Some(membership) = loaded.config.membership.as_ref().filter(|it| it.is_joining) else {
         // One that has joined knows its id, and where the others are.
-        let Some(id) = folders.iter().find_map(|folder| cli::join::id_of_joined(folder)) else {
+        let Some(id) = directories.iter().find_map(|directory| cli::join::id_of_joined(directory))
+        else {
             return Ok(loaded);
         };
         flags.set.push(("node.id".to_owned(), id.to_string()));
         return read_config(flags);
     };
-    let known = folders.iter().find_map(|folder| cli::join::id_of_folder(folder));
+    let known = directories.iter().find_map(|directory| cli::join::id_of_directory(directory));
     let incarnation = Random::new(machine.seed).uuid();
     let (id, claimed) = match known {
         Some(id) => (id, None),
@@ -199,10 +201,10 @@ fn run(loaded: Loaded, machine: &Machine) -> Result<(), String> {
     }
     if let Some(admin) = admin {
         log(&format!("metrics and health on http://{}", admin.address()));
-        let watched = Watched { log_dirs, ..server.watched() };
-        admin.serve(watched, password, log).map_err(|error| format!("admin port: {error}"))?;
+        let metrics = MetricSources { log_dirs, ..server.sources() };
+        admin.serve(metrics, password, log).map_err(|error| format!("admin port: {error}"))?;
     }
-    let counters = server.watched().shards;
+    let counters = server.sources().shards;
     if let Err(reason) = server.join() {
         let first = counters.first().and_then(|it| it.get());
         let found = first.and_then(|it| (*it.found_cluster.read()).clone());

@@ -12,7 +12,7 @@ use crate::config::tls::{Ends, TlsConfig};
 
 /// One listener's TLS.
 #[derive(Debug)]
-pub struct Secured {
+pub struct ListenerTls {
     current: RwLock<Made>,
     clock: Clock,
 }
@@ -50,7 +50,7 @@ pub struct MayDiffer {
     pub names: bool,
 }
 
-impl Secured {
+impl ListenerTls {
     /// TLS of these settings. The error names the setting and what is wrong with it.
     pub fn new(config: TlsConfig, files: Files) -> Result<Self, String> {
         let clock = Clock::default();
@@ -149,4 +149,4 @@ impl Made {
 }
 
 /// What secures each listener, in the order of their numbers.
-pub type Listeners = Vec<Option<Arc<Secured>>>;
+pub type Listeners = Vec<Option<Arc<ListenerTls>>>;

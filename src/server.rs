@@ -4,7 +4,7 @@
 
 mod addresses;
 mod cpus;
-mod folders;
+mod directories;
 pub(crate) mod keystores;
 mod token_keys;
 mod turns;
@@ -15,20 +15,21 @@ use std::sync::{Arc, Barrier, OnceLock};
 use millrace_io::{ShardId, WallMs};
 use millrace_replication::image::Endpoint;
 use millrace_uring::{
-    AppendPolicy, Backend, Driver, DriverConfig, FolderLock, Shards, StopHandle, start_shards, sys,
+    AppendPolicy, Backend, DirectoryLock, Driver, DriverConfig, Shards, StopHandle, start_shards,
+    sys,
 };
 
 use self::addresses::Wanted;
 pub(crate) use self::cpus::shard_count;
 use self::cpus::{PinnedCpus, helper_threads};
-use self::folders::Folders;
-use self::turns::Posts;
-use crate::admin::Watched;
+use self::directories::Directories;
+use self::turns::ShardSlots;
+use crate::admin::MetricSources;
 use crate::config::{AdvertisedHost, BrokerConfig, IoAppends, IoBackend, Loaded, TABLES};
+use crate::metrics::counters::Counters;
 use crate::setup::{BoundListener, Setup};
 use crate::shard::Shard;
-use crate::shard::mail::Mail;
-use crate::watched::counters::Counters;
+use crate::shard::message_batch::MessageBatch;
 
 /// What only the process can know.
 #[derive(Clone, Debug)]
@@ -52,7 +53,7 @@ pub struct Server {
     ready: Arc<OnceLock<Result<Bound, String>>>,
     counters: Vec<Arc<OnceLock<Arc<Counters>>>>,
     /// The log dirs are ours while these are open.
-    _locks: Vec<FolderLock>,
+    _locks: Vec<DirectoryLock>,
     _cpus: PinnedCpus,
 }
 
@@ -70,7 +71,7 @@ impl Bound {
     pub fn shards(&self) -> Vec<(i32, &str, u16)> {
         let listeners = self.setup.listeners.iter();
         listeners
-            .filter_map(|it| Some((self.setup.told_id(it.shard?), &*it.name, it.port)))
+            .filter_map(|it| Some((self.setup.reported_id(it.shard?), &*it.name, it.port)))
             .collect()
     }
 }
@@ -93,8 +94,8 @@ impl Server {
         let secured = Arc::new(keystores::secure(&config, wall(), log)?);
         let (token_keys, keepers) = token_keys::fetch_all(&config, log)?;
         let token_keys = Arc::new(token_keys);
-        let (folders, locks) = Folders::lock(&loaded, machine, log)?;
-        folders.probe(log);
+        let (directories, locks) = Directories::lock(&loaded, machine, log)?;
+        directories.probe(log);
         let cpus = PinnedCpus::claim(shards, machine.cpus);
         let driver = driver_config(&loaded, shards, &cpus);
         let ready: Arc<OnceLock<Result<Bound, String>>> = Arc::default();
@@ -102,22 +103,28 @@ impl Server {
         let counters: Vec<Arc<OnceLock<Arc<Counters>>>> =
             (0..shards).map(|_| Arc::default()).collect();
         let stop: Arc<OnceLock<StopHandle>> = Arc::default();
-        let posts = Posts::new(shards, log);
+        let slots = ShardSlots::new(shards, log);
         let (loaded, wanted) = (Arc::new(loaded), Arc::new(wanted));
         let threads = start_shards(&driver, |id| {
             let (ready, barrier) = (Arc::clone(&ready), Arc::clone(&barrier));
-            let (stop, posts) = (Arc::clone(&stop), posts.clone());
+            let (stop, slots) = (Arc::clone(&stop), slots.clone());
             let counters = Arc::clone(&counters[usize::from(id.0)]);
-            let (loaded, machine, folders) =
-                (Arc::clone(&loaded), machine.clone(), folders.clone());
+            let (loaded, machine, directories) =
+                (Arc::clone(&loaded), machine.clone(), directories.clone());
             let (wanted, secured) = (Arc::clone(&wanted), Arc::clone(&secured));
             let token_keys = Arc::clone(&token_keys);
-            move |mut driver: Driver<Mail>| {
+            move |mut driver: Driver<MessageBatch>| {
                 if id == ShardId(0) {
                     let bound = addresses::bind(&mut driver, &wanted).map(|addresses| {
                         let bound: Vec<_> = wanted.iter().zip(addresses).collect();
-                        let setup =
-                            setup(&loaded, &machine, &bound, folders, (&secured, &token_keys), log);
+                        let setup = setup(
+                            &loaded,
+                            &machine,
+                            &bound,
+                            directories,
+                            (&secured, &token_keys),
+                            log,
+                        );
                         let own = bound.iter().filter(|(wanted, _)| wanted.shard.is_none());
                         let addresses = own.map(|(_, address)| *address).collect();
                         Bound { addresses, setup: Arc::new(setup) }
@@ -129,7 +136,7 @@ impl Server {
                 let Some(Ok(bound)) = ready.get() else { return Ok(()) };
                 let shard = Shard::new(id, Arc::clone(&bound.setup), machine.seed);
                 let _ = counters.set(shard.counters());
-                let ended = posts.run(shard, driver);
+                let ended = slots.run(shard, driver);
                 if ended.is_err() {
                     // None can serve without the others; they would wait for this one.
                     stop.get().inspect(|stop| stop.stop());
@@ -162,8 +169,8 @@ impl Server {
     }
 
     /// What the admin port tells about.
-    pub fn watched(&self) -> Watched {
-        Watched {
+    pub fn sources(&self) -> MetricSources {
+        MetricSources {
             shards: self.counters.clone(),
             drivers: self.driver_counters(),
             backend: match self.shards.report().backend {
@@ -197,8 +204,8 @@ fn driver_config(loaded: &Loaded, shards: u16, cpus: &PinnedCpus) -> DriverConfi
     // Kafka's default of 100 KiB more than doubles the cost of a byte here; unless somebody asked
     // for a size, the kernel finds a better one.
     let bytes = |name: &str, configured: Option<i32>| {
-        let asked = loaded.statics.get(name).and(configured);
-        asked.and_then(|bytes| u32::try_from(bytes).ok())
+        let requested = loaded.statics.get(name).and(configured);
+        requested.and_then(|bytes| u32::try_from(bytes).ok())
     };
     // Nor is Kafka's 50 enough for clients that come all at once: who finds the queue full tries
     // again after a second.
@@ -293,7 +300,7 @@ fn setup(
     loaded: &Loaded,
     machine: &Machine,
     bound: &[(&Wanted, SocketAddr)],
-    folders: Folders,
+    directories: Directories,
     (secured, token_keys): (&keystores::Listeners, &token_keys::Listeners),
     log: LogLine,
 ) -> Setup {
@@ -310,9 +317,9 @@ fn setup(
         node_id: config.node_id,
         shards,
         cluster_id: loaded.cluster_id.clone(),
-        log_dirs: folders.log_dirs,
-        metadata_dir: folders.metadata_dir,
-        metadata_home: folders.metadata_home,
+        log_dirs: directories.log_dirs,
+        metadata_dir: directories.metadata_dir,
+        metadata_dir_index: directories.metadata_dir_index,
         endpoints,
         controller_endpoints,
         listeners: bound_listeners(config, bound),

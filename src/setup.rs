@@ -101,7 +101,7 @@ pub struct Setup {
     pub metadata_dir: Option<LogDir>,
     /// Where a new cluster's metadata log is made, if `metadata.log.dir` says: an index as
     /// [`Setup::dirs`] counts. One that is there stays where it is.
-    pub metadata_home: Option<usize>,
+    pub metadata_dir_index: Option<usize>,
     /// Advertised listeners.
     pub endpoints: Vec<Endpoint>,
     /// Those at which it is a controller.
@@ -117,7 +117,7 @@ pub struct Setup {
     /// Where the kernel has TLS: the shortest range of a file for which it takes a connection's sends over, bytes.
     pub kernel_tls_bytes: Option<u32>,
     /// The TLS of connections to controllers elsewhere, where they have it.
-    pub secured_controllers: Option<Arc<secured::Secured>>,
+    pub secured_controllers: Option<Arc<secured::ListenerTls>>,
     /// The keys that sign the tokens of each, where it takes any; in the same order.
     pub token_keys: token_keys::Listeners,
     /// The cluster that this broker joins; none for a node that decides alone.
@@ -219,14 +219,14 @@ impl Setup {
     }
 
     /// The broker that clients take a shard for, where each has an address of its own.
-    pub fn told_id(&self, shard: ShardId) -> i32 {
+    pub fn reported_id(&self, shard: ShardId) -> i32 {
         self.node_id + i32::from(shard.0) * SHARD_ID_STEP
     }
 
     /// Puts the shards of this node together again: the broker that is meant by an id.
     pub fn meant_id(&self, id: i32) -> i32 {
         let has_shards = self.listeners.iter().any(|listener| listener.shard.is_some());
-        let is_own = (0..self.shards).any(|shard| self.told_id(ShardId(shard)) == id);
+        let is_own = (0..self.shards).any(|shard| self.reported_id(ShardId(shard)) == id);
         if has_shards && is_own { self.node_id } else { id }
     }
 
@@ -248,7 +248,7 @@ impl Setup {
 }
 
 /// Folder of the metadata log. Kafka's name.
-pub const METADATA_FOLDER: &str = "__cluster_metadata-0";
+pub const METADATA_DIRECTORY: &str = "__cluster_metadata-0";
 /// First leader epoch of the metadata log. It has one voter, so there are no elections; a log that
 /// a Kafka controller wrote goes on in the epoch it has reached.
 pub const METADATA_LEADER_EPOCH: i32 = 1;

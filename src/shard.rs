@@ -3,7 +3,7 @@
 //! It owns some connections and some partitions, and composes what the pure crates decide. Not
 //! here: what any one API does (`handlers/`), the cluster's state (`controller.rs`, on shard 0).
 //! The rooms of this file: `clients` (connections), `requests` (what waits), `partitions` (the
-//! owned logs), `dispatch` (which handler), `life` (start, checkpoints, stop).
+//! owned logs), `dispatch` (which handler), `lifecycle` (start, checkpoints, stop).
 //!
 //! One turn:
 //!
@@ -20,6 +20,7 @@
 //! change; all that waits has a deadline or something that wakes it.
 
 mod audit;
+mod authorization;
 mod certificates;
 pub mod client;
 mod clients;
@@ -27,29 +28,28 @@ pub(crate) mod cluster;
 mod compaction;
 mod dispatch;
 pub mod fetch_session;
-pub mod gate;
 mod group_loading;
 mod group_snapshot;
 mod groups;
 mod image;
 mod in_transaction;
 mod lag;
-mod life;
+mod lifecycle;
+pub mod limiter;
 pub mod login;
 mod logins;
-pub mod mail;
+pub mod message_batch;
 pub(crate) mod observers;
 pub(crate) mod offsets_topic;
 mod outbox;
 mod partitions;
 mod quota_use;
 mod quotas;
+mod reported;
 mod requests;
-mod rights;
 mod secured;
 mod shortage;
 mod token_logins;
-mod told;
 mod topic_tally;
 pub(crate) mod topics;
 mod transactions;
@@ -67,30 +67,30 @@ use millrace_io::{BufferPool, Completion, Mono, Now, Op, ShardId, SocketId};
 use millrace_net::messages::api_versions::ApiVersion;
 use millrace_replication::{BrokerId, Image, Principal};
 
+pub(crate) use authorization::unless_denied;
 pub(crate) use certificates::{Wanted, wanted};
 pub use cluster::ReplicationUse;
 pub(crate) use dispatch::{HANDLED, Request};
 pub use groups::GroupState;
-pub(crate) use life::{LifeLetter, failure_text};
+pub(crate) use lifecycle::{LifecycleMessage, failure_text};
 pub(crate) use logins::scram_id;
 pub(crate) use partitions::owner_of;
+pub(crate) use reported::Telling;
 pub(crate) use requests::{Pending, ReplyTo};
-pub(crate) use rights::unless_denied;
-pub(crate) use told::Telling;
 
 use clients::connection_limits;
 
 use crate::controller::Controller;
 use crate::handlers::produce;
+use crate::metrics::counters::Counters;
+use crate::metrics::slowest::SLOW_NS_MIN;
 use crate::setup::Setup;
 use crate::shard::client::Client;
 use crate::shard::fetch_session::FetchSessions;
-use crate::shard::gate::Gate;
-use crate::shard::mail::{Answer, Letter, Mail, PartitionId};
+use crate::shard::limiter::ConnectionLimiter;
+use crate::shard::message_batch::{Message, MessageBatch, OwnerResponse, PartitionId};
 use crate::shard::topics::Topics;
 use crate::shard::waiters::Waiters;
-use crate::watched::counters::Counters;
-use crate::watched::slowest::SLOW_NS_MIN;
 use millrace_io::deadlines::Deadlines;
 use millrace_io::slab::{Key, Slab};
 use millrace_io::ticket::{REQUESTS_MAX, Ticket};
@@ -100,7 +100,7 @@ use millrace_tls::Names;
 /// Token owners below this are the shard's own; logs have those above.
 pub(crate) const LOG_OWNER_BASE: u32 = 16;
 /// Token owner of the operations around start and stop.
-pub(crate) const LIFE_OWNER: u32 = 0;
+pub(crate) const LIFECYCLE_OWNER: u32 = 0;
 /// Token owner of the metadata log.
 pub(crate) const METADATA_OWNER: u32 = 1;
 /// Token owner of the controller's other files.
@@ -146,7 +146,7 @@ pub(crate) struct Turn<'a> {
     /// The time of the turn.
     pub now: Now,
     /// Where operations go.
-    pub ops: &'a mut Vec<Op<Mail>>,
+    pub ops: &'a mut Vec<Op<MessageBatch>>,
 }
 
 /// What has a deadline.
@@ -171,7 +171,7 @@ pub(crate) enum Due {
     /// Kafka's checkpoint files are written.
     OffsetFiles,
     /// A connection that waits may come in.
-    Gate,
+    ConnectionLimiter,
     /// The controller has something to do.
     Controller,
     /// The quorum has.
@@ -253,7 +253,7 @@ pub struct Shard {
     logins: logins::Logins,
     audit: audit::Audit,
     /// Who decides what clients may do, if somebody does.
-    rights: Option<Box<rights::Rights>>,
+    authorization: Option<Box<authorization::Authorization>>,
     /// Connection keys by the driver's socket slot.
     sockets: Vec<Option<Key>>,
     pub(crate) requests: Slab<Pending>,
@@ -268,7 +268,7 @@ pub struct Shard {
     /// Its part in a quorum of controllers, if it has one (shard 0 only).
     quorum: Option<Box<cluster::QuorumNode>>,
     pub(crate) control: cluster::Control,
-    doors: clients::Doors,
+    readiness: clients::Readiness,
     peers: cluster::Channels,
     probes: cluster::Probes,
     identity: Arc<cluster::Identity>,
@@ -276,7 +276,7 @@ pub struct Shard {
     reports: cluster::Reports,
     throttles: cluster::Throttles,
     remotes: cluster::Remotes,
-    home: cluster::Home,
+    home: cluster::Location,
     /// Who reads the metadata log here (shard 0 only).
     observers: observers::Observers,
     /// Other brokers are registered, or are to be: partitions may have replicas there.
@@ -295,16 +295,16 @@ pub struct Shard {
     quota_use: quota_use::QuotaReport,
     shortage: shortage::Shortage,
     uncreated: uncreated::Uncreated,
-    life: life::Life,
+    lifecycle: lifecycle::Lifecycle,
     pub(crate) produce_spares: produce::Spares,
     /// Frames between their connection and its queue; empty otherwise.
     frames: Vec<Bytes>,
     /// Letters of this turn.
     outbox: outbox::Outbox,
     /// Answers to this shard's own requests.
-    answers: VecDeque<(Ticket, Answer)>,
+    responses: VecDeque<(Ticket, OwnerResponse)>,
     /// Letters to itself, of the kinds that are not answers.
-    inbox: VecDeque<Letter>,
+    inbox: VecDeque<Message>,
     /// Secured connections whose channels have something to do.
     channels: Vec<Key>,
     /// Sockets on which a last record is under way, and when they are closed at the latest.
@@ -312,7 +312,7 @@ pub struct Shard {
     channel_names: Names,
     renewals: Slab<certificates::Renewal>,
     /// Why the last certificate was not taken, as the log has it.
-    kept_told: Option<String>,
+    kept_reported: Option<String>,
     /// Connections with requests that may run.
     runnable: VecDeque<Key>,
     /// Connections with replies that may leave.
@@ -326,8 +326,8 @@ pub struct Shard {
     /// Connections each shard has or is about to get (shard 0 only).
     loads: Vec<u32>,
     /// Who may connect (shard 0 only).
-    gate: Option<Gate>,
-    gate_deadline: Option<Mono>,
+    limiter: Option<ConnectionLimiter>,
+    limiter_deadline: Option<Mono>,
     /// The shard's block of producer ids.
     pub(crate) producer_ids: std::ops::Range<i64>,
     pub(crate) topics: Topics,
@@ -364,7 +364,10 @@ impl Shard {
             anonymous: Principal::anonymous(),
             logins: logins::Logins::new(&setup),
             audit: audit::Audit::default(),
-            rights: setup.authorizer.clone().map(|config| Box::new(rights::Rights::new(config))),
+            authorization: setup
+                .authorizer
+                .clone()
+                .map(|config| Box::new(authorization::Authorization::new(config))),
             sockets: Vec::new(),
             requests: Slab::new(REQUESTS_MAX),
             deadlines: Deadlines::default(),
@@ -376,7 +379,7 @@ impl Shard {
             member: (id.0 == 0 && is_member).then(|| Box::new(cluster::Member::new())),
             quorum: None,
             control: if is_member { cluster::Control::Elsewhere } else { cluster::Control::Own },
-            doors: clients::Doors::default(),
+            readiness: clients::Readiness::default(),
             peers: cluster::Channels::default(),
             probes: cluster::Probes::default(),
             identity: Arc::new(cluster::Identity::new(seed)),
@@ -384,7 +387,7 @@ impl Shard {
             reports: cluster::Reports::default(),
             throttles: cluster::Throttles::default(),
             remotes: cluster::Remotes::default(),
-            home: cluster::Home::default(),
+            home: cluster::Location::default(),
             observers: observers::Observers::default(),
             has_peers: is_member,
             active_controller: BrokerId::NONE,
@@ -399,25 +402,25 @@ impl Shard {
             quota_use: quota_use::QuotaReport::default(),
             shortage: shortage::Shortage::default(),
             uncreated: uncreated::Uncreated::default(),
-            life: life::Life::new(setup.shards),
+            lifecycle: lifecycle::Lifecycle::new(setup.shards),
             produce_spares: produce::Spares::default(),
             frames: Vec::new(),
             outbox: outbox::Outbox::new(setup.shards),
-            answers: VecDeque::new(),
+            responses: VecDeque::new(),
             inbox: VecDeque::new(),
             channels: Vec::new(),
             parting: BTreeMap::new(),
             channel_names: Names::new(CHANNEL_OWNER),
             renewals: Slab::new(RENEWALS_MAX),
-            kept_told: None,
+            kept_reported: None,
             runnable: VecDeque::new(),
             flushable: Vec::new(),
             held: Vec::new(),
             starved: VecDeque::new(),
             request_bytes: 0,
             loads: vec![0; usize::from(setup.shards)],
-            gate: (id.0 == 0).then(|| Gate::new(connection_limits(&setup, &image))),
-            gate_deadline: None,
+            limiter: (id.0 == 0).then(|| ConnectionLimiter::new(connection_limits(&setup, &image))),
+            limiter_deadline: None,
             producer_ids: 0..0,
             topics: Topics::default(),
             disk_space: Vec::new(),
@@ -437,23 +440,23 @@ impl Shard {
     pub fn step(
         &mut self,
         now: Now,
-        completions: &mut Vec<Completion<Mail>>,
-        ops: &mut Vec<Op<Mail>>,
+        completions: &mut Vec<Completion<MessageBatch>>,
+        ops: &mut Vec<Op<MessageBatch>>,
     ) {
         let turn = &mut Turn { now, ops };
         self.wals.begin_turn();
-        self.begin_life(turn);
+        self.begin_lifecycle(turn);
         for completion in completions.drain(..) {
             self.on_completion(turn, completion);
         }
         self.on_deadlines(turn);
         self.settle(turn);
         // A phase may end in the settling of the one before it, with nothing else to wake us.
-        while self.advance_life(turn) {
+        while self.advance_lifecycle(turn) {
             self.settle(turn);
         }
         self.outbox.post(turn.ops);
-        self.answers.release_spare();
+        self.responses.release_spare();
         self.inbox.release_spare();
     }
 
@@ -475,7 +478,7 @@ impl Shard {
         self.deadlines.next().into_iter().chain(self.wals.next_deadline()).min()
     }
 
-    fn on_completion(&mut self, turn: &mut Turn, completion: Completion<Mail>) {
+    fn on_completion(&mut self, turn: &mut Turn, completion: Completion<MessageBatch>) {
         match completion {
             Completion::Connected { token, result } => self.on_connected(turn, token, result),
             Completion::Accepted { socket, listener, peer, local } => {
@@ -485,11 +488,11 @@ impl Shard {
             Completion::Filled { socket, buffer } => self.on_filled(turn, socket, buffer),
             Completion::Sent { socket } => self.on_sent(turn, socket),
             Completion::Closed { socket, reason: _ } => self.on_closed(turn, socket),
-            Completion::Mail { from, mail: Mail { mut letters, .. } } => {
-                for letter in letters.drain(..) {
-                    self.on_letter(turn, from, letter);
+            Completion::MessageBatch { from, message_batch: MessageBatch { mut messages, .. } } => {
+                for message in messages.drain(..) {
+                    self.on_message(turn, from, message);
                 }
-                self.outbox.reuse(letters);
+                self.outbox.reuse(messages);
             }
             Completion::Stop => self.begin_stop(turn),
             Completion::Opened { token, .. }
@@ -498,7 +501,7 @@ impl Shard {
             | Completion::Done { token, .. }
             | Completion::Listed { token, .. }
             | Completion::Computed { token, .. } => match token.owner {
-                LIFE_OWNER => self.on_life_completion(turn, completion),
+                LIFECYCLE_OWNER => self.on_lifecycle_completion(turn, completion),
                 // What was begun for the log that this node had alone.
                 CONTROLLER_OWNER if self.has_quorum() => {}
                 METADATA_OWNER | CONTROLLER_OWNER => {
@@ -520,42 +523,48 @@ impl Shard {
         }
     }
 
-    fn on_letter(&mut self, turn: &mut Turn, from: ShardId, letter: Letter) {
-        match letter {
-            Letter::Ask { partition, ticket, ask } => {
-                self.ask_here(turn, partition, ticket, ask);
+    fn on_message(&mut self, turn: &mut Turn, from: ShardId, message: Message) {
+        match message {
+            Message::OwnerRequest { partition, ticket, request: query } => {
+                self.request_locally(turn, partition, ticket, query);
             }
-            Letter::Answer { ticket, answer } => self.answers.push_back((ticket, answer)),
-            Letter::Wake(ticket) => self.on_wake(turn, ticket),
-            Letter::Unwatch(waiter) => self.unwatch_here(waiter),
-            Letter::Admin { ticket, ask, charge } => {
-                self.on_admin_ask(turn, ticket, (ask, charge));
+            Message::OwnerResponse { ticket, response } => {
+                self.responses.push_back((ticket, response));
             }
-            Letter::AdminAnswer { ticket, answer, wait_ms } => {
-                self.on_admin_answer(turn, ticket, answer, wait_ms);
+            Message::Wake(ticket) => self.on_wake(turn, ticket),
+            Message::Unwatch(waiter) => self.unwatch_here(waiter),
+            Message::Admin { ticket, request: query, charge } => {
+                self.on_admin_request(turn, ticket, (query, charge));
             }
-            Letter::Elsewhere(ticket) => self.on_elsewhere(turn, ticket),
-            Letter::LoadGroups(partition) => self.load_groups(turn, partition),
-            Letter::LoadTransactions(partition) => self.load_transactions(turn, partition),
-            Letter::WhoseTransactions(round) => self.tell_transactions(from, round),
-            Letter::TransactionsOf(round, known) => self.on_transactions_of(from, round, known),
-            Letter::AskWatermarks { from, number, partitions } => {
-                self.tell_watermarks(from, number, &partitions);
+            Message::AdminResponse { ticket, response, wait_ms } => {
+                self.on_admin_response(turn, ticket, response, wait_ms);
             }
-            Letter::Watermarks { number, watermarks } => self.on_watermarks(number, watermarks),
-            Letter::QuotaUsage(news) => self.on_quota_usage(turn, &news),
-            Letter::Life(letter) => self.on_life_letter(turn, from, letter),
-            Letter::Cleaned(key, offset) => self.on_cleaned(turn, key, offset),
-            Letter::Gone(listener, ip) => self.on_gone(turn, from, (listener, ip)),
-            Letter::Forward { ticket, request } => self.on_forward(turn, ticket, request),
-            Letter::Forwarded { ticket, answer } => self.finish_forwarded(turn, ticket, answer),
-            Letter::Propose { from, partition, proposal } => {
+            Message::Elsewhere(ticket) => self.on_elsewhere(turn, ticket),
+            Message::LoadGroups(partition) => self.load_groups(turn, partition),
+            Message::LoadTransactions(partition) => self.load_transactions(turn, partition),
+            Message::WhoseTransactions(round) => self.report_transactions(from, round),
+            Message::TransactionsOf(round, known) => self.on_transactions_of(from, round, known),
+            Message::RequestWatermarks { from, number, partitions } => {
+                self.report_watermarks(from, number, &partitions);
+            }
+            Message::Watermarks { number, watermarks } => self.on_watermarks(number, watermarks),
+            Message::QuotaUsage(news) => self.on_quota_usage(turn, &news),
+            Message::Lifecycle(message) => self.on_lifecycle_message(turn, from, message),
+            Message::Cleaned(key, offset) => self.on_cleaned(turn, key, offset),
+            Message::Gone(listener, ip) => self.on_gone(turn, from, (listener, ip)),
+            Message::Forward { ticket, request } => self.on_forward(turn, ticket, request),
+            Message::Forwarded { ticket, response } => {
+                self.finish_forwarded(turn, ticket, response);
+            }
+            Message::Propose { from, partition, proposal } => {
                 self.on_propose(turn, from, partition, proposal);
             }
-            Letter::Reports(reports) => self.on_reports(turn, from, reports),
-            Letter::Decided { partition, decided } => self.on_decided(turn, partition, decided),
-            Letter::AskMetadata { ticket, ask } => self.on_metadata_ask(turn, ticket, ask),
-            Letter::Metadata { ticket, answer } => self.finish_metadata(turn, ticket, answer),
+            Message::Reports(reports) => self.on_reports(turn, from, reports),
+            Message::Decided { partition, decided } => self.on_decided(turn, partition, decided),
+            Message::MetadataLog { ticket, request: query } => {
+                self.on_metadata_request(turn, ticket, query);
+            }
+            Message::Metadata { ticket, response } => self.finish_metadata(turn, ticket, response),
         }
     }
 
@@ -569,7 +578,7 @@ impl Shard {
                 Due::ProducerExpiry => self.expire_producers(turn),
                 Due::Scrub => self.on_scrub_due(turn),
                 Due::Checkpoint => self.on_checkpoint_due(turn),
-                Due::Gate => self.on_gate_due(turn),
+                Due::ConnectionLimiter => self.on_limiter_due(turn),
                 Due::OffsetFiles => self.on_offset_files_due(turn),
                 Due::Controller => self.on_controller_due(turn),
                 Due::Quorum => self.on_quorum_due(turn),
@@ -599,7 +608,7 @@ impl Shard {
                 Due::Observers => self.on_observers_due(turn),
                 Due::Sessions => self.on_sessions_due(turn),
                 Due::Follow(leader) => self.on_follow_due(turn, leader),
-                Due::Making => self.maybe_tell_applied(turn),
+                Due::Making => self.maybe_report_applied(turn),
                 Due::Stop => self.on_stop_due(turn),
             }
         }
@@ -623,11 +632,11 @@ impl Shard {
 
     fn settle_requests(&mut self, turn: &mut Turn) {
         loop {
-            while let Some(letter) = self.inbox.pop_front() {
-                self.on_letter(turn, self.id, letter);
+            while let Some(message) = self.inbox.pop_front() {
+                self.on_message(turn, self.id, message);
             }
-            while let Some((ticket, answer)) = self.answers.pop_front() {
-                self.on_answer(turn, ticket, answer);
+            while let Some((ticket, response)) = self.responses.pop_front() {
+                self.on_response(turn, ticket, response);
             }
             while let Some(key) = self.runnable.pop_front() {
                 self.run_requests(turn, key);
@@ -638,25 +647,25 @@ impl Shard {
             if self.end_wal_turns(turn) || self.compactions.has_events() {
                 continue;
             }
-            if self.answers.is_empty() && self.runnable.is_empty() && self.inbox.is_empty() {
+            if self.responses.is_empty() && self.runnable.is_empty() && self.inbox.is_empty() {
                 break;
             }
         }
     }
 
     /// Puts a letter in the mail. To itself it arrives in the same turn.
-    pub(crate) fn send(&mut self, to: ShardId, letter: Letter) {
+    pub(crate) fn send(&mut self, to: ShardId, message: Message) {
         if to == self.id {
-            self.inbox.push_back(letter);
+            self.inbox.push_back(message);
         } else {
-            self.outbox.put(to, letter);
+            self.outbox.put(to, message);
         }
     }
 
     /// Puts a letter to every shard in the mail, this one included.
-    pub(crate) fn send_all(&mut self, mut letter: impl FnMut() -> Letter) {
+    pub(crate) fn send_all(&mut self, mut message: impl FnMut() -> Message) {
         for shard in 0..self.setup.shards {
-            self.send(ShardId(shard), letter());
+            self.send(ShardId(shard), message());
         }
     }
 }

@@ -12,14 +12,14 @@ use millrace_sasl::jwt::Keys;
 #[derive(Debug)]
 pub struct TokenKeys {
     current: RwLock<Arc<Keys>>,
-    asked: SyncSender<()>,
+    requested: SyncSender<()>,
 }
 
 impl TokenKeys {
     /// These keys, and where it is heard that newer ones are wanted. It ends with the keys.
     pub fn new(keys: Keys) -> (Self, Receiver<()>) {
-        let (asked, asks) = sync_channel(1);
-        (Self { current: RwLock::new(Arc::new(keys)), asked }, asks)
+        let (requested, requests) = sync_channel(1);
+        (Self { current: RwLock::new(Arc::new(keys)), requested }, requests)
     }
 
     /// As they were last fetched.
@@ -33,9 +33,9 @@ impl TokenKeys {
     }
 
     /// There is a token that none of them fits: the provider may have new ones. Never waits.
-    pub fn ask(&self) {
+    pub fn request(&self) {
         // Full means that somebody has asked already.
-        let _ = self.asked.try_send(());
+        let _ = self.requested.try_send(());
     }
 }
 
@@ -48,12 +48,12 @@ mod tests {
 
     #[test]
     fn asks_are_heard_once_until_somebody_looks() {
-        let (keys, asks) = TokenKeys::new(Keys::default());
+        let (keys, requests) = TokenKeys::new(Keys::default());
         for _ in 0..3 {
-            keys.ask();
+            keys.request();
         }
-        assert_eq!((asks.try_recv(), asks.try_recv().is_err()), (Ok(()), true));
+        assert_eq!((requests.try_recv(), requests.try_recv().is_err()), (Ok(()), true));
         drop(keys);
-        assert!(asks.recv().is_err(), "it ends with the keys");
+        assert!(requests.recv().is_err(), "it ends with the keys");
     }
 }

@@ -79,8 +79,8 @@ fn start(dir: &Path, url: &str, more: &[&str]) -> Broker {
 
 fn log_in(broker: &Broker, token: &str) -> (Connection, SaslAuthenticateResponse) {
     let mut connection = Connection::open(broker.address).expect("taken");
-    let answer = connection.log_in("OAUTHBEARER", "", token).expect("an answer");
-    (connection, answer)
+    let response = connection.log_in("OAUTHBEARER", "", token).expect("an answer");
+    (connection, response)
 }
 
 #[test]
@@ -91,17 +91,20 @@ fn a_token_lets_in_who_it_is_about_for_as_long_as_it_is_good() {
     std::fs::write(&file, provider.keys()).expect("written");
     let broker = start(&dir.path().join("data"), &format!("file://{}", file.display()), &[]);
 
-    let (mut alice, answer) = log_in(&broker, &provider.token("alice", 2));
-    assert_eq!(answer.error_code, 0, "{:?}", answer.error_message);
-    let lifetime = answer.session_lifetime_ms;
+    let (mut alice, response) = log_in(&broker, &provider.token("alice", 2));
+    assert_eq!(response.error_code, 0, "{:?}", response.error_message);
+    let lifetime = response.session_lifetime_ms;
     assert!((1..=2000).contains(&lifetime), "{lifetime} ms of a token with 2 s");
     alice.metadata().expect("served");
 
     let refused = "{\"status\":\"invalid_token\"}";
     let stranger = Provider::new("a").token("alice", 60);
     for token in [&stranger, &provider.token("alice", -31), "a.b.c"] {
-        let (mut connection, answer) = log_in(&broker, token);
-        assert_eq!((answer.error_code, answer.error_message.as_deref()), (REFUSED, Some(refused)));
+        let (mut connection, response) = log_in(&broker, token);
+        assert_eq!(
+            (response.error_code, response.error_message.as_deref()),
+            (REFUSED, Some(refused))
+        );
         assert!(connection.metadata().is_err(), "closed");
     }
     let said = broker.said().join("\n");
@@ -143,18 +146,18 @@ fn no_request_says_where_keys_come_from() {
     let file = dir.path().join("keys.json");
     std::fs::write(&file, provider.keys()).expect("written");
     let broker = start(&dir.path().join("data"), &format!("file://{}", file.display()), &[]);
-    let (mut alice, answer) = log_in(&broker, &provider.token("alice", 60));
-    assert_eq!(answer.error_code, 0, "{:?}", answer.error_message);
+    let (mut alice, response) = log_in(&broker, &provider.token("alice", 60));
+    assert_eq!(response.error_code, 0, "{:?}", response.error_message);
     let other = dir.path().join("other.json");
     std::fs::write(&other, Provider::new("a").keys()).expect("written");
     let url = format!("file://{}", other.display());
     let own = KEYS.rsplit_once(".sasl.").expect("a prefix").0;
     for name in ["sasl.oauthbearer.jwks.endpoint.url", "sasl.oauthbearer.token.endpoint.url"] {
         for name in [name, &format!("{own}.{name}")] {
-            let answer = alice.alter_configs((BROKER, "1"), &[(name, Some(&url))]);
-            let message = answer.error_message.unwrap_or_default();
+            let response = alice.alter_configs((BROKER, "1"), &[(name, Some(&url))]);
+            let message = response.error_message.unwrap_or_default();
             assert!(
-                answer.error_code == 42 && message.contains("dynamically"),
+                response.error_code == 42 && message.contains("dynamically"),
                 "{name}: {message}"
             );
         }

@@ -47,7 +47,7 @@ fn cell<N: FromStr>(figures: &Figures, row: usize, column: &str) -> N {
 }
 
 /// Every row has all columns, and what is written is what is read again.
-fn assert_told(report: &Report, dir: &Path) {
+fn assert_reported(report: &Report, dir: &Path) {
     for figures in &report.tables {
         assert!(!figures.rows.is_empty(), "{}", figures.title);
         assert!(figures.rows.iter().all(|row| row.len() == figures.columns.len()), "{figures:?}");
@@ -78,7 +78,7 @@ fn loading_groups_reads_every_commit_fewer_from_a_snapshot_and_each_key_when_com
     assert!(read(1) < read(0) / 2, "{} records beside a snapshot", read(1));
     assert!(read(2) >= 700 && read(2) < read(0), "{} records of 700 keys", read(2));
     assert!(bytes(2) < bytes(0), "{} of {} MB are left", bytes(2), bytes(0));
-    assert_told(&Report { tables: vec![figures], ..Report::default() }, dir.path());
+    assert_reported(&Report { tables: vec![figures], ..Report::default() }, dir.path());
 }
 
 fn options() -> CompactionOptions {
@@ -122,7 +122,7 @@ fn a_producer_beside_a_compaction_has_as_many_pairs_as_were_asked_for() {
     assert_eq!(cell::<usize>(&figures, 0, "pairs"), options.pairs);
     let report =
         Report { compactions: results, latencies, tables: vec![figures], ..Report::default() };
-    assert_told(&report, dir.path());
+    assert_reported(&report, dir.path());
 }
 
 #[test]
@@ -131,10 +131,15 @@ fn with_an_address_for_each_shard_hardly_a_request_crosses() {
     let rounds = Rounds { warmup: 1, measured: 2 };
     let options = ShardsOptions { counts: vec![1, 2], rounds, scale: 0.02 };
     let figures = shards(Suite::Small, &broker(&[]), &options, &place(dir.path())).unwrap();
-    let mail = |row| cell::<f64>(&figures, row, "mail/req");
+    let message_batch = |row| cell::<f64>(&figures, row, "mail/req");
     assert_eq!(figures.rows.len(), 3, "one shard, two, two with addresses");
-    assert!(mail(0) == 0.0 && mail(1) > 0.01 && mail(2) < mail(1) / 2.0, "{figures:?}");
-    assert_told(&Report { tables: vec![figures], ..Report::default() }, dir.path());
+    assert!(
+        message_batch(0) == 0.0
+            && message_batch(1) > 0.01
+            && message_batch(2) < message_batch(1) / 2.0,
+        "{figures:?}"
+    );
+    assert_reported(&Report { tables: vec![figures], ..Report::default() }, dir.path());
     let broker = broker(&["group.initial.rebalance.delay.ms=0"]);
     for suite in [Suite::Heartbeats, Suite::Metadata, Suite::LongPolls] {
         let figures = shards(suite, &broker, &options, &place(dir.path())).unwrap();
@@ -159,7 +164,7 @@ fn transactions_are_committed_and_the_same_records_written_without() {
         let figure = |column| cell::<f64>(&figures, row, column);
         assert!(figure("a second") > 0.0 && figure("p50 ms") <= figure("p99 ms"), "{figures:?}");
     }
-    assert_told(&Report { tables: vec![figures], ..Report::default() }, dir.path());
+    assert_reported(&Report { tables: vec![figures], ..Report::default() }, dir.path());
 }
 
 #[test]
@@ -172,7 +177,7 @@ fn a_quiet_compaction_leaves_little_of_what_was_dirty() {
     let left_mb: f64 = cell(&figures, 0, "MB left");
     assert!((20.0..60.0).contains(&dirty_mb), "{dirty_mb} MB were dirty");
     assert!(left_mb > 0.0 && left_mb < dirty_mb / 2.0, "{left_mb} of {dirty_mb} MB are left");
-    assert_told(&Report { tables: vec![figures], ..Report::default() }, dir.path());
+    assert_reported(&Report { tables: vec![figures], ..Report::default() }, dir.path());
 }
 
 fn load(server: &Server, plan: &Plan, on_second: impl FnMut(Progress<'_>)) -> Found {
@@ -286,7 +291,7 @@ fn clients_that_come_back_are_measured_beside_one_that_is_there() {
     let options = ReturningOptions { clients: 7, rounds: 1 };
     let figures = returning(&[broker(&[])], options, &place(dir.path())).unwrap();
     assert!(cell::<f64>(&figures, 0, "CPU-ms each") > 0.0);
-    assert_told(&Report { tables: vec![figures], ..Report::default() }, dir.path());
+    assert_reported(&Report { tables: vec![figures], ..Report::default() }, dir.path());
 }
 
 #[test]
@@ -330,7 +335,7 @@ fn synced_acknowledgements_are_measured_with_their_syncs() {
     let (figures, latencies) = synced(&specs, options, &place(dir.path())).expect("measured");
     assert!(cell::<u64>(&figures, 0, "syncs/s") > 0);
     assert_eq!((figures.rows.len(), latencies.len()), (8, 1));
-    assert_told(&Report { tables: vec![figures], latencies, ..Report::default() }, dir.path());
+    assert_reported(&Report { tables: vec![figures], latencies, ..Report::default() }, dir.path());
 }
 
 #[test]
@@ -342,5 +347,8 @@ fn three_nodes_are_measured_at_work_and_when_one_is_killed() {
     assert!(cell::<f64>(&costs, 0, "CPU-s/GB") > 0.0);
     let times = failover(&specs[0], &[3], &place).expect("measured");
     assert_eq!(times.rows.len(), 2);
-    assert_told(&Report { tables: vec![costs, times], latencies, ..Report::default() }, dir.path());
+    assert_reported(
+        &Report { tables: vec![costs, times], latencies, ..Report::default() },
+        dir.path(),
+    );
 }

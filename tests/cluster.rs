@@ -38,7 +38,7 @@ const TOPIC: &str = "load";
 
 /// Nodes of a cluster, of which some may be down.
 struct Nodes {
-    folders: Vec<tempfile::TempDir>,
+    directories: Vec<tempfile::TempDir>,
     addresses: Vec<SocketAddr>,
     up: Vec<Option<Broker>>,
 }
@@ -46,7 +46,7 @@ struct Nodes {
 impl Nodes {
     /// The first is started as ever; the others are told where it is, and nothing else.
     fn start(count: usize) -> Self {
-        let mut nodes = Self { folders: Vec::new(), addresses: Vec::new(), up: Vec::new() };
+        let mut nodes = Self { directories: Vec::new(), addresses: Vec::new(), up: Vec::new() };
         for _ in 0..count {
             nodes.add();
         }
@@ -55,12 +55,12 @@ impl Nodes {
     }
 
     fn add(&mut self) {
-        let folder = tempfile::tempdir().expect("a folder");
+        let directory = tempfile::tempdir().expect("a folder");
         let first = self.addresses.first().map(ToString::to_string);
         let join: Vec<&str> = first.iter().flat_map(|first| ["--join", first.as_str()]).collect();
-        let broker = Broker::start(folder.path(), &join);
+        let broker = Broker::start(directory.path(), &join);
         self.addresses.push(broker.address);
-        self.folders.push(folder);
+        self.directories.push(directory);
         self.up.push(Some(broker));
     }
 
@@ -68,7 +68,7 @@ impl Nodes {
     fn start_again(&mut self, index: usize) {
         let broker = Broker::start_at(
             self.addresses[index],
-            self.folders[index].path(),
+            self.directories[index].path(),
             &["--admin", "127.0.0.1:0"],
         );
         self.up[index] = Some(broker);
@@ -82,9 +82,9 @@ impl Nodes {
         };
         let request = DescribeQuorumRequest { topics: vec![topic] };
         let up = self.addresses.iter().zip(&self.up).filter(|(_, broker)| broker.is_some());
-        let ask = |address| Connection::open(address).ok()?.ask(&request, 2).ok();
-        let answers = up.filter_map(|(address, _)| ask(*address));
-        let partitions = answers.filter_map(|mut it| it.topics.pop()?.partitions.pop());
+        let query = |address| Connection::open(address).ok()?.request(&request, 2).ok();
+        let responses = up.filter_map(|(address, _)| query(*address));
+        let partitions = responses.filter_map(|mut it| it.topics.pop()?.partitions.pop());
         let mut known = partitions.filter(|it| it.error_code == 0 && it.leader_id > 0);
         let partition = known.next()?;
         // They joined one after the other, and got their ids so.
@@ -116,8 +116,9 @@ impl Nodes {
 
 /// Who leads a partition and how many replicas are in sync, as the first node says that answers.
 fn standing(nodes: &[SocketAddr], topic: &str, index: i32) -> Option<(SocketAddr, usize)> {
-    let asked = nodes.iter().find_map(|address| Connection::open(*address).ok()?.metadata().ok());
-    let metadata = asked?;
+    let requested =
+        nodes.iter().find_map(|address| Connection::open(*address).ok()?.metadata().ok());
+    let metadata = requested?;
     let topic = metadata.topics.iter().find(|it| it.name.as_deref() == Some(topic))?;
     let partition = topic.partitions.iter().find(|it| it.partition_index == index)?;
     let leader = metadata.brokers.iter().find(|it| it.node_id == partition.leader_id)?;
@@ -140,7 +141,7 @@ fn create_topic(address: SocketAddr) {
     let request =
         CreateTopicsRequest { topics: vec![topic], timeout_ms: 30_000, validate_only: false };
     let mut connection = Connection::open(address).expect("it is up");
-    let created = connection.ask(&request, 5).expect("an answer");
+    let created = connection.request(&request, 5).expect("an answer");
     assert_eq!(created.topics[0].error_code, 0, "{:?}", created.topics[0].error_message);
 }
 
@@ -194,7 +195,7 @@ impl Producer {
             base_sequence: i32::try_from(first).expect("few records"),
         };
         let records = batch(stamp, (first..first + RECORDS_PER_BATCH).map(i64::to_be_bytes));
-        let Ok(answer) = connection.produce(TOPIC, self.partition, records) else { return false };
+        let Ok(response) = connection.produce(TOPIC, self.partition, records) else { return false };
         let passing = [
             ErrorCode::NotLeaderOrFollower,
             ErrorCode::UnknownTopicOrPartition,
@@ -202,11 +203,11 @@ impl Producer {
             ErrorCode::NotEnoughReplicas,
             ErrorCode::NotEnoughReplicasAfterAppend,
         ];
-        if passing.iter().any(|error| error.code() == answer.error_code) {
+        if passing.iter().any(|error| error.code() == response.error_code) {
             return false;
         }
-        assert_eq!(answer.error_code, 0, "{:?}", answer.error_message);
-        assert_eq!(answer.base_offset, first, "numbers and offsets agree");
+        assert_eq!(response.error_code, 0, "{:?}", response.error_message);
+        assert_eq!(response.base_offset, first, "numbers and offsets agree");
         self.acknowledged.store(first + RECORDS_PER_BATCH, Ordering::Relaxed);
         true
     }
@@ -232,13 +233,13 @@ fn read_on(nodes: &[SocketAddr], topic: &str, partition: i32, mut offset: i64) -
     let Some((leader, _)) = standing(nodes, topic, partition) else { return offset };
     let mut connection = Connection::open(leader).expect("the leader is up");
     loop {
-        let answer = connection.fetch(topic, partition, offset).expect("an answer");
-        if answer.error_code == ErrorCode::NotLeaderOrFollower.code() {
+        let response = connection.fetch(topic, partition, offset).expect("an answer");
+        if response.error_code == ErrorCode::NotLeaderOrFollower.code() {
             return offset;
         }
-        assert_eq!(answer.error_code, 0, "partition {partition} at offset {offset}");
+        assert_eq!(response.error_code, 0, "partition {partition} at offset {offset}");
         let start = offset;
-        for view in BatchIter::new(&answer.records.clone().unwrap_or_default()) {
+        for view in BatchIter::new(&response.records.clone().unwrap_or_default()) {
             assert!(view.is_crc_right(), "partition {partition}: wrong CRC at {offset}");
             for record in RecordIter::new(view.records(), view.header.record_count) {
                 let value = record.expect("a record").value.expect("a value");
@@ -346,16 +347,17 @@ fn nodes_that_were_killed_together_find_each_other_again() {
 #[test]
 fn replicas_that_a_node_gets_while_it_joins_are_served() {
     let nodes = Nodes::start(NODES - 1);
-    let (first, folder) = (nodes.addresses[0].to_string(), tempfile::tempdir().expect("a folder"));
+    let (first, directory) =
+        (nodes.addresses[0].to_string(), tempfile::tempdir().expect("a folder"));
     // It takes its id, and gets no further: the port is in use.
     let mut joining = Command::new(env!("CARGO_BIN_EXE_millrace"));
     let occupant = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
     let taken = occupant.local_addr().expect("an address").to_string();
-    joining.args(["--join", &first, "--listen", &taken, "--data-dir"]).arg(folder.path());
+    joining.args(["--join", &first, "--listen", &taken, "--data-dir"]).arg(directory.path());
     let said = joining.output().expect("it runs").stderr;
     assert!(String::from_utf8_lossy(&said).contains("joining as broker 3"));
     create_topic(nodes.addresses[0]);
-    let _third = Broker::start(folder.path(), &["--join", &first, "--set", "node.id=3"]);
+    let _third = Broker::start(directory.path(), &["--join", &first, "--set", "node.id=3"]);
     wait_until("all are in sync", || {
         standing(&nodes.addresses, TOPIC, 0).is_some_and(|(_, in_sync)| in_sync == NODES)
     });

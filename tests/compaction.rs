@@ -165,9 +165,9 @@ impl Producer {
             }
             let Some(first) = self.unanswered.front().copied() else { return Ok(()) };
             let response = connection.receive::<ProduceRequest>(PRODUCE_VERSION)?;
-            let answer = &response.responses[0].partition_responses[0];
-            assert_eq!(answer.error_code, 0, "{:?}", answer.error_message);
-            assert_eq!(answer.base_offset, first, "numbers and offsets agree");
+            let reply = &response.responses[0].partition_responses[0];
+            assert_eq!(reply.error_code, 0, "{:?}", reply.error_message);
+            assert_eq!(reply.base_offset, first, "numbers and offsets agree");
             self.unanswered.pop_front();
             self.acknowledged = first + RECORDS_PER_BATCH;
         }
@@ -208,14 +208,14 @@ fn read(address: SocketAddr, topic: &str) -> (BTreeSet<i64>, i64) {
     let mut there = BTreeSet::new();
     let mut offset = 0;
     loop {
-        let answer = connection.fetch(topic, 0, offset).expect("an answer");
-        assert_eq!(answer.error_code, 0, "{topic} at offset {offset}");
-        assert_eq!(answer.log_start_offset, 0, "{topic}: nothing is deleted but by its key");
-        if offset >= answer.high_watermark {
+        let response = connection.fetch(topic, 0, offset).expect("an answer");
+        assert_eq!(response.error_code, 0, "{topic} at offset {offset}");
+        assert_eq!(response.log_start_offset, 0, "{topic}: nothing is deleted but by its key");
+        if offset >= response.high_watermark {
             return (there, offset);
         }
         let before = offset;
-        for view in BatchIter::new(&answer.records.unwrap_or_default()) {
+        for view in BatchIter::new(&response.records.unwrap_or_default()) {
             assert!(view.is_crc_right(), "{topic}: wrong CRC at {offset}");
             for record in RecordIter::new(view.records(), view.header.record_count) {
                 let record = record.expect("a record");
@@ -238,8 +238,8 @@ fn read(address: SocketAddr, topic: &str) -> (BTreeSet<i64>, i64) {
 /// Files of compactions that are not at their end, in the folders of both topics.
 fn unfinished(dir: &Path) -> usize {
     let names = |topic| {
-        let folder = std::fs::read_dir(dir.join(format!("{topic}-0"))).into_iter().flatten();
-        folder.filter_map(|entry| entry.ok()?.file_name().into_string().ok())
+        let directory = std::fs::read_dir(dir.join(format!("{topic}-0"))).into_iter().flatten();
+        directory.filter_map(|entry| entry.ok()?.file_name().into_string().ok())
     };
     let is_one = |name: &String| name.ends_with(".cleaned") || name.ends_with(".swap");
     names(KEPT).chain(names(SHORT)).filter(is_one).count()

@@ -24,11 +24,11 @@ fn broker(dir: &std::path::Path, backend: &str, settings: &[&str]) -> Broker {
 }
 
 /// Long enough for an answer, short enough to wait for none.
-const PATIENCE: Duration = Duration::from_millis(500);
+const TIMEOUT: Duration = Duration::from_millis(500);
 
-fn connect(address: SocketAddr, patience: Duration) -> Connection {
+fn connect(address: SocketAddr, timeout: Duration) -> Connection {
     let connection = Connection::open(address).expect("the kernel takes it");
-    connection.stream.set_read_timeout(Some(patience)).expect("a socket");
+    connection.stream.set_read_timeout(Some(timeout)).expect("a socket");
     connection
 }
 
@@ -42,7 +42,7 @@ fn above_max_connections_the_next_waits_until_one_goes() {
         for connection in &mut served {
             connection.metadata().expect("served");
         }
-        let mut fourth = connect(broker.address, PATIENCE);
+        let mut fourth = connect(broker.address, TIMEOUT);
         let waits = fourth.metadata().expect_err("it waits");
         assert!(matches!(waits.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut), "{waits}");
         fourth.stream.set_read_timeout(Some(long)).expect("a socket");
@@ -98,7 +98,7 @@ fn a_listener_may_have_a_limit_of_its_own() {
     let long = Duration::from_mins(1);
     let mut first = connect(broker.address, long);
     first.metadata().expect("served");
-    let waits = connect(broker.address, PATIENCE).metadata().expect_err("it waits");
+    let waits = connect(broker.address, TIMEOUT).metadata().expect_err("it waits");
     assert!(matches!(waits.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut), "{waits}");
     let name = "listener.name.plaintext.max.connections";
     first.set_configs((BROKER, "1"), &[(name, Some("5"))]);
@@ -123,9 +123,9 @@ fn nobody_can_lock_everybody_out() {
         &[("max.connections.per.ip.overrides", Some("no.such.host.invalid:5"))],
     ] {
         for resource in ["", "1"] {
-            let answer = connection.alter_configs((BROKER, resource), changes);
-            assert_ne!(answer.error_code, 0, "{changes:?}");
-            assert!(answer.error_message.is_some(), "{changes:?}");
+            let response = connection.alter_configs((BROKER, resource), changes);
+            assert_ne!(response.error_code, 0, "{changes:?}");
+            assert!(response.error_message.is_some(), "{changes:?}");
         }
     }
     let lets_in = [

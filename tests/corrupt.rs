@@ -40,19 +40,19 @@ fn fill(dir: &Path, backend: &str, topic: &str) -> PathBuf {
 }
 
 /// The second segment: base offset and file.
-fn old_segment(folder: &Path) -> (i64, PathBuf) {
-    let mut bases: Vec<i64> = std::fs::read_dir(folder)
+fn old_segment(directory: &Path) -> (i64, PathBuf) {
+    let mut bases: Vec<i64> = std::fs::read_dir(directory)
         .expect("the partition's folder")
         .filter_map(|entry| entry.ok()?.file_name().into_string().ok())
         .filter_map(|name| name.strip_suffix(".log")?.parse().ok())
         .collect();
     bases.sort_unstable();
     assert!(bases.len() > 3, "{bases:?}");
-    (bases[1], folder.join(format!("{:020}.log", bases[1])))
+    (bases[1], directory.join(format!("{:020}.log", bases[1])))
 }
 
 /// Inverts the byte at `position`.
-fn spoil(file: &Path, position: u64) {
+fn corrupt(file: &Path, position: u64) {
     let file = OpenOptions::new().read(true).write(true).open(file).expect("the segment");
     let mut byte = [0];
     file.read_exact_at(&mut byte, position).expect("within the file");
@@ -62,13 +62,13 @@ fn spoil(file: &Path, position: u64) {
 /// Fetches from each offset by itself: error code, and whether the first batch's CRC is right.
 fn look(connection: &mut Connection, topic: &str) -> Vec<(i16, Option<bool>)> {
     let look_at = |offset| {
-        let answer = connection.fetch(topic, 0, offset).expect("an answer");
-        let records = answer.records.unwrap_or_default();
+        let response = connection.fetch(topic, 0, offset).expect("an answer");
+        let records = response.records.unwrap_or_default();
         let first = BatchIter::new(&records).next().map(|view| {
             assert_eq!(view.header.base_offset.0, offset);
             view.is_crc_right()
         });
-        (answer.error_code, first)
+        (response.error_code, first)
     };
     (0..BATCHES).map(look_at).collect()
 }
@@ -82,7 +82,7 @@ fn a_spoiled_value_is_served_with_a_crc_that_tells() {
     for backend in backends() {
         let dir = tempfile::tempdir().expect("a folder");
         let (base, file) = old_segment(&fill(dir.path(), backend, "t"));
-        spoil(&file, 5_000);
+        corrupt(&file, 5_000);
         let broker = Broker::start(dir.path(), &["--io-backend", backend]);
         let mut connection = Connection::open(broker.address).expect("the broker is up");
         for (found, offset) in look(&mut connection, "t").into_iter().zip(0..) {
@@ -100,7 +100,7 @@ fn a_spoiled_header_is_reported_and_not_served() {
         let (base, file) = old_segment(&fill(dir.path(), backend, "t"));
         // The third batch's magic.
         let batch_bytes = batch(ProducerStamp::default(), [vec![7; VALUE_BYTES]]).len() as u64;
-        spoil(&file, 2 * batch_bytes + 16);
+        corrupt(&file, 2 * batch_bytes + 16);
         let broker = Broker::start(dir.path(), &["--io-backend", backend]);
         let mut connection = Connection::open(broker.address).expect("the broker is up");
         let segment_end = base + 10;
@@ -134,20 +134,20 @@ fn a_log_that_cannot_be_opened_keeps_no_other_from_being_served_and_is_left_as_i
         let file = last_segment(&bad);
         // The last batch's magic.
         let batch_bytes = batch(ProducerStamp::default(), [vec![7; VALUE_BYTES]]).len() as u64;
-        spoil(&file, file.metadata().expect("the segment").len() - batch_bytes + 16);
-        let spoiled = std::fs::read(&file).expect("the segment");
+        corrupt(&file, file.metadata().expect("the segment").len() - batch_bytes + 16);
+        let corrupted = std::fs::read(&file).expect("the segment");
         // As after a crash: everything is below the recovery point, and is read.
         std::fs::remove_file(dir.path().join(".kafka_cleanshutdown")).expect("a clean stop");
         for round in 0..3 {
             let broker = Broker::start(dir.path(), &["--io-backend", backend]);
             let mut connection = Connection::open(broker.address).expect("the broker is up");
             assert!(look(&mut connection, "good").iter().all(|found| *found == GOOD));
-            let answer = connection.fetch("bad", 0, BATCHES - 1).expect("an answer");
-            assert_eq!(answer.error_code, REFUSED.0, "{backend}, round {round}");
+            let response = connection.fetch("bad", 0, BATCHES - 1).expect("an answer");
+            assert_eq!(response.error_code, REFUSED.0, "{backend}, round {round}");
             let said = broker.said().join("\n");
             assert!(said.contains("bad-0: the log failed"), "{said}");
             assert!(broker.stop(), "{backend}, round {round}");
-            assert_eq!(std::fs::read(&file).expect("the segment"), spoiled, "round {round}");
+            assert_eq!(std::fs::read(&file).expect("the segment"), corrupted, "round {round}");
         }
     }
 }
@@ -158,12 +158,13 @@ fn old_segments_that_somebody_removed_move_the_log_start_and_nothing_else() {
     for backend in backends() {
         for is_clean in [true, false] {
             let dir = tempfile::tempdir().expect("a folder");
-            let folder = fill(dir.path(), backend, "t");
+            let directory = fill(dir.path(), backend, "t");
             if !is_clean {
                 Broker::start(dir.path(), &["--io-backend", backend]).kill();
             }
-            let (first, _) = old_segment(&folder);
-            std::fs::remove_file(folder.join(format!("{:020}.log", 0))).expect("the first segment");
+            let (first, _) = old_segment(&directory);
+            std::fs::remove_file(directory.join(format!("{:020}.log", 0)))
+                .expect("the first segment");
             let broker = Broker::start(dir.path(), &["--io-backend", backend]);
             let mut connection = Connection::open(broker.address).expect("the broker is up");
             for (found, offset) in look(&mut connection, "t").into_iter().zip(0..) {
@@ -182,13 +183,13 @@ fn old_segments_that_somebody_removed_move_the_log_start_and_nothing_else() {
 }
 
 /// The active segment.
-fn last_segment(folder: &Path) -> PathBuf {
-    let bases = std::fs::read_dir(folder)
+fn last_segment(directory: &Path) -> PathBuf {
+    let bases = std::fs::read_dir(directory)
         .expect("the partition's folder")
         .filter_map(|entry| entry.ok()?.file_name().into_string().ok())
         .filter_map(|name| name.strip_suffix(".log")?.parse::<i64>().ok());
     let base = bases.max().expect("segments");
-    folder.join(format!("{base:020}.log"))
+    directory.join(format!("{base:020}.log"))
 }
 
 const EAGER_SCRUB: [&str; 4] =
@@ -202,7 +203,7 @@ fn wait_for_line(broker: &Broker, text: &str) {
 fn the_scrub_reports_a_corrupt_segment_that_no_client_reads() {
     let dir = tempfile::tempdir().expect("a directory");
     let (base, file) = old_segment(&fill(dir.path(), "auto", "t"));
-    spoil(&file, 5_000);
+    corrupt(&file, 5_000);
     let off = ["--set", "millrace.scrub.bytes.per.second=0"];
     let broker = Broker::start(dir.path(), &[&EAGER_SCRUB[..], &off].concat());
     let mut connection = Connection::open(broker.address).expect("the broker is up");
@@ -211,7 +212,7 @@ fn the_scrub_reports_a_corrupt_segment_that_no_client_reads() {
     connection.set_configs((4, ""), &[("millrace.scrub.bytes.per.second", Some("100000000"))]);
     wait_for_line(&broker, &format!("t-0: segment {base:020}.log is corrupt at offset {base},"));
     assert_eq!(broker.metric("millrace_segments_corrupt"), 1);
-    spoil(&file, 5_000);
+    corrupt(&file, 5_000);
     wait_for_line(&broker, "is intact again");
     assert_eq!(broker.metric("millrace_segments_corrupt"), 0);
     assert!(broker.stop());
@@ -244,7 +245,7 @@ fn corrupt_segments_of_a_leader_and_a_follower_are_repaired_from_each_other() {
     };
     let request =
         CreateTopicsRequest { topics: vec![topic], timeout_ms: 30_000, validate_only: false };
-    assert_eq!(connection.ask(&request, 5).expect("served").topics[0].error_code, 0);
+    assert_eq!(connection.request(&request, 5).expect("served").topics[0].error_code, 0);
     for _ in 0..BATCHES {
         let records = batch(ProducerStamp::default(), [vec![7; VALUE_BYTES]]);
         wait_until("it is stored", || {
@@ -254,10 +255,10 @@ fn corrupt_segments_of_a_leader_and_a_follower_are_repaired_from_each_other() {
     let files = dirs.each_ref().map(|dir| old_segment(&dir.path().join("t-0")).1);
     let intact = std::fs::read(&files[0]).expect("the segment");
     // The leader's third batch loses its magic, and reading it puts the rest of the segment in quarantine.
-    spoil(&files[0], intact.len() as u64 / 10 * 2 + 16);
+    corrupt(&files[0], intact.len() as u64 / 10 * 2 + 16);
     look(&mut connection, "t");
     wait_for_line(&leader, "is intact again");
-    spoil(&files[1], 5_000);
+    corrupt(&files[1], 5_000);
     wait_for_line(&follower, "bytes from broker 1");
     assert!(files.iter().all(|file| std::fs::read(file).expect("the segment") == intact));
     assert!(look(&mut connection, "t").iter().all(|found| *found == GOOD));

@@ -64,9 +64,9 @@ fn a_process_with_few_descriptors_loses_nothing_and_goes_on() {
         for partition in 0..PARTITIONS {
             let mut end = 0;
             wait_until("the partition is read", || {
-                let answer = connection.fetch("t", partition, 0).expect("an answer");
-                end = answer.high_watermark;
-                answer.error_code == 0
+                let response = connection.fetch("t", partition, 0).expect("an answer");
+                end = response.high_watermark;
+                response.error_code == 0
             });
             assert!(end > ROUNDS, "{backend}: partition {partition} ends at {end}");
         }

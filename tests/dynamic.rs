@@ -36,8 +36,8 @@ fn set_quota(connection: &mut Connection, kind: &str, name: Option<&str>, key: &
         entries: vec![EntryData { entity, ops }],
         ..AlterClientQuotasRequest::default()
     };
-    let answer = connection.ask(&request, 1).expect("an answer");
-    assert_eq!(answer.entries[0].error_code, 0, "{:?}", answer.entries[0].error_message);
+    let response = connection.request(&request, 1).expect("an answer");
+    assert_eq!(response.entries[0].error_code, 0, "{:?}", response.entries[0].error_message);
 }
 
 fn records(bytes: usize) -> bytes::Bytes {
@@ -47,9 +47,10 @@ fn records(bytes: usize) -> bytes::Bytes {
 /// Produces and gives the time to wait, ms.
 fn produce(connection: &mut Connection, topic: &str, bytes: usize) -> i32 {
     let request = support::produce_request(topic, 0, records(bytes));
-    let answer = connection.ask::<ProduceRequest>(&request, PRODUCE_VERSION).expect("an answer");
-    assert_eq!(answer.responses[0].partition_responses[0].error_code, 0);
-    answer.throttle_time_ms
+    let response =
+        connection.request::<ProduceRequest>(&request, PRODUCE_VERSION).expect("an answer");
+    assert_eq!(response.responses[0].partition_responses[0].error_code, 0);
+    response.throttle_time_ms
 }
 
 fn one_partition(name: &str) -> CreatableTopic {
@@ -75,12 +76,12 @@ fn a_producer_over_its_quota_is_answered_at_once_and_heard_later() {
     set_quota(&mut connection, "client-id", Some("test"), "producer_byte_rate", RATE);
     let begun = Instant::now();
     let wait = produce(&mut connection, "t", WINDOW_BYTES + 10_000);
-    let answered = begun.elapsed();
+    let responded = begun.elapsed();
     assert!((1_000..1_100).contains(&wait), "{wait} ms");
     connection.metadata().unwrap();
     let heard = begun.elapsed();
     assert!(heard >= wait_of(wait), "heard after {heard:?}, before {wait} ms were over");
-    assert!(answered + wait_of(wait) / 2 < heard, "the answer came after {answered:?}");
+    assert!(responded + wait_of(wait) / 2 < heard, "the answer came after {responded:?}");
     // The client is quiet for the window; the quota of somebody else would not concern it.
     set_quota(&mut connection, "client-id", Some("test"), "producer_byte_rate", 1e9);
     set_quota(&mut connection, "client-id", Some("other"), "producer_byte_rate", 1.0);
@@ -100,9 +101,10 @@ fn a_consumer_over_its_quota_gets_no_records_until_it_has_waited() {
     let mut offset = 0;
     let mut fetch = |offset: i64| {
         let request = support::fetch_request("t", &[0], offset, 0);
-        let answer = connection.ask::<FetchRequest>(&request, FETCH_VERSION).unwrap();
-        let bytes = answer.responses.first().and_then(|topic| topic.partitions[0].records.clone());
-        (answer.throttle_time_ms, bytes.unwrap_or_default().len())
+        let response = connection.request::<FetchRequest>(&request, FETCH_VERSION).unwrap();
+        let bytes =
+            response.responses.first().and_then(|topic| topic.partitions[0].records.clone());
+        (response.throttle_time_ms, bytes.unwrap_or_default().len())
     };
     let (wait, bytes) = fetch(offset);
     assert_eq!(wait, 0);
@@ -191,9 +193,9 @@ fn a_client_may_create_only_so_many_partitions() {
         };
         // Another connection, perhaps on another shard; its client is the same.
         let mut connection = Connection::open(broker.address).unwrap();
-        let answer = connection.ask(&request, version).unwrap();
-        let codes: Vec<i16> = answer.topics.iter().map(|topic| topic.error_code).collect();
-        (codes, answer.throttle_time_ms)
+        let response = connection.request(&request, version).unwrap();
+        let codes: Vec<i16> = response.topics.iter().map(|topic| topic.error_code).collect();
+        (codes, response.throttle_time_ms)
     };
     // The bucket holds eleven: what overdraws it is granted, what comes behind it is not.
     let (codes, wait) = create(&[("first", 11), ("second", 20), ("third", 1)], 6);
@@ -235,7 +237,7 @@ fn who_is_throttled_and_for_how_long_is_told_at_the_admin_port() {
         let request =
             CreateTopicsRequest { topics, timeout_ms: 30_000, ..CreateTopicsRequest::default() };
         let mut connection = Connection::open(broker.address).unwrap();
-        connection.ask(&request, 6).unwrap().throttle_time_ms
+        connection.request(&request, 6).unwrap().throttle_time_ms
     };
     assert_eq!(create(vec![CreatableTopic { num_partitions: 12, ..one_partition("more") }]), 0);
     let mutation_wait = create(["x", "y"].map(one_partition).to_vec());
@@ -283,8 +285,8 @@ fn quotas_survive_a_kill() {
     broker.kill();
     let broker = Broker::start(dir.path(), &["--shards", "1"]);
     let mut connection = Connection::open(broker.address).unwrap();
-    let answer = connection.ask(&DescribeClientQuotasRequest::default(), 1).unwrap();
-    let entries = answer.entries.unwrap();
+    let response = connection.request(&DescribeClientQuotasRequest::default(), 1).unwrap();
+    let entries = response.entries.unwrap();
     assert_eq!(entries.len(), 1);
     assert_eq!(entries[0].entity[0].entity_name, None);
     assert_eq!(

@@ -31,8 +31,8 @@ fn wanting(min_bytes: i32, partitions: &[i32], offset: i64) -> FetchRequest {
     FetchRequest { min_bytes, ..fetch_request("t", partitions, offset, WAIT_MS) }
 }
 
-fn bytes_of(answer: &FetchResponse) -> usize {
-    let partitions = answer.responses.iter().flat_map(|topic| &topic.partitions);
+fn bytes_of(response: &FetchResponse) -> usize {
+    let partitions = response.responses.iter().flat_map(|topic| &topic.partitions);
     partitions.map(|it| it.records.as_ref().map_or(0, bytes::Bytes::len)).sum()
 }
 
@@ -47,18 +47,18 @@ fn a_reader_that_is_behind_never_waits() {
         produce(&mut connection, partition, 16);
     }
     // One read ends with its segment; what counts is what lies behind it, too.
-    let mut ask = |request| connection.ask::<FetchRequest>(&request, FETCH_VERSION).unwrap();
+    let mut query = |request| connection.request::<FetchRequest>(&request, FETCH_VERSION).unwrap();
     for offset in [0, 8, 9] {
-        assert!(bytes_of(&ask(wanting(5 * BATCH, &[0], offset))) > 0, "from {offset}");
+        assert!(bytes_of(&query(wanting(5 * BATCH, &[0], offset))) > 0, "from {offset}");
     }
     // What several partitions have counts together.
-    assert!(bytes_of(&ask(wanting(60 * BATCH, &[0, 1, 2, 3], 0))) > 0);
+    assert!(bytes_of(&query(wanting(60 * BATCH, &[0, 1, 2, 3], 0))) > 0);
     // More than the partition's or the whole answer's limit can never come.
     let mut request = wanting(10 * BATCH, &[0], 0);
     request.topics[0].partitions[0].partition_max_bytes = 2 * BATCH;
-    assert!(bytes_of(&ask(request)) > 0);
+    assert!(bytes_of(&query(request)) > 0);
     let request = FetchRequest { max_bytes: 2 * BATCH, ..wanting(10 * BATCH, &[0], 0) };
-    assert!(bytes_of(&ask(request)) > 0);
+    assert!(bytes_of(&query(request)) > 0);
     assert!(broker.stop());
 }
 
@@ -72,7 +72,7 @@ fn a_reader_that_keeps_up_is_answered_once_there_is_as_much_as_it_wants() {
     let mut reader = Connection::open(broker.address).unwrap();
     reader.send(&wanting(8 * BATCH, &[0, 1], 0), FETCH_VERSION).unwrap();
     produce(&mut writer, 1, 10);
-    let answer = reader.receive::<FetchRequest>(FETCH_VERSION).unwrap();
-    assert!(bytes_of(&answer) >= 800_000, "{} bytes", bytes_of(&answer));
+    let response = reader.receive::<FetchRequest>(FETCH_VERSION).unwrap();
+    assert!(bytes_of(&response) >= 800_000, "{} bytes", bytes_of(&response));
     assert!(broker.stop());
 }

@@ -133,9 +133,9 @@ impl Filled {
         assert_eq!(start.high_watermark, self.acknowledged, "nothing beyond what was acknowledged");
         let mut offset = start.log_start_offset;
         while offset < self.acknowledged {
-            let answer = connection.fetch(self.topic, 0, offset).expect("an answer");
-            assert_eq!(answer.error_code, 0, "{} at offset {offset}", self.topic);
-            let records = answer.records.unwrap_or_default();
+            let response = connection.fetch(self.topic, 0, offset).expect("an answer");
+            assert_eq!(response.error_code, 0, "{} at offset {offset}", self.topic);
+            let records = response.records.unwrap_or_default();
             let before = offset;
             for view in BatchIter::new(&records) {
                 assert!(view.is_crc_right(), "wrong CRC at {offset}");

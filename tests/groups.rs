@@ -72,8 +72,8 @@ fn committed(connection: &mut Connection, group: &str) -> Option<i64> {
         }],
         ..OffsetFetchRequest::default()
     };
-    let answer = connection.ask(&request, 8).expect("answered");
-    let group = &answer.groups[0];
+    let response = connection.request(&request, 8).expect("answered");
+    let group = &response.groups[0];
     (group.error_code == 0).then(|| group.topics[0].partitions[0].committed_offset)
 }
 
@@ -93,12 +93,12 @@ fn beat(group: &str, member: &str, epoch: i32) -> ConsumerGroupHeartbeatRequest 
 /// A commit for many partitions at once.
 fn commit_all(group: &str, partitions: i32, offset: i64) -> OffsetCommitRequest {
     let mut request = commit(group, offset);
-    let told = (0..partitions).map(|partition_index| OffsetCommitRequestPartition {
+    let reported = (0..partitions).map(|partition_index| OffsetCommitRequestPartition {
         partition_index,
         committed_offset: offset,
         ..OffsetCommitRequestPartition::default()
     });
-    request.topics[0].partitions = told.collect();
+    request.topics[0].partitions = reported.collect();
     request
 }
 
@@ -132,8 +132,8 @@ fn a_coordinator_loads_its_snapshot_and_does_without_one_that_is_spoiled() {
     let commit = |connection: &mut Connection, group: i64, offset: i64| {
         let request = commit_all(&format!("g{group}"), PARTITIONS, offset);
         wait_until("a commit", || {
-            let answer = connection.ask(&request, COMMIT_VERSION).expect("answered");
-            let parts = &answer.topics[0].partitions;
+            let response = connection.request(&request, COMMIT_VERSION).expect("answered");
+            let parts = &response.topics[0].partitions;
             parts.iter().all(|part| part.error_code == 0)
         });
     };
@@ -164,9 +164,9 @@ fn a_coordinator_loads_its_snapshot_and_does_without_one_that_is_spoiled() {
     let mut connection = Connection::open(broker.address).expect("it listens");
     assert_eq!(loaded(&mut connection, 8), expected);
     let said = broker.said();
-    let told: Vec<_> = said.iter().filter(|line| line.contains("is not used")).collect();
-    assert_eq!(told.len(), 1, "{said:?}");
-    assert!(told[0].contains("a batch has a wrong CRC"), "{told:?}");
+    let reported: Vec<_> = said.iter().filter(|line| line.contains("is not used")).collect();
+    assert_eq!(reported.len(), 1, "{said:?}");
+    assert!(reported[0].contains("a batch has a wrong CRC"), "{reported:?}");
     assert!(broker.stop());
 }
 
@@ -185,14 +185,14 @@ fn what_is_committed_and_who_is_a_member_survive_a_kill() {
             for offset in [*offset - 1, *offset] {
                 let mut code = -1;
                 wait_until("a commit", || {
-                    let answer = connection.ask(&commit(group, offset), COMMIT_VERSION);
-                    code = answer.expect("answered").topics[0].partitions[0].error_code;
+                    let response = connection.request(&commit(group, offset), COMMIT_VERSION);
+                    code = response.expect("answered").topics[0].partitions[0].error_code;
                     code != ErrorCode::CoordinatorLoadInProgress.code()
                 });
                 assert_eq!(code, 0, "{backend}: commit of {group}");
             }
         }
-        let joined = connection.ask(&beat("c", "member", 0), BEAT_VERSION).expect("answered");
+        let joined = connection.request(&beat("c", "member", 0), BEAT_VERSION).expect("answered");
         assert_eq!((joined.error_code, joined.member_epoch), (0, 2), "{joined:?}");
         broker.kill();
 
@@ -206,12 +206,12 @@ fn what_is_committed_and_who_is_a_member_survive_a_kill() {
             });
             assert_eq!(found, Some(*offset), "{backend}: {group}");
         }
-        let mut answer = ConsumerGroupHeartbeatResponse::default();
+        let mut response = ConsumerGroupHeartbeatResponse::default();
         wait_until("the coordinator has loaded", || {
-            answer = connection.ask(&beat("c", "member", 2), BEAT_VERSION).expect("answered");
-            answer.error_code != ErrorCode::CoordinatorLoadInProgress.code()
+            response = connection.request(&beat("c", "member", 2), BEAT_VERSION).expect("answered");
+            response.error_code != ErrorCode::CoordinatorLoadInProgress.code()
         });
-        assert_eq!((answer.error_code, answer.member_epoch), (0, 2), "{backend}: {answer:?}");
+        assert_eq!((response.error_code, response.member_epoch), (0, 2), "{backend}: {response:?}");
     }
 }
 
@@ -248,21 +248,21 @@ fn classic_group(broker: &Broker, group: &str, members: u64) -> Vec<Connection> 
         });
         members.collect()
     };
-    for (connection, answer) in connections.iter_mut().zip(&joined) {
-        assert_eq!((answer.error_code, answer.generation_id), (0, 1), "{group}");
+    for (connection, response) in connections.iter_mut().zip(&joined) {
+        assert_eq!((response.error_code, response.generation_id), (0, 1), "{group}");
         let request = SyncGroupRequest {
             group_id: group.to_owned(),
             generation_id: 1,
-            member_id: answer.member_id.clone(),
-            assignments: assignments(answer.leader == answer.member_id),
+            member_id: response.member_id.clone(),
+            assignments: assignments(response.leader == response.member_id),
             ..SyncGroupRequest::default()
         };
         connection.send(&request, 3).expect("sent");
     }
-    for (connection, answer) in connections.iter_mut().zip(&joined) {
+    for (connection, response) in connections.iter_mut().zip(&joined) {
         let synced = connection.receive::<SyncGroupRequest>(3).expect("synced");
         assert_eq!(synced.error_code, 0);
-        assert_eq!(synced.assignment, answer.member_id.as_bytes(), "each gets its own");
+        assert_eq!(synced.assignment, response.member_id.as_bytes(), "each gets its own");
     }
     connections
 }
@@ -275,7 +275,7 @@ fn a_large_classic_group_and_many_groups_get_stable() {
     let broker = Broker::start(dir.path(), &[BACKLOG, &["--set", DELAY]].concat());
     let mut connection = Connection::open(broker.address).expect("it listens");
     connection.create_topic("t", 4, &[]);
-    connection.ask(&commit("warm", 1), COMMIT_VERSION).expect("answered");
+    connection.request(&commit("warm", 1), COMMIT_VERSION).expect("answered");
     let (began, cpu) = (Instant::now(), broker.cpu());
     let large = classic_group(&broker, "large", members);
     println!(
@@ -320,11 +320,11 @@ impl Member {
     }
 
     fn receive(&mut self) {
-        let answer = self.connection.receive::<ConsumerGroupHeartbeatRequest>(BEAT_VERSION);
-        let answer = answer.expect("answered");
-        assert_eq!(answer.error_code, 0, "{:?}", answer.error_message);
-        self.epoch = answer.member_epoch;
-        if let Some(assignment) = answer.assignment {
+        let response = self.connection.receive::<ConsumerGroupHeartbeatRequest>(BEAT_VERSION);
+        let response = response.expect("answered");
+        assert_eq!(response.error_code, 0, "{:?}", response.error_message);
+        self.epoch = response.member_epoch;
+        if let Some(assignment) = response.assignment {
             self.held = assignment.topic_partitions;
         }
     }
@@ -338,7 +338,7 @@ fn a_large_group_of_the_consumer_protocol_shares_everything_evenly() {
     let broker = Broker::start(dir.path(), &[BACKLOG, &["--set", INTERVAL]].concat());
     let mut connection = Connection::open(broker.address).expect("it listens");
     connection.create_topic("t", partitions, &[]);
-    connection.ask(&commit("warm", 1), COMMIT_VERSION).expect("answered");
+    connection.request(&commit("warm", 1), COMMIT_VERSION).expect("answered");
     let (began, cpu) = (Instant::now(), broker.cpu());
     let mut members: Vec<Member> = (0..count)
         .map(|number| Member {
@@ -384,7 +384,7 @@ fn the_setting_and_the_feature_each_disable_the_consumer_protocol() {
     const SAFE_DOWNGRADE: i8 = 2;
     let heartbeat = ConsumerGroupHeartbeatRequest::default();
     let is_disabled = |connection: &mut Connection| {
-        let response = connection.ask(&heartbeat, BEAT_VERSION).expect("a response");
+        let response = connection.request(&heartbeat, BEAT_VERSION).expect("a response");
         response.error_code == ErrorCode::UnsupportedVersion.code()
     };
     let dir = tempfile::tempdir().expect("a directory");
@@ -402,6 +402,6 @@ fn the_setting_and_the_feature_each_disable_the_consumer_protocol() {
         ..FeatureUpdateKey::default()
     };
     let request = UpdateFeaturesRequest { feature_updates: vec![update], ..Default::default() };
-    assert_eq!(connection.ask(&request, 1).expect("a response").error_code, 0);
+    assert_eq!(connection.request(&request, 1).expect("a response").error_code, 0);
     assert!(is_disabled(&mut connection));
 }

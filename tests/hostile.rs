@@ -149,7 +149,7 @@ fn bombs(address: SocketAddr) {
         ..MetadataRequest::default()
     };
     let mut connection = Connection::open(address).expect("the broker is up");
-    let _ = connection.ask(&names(200_000), 4);
+    let _ = connection.request(&names(200_000), 4);
 }
 
 /// Requests whose answers nobody reads.
@@ -280,7 +280,8 @@ fn metrics_of_clients_are_neither_offered_nor_unpacked() {
     let dir = tempfile::tempdir().expect("a folder");
     let mut broker = Broker::start(dir.path(), &[]);
     let mut connection = Connection::open(broker.address).expect("the broker is up");
-    let offered = connection.ask(&ApiVersionsRequest::default(), 0).expect("an answer").api_keys;
+    let offered =
+        connection.request(&ApiVersionsRequest::default(), 0).expect("an answer").api_keys;
     let push = ApiKey::PushTelemetry.code();
     assert!(!offered.is_empty() && offered.iter().all(|it| it.api_key != push));
     let before = broker.memory_bytes();
@@ -344,11 +345,11 @@ fn a_large_request_is_refused_before_it_is_decoded_unless_it_is_produce() {
     let bytes = frame(&request(3, 1, false, &body));
     // The broker may close before it has read all of it.
     let _ = stream.write_all(&bytes);
-    let mut answer = Vec::new();
-    let ended = stream.read_to_end(&mut answer);
+    let mut response = Vec::new();
+    let ended = stream.read_to_end(&mut response);
     let is_reset = |error: std::io::Error| error.kind() == std::io::ErrorKind::ConnectionReset;
     assert!(ended.map_or_else(is_reset, |_| true), "the connection is not closed");
-    assert!(answer.is_empty(), "answered with {} bytes", answer.len());
+    assert!(response.is_empty(), "answered with {} bytes", response.len());
     // Produce has its own limit, max.message.bytes, and says so.
     let mut connection = Connection::open(broker.address).expect("the broker is up");
     connection.create_topic("large", 1, &[("max.message.bytes", "33554432")]);

@@ -38,9 +38,9 @@ fn idle_long_polls_cost_little_memory_and_no_cpu() {
     first.create_topic("many", PARTITIONS, &[]);
     wait_until("all partitions are open", || {
         let all: Vec<i32> = (0..PARTITIONS).collect();
-        let answer =
-            first.ask(&fetch_request("many", &all, 0, 0), FETCH_VERSION).expect("answered");
-        answer.responses[0].partitions.iter().all(|partition| partition.error_code == 0)
+        let response =
+            first.request(&fetch_request("many", &all, 0, 0), FETCH_VERSION).expect("answered");
+        response.responses[0].partitions.iter().all(|partition| partition.error_code == 0)
     });
     let before = broker.memory_bytes();
     let began = Instant::now();
@@ -80,8 +80,8 @@ fn idle_long_polls_cost_little_memory_and_no_cpu() {
     let partitions = usize::try_from(PARTITIONS).expect("positive");
     let mut count = 0;
     for connection in connections.iter_mut().skip(7).step_by(partitions) {
-        let answer = connection.receive::<FetchRequest>(FETCH_VERSION).expect("an answer");
-        assert!(answer.responses[0].partitions[0].records.is_some());
+        let response = connection.receive::<FetchRequest>(FETCH_VERSION).expect("an answer");
+        assert!(response.responses[0].partitions[0].records.is_some());
         count += 1;
     }
     let woken = broker.cpu().saturating_sub(woken);

@@ -80,9 +80,9 @@ impl Producer {
             }
             let Some(first) = self.unanswered.front().copied() else { return Ok(()) };
             let response = connection.receive::<ProduceRequest>(9)?;
-            let answer = &response.responses[0].partition_responses[0];
-            assert_eq!(answer.error_code, 0, "{:?}", answer.error_message);
-            assert_eq!(answer.base_offset, first, "numbers and offsets agree");
+            let reply = &response.responses[0].partition_responses[0];
+            assert_eq!(reply.error_code, 0, "{:?}", reply.error_message);
+            assert_eq!(reply.base_offset, first, "numbers and offsets agree");
             self.unanswered.pop_front();
             self.acknowledged = first + RECORDS_PER_BATCH;
         }
@@ -94,9 +94,9 @@ fn read_back(address: SocketAddr, producer: &Producer, mut offset: i64) -> i64 {
     let Producer { topic, partition, .. } = *producer;
     let mut connection = Connection::open(address).expect("the broker is up");
     loop {
-        let answer = connection.fetch(topic, partition, offset).expect("an answer");
-        assert_eq!(answer.error_code, 0, "partition {partition} at offset {offset}");
-        let records = answer.records.clone().unwrap_or_default();
+        let response = connection.fetch(topic, partition, offset).expect("an answer");
+        assert_eq!(response.error_code, 0, "partition {partition} at offset {offset}");
+        let records = response.records.clone().unwrap_or_default();
         let start = offset;
         for view in BatchIter::new(&records) {
             assert!(view.is_crc_right(), "partition {partition}: wrong CRC at {offset}");

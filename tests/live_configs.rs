@@ -146,7 +146,7 @@ const SHOWN_ELSEWHERE: &[(&str, &str)] = &[
 struct Case<'a> {
     connection: Connection,
     admin: &'a str,
-    folder: PathBuf,
+    directory: PathBuf,
     topic: String,
     /// Whose configuration, its name and its value.
     change: (i8, String, &'static str, &'static str),
@@ -161,8 +161,8 @@ impl Case<'_> {
     }
 
     fn produce(&mut self, records: Bytes) -> (i16, i64) {
-        let answer = self.connection.produce(&self.topic, 0, records).expect("an answer");
-        (answer.error_code, answer.log_append_time_ms)
+        let response = self.connection.produce(&self.topic, 0, records).expect("an answer");
+        (response.error_code, response.log_append_time_ms)
     }
 
     /// Produces batches of one record each, so many ms apart.
@@ -177,7 +177,7 @@ impl Case<'_> {
 
     /// The names of the partition's files that end so.
     fn files(&self, suffix: &str) -> Vec<String> {
-        let entries = std::fs::read_dir(&self.folder).into_iter().flatten();
+        let entries = std::fs::read_dir(&self.directory).into_iter().flatten();
         let names = entries.filter_map(|entry| entry.ok()?.file_name().into_string().ok());
         names.filter(|name| name.ends_with(suffix)).collect()
     }
@@ -188,19 +188,19 @@ impl Case<'_> {
 
     /// Whether the first record is there.
     fn has_first(&mut self) -> bool {
-        let answer = self.connection.fetch(&self.topic, 0, 0).expect("an answer");
-        assert!(matches!(answer.error_code, 0 | OFFSET_OUT_OF_RANGE), "{}", answer.error_code);
-        answer.error_code == 0
+        let response = self.connection.fetch(&self.topic, 0, 0).expect("an answer");
+        assert!(matches!(response.error_code, 0 | OFFSET_OUT_OF_RANGE), "{}", response.error_code);
+        response.error_code == 0
     }
 
     /// All batches that are there: codec, bytes, and the keys and values in them.
     fn batches(&mut self) -> Vec<(Codec, usize, Vec<KeyAndValue>)> {
         let (mut all, mut offset) = (Vec::new(), 0);
         loop {
-            let answer = self.connection.fetch(&self.topic, 0, offset).expect("an answer");
-            assert_eq!(answer.error_code, 0);
+            let response = self.connection.fetch(&self.topic, 0, offset).expect("an answer");
+            assert_eq!(response.error_code, 0);
             let before = offset;
-            for view in BatchIter::new(&answer.records.unwrap_or_default()) {
+            for view in BatchIter::new(&response.records.unwrap_or_default()) {
                 offset = view.header.next_offset().0;
                 let codec = view.header.codec().expect("a codec");
                 let open = OpenBatch::open(&view, 1 << 24).expect("a batch");
@@ -474,7 +474,7 @@ fn run(level: i8) {
         let mut case = Case {
             connection,
             admin: &admin,
-            folder: dir.path().join(format!("{topic}-0")),
+            directory: dir.path().join(format!("{topic}-0")),
             topic,
             change: (kind, resource.clone(), name, value),
             batches: 0,
@@ -524,14 +524,14 @@ fn what_is_not_used_is_told_as_it_was_set_and_what_is_fixed_is_refused() {
     for key in BROKER_TABLE.iter().filter(|key| key.update == UpdateMode::ReadOnly) {
         for resource in ["", "1"] {
             let value = key.default.unwrap_or("1");
-            let answer = connection.alter_configs((BROKER, resource), &[(key.name, Some(value))]);
-            assert_ne!(answer.error_code, 0, "{} may only be set at a start", key.name);
+            let response = connection.alter_configs((BROKER, resource), &[(key.name, Some(value))]);
+            assert_ne!(response.error_code, 0, "{} may only be set at a start", key.name);
         }
     }
     for key in BROKER_TABLE.iter().filter(|key| key.update == UpdateMode::PerBroker) {
         let value = key.default.unwrap_or("1");
-        let answer = connection.alter_configs((BROKER, ""), &[(key.name, Some(value))]);
-        assert_ne!(answer.error_code, 0, "{} is one broker's own", key.name);
+        let response = connection.alter_configs((BROKER, ""), &[(key.name, Some(value))]);
+        assert_ne!(response.error_code, 0, "{} is one broker's own", key.name);
     }
     // Kafka 4.3.1 refuses each of these with the same code.
     for (name, value) in [
@@ -548,18 +548,18 @@ fn what_is_not_used_is_told_as_it_was_set_and_what_is_fixed_is_refused() {
         ("log.roll.ms", "0"),
     ] {
         for resource in ["", "1"] {
-            let answer = connection.alter_configs((BROKER, resource), &[(name, Some(value))]);
-            assert_eq!(answer.error_code, INVALID_REQUEST, "{name}={value}");
+            let response = connection.alter_configs((BROKER, resource), &[(name, Some(value))]);
+            assert_eq!(response.error_code, INVALID_REQUEST, "{name}={value}");
         }
     }
     // And takes these.
     connection.set_configs((BROKER, ""), &[("num.network.threads", Some("6"))]);
     connection.set_configs((BROKER, "1"), &[("log.cleaner.io.buffer.size", Some("1"))]);
     for name in REFUSED {
-        let answer =
+        let response =
             connection.alter_configs((BROKER, "1"), &[(name, Some("PLAINTEXT:PLAINTEXT"))]);
-        assert_eq!(answer.error_code, INVALID_REQUEST, "{name}");
-        assert!(answer.error_message.is_some_and(|why| why.contains("start")), "{name}");
+        assert_eq!(response.error_code, INVALID_REQUEST, "{name}");
+        assert!(response.error_message.is_some_and(|why| why.contains("start")), "{name}");
     }
     assert!(broker.stop());
 }

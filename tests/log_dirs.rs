@@ -67,8 +67,8 @@ impl Dirs {
 
     /// All that lies in a folder but the lock.
     fn tree(&self) -> BTreeSet<PathBuf> {
-        fn walk(folder: &Path, found: &mut BTreeSet<PathBuf>) {
-            for entry in std::fs::read_dir(folder).expect("a folder").flatten() {
+        fn walk(directory: &Path, found: &mut BTreeSet<PathBuf>) {
+            for entry in std::fs::read_dir(directory).expect("a folder").flatten() {
                 if entry.file_name() != ".lock" {
                     found.insert(entry.path());
                 }
@@ -180,8 +180,8 @@ fn what_lies_in_a_missing_log_dir_is_offline_and_comes_back_whole() {
                 .collect();
             assert_eq!(ends(&mut connection, "t"), expected);
             let topics = connection.metadata().expect("answered").topics;
-            let told = topics.iter().find(|topic| topic.name.as_deref() == Some("t"));
-            for partition in &told.expect("there").partitions {
+            let reported = topics.iter().find(|topic| topic.name.as_deref() == Some("t"));
+            for partition in &reported.expect("there").partitions {
                 let offline: &[i32] = if is_away(&partition.partition_index) { &[1] } else { &[] };
                 assert_eq!(partition.offline_replicas, offline);
                 assert_eq!(partition.leader_id, if offline.is_empty() { 1 } else { -1 });
@@ -191,9 +191,9 @@ fn what_lies_in_a_missing_log_dir_is_offline_and_comes_back_whole() {
             assert_eq!(refused.error_code, STORAGE_ERROR);
             fill(&mut connection, topic);
             assert_eq!(dirs.partitions_in("a", topic).len(), 6, "all go to the one that is there");
-            let asked = DescribeLogDirsRequest { topics: None };
-            let told = connection.ask(&asked, 3).expect("answered").results;
-            let errors: Vec<i16> = told.iter().map(|dir| dir.error_code).collect();
+            let requested = DescribeLogDirsRequest { topics: None };
+            let reported = connection.request(&requested, 3).expect("answered").results;
+            let errors: Vec<i16> = reported.iter().map(|dir| dir.error_code).collect();
             assert_eq!(errors, [0, STORAGE_ERROR][..names.len()]);
             let text = metrics(&broker.admin());
             assert!(text.contains("\nmillrace_partitions_offline 3\n"), "{text}");
@@ -245,9 +245,9 @@ fn partitions_and_the_metadata_log_may_be_moved_from_one_log_dir_to_another() {
     let moved = dirs.partitions_in("a", "t");
     connection.delete_records("t", moved[2], 2);
     assert!(broker.stop());
-    let folders = moved.iter().map(|index| format!("t-{index}"));
-    for folder in folders.chain(["__cluster_metadata-0".to_owned()]) {
-        let (from, to) = (dirs.path("a").join(&folder), dirs.path("b").join(&folder));
+    let directories = moved.iter().map(|index| format!("t-{index}"));
+    for directory in directories.chain(["__cluster_metadata-0".to_owned()]) {
+        let (from, to) = (dirs.path("a").join(&directory), dirs.path("b").join(&directory));
         std::fs::rename(from, to).expect("renamed");
     }
     let mut expected = all_there();

@@ -42,8 +42,8 @@ fn start(dir: &std::path::Path, more: &[&str]) -> Broker {
 
 fn admin(broker: &Broker) -> Connection {
     let mut connection = Connection::open(broker.address).expect("the kernel takes it");
-    let answer = connection.log_in("PLAIN", "admin", PASSWORD).expect("an answer");
-    assert_eq!(answer.error_code, 0, "{:?}", answer.error_message);
+    let response = connection.log_in("PLAIN", "admin", PASSWORD).expect("an answer");
+    assert_eq!(response.error_code, 0, "{:?}", response.error_message);
     connection
 }
 
@@ -67,7 +67,7 @@ fn who_has_the_password_is_let_in_and_nobody_else_learns_why_not() {
     assert_eq!(admin.metadata().expect("served").brokers.len(), 1);
     let upsertions = vec![credential("alice", 1, "pw"), credential("alice", 2, "pw")];
     let request = AlterUserScramCredentialsRequest { deletions: Vec::new(), upsertions };
-    let altered = admin.ask(&request, 0).expect("an answer").results;
+    let altered = admin.request(&request, 0).expect("an answer").results;
     assert_eq!((altered.len(), altered[0].error_code), (1, 0), "{altered:?}");
 
     for mechanism in ["SCRAM-SHA-256", "SCRAM-SHA-512"] {
@@ -79,11 +79,11 @@ fn who_has_the_password_is_let_in_and_nobody_else_learns_why_not() {
         let refused = ["alice", "admin", "nobody"].map(|user| {
             let mut connection = Connection::open(broker.address).expect("taken");
             let began = Instant::now();
-            let answer = connection.log_in(mechanism, user, "hunter2").expect("an answer");
+            let response = connection.log_in(mechanism, user, "hunter2").expect("an answer");
             assert!(began.elapsed() >= Duration::from_millis(100), "it is held back");
-            assert_eq!(answer.error_code, REFUSED, "{mechanism} {user}");
+            assert_eq!(response.error_code, REFUSED, "{mechanism} {user}");
             assert!(connection.metadata().is_err(), "closed");
-            answer.error_message
+            response.error_message
         });
         assert!(refused.iter().all(|message| *message == refused[0]), "{refused:?}");
     }
@@ -96,10 +96,11 @@ fn who_has_the_password_is_let_in_and_nobody_else_learns_why_not() {
     let name = "alice".to_owned();
     let deletions = vec![ScramCredentialDeletion { name, mechanism: 1 }];
     let request = AlterUserScramCredentialsRequest { deletions, upsertions: Vec::new() };
-    assert_eq!(admin.ask(&request, 0).expect("an answer").results[0].error_code, 0);
+    assert_eq!(admin.request(&request, 0).expect("an answer").results[0].error_code, 0);
     let mut alice = Connection::open(broker.address).expect("taken");
     assert_eq!(alice.log_in("SCRAM-SHA-256", "alice", "pw").expect("told").error_code, REFUSED);
-    let left = admin.ask(&DescribeUserScramCredentialsRequest::default(), 0).expect("told").results;
+    let left =
+        admin.request(&DescribeUserScramCredentialsRequest::default(), 0).expect("told").results;
     assert_eq!(left[0].credential_infos[0].mechanism, 2, "{left:?}");
     assert!(broker.stop());
 }
@@ -111,15 +112,15 @@ fn before_a_login_nothing_else_is_served() {
     let open = || Connection::open(broker.address).expect("taken");
     assert!(open().metadata().is_err());
     let mut twice = open();
-    twice.ask(&ApiVersionsRequest::default(), 0).expect("told once");
-    assert!(twice.ask(&ApiVersionsRequest::default(), 0).is_err());
+    twice.request(&ApiVersionsRequest::default(), 0).expect("told once");
+    assert!(twice.request(&ApiVersionsRequest::default(), 0).is_err());
     let mut other = open();
-    let answer = other.ask(&SaslHandshakeRequest { mechanism: "GSSAPI".to_owned() }, 1);
-    let answer = answer.expect("told what is served");
-    assert_eq!((answer.error_code, answer.mechanisms.len()), (33, 3));
+    let response = other.request(&SaslHandshakeRequest { mechanism: "GSSAPI".to_owned() }, 1);
+    let response = response.expect("told what is served");
+    assert_eq!((response.error_code, response.mechanisms.len()), (33, 3));
     assert!(other.metadata().is_err());
     let mut halfway = open();
-    halfway.ask(&SaslHandshakeRequest { mechanism: "PLAIN".to_owned() }, 1).expect("begun");
+    halfway.request(&SaslHandshakeRequest { mechanism: "PLAIN".to_owned() }, 1).expect("begun");
     assert!(halfway.metadata().is_err());
 }
 
@@ -131,15 +132,15 @@ fn tokens_without_a_request_around_them_are_taken_after_an_old_handshake() {
     let log_in = |password: &str| {
         let mut connection = Connection::open(broker.address).expect("taken");
         let mechanism = "PLAIN".to_owned();
-        connection.ask(&SaslHandshakeRequest { mechanism }, 0).expect("begun");
+        connection.request(&SaslHandshakeRequest { mechanism }, 0).expect("begun");
         let token = format!("\0admin\0{password}").into_bytes();
         let length = u32::try_from(token.len()).expect("short").to_be_bytes();
         connection.stream.write_all(&[&length[..], &token].concat()).expect("sent");
-        let mut answer = [1; 4];
-        connection.stream.read_exact(&mut answer).map(|()| (connection, answer))
+        let mut response = [1; 4];
+        connection.stream.read_exact(&mut response).map(|()| (connection, response))
     };
-    let (mut connection, answer) = log_in(PASSWORD).expect("let in");
-    assert_eq!(answer, [0; 4], "PLAIN has nothing to say");
+    let (mut connection, response) = log_in(PASSWORD).expect("let in");
+    assert_eq!(response, [0; 4], "PLAIN has nothing to say");
     connection.metadata().expect("served");
     assert!(log_in("wrong").is_err(), "closed without an answer");
 }
@@ -150,8 +151,8 @@ fn a_login_that_ends_is_renewed_on_its_connection_or_closes_it() {
     let lifetime = "listener.name.sasl_plaintext.plain.connections.max.reauth.ms=1500";
     let broker = start(dir.path(), &[lifetime]);
     let mut renewed = Connection::open(broker.address).expect("taken");
-    let answer = renewed.log_in("PLAIN", "admin", PASSWORD).expect("let in");
-    assert_eq!(answer.session_lifetime_ms, 1500);
+    let response = renewed.log_in("PLAIN", "admin", PASSWORD).expect("let in");
+    assert_eq!(response.session_lifetime_ms, 1500);
     let began = Instant::now();
     let mut silent = admin(&broker);
     while began.elapsed() < Duration::from_millis(3200) {
@@ -199,7 +200,7 @@ fn users_that_are_changed_while_the_broker_runs_can_log_in_at_once() {
     admin.set_configs((BROKER, "1"), &[(JAAS, Some(&new))]);
     wait_until("the new password counts", || {
         let mut connection = Connection::open(broker.address).expect("taken");
-        connection.log_in("PLAIN", "admin", "new").is_ok_and(|answer| answer.error_code == 0)
+        connection.log_in("PLAIN", "admin", "new").is_ok_and(|response| response.error_code == 0)
     });
     // What cannot hold is refused: the old users would go on logging in, and nobody would know.
     const MECHANISMS: &str = "listener.name.sasl_plaintext.sasl.enabled.mechanisms";
@@ -210,7 +211,7 @@ fn users_that_are_changed_while_the_broker_runs_can_log_in_at_once() {
     wait_until("PLAIN is served no more", || {
         let mut connection = Connection::open(broker.address).expect("taken");
         let handshake = SaslHandshakeRequest { mechanism: "PLAIN".to_owned() };
-        connection.ask(&handshake, 1).is_ok_and(|answer| answer.error_code == 33)
+        connection.request(&handshake, 1).is_ok_and(|response| response.error_code == 33)
     });
     let broken = admin.alter_configs((BROKER, "1"), &[(JAAS, Some("x.JndiLoginModule required;"))]);
     assert_ne!(broken.error_code, 0);
@@ -242,10 +243,10 @@ fn no_secret_is_in_the_log_whatever_is_done_with_it() {
     }
     // A message of too many parts, as of a client that puts the password where it does not belong.
     let mut confused = Connection::open(broker.address).expect("taken");
-    confused.ask(&SaslHandshakeRequest { mechanism: "PLAIN".to_owned() }, 1).expect("begun");
+    confused.request(&SaslHandshakeRequest { mechanism: "PLAIN".to_owned() }, 1).expect("begun");
     let auth_bytes = b"\0new\0hunter2\0more".to_vec().into();
     assert_eq!(
-        confused.ask(&SaslAuthenticateRequest { auth_bytes }, 2).expect("told").error_code,
+        confused.request(&SaslAuthenticateRequest { auth_bytes }, 2).expect("told").error_code,
         REFUSED
     );
     let said = broker.said().join("\n");
@@ -273,8 +274,8 @@ fn any_password_is_taken_as_it_is() {
     let broker = Broker::start_on(LISTENERS, &dir.path().join("data"), &arguments);
     let log_in = |mechanism: &str, user: &str, password: &str| {
         let mut connection = Connection::open(broker.address).expect("taken");
-        let answer = connection.log_in(mechanism, user, password).expect("an answer");
-        (connection, answer.error_code)
+        let response = connection.log_in(mechanism, user, password).expect("an answer");
+        (connection, response.error_code)
     };
     let (mut admin, _) = log_in("PLAIN", "admin", "admin");
     for (number, password) in passwords.iter().enumerate() {
@@ -282,7 +283,7 @@ fn any_password_is_taken_as_it_is() {
         assert_eq!(log_in("PLAIN", &user, password).1, 0, "{password}");
         let upsertions = vec![credential(&user, 1, password)];
         let request = AlterUserScramCredentialsRequest { deletions: Vec::new(), upsertions };
-        assert_eq!(admin.ask(&request, 0).expect("an answer").results[0].error_code, 0);
+        assert_eq!(admin.request(&request, 0).expect("an answer").results[0].error_code, 0);
         assert_eq!(log_in("SCRAM-SHA-256", &user, password).1, 0, "{password}");
     }
 }

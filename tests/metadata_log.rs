@@ -74,7 +74,7 @@ fn a_partition_without_a_leader_is_served_in_its_new_epoch_at_the_first_start() 
     assert_eq!(epoch, 2, "one for the leader that left, one for the election");
     let mut request = fetch_request("left", &[0], 0, 0);
     request.topics[0].partitions[0].current_leader_epoch = epoch;
-    let response = connection.ask(&request, FETCH_VERSION).expect("served");
+    let response = connection.request(&request, FETCH_VERSION).expect("served");
     let fetched = &response.responses[0].partitions[0];
     assert_eq!((fetched.error_code, fetched.high_watermark), (0, 1));
     assert!(broker.stop());
@@ -159,28 +159,28 @@ fn begin_formatted(release: Release) {
         &["--set", "metadata.log.max.record.bytes.between.snapshots=500"],
     );
     let mut connection = Connection::open(broker.address).expect("the broker is up");
-    let versions = connection.ask(&ApiVersionsRequest::default(), 0);
+    let versions = connection.request(&ApiVersionsRequest::default(), 0);
     assert_eq!(versions.expect("served").error_code, 0);
-    let told = ApiVersionsRequest {
+    let reported = ApiVersionsRequest {
         client_software_name: "test".to_owned(),
         client_software_version: "1".to_owned(),
         ..ApiVersionsRequest::default()
     };
-    let versions = connection.ask(&told, 4).expect("served");
+    let versions = connection.request(&reported, 4).expect("served");
     let levels: Vec<_> = versions
         .finalized_features
         .iter()
         .map(|it| (it.name.as_str(), it.max_version_level))
         .collect();
     assert_eq!(levels, [("group.version", 1), ("kraft.version", 1), ("metadata.version", 25)]);
-    let asked = DescribeUserScramCredentialsRequest { users: None };
-    let users = connection.ask(&asked, 0).expect("served").results;
+    let requested = DescribeUserScramCredentialsRequest { users: None };
+    let users = connection.request(&requested, 0).expect("served").results;
     assert_eq!(users.iter().map(|it| it.user.as_str()).collect::<Vec<_>>(), ["alice"]);
     // Enough for a snapshot.
     connection.create_topic("t", 20, &[]);
-    let folder = dir.path().join("__cluster_metadata-0");
+    let directory = dir.path().join("__cluster_metadata-0");
     let newest = || {
-        let entries = std::fs::read_dir(&folder).expect("the folder").filter_map(Result::ok);
+        let entries = std::fs::read_dir(&directory).expect("the folder").filter_map(Result::ok);
         let names = entries.filter_map(|entry| entry.file_name().into_string().ok());
         names.filter(|name| name.ends_with(".checkpoint")).max().expect("the first one")
     };
@@ -192,12 +192,12 @@ fn begin_formatted(release: Release) {
     let begun = RecordIter::new(batch.records(), batch.header.record_count).next();
     let begun = begun.expect("a record").expect("whole").value.map(Record::decode);
     assert_eq!(begun, Some(Ok(first[0].clone())), "{release:?}");
-    let state = std::fs::read_to_string(folder.join("quorum-state")).expect("written");
+    let state = std::fs::read_to_string(directory.join("quorum-state")).expect("written");
     assert!(
         state.contains(r#""leaderEpoch":1,"#) && state.contains(r#""data_version":1"#),
         "{state}"
     );
-    let bytes = Bytes::from(std::fs::read(folder.join(newest())).expect("the snapshot"));
+    let bytes = Bytes::from(std::fs::read(directory.join(newest())).expect("the snapshot"));
     let first = BatchIter::new(&bytes).next().expect("a batch");
     assert!(first.header.is_control());
     let records: Vec<_> = RecordIter::new(first.records(), first.header.record_count)

@@ -34,8 +34,8 @@ fn what_they_tell_of_a_deleted_topic_is_not_taken_for_another_of_its_name() {
         assert_eq!(connection.produce("t", 0, values(10)).expect("served").error_code, 0);
         connection.delete_records("t", 0, 8);
         assert!(broker.stop());
-        let told = || offsets(dir.path(), "log-start-offset-checkpoint");
-        assert_eq!(told(), [("t".to_owned(), 0, 8)]);
+        let reported = || offsets(dir.path(), "log-start-offset-checkpoint");
+        assert_eq!(reported(), [("t".to_owned(), 0, 8)]);
 
         let broker = Broker::start(dir.path(), &arguments);
         let mut connection = Connection::open(broker.address).expect("the broker is up");
@@ -43,7 +43,7 @@ fn what_they_tell_of_a_deleted_topic_is_not_taken_for_another_of_its_name() {
         connection.create_topic("t", 1, &[]);
         assert_eq!(connection.produce("t", 0, values(5)).expect("served").error_code, 0);
         broker.kill();
-        assert_eq!(told(), [("t".to_owned(), 0, 8)], "it is of the old topic still");
+        assert_eq!(reported(), [("t".to_owned(), 0, 8)], "it is of the old topic still");
 
         let broker = Broker::start(dir.path(), &arguments);
         let mut connection = Connection::open(broker.address).expect("the broker is up");
@@ -74,14 +74,14 @@ fn recovery_points_log_starts_and_high_watermarks_are_written_while_it_runs() {
             assert_eq!(connection.produce("t", partition, records).expect("served").error_code, 0);
         }
         let ends = [("t".to_owned(), 0, 3), ("t".to_owned(), 1, 4)];
-        let told = |file: &str| offsets(dir.path(), file);
-        wait_until("high watermarks", || told("replication-offset-checkpoint") == ends);
-        wait_until("recovery points", || told("recovery-point-offset-checkpoint") == ends);
-        assert!(told("log-start-offset-checkpoint").is_empty(), "all start at 0");
+        let reported = |file: &str| offsets(dir.path(), file);
+        wait_until("high watermarks", || reported("replication-offset-checkpoint") == ends);
+        wait_until("recovery points", || reported("recovery-point-offset-checkpoint") == ends);
+        assert!(reported("log-start-offset-checkpoint").is_empty(), "all start at 0");
         connection.delete_records("t", 1, 2);
         let start = [("t".to_owned(), 1, 2)];
-        wait_until("log starts", || told("log-start-offset-checkpoint") == start);
+        wait_until("log starts", || reported("log-start-offset-checkpoint") == start);
         broker.kill();
-        assert_eq!(told("log-start-offset-checkpoint"), start, "it outlives the process");
+        assert_eq!(reported("log-start-offset-checkpoint"), start, "it outlives the process");
     }
 }

@@ -43,7 +43,7 @@ fn start(dir: &Path, topic: &str, offset: i64) -> (Broker, Seen) {
     let began = Instant::now();
     let broker = Broker::start(dir, &[]);
     let mut connection = Connection::open(broker.address).expect("it listens");
-    if let Err(error) = connection.ask(&ApiVersionsRequest::default(), 0) {
+    if let Err(error) = connection.request(&ApiVersionsRequest::default(), 0) {
         panic!("{error}: no answer from a broker that said {:#?}", broker.said());
     }
     let api_versions = began.elapsed();
@@ -60,18 +60,18 @@ fn fill(connection: &mut Connection, topic: &str, mib: u64) -> i64 {
     let value = Bytes::from(vec![7_u8; usize::try_from(BATCH_BYTES).expect("small")]);
     let request = produce_request(topic, 0, batch(ProducerStamp::default(), [value]));
     let batches = ((mib << 20) / BATCH_BYTES).max(2);
-    let answer = |connection: &mut Connection| {
-        let answer = connection.receive::<ProduceRequest>(PRODUCE_VERSION).expect("an answer");
-        assert_eq!(answer.responses[0].partition_responses[0].error_code, 0);
+    let response = |connection: &mut Connection| {
+        let response = connection.receive::<ProduceRequest>(PRODUCE_VERSION).expect("an answer");
+        assert_eq!(response.responses[0].partition_responses[0].error_code, 0);
     };
     for sent in 0..batches {
         connection.send(&request, PRODUCE_VERSION).expect("the broker reads");
         if sent >= 4 {
-            answer(connection);
+            response(connection);
         }
     }
     for _ in 0..batches.min(4) {
-        answer(connection);
+        response(connection);
     }
     i64::try_from(batches).expect("few")
 }
@@ -132,9 +132,10 @@ fn a_thousand_partitions_start_at_once() {
         let records = batch(ProducerStamp::default(), [[7_u8; 100]]);
         let mut produced = None;
         wait_until("the partition takes records", || {
-            let answer = connection.produce("many", partition, records.clone()).expect("answered");
-            produced = Some(answer.error_code);
-            answer.error_code == 0
+            let response =
+                connection.produce("many", partition, records.clone()).expect("answered");
+            produced = Some(response.error_code);
+            response.error_code == 0
         });
         assert_eq!(produced, Some(0));
     }

@@ -92,13 +92,13 @@ fn open(address: SocketAddr, user: &str) -> Connection {
 }
 
 /// Asks, and gives the codes that `codes` finds in the answer.
-fn ask<R: Request>(
+fn request<R: Request>(
     connection: &mut Connection,
     version: i16,
     request: R,
     codes: impl Fn(R::Response) -> Vec<i16>,
 ) -> Vec<i16> {
-    codes(connection.ask(&request, version).expect("an answer"))
+    codes(connection.request(&request, version).expect("an answer"))
 }
 
 /// Gives `some` a right.
@@ -112,8 +112,8 @@ fn allow(admin: &mut Connection, operation: Operation, (kind, name): (ResourceKi
         permission_type: Permission::Allow.id(),
         ..AclCreation::default()
     };
-    let answer = admin.ask(&CreateAclsRequest { creations: vec![entry] }, 3).expect("told");
-    assert_eq!(answer.results[0].error_code, 0, "{:?}", answer.results);
+    let response = admin.request(&CreateAclsRequest { creations: vec![entry] }, 3).expect("told");
+    assert_eq!(response.results[0].error_code, 0, "{:?}", response.results);
 }
 
 type Row = (&'static str, Vec<i16>);
@@ -145,7 +145,7 @@ fn of_topic(c: &mut Connection, topic: &str) -> Vec<Row> {
     vec![
         (
             "Metadata",
-            ask(c, 12, named(), |it| {
+            request(c, 12, named(), |it| {
                 assert!(it.topics[0].topic_id.0 == 0 && it.topics[0].partitions.is_empty());
                 it.topics.iter().map(|it| it.error_code).collect()
             }),
@@ -155,13 +155,13 @@ fn of_topic(c: &mut Connection, topic: &str) -> Vec<Row> {
         // CVE-2018-1288: whoever said that it was a replica could read.
         (
             "Fetch as a replica",
-            ask(c, 11, replica, |it| {
+            request(c, 11, replica, |it| {
                 it.responses[0].partitions.iter().map(|it| it.error_code).collect()
             }),
         ),
         (
             "ListOffsets",
-            ask(
+            request(
                 c,
                 5,
                 ListOffsetsRequest { replica_id: -1, topics: vec![offsets], ..Default::default() },
@@ -170,7 +170,7 @@ fn of_topic(c: &mut Connection, topic: &str) -> Vec<Row> {
         ),
         (
             "DescribeConfigs",
-            ask(
+            request(
                 c,
                 4,
                 DescribeConfigsRequest { resources: vec![config], ..Default::default() },
@@ -179,13 +179,13 @@ fn of_topic(c: &mut Connection, topic: &str) -> Vec<Row> {
         ),
         (
             "DeleteRecords",
-            ask(c, 2, DeleteRecordsRequest { topics: vec![deleted], timeout_ms: 1000 }, |it| {
+            request(c, 2, DeleteRecordsRequest { topics: vec![deleted], timeout_ms: 1000 }, |it| {
                 it.topics[0].partitions.iter().map(|it| it.error_code).collect()
             }),
         ),
         (
             "DescribeProducers",
-            ask(
+            request(
                 c,
                 0,
                 DescribeProducersRequest {
@@ -196,7 +196,7 @@ fn of_topic(c: &mut Connection, topic: &str) -> Vec<Row> {
         ),
         (
             "CreatePartitions",
-            ask(
+            request(
                 c,
                 3,
                 CreatePartitionsRequest {
@@ -213,7 +213,7 @@ fn of_topic(c: &mut Connection, topic: &str) -> Vec<Row> {
         ),
         (
             "CreateTopics",
-            ask(
+            request(
                 c,
                 5,
                 CreateTopicsRequest {
@@ -230,7 +230,7 @@ fn of_topic(c: &mut Connection, topic: &str) -> Vec<Row> {
         ),
         (
             "DeleteTopics",
-            ask(
+            request(
                 c,
                 5,
                 DeleteTopicsRequest {
@@ -243,7 +243,7 @@ fn of_topic(c: &mut Connection, topic: &str) -> Vec<Row> {
         ),
         (
             "AddPartitionsToTxn",
-            ask(
+            request(
                 c,
                 3,
                 AddPartitionsToTxnRequest {
@@ -263,7 +263,7 @@ fn of_topic(c: &mut Connection, topic: &str) -> Vec<Row> {
         ),
         (
             "OffsetCommit",
-            ask(
+            request(
                 c,
                 8,
                 OffsetCommitRequest {
@@ -280,7 +280,7 @@ fn of_topic(c: &mut Connection, topic: &str) -> Vec<Row> {
         ),
         (
             "OffsetFetch",
-            ask(
+            request(
                 c,
                 8,
                 OffsetFetchRequest {
@@ -329,7 +329,7 @@ fn of_the_rest(c: &mut Connection) -> Vec<Row> {
         ("IncrementalAlterConfigs", vec![altered.error_code]),
         (
             "DescribeConfigs of a broker",
-            ask(
+            request(
                 c,
                 4,
                 DescribeConfigsRequest { resources: vec![config], ..Default::default() },
@@ -338,15 +338,15 @@ fn of_the_rest(c: &mut Connection) -> Vec<Row> {
         ),
         (
             "FindCoordinator of a group",
-            ask(c, 4, find(0), |it| it.coordinators.iter().map(|it| it.error_code).collect()),
+            request(c, 4, find(0), |it| it.coordinators.iter().map(|it| it.error_code).collect()),
         ),
         (
             "FindCoordinator of an id",
-            ask(c, 4, find(1), |it| it.coordinators.iter().map(|it| it.error_code).collect()),
+            request(c, 4, find(1), |it| it.coordinators.iter().map(|it| it.error_code).collect()),
         ),
         (
             "JoinGroup",
-            ask(
+            request(
                 c,
                 5,
                 JoinGroupRequest {
@@ -360,7 +360,7 @@ fn of_the_rest(c: &mut Connection) -> Vec<Row> {
         ),
         (
             "Heartbeat",
-            ask(
+            request(
                 c,
                 4,
                 HeartbeatRequest { group_id: text("g"), ..HeartbeatRequest::default() },
@@ -369,7 +369,7 @@ fn of_the_rest(c: &mut Connection) -> Vec<Row> {
         ),
         (
             "ConsumerGroupHeartbeat",
-            ask(
+            request(
                 c,
                 0,
                 ConsumerGroupHeartbeatRequest {
@@ -385,7 +385,7 @@ fn of_the_rest(c: &mut Connection) -> Vec<Row> {
         ),
         (
             "DescribeGroups",
-            ask(
+            request(
                 c,
                 5,
                 DescribeGroupsRequest { groups: vec![text("g")], ..Default::default() },
@@ -394,13 +394,13 @@ fn of_the_rest(c: &mut Connection) -> Vec<Row> {
         ),
         (
             "DeleteGroups",
-            ask(c, 2, DeleteGroupsRequest { groups_names: vec![text("g")] }, |it| {
+            request(c, 2, DeleteGroupsRequest { groups_names: vec![text("g")] }, |it| {
                 it.results.iter().map(|it| it.error_code).collect()
             }),
         ),
         (
             "InitProducerId",
-            ask(
+            request(
                 c,
                 4,
                 InitProducerIdRequest {
@@ -414,7 +414,7 @@ fn of_the_rest(c: &mut Connection) -> Vec<Row> {
         ),
         (
             "InitProducerId of an id",
-            ask(
+            request(
                 c,
                 4,
                 InitProducerIdRequest {
@@ -428,7 +428,7 @@ fn of_the_rest(c: &mut Connection) -> Vec<Row> {
         ),
         (
             "AddOffsetsToTxn",
-            ask(
+            request(
                 c,
                 3,
                 AddOffsetsToTxnRequest { transactional_id: text("id"), ..Default::default() },
@@ -437,13 +437,16 @@ fn of_the_rest(c: &mut Connection) -> Vec<Row> {
         ),
         (
             "EndTxn",
-            ask(c, 3, EndTxnRequest { transactional_id: text("id"), ..Default::default() }, |it| {
-                vec![it.error_code]
-            }),
+            request(
+                c,
+                3,
+                EndTxnRequest { transactional_id: text("id"), ..Default::default() },
+                |it| vec![it.error_code],
+            ),
         ),
         (
             "DescribeAcls",
-            ask(
+            request(
                 c,
                 3,
                 DescribeAclsRequest {
@@ -458,17 +461,17 @@ fn of_the_rest(c: &mut Connection) -> Vec<Row> {
         ),
         (
             "CreateAcls",
-            ask(c, 3, CreateAclsRequest { creations: vec![entry] }, |it| {
+            request(c, 3, CreateAclsRequest { creations: vec![entry] }, |it| {
                 it.results.iter().map(|it| it.error_code).collect()
             }),
         ),
         (
             "DescribeLogDirs",
-            ask(c, 3, DescribeLogDirsRequest { topics: None }, |it| vec![it.error_code]),
+            request(c, 3, DescribeLogDirsRequest { topics: None }, |it| vec![it.error_code]),
         ),
         (
             "DescribeClientQuotas",
-            ask(c, 1, DescribeClientQuotasRequest::default(), |it| vec![it.error_code]),
+            request(c, 1, DescribeClientQuotasRequest::default(), |it| vec![it.error_code]),
         ),
     ]
 }
@@ -515,13 +518,13 @@ fn a_user_without_rights_is_told_so_and_nothing_else() {
     }
     let all = nobody.metadata().expect("told");
     assert!(all.topics.is_empty() && all.brokers.len() == 1);
-    let groups = nobody.ask(&ListGroupsRequest::default(), 4).expect("told");
+    let groups = nobody.request(&ListGroupsRequest::default(), 4).expect("told");
     assert_eq!((groups.error_code, groups.groups.len()), (0, 0));
     let cluster = DescribeClusterRequest {
         include_cluster_authorized_operations: true,
         ..DescribeClusterRequest::default()
     };
-    let cluster = nobody.ask(&cluster, 1).expect("told");
+    let cluster = nobody.request(&cluster, 1).expect("told");
     assert_eq!((cluster.error_code, cluster.cluster_authorized_operations), (0, 0));
 }
 
@@ -551,8 +554,8 @@ fn a_batch_of_a_transaction_needs_both_rights() {
         let stamp = ProducerStamp::default();
         let mut request = produce_request("t", 0, batch(stamp, ["x"]));
         request.transactional_id = name.map(str::to_owned);
-        let answer = some.ask(&request, support::PRODUCE_VERSION).expect("told");
-        answer.responses[0].partition_responses[0].error_code
+        let response = some.request(&request, support::PRODUCE_VERSION).expect("told");
+        response.responses[0].partition_responses[0].error_code
     };
     assert_eq!((code(None), code(Some("id"))), (TOPIC_DENIED, ID_DENIED));
     allow(&mut admin, Operation::Write, (ResourceKind::TransactionalId, "id"));
@@ -574,7 +577,7 @@ fn describing_a_group_takes_the_right_to_describe_it_and_no_other() {
             group_ids: vec![group.to_owned()],
             ..ConsumerGroupDescribeRequest::default()
         };
-        some.ask(&request, 0).expect("told").groups[0].error_code
+        some.request(&request, 0).expect("told").groups[0].error_code
     };
     assert_eq!(code("described"), GROUP_DENIED);
     allow(&mut admin, Operation::Describe, (ResourceKind::Group, "described"));
@@ -600,7 +603,7 @@ fn rights_survive_a_restart_and_count_from_the_first_request_on() {
         permission_type: 2,
         ..AclCreation::default()
     };
-    admin.ask(&CreateAclsRequest { creations: vec![deny] }, 3).expect("told");
+    admin.request(&CreateAclsRequest { creations: vec![deny] }, 3).expect("told");
     assert_eq!(open(broker.address, "some").fetch("t", 0, 0).expect("told").error_code, 29);
     assert!(broker.stop());
     let broker = start(dir.path(), &["allow.everyone.if.no.acl.found=true"]);

@@ -88,7 +88,7 @@ fn a_file_in_utf16_is_read_and_its_values_are_told_as_kafka_tells_them() {
     };
     let request =
         DescribeConfigsRequest { resources: vec![resource], ..DescribeConfigsRequest::default() };
-    let configs = connection.ask(&request, 4).unwrap().results.remove(0).configs;
+    let configs = connection.request(&request, 4).unwrap().results.remove(0).configs;
     for (name, value) in [
         ("num.partitions", "7"),
         ("auto.create.topics.enable", "true"),

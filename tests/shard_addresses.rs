@@ -34,16 +34,16 @@ fn start(dir: &Path) -> Broker {
 
 /// A connection to each broker that clients are told, by its id.
 fn brokers(connection: &mut Connection) -> BTreeMap<i32, Connection> {
-    let told = connection.metadata().unwrap().brokers.into_iter();
+    let reported = connection.metadata().unwrap().brokers.into_iter();
     let open = |host: &str, port: i32| {
         let port = u16::try_from(port).expect("a port");
         Connection::open(SocketAddr::new(host.parse().expect("an address"), port)).unwrap()
     };
-    told.map(|broker| (broker.node_id, open(&broker.host, broker.port))).collect()
+    reported.map(|broker| (broker.node_id, open(&broker.host, broker.port))).collect()
 }
 
 /// Letters between shards so far.
-fn letters(broker: &Broker) -> u64 {
+fn messages(broker: &Broker) -> u64 {
     let text = metrics(&broker.admin());
     let mut lines =
         text.lines().filter_map(|line| line.strip_prefix("millrace_driver_mail_posted_total "));
@@ -65,7 +65,7 @@ fn clients_go_to_a_partitions_owner_and_nothing_crosses() {
     for it in &topic.partitions {
         assert_eq!((&it.replica_nodes, &it.isr_nodes), (&vec![it.leader_id], &vec![it.leader_id]));
     }
-    let before = letters(&broker);
+    let before = messages(&broker);
     for round in 0..20 {
         for (partition, leader) in &leaders {
             let owner = shards.get_mut(leader).expect("a broker that is told");
@@ -76,7 +76,7 @@ fn clients_go_to_a_partitions_owner_and_nothing_crosses() {
         }
     }
     // Timers of the shards say a word to each other now and then; 280 requests would be more.
-    let crossed = letters(&broker) - before;
+    let crossed = messages(&broker) - before;
     assert!(crossed < 100, "{crossed} letters");
     // Who asks another one is served, too.
     for owner in shards.values_mut() {
@@ -104,32 +104,32 @@ fn what_consoles_and_tools_ask_of_each_broker_adds_up() {
     };
     let request =
         CreateTopicsRequest { topics: vec![topic], timeout_ms: 1000, ..Default::default() };
-    assert_eq!(first.ask(&request, 5).unwrap().topics[0].error_code, 0);
-    let mut told = Vec::new();
+    assert_eq!(first.request(&request, 5).unwrap().topics[0].error_code, 0);
+    let mut reported = Vec::new();
     let mut coordinators = Vec::new();
     let shards = brokers(&mut first);
     for (id, mut shard) in shards {
-        let asked = DescribeLogDirsRequest { topics: None };
-        for dir in shard.ask(&asked, 3).unwrap().results {
+        let requested = DescribeLogDirsRequest { topics: None };
+        for dir in shard.request(&requested, 3).unwrap().results {
             let topics = dir.topics.into_iter().filter(|topic| topic.name == "t");
-            told.extend(topics.flat_map(|topic| topic.partitions).map(|it| it.partition_index));
+            reported.extend(topics.flat_map(|topic| topic.partitions).map(|it| it.partition_index));
         }
         let resource = DescribeConfigsResource {
             resource_type: BROKER,
             resource_name: id.to_string(),
             configuration_keys: Some(vec!["node.id".to_owned()]),
         };
-        let asked = DescribeConfigsRequest { resources: vec![resource], ..Default::default() };
-        let result = shard.ask(&asked, 4).unwrap().results.remove(0);
+        let requested = DescribeConfigsRequest { resources: vec![resource], ..Default::default() };
+        let result = shard.request(&requested, 4).unwrap().results.remove(0);
         assert_eq!((result.error_code, result.resource_name), (0, id.to_string()));
-        let asked = FindCoordinatorRequest { key: "group".to_owned(), ..Default::default() };
+        let requested = FindCoordinatorRequest { key: "group".to_owned(), ..Default::default() };
         support::wait_until("there is a coordinator", || {
-            shard.ask(&asked, 3).unwrap().error_code == 0
+            shard.request(&requested, 3).unwrap().error_code == 0
         });
-        coordinators.push(shard.ask(&asked, 3).unwrap().node_id);
+        coordinators.push(shard.request(&requested, 3).unwrap().node_id);
     }
-    told.sort_unstable();
-    assert_eq!(told, (0..PARTITIONS).collect::<Vec<_>>(), "each partition once");
+    reported.sort_unstable();
+    assert_eq!(reported, (0..PARTITIONS).collect::<Vec<_>>(), "each partition once");
     assert!(coordinators.iter().all(|id| *id == coordinators[0] && id % 10_000 == 1));
     assert!(broker.stop());
 }

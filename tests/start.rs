@@ -94,8 +94,11 @@ fn a_listener_without_a_host_serves_both_families_and_tells_an_ipv4_client_its_o
                 continue;
             }
             let mut connection = Connection::open(address).unwrap();
-            let answer = connection.metadata().unwrap();
-            assert_eq!(answer.brokers[0].host, host, "derived from where the client connected to");
+            let response = connection.metadata().unwrap();
+            assert_eq!(
+                response.brokers[0].host, host,
+                "derived from where the client connected to"
+            );
         }
         assert!(broker.stop());
     }
@@ -114,8 +117,8 @@ fn many_partitions_recover_and_close_with_few_descriptors() {
         connection.send(&request, PRODUCE_VERSION).unwrap();
     }
     for _ in 0..PARTITIONS {
-        let answer = connection.receive::<ProduceRequest>(PRODUCE_VERSION).unwrap();
-        assert_eq!(answer.responses[0].partition_responses[0].error_code, 0);
+        let response = connection.receive::<ProduceRequest>(PRODUCE_VERSION).unwrap();
+        assert_eq!(response.responses[0].partition_responses[0].error_code, 0);
     }
     broker.kill();
     // All recover, then all close, then all open again.

@@ -22,10 +22,10 @@ fn names(dir: &Path) -> Vec<String> {
     names
 }
 
-/// The name of the folder that `folder` was renamed to.
-fn stray_of(dir: &Path, folder: &str) -> Option<String> {
+/// The name of the folder that `directory` was renamed to.
+fn stray_of(dir: &Path, directory: &str) -> Option<String> {
     let is_it = |name: &String| {
-        let unique = name.strip_prefix(folder)?.strip_prefix('.')?.strip_suffix("-stray")?;
+        let unique = name.strip_prefix(directory)?.strip_prefix('.')?.strip_suffix("-stray")?;
         (unique.len() == 32).then_some(())
     };
     names(dir).into_iter().find(|name| is_it(name).is_some())
@@ -54,29 +54,30 @@ fn strays_are_put_aside_and_leftovers_removed() {
         std::fs::remove_file(path.join("bare-0/partition.metadata")).expect("it was there");
         let leftover = format!("gone-0.{:032x}-delete", 7);
         // And two that are somebody's own, one of which has a name like a partition's.
-        for folder in ["ghost-3", "kept-1", "not a partition", "holiday-2024", &leftover] {
-            std::fs::create_dir(path.join(folder)).expect("a folder");
-            let is_own = matches!(folder, "not a partition" | "holiday-2024");
+        for directory in ["ghost-3", "kept-1", "not a partition", "holiday-2024", &leftover] {
+            std::fs::create_dir(path.join(directory)).expect("a folder");
+            let is_own = matches!(directory, "not a partition" | "holiday-2024");
             let file = if is_own { "file" } else { "00000000000000000000.log" };
-            std::fs::write(path.join(folder).join(file), "x").expect("written");
+            std::fs::write(path.join(directory).join(file), "x").expect("written");
         }
         let broker = Broker::start(path, &["--io-backend", backend]);
         let mut connection = Connection::open(broker.address).expect("the broker is up");
         let mut end = |topic: &str| {
-            let answer = connection.fetch(topic, 0, 0).expect("an answer");
-            (answer.error_code, answer.high_watermark)
+            let response = connection.fetch(topic, 0, 0).expect("an answer");
+            (response.error_code, response.high_watermark)
         };
         assert_eq!(end("kept"), (0, 1));
         assert_eq!(end("bare"), (0, 1), "{backend}");
         assert_eq!(end("swapped"), (0, 0), "the topic of that name starts anew");
-        for folder in ["ghost-3", "kept-1", "swapped-0"] {
-            let stray = stray_of(path, folder).unwrap_or_else(|| panic!("{folder} is no stray"));
+        for directory in ["ghost-3", "kept-1", "swapped-0"] {
+            let stray =
+                stray_of(path, directory).unwrap_or_else(|| panic!("{directory} is no stray"));
             let count = std::fs::read_dir(path.join(&stray)).expect("a folder").count();
             assert!(count > 0, "{stray} keeps what it held");
             assert!(broker.said().iter().any(|line| line.contains(&stray)), "it is told");
         }
-        for folder in ["not a partition", "holiday-2024", "swapped-0"] {
-            assert!(path.join(folder).is_dir(), "{folder}");
+        for directory in ["not a partition", "holiday-2024", "swapped-0"] {
+            assert!(path.join(directory).is_dir(), "{directory}");
         }
         wait_until("the leftover is removed", || !path.join(&leftover).exists());
         assert!(broker.stop());

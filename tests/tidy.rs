@@ -134,16 +134,16 @@ fn read(path: &Path) -> String {
 }
 
 /// All Rust files below a folder, without those of crates nested in it.
-fn rust_files(folder: &Path) -> Vec<PathBuf> {
+fn rust_files(directory: &Path) -> Vec<PathBuf> {
     let mut files = Vec::new();
-    let mut folders = vec![folder.to_path_buf()];
-    while let Some(folder) = folders.pop() {
-        let Ok(entries) = fs::read_dir(&folder) else { continue };
+    let mut directories = vec![directory.to_path_buf()];
+    while let Some(directory) = directories.pop() {
+        let Ok(entries) = fs::read_dir(&directory) else { continue };
         for entry in entries.flatten() {
             let path = entry.path();
             let is_crate = path.join("Cargo.toml").exists();
             if path.is_dir() && !is_crate && !path.ends_with("target") {
-                folders.push(path);
+                directories.push(path);
             } else if path.extension().is_some_and(|extension| extension == "rs") {
                 files.push(path);
             }
@@ -189,9 +189,9 @@ fn crates_import_only_what_the_table_allows() {
 
 #[test]
 fn unsafe_and_the_ring_stand_in_one_crate() {
-    for (folder, _) in ARROWS.iter().filter(|(folder, _)| *folder != "engine/uring") {
-        let folder = root().join(folder);
-        let manifest = read(&folder.join("Cargo.toml"));
+    for (directory, _) in ARROWS.iter().filter(|(directory, _)| *directory != "engine/uring") {
+        let directory = root().join(directory);
+        let manifest = read(&directory.join("Cargo.toml"));
         let before_workspace_table = manifest.split("[workspace.dependencies]").next();
         let own = if manifest.contains("[workspace]") {
             manifest.split("[package]").nth(1)
@@ -201,10 +201,10 @@ fn unsafe_and_the_ring_stand_in_one_crate() {
         assert!(
             !own.unwrap_or_default().lines().any(|line| line.starts_with("io-uring")),
             "{} imports the ring",
-            folder.display()
+            directory.display()
         );
         for entry in ["src/lib.rs", "src/main.rs"] {
-            let path = folder.join(entry);
+            let path = directory.join(entry);
             if path.exists() {
                 let text = read(&path);
                 assert!(
@@ -222,8 +222,8 @@ fn pure_crates_touch_neither_clock_nor_disk_nor_thread() {
     // clippy.toml forbids the calls; this finds the imports, which clippy reads crate by crate.
     const WORDS: &[&str] =
         &["std::net::TcpStream", "std::thread", "std::time::Instant", "std::fs", "HashMap"];
-    for folder in PURE.iter().filter(|folder| **folder != ".") {
-        for path in rust_files(&root().join(folder).join("src")) {
+    for directory in PURE.iter().filter(|directory| **directory != ".") {
+        for path in rust_files(&root().join(directory).join("src")) {
             let text = read(&path);
             let code = text.split("#[cfg(test)]").next().unwrap_or_default();
             for word in WORDS {
@@ -246,8 +246,8 @@ fn secrets_are_compared_in_a_time_that_says_nothing_about_them() {
         let is_constant = function.is_some_and(|function| function.contains(".ct_eq("));
         assert!(is_constant, "{path}: `{start}` does not compare by ct_eq");
     }
-    let folders = ARROWS.iter().map(|(folder, _)| root().join(folder).join("src"));
-    for path in folders.flat_map(|folder| rust_files(&folder)) {
+    let directories = ARROWS.iter().map(|(directory, _)| root().join(directory).join("src"));
+    for path in directories.flat_map(|directory| rust_files(&directory)) {
         let text = read(&path);
         let code = text.split("#[cfg(test)]").next().unwrap_or_default();
         // Whatever is revealed is for whoever needs the text, and not to be compared.
@@ -261,8 +261,8 @@ fn secrets_are_compared_in_a_time_that_says_nothing_about_them() {
 #[test]
 fn every_file_says_what_it_is_and_none_is_too_long() {
     let mut count = 0;
-    for (folder, _) in ARROWS {
-        for path in rust_files(&root().join(folder)) {
+    for (directory, _) in ARROWS {
+        for path in rust_files(&root().join(directory)) {
             let text = read(&path);
             count += 1;
             assert!(text.starts_with("//!"), "{} does not start with `//!`", path.display());
@@ -315,8 +315,9 @@ fn paths(text: &str) -> Vec<String> {
     for start in ["crate::", "super::"] {
         for (at, _) in code.match_indices(start) {
             let rest = &code[at..];
-            let is_path = |letter: char| letter.is_alphanumeric() || letter == '_' || letter == ':';
-            let end = rest.find(|letter| !is_path(letter)).unwrap_or(rest.len());
+            let is_path =
+                |message: char| message.is_alphanumeric() || message == '_' || message == ':';
+            let end = rest.find(|message| !is_path(message)).unwrap_or(rest.len());
             let (path, behind) = rest.split_at(end);
             let list = behind.strip_prefix('{').and_then(|list| list.split('}').next());
             let items = list.unwrap_or_default().split(',').map(str::trim);
@@ -328,12 +329,12 @@ fn paths(text: &str) -> Vec<String> {
 
 #[test]
 fn the_engines_files_import_each_other_in_one_direction() {
-    let folder = root().join("engine/src");
-    let files: BTreeMap<String, String> = rust_files(&folder)
+    let directory = root().join("engine/src");
+    let files: BTreeMap<String, String> = rust_files(&directory)
         .iter()
         .filter(|path| !path.ends_with("lib.rs") && !path.ends_with("tests.rs"))
         .map(|path| {
-            let name = path.strip_prefix(&folder).expect("it lies in there").with_extension("");
+            let name = path.strip_prefix(&directory).expect("it lies in there").with_extension("");
             (name.to_string_lossy().replace('/', "::"), read(path))
         })
         .collect();

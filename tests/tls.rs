@@ -37,7 +37,7 @@ use support::{
 };
 
 /// A client's connection.
-struct Secured(StreamOwned<ClientConnection, TcpStream>);
+struct ListenerTls(StreamOwned<ClientConnection, TcpStream>);
 
 fn now() -> WallMs {
     let since = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);
@@ -56,7 +56,7 @@ fn connector_of(authority: &Authority, version: &str, suites: &[&str]) -> Connec
     connector.expect("a connector")
 }
 
-impl Secured {
+impl ListenerTls {
     fn open(address: SocketAddr, authority: &Authority) -> std::io::Result<Self> {
         Self::begin(address, &connector(authority))?.shake_hands()
     }
@@ -83,14 +83,14 @@ impl Secured {
 
     /// Logs in by PLAIN as `admin`.
     fn log_in(mut self) -> std::io::Result<Self> {
-        self.ask(&SaslHandshakeRequest { mechanism: "PLAIN".to_owned() }, 1)?;
+        self.request(&SaslHandshakeRequest { mechanism: "PLAIN".to_owned() }, 1)?;
         let auth_bytes = b"\0admin\0admin".to_vec().into();
-        let answer = self.ask(&SaslAuthenticateRequest { auth_bytes }, 2)?;
-        assert_eq!(answer.error_code, 0, "{:?}", answer.error_message);
+        let response = self.request(&SaslAuthenticateRequest { auth_bytes }, 2)?;
+        assert_eq!(response.error_code, 0, "{:?}", response.error_message);
         Ok(self)
     }
 
-    fn ask<R: Request>(&mut self, request: &R, version: i16) -> std::io::Result<R::Response> {
+    fn request<R: Request>(&mut self, request: &R, version: i16) -> std::io::Result<R::Response> {
         self.0.write_all(&request_frame(request, version, 7, Some("test")))?;
         self.0.flush()?;
         let mut length = [0; 4];
@@ -109,7 +109,7 @@ impl Secured {
             ..CreatableTopic::default()
         };
         let request = CreateTopicsRequest { topics: vec![topic], ..CreateTopicsRequest::default() };
-        assert_eq!(self.ask(&request, 5).expect("an answer").topics[0].error_code, 0);
+        assert_eq!(self.request(&request, 5).expect("an answer").topics[0].error_code, 0);
     }
 
     /// Whose certificate the broker shows.
@@ -148,9 +148,9 @@ fn handshakes_that_lie_or_stop_take_no_memory_and_hold_up_nobody() {
         let keystore = dir.path().join("broker.pem");
         write_certificate(&keystore, &authority, "broker", &["127.0.0.1"]);
         let mut broker = broker(dir.path(), &keystore, backend);
-        let mut honest = Secured::open(broker.address, &authority).expect("a handshake");
-        let ask = MetadataRequest::default();
-        honest.ask(&ask, 8).expect("served");
+        let mut honest = ListenerTls::open(broker.address, &authority).expect("a handshake");
+        let request = MetadataRequest::default();
+        honest.request(&request, 8).expect("served");
         let before = broker.memory_bytes();
         let lie: &[u8] = &[22, 3, 1, 0x40, 0, 1, 0xff, 0xff, 0xff, 3, 3];
         let frame = [&[0, 0, 0, 20, 0, 18, 0, 3][..], &[0; 16]].concat();
@@ -169,10 +169,10 @@ fn handshakes_that_lie_or_stop_take_no_memory_and_hold_up_nobody() {
                 stream
             })
             .collect();
-        honest.ask(&ask, 8).expect("still served");
-        Secured::open(broker.address, &authority)
+        honest.request(&request, 8).expect("still served");
+        ListenerTls::open(broker.address, &authority)
             .expect("others come")
-            .ask(&ask, 8)
+            .request(&request, 8)
             .expect("served");
         let grown = broker.memory_bytes().saturating_sub(before);
         // Any connection whose handshake has begun takes some 30 KiB. One in six claims 16 MiB here.
@@ -185,7 +185,7 @@ fn handshakes_that_lie_or_stop_take_no_memory_and_hold_up_nobody() {
     }
 }
 
-fn alter(client: &mut Secured, keystore: &Path) -> (i16, String) {
+fn alter(client: &mut ListenerTls, keystore: &Path) -> (i16, String) {
     let config = AlterableConfig {
         name: "listener.name.plaintext.ssl.keystore.location".to_owned(),
         value: Some(keystore.display().to_string()),
@@ -198,8 +198,8 @@ fn alter(client: &mut Secured, keystore: &Path) -> (i16, String) {
     };
     let request =
         IncrementalAlterConfigsRequest { resources: vec![resource], ..Default::default() };
-    let answer = client.ask(&request, 1).expect("an answer").responses.remove(0);
-    (answer.error_code, answer.error_message.unwrap_or_default())
+    let response = client.request(&request, 1).expect("an answer").responses.remove(0);
+    (response.error_code, response.error_message.unwrap_or_default())
 }
 
 #[test]
@@ -210,9 +210,9 @@ fn a_certificate_is_renewed_by_a_request_and_a_bad_one_is_refused() {
     let keystore = dir.path().join("broker.pem");
     write_certificate(&keystore, &authority, "broker", &["127.0.0.1", "old"]);
     let broker = broker(dir.path(), &keystore, "auto");
-    let mut client = Secured::open(broker.address, &authority).expect("a handshake");
+    let mut client = ListenerTls::open(broker.address, &authority).expect("a handshake");
     let serial =
-        |client: &Secured| client.0.conn.peer_certificates().expect("it showed one")[0].clone();
+        |client: &ListenerTls| client.0.conn.peer_certificates().expect("it showed one")[0].clone();
     let first = serial(&client);
 
     let next = dir.path().join("next.pem");
@@ -229,19 +229,19 @@ fn a_certificate_is_renewed_by_a_request_and_a_bad_one_is_refused() {
     // CVE-2024-31141: providers are for the operator's own file. What a request names stays as it stands.
     let (code, message) = alter(&mut client, Path::new("${file:/etc/hostname:x}"));
     assert!(code == INVALID_REQUEST && message.contains("${file:/etc/hostname:x}"), "{message}");
-    let other = Secured::open(broker.address, &authority).expect("as before");
+    let other = ListenerTls::open(broker.address, &authority).expect("as before");
     assert!(serial(&other) == first, "nothing has changed");
 
     write_certificate(&next, &authority, "broker", &["127.0.0.1", "old", "new"]);
     assert_eq!(alter(&mut client, &next), (0, String::new()));
-    let renewed = Secured::open(broker.address, &authority).expect("with the new one");
+    let renewed = ListenerTls::open(broker.address, &authority).expect("with the new one");
     assert!(serial(&renewed) != first && renewed.peer() == "CN=broker");
     // The same name again, as people's scripts do it: only the file has changed.
     write_certificate(&next, &authority, "broker", &["127.0.0.1", "old", "new"]);
     assert_eq!(alter(&mut client, &next), (0, String::new()));
-    let again = Secured::open(broker.address, &authority).expect("with the newest");
+    let again = ListenerTls::open(broker.address, &authority).expect("with the newest");
     assert!(serial(&again) != serial(&renewed));
-    client.ask(&MetadataRequest::default(), 8).expect("who was there stays");
+    client.request(&MetadataRequest::default(), 8).expect("who was there stays");
 }
 
 /// Without the last record a client cannot tell the end of a connection from a cut.
@@ -253,8 +253,8 @@ fn a_connection_that_the_broker_closes_ends_in_good_order() {
         let keystore = dir.path().join("broker.pem");
         write_certificate(&keystore, &authority, "broker", &["127.0.0.1"]);
         let broker = broker(dir.path(), &keystore, backend);
-        let mut client = Secured::open(broker.address, &authority).expect("a handshake");
-        client.ask(&MetadataRequest::default(), 8).expect("served");
+        let mut client = ListenerTls::open(broker.address, &authority).expect("a handshake");
+        client.request(&MetadataRequest::default(), 8).expect("served");
         // No request is so long.
         client.0.write_all(&i32::MAX.to_be_bytes()).expect("sent");
         client.0.flush().expect("sent");
@@ -286,12 +286,12 @@ fn large_fetches_arrive_whole_and_by_sendfile_where_the_kernel_has_tls() {
             "socket.send.buffer.bytes=100000",
         ];
         let broker = broker_with(dir.path(), &keystore, backend, &settings);
-        let mut writer = Secured::open(broker.address, &authority).expect("a handshake");
+        let mut writer = ListenerTls::open(broker.address, &authority).expect("a handshake");
         writer.create_topic();
-        writer.ask(&produce_request("t", 0, records.clone()), PRODUCE_VERSION).expect("served");
-        let fetch = |client: &mut Secured| {
-            let mut answer = client.ask(&fetch_request("t", &[0], 0, 0), FETCH_VERSION)?;
-            let read = answer.responses.remove(0).partitions.remove(0).records.expect("records");
+        writer.request(&produce_request("t", 0, records.clone()), PRODUCE_VERSION).expect("served");
+        let fetch = |client: &mut ListenerTls| {
+            let mut response = client.request(&fetch_request("t", &[0], 0, 0), FETCH_VERSION)?;
+            let read = response.responses.remove(0).partitions.remove(0).records.expect("records");
             // Behind the offset and the leader's epoch.
             assert!(read[16..] == records[16..]);
             std::io::Result::Ok(())
@@ -302,12 +302,13 @@ fn large_fetches_arrive_whole_and_by_sendfile_where_the_kernel_has_tls() {
             ("TLSv1.3", &["TLS_CHACHA20_POLY1305_SHA256"], false),
             ("TLSv1.2", &[], true),
         ] {
-            let begun = Secured::begin(broker.address, &connector_of(&authority, version, suites));
-            let mut client = begun.and_then(Secured::shake_hands).expect("a handshake");
+            let begun =
+                ListenerTls::begin(broker.address, &connector_of(&authority, version, suites));
+            let mut client = begun.and_then(ListenerTls::shake_hands).expect("a handshake");
             let sent = || broker.metric("millrace_driver_sendfile_bytes_total");
             let before = sent();
             for _ in 0..3 {
-                client.ask(&MetadataRequest::default(), 8).expect("served");
+                client.request(&MetadataRequest::default(), 8).expect("served");
                 fetch(&mut client).expect("served");
             }
             let is_kernels = has_kernel && is_aes;
@@ -341,16 +342,17 @@ fn clients_that_come_back_at_once_are_let_in_and_hold_up_nobody() {
              org.apache.kafka.common.security.plain.PlainLoginModule required user_admin=admin;",
         ];
         let broker = broker_with(dir.path(), &keystore, backend, &settings);
-        let come = |_| Secured::begin(broker.address, &connector).expect("the kernel takes it");
-        let stay =
-            |client: Secured| client.shake_hands().and_then(Secured::log_in).expect("let in");
+        let come = |_| ListenerTls::begin(broker.address, &connector).expect("the kernel takes it");
+        let stay = |client: ListenerTls| {
+            client.shake_hands().and_then(ListenerTls::log_in).expect("let in")
+        };
         let mut there = stay(come(0));
         there.create_topic();
         let request = produce_request("t", 0, batch(ProducerStamp::default(), [[7; 100]]));
         // All have said hello before the first one goes on.
-        for client in (0..40).map(come).collect::<Vec<Secured>>() {
-            let answer = there.ask(&request, PRODUCE_VERSION).expect("served all the while");
-            assert_eq!(answer.responses[0].partition_responses[0].error_code, 0);
+        for client in (0..40).map(come).collect::<Vec<ListenerTls>>() {
+            let response = there.request(&request, PRODUCE_VERSION).expect("served all the while");
+            assert_eq!(response.responses[0].partition_responses[0].error_code, 0);
             stay(client);
         }
         assert!(broker.stop());

@@ -59,7 +59,7 @@ impl Connection {
             coordinator_keys: vec![ID.to_owned()],
             ..Default::default()
         };
-        self.ask(&request, 6).expect("an answer").coordinators[0].error_code
+        self.request(&request, 6).expect("an answer").coordinators[0].error_code
     }
 
     /// Finds the coordinator and begins, as every client does: what is busy or loading is asked again.
@@ -68,9 +68,9 @@ impl Connection {
         let request = begin_request(before);
         let mut begun = None;
         wait_until("the producer has begun", || {
-            let answer = self.ask(&request, 5).expect("an answer");
-            let error = ErrorCode::from_code(answer.error_code);
-            let (id, epoch) = (answer.producer_id, answer.producer_epoch);
+            let response = self.request(&request, 5).expect("an answer");
+            let error = ErrorCode::from_code(response.error_code);
+            let (id, epoch) = (response.producer_id, response.producer_epoch);
             begun = error.is_none_or(|it| it == ErrorCode::None).then_some((id, epoch));
             begun.is_some() || !error.is_some_and(ErrorCode::is_retriable)
         });
@@ -93,18 +93,18 @@ impl Connection {
         let mut request = produce_request("t", partition, builder.build().expect("no codec"));
         request.transactional_id = Some(ID.to_owned());
         self.until_free(|connection| {
-            let answer = connection.ask(&request, version).expect("an answer");
-            answer.responses[0].partition_responses[0].error_code
+            let response = connection.request(&request, version).expect("an answer");
+            response.responses[0].partition_responses[0].error_code
         })
     }
 
     /// On a busy machine the last transaction takes longer to end than the broker waits, and a coordinator to
     /// load: then clients ask again.
-    fn until_free(&mut self, mut ask: impl FnMut(&mut Self) -> i16) -> i16 {
+    fn until_free(&mut self, mut request: impl FnMut(&mut Self) -> i16) -> i16 {
         let passing = [ErrorCode::ConcurrentTransactions, ErrorCode::CoordinatorLoadInProgress];
         let mut error = 0;
         wait_until("the last transaction has ended", || {
-            error = ask(self);
+            error = request(self);
             !passing.map(ErrorCode::code).contains(&error)
         });
         error
@@ -121,8 +121,8 @@ impl Connection {
             ..Default::default()
         };
         let error = self.until_free(|connection| {
-            let answer = connection.ask(&request, 3).expect("an answer");
-            let results = &answer.results_by_topic_v3_and_below[0].results_by_partition;
+            let response = connection.request(&request, 3).expect("an answer");
+            let results = &response.results_by_topic_v3_and_below[0].results_by_partition;
             results.iter().map(|it| it.partition_error_code).max().expect("results")
         });
         assert_eq!(error, 0);
@@ -137,9 +137,9 @@ impl Connection {
         };
         let mut epoch = -1;
         let error = self.until_free(|connection| {
-            let answer = connection.ask(&request, version).expect("an answer");
-            epoch = answer.producer_epoch;
-            answer.error_code
+            let response = connection.request(&request, version).expect("an answer");
+            epoch = response.producer_epoch;
+            response.error_code
         });
         (ErrorCode::from_code(error).expect("a code"), epoch)
     }
@@ -154,8 +154,8 @@ impl Connection {
             request.isolation_level = 1;
             let mut read = PartitionData::default();
             wait_until("nothing is open", || {
-                let mut answer = self.ask(&request, FETCH_VERSION).expect("an answer");
-                read = answer.responses.remove(0).partitions.remove(0);
+                let mut response = self.request(&request, FETCH_VERSION).expect("an answer");
+                read = response.responses.remove(0).partitions.remove(0);
                 read.error_code == 0 && read.last_stable_offset == read.high_watermark
             });
             end = read.high_watermark;
@@ -246,8 +246,8 @@ fn both_protocols_commit_abort_fence_and_go_on_after_a_kill() {
             connection.add(zombie, &[1]);
         }
         assert_eq!(connection.write(&mut zombie, 1, "of a zombie", produce), 0);
-        let heir = connection.begin(None);
-        assert!(heir.id == zombie.id && heir.epoch > zombie.epoch);
+        let successor = connection.begin(None);
+        assert!(successor.id == zombie.id && successor.epoch > zombie.epoch);
         zombie.sequence = 1;
         let fenced = ErrorCode::InvalidProducerEpoch.code();
         assert_eq!(connection.write(&mut zombie, 1, "fenced", produce), fenced);
@@ -265,8 +265,8 @@ fn the_first_producer_after_a_start_begins_with_its_first_request() {
         let broker = Broker::start(dir.path(), &["--shards", "2"]);
         let mut connection = Connection::open(broker.address).unwrap();
         wait_until("there is a coordinator", || connection.find_coordinator() == 0);
-        let answer = connection.ask(&begin_request(None), 5).expect("an answer");
-        assert_eq!((answer.error_code, answer.producer_epoch), (0, start));
+        let response = connection.request(&begin_request(None), 5).expect("an answer");
+        assert_eq!((response.error_code, response.producer_epoch), (0, start));
         broker.kill();
     }
 }
@@ -380,7 +380,7 @@ fn a_producer_whose_id_was_forgotten_is_told_so_and_may_begin_anew() {
     assert_eq!(error, ErrorCode::None);
     producer.epoch = epoch;
     wait_until("nobody knows its id", || {
-        let known = connection.ask(&ListTransactionsRequest::default(), 0).expect("an answer");
+        let known = connection.request(&ListTransactionsRequest::default(), 0).expect("an answer");
         known.error_code == 0 && known.transaction_states.is_empty()
     });
     assert_eq!(connection.end(producer, true, 5).0, ErrorCode::InvalidProducerIdMapping);
@@ -408,8 +408,8 @@ fn batch(offset: i64, producer: Option<i64>, (key, value): (&[u8], &[u8])) -> Ve
     builder.build().expect("no codec").to_vec()
 }
 
-fn append(dir: &Path, folder: &str, bytes: &[u8]) {
-    let path = dir.join(folder).join("00000000000000000000.log");
+fn append(dir: &Path, directory: &str, bytes: &[u8]) {
+    let path = dir.join(directory).join("00000000000000000000.log");
     let file = std::fs::File::options().append(true).open(path);
     file.and_then(|mut file| file.write_all(bytes)).expect("the broker's file");
 }
@@ -464,8 +464,8 @@ fn what_kafka_had_decided_is_carried_out_and_what_nobody_knows_is_aborted_when_i
     let mut request = fetch_request("t", &[0], 0, 0);
     request.isolation_level = 1;
     let mut read = || {
-        let mut answer = connection.ask(&request, FETCH_VERSION).unwrap();
-        answer.responses.remove(0).partitions.remove(0)
+        let mut response = connection.request(&request, FETCH_VERSION).unwrap();
+        response.responses.remove(0).partitions.remove(0)
     };
     wait_until("both transactions have ended", || {
         let read = read();

@@ -42,9 +42,9 @@ fn produce(connection: &mut Connection, partition: i32, value: &str) {
 }
 
 fn read(connection: &mut Connection, partition: i32) -> Vec<u8> {
-    let answer = connection.fetch("t", partition, 0).expect("served");
-    assert_eq!(answer.error_code, 0, "partition {partition}");
-    answer.records.unwrap_or_default().to_vec()
+    let response = connection.fetch("t", partition, 0).expect("served");
+    assert_eq!(response.error_code, 0, "partition {partition}");
+    response.records.unwrap_or_default().to_vec()
 }
 
 fn wal_writes(broker: &Broker) -> u64 {

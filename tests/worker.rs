@@ -29,8 +29,8 @@ fn fill(connection: &mut Connection, topic: &str) {
         let key = format!("key-{}", number % KEYS);
         builder.append(timestamp, Some(key.as_bytes()), Some(&[7; 100]), &[]);
         let batch = builder.build().expect("no codec");
-        let answer = connection.produce(topic, 0, batch).expect("an answer");
-        assert_eq!(answer.error_code, 0, "{:?}", answer.error_message);
+        let response = connection.produce(topic, 0, batch).expect("an answer");
+        assert_eq!(response.error_code, 0, "{:?}", response.error_message);
     }
     // Only now may it be compacted.
     connection.set_configs((TOPIC, topic), &[ratio]);
@@ -40,13 +40,13 @@ fn fill(connection: &mut Connection, topic: &str) {
 fn left(connection: &mut Connection, topic: &str) -> i32 {
     let (mut offset, mut count) = (0, 0);
     loop {
-        let answer = connection.fetch(topic, 0, offset).expect("an answer");
-        assert_eq!(answer.error_code, 0);
-        for batch in BatchIter::new(&answer.records.unwrap_or_default()) {
+        let response = connection.fetch(topic, 0, offset).expect("an answer");
+        assert_eq!(response.error_code, 0);
+        for batch in BatchIter::new(&response.records.unwrap_or_default()) {
             count += batch.header.record_count;
             offset = batch.header.next_offset().0;
         }
-        if offset >= answer.high_watermark {
+        if offset >= response.high_watermark {
             return count;
         }
     }

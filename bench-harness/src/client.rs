@@ -41,7 +41,7 @@ pub enum ConfigOf<'a> {
 /// How long an answer may take.
 const TIMEOUT: Duration = Duration::from_mins(1);
 /// The largest answer that is read, bytes.
-const ANSWER_BYTES_MAX: usize = 64 << 20;
+const RESPONSE_BYTES_MAX: usize = 64 << 20;
 
 impl Client {
     /// Connects.
@@ -72,10 +72,10 @@ impl Client {
         let mut length = [0; 4];
         self.stream.read_exact(&mut length)?;
         let length = u32::from_be_bytes(length) as usize;
-        ensure!(length <= ANSWER_BYTES_MAX, "an answer of {length} bytes");
-        let mut answer = vec![0; length];
-        self.stream.read_exact(&mut answer)?;
-        let (correlation_id, response) = read_response::<R>(&answer, version)?;
+        ensure!(length <= RESPONSE_BYTES_MAX, "an answer of {length} bytes");
+        let mut reply = vec![0; length];
+        self.stream.read_exact(&mut reply)?;
+        let (correlation_id, response) = read_response::<R>(&reply, version)?;
         ensure!(correlation_id == sent, "an answer to another request");
         Ok(response)
     }
@@ -138,7 +138,7 @@ impl Client {
             let led = topic.partitions.iter().filter(|one| one.leader_id >= 0).count();
             let ready = topic.error_code == 0 && i32::try_from(led) == Ok(partitions);
             // A leader may be named before it has taken over.
-            if ready && self.leaders_answer(name, partitions)? {
+            if ready && self.leaders_response(name, partitions)? {
                 return Ok(());
             }
             ensure!(begun.elapsed() < TIMEOUT, "{name} has {led} of {partitions} leaders");
@@ -146,7 +146,7 @@ impl Client {
         }
     }
 
-    fn leaders_answer(&mut self, name: &str, partitions: i32) -> Result<bool> {
+    fn leaders_response(&mut self, name: &str, partitions: i32) -> Result<bool> {
         let partitions = (0..partitions).map(|partition_index| ListOffsetsPartition {
             partition_index,
             current_leader_epoch: -1,
@@ -161,8 +161,8 @@ impl Client {
             ..ListOffsetsRequest::default()
         };
         let response = self.call(&request, 5)?;
-        let mut answers = response.topics.iter().flat_map(|topic| &topic.partitions);
-        Ok(answers.all(|partition| partition.error_code == 0))
+        let mut responses = response.topics.iter().flat_map(|topic| &topic.partitions);
+        Ok(responses.all(|partition| partition.error_code == 0))
     }
 
     /// Sets configurations of a topic or a broker while it runs.
@@ -216,14 +216,14 @@ fn metadata_of(topic: &str) -> MetadataRequest {
 }
 
 /// Waits until a server answers ApiVersions, and tells how long that took.
-pub fn await_answer(addr: SocketAddr, patience: Duration) -> Result<Duration> {
+pub fn await_response(addr: SocketAddr, timeout: Duration) -> Result<Duration> {
     let begun = Instant::now();
     loop {
-        let answer = Client::connect(addr)
+        let response = Client::connect(addr)
             .and_then(|mut client| client.call(&ApiVersionsRequest::default(), 0));
-        match answer {
+        match response {
             Ok(_) => return Ok(begun.elapsed()),
-            Err(error) if begun.elapsed() > patience => {
+            Err(error) if begun.elapsed() > timeout => {
                 return Err(error).context(format!("no answer from {addr}"));
             }
             Err(_) => std::thread::sleep(Duration::from_micros(500)),

@@ -34,8 +34,8 @@ pub struct Page {
 /// Text as it may stand in HTML, in attributes, too.
 pub fn escape(text: &str) -> String {
     let mut out = String::with_capacity(text.len());
-    for letter in text.chars() {
-        match letter {
+    for message in text.chars() {
+        match message {
             '&' => out.push_str("&amp;"),
             '<' => out.push_str("&lt;"),
             '>' => out.push_str("&gt;"),
@@ -378,7 +378,7 @@ fn where_and_how(found: &Found, mut facts: Vec<(String, String)>) -> String {
 
 /// A word as a shell takes it.
 fn quoted(word: &str) -> String {
-    let is_plain = |letter: char| letter.is_alphanumeric() || "-_./:=,@%+".contains(letter);
+    let is_plain = |message: char| message.is_alphanumeric() || "-_./:=,@%+".contains(message);
     if !word.is_empty() && word.chars().all(is_plain) {
         word.to_owned()
     } else {

@@ -456,7 +456,7 @@ struct PlotArgs {
 
 impl PlaceArgs {
     /// The folder for servers' data; made if there is none.
-    fn folder(&self) -> Result<PathBuf> {
+    fn directory(&self) -> Result<PathBuf> {
         std::fs::create_dir_all(&self.dir)
             .with_context(|| format!("making --dir {}", self.dir.display()))?;
         Ok(self.dir.clone())
@@ -464,7 +464,7 @@ impl PlaceArgs {
 
     /// Where servers run; pins this thread away from them.
     fn place(&self) -> Result<Place> {
-        let dir = self.folder()?;
+        let dir = self.directory()?;
         let count = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
         let pinned = !self.no_pin && count > 1;
         if pinned {
@@ -550,7 +550,7 @@ fn suites_named(names: &[String]) -> Result<Vec<Suite>> {
 }
 
 fn compare(args: &CompareArgs) -> Result<()> {
-    if args.versus.is_asked() {
+    if args.versus.is_requested() {
         let rounds = Rounds { warmup: args.warmup, measured: args.pairs };
         return commands::compare::versus_command(&args.versus, &args.brokers, &args.place, rounds);
     }

@@ -103,13 +103,13 @@ pub fn date(at: SystemTime, pattern: &str) -> Result<String> {
     let since = at.duration_since(UNIX_EPOCH).unwrap_or(Duration::ZERO);
     let (year, month, day) = civil(since.as_secs() / 86_400);
     let second = since.as_secs() % 86_400;
-    let (mut out, mut letters) = (String::new(), pattern.chars().peekable());
-    while let Some(letter) = letters.next() {
+    let (mut out, mut messages) = (String::new(), pattern.chars().peekable());
+    while let Some(message) = messages.next() {
         let mut width = 1;
-        while letter.is_ascii_alphabetic() && letters.next_if_eq(&letter).is_some() {
+        while message.is_ascii_alphabetic() && messages.next_if_eq(&message).is_some() {
             width += 1;
         }
-        let value = match letter {
+        let value = match message {
             'y' if width == 2 => year % 100,
             'y' => year,
             'M' if width < 3 => month,

@@ -92,7 +92,7 @@ pub const SHARD_LISTENERS: &str = "millrace.shard.listeners=";
 pub const NO_WAL: &str = "millrace.wal.bytes=0";
 
 /// What the names of servers' folders begin with.
-pub(crate) const FOLDER_PREFIX: &str = "bench-";
+pub(crate) const DIRECTORY_PREFIX: &str = "bench-";
 
 /// Where and how servers run.
 #[derive(Clone, Debug)]
@@ -120,20 +120,20 @@ const PORTS_FROM: u16 = 10_000;
 /// Pairs of ports to choose from.
 const PORT_PAIRS: u16 = 10_000;
 /// How long a server may take until it answers.
-const START_PATIENCE: Duration = Duration::from_mins(2);
+const START_TIMEOUT: Duration = Duration::from_mins(2);
 /// How long it may take to end when asked.
-const STOP_PATIENCE: Duration = Duration::from_mins(1);
+const STOP_TIMEOUT: Duration = Duration::from_mins(1);
 
 impl Server {
     /// Starts a server in an empty folder and waits until it answers.
     pub fn start(spec: &Spec, place: &Place) -> Result<Self> {
-        let root = tempfile::Builder::new().prefix(FOLDER_PREFIX).tempdir_in(&place.dir)?;
+        let root = tempfile::Builder::new().prefix(DIRECTORY_PREFIX).tempdir_in(&place.dir)?;
         if let Spec::Kafka { script, .. } = spec {
             format_kafka(script, &root.path().join("data"))?;
         }
         let begun = Instant::now();
         let mut server = Self::launch_in(root, spec, place, (free_port()?, &[]))?;
-        server.await_answer()?;
+        server.await_response()?;
         server.start_took = begun.elapsed();
         Ok(server)
     }
@@ -147,7 +147,7 @@ impl Server {
         port: u16,
         more: &[String],
     ) -> Result<Self> {
-        let root = tempfile::Builder::new().prefix(FOLDER_PREFIX).tempdir_in(&place.dir)?;
+        let root = tempfile::Builder::new().prefix(DIRECTORY_PREFIX).tempdir_in(&place.dir)?;
         Self::launch_in(root, spec, place, (port, more))
     }
 
@@ -157,15 +157,15 @@ impl Server {
         Ok(Self { spec, place, child, addr, admin, root, start_took: Duration::ZERO })
     }
 
-    pub(crate) fn await_answer(&mut self) -> Result<()> {
+    pub(crate) fn await_response(&mut self) -> Result<()> {
         if self.spec.is_baseline() {
             return Ok(());
         }
-        let answer = client::await_answer(self.addr, START_PATIENCE);
+        let response = client::await_response(self.addr, START_TIMEOUT);
         if let Some(status) = self.child.try_wait()? {
             bail!("{} ended with {status}:\n{}", self.spec.name(), self.log_tail());
         }
-        answer.map(drop).with_context(|| self.log_tail())
+        response.map(drop).with_context(|| self.log_tail())
     }
 
     /// Starts it again on the same folder and port, and tells how long the first answer took.
@@ -174,7 +174,7 @@ impl Server {
         let begun = Instant::now();
         (self.child, self.addr, self.admin) =
             launch(&self.spec, &self.place, self.root.path(), (self.addr.port(), &[]))?;
-        self.await_answer()?;
+        self.await_response()?;
         Ok(begun.elapsed())
     }
 
@@ -190,7 +190,7 @@ impl Server {
         let pid = self.pid().to_string();
         ensure!(Command::new("kill").args(["-TERM", &pid]).status()?.success(), "kill failed");
         while self.child.try_wait()?.is_none() {
-            ensure!(begun.elapsed() < STOP_PATIENCE, "it does not end");
+            ensure!(begun.elapsed() < STOP_TIMEOUT, "it does not end");
             std::thread::sleep(Duration::from_millis(2));
         }
         Ok(begun.elapsed())
@@ -358,8 +358,8 @@ fn own_program() -> Result<PathBuf> {
     if current.file_stem().is_some_and(|name| name == "millrace-bench") {
         return Ok(current);
     }
-    let folder = current.ancestors().nth(2).context("no folder")?;
-    Ok(folder.join("millrace-bench"))
+    let directory = current.ancestors().nth(2).context("no folder")?;
+    Ok(directory.join("millrace-bench"))
 }
 
 /// Spawns with the server's CPU: children inherit it from the thread that makes them.

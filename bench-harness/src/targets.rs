@@ -13,20 +13,20 @@ use tempfile::TempDir;
 
 use crate::run::WITHOUT_FOREIGN;
 use crate::run::protocol::Protocol;
-use crate::server::{FOLDER_PREFIX, free_port};
+use crate::server::{DIRECTORY_PREFIX, free_port};
 
 /// One node of each; see the scripts' heads.
 const KAFKA: &str = include_str!("../targets/kafka.sh");
 const RABBITMQ: &str = include_str!("../targets/rabbitmq.sh");
 const PULSAR: &str = include_str!("../targets/pulsar.sh");
 /// How long one may take to start, which may be to fetch it, and to stop.
-const START_PATIENCE: Duration = Duration::from_mins(10);
-const STOP_PATIENCE: Duration = Duration::from_mins(1);
+const START_TIMEOUT: Duration = Duration::from_mins(10);
+const STOP_TIMEOUT: Duration = Duration::from_mins(1);
 const LOOK: Duration = Duration::from_millis(50);
 
 /// Writes the script that runs Apache Kafka into a folder.
-pub fn kafka_script(folder: &Path) -> Result<PathBuf> {
-    script(folder.join("kafka.sh"), KAFKA)
+pub fn kafka_script(directory: &Path) -> Result<PathBuf> {
+    script(directory.join("kafka.sh"), KAFKA)
 }
 
 fn script(path: PathBuf, text: &str) -> Result<PathBuf> {
@@ -71,7 +71,7 @@ impl Foreign {
     /// Starts one in a new folder below `dir`, and waits until it serves or `stop` is set.
     pub fn start(protocol: Protocol, dir: &Path, stop: &AtomicBool) -> Result<Self> {
         ensure!(cfg!(feature = "foreign"), WITHOUT_FOREIGN);
-        let root = tempfile::Builder::new().prefix(FOLDER_PREFIX).tempdir_in(dir)?;
+        let root = tempfile::Builder::new().prefix(DIRECTORY_PREFIX).tempdir_in(dir)?;
         let ports = [free_port()?, free_port()?, free_port()?];
         let (text, port) = match protocol {
             Protocol::Streams => (RABBITMQ, ports[0]),
@@ -87,7 +87,7 @@ impl Foreign {
         let mut broker = Self { address, _leash: Leash::on(&child)?, child, root };
         while !broker.root.path().join("ready").exists() {
             ensure!(!stop.load(Ordering::Relaxed), "interrupted");
-            if broker.child.try_wait()?.is_some() || begun.elapsed() > START_PATIENCE {
+            if broker.child.try_wait()?.is_some() || begun.elapsed() > START_TIMEOUT {
                 bail!("it does not serve:\n{}", fs::read_to_string(said)?);
             }
             std::thread::sleep(LOOK);
@@ -110,7 +110,7 @@ impl Drop for Foreign {
             let is_sent =
                 is_up() && Command::new("kill").args([signal, "--", &whom]).status().is_ok();
             let begun = Instant::now();
-            while is_sent && is_up() && begun.elapsed() < STOP_PATIENCE {
+            while is_sent && is_up() && begun.elapsed() < STOP_TIMEOUT {
                 std::thread::sleep(LOOK);
             }
         }

@@ -205,7 +205,7 @@ pub fn play(
     load: &Load,
     rounds: Rounds,
     stop: &AtomicBool,
-    mut tell: impl FnMut(Running<'_>),
+    mut report: impl FnMut(Running<'_>),
 ) -> Result<Compared> {
     ensure!(rounds.measured > 0 && !targets.is_empty(), "nothing to compare");
     let side = |target: &Target| Side {
@@ -226,7 +226,7 @@ pub fn play(
             let target = &targets[index];
             let found = run(target, &load.plan, stop, |progress| {
                 let (load, target) = (load.name.as_str(), target.name.as_str());
-                tell(Running { load, target, round: (round + 1, all), progress });
+                report(Running { load, target, round: (round + 1, all), progress });
             })
             .with_context(|| format!("{} on {}", load.name, target.name))?;
             if stop.load(Ordering::Relaxed) {
@@ -324,17 +324,17 @@ impl Compared {
         let noise = |figure: &Figure| Some((figure.name, self.noise(figure)?));
         let all: Vec<(&str, f64)> =
             FIGURES.iter().filter(|figure| figure.has_ratio).filter_map(noise).collect();
-        let told: Vec<String> =
+        let reported: Vec<String> =
             all.iter().map(|(name, factor)| format!("{} in {name}", percent(*factor))).collect();
         let about = "noise".to_owned();
-        if told.is_empty() {
+        if reported.is_empty() {
             let says = "two rounds are needed to hold a target against itself".to_owned();
             return Verdict { about, state: State::Unchecked, says };
         }
         let is_quiet = all.iter().all(|(name, factor)| *name != CPU || *factor <= 1.0 + NOISE_MAX);
         let says = format!(
             "a target against itself differs by {}; smaller differences between targets say nothing",
-            told.join(", ")
+            reported.join(", ")
         );
         Verdict { about, state: if is_quiet { State::Passed } else { State::Failed }, says }
     }

@@ -169,21 +169,21 @@ fn the_highest_rate_is_one_that_the_target_can_take() {
         confirm_s: 1.5,
     };
     let plan = Plan { duration_s: 1.0, records_max: None, partitions: 1, producers: 1, ..plan() };
-    let mut told = Vec::new();
+    let mut reported = Vec::new();
     let maximum = find(&target, &plan, options, &AtomicBool::new(false), |event| {
         if let Event::Tried(tried) = event {
-            told.push(tried.rate);
+            reported.push(tried.rate);
         }
     });
     let maximum = maximum.unwrap();
-    assert_eq!(told.len(), maximum.tried.len());
-    assert!(maximum.tried.iter().any(|one| one.limit.is_some()), "{told:?}");
+    assert_eq!(reported.len(), maximum.tried.len());
+    assert!(maximum.tried.iter().any(|one| one.limit.is_some()), "{reported:?}");
     // What waits at the end of a run may be as much as the bound allows, so more than it takes may pass for 1 s.
     let most = 1e6 / f64::from(US_EACH) * 1.2;
-    assert!(maximum.rate.is_none_or(|rate| rate <= most), "{:?} of {told:?}", maximum.rate);
+    assert!(maximum.rate.is_none_or(|rate| rate <= most), "{:?} of {reported:?}", maximum.rate);
     let page = html::max_page(&maximum);
     assert!(page.contains("Rates that were tried") && page.ends_with("</html>\n"));
-    assert!(text::tried_figures(&maximum).rows.len() == told.len());
+    assert!(text::tried_figures(&maximum).rows.len() == reported.len());
 }
 
 #[test]

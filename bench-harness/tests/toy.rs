@@ -140,8 +140,8 @@ fn latency_is_told_for_every_server_at_every_rate_and_survives_json() {
         connections: 2,
     };
     let latencies = latency(&specs, &options, &place).unwrap();
-    let told: Vec<f64> = latencies.iter().map(|one| one.rate).collect();
-    assert_eq!(told, [200.0, 200.0, 400.0, 400.0]);
+    let reported: Vec<f64> = latencies.iter().map(|one| one.rate).collect();
+    assert_eq!(reported, [200.0, 200.0, 400.0, 400.0]);
     for one in &latencies {
         assert!(one.p50_us > 0.0 && one.p50_us <= one.p99_us && one.p99_us <= one.max_us);
         assert!(one.curve.is_sorted_by(|a, b| a.0 < b.0 && a.1 <= b.1), "{:?}", one.curve);

@@ -9,8 +9,8 @@ use clap::CommandFactory;
 use millrace::cli::Arguments;
 
 fn main() -> std::io::Result<()> {
-    let folder = std::env::args_os().nth(1).ok_or_else(|| {
+    let directory = std::env::args_os().nth(1).ok_or_else(|| {
         std::io::Error::new(std::io::ErrorKind::InvalidInput, "usage: millrace-manual FOLDER")
     })?;
-    clap_mangen::generate_to(Arguments::command(), folder)
+    clap_mangen::generate_to(Arguments::command(), directory)
 }

@@ -63,7 +63,7 @@ impl Log {
             }
         });
         if let Admission::Duplicate(original) = admission.map_err(AppendError::Producer)? {
-            return Ok(self.answer_duplicate(original, ticket));
+            return Ok(self.respond_to_duplicate(original, ticket));
         }
         let base_offset = self.log_end;
         let time = WallMs(self.appender.last_append_ms.max(now.wall.0));
@@ -84,7 +84,7 @@ impl Log {
     }
 
     /// A batch that is in the log already, or on its way there.
-    fn answer_duplicate(&mut self, original: BatchMetadata, ticket: u64) -> AppendOutcome {
+    fn respond_to_duplicate(&mut self, original: BatchMetadata, ticket: u64) -> AppendOutcome {
         let base_offset = original.base_offset();
         let end = original.last_offset.next();
         // Kafka tells a duplicate's stored time whatever kind of time it is.
@@ -159,8 +159,8 @@ impl Log {
         if rolls && !self.maybe_switch_segment(now, ops) {
             return;
         }
-        if self.appender.is_folder_missing {
-            self.make_folder(ops);
+        if self.appender.is_directory_missing {
+            self.make_directory(ops);
             return;
         }
         let active = self.segments.len() - 1;
@@ -184,7 +184,7 @@ impl Log {
         let base = self.appender.queue.front().filter(starts).map(base_of);
         let end = self.appender.queue.iter().skip(1).find(starts).map(base_of);
         let range = base.unwrap_or(self.active().base_offset)..end.unwrap_or(Offset(i64::MAX));
-        self.appender.is_folder_missing || self.store_aborted(range, ops)
+        self.appender.is_directory_missing || self.store_aborted(range, ops)
     }
 
     /// Moves the next group from the queue into flight and makes the pieces of its write.

@@ -248,7 +248,7 @@ mod tests {
         fn offsets_round_trip_and_every_cut_is_refused(
             entries in proptest::collection::btree_map(
                 ("[a-zA-Z0-9._-]{1,20}", 0..i32::MAX), 0..i64::MAX, 1..20),
-            cut in any::<prop::sample::Index>(),
+            truncation in any::<prop::sample::Index>(),
         ) {
             let entries: Vec<_> = entries
                 .into_iter()
@@ -257,8 +257,8 @@ mod tests {
             let text = write_offsets(entries.iter());
             let read = read_offsets(text.as_bytes());
             prop_assert_eq!(read.as_deref(), Ok(&entries[..]));
-            let cut = &text.as_bytes()[..cut.index(text.len())];
-            prop_assert!(read_offsets(cut).is_err());
+            let truncation = &text.as_bytes()[..truncation.index(text.len())];
+            prop_assert!(read_offsets(truncation).is_err());
         }
 
         #[test]

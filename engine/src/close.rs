@@ -69,7 +69,7 @@ impl Log {
     /// Kafka takes a segment without them for damaged.
     fn make_empty_indexes<M>(&mut self, ops: &mut Vec<Op<M>>) {
         let active = self.active();
-        if self.appender.is_folder_missing || active.is_flushing {
+        if self.appender.is_directory_missing || active.is_flushing {
             // A flush makes both.
             return;
         }

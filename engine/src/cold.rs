@@ -41,8 +41,8 @@ impl Log {
         ops: &mut Vec<Op<M>>,
     ) -> bool {
         let bytes = u64::from(length);
-        let under_way = self.reader.prefetching_bytes;
-        if under_way > 0 && under_way + bytes > COLD_IN_FLIGHT_BYTES_MAX {
+        let in_flight = self.reader.prefetching_bytes;
+        if in_flight > 0 && in_flight + bytes > COLD_IN_FLIGHT_BYTES_MAX {
             return false;
         }
         self.reader.prefetching_bytes += bytes;

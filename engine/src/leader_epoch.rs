@@ -224,8 +224,8 @@ mod tests {
     fn truncation_keeps_the_epoch_that_the_edge_lies_in() {
         let known = epochs(&[(2, 10), (4, 40), (5, 55)]);
         let cut_end = |offset| {
-            let mut cut = known.clone();
-            (cut.truncate_from_end(Offset(offset)), cut.entries.len())
+            let mut truncation = known.clone();
+            (truncation.truncate_from_end(Offset(offset)), truncation.entries.len())
         };
         assert_eq!(cut_end(56), (EpochChange::Unchanged, 3));
         assert_eq!(cut_end(55), (EpochChange::Changed, 2));
@@ -233,9 +233,9 @@ mod tests {
         assert_eq!(cut_end(0), (EpochChange::Changed, 0));
         assert_eq!(cut_end(-1), (EpochChange::Unchanged, 3));
         let cut_start = |offset| {
-            let mut cut = known.clone();
-            let change = cut.truncate_from_start(Offset(offset));
-            (change, cut.earliest().expect("kept"), cut.entries.len())
+            let mut truncation = known.clone();
+            let change = truncation.truncate_from_start(Offset(offset));
+            (change, truncation.earliest().expect("kept"), truncation.entries.len())
         };
         assert_eq!(cut_start(9), (EpochChange::Unchanged, entry(2, 10), 3));
         assert_eq!(cut_start(10), (EpochChange::Unchanged, entry(2, 10), 3));
@@ -248,7 +248,7 @@ mod tests {
         #[test]
         fn epochs_agree_with_a_list_of_each_offsets_epoch(
             reigns in proptest::collection::vec((1_i32..4, 0_i64..6), 1..12),
-            asked in 0_i32..40,
+            requested in 0_i32..40,
             start in 0_i64..80,
         ) {
             let mut known = LeaderEpochs::new();
@@ -266,9 +266,9 @@ mod tests {
             for (offset, expected) in (0_i64..).zip(&log) {
                 prop_assert_eq!(known.epoch_of(Offset(offset)), Some(LeaderEpoch(*expected)));
             }
-            if let Some(end) = known.end_offset_for(LeaderEpoch(asked), log_end) {
+            if let Some(end) = known.end_offset_for(LeaderEpoch(requested), log_end) {
                 // Everything below the end is of epochs up to the one asked for, nothing above is.
-                let split = log.iter().filter(|epoch| **epoch <= asked).count();
+                let split = log.iter().filter(|epoch| **epoch <= requested).count();
                 prop_assert_eq!(end.end_offset.0, i64::try_from(split).expect("small"));
             }
             let start = start.min(log_end.0);

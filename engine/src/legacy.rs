@@ -47,7 +47,7 @@ pub fn stored_header(bytes: &[u8]) -> Result<BatchHeader, BatchError> {
 }
 
 /// True if nothing can be told of what stands at the front of `bytes` before there are more of them.
-pub fn is_header_cut(bytes: &[u8]) -> bool {
+pub fn is_header_truncated(bytes: &[u8]) -> bool {
     match bytes.get(MAGIC_AT) {
         Some(magic @ (0 | 1)) => bytes.len() < MESSAGE_BYTES_MIN[usize::from(*magic)],
         Some(_) | None => bytes.len() < HEADER_BYTES,

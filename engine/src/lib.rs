@@ -14,8 +14,8 @@ pub mod compression;
 pub mod config;
 pub mod control;
 pub mod crc;
+mod directory;
 mod event;
-mod folder;
 mod idle;
 mod ids;
 pub mod index;
@@ -67,8 +67,8 @@ pub use read::request::{
     ReadError, ReadOutcome, ReadPlan, ReadRequest, TimestampOutcome, TimestampedOffset,
 };
 pub use record::{Header, Headers, Record, RecordError, RecordIter};
-pub use recovery::report::{FolderChange, RecoveryReport, TailCut};
-pub use recovery::scan::CutReason;
+pub use recovery::report::{DirectoryChange, RecoveryReport, TailTruncated};
+pub use recovery::scan::TruncationReason;
 pub use recovery::state::{Opening, OtherReplicas};
 pub use retention::LogStartError;
 pub use txn_index::AbortedTxn;

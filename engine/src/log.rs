@@ -151,7 +151,7 @@ pub(crate) enum SnapshotRetry {
     /// It was not, and is tried again before segments go.
     Due,
     /// It is being tried; segments wait.
-    UnderWay,
+    InFlight,
 }
 
 impl Log {
@@ -164,8 +164,8 @@ impl Log {
         log.phase = Phase::Running;
         log.segments.push(Segment::empty(Offset(0), now.wall.0));
         log.appender.reset_tip(&log.segments);
-        log.appender.is_folder_missing = true;
-        log.make_folder(ops);
+        log.appender.is_directory_missing = true;
+        log.make_directory(ops);
         log.events.push(LogEvent::Ready(RecoveryReport::default()));
         log
     }
@@ -235,7 +235,7 @@ impl Log {
         self.appender.on_config(&config);
         self.spec.config = config;
         if !self.wants_wal() {
-            self.ask_to_sync(self.log_end);
+            self.request_sync(self.log_end);
         }
     }
 

@@ -23,7 +23,7 @@ use millrace_io::{FileRef, IoError, Now, Op};
 use crate::Offset;
 use crate::batch::BatchHeader;
 use crate::event::LogEvent;
-use crate::legacy::{is_header_cut, stored_header};
+use crate::legacy::{is_header_truncated, stored_header};
 use crate::log::{Log, Phase};
 use crate::read::jobs::{Goal, JOBS_MAX, Job, RECENT_BATCHES_MAX, Step, Walk};
 use crate::read::request::{ReadError, ReadOutcome, ReadRequest};
@@ -41,7 +41,7 @@ impl Log {
     /// - Whole batches come back, so the first record may lie before the offset; clients skip.
     /// - One segment at most is answered from.
     pub fn read<M>(&mut self, now: Now, request: ReadRequest, ops: &mut Vec<Op<M>>) -> ReadOutcome {
-        if let Some(outcome) = self.answer_without_bytes(&request) {
+        if let Some(outcome) = self.respond_without_bytes(&request) {
             return outcome;
         }
         self.last_activity = now.mono;
@@ -57,7 +57,7 @@ impl Log {
     /// As [`Self::read`], if the answer is known without a file operation; else `None`, and nothing
     /// has changed. `request.ticket` is not used.
     pub fn read_recent(&mut self, now: Now, request: ReadRequest) -> Option<ReadOutcome> {
-        if let Some(outcome) = self.answer_without_bytes(&request) {
+        if let Some(outcome) = self.respond_without_bytes(&request) {
             return Some(outcome);
         }
         let index = self.segments.len().checked_sub(1)?;
@@ -92,7 +92,7 @@ impl Log {
     }
 
     /// The answer to a read that gets no bytes, whatever lies in the files.
-    fn answer_without_bytes(&self, request: &ReadRequest) -> Option<ReadOutcome> {
+    fn respond_without_bytes(&self, request: &ReadRequest) -> Option<ReadOutcome> {
         match self.phase {
             Phase::Running => {}
             Phase::Opening(_) => return Some(ReadOutcome::Failed(ReadError::NotReady)),
@@ -299,7 +299,7 @@ impl Log {
         let mut at = 0;
         loop {
             let rest = bytes.get(at..).unwrap_or_default();
-            if is_header_cut(rest) {
+            if is_header_truncated(rest) {
                 break;
             }
             let header = match self.header_at(walk.segment, walk.position, rest) {

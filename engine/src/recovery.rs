@@ -55,9 +55,9 @@ use crate::txn_index::AbortedTxns;
 use crate::wires::{Outcome, Pending};
 use crate::{LeaderEpoch, Offset, producer_snapshot};
 
-pub use crate::recovery::report::FolderChange;
-pub use report::{RecoveryReport, TailCut};
-pub use scan::{CutReason, SCAN_BYTES};
+pub use crate::recovery::report::DirectoryChange;
+pub use report::{RecoveryReport, TailTruncated};
+pub use scan::{SCAN_BYTES, TruncationReason};
 pub use search::{Hit, find_batch};
 
 /// The largest epoch or snapshot file that is read, bytes. A producer takes up to 230 bytes of a snapshot.
@@ -95,7 +95,7 @@ impl Log {
     /// its way is refused, and comes again.
     ///
     /// While something else is under way, nothing is done: its completion leads here again.
-    pub(crate) fn recover_anew<M>(&mut self, length: u64, ops: &mut Vec<Op<M>>) {
+    pub(crate) fn recover_again<M>(&mut self, length: u64, ops: &mut Vec<Op<M>>) {
         if self.wires.count() > 0 {
             return;
         }
@@ -114,11 +114,11 @@ impl Log {
             cleaned_to: self.cleaned_to,
             ..Opening::default()
         };
-        self.open_anew(opening, ops);
+        self.open_again(opening, ops);
     }
 
     /// Opens the log once more, of which nothing is under way.
-    pub(crate) fn open_anew<M>(&mut self, opening: Opening, ops: &mut Vec<Op<M>>) {
+    pub(crate) fn open_again<M>(&mut self, opening: Opening, ops: &mut Vec<Op<M>>) {
         self.reader.forget_recent();
         self.reader.rebuilds.clear();
         self.appender.next = None;
@@ -170,7 +170,7 @@ impl Log {
         self.producers_stored = self.written;
         self.durable = Offset(checkpoint.recovery_point).min(self.written);
         // The stop may have left the folder to sync: it had no descriptor for it, or nothing else to sync.
-        self.sync.is_folder_dirty = true;
+        self.sync.is_directory_dirty = true;
         self.install_epochs(&checkpoint.epochs);
         true
     }
@@ -212,7 +212,7 @@ impl Log {
         };
         if let Some(error) = outcome.exhausted() {
             self.note_exhausted("opening the log", error);
-            recovery.begin_anew_later();
+            recovery.restart_later();
         }
         if recovery.is_exhausted {
             self.phase = Phase::Opening(recovery);
@@ -300,7 +300,7 @@ impl Log {
         self.loose_snapshot = None;
         // Names that were changed are not durable.
         self.sync = SyncPass::default();
-        self.sync.is_folder_dirty = true;
+        self.sync.is_directory_dirty = true;
         self.begin_recovery(opening, ops);
         if let Phase::Opening(recovery) = &mut self.phase {
             // What was cut, dropped and removed is not found again.
@@ -331,7 +331,7 @@ impl Log {
         let read = result.ok().and_then(|bytes| read_epochs(&bytes).ok());
         match (read, &recovery.opening.checkpoint) {
             // The log was open a moment ago, and its file may lag.
-            _ if recovery.opening.cut_at.is_some() && self.epochs.latest().is_some() => {}
+            _ if recovery.opening.truncated_at.is_some() && self.epochs.latest().is_some() => {}
             (Some(epochs), checkpoint) => {
                 self.epochs = epochs;
                 // No checkpoint waits for the file, and the scan does not go below what one vouches for.

@@ -102,18 +102,18 @@ impl Log {
 
     /// Gives up what lies at or behind `offset`. [`crate::LogEvent::Ready`] follows once it is gone; until
     /// then, [`Self::is_running`] may say no.
-    pub fn cut_to<M>(&mut self, offset: Offset, ops: &mut Vec<Op<M>>) {
+    pub fn truncate_to<M>(&mut self, offset: Offset, ops: &mut Vec<Op<M>>) {
         self.begin_cutting_to(Cutting::To(offset), ops);
     }
 
-    /// Gives up everything and begins again at `offset`, which lies behind the end. As [`Self::cut_to`].
+    /// Gives up everything and begins again at `offset`, which lies behind the end. As [`Self::truncate_to`].
     pub fn restart_at<M>(&mut self, offset: Offset, ops: &mut Vec<Op<M>>) {
         assert!(offset >= self.written, "{offset} lies within the log");
         self.begin_cutting_to(Cutting::Restart(offset), ops);
     }
 
     /// Whether it is about to be cut, or is being opened anew.
-    pub const fn is_being_cut(&self) -> bool {
+    pub const fn is_being_truncated(&self) -> bool {
         self.cutting.is_some() || matches!(self.phase, Phase::Opening(_))
     }
 
@@ -124,11 +124,11 @@ impl Log {
         self.cutting = Some(cutting);
         self.drop_compaction();
         self.fail_jobs();
-        self.maybe_cut(ops);
+        self.maybe_truncate(ops);
     }
 
     /// Begins to cut once nothing else of the log is under way.
-    pub(crate) fn maybe_cut<M>(&mut self, ops: &mut Vec<Op<M>>) {
+    pub(crate) fn maybe_truncate<M>(&mut self, ops: &mut Vec<Op<M>>) {
         let is_idle = self.wires.count() == 0 && matches!(self.phase, Phase::Running);
         let Some(cutting) = self.cutting.filter(|_| is_idle) else { return };
         if !self.is_voided() {
@@ -145,9 +145,9 @@ impl Log {
             log_start,
             high_watermark: self.high_watermark,
             cleaned_to: self.cleaned_to.min(end),
-            cut_at: Some(end),
+            truncated_at: Some(end),
             ..Opening::default()
         };
-        self.open_anew(opening, ops);
+        self.open_again(opening, ops);
     }
 }

@@ -166,7 +166,7 @@ impl Log {
         self.appender.on_switched();
         self.reader.forget_recent();
         self.open_segment(self.segments.len() - 1, ops);
-        self.sync.is_folder_dirty = true;
+        self.sync.is_directory_dirty = true;
         self.write_snapshot(self.log_end, ops);
         true
     }
@@ -184,11 +184,11 @@ impl Log {
         match self.snapshot_retry {
             SnapshotRetry::None => {}
             SnapshotRetry::Due => {
-                self.snapshot_retry = SnapshotRetry::UnderWay;
+                self.snapshot_retry = SnapshotRetry::InFlight;
                 self.write_snapshot(self.written, ops);
                 return;
             }
-            SnapshotRetry::UnderWay => return,
+            SnapshotRetry::InFlight => return,
         }
         if self.is_swapping() {
             self.janitor.is_drop_waiting = true;
@@ -263,7 +263,8 @@ impl Log {
     ) {
         self.janitor.is_dooming = false;
         // One that lay behind the active segment would be taken for the last if a power loss brought it back.
-        self.sync.is_folder_dirty |= self.segments.last().is_some_and(|it| it.base_offset < base);
+        self.sync.is_directory_dirty |=
+            self.segments.last().is_some_and(|it| it.base_offset < base);
         if result.is_err() && how != Doom::Remove {
             self.janitor.leaving.push_front((base, Doom::Remove));
             self.doom_next(ops);
@@ -351,37 +352,37 @@ impl Log {
             .map_or_else(String::new, |name| name.to_string_lossy().into_owned());
         let kept: String = name.chars().take(FILE_NAME_BYTES_MAX - suffix.len()).collect();
         self.janitor.removed_as = Some(self.spec.dir.with_file_name(format!("{kept}{suffix}")));
-        self.maybe_leave_folder(ops);
+        self.maybe_leave_directory(ops);
         self.maybe_deleted();
     }
 
     /// Lets the folder go once nothing else of the log is under way: the next topic of its name makes
     /// it anew at once, and what is on its way to a path would end there.
-    pub(crate) fn maybe_leave_folder<M>(&mut self, ops: &mut Vec<Op<M>>) {
+    pub(crate) fn maybe_leave_directory<M>(&mut self, ops: &mut Vec<Op<M>>) {
         if self.wires.count() > 0 {
             return;
         }
         let Some(to) = self.janitor.removed_as.take() else {
             return;
         };
-        if self.appender.is_folder_missing {
+        if self.appender.is_directory_missing {
             // It never had one: what is there is another log's.
             self.phase = Phase::Deleted;
             return;
         }
         let from = self.spec.dir.clone();
-        let token = self.wires.token(Pending::FolderRenamed { to: to.clone() });
+        let token = self.wires.token(Pending::DirectoryRenamed { to: to.clone() });
         ops.push(Op::Rename { token, from, to });
     }
 
-    pub(crate) fn on_folder_renamed<M>(
+    pub(crate) fn on_directory_renamed<M>(
         &mut self,
         to: PathBuf,
         result: Result<(), IoError>,
         ops: &mut Vec<Op<M>>,
     ) {
         if to.as_os_str().as_encoded_bytes().ends_with(STRAY_SUFFIX.as_bytes()) {
-            return self.on_folder_removed(self.spec.dir.clone(), result);
+            return self.on_directory_removed(self.spec.dir.clone(), result);
         }
         let path = match result {
             Ok(()) => to,
@@ -392,11 +393,11 @@ impl Log {
             // If the folder cannot be renamed it is removed where it is.
             Err(_) => self.spec.dir.clone(),
         };
-        let token = self.wires.token(Pending::FolderRemoved { path: path.clone() });
+        let token = self.wires.token(Pending::DirectoryRemoved { path: path.clone() });
         ops.push(Op::Remove { token, path });
     }
 
-    pub(crate) fn on_folder_removed(&mut self, path: PathBuf, result: Result<(), IoError>) {
+    pub(crate) fn on_directory_removed(&mut self, path: PathBuf, result: Result<(), IoError>) {
         // A folder that stays carries `-delete` in its name; the next start removes it.
         if let Err(error) = result
             && error.kind != IoErrorKind::NotFound

@@ -95,7 +95,7 @@ impl Log {
         // taken for the log's beginning after a crash. Both were found by the simulator.
         let active = self.active();
         let is_first_missing = active.bytes == 0 && active.file.get().is_none();
-        if self.appender.next.is_some() || self.appender.is_folder_missing || is_first_missing {
+        if self.appender.next.is_some() || self.appender.is_directory_missing || is_first_missing {
             return;
         }
         let Some(base) = self.appender.next_base() else {
@@ -156,7 +156,7 @@ impl Log {
         self.segments.push(segment);
         self.appender.on_switched();
         self.reader.forget_recent();
-        self.sync.is_folder_dirty = true;
+        self.sync.is_directory_dirty = true;
         self.sync.is_wanted = true;
         self.write_snapshot(next.base, ops);
         true
@@ -314,7 +314,7 @@ impl Log {
             Ok((file, length)) if length == segment.bytes => {
                 segment.file = LazyFile::Open(file);
                 // It may have been made just now: then its name is not durable.
-                self.sync.is_folder_dirty |= is_active && length == 0;
+                self.sync.is_directory_dirty |= is_active && length == 0;
                 // Before the first record comes, which can then do without a sync of its own.
                 self.sync.is_wanted |= is_active && length == 0 && self.wants_wal();
             }
@@ -326,10 +326,10 @@ impl Log {
                     self.quarantine(base, length, "the file is shorter than at the last stop");
                 }
             }
-            Ok((_, length)) => self.recover_anew(length, ops),
+            Ok((_, length)) => self.recover_again(length, ops),
             // Somebody took the folder away since the last stop.
             Err(error) if is_active && error.kind == IoErrorKind::NotFound => {
-                self.recover_anew(0, ops);
+                self.recover_again(0, ops);
             }
             Err(error) if may_pass(error) => {
                 self.sync.retry_at = Some(now.mono.plus_ms(SPACE_RETRY_MS));

@@ -187,7 +187,7 @@ impl Repair {
 impl Log {
     /// The first sealed segment that ends after `offset`.
     pub fn sealed_segment_from(&self, offset: Offset) -> Option<SealedSegment> {
-        if !self.is_running() || self.is_being_cut() {
+        if !self.is_running() || self.is_being_truncated() {
             return None;
         }
         let pairs = self.segments.get(self.segment_index_of(offset)..)?.windows(2);

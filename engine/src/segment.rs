@@ -108,7 +108,7 @@ pub(crate) struct Segment {
     /// Bytes of them known to be durable.
     pub(crate) synced_bytes: u64,
     /// Its length was cut back since: that, too, has to be synced.
-    pub(crate) is_cut: bool,
+    pub(crate) is_truncated: bool,
     /// End of the reserved blocks, bytes from the start; 0 if none were reserved.
     pub(crate) reserved_bytes: u64,
     /// End of the last reservation that failed: only from here on the blocks are certainly there.
@@ -156,7 +156,7 @@ impl Segment {
             base_offset,
             bytes: 0,
             synced_bytes: 0,
-            is_cut: false,
+            is_truncated: false,
             reserved_bytes: 0,
             reserved_from: 0,
             is_reserving: false,
@@ -247,7 +247,7 @@ impl Segment {
 
     /// True if a sync has something to do for it.
     pub(crate) const fn is_unsynced(&self) -> bool {
-        self.is_cut || self.synced_bytes < self.bytes
+        self.is_truncated || self.synced_bytes < self.bytes
     }
 
     /// Bytes that may be served: all, or those before the quarantine.

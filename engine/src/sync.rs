@@ -39,7 +39,7 @@ impl Log {
     pub(crate) fn maybe_sync<M>(&mut self, now: Now, ops: &mut Vec<Op<M>>) {
         let is_clean = self.durable == self.written
             && !self.sync.is_wanted
-            && !self.segments.last().is_some_and(|active| active.is_cut);
+            && !self.segments.last().is_some_and(|active| active.is_truncated);
         let is_early = self.sync.retry_at.is_some_and(|retry_at| now.mono < retry_at);
         if self.sync.is_running() {
             return;
@@ -61,15 +61,15 @@ impl Log {
             return;
         }
         self.sync.is_settling =
-            std::mem::take(&mut self.sync.is_wanted) || self.sync.is_folder_dirty;
+            std::mem::take(&mut self.sync.is_wanted) || self.sync.is_directory_dirty;
         if !self.has_synced(self.written) {
             self.maybe_write_epochs(ops);
         }
         self.sync.target = self.written;
         self.sync.began = now.mono;
-        if std::mem::take(&mut self.sync.is_folder_dirty) {
+        if std::mem::take(&mut self.sync.is_directory_dirty) {
             self.sync.outstanding += 1;
-            let token = self.wires.token(Pending::FolderSynced);
+            let token = self.wires.token(Pending::DirectorySynced);
             ops.push(Op::SyncDir { token, path: self.spec.dir.clone() });
         }
         for segment in &mut self.segments {
@@ -77,7 +77,7 @@ impl Log {
             if !segment.is_unsynced() {
                 continue;
             }
-            segment.is_cut = false;
+            segment.is_truncated = false;
             self.sync.outstanding += 1;
             let (base, bytes) = (segment.base_offset, segment.bytes);
             let token = self.wires.token(Pending::Synced { base, bytes });
@@ -142,8 +142,8 @@ impl Log {
 
     fn sync_deferred<M>(&mut self, ops: &mut Vec<Op<M>>) {
         for (pending, file) in std::mem::take(&mut self.sync.deferred) {
-            if matches!(pending, Pending::Cut) {
-                self.cut(file, ops);
+            if matches!(pending, Pending::Truncation) {
+                self.truncation(file, ops);
             } else {
                 let token = self.wires.token(pending);
                 ops.push(Op::Sync { token, file });
@@ -183,11 +183,11 @@ impl Log {
 
     pub(crate) fn is_sync_due(&self, now: Now) -> bool {
         let config = &self.spec.config;
-        if self.sync.is_wanted || self.durable < self.cover.asked_end {
+        if self.sync.is_wanted || self.durable < self.cover.requested_end {
             return true;
         }
         if self.appender.contract != Durability::PageCache {
-            return self.durable < self.cover.own_end || self.active().is_cut;
+            return self.durable < self.cover.own_end || self.active().is_truncated;
         }
         let messages = u64::try_from(self.written.0 - self.durable.0).unwrap_or(0);
         let segment = self.active();
@@ -240,10 +240,10 @@ impl Log {
         self.maybe_end_sync();
     }
 
-    pub(crate) fn on_folder_synced(&mut self, now: Now, result: Result<(), IoError>) {
+    pub(crate) fn on_directory_synced(&mut self, now: Now, result: Result<(), IoError>) {
         if let Err(error) = result {
             if is_exhausted(error) {
-                self.put_off_folder_sync(now, error);
+                self.postponed_directory_sync(now, error);
                 return;
             }
             self.fail_sync(format!("sync of folder {} failed: {error}", self.spec.dir.display()));
@@ -255,11 +255,11 @@ impl Log {
 
     /// The folder could not be opened for its sync: nothing was tried, so nothing failed. What the
     /// round was for is not durable before the names are.
-    fn put_off_folder_sync(&mut self, now: Now, error: IoError) {
+    fn postponed_directory_sync(&mut self, now: Now, error: IoError) {
         // A log that closes does without: its checkpoint says what is durable, and what is not.
         self.note_exhausted("the sync of a folder", error);
         self.sync.target = self.durable;
-        self.sync.is_folder_dirty = true;
+        self.sync.is_directory_dirty = true;
         self.sync.is_wanted = true;
         self.sync.retry_at = Some(now.mono.plus_ms(SPACE_RETRY_MS));
         self.sync.outstanding -= 1;

@@ -40,7 +40,7 @@ impl Log {
         self.settle_acks(committed);
         self.maybe_flush_for_close(now, ops);
         self.maybe_closed();
-        self.maybe_leave_folder(ops);
+        self.maybe_leave_directory(ops);
         self.maybe_deleted();
         self.check();
         std::mem::swap(events, &mut self.events);
@@ -48,8 +48,8 @@ impl Log {
 
     fn dispatch<M>(&mut self, now: Now, pending: Pending, outcome: Outcome, ops: &mut Vec<Op<M>>) {
         match pending {
-            Pending::FolderLookedAt => self.on_folder_looked_at(now, outcome.read(), ops),
-            Pending::FolderMade => self.on_folder_made(now, outcome.done(), ops),
+            Pending::DirectoryLookedAt => self.on_directory_looked_at(now, outcome.read(), ops),
+            Pending::DirectoryMade => self.on_directory_made(now, outcome.done(), ops),
             Pending::MetadataWritten => self.on_small_file(outcome.done()),
             Pending::EpochsWritten => {
                 let result = outcome.done();
@@ -63,24 +63,27 @@ impl Log {
                 self.on_segment_opened(now, base, outcome.opened(), ops);
             }
             Pending::NextOpened { base } => self.on_next_opened(base, outcome.opened()),
-            Pending::NextRemoved { .. } | Pending::Cut | Pending::CutSynced | Pending::Probed => {
+            Pending::NextRemoved { .. }
+            | Pending::Truncation
+            | Pending::TruncationSynced
+            | Pending::Probed => {
                 self.on_space_step(now, &pending, outcome.done(), ops);
             }
             Pending::Written => self.on_written(now, outcome, ops),
             Pending::Followed => self.on_followed(now, outcome, ops),
             Pending::Synced { base, bytes } => self.on_synced(base, bytes, outcome.done()),
-            Pending::FolderSynced => self.on_folder_synced(now, outcome.done()),
+            Pending::DirectorySynced => self.on_directory_synced(now, outcome.done()),
             Pending::SyncMarked => self.on_sync_marked(now, outcome.done(), ops),
             Pending::SyncUnmarked => self.on_sync_unmarked(ops),
             Pending::Reserved { base, end } => self.on_reserved(base, end, outcome.done(), ops),
             Pending::IndexOpened { base, kind } => {
                 self.on_index_opened(base, kind, outcome.opened(), ops);
             }
-            Pending::IndexCut { base, kind, file } => {
-                self.on_index_cut(base, kind, file, outcome.done(), ops);
+            Pending::IndexTruncated { base, kind, file } => {
+                self.on_index_truncated(base, kind, file, outcome.done(), ops);
             }
-            Pending::IndexCutSynced { base, kind, file } => {
-                self.on_index_cut_synced(base, kind, file, outcome.done(), ops);
+            Pending::IndexTruncationSynced { base, kind, file } => {
+                self.on_index_truncation_synced(base, kind, file, outcome.done(), ops);
             }
             Pending::IndexWritten { base, kind, file } => {
                 self.on_index_written(base, kind, file, outcome.done(), ops);
@@ -105,8 +108,8 @@ impl Log {
             Pending::Doomed { file } => self.on_doomed(file, outcome.done(), ops),
             Pending::Trimmed { base } => self.on_trimmed(base),
             Pending::Housekeeping => {}
-            Pending::FolderRenamed { to } => self.on_folder_renamed(to, outcome.done(), ops),
-            Pending::FolderRemoved { path } => self.on_folder_removed(path, outcome.done()),
+            Pending::DirectoryRenamed { to } => self.on_directory_renamed(to, outcome.done(), ops),
+            Pending::DirectoryRemoved { path } => self.on_directory_removed(path, outcome.done()),
         }
     }
 
@@ -162,7 +165,7 @@ impl Log {
             let stands_alone = self.stands_alone();
             self.maybe_follow(now, ops);
             if stands_alone {
-                self.maybe_cut(ops);
+                self.maybe_truncate(ops);
             } else {
                 self.maybe_sync(now, ops);
             }

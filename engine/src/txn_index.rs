@@ -98,7 +98,7 @@ pub(crate) enum TxnIndexStep {
     Grown {
         from: Offset,
     },
-    Mended,
+    Fixed,
 }
 
 /// How much of the index is in memory.

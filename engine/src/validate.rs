@@ -143,7 +143,7 @@ pub enum TimestampPlan {
     /// They stay; 16 bytes are stamped.
     Keep,
     /// The header was wrong about them, 61 bytes are stamped.
-    Mend(Timestamps),
+    Repair(Timestamps),
     /// The time of the append, 61 bytes are stamped.
     LogAppendTime,
 }
@@ -192,7 +192,7 @@ impl ValidatedBatch {
     ) -> StampedHeader {
         match self.timestamps {
             TimestampPlan::Keep => StampedHeader::create_time(&self.header, base_offset, epoch),
-            TimestampPlan::Mend(times) => {
+            TimestampPlan::Repair(times) => {
                 StampedHeader::with_timestamps(&self.header, base_offset, epoch, times)
             }
             TimestampPlan::LogAppendTime => {
@@ -204,7 +204,7 @@ impl ValidatedBatch {
     /// What Produce answers as `log_append_time`: the time, or -1 with CreateTime.
     pub const fn log_append_time(&self, appended: WallMs) -> WallMs {
         match self.timestamps {
-            TimestampPlan::Keep | TimestampPlan::Mend(_) => WallMs(NO_TIMESTAMP),
+            TimestampPlan::Keep | TimestampPlan::Repair(_) => WallMs(NO_TIMESTAMP),
             TimestampPlan::LogAppendTime => appended,
         }
     }
@@ -372,7 +372,7 @@ fn open(
             let is_right = header.timestamp_type() == TimestampType::CreateTime
                 && header.max_timestamp == found.max_timestamp.0;
             let times = Timestamps { kind: TimestampType::CreateTime, max: found.max_timestamp };
-            if is_right { TimestampPlan::Keep } else { TimestampPlan::Mend(times) }
+            if is_right { TimestampPlan::Keep } else { TimestampPlan::Repair(times) }
         }
     };
     // Kafka counts the offsets inside a packed batch anew if a client left gaps, and looks at
@@ -389,10 +389,10 @@ fn open(
     let timestamps = match timestamps {
         // The new header was made from the records and is right.
         TimestampPlan::Keep => TimestampPlan::Keep,
-        TimestampPlan::Mend(_) if header.max_timestamp == found.max_timestamp.0 => {
+        TimestampPlan::Repair(_) if header.max_timestamp == found.max_timestamp.0 => {
             TimestampPlan::Keep
         }
-        plan @ (TimestampPlan::Mend(_) | TimestampPlan::LogAppendTime) => plan,
+        plan @ (TimestampPlan::Repair(_) | TimestampPlan::LogAppendTime) => plan,
     };
     Ok(ValidatedBatch { header, bytes, timestamps, producer_rules: ProducerRules::Numbered })
 }

@@ -59,7 +59,7 @@ pub struct WalSpec {
 
 /// What a log is told, by [`crate::Log::on_wal`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum WalAnswer {
+pub enum WalResponse {
     /// The write that ends at this offset is durable here.
     Safe(Offset),
     /// It is not: the log has to sync it.
@@ -86,9 +86,9 @@ pub struct Wal {
     gathered: Group,
     linger: Linger,
     /// What is answered once the gathered group is durable, and once the one under way is.
-    waiting: Vec<(LogId, WalAnswer)>,
-    in_flight: Vec<(LogId, WalAnswer)>,
-    answers: Vec<(LogId, WalAnswer)>,
+    waiting: Vec<(LogId, WalResponse)>,
+    in_flight: Vec<(LogId, WalResponse)>,
+    responses: Vec<(LogId, WalResponse)>,
     /// The logs with writes in this generation, and in the one before it, and where those end.
     current: BTreeMap<LogId, Offset>,
     previous: BTreeMap<LogId, Offset>,
@@ -142,7 +142,7 @@ impl Wal {
             linger: Linger::default(),
             waiting: Vec::new(),
             in_flight: Vec::new(),
-            answers: Vec::new(),
+            responses: Vec::new(),
             current: BTreeMap::new(),
             previous: BTreeMap::new(),
             behind: BTreeMap::new(),
@@ -211,10 +211,10 @@ impl Wal {
             self.gathered.push(log, place, chunks);
             self.linger.on_gathered(now, bytes);
             self.current.insert(log, end);
-            self.waiting.push((log, WalAnswer::Safe(end)));
+            self.waiting.push((log, WalResponse::Safe(end)));
         } else {
             self.has_refused = true;
-            self.answers.push((log, WalAnswer::Refused(end)));
+            self.responses.push((log, WalResponse::Refused(end)));
         }
         is_taken
     }
@@ -232,8 +232,8 @@ impl Wal {
         self.previous = std::mem::take(&mut self.current);
         self.behind.clone_from(&self.previous);
         // What has gathered goes into the new half.
-        for (log, answer) in &self.waiting {
-            if let WalAnswer::Safe(end) = answer {
+        for (log, response) in &self.waiting {
+            if let WalResponse::Safe(end) = response {
                 self.current.insert(*log, *end);
             }
         }
@@ -244,18 +244,20 @@ impl Wal {
     pub fn void(&mut self, log: LogId) {
         let is_named = self.current.remove(&log).or(self.previous.remove(&log)).is_some();
         self.behind.remove(&log);
-        for answers in [&mut self.waiting, &mut self.in_flight, &mut self.answers] {
-            answers.retain(|(other, _)| *other != log);
+        for responses in [&mut self.waiting, &mut self.in_flight, &mut self.responses] {
+            responses.retain(|(other, _)| *other != log);
         }
-        let done = (log, WalAnswer::Voided(Ok(())));
+        let done = (log, WalResponse::Voided(Ok(())));
         match (self.phase, is_named) {
-            (_, false) | (Phase::Making | Phase::Gone, true) => self.answers.push(done),
+            (_, false) | (Phase::Making | Phase::Gone, true) => self.responses.push(done),
             (Phase::Open, true) => {
                 self.gathered.push_void(log);
                 self.waiting.push(done);
             }
             (Phase::Ending, true) => self.waiting.push(done),
-            (Phase::Left(error), true) => self.answers.push((log, WalAnswer::Voided(Err(error)))),
+            (Phase::Left(error), true) => {
+                self.responses.push((log, WalResponse::Voided(Err(error))));
+            }
         }
     }
 
@@ -267,12 +269,12 @@ impl Wal {
         self.phase = Phase::Ending;
         self.behind.extend(&self.current);
         self.in_flight.append(&mut self.waiting);
-        for (log, answer) in self.in_flight.drain(..) {
-            match answer {
-                WalAnswer::Safe(end) | WalAnswer::Refused(end) => {
-                    self.answers.push((log, WalAnswer::Refused(end)));
+        for (log, response) in self.in_flight.drain(..) {
+            match response {
+                WalResponse::Safe(end) | WalResponse::Refused(end) => {
+                    self.responses.push((log, WalResponse::Refused(end)));
                 }
-                WalAnswer::Voided(_) => self.waiting.push((log, answer)),
+                WalResponse::Voided(_) => self.waiting.push((log, response)),
             }
         }
     }
@@ -358,8 +360,8 @@ impl Wal {
     }
 
     /// What logs are to be told, in order.
-    pub fn take_answers(&mut self, answers: &mut Vec<(LogId, WalAnswer)>) {
-        answers.append(&mut self.answers);
+    pub fn take_responses(&mut self, responses: &mut Vec<(LogId, WalResponse)>) {
+        responses.append(&mut self.responses);
     }
 
     /// Takes the completion of its operation. After an `Err`, which is for the operator, it takes nothing more.
@@ -381,8 +383,8 @@ impl Wal {
             (Step::Remove | Step::SyncRemoval, _) => {
                 self.phase = result.map_or_else(Phase::Left, |()| Phase::Gone);
                 let voided =
-                    self.waiting.drain(..).map(|(log, _)| (log, WalAnswer::Voided(result)));
-                self.answers.extend(voided);
+                    self.waiting.drain(..).map(|(log, _)| (log, WalResponse::Voided(result)));
+                self.responses.extend(voided);
             }
             (_, Err(_)) => self.close(),
             (_, Ok(())) if self.phase == Phase::Ending => {}
@@ -397,7 +399,7 @@ impl Wal {
             }
             (Step::Sync(None), Ok(())) => {
                 self.linger.on_synced(now);
-                self.answers.append(&mut self.in_flight);
+                self.responses.append(&mut self.in_flight);
             }
             (Step::SyncName, Ok(())) => self.phase = Phase::Open,
         }
@@ -456,7 +458,7 @@ mod tests {
     use millrace_io::{Mono, Op, Token};
     use millrace_wire::Uuid;
 
-    use super::{LogId, Offset, Phase, Place, Wal, WalAnswer, WalSpec};
+    use super::{LogId, Offset, Phase, Place, Wal, WalResponse, WalSpec};
 
     fn log(index: i32) -> LogId {
         LogId { topic: Uuid(7), index }
@@ -485,7 +487,7 @@ mod tests {
         let mut wal = half_full();
         let place = Place { segment: Offset(0), position: 0 };
         wal.append(Mono(0), log(0), (place, Offset(2)), &["batch"]);
-        assert_eq!(wal.answers, [(log(0), WalAnswer::Refused(Offset(2)))]);
+        assert_eq!(wal.responses, [(log(0), WalResponse::Refused(Offset(2)))]);
         wal.urge(|_, _| true);
         assert!(wal.behind.is_empty(), "{} are left", wal.behind.len());
     }
@@ -493,16 +495,16 @@ mod tests {
     #[test]
     fn logs_sync_in_step_with_the_other_half_and_all_before_it_is_full() {
         let mut wal = half_full();
-        let asked_at = |wal: &mut Wal, used_bytes| {
-            let mut asked = 0;
+        let requested_at = |wal: &mut Wal, used_bytes| {
+            let mut requested = 0;
             wal.used_bytes = used_bytes;
             wal.urge(|_, _| {
-                asked += 1;
+                requested += 1;
                 false
             });
-            asked
+            requested
         };
-        assert_eq!([0, 1, 100, 2_000].map(|used| asked_at(&mut wal, used)), [0, 1, 10, 32]);
+        assert_eq!([0, 1, 100, 2_000].map(|used| requested_at(&mut wal, used)), [0, 1, 10, 32]);
         wal.used_bytes = 3_000;
         wal.urge(|_, _| true);
         assert!(wal.behind.is_empty(), "{} are left", wal.behind.len());

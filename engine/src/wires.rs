@@ -14,9 +14,9 @@ use crate::txn_index::TxnIndexStep;
 /// What an op was for; found again by its token.
 #[derive(Clone, Debug)]
 pub(crate) enum Pending {
-    FolderMade,
+    DirectoryMade,
     /// Whose the folder is that is there already.
-    FolderLookedAt,
+    DirectoryLookedAt,
     MetadataWritten,
     EpochsWritten,
     SnapshotWritten {
@@ -34,14 +34,14 @@ pub(crate) enum Pending {
     Written,
     /// What was held is in the segment.
     Followed,
-    Cut,
-    CutSynced,
+    Truncation,
+    TruncationSynced,
     Probed,
     Synced {
         base: Offset,
         bytes: u64,
     },
-    FolderSynced,
+    DirectorySynced,
     SyncMarked,
     SyncUnmarked,
     Reserved {
@@ -55,12 +55,12 @@ pub(crate) enum Pending {
         base: Offset,
         kind: IndexKind,
     },
-    IndexCut {
+    IndexTruncated {
         base: Offset,
         kind: IndexKind,
         file: millrace_io::FileRef,
     },
-    IndexCutSynced {
+    IndexTruncationSynced {
         base: Offset,
         kind: IndexKind,
         file: millrace_io::FileRef,
@@ -101,10 +101,10 @@ pub(crate) enum Pending {
         file: PathBuf,
     },
     Housekeeping,
-    FolderRenamed {
+    DirectoryRenamed {
         to: PathBuf,
     },
-    FolderRemoved {
+    DirectoryRemoved {
         path: PathBuf,
     },
 }
@@ -112,7 +112,7 @@ pub(crate) enum Pending {
 impl Pending {
     /// True for the ops that end before a full disk is probed.
     pub(crate) const fn is_of_cutting(&self) -> bool {
-        matches!(self, Self::Cut | Self::CutSynced | Self::NextRemoved { .. })
+        matches!(self, Self::Truncation | Self::TruncationSynced | Self::NextRemoved { .. })
     }
 
     /// True for syncs of what the log consists of.
@@ -120,9 +120,9 @@ impl Pending {
         matches!(
             self,
             Self::Synced { .. }
-                | Self::FolderSynced
-                | Self::CutSynced
-                | Self::IndexCutSynced { .. }
+                | Self::DirectorySynced
+                | Self::TruncationSynced
+                | Self::IndexTruncationSynced { .. }
                 | Self::IndexSynced { .. }
         )
     }
@@ -203,7 +203,7 @@ impl Outcome {
             | Completion::Filled { .. }
             | Completion::Sent { .. }
             | Completion::Closed { .. }
-            | Completion::Mail { .. }
+            | Completion::MessageBatch { .. }
             | Completion::Stop => None,
         }
     }

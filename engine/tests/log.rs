@@ -80,7 +80,7 @@ fn after_a_kill_everything_that_was_acknowledged_is_there() {
     rig.kill();
     let report = rig.reopen(Opening::default());
     assert_eq!(report.log_end, Offset(100));
-    assert_eq!(report.cut, None);
+    assert_eq!(report.truncation, None);
     rig.advance();
     assert_eq!(rig.read_all(0, 1 << 20).len(), 50);
     assert_eq!(rig.append(&batch(1, 10, T)), Ok(Offset(100)));

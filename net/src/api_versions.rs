@@ -47,13 +47,14 @@ pub fn advertised(key: ApiKey) -> Option<&'static Advertised> {
 
 /// The list for an ApiVersions response: the rows whose API `handles` accepts, in order of key.
 pub fn list(handles: impl Fn(&Advertised) -> bool) -> Vec<ApiVersion> {
-    let told = TABLE.iter().filter(|row| handles(row));
-    told.map(|row| ApiVersion {
-        api_key: row.key.code(),
-        min_version: row.min,
-        max_version: row.max,
-    })
-    .collect()
+    let reported = TABLE.iter().filter(|row| handles(row));
+    reported
+        .map(|row| ApiVersion {
+            api_key: row.key.code(),
+            min_version: row.min,
+            max_version: row.max,
+        })
+        .collect()
 }
 
 const PRODUCE_SERVED_MIN: i16 = 3;

@@ -269,8 +269,8 @@ mod tests {
 
     #[test]
     fn the_view_says_what_the_plain_struct_says_in_every_version() {
-        let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("schema");
-        let schemas = millrace_codegen::load(&folder).unwrap();
+        let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("schema");
+        let schemas = millrace_codegen::load(&directory).unwrap();
         let schema = &schemas["fetch"];
         for version in FetchRequest::VERSION_MIN..=FetchRequest::VERSION_MAX {
             for seed in 0..100 {

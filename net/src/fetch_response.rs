@@ -14,7 +14,7 @@ pub const TOPIC_IDS_FROM: i16 = 13;
 
 /// What a leader answers.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct ReplicaAnswer {
+pub struct ReplicaResponse {
     /// Of the whole request.
     pub error_code: i16,
     /// The leader remembers what was asked under this number; 0 if it does not.
@@ -47,7 +47,7 @@ const TOPIC_BYTES_MIN: usize = 18;
 const PARTITION_BYTES_MIN: usize = 34;
 const ABORTED_BYTES: usize = 17;
 
-impl ReplicaAnswer {
+impl ReplicaResponse {
     /// Reads a whole frame, without its length.
     ///
     /// - `version`: from [`TOPIC_IDS_FROM`] on.
@@ -60,16 +60,16 @@ impl ReplicaAnswer {
         decode_response_header(reader, ApiKey::Fetch, version)?;
         let _throttle_time_ms = reader.i32()?;
         let (error_code, session_id) = (reader.i16()?, reader.i32()?);
-        let mut answer = Self { error_code, session_id, partitions: Vec::new() };
+        let mut response = Self { error_code, session_id, partitions: Vec::new() };
         for _ in 0..reader.compact_array_count(TOPIC_BYTES_MIN)?.unwrap_or(0) {
             let topic_id = reader.uuid()?;
             for _ in 0..reader.compact_array_count(PARTITION_BYTES_MIN)?.unwrap_or(0) {
-                answer.partitions.push(ReplicaData::read(reader, frame, topic_id)?);
+                response.partitions.push(ReplicaData::read(reader, frame, topic_id)?);
             }
             reader.skip_tagged_fields()?;
         }
         reader.skip_tagged_fields()?;
-        Ok(answer)
+        Ok(response)
     }
 }
 
@@ -143,9 +143,9 @@ mod tests {
         };
         for version in TOPIC_IDS_FROM..=FetchResponse::VERSION_MAX {
             let frame = Bytes::from(response_frame(&response, version, 1)).slice(4..);
-            let answer = ReplicaAnswer::read(&frame, version).expect("it was just written");
-            assert_eq!((answer.error_code, answer.session_id), (2, 9));
-            let told: Vec<_> = answer
+            let reply = ReplicaResponse::read(&frame, version).expect("it was just written");
+            assert_eq!((reply.error_code, reply.session_id), (2, 9));
+            let reported: Vec<_> = reply
                 .partitions
                 .iter()
                 .map(|it| (it.topic_id.0, it.index, it.diverging, &it.records[..]))
@@ -155,11 +155,11 @@ mod tests {
                 (7, 1, Some((3, 1)), b""),
                 (8, 5, Some((3, 5)), b"other"),
             ];
-            assert_eq!(told, expected);
+            assert_eq!(reported, expected);
             let range = frame.as_ptr_range();
-            assert!(range.contains(&answer.partitions[0].records.as_ptr()), "it was copied");
+            assert!(range.contains(&reply.partitions[0].records.as_ptr()), "it was copied");
             for length in 0..frame.len() {
-                assert!(ReplicaAnswer::read(&frame.slice(..length), version).is_err());
+                assert!(ReplicaResponse::read(&frame.slice(..length), version).is_err());
             }
         }
     }

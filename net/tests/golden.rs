@@ -139,8 +139,8 @@ fn mutate(body: &mut Vec<u8>, random: &mut Random) {
 
 #[test]
 fn tagged_fields_nobody_knows_are_skipped() {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("schema");
-    let schemas = millrace_codegen::load(&folder).expect("the schemas are well formed");
+    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("schema");
+    let schemas = millrace_codegen::load(&directory).expect("the schemas are well formed");
     let mut shortened = 0;
     for schema in schemas.values() {
         let entry = CATALOGUE.iter().find(|entry| entry.key.name() == schema.name);

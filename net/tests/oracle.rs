@@ -148,8 +148,8 @@ macro_rules! pairs {
     ($($module:ident: $request:ident, $response:ident;)*) => {
         #[test]
         fn both_sides_read_and_write_every_message_alike() {
-            let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("schema");
-            let schemas = millrace_codegen::load(&folder).unwrap();
+            let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("schema");
+            let schemas = millrace_codegen::load(&directory).unwrap();
             let mut compared = 0;
             $(
                 compare::<messages::$module::$request, kafka_protocol::messages::$request>(

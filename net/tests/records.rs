@@ -51,8 +51,8 @@ rewrites! {
 }
 
 fn schemas() -> BTreeMap<String, Schema> {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../replication/coordinator/schema");
-    millrace_codegen::load(&folder).expect("the schemas are well formed")
+    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("../replication/coordinator/schema");
+    millrace_codegen::load(&directory).expect("the schemas are well formed")
 }
 
 #[test]

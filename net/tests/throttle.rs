@@ -7,9 +7,9 @@ use millrace_net::throttle::throttle_time_leads_from;
 
 #[test]
 fn the_table_says_what_the_schemas_say() {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("schema");
+    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("schema");
     let mut seen = 0;
-    for entry in std::fs::read_dir(folder).unwrap() {
+    for entry in std::fs::read_dir(directory).unwrap() {
         let text = std::fs::read_to_string(entry.unwrap().path()).unwrap();
         let Some(code) = text.lines().find_map(|line| line.strip_prefix("api ")) else { continue };
         let code: i16 = code.split(' ').next().unwrap().parse().unwrap();

@@ -119,9 +119,9 @@ impl ConfigKey {
     /// would ". Nothing and the default ask for nothing.
     pub fn promise(&self, value: &str) -> Option<&'static str> {
         let Status::Promise(promise) = self.status else { return None };
-        let asks_for_nothing = value.trim().is_empty()
+        let requests_for_nothing = value.trim().is_empty()
             || self.default.is_some_and(|default| self.plain(value) == self.plain(default));
-        (!asks_for_nothing).then_some(promise)
+        (!requests_for_nothing).then_some(promise)
     }
 
     /// A value as Kafka tells it: `TRUE` is `true`, `a , b` is `a,b`, `.5` is `0.5`, `007` is `7`.
@@ -423,7 +423,7 @@ mod tests {
             doc: "",
         };
         // Right column: DescribeConfigs of Kafka 4.3.1 and `Double.toString`.
-        for (kind, rule, value, told) in [
+        for (kind, rule, value, reported) in [
             (ConfigKind::Boolean, Rule::Any, " TRUE ", "true"),
             (ConfigKind::Int, Rule::Any, "+007", "7"),
             (ConfigKind::Double, Rule::Any, ".5", "0.5"),
@@ -437,7 +437,7 @@ mod tests {
             (ConfigKind::List, Rule::Any, "a, a", "a,a"),
             (ConfigKind::String, Rule::Any, " x y ", "x y"),
         ] {
-            assert_eq!(key(kind, rule).plain(value), told, "{value}");
+            assert_eq!(key(kind, rule).plain(value), reported, "{value}");
         }
     }
 }

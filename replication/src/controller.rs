@@ -44,7 +44,7 @@ pub use features::{
     METADATA_VERSION_LEVEL, UpgradeType, bootstrap, feature_level, metadata_version_check,
     supported_features, update_features,
 };
-pub use heartbeats::{HeartbeatAnswer, HeartbeatRequest, Heartbeats, heartbeat};
+pub use heartbeats::{HeartbeatOutcome, HeartbeatRequest, Heartbeats, heartbeat};
 pub use leaderships::{
     ELECTIONS_PER_BALANCE_MAX, fence_broker, plan_leader_balance, plan_unclean_elections,
 };
@@ -58,8 +58,10 @@ pub use reassignment::{
 };
 pub use recovery::plan_recovery;
 pub use registration::{RegistrationRequest, register, unregister_broker};
-pub use scram::{SCRAM_ITERATIONS, UserAnswers, alter_scram_credentials};
-pub use tokens::{TokenChange, TokenLives, TokenRefused, change_token, is_token_of, is_token_over};
+pub use scram::{SCRAM_ITERATIONS, UserResponses, alter_scram_credentials};
+pub use tokens::{
+    TokenChange, TokenLifetimes, TokenRefused, change_token, is_token_of, is_token_over,
+};
 pub use topics::{CreatedTopic, NewTopic, TopicRef, create_topics, delete_topics};
 
 use crate::config_key::ConfigTables;
@@ -197,7 +199,7 @@ pub struct Decision<T> {
     /// To be appended in one atomic batch, and replayed. Empty when nothing changes.
     pub records: Vec<Record>,
     /// One per item of the request, in its order.
-    pub answers: Vec<Result<T, Refusal>>,
+    pub responses: Vec<Result<T, Refusal>>,
 }
 
 /// Asked for in a request, or only to be checked.

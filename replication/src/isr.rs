@@ -226,8 +226,9 @@ impl Leading {
     ///
     /// - `log`: the offsets of the leader's log.
     pub fn lag(&self, log: Range<i64>) -> u64 {
-        let told = self.followers.iter().filter(|(id, it)| it.end >= 0 || !self.isr.contains(id));
-        let slowest = told.map(|(_, it)| it.end.max(log.start)).min().unwrap_or(log.end);
+        let reported =
+            self.followers.iter().filter(|(id, it)| it.end >= 0 || !self.isr.contains(id));
+        let slowest = reported.map(|(_, it)| it.end.max(log.start)).min().unwrap_or(log.end);
         u64::try_from(log.end - slowest).unwrap_or(0)
     }
 

@@ -125,13 +125,13 @@ mod tests {
 
     fn create(image: &Image, topics: &[NewTopic]) -> Image {
         let decision = create_topics(&context(image), topics, Mode::Apply, &mut |_| true);
-        assert!(decision.answers.iter().all(Result::is_ok), "{:?}", decision.answers);
+        assert!(decision.responses.iter().all(Result::is_ok), "{:?}", decision.responses);
         replay(image, &decision.records)
     }
 
     fn create_code(image: &Image, topic: NewTopic) -> i16 {
         let decision = create_topics(&context(image), &[topic], Mode::Apply, &mut |_| true);
-        match &decision.answers[0] {
+        match &decision.responses[0] {
             Ok(_) => 0,
             Err(refusal) => {
                 assert!(decision.records.is_empty(), "a refused topic gives no records");
@@ -232,9 +232,9 @@ mod tests {
         let topics = ["a", "a", "b.c", "b_c", "d"].map(|name| new_topic(name, 1, 1));
         let decision = create_topics(&context(&image), &topics, Mode::Apply, &mut |_| true);
         let codes: Vec<_> = decision
-            .answers
+            .responses
             .iter()
-            .map(|answer| answer.as_ref().map_or_else(Refusal::code, |_| 0))
+            .map(|response| response.as_ref().map_or_else(Refusal::code, |_| 0))
             .collect();
         assert_eq!(codes, [42, 42, 0, 17, 0]);
         assert_eq!(replay(&image, &decision.records).topic_count(), 2);
@@ -246,9 +246,9 @@ mod tests {
         let topics = [new_topic("a", 4, 1), new_topic("b", 1, 9)];
         let real = create_topics(&context(&image), &topics, Mode::Apply, &mut |_| true);
         let dry = create_topics(&context(&image), &topics, Mode::Validate, &mut |_| true);
-        assert_eq!(real.answers, dry.answers);
+        assert_eq!(real.responses, dry.responses);
         assert!(dry.records.is_empty());
-        assert_eq!(dry.answers[0].as_ref().unwrap().partitions, 4);
+        assert_eq!(dry.responses[0].as_ref().unwrap().partitions, 4);
     }
 
     #[test]
@@ -270,9 +270,9 @@ mod tests {
             &mut |_| true,
         );
         let codes: Vec<_> = decision
-            .answers
+            .responses
             .iter()
-            .map(|answer| answer.as_ref().map_or_else(Refusal::code, |_| 0))
+            .map(|response| response.as_ref().map_or_else(Refusal::code, |_| 0))
             .collect();
         assert_eq!(codes, [0, 3, 100, 42, 42]);
         let mut draft = ImageDraft::new(&image);
@@ -307,7 +307,7 @@ mod tests {
             (20_000, None, 44),
         ] {
             let decision = grow(total, assignments);
-            assert_eq!(decision.answers[0].as_ref().unwrap_err().code(), code, "{total}");
+            assert_eq!(decision.responses[0].as_ref().unwrap_err().code(), code, "{total}");
         }
         let decision = grow(4, None);
         let mut draft = ImageDraft::new(&image);
@@ -321,7 +321,7 @@ mod tests {
         assert!(delta.created_topics.is_empty());
         let unknown = NewPartitions { topic: "b".into(), total: 9, assignments: None };
         let decision = create_partitions(&context(&image), &[unknown], Mode::Apply, &mut |_| true);
-        assert_eq!(decision.answers[0].as_ref().unwrap_err().code(), 3);
+        assert_eq!(decision.responses[0].as_ref().unwrap_err().code(), 3);
     }
 
     fn alter(
@@ -345,7 +345,7 @@ mod tests {
     }
 
     fn alter_code(image: &Image, resource: ConfigResource, change: (AlterOp, &str, &str)) -> i16 {
-        alter(image, resource, &[change]).answers[0].as_ref().map_or_else(Refusal::code, |()| 0)
+        alter(image, resource, &[change]).responses[0].as_ref().map_or_else(Refusal::code, |()| 0)
     }
 
     #[test]
@@ -447,7 +447,7 @@ mod tests {
         let all: Vec<_> = after.topic_config("a").unwrap().iter().collect();
         assert_eq!(all, [(&"retention.ms".to_owned(), &"6".to_owned())]);
         let twice = alter_configs(&context(&image), &[request.clone(), request], Mode::Apply);
-        assert!(twice.answers.iter().all(|answer| answer.as_ref().unwrap_err().code() == 42));
+        assert!(twice.responses.iter().all(|response| response.as_ref().unwrap_err().code() == 42));
     }
 
     #[test]
@@ -651,25 +651,25 @@ mod tests {
     fn a_meter_is_asked_topic_by_topic_and_refuses_only_what_it_refuses() {
         let image = one_broker();
         let topics = [new_topic("a", 2, 1), new_topic("?", 5, 1), new_topic("b", 3, 1)];
-        let mut asked = Vec::new();
+        let mut requested = Vec::new();
         let decision = create_topics(&context(&image), &topics, Mode::Apply, &mut |count| {
-            asked.push(count);
-            asked.len() < 2
+            requested.push(count);
+            requested.len() < 2
         });
-        assert_eq!(asked, [2, 3], "what is refused anyway is not measured");
+        assert_eq!(requested, [2, 3], "what is refused anyway is not measured");
         let code =
-            |index: usize| decision.answers[index].as_ref().map_or_else(Refusal::code, |_| 0);
+            |index: usize| decision.responses[index].as_ref().map_or_else(Refusal::code, |_| 0);
         assert_eq!([code(0), code(1), code(2)], [0, 17, 89]);
         let image = replay(&image, &decision.records);
         let more = |total| NewPartitions { topic: "a".to_owned(), total, assignments: None };
-        let mut asked = Vec::new();
+        let mut requested = Vec::new();
         let mut refuse = |count| {
-            asked.push(count);
+            requested.push(count);
             false
         };
         let grown = create_partitions(&context(&image), &[more(7)], Mode::Apply, &mut refuse);
         let gone = delete_topics(&image, &[TopicRef::Name("a".to_owned())], &mut refuse);
         assert!(grown.records.is_empty() && gone.records.is_empty());
-        assert_eq!(asked, [5, 2]);
+        assert_eq!(requested, [5, 2]);
     }
 }

@@ -7,8 +7,8 @@ use std::fmt::Write;
 use std::sync::Arc;
 
 use super::metrics::{Family, GAUGE, Label, head};
-use crate::watched::counters::Counters;
-use crate::watched::group_lag::{GroupLag, GroupLags};
+use crate::metrics::counters::Counters;
+use crate::metrics::group_lag::{GroupLag, GroupLags};
 
 /// What is told of groups, and the labels.
 pub(super) fn group_families() -> Vec<(Family, &'static str)> {

@@ -50,10 +50,10 @@ impl Head {
                 let is_shown = |password| {
                     request.headers.iter().filter_map(shown_password).any(|it| &it == password)
                 };
-                let is_let_in =
+                let is_unfenced =
                     HEALTH_CHECKS.contains(&path.as_str()) || password.is_none_or(is_shown);
                 match request.method {
-                    _ if !is_let_in => Self::Unauthorized,
+                    _ if !is_unfenced => Self::Unauthorized,
                     Some("GET") => Self::Get(path),
                     Some("HEAD") => Self::Bodyless(path),
                     _ => Self::Method,

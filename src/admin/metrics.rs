@@ -4,10 +4,10 @@ use std::fmt::Write;
 
 use millrace_uring::CounterValues;
 
-use super::Watched;
+use super::MetricSources;
 use super::process::ProcessFacts;
+use crate::metrics::counters::{Counters, Kind, LATENCY_BUCKETS, Latency, STAGES};
 use crate::shard::HANDLED;
-use crate::watched::counters::{Counters, Kind, LATENCY_BUCKETS, Latency, STAGES};
 
 /// A metric's name, type and meaning.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -31,7 +31,7 @@ pub(super) const GAUGE: &str = "gauge";
 
 /// Counters of the shards, in the order of [`Counters::DESCRIBED`].
 pub(super) fn broker_families() -> Vec<Family> {
-    let family = |described: &crate::watched::counters::Described| match described.kind {
+    let family = |described: &crate::metrics::counters::Described| match described.kind {
         Kind::Counter => {
             Family::new(&format!("millrace_{}_total", described.name), COUNTER, described.help)
         }
@@ -89,9 +89,9 @@ pub(super) fn process_families() -> Vec<Family> {
 }
 
 /// The whole text.
-pub(super) fn text(watched: &Watched) -> String {
+pub(super) fn text(sources: &MetricSources) -> String {
     let shards: Vec<&Counters> =
-        watched.shards.iter().filter_map(|shard| shard.get().map(AsRef::as_ref)).collect();
+        sources.shards.iter().filter_map(|shard| shard.get().map(AsRef::as_ref)).collect();
     let mut out = String::with_capacity(64 << 10);
     let mut sums = [0_u64; Counters::DESCRIBED.len()];
     for shard in &shards {
@@ -110,25 +110,25 @@ pub(super) fn text(watched: &Watched) -> String {
     stages(&mut out, &shards);
     super::groups::text(&mut out, &shards);
     super::quotas::text(&mut out, &shards);
-    let values = watched.drivers.iter().map(|counters| counters.values());
+    let values = sources.drivers.iter().map(|counters| counters.values());
     let driver = values.fold(CounterValues::default(), |sum, one| sum.plus(&one));
     let numbers = driver.iter().map(|(_, value)| value).chain([driver.syscalls()]);
     for (family, value) in driver_families().iter().zip(numbers) {
         sample(&mut out, family, "", &value.to_string());
     }
-    for (family, (labels, value)) in process_families().iter().zip(process_values(watched)) {
+    for (family, (labels, value)) in process_families().iter().zip(process_values(sources)) {
         sample(&mut out, family, &labels, &value);
     }
     out
 }
 
-fn process_values(watched: &Watched) -> Vec<(String, String)> {
+fn process_values(sources: &MetricSources) -> Vec<(String, String)> {
     let facts = ProcessFacts::read();
     let build =
-        format!("{{version=\"{}\",io_backend=\"{}\"}}", env!("CARGO_PKG_VERSION"), watched.backend);
+        format!("{{version=\"{}\",io_backend=\"{}\"}}", env!("CARGO_PKG_VERSION"), sources.backend);
     let plain = |value: String| (String::new(), value);
     vec![
-        plain(watched.shards.len().to_string()),
+        plain(sources.shards.len().to_string()),
         (build, "1".to_owned()),
         plain(seconds(facts.cpu_us)),
         plain(facts.resident_bytes.to_string()),
@@ -199,8 +199,8 @@ pub(super) struct Label<'a>(pub(super) &'a str);
 
 impl std::fmt::Display for Label<'_> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        for letter in self.0.chars() {
-            match letter {
+        for message in self.0.chars() {
+            match message {
                 '\\' => f.write_str("\\\\")?,
                 '"' => f.write_str("\\\"")?,
                 '\n' => f.write_str("\\n")?,
@@ -220,35 +220,35 @@ pub(super) fn seconds(us: u64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::watched::counters::Stage;
+    use crate::metrics::counters::Stage;
     use millrace_net::ApiKey;
     use std::sync::{Arc, OnceLock};
 
-    fn watched() -> Watched {
+    fn sources() -> MetricSources {
         let shard = |requests| {
             let counters = Counters::default();
             counters.requests.add(requests);
             counters.api(ApiKey::Produce).observe(3_000);
             Arc::new(OnceLock::from(Arc::new(counters)))
         };
-        Watched {
+        MetricSources {
             shards: vec![shard(2), shard(40), Arc::default()],
             drivers: vec![Arc::default()],
             backend: "epoll",
-            ..Watched::default()
+            ..MetricSources::default()
         }
     }
 
     #[test]
     fn shards_are_summed() {
-        let text = text(&watched());
+        let text = text(&sources());
         assert!(text.contains("\nmillrace_requests_total 42\n"), "{text}");
         assert!(text.contains("\nmillrace_shards 3\n"));
     }
 
     #[test]
     fn a_histogram_is_cumulative_and_ends_at_infinity() {
-        let text = text(&watched());
+        let text = text(&sources());
         let bucket = |le: &str| {
             let start = format!("millrace_request_seconds_bucket{{api=\"Produce\",le=\"{le}\"}} ");
             let line = text.lines().find_map(|line| line.strip_prefix(start.as_str()));
@@ -262,10 +262,10 @@ mod tests {
 
     #[test]
     fn stages_are_histograms_of_their_own() {
-        let watched = watched();
-        let counters = watched.shards[0].get().expect("begun");
+        let sources = sources();
+        let counters = sources.shards[0].get().expect("begun");
         counters.stage(Stage::Sync).observe(5_000_000);
-        let text = text(&watched);
+        let text = text(&sources);
         assert!(text.contains("millrace_stage_seconds_count{stage=\"sync\"} 1\n"), "{text}");
         assert!(text.contains("millrace_stage_seconds_sum{stage=\"sync\"} 0.005\n"));
         assert!(text.contains("millrace_stage_seconds_count{stage=\"park\"} 0\n"));

@@ -12,9 +12,9 @@ use millrace_tuning::{Finding, Grade, check_here};
 use millrace_uring::sys;
 use serde_json::{Value, json};
 
-use super::Watched;
+use super::MetricSources;
 use super::process::number_behind;
-use crate::watched::topics::TopicTotals;
+use crate::metrics::topics::TopicTotals;
 
 /// The page.
 pub(super) const PAGE: &str = include_str!("page.html");
@@ -23,8 +23,8 @@ pub(super) const PAGE: &str = include_str!("page.html");
 const TOPICS_MAX: usize = 20;
 
 /// `/shards`: each shard that serves, by its number.
-pub(super) fn shards(watched: &Watched) -> String {
-    let shards = watched.shards.iter().enumerate();
+pub(super) fn shards(sources: &MetricSources) -> String {
+    let shards = sources.shards.iter().enumerate();
     let shards = shards.filter_map(|(number, shard)| Some((number, shard.get()?)));
     let all = shards.map(|(number, shard)| {
         json!({
@@ -40,9 +40,9 @@ pub(super) fn shards(watched: &Watched) -> String {
 }
 
 /// `/topics`: the busiest topics, then the largest, by their replicas on this node.
-pub(super) fn topics(watched: &Watched) -> String {
+pub(super) fn topics(sources: &MetricSources) -> String {
     let mut topics: BTreeMap<Arc<str>, TopicTotals> = BTreeMap::new();
-    for shard in watched.shards.iter().filter_map(|shard| shard.get()) {
+    for shard in sources.shards.iter().filter_map(|shard| shard.get()) {
         for (topic, totals) in &shard.topics.read().topics {
             topics.entry(Arc::clone(topic)).or_default().add(*totals);
         }
@@ -62,8 +62,8 @@ pub(super) fn topics(watched: &Watched) -> String {
 
 /// `/storage`: room in each log dir, the machine's page cache, and what this process has had the disks do since its
 /// start. What cannot be read is null. Source: proc_meminfo(5), proc_pid_io(5).
-pub(super) fn storage(watched: &Watched) -> String {
-    let log_dirs = watched.log_dirs.iter().map(|dir| {
+pub(super) fn storage(sources: &MetricSources) -> String {
+    let log_dirs = sources.log_dirs.iter().map(|dir| {
         let info = sys::fs_info_at(dir).ok();
         json!({
             "path": dir.to_string_lossy(),
@@ -85,8 +85,8 @@ pub(super) fn storage(watched: &Watched) -> String {
 }
 
 /// `/host`: what is in the broker's way, as `millrace tune check` tells it.
-pub(super) fn host(watched: &Watched) -> String {
-    let data_dir: PathBuf = watched.log_dirs.first().cloned().unwrap_or_default();
+pub(super) fn host(sources: &MetricSources) -> String {
+    let data_dir: PathBuf = sources.log_dirs.first().cloned().unwrap_or_default();
     let findings = check_here(&data_dir).unwrap_or_default();
     let bad = findings.iter().filter(|finding| finding.grade > Grade::Good);
     let all = bad.map(|Finding { name, grade, found, wanted, why, who, .. }| {

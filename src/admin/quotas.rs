@@ -9,8 +9,8 @@ use std::sync::Arc;
 use millrace_net::quota::{Holder, QuotaKind};
 
 use super::metrics::{COUNTER, Family, GAUGE, Label, head, seconds};
-use crate::watched::counters::Counters;
-use crate::watched::quota_use::{QuotaUse, Totals};
+use crate::metrics::counters::Counters;
+use crate::metrics::quota_use::{QuotaUse, Totals};
 
 const WITH_TYPE: &str = "type, user, client_id";
 const WITHOUT: &str = "user, client_id";
@@ -125,8 +125,8 @@ mod tests {
         let shard = |holders: Vec<(&Arc<Holder>, Totals)>, left_out| {
             let counters = Counters::default();
             let holders = holders.into_iter().map(|(it, totals)| (Arc::clone(it), totals));
-            let told = QuotaUse { holders: holders.collect(), left_out };
-            assert!(counters.quota_use.publish(Arc::new(told)));
+            let reported = QuotaUse { holders: holders.collect(), left_out };
+            assert!(counters.quota_use.publish(Arc::new(reported)));
             Box::new(counters)
         };
         let shards = [

@@ -2,12 +2,12 @@
 
 use std::fmt::Write;
 
-use super::Watched;
-use crate::watched::slowest::SlowRequest;
+use super::MetricSources;
+use crate::metrics::slowest::SlowRequest;
 
 /// All that shards keep, slowest first.
-pub(super) fn json(watched: &Watched) -> String {
-    let shards = watched.shards.iter().filter_map(|shard| shard.get());
+pub(super) fn json(sources: &MetricSources) -> String {
+    let shards = sources.shards.iter().filter_map(|shard| shard.get());
     let mut all: Vec<SlowRequest> = shards.flat_map(|shard| shard.slowest.all()).collect();
     all.sort_by_key(|request| std::cmp::Reverse(request.total_ns()));
     let mut out = String::from("[");
@@ -53,7 +53,7 @@ fn escaped(text: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::watched::counters::Counters;
+    use crate::metrics::counters::Counters;
     use millrace_io::Mono;
     use millrace_net::ApiKey;
     use std::sync::{Arc, OnceLock};
@@ -73,17 +73,17 @@ mod tests {
             });
             Arc::new(OnceLock::from(Arc::new(counters)))
         };
-        let watched = Watched {
+        let sources = MetricSources {
             shards: vec![shard(2_000_000, "a"), shard(7_000_000, "\"\n"), Arc::default()],
-            ..Watched::default()
+            ..MetricSources::default()
         };
         assert_eq!(
-            json(&watched),
+            json(&sources),
             "[\n{\"api\":\"Fetch\",\"client_id\":\"\\\"\\u000a\",\"connection\":\"127.0.0.1:5\",\
              \"total_us\":7001,\"queue_us\":1,\"work_us\":7000,\"park_us\":3,\"ended_mono_ms\":9},\
              \n{\"api\":\"Fetch\",\"client_id\":\"a\",\"connection\":\"127.0.0.1:5\",\
              \"total_us\":2001,\"queue_us\":1,\"work_us\":2000,\"park_us\":3,\"ended_mono_ms\":9}\n]\n"
         );
-        assert_eq!(json(&Watched::default()), "[\n]\n");
+        assert_eq!(json(&MetricSources::default()), "[\n]\n");
     }
 }

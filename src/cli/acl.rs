@@ -38,7 +38,7 @@ pub enum Acl {
 
 /// What a user is to be able to do.
 #[derive(Debug, Args)]
-pub(super) struct Rights {
+pub(super) struct Authorization {
     /// Write to topics, and make them.
     #[arg(long, value_name = "TOPIC")]
     produce: Vec<String>,
@@ -65,7 +65,7 @@ pub struct Change {
     /// The user.
     user: String,
     #[command(flatten)]
-    rights: Rights,
+    authorization: Authorization,
     #[command(flatten)]
     common: Common,
 }
@@ -79,7 +79,7 @@ pub struct Remove {
     #[arg(long)]
     all: bool,
     #[command(flatten)]
-    rights: Rights,
+    authorization: Authorization,
     #[command(flatten)]
     common: Common,
 }
@@ -105,7 +105,7 @@ impl Acl {
 }
 
 /// Whether the broker has done it.
-fn check_rights(user: &str, error_code: i16, message: Option<&str>) -> Result<(), CliError> {
+fn check_authorization(user: &str, error_code: i16, message: Option<&str>) -> Result<(), CliError> {
     check(format_args!("rights of {user}"), error_code, message)
 }
 
@@ -122,7 +122,7 @@ fn pattern(text: &str) -> (PatternType, &str) {
     }
 }
 
-impl Rights {
+impl Authorization {
     /// The entries that say so for a user. What producers and consumers need is what
     /// `kafka-acls.sh --producer` and `--consumer` give them.
     fn entries(&self, user: &str) -> Result<Vec<AclCreation>, CliError> {
@@ -178,12 +178,12 @@ impl Rights {
 
 impl Change {
     fn run(self) -> Result<(), CliError> {
-        let creations = self.rights.entries(&self.user)?;
+        let creations = self.authorization.entries(&self.user)?;
         let mut cluster = self.common.connect()?;
         let count = creations.len();
-        let answer = cluster.bootstrap.call(&CreateAclsRequest { creations })?;
-        for result in answer.results {
-            check_rights(&self.user, result.error_code, result.error_message.as_deref())?;
+        let response = cluster.bootstrap.call(&CreateAclsRequest { creations })?;
+        for result in response.results {
+            check_authorization(&self.user, result.error_code, result.error_message.as_deref())?;
         }
         let text = format!("{} has {count} more rights; see `millrace acl list`", self.user);
         let value = json!({ "principal": principal(&self.user), "entries": count });
@@ -213,13 +213,13 @@ impl Remove {
                 permission_type: ANY,
             }]
         } else {
-            self.rights.entries(&self.user)?.into_iter().map(filter).collect()
+            self.authorization.entries(&self.user)?.into_iter().map(filter).collect()
         };
         let mut cluster = self.common.connect()?;
-        let answer = cluster.bootstrap.call(&DeleteAclsRequest { filters })?;
+        let response = cluster.bootstrap.call(&DeleteAclsRequest { filters })?;
         let mut count = 0;
-        for result in answer.filter_results {
-            check_rights(&self.user, result.error_code, result.error_message.as_deref())?;
+        for result in response.filter_results {
+            check_authorization(&self.user, result.error_code, result.error_message.as_deref())?;
             count += result.matching_acls.len();
         }
         let text = format!("{count} rights of {} are gone", self.user);
@@ -240,10 +240,10 @@ impl List {
             operation: ANY,
             permission_type: ANY,
         };
-        let answer = cluster.bootstrap.call(&request)?;
-        check("rights", answer.error_code, answer.error_message.as_deref())?;
+        let response = cluster.bootstrap.call(&request)?;
+        check("rights", response.error_code, response.error_message.as_deref())?;
         let mut rows: Vec<Vec<Value>> = Vec::new();
-        for resource in answer.resources {
+        for resource in response.resources {
             let is_prefix = resource.pattern_type == PatternType::Prefixed.id();
             let name = resource.resource_name + if is_prefix { "*" } else { "" };
             let kind = ResourceKind::from_id(resource.resource_type);
@@ -270,9 +270,9 @@ impl List {
 mod tests {
     use super::*;
 
-    fn rights(produce: &str, consume: &str) -> Rights {
+    fn authorization(produce: &str, consume: &str) -> Authorization {
         let list = |text: &str| text.split_whitespace().map(str::to_owned).collect();
-        Rights {
+        Authorization {
             produce: list(produce),
             consume: list(consume),
             group: Vec::new(),
@@ -282,8 +282,8 @@ mod tests {
         }
     }
 
-    fn told(rights: &Rights) -> Vec<(i8, String, i8, i8)> {
-        let entries = rights.entries("a").unwrap().into_iter();
+    fn reported(authorization: &Authorization) -> Vec<(i8, String, i8, i8)> {
+        let entries = authorization.entries("a").unwrap().into_iter();
         entries
             .map(|it| (it.resource_type, it.resource_name, it.resource_pattern_type, it.operation))
             .collect()
@@ -294,14 +294,14 @@ mod tests {
         let named =
             |kind, name: &str, pattern, operation| (kind, name.to_owned(), pattern, operation);
         assert_eq!(
-            told(&rights("logs", "")),
+            reported(&authorization("logs", "")),
             [named(2, "logs", 3, 4), named(2, "logs", 3, 8), named(2, "logs", 3, 5)]
         );
         assert_eq!(
-            told(&rights("", "logs*")),
+            reported(&authorization("", "logs*")),
             [named(2, "logs", 4, 3), named(2, "logs", 4, 8), named(3, "*", 3, 3)]
         );
-        assert!(rights("", "").entries("a").is_err());
+        assert!(authorization("", "").entries("a").is_err());
         assert_eq!(principal("User:CN=a"), principal("CN=a"));
     }
 }

@@ -111,9 +111,9 @@ pub(super) fn describe(cluster: &mut Cluster) -> Result<DescribeClusterResponse,
         include_fenced_brokers: true,
         ..DescribeClusterRequest::default()
     };
-    let answer = cluster.bootstrap.call(&request)?;
-    check(&cluster.bootstrap.address, answer.error_code, answer.error_message.as_deref())?;
-    Ok(answer)
+    let response = cluster.bootstrap.call(&request)?;
+    check(&cluster.bootstrap.address, response.error_code, response.error_message.as_deref())?;
+    Ok(response)
 }
 
 /// The brokers that may have replicas, and where all replicas are once the moves under way have ended.
@@ -123,7 +123,7 @@ fn replicas_of(
     cluster: &mut Cluster,
     without: Option<i32>,
 ) -> Result<(Vec<Host>, Vec<Placed>), CliError> {
-    let moving = moves::under_way(cluster)?;
+    let moving = moves::in_flight(cluster)?;
     let metadata = cluster.metadata(None)?;
     let hosts = describe(cluster)?.brokers.into_iter().filter(|it| Some(it.broker_id) != without);
     let hosts = hosts.map(|it| Host { id: it.broker_id, rack: it.rack, is_up: !it.is_fenced });
@@ -186,8 +186,12 @@ fn leave(common: &Common, broker_id: i32) -> Result<(), CliError> {
     if let Some(change) = votes::plan_removal(&mut cluster, broker_id)? {
         change.apply(&mut cluster)?;
     }
-    let answer = cluster.bootstrap.call(&UnregisterBrokerRequest { broker_id })?;
-    check(format_args!("broker {broker_id}"), answer.error_code, answer.error_message.as_deref())?;
+    let response = cluster.bootstrap.call(&UnregisterBrokerRequest { broker_id })?;
+    check(
+        format_args!("broker {broker_id}"),
+        response.error_code,
+        response.error_message.as_deref(),
+    )?;
     drained::update(&mut cluster, |ids| ids.retain(|id| *id != broker_id));
     let text = format!("broker {broker_id} is no part of the cluster any more");
     common.output().either(&json!({ "left": broker_id }), &text)?;

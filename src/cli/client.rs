@@ -24,11 +24,11 @@ use super::tls::{Security, Stream};
 /// The name this client gives itself.
 const CLIENT_ID: &str = "millrace-cli";
 /// How long an answer may take beyond what a request itself may wait.
-const ANSWER_TIME_MAX: Duration = Duration::from_mins(1);
+const RESPONSE_TIME_MAX: Duration = Duration::from_mins(1);
 /// Letters of a login's nonce.
 const NONCE_LETTERS: usize = 26;
 /// The largest answer that is read, bytes.
-const ANSWER_BYTES_MAX: usize = 1 << 30;
+const RESPONSE_BYTES_MAX: usize = 1 << 30;
 
 /// See the file's head.
 #[derive(Debug)]
@@ -39,7 +39,7 @@ pub(crate) struct Client {
     versions: BTreeMap<i16, (i16, i16)>,
     correlation_id: i32,
     /// How long an answer may take.
-    patience: Duration,
+    timeout: Duration,
     /// It failed once: what comes from it now would be taken for something else.
     is_lost: bool,
 }
@@ -76,8 +76,8 @@ impl Client {
         let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
         let host = host.trim_matches(['[', ']']);
         let stream = stream
-            .set_read_timeout(Some(ANSWER_TIME_MAX))
-            .and_then(|()| stream.set_write_timeout(Some(ANSWER_TIME_MAX)))
+            .set_read_timeout(Some(RESPONSE_TIME_MAX))
+            .and_then(|()| stream.set_write_timeout(Some(RESPONSE_TIME_MAX)))
             .and_then(|()| security.secure(stream, host))
             .map_err(|error| {
                 CliError::unreachable(format!("{address}: {error}")).hint(
@@ -85,16 +85,16 @@ impl Client {
                 )
             })?;
         let address = address.to_owned();
-        let (versions, patience) = (BTreeMap::new(), ANSWER_TIME_MAX);
+        let (versions, timeout) = (BTreeMap::new(), RESPONSE_TIME_MAX);
         let mut client =
-            Self { stream, address, versions, correlation_id: 0, patience, is_lost: false };
+            Self { stream, address, versions, correlation_id: 0, timeout, is_lost: false };
         let request = ApiVersionsRequest {
             client_software_name: CLIENT_ID.to_owned(),
             client_software_version: env!("CARGO_PKG_VERSION").to_owned(),
             ..ApiVersionsRequest::default()
         };
         let mut version = 3;
-        let answer = loop {
+        let response = loop {
             let sent = client.send_as(&request, version)?;
             // A broker that does not serve the version answers in version 0, with a code that
             // stands at the front in every version. Source: KIP-511.
@@ -107,7 +107,7 @@ impl Client {
             }
             break client.read::<ApiVersionsRequest>(&frame, sent)?;
         };
-        client.learn(&answer)?;
+        client.learn(&response)?;
         Ok(client)
     }
 
@@ -125,10 +125,10 @@ impl Client {
         let nonce = random::text(NONCE_LETTERS)?;
         let (mut message, mut login) = Login::begin(*mechanism, user, password.clone(), &nonce);
         loop {
-            let answer = self.call(&SaslAuthenticateRequest { auth_bytes: message.into() })?;
+            let response = self.call(&SaslAuthenticateRequest { auth_bytes: message.into() })?;
             let place = format!("user {user} at {}", self.address);
-            super::error::check(place, answer.error_code, answer.error_message.as_deref())?;
-            match login.answer(&answer.auth_bytes) {
+            super::error::check(place, response.error_code, response.error_message.as_deref())?;
+            match login.response(&response.auth_bytes) {
                 Ok(Some(next)) => message = next,
                 Ok(None) => return Ok(()),
                 Err(why) => return Err(self.nonsense(why.0)),
@@ -136,23 +136,23 @@ impl Client {
         }
     }
 
-    fn learn(&mut self, answer: &ApiVersionsResponse) -> Result<(), CliError> {
-        super::error::check(&self.address, answer.error_code, None)?;
+    fn learn(&mut self, response: &ApiVersionsResponse) -> Result<(), CliError> {
+        super::error::check(&self.address, response.error_code, None)?;
         let row = |api: &millrace_net::messages::api_versions::ApiVersion| {
             (api.api_key, (api.min_version, api.max_version))
         };
-        self.versions = answer.api_keys.iter().map(row).collect();
+        self.versions = response.api_keys.iter().map(row).collect();
         Ok(())
     }
 
     /// Waits no longer than this for answers from here on.
-    pub(crate) fn set_patience(&mut self, patience: Duration) -> Result<(), CliError> {
-        self.patience = patience;
+    pub(crate) fn set_timeout(&mut self, timeout: Duration) -> Result<(), CliError> {
+        self.timeout = timeout;
         let socket = match &self.stream {
             Stream::Plain(socket) => socket,
             Stream::Tls(stream) => &stream.sock,
         };
-        socket.set_read_timeout(Some(patience)).map_err(|error| self.lost(&error))
+        socket.set_read_timeout(Some(timeout)).map_err(|error| self.lost(&error))
     }
 
     /// True if nothing more can be asked over this connection.
@@ -235,7 +235,7 @@ impl Client {
         let mut length = [0; 4];
         self.stream.read_exact(&mut length).map_err(|error| self.lost(&error))?;
         let length = usize::try_from(i32::from_be_bytes(length)).unwrap_or(usize::MAX);
-        if length > ANSWER_BYTES_MAX {
+        if length > RESPONSE_BYTES_MAX {
             return Err(self.nonsense("it sent something that is no answer"));
         }
         let mut frame = Vec::new();
@@ -269,7 +269,7 @@ impl Client {
                  --command-config; see its log",
             )
         } else if is(&[io::ErrorKind::WouldBlock, io::ErrorKind::TimedOut]) {
-            let seconds = self.patience.as_secs();
+            let seconds = self.timeout.as_secs();
             CliError::unreachable(format!("{address} did not answer within {seconds} s"))
         } else {
             CliError::unreachable(format!("{address}: {error}"))

@@ -39,7 +39,7 @@ impl Cluster {
     pub(crate) fn connect(seeds: &Addresses, security: Security) -> Result<Self, CliError> {
         let begun = Instant::now();
         let bootstrap = loop {
-            match first_that_answers(seeds.0.iter(), &security) {
+            match first_that_responses(seeds.0.iter(), &security) {
                 Err(error) if error.is_nobody_there && begun.elapsed() < START_TIME_MAX => {
                     std::thread::sleep(START_PAUSE);
                 }
@@ -61,7 +61,7 @@ impl Cluster {
         self.nodes.retain(|_, client| !client.is_lost());
         if self.bootstrap.is_lost() {
             let known = self.seeds.0.iter().chain(self.addresses.values());
-            let found = first_that_answers(known, &self.security);
+            let found = first_that_responses(known, &self.security);
             self.bootstrap = found.map_err(CliError::of_known_user)?;
         }
         Ok(())
@@ -98,14 +98,14 @@ impl Cluster {
             ..MetadataRequest::default()
         };
         self.reconnect()?;
-        let answer = self.bootstrap.call(&request)?;
-        check(&self.bootstrap.address, answer.error_code, None)?;
-        self.addresses = answer
+        let response = self.bootstrap.call(&request)?;
+        check(&self.bootstrap.address, response.error_code, None)?;
+        self.addresses = response
             .brokers
             .iter()
             .map(|broker| (broker.node_id, host_and_port(&broker.host, broker.port)))
             .collect();
-        Ok(answer)
+        Ok(response)
     }
 
     /// One topic's metadata. Its absence is an error.
@@ -115,8 +115,8 @@ impl Cluster {
         create: bool,
     ) -> Result<MetadataResponseTopic, CliError> {
         let names = [name.to_owned()];
-        let answer = self.metadata_or_create(Some(&names), create)?;
-        let topic = answer.topics.into_iter().next().ok_or_else(|| {
+        let response = self.metadata_or_create(Some(&names), create)?;
+        let topic = response.topics.into_iter().next().ok_or_else(|| {
             CliError::refused(format!("{}: no answer for topic {name}", self.bootstrap.address))
         })?;
         // In the words of Kafka's tool.
@@ -153,7 +153,7 @@ impl Cluster {
     }
 }
 
-fn first_that_answers<'a>(
+fn first_that_responses<'a>(
     addresses: impl Iterator<Item = &'a String>,
     security: &Security,
 ) -> Result<Client, CliError> {

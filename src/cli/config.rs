@@ -142,9 +142,9 @@ impl Config {
                 let resource = set.target.resource()?;
                 change(&mut set.common.connect()?, &resource, &set.pairs, &[])?;
                 let pairs: BTreeMap<_, _> = set.pairs.iter().cloned().collect();
-                let told: Vec<_> =
+                let reported: Vec<_> =
                     set.pairs.iter().map(|(key, to)| format!("{key}={to}")).collect();
-                let text = format!("{resource}: {}", told.join(" "));
+                let text = format!("{resource}: {}", reported.join(" "));
                 let value = json!({ "resource": resource.to_string(), "set": pairs });
                 set.common.output().either(&value, &text)
             }
@@ -202,7 +202,7 @@ const fn source(id: i8) -> &'static str {
 }
 
 /// True if the broker tells configurations.
-pub(crate) fn is_told(cluster: &Cluster) -> bool {
+pub(crate) fn is_reported(cluster: &Cluster) -> bool {
     cluster.bootstrap.serves::<DescribeConfigsRequest>()
 }
 
@@ -220,8 +220,8 @@ pub(crate) fn describe(
         }],
         ..DescribeConfigsRequest::default()
     };
-    let answer = asked(cluster, resource)?.call(&request)?;
-    let result = answer.results.into_iter().next().ok_or_else(|| nothing_said(resource))?;
+    let response = requested(cluster, resource)?.call(&request)?;
+    let result = response.results.into_iter().next().ok_or_else(|| nothing_said(resource))?;
     check(resource, result.error_code, result.error_message.as_deref())?;
     Ok(result.configs)
 }
@@ -251,13 +251,13 @@ pub(crate) fn change(
         }],
         ..IncrementalAlterConfigsRequest::default()
     };
-    let answer = asked(cluster, resource)?.call(&request)?;
-    let result = answer.responses.into_iter().next().ok_or_else(|| nothing_said(resource))?;
+    let response = requested(cluster, resource)?.call(&request)?;
+    let result = response.responses.into_iter().next().ok_or_else(|| nothing_said(resource))?;
     check(resource, result.error_code, result.error_message.as_deref())
 }
 
 /// Whom to ask about a resource.
-fn asked<'a>(
+fn requested<'a>(
     cluster: &'a mut Cluster,
     resource: &Resource,
 ) -> Result<&'a mut super::client::Client, CliError> {

@@ -40,7 +40,7 @@ const OUTAGE_TIME_MAX: Duration = Duration::from_secs(30);
 const LOOK_INTERVAL: Duration = Duration::from_secs(5);
 /// Empty answers in a row after which nothing is left before the end: what was there is compacted
 /// away or was markers of transactions.
-const EMPTY_ANSWERS_MAX: u32 = 2;
+const EMPTY_RESPONSES_MAX: u32 = 2;
 /// Output is written from this size on.
 const OUTPUT_BYTES: usize = 64 << 10;
 
@@ -92,13 +92,13 @@ struct Position {
     /// Exclusive; none with `--follow`.
     end: Option<i64>,
     /// Answers in a row with nothing in them, though the end is not reached.
-    empty_answers: u32,
+    empty_responses: u32,
 }
 
 impl Position {
     /// Of a partition that came while others were followed.
     const fn of_added(leader: i32) -> Self {
-        Self { leader, next: 0, end: None, empty_answers: 0 }
+        Self { leader, next: 0, end: None, empty_responses: 0 }
     }
 
     fn is_done(&self) -> bool {
@@ -106,10 +106,10 @@ impl Position {
     }
 
     /// - `is_empty`: nothing was in the whole answer, so no other partition took the room.
-    fn on_answer(&mut self, is_empty: bool, readable_end: i64) {
-        self.empty_answers = if is_empty { self.empty_answers + 1 } else { 0 };
+    fn on_response(&mut self, is_empty: bool, readable_end: i64) {
+        self.empty_responses = if is_empty { self.empty_responses + 1 } else { 0 };
         if let Some(end) = self.end
-            && self.empty_answers >= EMPTY_ANSWERS_MAX
+            && self.empty_responses >= EMPTY_RESPONSES_MAX
             && readable_end >= end
         {
             self.next = end;
@@ -214,7 +214,7 @@ impl Consume {
                 return Err(CliError::refused(format!("no offset of partition {index} is known")));
             };
             let end = (!self.follow).then(|| end(index));
-            Ok((*index, Position { leader: *leader, next: *next, end, empty_answers: 0 }))
+            Ok((*index, Position { leader: *leader, next: *next, end, empty_responses: 0 }))
         };
         let positions = wanted.iter().map(position).collect::<Result<_, _>>()?;
         Ok((positions, away))
@@ -283,23 +283,23 @@ impl Consumer<'_> {
                 }],
                 ..FetchRequest::default()
             };
-            let asked = self.cluster.node(leader).and_then(|client| client.send(&request));
-            sent.push((leader, asked));
+            let requested = self.cluster.node(leader).and_then(|client| client.send(&request));
+            sent.push((leader, requested));
         }
         let mut last = Ok(());
         for (leader, sent) in sent {
-            let answer = sent.and_then(|sent| {
+            let response = sent.and_then(|sent| {
                 self.cluster.node(leader).and_then(|client| client.receive::<FetchRequest>(sent))
             });
-            last = answer.and_then(|answer| self.on_answer(&answer)).and(last);
+            last = response.and_then(|response| self.on_response(&response)).and(last);
         }
         last
     }
 
-    fn on_answer(&mut self, answer: &FetchResponse) -> Result<(), CliError> {
-        check(format_args!("fetch from {}", self.options.topic), answer.error_code, None)?;
-        let partitions = || answer.responses.iter().flat_map(|topic| &topic.partitions);
-        let is_empty = answer.throttle_time_ms == 0
+    fn on_response(&mut self, response: &FetchResponse) -> Result<(), CliError> {
+        check(format_args!("fetch from {}", self.options.topic), response.error_code, None)?;
+        let partitions = || response.responses.iter().flat_map(|topic| &topic.partitions);
+        let is_empty = response.throttle_time_ms == 0
             && partitions().all(|it| it.records.as_deref().unwrap_or_default().is_empty());
         let mut last = Ok(());
         for partition in partitions() {
@@ -308,7 +308,7 @@ impl Consumer<'_> {
                     Isolation::ReadUncommitted => partition.high_watermark,
                     Isolation::ReadCommitted => partition.last_stable_offset,
                 };
-                position.on_answer(is_empty, readable_end);
+                position.on_response(is_empty, readable_end);
             }
             last = self.on_partition(partition).and(last);
         }
@@ -561,15 +561,15 @@ mod tests {
     #[test]
     fn an_end_behind_which_nothing_is_left_is_reached() {
         // The last records are compacted away, or the log ends in markers.
-        let mut position = Position { leader: 1, next: 5, end: Some(9), empty_answers: 0 };
-        position.on_answer(true, 9);
-        position.on_answer(false, 9);
-        position.on_answer(true, 9);
+        let mut position = Position { leader: 1, next: 5, end: Some(9), empty_responses: 0 };
+        position.on_response(true, 9);
+        position.on_response(false, 9);
+        position.on_response(true, 9);
         assert!(!position.is_done(), "another partition may have taken the room");
-        position.on_answer(true, 9);
+        position.on_response(true, 9);
         assert!(position.is_done());
         let mut followed = Position::of_added(1);
-        (0..9).for_each(|_| followed.on_answer(true, 9));
+        (0..9).for_each(|_| followed.on_response(true, 9));
         assert_eq!((followed.next, followed.is_done()), (0, false));
     }
 

@@ -17,11 +17,11 @@ use std::time::{Duration, Instant};
 use millrace_net::messages::api_versions::{ApiVersionsRequest, Caller, Responder};
 
 use super::client::Client;
-use super::join::{WAIT_MAX, id_of_folder, id_of_joined};
+use super::join::{WAIT_MAX, id_of_directory, id_of_joined};
 use super::tls::Security;
 use crate::config::BrokerConfig;
 use crate::config::membership::host_and_port;
-use crate::setup::METADATA_FOLDER;
+use crate::setup::METADATA_DIRECTORY;
 use crate::shard::cluster::greeting;
 
 /// The file in the first log directory with the address of a cluster that knows this node's address.
@@ -67,7 +67,7 @@ pub fn plan(
         let is_alone = position == 0 && !others.iter().filter_map(call).any(|it| it.has_voters);
         return Ok(is_alone.then_some(others.len()));
     }
-    if config.log_dirs.iter().any(|it| id_of_folder(it).is_some() && !is_formatted(it)) {
+    if config.log_dirs.iter().any(|it| id_of_directory(it).is_some() && !is_formatted(it)) {
         // Its first start as a member was interrupted.
         return Ok(None);
     }
@@ -131,7 +131,7 @@ fn is_formatted(directory: &str) -> bool {
 }
 
 fn has_metadata_log(config: &BrokerConfig) -> bool {
-    let list = |it| std::fs::read_dir(Path::new(it).join(METADATA_FOLDER)).into_iter().flatten();
+    let list = |it| std::fs::read_dir(Path::new(it).join(METADATA_DIRECTORY)).into_iter().flatten();
     directories(config).flat_map(list).flatten().any(|file| {
         file.path().extension().is_some_and(|it| it == "log" || it == "checkpoint")
             && file.metadata().is_ok_and(|it| it.len() > 0)

@@ -68,9 +68,9 @@ impl List {
         let mut rows: BTreeMap<String, Vec<Value>> = BTreeMap::new();
         // Each broker knows the groups that it coordinates.
         for node in nodes {
-            let answer = cluster.node(node)?.call(&ListGroupsRequest::default())?;
-            check(format_args!("groups of broker {node}"), answer.error_code, None)?;
-            for group in answer.groups {
+            let response = cluster.node(node)?.call(&ListGroupsRequest::default())?;
+            check(format_args!("groups of broker {node}"), response.error_code, None)?;
+            for group in response.groups {
                 let row = vec![
                     json!(group.group_id),
                     json!(group.group_state),
@@ -106,22 +106,22 @@ fn find_coordinator(cluster: &mut Cluster, group: &str) -> Result<i32, CliError>
         coordinator_keys: vec![group.to_owned()],
         ..FindCoordinatorRequest::default()
     };
-    let answer = cluster.bootstrap.call(&request)?;
+    let response = cluster.bootstrap.call(&request)?;
     let place = format_args!("coordinator of group {group}");
     // From version 4 on, the answers stand in an array.
-    if let Some(one) = answer.coordinators.first() {
+    if let Some(one) = response.coordinators.first() {
         check(place, one.error_code, one.error_message.as_deref())?;
         return Ok(one.node_id);
     }
-    check(place, answer.error_code, answer.error_message.as_deref())?;
-    Ok(answer.node_id)
+    check(place, response.error_code, response.error_message.as_deref())?;
+    Ok(response.node_id)
 }
 
 /// The group's line of a listing; none if there is no such group.
 fn listed(cluster: &mut Cluster, node: i32, name: &str) -> Result<Option<ListedGroup>, CliError> {
-    let answer = cluster.node(node)?.call(&ListGroupsRequest::default())?;
-    check(format_args!("groups of broker {node}"), answer.error_code, None)?;
-    Ok(answer.groups.into_iter().find(|group| group.group_id == name))
+    let response = cluster.node(node)?.call(&ListGroupsRequest::default())?;
+    check(format_args!("groups of broker {node}"), response.error_code, None)?;
+    Ok(response.groups.into_iter().find(|group| group.group_id == name))
 }
 
 /// A group's committed offsets, by topic and partition.
@@ -145,15 +145,15 @@ fn committed(
         .filter(|topic| !topic.topic_id.is_zero())
         .filter_map(|topic| Some((topic.topic_id, topic.name?)))
         .collect();
-    let answer = cluster.node(node)?.call(&request)?;
+    let response = cluster.node(node)?.call(&request)?;
     let place = format!("offsets of group {group}");
-    check(&place, answer.error_code, None)?;
+    check(&place, response.error_code, None)?;
     let mut found: BTreeMap<String, BTreeMap<i32, i64>> = BTreeMap::new();
-    for topic in answer.topics {
+    for topic in response.topics {
         let offsets = topic.partitions.iter().map(|it| (it.partition_index, it.committed_offset));
         found.entry(topic.name).or_default().extend(offsets);
     }
-    for group in answer.groups {
+    for group in response.groups {
         check(&place, group.error_code, None)?;
         for topic in group.topics {
             let offsets =
@@ -187,8 +187,8 @@ fn delete(named: &Named) -> Result<(), CliError> {
 fn delete_one(cluster: &mut Cluster, name: &str) -> Result<(), CliError> {
     let node = coordinator(cluster, name)?;
     let request = DeleteGroupsRequest { groups_names: vec![name.to_owned()] };
-    let answer = cluster.node(node)?.call(&request)?;
-    answer.results.iter().try_for_each(|result| {
+    let response = cluster.node(node)?.call(&request)?;
+    response.results.iter().try_for_each(|result| {
         let words = match ErrorCode::from_code(result.error_code) {
             Some(ErrorCode::GroupIdNotFound) => Some(format!("The group id {name} was not found.")),
             Some(ErrorCode::NonEmptyGroup) => Some("The group is not empty.".to_owned()),

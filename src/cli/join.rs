@@ -22,7 +22,7 @@ use super::error::CliError;
 use super::tls::Security;
 use crate::config::Membership;
 use crate::config::membership::host_and_port;
-use crate::setup::METADATA_FOLDER;
+use crate::setup::METADATA_DIRECTORY;
 
 /// How long the cluster may take to be there: all of it may be starting, and its names not be known yet.
 pub(super) const WAIT_MAX: Duration = Duration::from_mins(5);
@@ -31,17 +31,17 @@ const PAUSE: Duration = Duration::from_millis(500);
 const IDS_MAX: i32 = 1_000;
 
 /// The id that a data folder has, if a broker has been there.
-pub fn id_of_folder(folder: &str) -> Option<i32> {
-    let bytes = std::fs::read(Path::new(folder).join(META_PROPERTIES_FILE)).ok()?;
+pub fn id_of_directory(directory: &str) -> Option<i32> {
+    let bytes = std::fs::read(Path::new(directory).join(META_PROPERTIES_FILE)).ok()?;
     read_meta_properties(&bytes).ok().map(|properties| properties.node_id)
 }
 
 /// The same if that broker was one of several that vote who controls them, or followed those.
-pub fn id_of_joined(folder: &str) -> Option<i32> {
-    let election = Path::new(folder).join(METADATA_FOLDER).join(FILE_NAME);
+pub fn id_of_joined(directory: &str) -> Option<i32> {
+    let election = Path::new(directory).join(METADATA_DIRECTORY).join(FILE_NAME);
     // Where voters are configured, or there is only one, the file knows no directories.
     let is_joined = std::fs::read_to_string(election).ok()?.contains("votedDirectoryId");
-    id_of_folder(folder).filter(|_| is_joined)
+    id_of_directory(directory).filter(|_| is_joined)
 }
 
 /// Asks a cluster for an id.
@@ -49,18 +49,18 @@ pub fn id_of_joined(folder: &str) -> Option<i32> {
 /// - `cluster`: where some of its nodes are, and how they are spoken to.
 /// - `incarnation`: random; the process registers by it again, and whole, once it has started.
 /// - `own`: the advertised address. A broker that is registered there is this node on its previous disk.
-/// - `tell`: is told why it waits.
+/// - `report`: is told why it waits.
 /// - The error says why there is none.
 #[expect(clippy::disallowed_methods, reason = "it waits before there is a shard")]
 pub fn claim_id(
     cluster: &Membership,
     (incarnation, own): (Uuid, Option<&(String, u16)>),
-    tell: fn(&str),
+    report: fn(&str),
 ) -> Result<i32, String> {
     let address = |(host, port): &(String, u16)| host_and_port(host, *port);
     let seeds = Addresses(cluster.controllers.iter().map(address).collect());
     let security = Security::of_node(&cluster.to_controllers)?;
-    let (begun, mut is_told) = (Instant::now(), false);
+    let (begun, mut is_reported) = (Instant::now(), false);
     loop {
         let error = match claim_at(&seeds, &security, incarnation, own) {
             Ok(id) => return Ok(id),
@@ -69,11 +69,11 @@ pub fn claim_id(
         if !error.is_unconnected || begun.elapsed() > WAIT_MAX {
             return Err(format!("cannot join {}: {error}", seeds.0.join(", ")));
         }
-        if !std::mem::replace(&mut is_told, true) {
+        if !std::mem::replace(&mut is_reported, true) {
             // To begin one here would make a second cluster of one that is only down.
             let hint = "to create a new one, give every node the same --join list of all nodes, or start \
                         the first node without --join";
-            tell(&format!("waiting for the cluster: {}; {hint}", error.what()));
+            report(&format!("waiting for the cluster: {}; {hint}", error.what()));
         }
         std::thread::sleep(PAUSE);
     }
@@ -122,9 +122,9 @@ fn claim_at(
             // Its folders have no ids yet: replicas that it gets meanwhile stay without a directory.
             ..BrokerRegistrationRequest::default()
         };
-        let answer = client.call(&request)?;
-        if answer.error_code != ErrorCode::DuplicateBrokerRegistration.code() {
-            super::error::check(&client.address, answer.error_code, None)?;
+        let response = client.call(&request)?;
+        if response.error_code != ErrorCode::DuplicateBrokerRegistration.code() {
+            super::error::check(&client.address, response.error_code, None)?;
             return Ok(broker_id);
         }
     }
@@ -139,10 +139,10 @@ pub(super) fn quorum_of(client: &mut Client) -> Result<Option<ResponsePartitionD
             partitions: vec![PartitionData { partition_index: 0 }],
         }],
     };
-    let answer = client.call(&request)?;
-    if answer.error_code == ErrorCode::ClusterAuthorizationFailed.code() {
-        super::error::check(&client.address, answer.error_code, None)?;
+    let response = client.call(&request)?;
+    if response.error_code == ErrorCode::ClusterAuthorizationFailed.code() {
+        super::error::check(&client.address, response.error_code, None)?;
     }
-    let topic = answer.topics.into_iter().next();
+    let topic = response.topics.into_iter().next();
     Ok(topic.and_then(|topic| topic.partitions.into_iter().next()))
 }

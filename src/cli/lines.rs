@@ -31,7 +31,7 @@ const BLOCKS_MAX: usize = 2;
 /// socket.request.max.bytes.
 const LINE_BYTES_MAX: usize = 100 << 20;
 /// After a signal, how long lines that were read may take to get here.
-const STOP_PATIENCE: Duration = Duration::from_millis(200);
+const STOP_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// What came.
 #[derive(Debug)]
@@ -109,13 +109,13 @@ impl Lines {
         Ok(Self { pieces, shared, name, bytes })
     }
 
-    /// Waits for lines, for `patience` at most if it is given.
-    pub(crate) fn next(&self, patience: Option<Duration>) -> Result<Input, CliError> {
+    /// Waits for lines, for `timeout` at most if it is given.
+    pub(crate) fn next(&self, timeout: Option<Duration>) -> Result<Input, CliError> {
         loop {
             let is_stopping = self.is_stopped();
-            let patience = if is_stopping { Some(STOP_PATIENCE) } else { patience };
-            let received = match patience {
-                Some(patience) => self.pieces.recv_timeout(patience),
+            let timeout = if is_stopping { Some(STOP_TIMEOUT) } else { timeout };
+            let received = match timeout {
+                Some(timeout) => self.pieces.recv_timeout(timeout),
                 None => self.pieces.recv().map_err(|_| RecvTimeoutError::Disconnected),
             };
             return match received {
@@ -163,7 +163,7 @@ fn pump(
 ) -> Piece {
     let mut held: Vec<u8> = Vec::new();
     // Bytes of a line that is too long to be held.
-    let mut passed_over = 0_u64;
+    let mut skipped = 0_u64;
     while !shared.is_stopping.load(Ordering::Acquire) {
         let mut from = held.len();
         held.resize(from + READ_BYTES, 0);
@@ -174,14 +174,14 @@ fn pump(
             Err(error) if error.kind() == io::ErrorKind::Interrupted => false,
             Err(error) => return Piece::Failed(error),
         };
-        if passed_over > 0 {
+        if skipped > 0 {
             let end = held.iter().position(|byte| *byte == b'\n');
-            passed_over += end.unwrap_or(held.len()) as u64;
+            skipped += end.unwrap_or(held.len()) as u64;
             held.drain(..end.map_or(held.len(), |at| at + 1));
             if end.is_none() && !is_end {
                 continue;
             }
-            let bytes = std::mem::take(&mut passed_over);
+            let bytes = std::mem::take(&mut skipped);
             if pieces.send(Piece::Input(Input::TooLong { bytes })).is_err() {
                 break;
             }
@@ -202,7 +202,7 @@ fn pump(
             break;
         }
         if held.len() > line_bytes_max {
-            passed_over = held.len() as u64;
+            skipped = held.len() as u64;
             held = Vec::new();
         }
     }

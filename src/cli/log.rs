@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 use super::consume::{UNPACKED_BYTES_MAX, record_json};
 use super::error::CliError;
 use super::output::{self, Output, grouped, table};
-use files::{Folder, folders};
+use files::{Directory, directories};
 use segment::{SegmentReader, Step, base_of};
 
 /// What can be done with files.
@@ -88,11 +88,11 @@ const ROWS_MAX: usize = 1000;
 impl Dump {
     fn run(self) -> Result<(), CliError> {
         let mut damage = Vec::new();
-        for folder in folders(&self.path)? {
+        for directory in directories(&self.path)? {
             let mut left = self.max.unwrap_or(u64::MAX);
-            for (index, path) in folder.segments.iter().enumerate() {
+            for (index, path) in directory.segments.iter().enumerate() {
                 // Its records end where the next segment begins.
-                let next = folder.segments.get(index + 1).map(|next| base_of(next));
+                let next = directory.segments.get(index + 1).map(|next| base_of(next));
                 if left > 0 && next.is_none_or(|next| next > self.from) {
                     self.segment(path, &mut left, &mut damage)?;
                 }
@@ -190,7 +190,7 @@ fn batch_row(at: u64, view: &BatchView<'_>) -> Vec<Value> {
 
 /// Prints a batch's records from an offset on; the inner error says why not all could be read.
 fn records(path: &Path, view: &BatchView<'_>, from: i64) -> Result<Result<(), String>, CliError> {
-    let folder = Folder::of(path);
+    let directory = Directory::of(path);
     let base = view.header.base_offset;
     let damaged = |error: &dyn std::fmt::Display| {
         Ok(Err(format!("{} batch at offset {base}: {error}", path.display())))
@@ -209,7 +209,7 @@ fn records(path: &Path, view: &BatchView<'_>, from: i64) -> Result<Result<(), St
             }
         };
         if record.offset.0 >= from {
-            let value = record_json(&folder.topic, folder.partition, &record);
+            let value = record_json(&directory.topic, directory.partition, &record);
             text.push_str(&output::json_line(&value));
         }
     }
@@ -221,16 +221,16 @@ impl Verify {
         let mut values = Vec::new();
         let mut problem_count = 0;
         let mut outlook = verify::Outlook::default();
-        let folders = folders(&self.path)?;
-        if let Some(wal) = folders.first().and_then(Folder::wal) {
+        let directories = directories(&self.path)?;
+        if let Some(wal) = directories.first().and_then(Directory::wal) {
             output::warn(&format!(
                 "{} is not read here: after a power loss it has records that segments lack, and a start \
                  of Millrace restores them",
                 wal.display()
             ));
         }
-        for folder in folders {
-            let report = verify::folder(&folder)?;
+        for directory in directories {
+            let report = verify::directory(&directory)?;
             problem_count += report.problems.len();
             outlook.add(&report.outlook);
             if self.json {

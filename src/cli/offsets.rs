@@ -78,8 +78,8 @@ pub(crate) fn visible_offsets(
             topics: vec![ListOffsetsTopic { name: name.clone(), partitions }],
             ..ListOffsetsRequest::default()
         };
-        let answer = cluster.node(leader)?.call(&request)?;
-        for partition in answer.topics.iter().flat_map(|topic| &topic.partitions) {
+        let response = cluster.node(leader)?.call(&request)?;
+        for partition in response.topics.iter().flat_map(|topic| &topic.partitions) {
             let index = partition.partition_index;
             let place = format_args!("offsets of {name} partition {index}");
             match check(place, partition.error_code, None) {

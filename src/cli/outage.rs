@@ -21,7 +21,7 @@ const SILENCE_MAX: Duration = Duration::from_millis(500);
 pub(crate) struct Outage {
     begun: Option<Instant>,
     pause: Duration,
-    is_told: bool,
+    is_reported: bool,
 }
 
 impl Outage {
@@ -32,9 +32,9 @@ impl Outage {
             self.begun = Some(Instant::now());
             return;
         }
-        if self.elapsed() > SILENCE_MAX && !self.is_told {
+        if self.elapsed() > SILENCE_MAX && !self.is_reported {
             warn(&format!("{}; trying again", why.what()));
-            self.is_told = true;
+            self.is_reported = true;
         }
         self.pause = (self.pause * 2).clamp(PAUSE_MIN, PAUSE_MAX);
         std::thread::sleep(self.pause);
@@ -47,7 +47,7 @@ impl Outage {
 
     /// Something went through. Whoever was told of the outage is told of its end.
     pub(crate) fn end(&mut self) {
-        if self.is_told {
+        if self.is_reported {
             warn(&format!("it works again after {:.1} s", self.elapsed().as_secs_f64()));
         }
         *self = Self::default();

@@ -253,12 +253,12 @@ impl Import {
             sender.send_due()?;
             let settled = sender.tally.records + sender.tally.refused;
             self.progress.settled.store(settled, Ordering::Relaxed);
-            let patience = if sender.is_awaiting() {
+            let timeout = if sender.is_awaiting() {
                 Some(Duration::ZERO)
             } else {
                 sender.due().map(|due| due.saturating_duration_since(Instant::now()))
             };
-            input = lines.next(patience)?;
+            input = lines.next(timeout)?;
         }
     }
 

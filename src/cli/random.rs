@@ -11,8 +11,8 @@ use super::error::CliError;
 const LETTERS: &[u8; 32] = b"abcdefghijkmnpqrstuvwxyz23456789";
 
 /// So many random letters: 26 are 130 bits.
-pub(crate) fn text(letters: usize) -> Result<String, CliError> {
-    let mut bytes = vec![0; letters];
+pub(crate) fn text(messages: usize) -> Result<String, CliError> {
+    let mut bytes = vec![0; messages];
     File::open("/dev/urandom")
         .and_then(|mut file| file.read_exact(&mut bytes))
         .map_err(|error| CliError::refused(format!("/dev/urandom: {error}")))?;

@@ -152,11 +152,11 @@ impl Create {
             ..CreateTopicsRequest::default()
         };
         let mut cluster = self.common.connect()?;
-        let answer = cluster.bootstrap.call(&request)?;
+        let response = cluster.bootstrap.call(&request)?;
         let (mut values, mut failed) = (Vec::new(), Failures::default());
         for name in &self.names {
-            let result = answer.topics.iter().find(|it| it.name == *name);
-            match result.ok_or_else(|| no_answer(&cluster, name)).and_then(|it| self.made(it)) {
+            let result = response.topics.iter().find(|it| it.name == *name);
+            match result.ok_or_else(|| no_response(&cluster, name)).and_then(|it| self.made(it)) {
                 Ok((value, _)) if self.common.output().is_json() => values.push(value),
                 Ok((_, text)) => output::line(&text)?,
                 Err(error) => failed.keep(error)?,
@@ -325,7 +325,7 @@ fn overrides(
     cluster: &mut Cluster,
     name: &str,
 ) -> Result<BTreeMap<String, Option<String>>, CliError> {
-    if !config::is_told(cluster) {
+    if !config::is_reported(cluster) {
         return Ok(BTreeMap::new());
     }
     let entries = config::describe(cluster, &Resource::topic(name), None)?;
@@ -368,8 +368,8 @@ fn add_partitions(cluster: &mut Cluster, name: &str, count: i32) -> Result<(), C
         timeout_ms: TIMEOUT_MS,
         ..CreatePartitionsRequest::default()
     };
-    let answer = cluster.bootstrap.call(&request)?;
-    let result = answer.results.first().ok_or_else(|| no_answer(cluster, name))?;
+    let response = cluster.bootstrap.call(&request)?;
+    let result = response.results.first().ok_or_else(|| no_response(cluster, name))?;
     check(
         format_args!("topic {name} cannot have {count} partitions"),
         result.error_code,
@@ -391,9 +391,9 @@ impl Delete {
             topic_names: if by_state { Vec::new() } else { self.names.clone() },
             timeout_ms: TIMEOUT_MS,
         };
-        let answer = cluster.bootstrap.call(&request)?;
+        let response = cluster.bootstrap.call(&request)?;
         let (mut deleted, mut failed) = (Vec::new(), Failures::default());
-        for result in answer.responses {
+        for result in response.responses {
             let name = result.name.unwrap_or_default();
             let is_gone = result.error_code == ErrorCode::UnknownTopicOrPartition.code();
             if is_gone && self.if_exists {
@@ -417,6 +417,6 @@ impl Delete {
     }
 }
 
-fn no_answer(cluster: &Cluster, name: &str) -> CliError {
+fn no_response(cluster: &Cluster, name: &str) -> CliError {
     CliError::refused(format!("{} said nothing about topic {name}", cluster.bootstrap.address))
 }

@@ -89,9 +89,9 @@ fn listed(
     let mut found = BTreeMap::new();
     // Each broker knows those that it coordinates.
     for node in nodes {
-        let answer = cluster.node(node)?.call(&request)?;
-        check(format_args!("transactions of broker {node}"), answer.error_code, None)?;
-        for it in answer.transaction_states {
+        let response = cluster.node(node)?.call(&request)?;
+        check(format_args!("transactions of broker {node}"), response.error_code, None)?;
+        for it in response.transaction_states {
             found.insert(it.transactional_id, (node, it.transaction_state, it.producer_id));
         }
     }
@@ -106,8 +106,8 @@ fn described(cluster: &mut Cluster, name: &str) -> Result<(i32, TransactionState
     };
     let (node, ..) = listed(cluster, Vec::new())?.remove(name).ok_or_else(missing)?;
     let request = DescribeTransactionsRequest { transactional_ids: vec![name.to_owned()] };
-    let answer = cluster.node(node)?.call(&request)?;
-    let state = answer.transaction_states.into_iter().next().ok_or_else(missing)?;
+    let response = cluster.node(node)?.call(&request)?;
+    let state = response.transaction_states.into_iter().next().ok_or_else(missing)?;
     check(format_args!("transactional id {name}"), state.error_code, None)?;
     Ok((node, state))
 }
@@ -197,9 +197,9 @@ fn abort_one(cluster: &mut Cluster, name: &str) -> Result<String, CliError> {
         producer_epoch: -1,
     };
     for _ in 0..TRIES_MAX {
-        let answer = cluster.node(node)?.call(&request)?;
-        if answer.error_code != ErrorCode::ConcurrentTransactions.code() {
-            check(format_args!("transaction {name}"), answer.error_code, None)?;
+        let response = cluster.node(node)?.call(&request)?;
+        if response.error_code != ErrorCode::ConcurrentTransactions.code() {
+            check(format_args!("transaction {name}"), response.error_code, None)?;
             return Ok(format!("transaction {name} aborted"));
         }
         std::thread::sleep(std::time::Duration::from_millis(PAUSE_MS));

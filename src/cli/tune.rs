@@ -135,7 +135,9 @@ impl Tune {
     /// Does what is asked.
     pub(crate) fn run(self) -> Result<(), CliError> {
         match self {
-            Self::Check { place, all, json } => tell(&place.look()?, all, Output::new(json)),
+            Self::Check { place, all, json } => {
+                print_applied(&place.look()?, all, Output::new(json))
+            }
             Self::Probe { place, seconds, peer, json } => {
                 probe::run(&place.data_dir, seconds, peer.as_deref(), Output::new(json))
             }
@@ -211,7 +213,7 @@ impl Place {
     }
 }
 
-fn tell(findings: &[Finding], all: bool, output: Output) -> Result<(), CliError> {
+fn print_applied(findings: &[Finding], all: bool, output: Output) -> Result<(), CliError> {
     let shown = findings.iter().filter(|finding| all || finding.grade > Grade::Good);
     let rows = shown.map(|finding| {
         let Finding { name, grade, found, wanted, why, who, .. } = finding;
@@ -244,22 +246,27 @@ fn show(plan: &Plan) -> Result<(), CliError> {
 }
 
 /// Measures and tells.
-fn prove(folder: &Path, changes: &[Change], journal: &Path, pairs: usize) -> Result<(), CliError> {
+fn prove(
+    directory: &Path,
+    changes: &[Change],
+    journal: &Path,
+    pairs: usize,
+) -> Result<(), CliError> {
     let failed = |error: &dyn std::fmt::Display| {
         CliError::refused(error.to_string())
             .hint("`millrace tune rollback` puts back what was there")
     };
     let program = std::env::current_exe().map_err(|error| failed(&error))?;
     let bar = ProgressBar::new((changes.len() * (1 + 2 * pairs)) as u64);
-    let measure = || broker_cost(&program, folder, &[], Workload::default());
-    let told = || {
+    let measure = || broker_cost(&program, directory, &[], Workload::default());
+    let reported = || {
         // What looks like a gain is measured a second time.
         if bar.length() == Some(bar.position()) {
             bar.inc_length(2 * pairs as u64);
         }
         bar.inc(1);
     };
-    let verified = verify(&Host::here(), changes, journal, pairs, measure, told);
+    let verified = verify(&Host::here(), changes, journal, pairs, measure, reported);
     bar.finish_and_clear();
     let (verified, refused) = verified.map_err(|error| failed(&format!("{error:#}")))?;
     let ratio = |it: Estimate| json!(format!("{:.2} ({:.2} - {:.2})", it.median, it.low, it.high));
@@ -293,11 +300,11 @@ fn is_wanted() -> Result<bool, CliError> {
         return Err(CliError::usage("nobody can be asked here").hint("--yes makes the changes"));
     }
     let mut out = std::io::stdout().lock();
-    let asked = write!(out, "make these changes? [y/N] ").and_then(|()| out.flush());
-    asked.map_err(|error| CliError::output(&error))?;
-    let mut answer = String::new();
-    input.read_line(&mut answer).map_err(|error| CliError::usage(error.to_string()))?;
-    Ok(["y", "yes"].contains(&answer.trim().to_lowercase().as_str()))
+    let requested = write!(out, "make these changes? [y/N] ").and_then(|()| out.flush());
+    requested.map_err(|error| CliError::output(&error))?;
+    let mut response = String::new();
+    input.read_line(&mut response).map_err(|error| CliError::usage(error.to_string()))?;
+    Ok(["y", "yes"].contains(&response.trim().to_lowercase().as_str()))
 }
 
 fn journal_error(path: &Path, error: &JournalError) -> CliError {

@@ -112,12 +112,12 @@ impl Create {
         };
         change(&mut cluster.bootstrap, &request)?;
         let name = &self.name;
-        let told = is_made.then(|| password.reveal());
-        let text = match told {
+        let reported = is_made.then(|| password.reveal());
+        let text = match reported {
             Some(password) => format!("user {name} logs in by {mechanism_name} with {password}"),
             None => format!("user {name} logs in by {mechanism_name}"),
         };
-        let value = json!({ "user": name, "mechanism": mechanism_name, "password": told });
+        let value = json!({ "user": name, "mechanism": mechanism_name, "password": reported });
         self.common.output().either(&value, &text)
     }
 
@@ -125,7 +125,7 @@ impl Create {
     fn password(&self) -> Result<(Secret, bool), CliError> {
         let given = match &self.password_file {
             Some(path) => first_line(path)?,
-            None => ask(&self.name)?,
+            None => request(&self.name)?,
         };
         if given.is_empty() {
             if self.password_file.is_some() {
@@ -148,7 +148,7 @@ fn first_line(path: &std::path::Path) -> Result<String, CliError> {
 }
 
 /// Asks at the terminal, twice; nothing where there is none, or where nothing is typed.
-fn ask(name: &str) -> Result<String, CliError> {
+fn request(name: &str) -> Result<String, CliError> {
     let terminal = Term::stderr();
     if !terminal.is_term() || !std::io::IsTerminal::is_terminal(&std::io::stdin()) {
         return Ok(String::new());
@@ -178,9 +178,9 @@ fn described(
     client: &mut Client,
     users: Option<Vec<UserName>>,
 ) -> Result<Vec<DescribeUserScramCredentialsResult>, CliError> {
-    let answer = client.call(&DescribeUserScramCredentialsRequest { users })?;
-    check("users", answer.error_code, answer.error_message.as_deref())?;
-    Ok(answer.results)
+    let response = client.call(&DescribeUserScramCredentialsRequest { users })?;
+    check("users", response.error_code, response.error_message.as_deref())?;
+    Ok(response.results)
 }
 
 impl List {
@@ -219,8 +219,8 @@ impl Delete {
 }
 
 fn delete(client: &mut Client, name: &str) -> Result<(), CliError> {
-    let asked = vec![UserName { name: name.to_owned() }];
-    let known = described(client, Some(asked))?;
+    let requested = vec![UserName { name: name.to_owned() }];
+    let known = described(client, Some(requested))?;
     for user in &known {
         check(format_args!("user {name}"), user.error_code, user.error_message.as_deref())?;
     }

@@ -6,12 +6,12 @@ use millrace_authorizer::AuthorizerConfig;
 use millrace_replication::BrokerId;
 use millrace_sasl::Secret;
 
+use super::authorization::authorizer;
 use super::delegation::DelegationConfig;
 use super::layers::ConfigError;
 use super::listeners::Listeners;
 use super::membership::Membership;
 use super::peers::PeerConfig;
-use super::rights::authorizer;
 use super::view::View;
 use crate::setup::SHARD_ID_STEP;
 

@@ -2,7 +2,7 @@
 //!
 //! All brokers and controllers of a cluster need the same key. Without it there are no tokens.
 
-use millrace_replication::controller::TokenLives;
+use millrace_replication::controller::TokenLifetimes;
 use millrace_sasl::Secret;
 use millrace_sasl::delegation::TokenKey;
 
@@ -14,18 +14,18 @@ pub struct DelegationConfig {
     /// `delegation.token.secret.key`.
     pub key: TokenKey,
     /// How long tokens live.
-    pub lives: TokenLives,
+    pub lifetimes: TokenLifetimes,
 }
 
 impl DelegationConfig {
     /// Reads them; none if there are no tokens.
     pub(super) fn resolve(view: &View<'_>) -> Option<Self> {
         let key = view.text_not_empty("delegation.token.secret.key")?;
-        let lives = TokenLives {
-            life_ms_max: view.number("delegation.token.max.lifetime.ms"),
+        let lifetimes = TokenLifetimes {
+            lifetime_ms_max: view.number("delegation.token.max.lifetime.ms"),
             renewal_ms_max: view.number("delegation.token.expiry.time.ms"),
         };
-        Some(Self { key: TokenKey::new(Secret::new(key)), lives })
+        Some(Self { key: TokenKey::new(Secret::new(key)), lifetimes })
     }
 }
 
@@ -39,8 +39,8 @@ mod tests {
         assert!(DelegationConfig::resolve(&View::of(&Statics::default())).is_none());
         let statics = Statics::of([("delegation.token.secret.key", "hunter2")]);
         let config = DelegationConfig::resolve(&View::of(&statics)).unwrap();
-        let lives = TokenLives { life_ms_max: 604_800_000, renewal_ms_max: 86_400_000 };
-        assert_eq!(config.lives, lives);
+        let lifetimes = TokenLifetimes { lifetime_ms_max: 604_800_000, renewal_ms_max: 86_400_000 };
+        assert_eq!(config.lifetimes, lifetimes);
         assert!(!format!("{config:?}").contains("hunter2"));
     }
 }

@@ -8,12 +8,12 @@ use std::path::Path;
 
 use millrace_replication::config_key::{ConfigKey, Status, find_key};
 
+use super::authorization::open_listeners;
 use super::broker::BrokerConfig;
 use super::env;
 use super::jaas_file::JaasFile;
 use super::properties;
 use super::providers;
-use super::rights::open_doors;
 use super::tables::{AUTHORIZER, broker_key};
 
 pub use flags::Flags;
@@ -291,7 +291,7 @@ pub fn load(inputs: &Inputs<'_>) -> Result<Loaded, ConfigError> {
     let config = BrokerConfig::resolve(&super::View::of(&statics))?;
     warnings.extend(of_no_listener(&statics, &config.listeners));
     warnings.extend(without_tls(&statics, &config.listeners));
-    warnings.extend(open_doors(config.authorizer.as_ref(), &config.listeners));
+    warnings.extend(open_listeners(config.authorizer.as_ref(), &config.listeners));
     warnings.extend(super::assumed::assumed(&super::View::of(&statics), &config));
     let cluster_id = env::cluster_id(inputs.environment, &mut warnings);
     Ok(Loaded { accepted: accepted(&statics, &config), statics, config, cluster_id, warnings })

@@ -125,16 +125,16 @@ impl Listeners {
                 "at least one listener that is not a controller's",
             ));
         }
-        let (mut told, mut between) = (Vec::new(), String::new());
+        let (mut reported, mut between) = (Vec::new(), String::new());
         if has_broker {
-            told = advertised(view, &map, &bound, &controller_names)?;
-            between = inter_broker(view, &told)?;
+            reported = advertised(view, &map, &bound, &controller_names)?;
+            between = inter_broker(view, &reported)?;
         }
-        let of_shards = of_shards(view, &map, &told)?;
+        let of_shards = of_shards(view, &map, &reported)?;
         if listens_as_controller(view) {
             let named = endpoints(view, "advertised.listeners", &map)?;
             for own in &controller {
-                told.push(Advertised::of(
+                reported.push(Advertised::of(
                     named.iter().find(|it| it.name == own.name).unwrap_or(own),
                 ));
             }
@@ -144,7 +144,14 @@ impl Listeners {
             Ok((name.clone(), ListenerSecurity::resolve(view, name, *protocol)?))
         });
         let security = secured.collect::<Result<_, ConfigError>>()?;
-        Ok(Self { bound, security, advertised: told, controller, inter_broker: between, of_shards })
+        Ok(Self {
+            bound,
+            security,
+            advertised: reported,
+            controller,
+            inter_broker: between,
+            of_shards,
+        })
     }
 
     /// How a broker among several speaks to the controllers. It has to be able to speak to other brokers, too.

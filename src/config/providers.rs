@@ -133,7 +133,7 @@ impl Provider {
 fn read(inputs: &Inputs<'_>, allowed: &[PathBuf], path: &Path) -> Result<String, String> {
     let path = normal(path);
     let shown = path.display();
-    if !allowed.is_empty() && allowed.iter().all(|folder| !path.starts_with(folder)) {
+    if !allowed.is_empty() && allowed.iter().all(|directory| !path.starts_with(directory)) {
         return Err(format!("allowed.paths does not allow {shown}"));
     }
     let read = inputs.read.ok_or_else(|| format!("{shown} cannot be read here"))?;

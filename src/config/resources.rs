@@ -250,10 +250,10 @@ fn is_pattern(pattern: &str) -> bool {
     let mut groups = 0_u32;
     let mut in_class = false;
     let mut can_repeat = false;
-    let mut letters = pattern.chars();
-    while let Some(letter) = letters.next() {
-        match letter {
-            '\\' if letters.next().is_none() => return false,
+    let mut messages = pattern.chars();
+    while let Some(message) = messages.next() {
+        match message {
+            '\\' if messages.next().is_none() => return false,
             '\\' => can_repeat = true,
             ']' if in_class => (in_class, can_repeat) = (false, true),
             _ if in_class => {}
@@ -261,7 +261,7 @@ fn is_pattern(pattern: &str) -> bool {
             '(' => (groups, can_repeat) = (groups + 1, false),
             ')' if groups == 0 => return false,
             ')' => (groups, can_repeat) = (groups - 1, true),
-            '*' | '+' | '?' if !can_repeat && letter != '?' => return false,
+            '*' | '+' | '?' if !can_repeat && message != '?' => return false,
             '|' => can_repeat = false,
             _ => can_repeat = true,
         }

@@ -234,8 +234,8 @@ mod tests {
             );
             assert!(resolve(&[plain, (JAAS, &text)]).unwrap_err().contains(module), "{module}");
             let statics = Statics::default();
-            let asked = check_broker_value(&View::of(&statics), JAAS, &text);
-            assert!(asked.unwrap_err().contains(module), "{module} by a request");
+            let requested = check_broker_value(&View::of(&statics), JAAS, &text);
+            assert!(requested.unwrap_err().contains(module), "{module} by a request");
         }
     }
 

@@ -227,14 +227,14 @@ impl TlsConfig {
             key: self.key_password.as_ref().map(Secret::reveal),
         };
         let material = read_key(bytes_of(&self.keystore, keystore), passwords)
-            .map_err(|error| told("ssl.keystore", &self.keystore, &error))?;
+            .map_err(|error| reported("ssl.keystore", &self.keystore, &error))?;
         let trusted = match &self.truststore {
             None => Vec::new(),
             Some(store) => {
                 let store_password = self.truststore_password.as_ref().map(Secret::reveal);
                 let passwords = Passwords { store: store_password, key: None };
                 read_trusted(bytes_of(store, truststore), passwords)
-                    .map_err(|error| told("ssl.truststore", store, &error))?
+                    .map_err(|error| reported("ssl.truststore", store, &error))?
             }
         };
         let settings = self.settings().map_err(|error| error.to_string())?;
@@ -257,7 +257,7 @@ fn bytes_of<'a>(store: &'a Store, file: Option<&'a [u8]>) -> &'a [u8] {
 }
 
 /// The setting that a store comes from, and what is wrong with it.
-fn told(settings: &str, store: &Store, error: &KeystoreError) -> String {
+fn reported(settings: &str, store: &Store, error: &KeystoreError) -> String {
     match store {
         Store::File(path) => format!("{settings}.location = {}: {error}", path.display()),
         Store::Text(_) if settings == "ssl.keystore" => {

@@ -11,7 +11,7 @@ use millrace_io::slab::Key;
 use millrace_io::{Now, Op, ShardId};
 use millrace_replication::controller::{
     self, BrokerRegistrationRequest, ClusterState, ElectionType, FactorChange, FoundReplica,
-    HeartbeatAnswer, HeartbeatRequest, Heartbeats, IsrChange, ProducerIdBlock, Reassignment,
+    HeartbeatOutcome, HeartbeatRequest, Heartbeats, IsrChange, ProducerIdBlock, Reassignment,
     Refusal, RegistrationRequest, ReplicaRules, supported_features,
 };
 use millrace_replication::image::Partition;
@@ -19,14 +19,14 @@ use millrace_replication::record::RegisterControllerRecord;
 use millrace_replication::report::ReplicaReport;
 use millrace_replication::{BrokerId, Image, ImageDelta, Record};
 
-use super::{AdminAnswer, Asker, Change, Controller, Entries, Wish};
+use super::{AdminResponse, Change, Controller, ControllerAction, Entries, Requester};
 use crate::config::View;
 use crate::setup::Setup;
-use crate::shard::mail::Mail;
+use crate::shard::message_batch::MessageBatch;
 
 /// What is asked for brokers, by themselves or by whoever manages them.
 #[derive(Debug)]
-pub(crate) enum BrokerAsk {
+pub(crate) enum BrokerRequest {
     /// Take one in.
     Register(Box<RegistrationRequest>),
     /// It is alive, and wants something. It said so over this connection.
@@ -82,13 +82,13 @@ pub(crate) enum BrokerAsk {
 /// A connection: its shard, and its key there.
 pub(crate) type Via = (ShardId, Key);
 
-/// What came of a [`BrokerAsk`].
+/// What came of a [`BrokerRequest`].
 #[derive(Debug)]
-pub(crate) enum BrokerAnswer {
+pub(crate) enum BrokerResponse {
     /// The registration's epoch.
     Registered(Result<i64, Refusal>),
     /// Of a heartbeat.
-    Heartbeat(Result<HeartbeatAnswer, Refusal>),
+    Heartbeat(Result<HeartbeatOutcome, Refusal>),
     /// The partitions as they are now.
     AlteredPartitions(Result<Vec<Result<Partition, Refusal>>, Refusal>),
     /// Of telling where replicas lie.
@@ -112,7 +112,7 @@ pub(super) struct Brokers {
     pub(super) heartbeats: Heartbeats,
     session_ms: u64,
     /// When the time was told last, ms.
-    told_ms: u64,
+    reported_ms: u64,
     /// Where each broker was heard last.
     heard: BTreeMap<BrokerId, Via>,
     /// When leaders are looked at again, ms: those that are not the preferred ones, and those that are missing.
@@ -148,7 +148,7 @@ impl Brokers {
             state: ClusterState::new(Arc::clone(image), rules),
             heartbeats,
             session_ms,
-            told_ms: ms(now),
+            reported_ms: ms(now),
             heard: BTreeMap::new(),
             balance_ms: ms(now) + balance_wait_ms(&view),
             unclean_ms: ms(now) + unclean_wait_ms(&view),
@@ -210,7 +210,7 @@ impl Controller {
     pub(super) fn begin_brokers(&mut self, now: Now) {
         if self.brokers.is_none() {
             self.brokers = Some(Box::new(Brokers::new(&self.setup, &self.image, now)));
-            self.wishes.push(Wish::Watch);
+            self.actions.push(ControllerAction::Watch);
         }
     }
 
@@ -253,7 +253,7 @@ impl Controller {
         };
         let Brokers { state, heartbeats, .. } = &mut **brokers;
         match controller::heartbeat(state, heartbeats, &request, next_offset, ms(now)) {
-            Ok((answer, records)) => (answer.should_shut_down, records),
+            Ok((response, records)) => (response.should_shut_down, records),
             Err(_) => (false, Vec::new()),
         }
     }
@@ -264,7 +264,7 @@ impl Controller {
     }
 
     /// This node's broker is to stop. False if nobody is there who could take over from it.
-    pub(crate) fn begin_leaving(&mut self, now: Now, ops: &mut Vec<Op<Mail>>) -> bool {
+    pub(crate) fn begin_leaving(&mut self, now: Now, ops: &mut Vec<Op<MessageBatch>>) -> bool {
         let me = self.me();
         let has_others = self.image.brokers().any(|broker| broker.id != me && !broker.fenced);
         let Some(brokers) = self.brokers.as_mut().filter(|_| has_others) else { return false };
@@ -280,7 +280,7 @@ impl Controller {
     }
 
     /// Time has passed: sessions may be over. Returns when it is to be told again, in ms from now.
-    pub(crate) fn on_time(&mut self, now: Now, ops: &mut Vec<Op<Mail>>) -> u64 {
+    pub(crate) fn on_time(&mut self, now: Now, ops: &mut Vec<Op<MessageBatch>>) -> u64 {
         /// What is looked at regularly, and while this node's broker is leaving.
         const TICK_MS: (u64, u64) = (500, 50);
         if let Some(brokers) = &mut self.brokers {
@@ -295,11 +295,11 @@ impl Controller {
 
     /// Does one thing that nobody asked for, if there is one to do: fences a broker that is silent, elects
     /// leaders, leaves. True if something is under way now.
-    pub(super) fn act_by_itself(&mut self, now: Now, ops: &mut Vec<Op<Mail>>) -> bool {
+    pub(super) fn act_by_itself(&mut self, now: Now, ops: &mut Vec<Op<MessageBatch>>) -> bool {
         let me = self.me();
         let Some(brokers) = &mut self.brokers else { return false };
-        let told_ms = std::mem::replace(&mut brokers.told_ms, ms(now));
-        if ms(now).saturating_sub(told_ms) > brokers.session_ms / 2 {
+        let reported_ms = std::mem::replace(&mut brokers.reported_ms, ms(now));
+        if ms(now).saturating_sub(reported_ms) > brokers.session_ms / 2 {
             // This process stood still: what the others said meanwhile has yet to be heard.
             brokers.heartbeats = new_heartbeats(&View::of(&self.setup.statics), brokers.session_ms);
             brokers.heartbeats.follow(&self.image, ms(now));
@@ -309,7 +309,9 @@ impl Controller {
             brokers.heartbeats.touch(me, self.image.offset(), ms(now));
         }
         let records = if let Some(stale) = brokers.heartbeats.stale(ms(now)) {
-            self.wishes.push(Wish::Note(format!("broker {stale} is silent: others take over")));
+            self.actions.push(ControllerAction::Note(format!(
+                "broker {stale} is silent: others take over"
+            )));
             controller::fence_broker(&brokers.state, stale)
         } else if std::mem::take(&mut brokers.leave_is_due) {
             self.leave(now)
@@ -319,7 +321,7 @@ impl Controller {
         if records.is_empty() {
             return false;
         }
-        self.append(now, ops, Asker::Nobody, records.into());
+        self.append(now, ops, Requester::Nobody, records.into());
         !matches!(self.change, Change::None)
     }
 
@@ -333,7 +335,7 @@ impl Controller {
         let (is_done, records) =
             if staying.is_empty() { (true, Vec::new()) } else { self.own_heartbeat(now, true) };
         if is_done && records.is_empty() && !has_leaving {
-            self.wishes.push(Wish::Leave);
+            self.actions.push(ControllerAction::Leave);
         }
         records
     }
@@ -368,83 +370,85 @@ impl Controller {
     pub(super) fn decide_for_brokers(
         &mut self,
         now: Now,
-        ask: BrokerAsk,
-    ) -> (Entries, AdminAnswer) {
+        query: BrokerRequest,
+    ) -> (Entries, AdminResponse) {
         self.begin_brokers(now);
         let next_offset = self.next_offset();
         let Some(brokers) = &mut self.brokers else {
-            return (Entries::default(), AdminAnswer::LogFailed);
+            return (Entries::default(), AdminResponse::LogFailed);
         };
         let Brokers { state, heartbeats, heard, .. } = &mut **brokers;
-        let (records, answer) = match ask {
-            BrokerAsk::Register(request) => {
+        let (records, response) = match query {
+            BrokerRequest::Register(request) => {
                 let done = controller::register(state, heartbeats, &request, next_offset, ms(now));
-                let (answer, records) = split(done);
-                (records, BrokerAnswer::Registered(answer))
+                let (response, records) = split(done);
+                (records, BrokerResponse::Registered(response))
             }
-            BrokerAsk::Report { broker, epoch, reports } => {
+            BrokerRequest::Report { broker, epoch, reports } => {
                 state.set_reports(broker, epoch, reports);
-                (Vec::new(), BrokerAnswer::Noted)
+                (Vec::new(), BrokerResponse::Noted)
             }
-            BrokerAsk::Heartbeat(request, reports, via) => {
+            BrokerRequest::Heartbeat(request, reports, via) => {
                 state.set_reports(request.broker, request.broker_epoch, reports);
                 heard.insert(request.broker, via);
                 let done = controller::heartbeat(state, heartbeats, &request, next_offset, ms(now));
-                let (answer, records) = split(done);
-                (records, BrokerAnswer::Heartbeat(answer))
+                let (response, records) = split(done);
+                (records, BrokerResponse::Heartbeat(response))
             }
-            BrokerAsk::Lost(broker, via) => {
+            BrokerRequest::Lost(broker, via) => {
                 // One that has been replaced says nothing.
                 if heard.get(&broker) == Some(&via) {
                     heartbeats.on_disconnect(broker, ms(now));
-                    self.wishes.push(Wish::Watch);
+                    self.actions.push(ControllerAction::Watch);
                 }
-                (Vec::new(), BrokerAnswer::Noted)
+                (Vec::new(), BrokerResponse::Noted)
             }
-            BrokerAsk::AlterPartitions { broker, epoch, changes } => {
+            BrokerRequest::AlterPartitions { broker, epoch, changes } => {
                 let done = controller::alter_partitions(state, broker, epoch, &changes);
-                let (answer, records) = split(done.map(|it| (it.answers, it.records)));
-                (records, BrokerAnswer::AlteredPartitions(answer))
+                let (response, records) = split(done.map(|it| (it.responses, it.records)));
+                (records, BrokerResponse::AlteredPartitions(response))
             }
-            BrokerAsk::AssignReplicas { broker, epoch, replicas } => {
+            BrokerRequest::AssignReplicas { broker, epoch, replicas } => {
                 let done = controller::assign_replicas(state, broker, epoch, &replicas);
-                let (answer, records) = split(done.map(|it| (it.answers, it.records)));
-                (records, BrokerAnswer::AssignedReplicas(answer))
+                let (response, records) = split(done.map(|it| (it.responses, it.records)));
+                (records, BrokerResponse::AssignedReplicas(response))
             }
-            BrokerAsk::ProducerIds { broker, epoch } => {
+            BrokerRequest::ProducerIds { broker, epoch } => {
                 let done = controller::allocate_producer_ids(state.image(), broker, epoch);
-                let (answer, records) = split(done);
-                (records, BrokerAnswer::ProducerIds(answer))
+                let (response, records) = split(done);
+                (records, BrokerResponse::ProducerIds(response))
             }
-            BrokerAsk::Unregister(broker) => whole(controller::unregister_broker(state, broker)),
-            BrokerAsk::RegisterController(record) => {
+            BrokerRequest::Unregister(broker) => {
+                whole(controller::unregister_broker(state, broker))
+            }
+            BrokerRequest::RegisterController(record) => {
                 whole(controller::register_controller(state.image(), *record))
             }
-            BrokerAsk::UnregisterController(id) => {
+            BrokerRequest::UnregisterController(id) => {
                 whole(controller::unregister_controller(state.image(), self.setup.node_id, id))
             }
-            BrokerAsk::ElectLeaders(kind, partitions) => {
+            BrokerRequest::ElectLeaders(kind, partitions) => {
                 let decision = controller::elect_leaders(state, kind, partitions.as_deref());
-                (decision.records, BrokerAnswer::Elected(decision.answers))
+                (decision.records, BrokerResponse::Elected(decision.responses))
             }
-            BrokerAsk::Reassign(requests, factor) => {
+            BrokerRequest::Reassign(requests, factor) => {
                 let decision = controller::alter_reassignments(state, &requests, factor);
-                (decision.records, BrokerAnswer::Reassigned(decision.answers))
+                (decision.records, BrokerResponse::Reassigned(decision.responses))
             }
         };
-        (records.into(), AdminAnswer::Brokers(answer))
+        (records.into(), AdminResponse::Brokers(response))
     }
 }
 
-fn whole(done: Result<Vec<Record>, Refusal>) -> (Vec<Record>, BrokerAnswer) {
-    let (answer, records) = split(done.map(|records| ((), records)));
-    (records, BrokerAnswer::Done(answer))
+fn whole(done: Result<Vec<Record>, Refusal>) -> (Vec<Record>, BrokerResponse) {
+    let (response, records) = split(done.map(|records| ((), records)));
+    (records, BrokerResponse::Done(response))
 }
 
 /// Answer and records; a refusal has none.
 fn split<T>(done: Result<(T, Vec<Record>), Refusal>) -> (Result<T, Refusal>, Vec<Record>) {
     match done {
-        Ok((answer, records)) => (Ok(answer), records),
+        Ok((response, records)) => (Ok(response), records),
         Err(refusal) => (Err(refusal), Vec::new()),
     }
 }

@@ -11,9 +11,12 @@ use millrace_replication::record::AbortTransactionRecord;
 use millrace_replication::{BrokerId, Image, ImageDraft, Record};
 use millrace_wire::Uuid;
 
-use super::{AdminAsk, Answered, Asker, Change, Controller, Entries, Wish, brokers, encode};
+use super::{
+    AdminRequest, Change, Controller, ControllerAction, Entries, Requester, Responded, brokers,
+    encode,
+};
 use crate::setup::Setup;
-use crate::shard::mail::Mail;
+use crate::shard::message_batch::MessageBatch;
 
 /// A batch with so many records takes no further change; Kafka's voters take 8 MiB at most.
 const TOGETHER_RECORDS_MAX: usize = 2_000;
@@ -57,7 +60,7 @@ impl Controller {
     pub(crate) fn activate(
         &mut self,
         now: Now,
-        ops: &mut Vec<Op<Mail>>,
+        ops: &mut Vec<Op<MessageBatch>>,
         formatted: Option<Vec<Record>>,
     ) {
         let mut records = Vec::new();
@@ -67,29 +70,31 @@ impl Controller {
         }
         records.extend(controller::bootstrap(&self.image, formatted, &self.min_isr()));
         if !records.is_empty() {
-            self.append(now, ops, Asker::Nobody, records.into());
+            self.append(now, ops, Requester::Nobody, records.into());
         }
     }
 
     /// Appends a change and those that wait behind it as one batch, each decided on what the ones before it lead
     /// to. Nothing has to be taken back: a controller whose batch is not committed is over.
-    pub(super) fn append_together(&mut self, now: Now, mut records: Vec<Record>, first: Answered) {
+    pub(super) fn append_together(&mut self, now: Now, mut records: Vec<Record>, first: Responded) {
         let base_offset = self.next_offset();
-        let mut askers = vec![first];
+        let mut requesters = vec![first];
         self.assume(now, &records);
         // A batch is written by one `metadata.version`.
         while records.len() < TOGETHER_RECORDS_MAX
-            && !matches!(self.queue.front(), Some((_, AdminAsk::UpdateFeatures(..), _)))
-            && let Some((entries, asker)) = self.decide_next(now)
+            && !matches!(self.queue.front(), Some((_, AdminRequest::UpdateFeatures(..), _)))
+            && let Some((entries, requester)) = self.decide_next(now)
         {
             self.assume(now, &entries.records);
             records.extend(entries.records);
-            askers.push(asker);
+            requesters.push(requester);
         }
         let batch = encode(now, &records, self.image.feature_level(METADATA_VERSION));
-        self.wishes.push(Wish::Append(Box::new(batch), base_offset));
-        self.change =
-            Change::Appending { asker: Asker::Clients(askers), entries: Entries::default() };
+        self.actions.push(ControllerAction::Append(Box::new(batch), base_offset));
+        self.change = Change::Appending {
+            requester: Requester::Clients(requesters),
+            entries: Entries::default(),
+        };
     }
 
     fn assume(&mut self, now: Now, records: &[Record]) {
@@ -100,8 +105,8 @@ impl Controller {
     }
 
     /// Whether something that is asked is right, and raises `kraft.version`.
-    pub(crate) fn raises_kraft_version(&self, ask: &AdminAsk) -> bool {
-        let AdminAsk::UpdateFeatures(updates, mode) = ask else { return false };
+    pub(crate) fn raises_kraft_version(&self, request: &AdminRequest) -> bool {
+        let AdminRequest::UpdateFeatures(updates, mode) = request else { return false };
         let by = (self.setup.node_id, &*self.min_isr());
         let decision = controller::update_features(&self.image, by, updates, *mode);
         decision.is_ok_and(|decision| decision.kraft_version.is_some())
@@ -149,7 +154,7 @@ impl Controller {
     }
 
     /// The quorum has elected this node: what waits is decided.
-    pub(crate) fn go_on(&mut self, now: Now, ops: &mut Vec<Op<Mail>>) {
+    pub(crate) fn go_on(&mut self, now: Now, ops: &mut Vec<Op<MessageBatch>>) {
         if matches!(self.change, Change::HandingOver) {
             self.change = Change::None;
             self.pump(now, ops);
@@ -171,7 +176,12 @@ impl Controller {
     }
 
     /// A batch of the log is committed: perhaps it is the change under way.
-    pub(crate) fn on_committed(&mut self, now: Now, ops: &mut Vec<Op<Mail>>, base_offset: i64) {
+    pub(crate) fn on_committed(
+        &mut self,
+        now: Now,
+        ops: &mut Vec<Op<MessageBatch>>,
+        base_offset: i64,
+    ) {
         if let Some(lead) = &mut self.lead
             && lead.appended.take_if(|appended| *appended == base_offset).is_some()
         {
@@ -186,15 +196,16 @@ impl Controller {
     }
 
     /// Somebody else leads. What was decided here may come to be or not; who waits is told so.
-    pub(crate) fn give_up(&mut self) -> Vec<Wish> {
+    pub(crate) fn give_up(&mut self) -> Vec<ControllerAction> {
         let change = std::mem::replace(&mut self.change, Change::None);
-        if let Change::Appending { asker, .. } | Change::Applying { asker, .. } = change
-            && let Asker::Clients(all) = asker
+        if let Change::Appending { requester, .. } | Change::Applying { requester, .. } = change
+            && let Requester::Clients(all) = requester
         {
-            self.wishes.extend(all.into_iter().map(|(ticket, ..)| Wish::Elsewhere(ticket)));
+            self.actions
+                .extend(all.into_iter().map(|(ticket, ..)| ControllerAction::Elsewhere(ticket)));
         }
-        let waiting = self.queue.drain(..).map(|(ticket, ..)| Wish::Elsewhere(ticket));
-        self.wishes.extend(waiting);
-        self.take_wishes()
+        let waiting = self.queue.drain(..).map(|(ticket, ..)| ControllerAction::Elsewhere(ticket));
+        self.actions.extend(waiting);
+        self.take_actions()
     }
 }

@@ -20,7 +20,7 @@ use millrace_replication::controller::AclFilter;
 use millrace_replication::image::AccessControlEntry;
 use millrace_wire::{Uuid, WireError};
 
-use crate::controller::{AdminAnswer, AdminAsk, SecurityAsk};
+use crate::controller::{AdminRequest, AdminResponse, SecurityRequest};
 use crate::handlers::admin::Then;
 use crate::shard::{ReplyTo, Request, Shard, Turn};
 
@@ -46,7 +46,7 @@ impl Shard {
         let body: DescribeAclsRequest = request.decode()?;
         let DescribeAclsRequest { resource_type_filter, pattern_type_filter, .. } = body;
         known([resource_type_filter, pattern_type_filter, body.operation, body.permission_type])?;
-        let response = if self.has_rights() {
+        let response = if self.is_authorized() {
             let filter = AclFilter {
                 resource_type: resource_type_filter,
                 resource_name: body.resource_name_filter,
@@ -79,7 +79,7 @@ impl Shard {
         for it in &body.creations {
             known([it.resource_type, it.resource_pattern_type, it.operation, it.permission_type])?;
         }
-        if !self.has_rights() {
+        if !self.is_authorized() {
             let results = body.creations.iter().map(|_| AclCreationResult {
                 error_code: ErrorCode::SecurityDisabled.code(),
                 error_message: Some(NO_AUTHORIZER.to_owned()),
@@ -100,7 +100,11 @@ impl Shard {
         });
         let entries: Vec<_> = entries.collect();
         let then = Then::CreateAcls(entries.clone());
-        self.ask_and_wait(&request.to, AdminAsk::Security(SecurityAsk::CreateAcls(entries)), then);
+        self.request_and_wait(
+            &request.to,
+            AdminRequest::Security(SecurityRequest::CreateAcls(entries)),
+            then,
+        );
         Ok(())
     }
 
@@ -110,18 +114,18 @@ impl Shard {
         turn: &mut Turn,
         to: &ReplyTo,
         entries: Vec<AccessControlEntry>,
-        answer: AdminAnswer,
+        reply: AdminResponse,
     ) {
-        let mut answers = if let AdminAnswer::CreatedAcls(answers) = answer {
-            answers.into_iter()
+        let mut responses = if let AdminResponse::CreatedAcls(responses) = reply {
+            responses.into_iter()
         } else {
             Vec::new().into_iter()
         };
         let mut results = Vec::with_capacity(entries.len());
         for entry in entries {
-            let (error_code, error_message) = match answers.next() {
+            let (error_code, error_message) = match responses.next() {
                 Some(Ok(())) => {
-                    self.tell_changed(turn, to, "added", &entry);
+                    self.report_changed(turn, to, "added", &entry);
                     (0, None)
                 }
                 Some(Err(refusal)) => (refusal.code(), Some(refusal.message)),
@@ -144,7 +148,7 @@ impl Shard {
             let kinds = [it.resource_type_filter, it.pattern_type_filter];
             known([kinds[0], kinds[1], it.operation, it.permission_type])?;
         }
-        if !self.has_rights() {
+        if !self.is_authorized() {
             let results = body.filters.iter().map(|_| DeleteAclsFilterResult {
                 error_code: ErrorCode::SecurityDisabled.code(),
                 error_message: Some(NO_AUTHORIZER.to_owned()),
@@ -166,7 +170,11 @@ impl Shard {
         });
         let filters: Vec<_> = filters.collect();
         let then = Then::DeleteAcls(filters.len());
-        self.ask_and_wait(&request.to, AdminAsk::Security(SecurityAsk::DeleteAcls(filters)), then);
+        self.request_and_wait(
+            &request.to,
+            AdminRequest::Security(SecurityRequest::DeleteAcls(filters)),
+            then,
+        );
         Ok(())
     }
 
@@ -176,17 +184,17 @@ impl Shard {
         turn: &mut Turn,
         to: &ReplyTo,
         count: usize,
-        answer: AdminAnswer,
+        reply: AdminResponse,
     ) {
-        let filter_results = if let AdminAnswer::DeletedAcls(answers) = answer {
-            for entry in answers.iter().flatten() {
-                self.tell_changed(turn, to, "removed", entry);
+        let filter_results = if let AdminResponse::DeletedAcls(responses) = reply {
+            for entry in responses.iter().flatten() {
+                self.report_changed(turn, to, "removed", entry);
             }
             let result = |gone: Vec<AccessControlEntry>| DeleteAclsFilterResult {
                 matching_acls: gone.into_iter().map(matching).collect(),
                 ..DeleteAclsFilterResult::default()
             };
-            answers.into_iter().map(result).collect()
+            responses.into_iter().map(result).collect()
         } else {
             let error_code = ErrorCode::KafkaStorageError.code();
             vec![DeleteAclsFilterResult { error_code, ..Default::default() }; count]
@@ -196,7 +204,13 @@ impl Shard {
     }
 
     /// Who changed what anybody may do stands in the log.
-    fn tell_changed(&mut self, turn: &Turn, to: &ReplyTo, what: &str, entry: &AccessControlEntry) {
+    fn report_changed(
+        &mut self,
+        turn: &Turn,
+        to: &ReplyTo,
+        what: &str,
+        entry: &AccessControlEntry,
+    ) {
         let did = format!("{what} a right: {}", Authorizer::describe(entry));
         self.audit_change(turn.now.mono, to.client, &did);
     }

@@ -2,13 +2,13 @@
 
 use millrace_net::ErrorCode;
 use millrace_net::messages::add_offsets_to_txn::{AddOffsetsToTxnRequest, AddOffsetsToTxnResponse};
-use millrace_transactions::{Producer, Protocol, TxnAnswer, TxnAsk};
+use millrace_transactions::{Producer, Protocol, TxnRequest, TxnResponse};
 use millrace_wire::WireError;
 
 use crate::handlers::admin::Then;
 use crate::handlers::gather::{Gathered, Place};
 use crate::handlers::transactions::code_of;
-use crate::shard::mail::{Answer, PartitionId};
+use crate::shard::message_batch::{OwnerResponse, PartitionId};
 use crate::shard::offsets_topic::OFFSETS_TOPIC;
 use crate::shard::{ReplyTo, Request, Shard, Turn};
 
@@ -43,11 +43,11 @@ impl Shard {
             return Ok(());
         }
         if self.image.topic(OFFSETS_TOPIC).is_none() {
-            let ask = self.new_offsets_topic();
+            let query = self.new_offsets_topic();
             self.create_implicitly(
                 turn,
                 &request.to,
-                (ask, None),
+                (query, None),
                 Then::AddOffsetsToTxn(Waiting(body)),
             );
         } else {
@@ -65,27 +65,27 @@ impl Shard {
     ) {
         let mut added =
             AddedOffsets { version: to.version, response: AddOffsetsToTxnResponse::default() };
-        let mut asks = Vec::new();
+        let mut requests = Vec::new();
         match self.coordinator_of(&body.group_id) {
             Some(PartitionId { index, .. }) => {
-                let ask = TxnAsk::Add {
+                let request = TxnRequest::Add {
                     transactional_id: body.transactional_id,
                     producer: Producer { id: body.producer_id, epoch: body.producer_epoch },
                     partitions: vec![(OFFSETS_TOPIC.to_owned(), index)],
                     protocol: Protocol::V1,
                 };
-                asks.push((ask, (0, 0)));
+                requests.push((request, (0, 0)));
             }
             None => added.response.error_code = ErrorCode::CoordinatorNotAvailable.code(),
         }
-        self.gather_transactions(turn, to, Gathered::AddedOffsets(added), asks);
+        self.gather_transactions(turn, to, Gathered::AddedOffsets(added), requests);
     }
 }
 
 impl Place for AddedOffsets {
-    fn place(&mut self, _: (usize, usize), answer: Answer) {
-        if let Answer::Transaction(answer) = answer
-            && let TxnAnswer::Added(Err(error)) = *answer
+    fn place(&mut self, _: (usize, usize), response: OwnerResponse) {
+        if let OwnerResponse::Transaction(response) = response
+            && let TxnResponse::Added(Err(error)) = *response
         {
             self.response.error_code = code_of(error, self.version, FENCED_FROM);
         }

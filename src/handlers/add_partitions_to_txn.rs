@@ -9,12 +9,12 @@ use millrace_net::messages::add_partitions_to_txn::{
     AddPartitionsToTxnResult, AddPartitionsToTxnTopicResult, AddPartitionsToTxnTransaction,
 };
 use millrace_replication::controller::is_internal_topic;
-use millrace_transactions::{Place as Partition, Producer, Protocol, TxnAnswer, TxnAsk};
+use millrace_transactions::{Place as Partition, Producer, Protocol, TxnRequest, TxnResponse};
 use millrace_wire::WireError;
 
 use crate::handlers::gather::{Gathered, Place};
 use crate::handlers::transactions::code_of;
-use crate::shard::mail::Answer;
+use crate::shard::message_batch::OwnerResponse;
 use crate::shard::{Request, Shard, Turn};
 
 /// From this version on a request names many transactions.
@@ -76,17 +76,17 @@ impl Shard {
                 topics: body.v3_and_below_topics,
             }]
         };
-        let (mut results, mut asks) = (Vec::with_capacity(transactions.len()), Vec::new());
+        let (mut results, mut requests) = (Vec::with_capacity(transactions.len()), Vec::new());
         for transaction in transactions {
             let result = self.check_partitions(client, &transaction, version);
             let none = ErrorCode::None.code();
             if partitions_of(&result.topic_results).all(|it| it.partition_error_code == none) {
-                asks.push((ask_of(transaction), (results.len(), 0)));
+                requests.push((request_of(transaction), (results.len(), 0)));
             }
             results.push(result);
         }
         let added = AddedPartitions { version, results };
-        self.gather_transactions(turn, &request.to, Gathered::AddedPartitions(added), asks);
+        self.gather_transactions(turn, &request.to, Gathered::AddedPartitions(added), requests);
         Ok(())
     }
 
@@ -137,7 +137,7 @@ impl Shard {
     }
 }
 
-fn ask_of(transaction: AddPartitionsToTxnTransaction) -> TxnAsk {
+fn request_of(transaction: AddPartitionsToTxnTransaction) -> TxnRequest {
     let producer = Producer { id: transaction.producer_id, epoch: transaction.producer_epoch };
     let partitions = transaction.topics.into_iter().flat_map(|topic| {
         let name = topic.name;
@@ -146,9 +146,9 @@ fn ask_of(transaction: AddPartitionsToTxnTransaction) -> TxnAsk {
     let partitions = partitions.collect();
     let transactional_id = transaction.transactional_id;
     if transaction.verify_only {
-        TxnAsk::Verify { transactional_id, producer, partitions }
+        TxnRequest::Verify { transactional_id, producer, partitions }
     } else {
-        TxnAsk::Add { transactional_id, producer, partitions, protocol: Protocol::V1 }
+        TxnRequest::Add { transactional_id, producer, partitions, protocol: Protocol::V1 }
     }
 }
 
@@ -159,22 +159,22 @@ fn partitions_of(
 }
 
 impl Place for AddedPartitions {
-    fn place(&mut self, (transaction, _): (usize, usize), answer: Answer) {
-        let Answer::Transaction(answer) = answer else { return };
+    fn place(&mut self, (transaction, _): (usize, usize), response: OwnerResponse) {
+        let OwnerResponse::Transaction(response) = response else { return };
         let Some(result) = self.results.get_mut(transaction) else { return };
         let missing = ErrorCode::TransactionAbortable;
         let code: Box<dyn Fn(Partition) -> ErrorCode> =
-            match *answer {
-                TxnAnswer::Added(Err(error)) | TxnAnswer::Missing(Err(error)) => {
+            match *response {
+                TxnResponse::Added(Err(error)) | TxnResponse::Missing(Err(error)) => {
                     Box::new(move |_| error)
                 }
-                TxnAnswer::Missing(Ok(partitions)) => Box::new(move |partition| {
+                TxnResponse::Missing(Ok(partitions)) => Box::new(move |partition| {
                     if partitions.contains(&partition) { missing } else { ErrorCode::None }
                 }),
-                TxnAnswer::Added(Ok(()))
-                | TxnAnswer::Producer(_)
-                | TxnAnswer::Described(_)
-                | TxnAnswer::Listed(_) => return,
+                TxnResponse::Added(Ok(()))
+                | TxnResponse::Producer(_)
+                | TxnResponse::Described(_)
+                | TxnResponse::Listed(_) => return,
             };
         for topic in &mut result.topic_results {
             for partition in &mut topic.results_by_partition {

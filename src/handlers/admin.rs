@@ -11,7 +11,7 @@ use millrace_replication::controller::{Refusal, RefusalKind};
 use millrace_replication::image::AccessControlEntry;
 use millrace_wire::Uuid;
 
-use crate::controller::{AdminAnswer, AdminAsk, BrokerAnswer, BrokerAsk, Charge};
+use crate::controller::{AdminRequest, AdminResponse, BrokerRequest, BrokerResponse, Charge};
 use crate::handlers::{
     add_offsets_to_txn, alter_client_quotas, alter_configs, create_partitions, create_topics,
     delete_topics, elect_leaders, find_coordinator, groups, metadata,
@@ -75,7 +75,7 @@ pub(crate) enum Then {
     Groups(groups::Deferred),
 }
 
-/// The same of a [`BrokerAsk`].
+/// The same of a [`BrokerRequest`].
 #[derive(Debug)]
 pub(crate) enum ForBroker {
     /// BrokerRegistration.
@@ -107,31 +107,31 @@ pub(crate) fn without_text_of_waits(refusal: Refusal) -> Option<String> {
 }
 
 /// Error code and text of what is done or refused as a whole.
-pub(crate) fn outcome_of(answer: Option<BrokerAnswer>) -> (i16, Option<String>) {
-    match answer {
-        Some(BrokerAnswer::Done(Ok(()))) => (0, None),
-        Some(BrokerAnswer::Done(Err(refusal))) => (refusal.code(), Some(refusal.message)),
+pub(crate) fn outcome_of(response: Option<BrokerResponse>) -> (i16, Option<String>) {
+    match response {
+        Some(BrokerResponse::Done(Ok(()))) => (0, None),
+        Some(BrokerResponse::Done(Err(refusal))) => (refusal.code(), Some(refusal.message)),
         _ => (ErrorCode::NotController.code(), None),
     }
 }
 
 impl Shard {
     /// Asks the controller, and waits.
-    pub(crate) fn ask_and_wait(&mut self, to: &ReplyTo, ask: AdminAsk, then: Then) {
-        self.ask_charged(to, ask, None, then);
+    pub(crate) fn request_and_wait(&mut self, to: &ReplyTo, request: AdminRequest, then: Then) {
+        self.request_charged(to, request, None, then);
     }
 
     /// The same for what counts against the client's quota, if there is a `charge`.
-    pub(crate) fn ask_charged(
+    pub(crate) fn request_charged(
         &mut self,
         to: &ReplyTo,
-        ask: AdminAsk,
+        request: AdminRequest,
         charge: Option<Charge>,
         then: Then,
     ) {
         let waiting = Waiting { to: *to, then };
         let key = self.park(to, Pending::Admin(Box::new(waiting)));
-        self.ask_controller(key, ask, charge);
+        self.request_from_controller(key, request, charge);
     }
 
     /// Has topics created as a side effect of a request. The request is answered from the image when the
@@ -140,36 +140,36 @@ impl Shard {
         &mut self,
         turn: &Turn,
         to: &ReplyTo,
-        (ask, charge): (AdminAsk, Option<Charge>),
+        (request, charge): (AdminRequest, Option<Charge>),
         then: Then,
     ) {
         let is_lookup = matches!(then, Then::FindCoordinator(_));
         let wait_ms = if is_lookup { COORDINATOR_WAIT_MS } else { IMPLICIT_TOPIC_WAIT_MS };
         let key = self.park(to, Pending::Admin(Box::new(Waiting { to: *to, then })));
         self.set_deadline(turn.now.mono.plus_ms(wait_ms), key);
-        self.ask_controller(key, ask, charge);
+        self.request_from_controller(key, request, charge);
     }
 
     /// The wait of [`Self::create_implicitly`] has timed out.
     pub(crate) fn on_creation_due(&mut self, turn: &mut Turn, key: Key) {
         if let Some(Pending::Admin(waiting)) = self.requests.remove(key) {
-            self.finish_admin(turn, *waiting, AdminAnswer::CreatedTopics(Vec::new()), 0);
+            self.finish_admin(turn, *waiting, AdminResponse::CreatedTopics(Vec::new()), 0);
         }
     }
 
     /// Asks the controller something for a broker, and waits. Where this node is not the controller, there is
     /// no answer.
-    pub(crate) fn ask_for_broker(
+    pub(crate) fn request_for_broker(
         &mut self,
         turn: &mut Turn,
         to: &ReplyTo,
-        ask: BrokerAsk,
+        request: BrokerRequest,
         then: ForBroker,
     ) {
         if self.control == Control::Elsewhere {
             return self.finish_for_broker(turn, to, then, None);
         }
-        self.ask_and_wait(to, AdminAsk::Brokers(ask), Then::ForBroker(then));
+        self.request_and_wait(to, AdminRequest::Brokers(request), Then::ForBroker(then));
     }
 
     /// The controller has answered, and every shard works by the change.
@@ -179,46 +179,52 @@ impl Shard {
         &mut self,
         turn: &mut Turn,
         waiting: Waiting,
-        answer: AdminAnswer,
+        response: AdminResponse,
         wait_ms: u64,
     ) {
         // Who asked for metadata is told of no wait: its topic is not there yet.
-        let is_told = wait_ms > 0 && !matches!(waiting.then, Then::AutoCreate(_));
-        let to =
-            if is_told { self.mutation_throttled(turn, &waiting.to, wait_ms) } else { waiting.to };
+        let is_reported = wait_ms > 0 && !matches!(waiting.then, Then::AutoCreate(_));
+        let to = if is_reported {
+            self.mutation_throttled(turn, &waiting.to, wait_ms)
+        } else {
+            waiting.to
+        };
         match waiting.then {
-            Then::CreateTopics(waiting) => self.finish_create_topics(turn, &to, waiting, answer),
-            Then::DeleteTopics(waiting) => self.finish_delete_topics(turn, &to, waiting, answer),
+            Then::CreateTopics(waiting) => self.finish_create_topics(turn, &to, waiting, response),
+            Then::DeleteTopics(waiting) => self.finish_delete_topics(turn, &to, waiting, response),
             Then::CreatePartitions(waiting) => {
-                self.finish_create_partitions(turn, &to, waiting, answer);
+                self.finish_create_partitions(turn, &to, waiting, response);
             }
-            Then::AlterConfigs(waiting) => self.finish_alter_configs(turn, &to, waiting, answer),
+            Then::AlterConfigs(waiting) => self.finish_alter_configs(turn, &to, waiting, response),
             Then::IncrementalAlterConfigs(waiting) => {
-                self.finish_incremental_alter_configs(turn, &to, waiting, answer);
+                self.finish_incremental_alter_configs(turn, &to, waiting, response);
             }
             Then::AlterClientQuotas(waiting) => {
-                self.finish_alter_client_quotas(turn, &to, waiting, answer);
+                self.finish_alter_client_quotas(turn, &to, waiting, response);
             }
             Then::AlterScramCredentials(users) => {
-                self.finish_alter_user_scram_credentials(turn, &to, users, answer);
+                self.finish_alter_user_scram_credentials(turn, &to, users, response);
             }
-            Then::CreateAcls(entries) => self.finish_create_acls(turn, &to, entries, answer),
-            Then::DeleteAcls(count) => self.finish_delete_acls(turn, &to, count, answer),
-            Then::CreateDelegationToken(asked) => {
-                self.finish_create_delegation_token(turn, &to, asked, answer);
+            Then::CreateAcls(entries) => self.finish_create_acls(turn, &to, entries, response),
+            Then::DeleteAcls(count) => self.finish_delete_acls(turn, &to, count, response),
+            Then::CreateDelegationToken(requested) => {
+                self.finish_create_delegation_token(turn, &to, requested, response);
             }
-            Then::RenewDelegationToken => self.finish_renew_delegation_token(turn, &to, answer),
-            Then::ExpireDelegationToken => self.finish_expire_delegation_token(turn, &to, answer),
-            Then::InitProducerId => self.finish_init_producer_id(turn, &to, answer),
-            Then::UpdateFeatures(names) => self.finish_update_features(turn, &to, names, answer),
+            Then::RenewDelegationToken => self.finish_renew_delegation_token(turn, &to, response),
+            Then::ExpireDelegationToken => self.finish_expire_delegation_token(turn, &to, response),
+            Then::InitProducerId => self.finish_init_producer_id(turn, &to, response),
+            Then::UpdateFeatures(names) => self.finish_update_features(turn, &to, names, response),
             Then::AddOffsetsToTxn(waiting) => self.add_offsets_to_txn(turn, &to, waiting),
             Then::FindCoordinator(waiting) => self.finish_find_coordinator(turn, &to, waiting),
-            Then::Groups(deferred) => self.ask_deferred_groups(turn, &to, deferred),
-            Then::AutoCreate(waiting) => self.finish_auto_create(turn, &to, waiting, answer),
+            Then::Groups(deferred) => self.send_deferred_group_requests(turn, &to, deferred),
+            Then::AutoCreate(waiting) => self.finish_auto_create(turn, &to, waiting, response),
             Then::ForBroker(then) => {
-                let answer =
-                    if let AdminAnswer::Brokers(answer) = answer { Some(answer) } else { None };
-                self.finish_for_broker(turn, &to, then, answer);
+                let response = if let AdminResponse::Brokers(response) = response {
+                    Some(response)
+                } else {
+                    None
+                };
+                self.finish_for_broker(turn, &to, then, response);
             }
         }
     }
@@ -230,7 +236,7 @@ impl Shard {
         if let Then::ForBroker(then) = then {
             self.finish_for_broker(turn, &to, then, None);
         } else if !self.refuse_in_envelope(turn, &to) {
-            self.finish_admin(turn, Waiting { to, then }, AdminAnswer::LogFailed, 0);
+            self.finish_admin(turn, Waiting { to, then }, AdminResponse::LogFailed, 0);
         }
     }
 
@@ -240,26 +246,28 @@ impl Shard {
         turn: &mut Turn,
         to: &ReplyTo,
         then: ForBroker,
-        answer: Option<BrokerAnswer>,
+        response: Option<BrokerResponse>,
     ) {
         match then {
-            ForBroker::Registration => self.finish_broker_registration(turn, to, answer),
-            ForBroker::Heartbeat => self.finish_broker_heartbeat(turn, to, answer),
-            ForBroker::AlterPartition(asked) => {
-                self.finish_alter_partition(turn, to, asked, answer);
+            ForBroker::Registration => self.finish_broker_registration(turn, to, response),
+            ForBroker::Heartbeat => self.finish_broker_heartbeat(turn, to, response),
+            ForBroker::AlterPartition(requested) => {
+                self.finish_alter_partition(turn, to, requested, response);
             }
-            ForBroker::AssignReplicas(asked) => {
-                self.finish_assign_replicas_to_dirs(turn, to, *asked, answer);
+            ForBroker::AssignReplicas(requested) => {
+                self.finish_assign_replicas_to_dirs(turn, to, *requested, response);
             }
-            ForBroker::AllocateProducerIds => self.finish_allocate_producer_ids(turn, to, answer),
-            ForBroker::UnregisterBroker => self.finish_unregister_broker(turn, to, answer),
+            ForBroker::AllocateProducerIds => self.finish_allocate_producer_ids(turn, to, response),
+            ForBroker::UnregisterBroker => self.finish_unregister_broker(turn, to, response),
             ForBroker::ControllerRegistration => {
-                self.finish_controller_registration(turn, to, answer);
+                self.finish_controller_registration(turn, to, response);
             }
-            ForBroker::UnregisterController => self.finish_unregister_controller(turn, to, answer),
-            ForBroker::ElectLeaders(named) => self.finish_elect_leaders(turn, to, named, answer),
-            ForBroker::Reassign(asked) => {
-                self.finish_alter_partition_reassignments(turn, to, *asked, answer);
+            ForBroker::UnregisterController => {
+                self.finish_unregister_controller(turn, to, response);
+            }
+            ForBroker::ElectLeaders(named) => self.finish_elect_leaders(turn, to, named, response),
+            ForBroker::Reassign(requested) => {
+                self.finish_alter_partition_reassignments(turn, to, *requested, response);
             }
         }
     }

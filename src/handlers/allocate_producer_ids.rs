@@ -7,7 +7,7 @@ use millrace_net::messages::allocate_producer_ids::{
 use millrace_replication::BrokerId;
 use millrace_wire::WireError;
 
-use crate::controller::{BrokerAnswer, BrokerAsk};
+use crate::controller::{BrokerRequest, BrokerResponse};
 use crate::handlers::admin::ForBroker;
 use crate::shard::{ReplyTo, Request, Shard, Turn};
 
@@ -20,8 +20,8 @@ impl Shard {
     ) -> Result<(), WireError> {
         let body: AllocateProducerIdsRequest = request.decode()?;
         let (broker, epoch) = (BrokerId(body.broker_id), body.broker_epoch);
-        let ask = BrokerAsk::ProducerIds { broker, epoch };
-        self.ask_for_broker(turn, &request.to, ask, ForBroker::AllocateProducerIds);
+        let query = BrokerRequest::ProducerIds { broker, epoch };
+        self.request_for_broker(turn, &request.to, query, ForBroker::AllocateProducerIds);
         Ok(())
     }
 
@@ -30,15 +30,15 @@ impl Shard {
         &mut self,
         turn: &mut Turn,
         to: &ReplyTo,
-        answer: Option<BrokerAnswer>,
+        reply: Option<BrokerResponse>,
     ) {
-        let response = match answer {
-            Some(BrokerAnswer::ProducerIds(Ok(block))) => AllocateProducerIdsResponse {
+        let response = match reply {
+            Some(BrokerResponse::ProducerIds(Ok(block))) => AllocateProducerIdsResponse {
                 producer_id_start: block.first,
                 producer_id_len: i32::try_from(block.len).unwrap_or(i32::MAX),
                 ..AllocateProducerIdsResponse::default()
             },
-            Some(BrokerAnswer::ProducerIds(Err(refusal))) => AllocateProducerIdsResponse {
+            Some(BrokerResponse::ProducerIds(Err(refusal))) => AllocateProducerIdsResponse {
                 error_code: refusal.code(),
                 ..AllocateProducerIdsResponse::default()
             },

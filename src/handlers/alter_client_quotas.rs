@@ -9,7 +9,7 @@ use millrace_net::messages::alter_client_quotas::{
 use millrace_replication::controller::{AlterQuota, Mode};
 use millrace_wire::WireError;
 
-use crate::controller::{AdminAnswer, AdminAsk};
+use crate::controller::{AdminRequest, AdminResponse};
 use crate::handlers::admin::Then;
 use crate::shard::{ReplyTo, Request, Shard, Turn};
 
@@ -47,10 +47,10 @@ impl Shard {
                 .map(|op| (op.key.clone(), (!op.remove).then_some(op.value)))
                 .collect(),
         };
-        let asked = body.entries.iter().map(alter).collect();
+        let requested = body.entries.iter().map(alter).collect();
         let entities = body.entries.into_iter().map(|entry| each_type_once(entry.entity)).collect();
-        let ask = AdminAsk::AlterClientQuotas(asked, mode);
-        self.ask_and_wait(&request.to, ask, Then::AlterClientQuotas(Waiting { entities }));
+        let query = AdminRequest::AlterClientQuotas(requested, mode);
+        self.request_and_wait(&request.to, query, Then::AlterClientQuotas(Waiting { entities }));
         Ok(())
     }
 
@@ -60,26 +60,26 @@ impl Shard {
         turn: &mut Turn,
         to: &ReplyTo,
         waiting: Waiting,
-        answer: AdminAnswer,
+        reply: AdminResponse,
     ) {
-        let mut answers = match answer {
-            AdminAnswer::AlteredQuotas(answers) => answers,
-            AdminAnswer::LogFailed
-            | AdminAnswer::Brokers(_)
-            | AdminAnswer::AlteredScramCredentials(_)
-            | AdminAnswer::ChangedToken(_)
-            | AdminAnswer::CreatedAcls(_)
-            | AdminAnswer::DeletedAcls(_)
-            | AdminAnswer::CreatedTopics(_)
-            | AdminAnswer::DeletedTopics(_)
-            | AdminAnswer::CreatedPartitions(_)
-            | AdminAnswer::AlteredConfigs(_)
-            | AdminAnswer::UpdatedFeatures(_)
-            | AdminAnswer::ProducerIds(_) => Vec::new(),
+        let mut responses = match reply {
+            AdminResponse::AlteredQuotas(responses) => responses,
+            AdminResponse::LogFailed
+            | AdminResponse::Brokers(_)
+            | AdminResponse::AlteredScramCredentials(_)
+            | AdminResponse::ChangedToken(_)
+            | AdminResponse::CreatedAcls(_)
+            | AdminResponse::DeletedAcls(_)
+            | AdminResponse::CreatedTopics(_)
+            | AdminResponse::DeletedTopics(_)
+            | AdminResponse::CreatedPartitions(_)
+            | AdminResponse::AlteredConfigs(_)
+            | AdminResponse::UpdatedFeatures(_)
+            | AdminResponse::ProducerIds(_) => Vec::new(),
         }
         .into_iter();
         let entries = waiting.entities.into_iter().map(|entity| {
-            let (error_code, error_message) = match answers.next() {
+            let (error_code, error_message) = match responses.next() {
                 Some(Ok(())) => (0, None),
                 Some(Err(refusal)) => (refusal.code(), Some(refusal.message)),
                 None => (ErrorCode::KafkaStorageError.code(), None),

@@ -18,7 +18,7 @@ use millrace_wire::WireError;
 
 use crate::config::resources::{check_broker_value, check_client_match, check_group_value};
 use crate::config::{ListenerSecurity, View, base_name, connections, topic_config};
-use crate::controller::{AdminAnswer, AdminAsk};
+use crate::controller::{AdminRequest, AdminResponse};
 use crate::handlers::admin::Then;
 use crate::shard::{ReplyTo, Request, Shard, Turn, Wanted, wanted};
 
@@ -57,25 +57,25 @@ impl Waiting {
     /// Each resource with its outcome, in the request's order.
     pub(crate) fn finish(
         self,
-        answer: AdminAnswer,
+        response: AdminResponse,
     ) -> impl Iterator<Item = (i8, String, ErrorCodeNumber, Option<String>)> {
-        let mut answers = match answer {
-            AdminAnswer::AlteredConfigs(answers) => answers,
-            AdminAnswer::LogFailed
-            | AdminAnswer::Brokers(_)
-            | AdminAnswer::AlteredScramCredentials(_)
-            | AdminAnswer::ChangedToken(_)
-            | AdminAnswer::CreatedAcls(_)
-            | AdminAnswer::DeletedAcls(_)
-            | AdminAnswer::CreatedTopics(_)
-            | AdminAnswer::DeletedTopics(_)
-            | AdminAnswer::CreatedPartitions(_)
-            | AdminAnswer::AlteredQuotas(_)
-            | AdminAnswer::UpdatedFeatures(_)
-            | AdminAnswer::ProducerIds(_) => Vec::new(),
+        let mut responses = match response {
+            AdminResponse::AlteredConfigs(responses) => responses,
+            AdminResponse::LogFailed
+            | AdminResponse::Brokers(_)
+            | AdminResponse::AlteredScramCredentials(_)
+            | AdminResponse::ChangedToken(_)
+            | AdminResponse::CreatedAcls(_)
+            | AdminResponse::DeletedAcls(_)
+            | AdminResponse::CreatedTopics(_)
+            | AdminResponse::DeletedTopics(_)
+            | AdminResponse::CreatedPartitions(_)
+            | AdminResponse::AlteredQuotas(_)
+            | AdminResponse::UpdatedFeatures(_)
+            | AdminResponse::ProducerIds(_) => Vec::new(),
         }
         .into_iter();
-        let mut next = move || match answers.next() {
+        let mut next = move || match responses.next() {
             Some(Ok(())) => (0, None),
             Some(Err(refusal)) => (refusal.code(), Some(refusal.message)),
             None => (ErrorCode::KafkaStorageError.code(), None),
@@ -119,13 +119,13 @@ impl Shard {
         resources: Vec<Resource>,
         (mode, loggers): (Mode, LoggersAre),
     ) {
-        let (asked, waiting) = self.plan_alter(request.to.client, resources, loggers);
+        let (requested, waiting) = self.plan_alter(request.to.client, resources, loggers);
         let is_own = !self.is_in_envelope(request.to.client);
-        let secures = asked.iter().find(|it| {
+        let secures = requested.iter().find(|it| {
             is_own && changes_security(it) && self.check_broker_id(&it.resource.name).is_ok()
         });
         let wanted = secures.map(|resource| self.wanted_after(resource, loggers));
-        let altering = Altering { request: request.clone(), asked, waiting, mode, loggers };
+        let altering = Altering { request: request.clone(), requested, waiting, mode, loggers };
         match wanted {
             None => self.alter(turn, altering, None),
             Some(Ok(wanted)) => self.renew(turn, Some(altering), wanted),
@@ -137,30 +137,30 @@ impl Shard {
     ///
     /// - `refused`: why the certificates of the change cannot be had.
     pub(crate) fn alter(&mut self, turn: &mut Turn, altering: Altering, refused: Option<&str>) {
-        let Altering { request, mut asked, mut waiting, mode, loggers } = altering;
+        let Altering { request, mut requested, mut waiting, mode, loggers } = altering;
         if let Some(why) = refused {
             // The resources that are asked for are those without an outcome, in their order.
             let open = waiting.outcomes.iter_mut().filter(|outcome| outcome.is_none());
-            for (resource, outcome) in asked.iter().zip(open) {
+            for (resource, outcome) in requested.iter().zip(open) {
                 if changes_security(resource) {
                     *outcome = Some(invalid_request(why));
                 }
             }
-            asked.retain(|resource| !changes_security(resource));
+            requested.retain(|resource| !changes_security(resource));
         }
         if self.hands_on(&request) {
             return self.forward_or_refuse(turn, &request, waiting, loggers);
         }
-        let (ask, then) = match loggers {
+        let (query, then) = match loggers {
             LoggersAre::Known => (
-                AdminAsk::IncrementalAlterConfigs(asked, mode),
+                AdminRequest::IncrementalAlterConfigs(requested, mode),
                 Then::IncrementalAlterConfigs(waiting),
             ),
             LoggersAre::Unknown => {
-                (AdminAsk::AlterConfigs(asked, mode), Then::AlterConfigs(waiting))
+                (AdminRequest::AlterConfigs(requested, mode), Then::AlterConfigs(waiting))
             }
         };
-        self.ask_and_wait(&request.to, ask, then);
+        self.request_and_wait(&request.to, query, then);
     }
 
     /// Hands a request on as it came, unless this broker has answered for a part of it: the controller would take
@@ -182,10 +182,10 @@ impl Shard {
         for outcome in &mut waiting.outcomes {
             outcome.get_or_insert_with(|| invalid_request(why));
         }
-        let (to, answer) = (&request.to, AdminAnswer::AlteredConfigs(Vec::new()));
+        let (to, response) = (&request.to, AdminResponse::AlteredConfigs(Vec::new()));
         match loggers {
-            LoggersAre::Known => self.finish_incremental_alter_configs(turn, to, waiting, answer),
-            LoggersAre::Unknown => self.finish_alter_configs(turn, to, waiting, answer),
+            LoggersAre::Known => self.finish_incremental_alter_configs(turn, to, waiting, response),
+            LoggersAre::Unknown => self.finish_alter_configs(turn, to, waiting, response),
         }
     }
 
@@ -214,9 +214,9 @@ impl Shard {
         turn: &mut Turn,
         to: &ReplyTo,
         waiting: Waiting,
-        answer: AdminAnswer,
+        reply: AdminResponse,
     ) {
-        let responses = waiting.finish(answer).map(|(kind, name, error_code, error_message)| {
+        let responses = waiting.finish(reply).map(|(kind, name, error_code, error_message)| {
             AlterConfigsResourceResponse {
                 error_code,
                 error_message,
@@ -252,12 +252,12 @@ impl Shard {
                 self.plan_resource(client, resource, loggers)
             })
             .collect();
-        let mut asked = Vec::new();
+        let mut requested = Vec::new();
         let mut outcomes = Vec::with_capacity(plans.len());
         for plan in plans {
             outcomes.push(match plan {
                 Ok(Some(resource)) => {
-                    asked.push(resource);
+                    requested.push(resource);
                     None
                 }
                 Ok(None) => Some((0, None)),
@@ -265,7 +265,7 @@ impl Shard {
             });
         }
         let names = resources.into_iter().map(|resource| (resource.kind, resource.name));
-        (asked, Waiting { resources: names.collect(), outcomes })
+        (requested, Waiting { resources: names.collect(), outcomes })
     }
 
     /// What the controller is asked about one resource; none if there is nothing to ask.
@@ -471,7 +471,7 @@ impl Shard {
 #[derive(Debug)]
 pub(crate) struct Altering {
     request: Request,
-    asked: Vec<AlterResource>,
+    requested: Vec<AlterResource>,
     waiting: Waiting,
     mode: Mode,
     loggers: LoggersAre,

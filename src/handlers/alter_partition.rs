@@ -8,7 +8,7 @@ use millrace_replication::BrokerId;
 use millrace_replication::controller::IsrChange;
 use millrace_wire::{Uuid, WireError};
 
-use crate::controller::{BrokerAnswer, BrokerAsk};
+use crate::controller::{BrokerRequest, BrokerResponse};
 use crate::handlers::admin::ForBroker;
 use crate::shard::{ReplyTo, Request, Shard, Turn};
 
@@ -39,10 +39,10 @@ impl Shard {
                 leader_recovery_state: partition.leader_recovery_state,
             }));
         }
-        let asked = changes.iter().map(|change| (change.topic, change.partition)).collect();
+        let requested = changes.iter().map(|change| (change.topic, change.partition)).collect();
         let (broker, epoch) = (BrokerId(body.broker_id), body.broker_epoch);
-        let ask = BrokerAsk::AlterPartitions { broker, epoch, changes };
-        self.ask_for_broker(turn, &request.to, ask, ForBroker::AlterPartition(asked));
+        let query = BrokerRequest::AlterPartitions { broker, epoch, changes };
+        self.request_for_broker(turn, &request.to, query, ForBroker::AlterPartition(requested));
         Ok(())
     }
 
@@ -51,19 +51,19 @@ impl Shard {
         &mut self,
         turn: &mut Turn,
         to: &ReplyTo,
-        asked: Vec<(Uuid, i32)>,
-        answer: Option<BrokerAnswer>,
+        requested: Vec<(Uuid, i32)>,
+        reply: Option<BrokerResponse>,
     ) {
-        let answers = match answer {
-            Some(BrokerAnswer::AlteredPartitions(Ok(answers))) => Ok(answers),
-            Some(BrokerAnswer::AlteredPartitions(Err(refusal))) => Err(refusal.code()),
+        let responses = match reply {
+            Some(BrokerResponse::AlteredPartitions(Ok(responses))) => Ok(responses),
+            Some(BrokerResponse::AlteredPartitions(Err(refusal))) => Err(refusal.code()),
             _ => Err(ErrorCode::NotController.code()),
         };
         let mut response = AlterPartitionResponse::default();
-        match answers {
-            Ok(answers) => {
-                for ((topic_id, partition_index), answer) in asked.into_iter().zip(answers) {
-                    let partition = match answer {
+        match responses {
+            Ok(responses) => {
+                for ((topic_id, partition_index), reply) in requested.into_iter().zip(responses) {
+                    let partition = match reply {
                         Ok(partition) => ResponsePartitionData {
                             partition_index,
                             leader_id: partition.leader.0,

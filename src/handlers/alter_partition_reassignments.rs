@@ -16,7 +16,7 @@ use millrace_replication::controller::{FactorChange, Reassignment, Refusal};
 use millrace_replication::image::Partition;
 use millrace_wire::WireError;
 
-use crate::controller::{BrokerAnswer, BrokerAsk};
+use crate::controller::{BrokerRequest, BrokerResponse};
 use crate::handlers::admin::ForBroker;
 use crate::shard::{ReplyTo, Request, Shard, Turn};
 
@@ -36,9 +36,9 @@ impl Shard {
         }
         // Kafka's text for nothing asked is an empty one.
         let error_message = body.topics.is_empty().then(String::new);
-        let responses = body.topics.into_iter().map(|asked| {
-            let topic = self.image.topic(&asked.name);
-            let partitions = asked.partitions.iter().map(|wanted| {
+        let responses = body.topics.into_iter().map(|requested| {
+            let topic = self.image.topic(&requested.name);
+            let partitions = requested.partitions.iter().map(|wanted| {
                 let partition = topic.and_then(|topic| topic.partition(wanted.partition_index));
                 let refused = self.check_reassignment(partition, wanted).err();
                 ReassignablePartitionResponse {
@@ -47,7 +47,7 @@ impl Shard {
                     error_message: refused.and_then(|(_, message)| message).map(str::to_owned),
                 }
             });
-            ReassignableTopicResponse { partitions: partitions.collect(), name: asked.name }
+            ReassignableTopicResponse { partitions: partitions.collect(), name: requested.name }
         });
         let response = AlterPartitionReassignmentsResponse {
             allow_replication_factor_change: body.allow_replication_factor_change,
@@ -80,8 +80,8 @@ impl Shard {
         } else {
             FactorChange::Refused
         };
-        let ask = BrokerAsk::Reassign(each.collect(), factor);
-        self.ask_for_broker(turn, &request.to, ask, ForBroker::Reassign(Box::new(body)));
+        let query = BrokerRequest::Reassign(each.collect(), factor);
+        self.request_for_broker(turn, &request.to, query, ForBroker::Reassign(Box::new(body)));
     }
 
     /// The controller has answered.
@@ -89,25 +89,25 @@ impl Shard {
         &mut self,
         turn: &mut Turn,
         to: &ReplyTo,
-        asked: AlterPartitionReassignmentsRequest,
-        answer: Option<BrokerAnswer>,
+        requested: AlterPartitionReassignmentsRequest,
+        reply: Option<BrokerResponse>,
     ) {
         let mut response = AlterPartitionReassignmentsResponse {
-            allow_replication_factor_change: asked.allow_replication_factor_change,
-            error_message: asked.topics.is_empty().then(String::new),
+            allow_replication_factor_change: requested.allow_replication_factor_change,
+            error_message: requested.topics.is_empty().then(String::new),
             ..AlterPartitionReassignmentsResponse::default()
         };
-        if let Some(BrokerAnswer::Reassigned(answers)) = answer {
-            let mut answers = answers.into_iter();
+        if let Some(BrokerResponse::Reassigned(responses)) = reply {
+            let mut responses = responses.into_iter();
             let mut partition = |partition_index| {
-                let refusal = answers.next().and_then(Result::err);
+                let refusal = responses.next().and_then(Result::err);
                 ReassignablePartitionResponse {
                     partition_index,
                     error_code: refusal.as_ref().map_or(0, Refusal::code),
                     error_message: refusal.map(|refusal| refusal.message),
                 }
             };
-            let topics = asked.topics.into_iter().map(|topic| ReassignableTopicResponse {
+            let topics = requested.topics.into_iter().map(|topic| ReassignableTopicResponse {
                 partitions: topic
                     .partitions
                     .iter()

@@ -11,7 +11,7 @@ use millrace_net::messages::alter_replica_log_dirs::{
 use millrace_wire::WireError;
 
 use crate::handlers::gather::{Gathered, Item, Place};
-use crate::shard::mail::{Answer, Ask, PartitionId};
+use crate::shard::message_batch::{OwnerRequest, OwnerResponse, PartitionId};
 use crate::shard::{Request, Shard, Turn};
 
 /// What is wanted, and what has been found so far.
@@ -36,10 +36,10 @@ impl Shard {
         let mut items = Vec::new();
         for dir in body.dirs {
             let is_known = self.setup.log_dirs.iter().any(|known| known.name == dir.path);
-            for asked in dir.topics {
-                let topic = self.image.topic(&asked.name);
-                let mut partitions = Vec::with_capacity(asked.partitions.len());
-                for index in asked.partitions {
+            for requested in dir.topics {
+                let topic = self.image.topic(&requested.name);
+                let mut partitions = Vec::with_capacity(requested.partitions.len());
+                for index in requested.partitions {
                     let partition = topic.filter(|topic| topic.partition(index).is_some());
                     let error = match partition {
                         _ if !is_known => ErrorCode::LogDirNotFound,
@@ -47,7 +47,7 @@ impl Shard {
                         Some(topic) => {
                             items.push(Item {
                                 partition: PartitionId { topic: topic.id, index },
-                                ask: Ask::Size,
+                                request: OwnerRequest::Size,
                                 place: (moves.dirs.len(), partitions.len()),
                             });
                             ErrorCode::None
@@ -58,7 +58,7 @@ impl Shard {
                         error_code: error.code(),
                     });
                 }
-                let topic_name = asked.name;
+                let topic_name = requested.name;
                 let result = AlterReplicaLogDirTopicResult { topic_name, partitions };
                 moves.response.results.push(result);
                 moves.dirs.push(dir.path.clone());
@@ -70,8 +70,8 @@ impl Shard {
 }
 
 impl Place for Moves {
-    fn place(&mut self, (topic, partition): (usize, usize), answer: Answer) {
-        let Answer::Size(result) = answer else { return };
+    fn place(&mut self, (topic, partition): (usize, usize), response: OwnerResponse) {
+        let OwnerResponse::Size(result) = response else { return };
         let error = match result {
             Ok(size) if size.log_dir == self.dirs[topic] => ErrorCode::None,
             // What a client is told by a broker without this API.

@@ -15,7 +15,7 @@ use millrace_replication::record::UserScramCredentialRecord;
 use millrace_sasl::scram::{Credential, Hash};
 use millrace_wire::WireError;
 
-use crate::controller::{AdminAnswer, AdminAsk, SecurityAsk};
+use crate::controller::{AdminRequest, AdminResponse, SecurityRequest};
 use crate::handlers::admin::Then;
 use crate::shard::{ReplyTo, Request, Shard, Turn, scram_id};
 
@@ -50,8 +50,8 @@ impl Shard {
         let set: Vec<_> = body.upsertions.into_iter().map(record).collect();
         let users = gone.iter().map(|(name, _)| name).chain(set.iter().map(|it| &it.name));
         let users: BTreeSet<String> = users.cloned().collect();
-        let ask = AdminAsk::Security(SecurityAsk::AlterScramCredentials(gone, set));
-        self.ask_and_wait(&request.to, ask, Then::AlterScramCredentials(users));
+        let query = AdminRequest::Security(SecurityRequest::AlterScramCredentials(gone, set));
+        self.request_and_wait(&request.to, query, Then::AlterScramCredentials(users));
         Ok(())
     }
 
@@ -61,24 +61,24 @@ impl Shard {
         turn: &mut Turn,
         to: &ReplyTo,
         users: BTreeSet<String>,
-        answer: AdminAnswer,
+        reply: AdminResponse,
     ) {
         let result = |user, (error_code, error_message)| AlterUserScramCredentialsResult {
             user,
             error_code,
             error_message,
         };
-        let results = if let AdminAnswer::AlteredScramCredentials(answers) = answer {
-            for (user, _) in answers.iter().filter(|(_, answer)| answer.is_ok()) {
+        let results = if let AdminResponse::AlteredScramCredentials(responses) = reply {
+            for (user, _) in responses.iter().filter(|(_, reply)| reply.is_ok()) {
                 let did = format!("changed the SCRAM credentials of {user:?}");
                 self.audit_change(turn.now.mono, to.client, &did);
             }
-            let answers = answers.into_iter().map(|(user, answer)| {
-                let told = answer
+            let responses = responses.into_iter().map(|(user, reply)| {
+                let reported = reply
                     .map_or_else(|refusal| (refusal.code(), Some(refusal.message)), |()| (0, None));
-                result(user, told)
+                result(user, reported)
             });
-            answers.collect()
+            responses.collect()
         } else {
             let failed = ErrorCode::KafkaStorageError.code();
             users.into_iter().map(|user| result(user, (failed, None))).collect()

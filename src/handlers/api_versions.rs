@@ -65,7 +65,7 @@ impl Shard {
                 login.on_greeted();
             }
         }
-        let responder = self.answer_probe(&request.to, body.caller);
+        let responder = self.respond_to_probe(&request.to, body.caller);
         let supported = supported_features().into_iter().map(|feature| SupportedFeatureKey {
             name: feature.name,
             min_version: feature.min_supported_version,

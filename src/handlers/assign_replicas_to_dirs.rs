@@ -9,7 +9,7 @@ use millrace_replication::BrokerId;
 use millrace_replication::controller::FoundReplica;
 use millrace_wire::WireError;
 
-use crate::controller::{BrokerAnswer, BrokerAsk};
+use crate::controller::{BrokerRequest, BrokerResponse};
 use crate::handlers::admin::ForBroker;
 use crate::shard::{ReplyTo, Request, Shard, Turn};
 
@@ -33,9 +33,9 @@ impl Shard {
             }
         }
         let (broker, epoch) = (BrokerId(body.broker_id), body.broker_epoch);
-        let ask = BrokerAsk::AssignReplicas { broker, epoch, replicas };
+        let query = BrokerRequest::AssignReplicas { broker, epoch, replicas };
         let then = ForBroker::AssignReplicas(Box::new(body));
-        self.ask_for_broker(turn, &request.to, ask, then);
+        self.request_for_broker(turn, &request.to, query, then);
         Ok(())
     }
 
@@ -44,13 +44,13 @@ impl Shard {
         &mut self,
         turn: &mut Turn,
         to: &ReplyTo,
-        asked: AssignReplicasToDirsRequest,
-        answer: Option<BrokerAnswer>,
+        requested: AssignReplicasToDirsRequest,
+        reply: Option<BrokerResponse>,
     ) {
         let mut response = AssignReplicasToDirsResponse::default();
-        let answers = match answer {
-            Some(BrokerAnswer::AssignedReplicas(Ok(answers))) => answers,
-            Some(BrokerAnswer::AssignedReplicas(Err(refusal))) => {
+        let responses = match reply {
+            Some(BrokerResponse::AssignedReplicas(Ok(responses))) => responses,
+            Some(BrokerResponse::AssignedReplicas(Err(refusal))) => {
                 response.error_code = refusal.code();
                 Vec::new()
             }
@@ -59,13 +59,13 @@ impl Shard {
                 Vec::new()
             }
         };
-        let mut answers = answers.into_iter();
+        let mut responses = responses.into_iter();
         if response.error_code == 0 {
             let mut partition = |partition_index| ResponsePartitionData {
                 partition_index,
-                error_code: answers.next().and_then(Result::err).map_or(0, |it| it.code()),
+                error_code: responses.next().and_then(Result::err).map_or(0, |it| it.code()),
             };
-            let directories = asked.directories.into_iter().map(|directory| {
+            let directories = requested.directories.into_iter().map(|directory| {
                 let topics = directory.topics.into_iter().map(|topic| ResponseTopicData {
                     topic_id: topic.topic_id,
                     partitions: topic

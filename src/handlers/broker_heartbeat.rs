@@ -9,7 +9,7 @@ use millrace_replication::controller::HeartbeatRequest;
 use millrace_replication::report::{Condition, EPOCHS_MAX, LogSummary, ReplicaReport};
 use millrace_wire::WireError;
 
-use crate::controller::{BrokerAnswer, BrokerAsk};
+use crate::controller::{BrokerRequest, BrokerResponse};
 use crate::handlers::admin::ForBroker;
 use crate::shard::cluster::Control;
 use crate::shard::{ReplyTo, Request, Shard, Turn};
@@ -54,8 +54,8 @@ impl Shard {
             cordoned_log_dirs: body.cordoned_log_dirs,
         };
         let reports = body.replica_states.iter().filter_map(report).collect();
-        let ask = BrokerAsk::Heartbeat(heartbeat, reports, (self.id, request.to.client));
-        self.ask_for_broker(turn, &request.to, ask, ForBroker::Heartbeat);
+        let query = BrokerRequest::Heartbeat(heartbeat, reports, (self.id, request.to.client));
+        self.request_for_broker(turn, &request.to, query, ForBroker::Heartbeat);
         Ok(())
     }
 
@@ -64,16 +64,16 @@ impl Shard {
         &mut self,
         turn: &mut Turn,
         to: &ReplyTo,
-        answer: Option<BrokerAnswer>,
+        reply: Option<BrokerResponse>,
     ) {
-        let response = match answer {
-            Some(BrokerAnswer::Heartbeat(Ok(standing))) => BrokerHeartbeatResponse {
+        let response = match reply {
+            Some(BrokerResponse::Heartbeat(Ok(standing))) => BrokerHeartbeatResponse {
                 is_caught_up: standing.is_caught_up,
                 is_fenced: standing.is_fenced,
                 should_shut_down: standing.should_shut_down,
                 ..BrokerHeartbeatResponse::default()
             },
-            Some(BrokerAnswer::Heartbeat(Err(refusal))) => BrokerHeartbeatResponse {
+            Some(BrokerResponse::Heartbeat(Err(refusal))) => BrokerHeartbeatResponse {
                 error_code: refusal.code(),
                 ..BrokerHeartbeatResponse::default()
             },

@@ -9,7 +9,7 @@ use millrace_replication::controller::{self, RegistrationRequest};
 use millrace_replication::image::{Endpoint, FeatureRange};
 use millrace_wire::WireError;
 
-use crate::controller::{BrokerAnswer, BrokerAsk};
+use crate::controller::{BrokerRequest, BrokerResponse};
 use crate::handlers::admin::ForBroker;
 use crate::shard::{ReplyTo, Request, Shard, Turn};
 
@@ -55,8 +55,8 @@ impl Shard {
             cordoned_log_dirs: None,
             previous_epoch: body.previous_broker_epoch,
         };
-        let ask = BrokerAsk::Register(Box::new(registration));
-        self.ask_for_broker(turn, &request.to, ask, ForBroker::Registration);
+        let query = BrokerRequest::Register(Box::new(registration));
+        self.request_for_broker(turn, &request.to, query, ForBroker::Registration);
         Ok(())
     }
 
@@ -65,11 +65,11 @@ impl Shard {
         &mut self,
         turn: &mut Turn,
         to: &ReplyTo,
-        answer: Option<BrokerAnswer>,
+        response: Option<BrokerResponse>,
     ) {
-        let result = match answer {
-            Some(BrokerAnswer::Registered(Ok(epoch))) => Ok(epoch),
-            Some(BrokerAnswer::Registered(Err(refusal))) => {
+        let result = match response {
+            Some(BrokerResponse::Registered(Ok(epoch))) => Ok(epoch),
+            Some(BrokerResponse::Registered(Err(refusal))) => {
                 // Nodes that join at the same time try the same ids, and a restarted broker logs this itself.
                 if refusal.code() != ErrorCode::DuplicateBrokerRegistration.code() {
                     self.note(format!("a broker is refused: {}", refusal.message));

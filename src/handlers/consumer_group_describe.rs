@@ -1,6 +1,6 @@
 //! ConsumerGroupDescribe, versions 0 and 1 (KIP-848).
 
-use millrace_coordinator::{GroupAnswer, GroupAsk, refuse_consumer_describe};
+use millrace_coordinator::{GroupRequest, GroupResponse, refuse_consumer_describe};
 use millrace_net::ErrorCode;
 use millrace_net::messages::consumer_group_describe::{
     ConsumerGroupDescribeRequest, ConsumerGroupDescribeResponse, DescribedGroup,
@@ -28,34 +28,34 @@ impl Shard {
         let body: ConsumerGroupDescribeRequest = request.decode()?;
         let is_served = self.serves_consumer_groups();
         let mut refused = Vec::new();
-        let mut asks = Vec::new();
+        let mut requests = Vec::new();
         for group_id in body.group_ids {
             let error = if !is_served {
                 ErrorCode::UnsupportedVersion
             } else if group_id.is_empty() {
                 ErrorCode::InvalidGroupId
             } else {
-                asks.push(GroupAsk::ConsumerDescribe { group_id });
+                requests.push(GroupRequest::ConsumerDescribe { group_id });
                 continue;
             };
             refused.push(refuse_consumer_describe(&group_id, error, None));
         }
         let waiting = Waiting { with_operations: body.include_authorized_operations, refused };
-        self.ask_groups(turn, &request.to, asks, Then::ConsumerDescribe(waiting))
+        self.request_from_groups(turn, &request.to, requests, Then::ConsumerDescribe(waiting))
     }
 }
 
 /// What the client may do with a group, and whether it may see a topic.
-type Rights<'a> = (&'a dyn Fn(&str) -> i32, &'a dyn Fn(&str) -> bool);
+type Authorization<'a> = (&'a dyn Fn(&str) -> i32, &'a dyn Fn(&str) -> bool);
 
 pub(crate) fn response(
     waiting: Waiting,
-    answers: Vec<GroupAnswer>,
-    (operations, sees): Rights<'_>,
+    responses: Vec<GroupResponse>,
+    (operations, sees): Authorization<'_>,
 ) -> ConsumerGroupDescribeResponse {
     let mut groups = waiting.refused;
-    groups.extend(answers.into_iter().filter_map(|answer| {
-        let GroupAnswer::ConsumerDescribed(mut group) = answer else { return None };
+    groups.extend(responses.into_iter().filter_map(|response| {
+        let GroupResponse::ConsumerDescribed(mut group) = response else { return None };
         let assigned = group.members.iter().flat_map(|it| [&it.assignment, &it.target_assignment]);
         if !assigned.flat_map(|it| &it.topic_partitions).all(|it| sees(&it.topic_name)) {
             let why =

@@ -1,7 +1,7 @@
 //! ConsumerGroupHeartbeat, versions 0 and 1 (KIP-848).
 
 use millrace_authorizer::{Operation, ResourceKind};
-use millrace_coordinator::{GroupAnswer, GroupAsk};
+use millrace_coordinator::{GroupRequest, GroupResponse};
 use millrace_net::ErrorCode;
 use millrace_net::messages::consumer_group_heartbeat::{
     ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse,
@@ -46,8 +46,8 @@ impl Shard {
             self.reply(turn, &request.to, |writer, version| response.encode(writer, version));
             return Ok(());
         }
-        let ask = GroupAsk::ConsumerHeartbeat(Box::new(body), self.requester(request));
-        self.ask_groups(turn, &request.to, vec![ask], Then::ConsumerHeartbeat)
+        let query = GroupRequest::ConsumerHeartbeat(Box::new(body), self.requester(request));
+        self.request_from_groups(turn, &request.to, vec![query], Then::ConsumerHeartbeat)
     }
 
     /// True if the cluster's features and this broker's configuration allow consumer groups.
@@ -59,9 +59,9 @@ impl Shard {
     }
 }
 
-pub(crate) fn response(answers: Vec<GroupAnswer>) -> ConsumerGroupHeartbeatResponse {
-    let beaten = answers.into_iter().find_map(|answer| {
-        if let GroupAnswer::ConsumerHeartbeat(response) = answer { Some(response) } else { None }
+pub(crate) fn response(responses: Vec<GroupResponse>) -> ConsumerGroupHeartbeatResponse {
+    let beaten = responses.into_iter().find_map(|reply| {
+        if let GroupResponse::ConsumerHeartbeat(response) = reply { Some(response) } else { None }
     });
     beaten.unwrap_or_default()
 }

@@ -8,7 +8,7 @@ use millrace_replication::image::{Endpoint, FeatureRange};
 use millrace_replication::record::RegisterControllerRecord;
 use millrace_wire::WireError;
 
-use crate::controller::{BrokerAnswer, BrokerAsk};
+use crate::controller::{BrokerRequest, BrokerResponse};
 use crate::handlers::admin::{ForBroker, outcome_of};
 use crate::shard::{ReplyTo, Request, Shard, Turn};
 
@@ -31,14 +31,14 @@ impl Shard {
             min_supported_version: feature.min_supported_version,
             max_supported_version: feature.max_supported_version,
         });
-        let ask = BrokerAsk::RegisterController(Box::new(RegisterControllerRecord {
+        let query = BrokerRequest::RegisterController(Box::new(RegisterControllerRecord {
             controller_id: BrokerId(body.controller_id),
             incarnation_id: body.incarnation_id,
             zk_migration_ready: false,
             end_points: end_points.collect(),
             features: features.collect(),
         }));
-        self.ask_for_broker(turn, &request.to, ask, ForBroker::ControllerRegistration);
+        self.request_for_broker(turn, &request.to, query, ForBroker::ControllerRegistration);
         Ok(())
     }
 
@@ -47,9 +47,9 @@ impl Shard {
         &mut self,
         turn: &mut Turn,
         to: &ReplyTo,
-        answer: Option<BrokerAnswer>,
+        reply: Option<BrokerResponse>,
     ) {
-        let (error_code, error_message) = outcome_of(answer);
+        let (error_code, error_message) = outcome_of(reply);
         let response =
             ControllerRegistrationResponse { error_code, error_message, ..Default::default() };
         self.reply(turn, to, |writer, version| response.encode(writer, version));

@@ -12,7 +12,7 @@ use millrace_replication::BrokerId;
 use millrace_replication::controller::{Mode, NewPartitions, Refusal, RefusalKind};
 use millrace_wire::WireError;
 
-use crate::controller::{AdminAnswer, AdminAsk};
+use crate::controller::{AdminRequest, AdminResponse};
 use crate::handlers::admin::Then;
 use crate::setup::Setup;
 use crate::shard::{ReplyTo, Request, Shard, Turn};
@@ -58,9 +58,9 @@ impl Shard {
             .into_iter()
             .map(|topic| result(topic.name, ErrorCode::TopicAuthorizationFailed.code(), None));
         let waiting = Waiting { names, refused: refused.chain(denied).collect() };
-        let ask = AdminAsk::CreatePartitions(topics, mode);
+        let query = AdminRequest::CreatePartitions(topics, mode);
         let charge = Some(self.mutation_charge(request, STRICT_FROM));
-        self.ask_charged(&request.to, ask, charge, Then::CreatePartitions(waiting));
+        self.request_charged(&request.to, query, charge, Then::CreatePartitions(waiting));
         Ok(())
     }
 
@@ -70,12 +70,12 @@ impl Shard {
         turn: &mut Turn,
         to: &ReplyTo,
         waiting: Waiting,
-        answer: AdminAnswer,
+        reply: AdminResponse,
     ) {
         let Waiting { names, refused: mut results } = waiting;
-        if let AdminAnswer::CreatedPartitions(answers) = answer {
-            let each = names.into_iter().zip(answers);
-            results.extend(each.map(|(name, answer)| match answer {
+        if let AdminResponse::CreatedPartitions(responses) = reply {
+            let each = names.into_iter().zip(responses);
+            results.extend(each.map(|(name, reply)| match reply {
                 Ok(_) => result(name, 0, None),
                 Err(refusal) => refused(name, refusal),
             }));

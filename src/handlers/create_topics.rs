@@ -15,7 +15,7 @@ use millrace_wire::{Uuid, WireError};
 
 use crate::config::describe;
 use crate::config::topic_config;
-use crate::controller::{AdminAnswer, AdminAsk};
+use crate::controller::{AdminRequest, AdminResponse};
 use crate::handlers::admin::{Then, without_text_of_waits};
 use crate::setup::Setup;
 use crate::shard::{ReplyTo, Request, Shard, Turn};
@@ -52,9 +52,9 @@ impl Shard {
         let names: Vec<String> = topics.iter().map(|topic| topic.name.clone()).collect();
         let waiting = Waiting { names, denied: denied.collect() };
         let topics = topics.into_iter().map(|topic| new_topic(&self.setup, topic)).collect();
-        let ask = AdminAsk::CreateTopics(topics, mode);
+        let query = AdminRequest::CreateTopics(topics, mode);
         let charge = Some(self.mutation_charge(request, STRICT_FROM));
-        self.ask_charged(&request.to, ask, charge, Then::CreateTopics(waiting));
+        self.request_charged(&request.to, query, charge, Then::CreateTopics(waiting));
         Ok(())
     }
 
@@ -64,33 +64,33 @@ impl Shard {
         turn: &mut Turn,
         to: &ReplyTo,
         waiting: Waiting,
-        answer: AdminAnswer,
+        reply: AdminResponse,
     ) {
         let Waiting { names, denied } = waiting;
-        let mut told = BTreeSet::new();
-        let mut topics: Vec<CreatableTopicResult> = match answer {
-            AdminAnswer::CreatedTopics(results) => names
+        let mut reported = BTreeSet::new();
+        let mut topics: Vec<CreatableTopicResult> = match reply {
+            AdminResponse::CreatedTopics(results) => names
                 .into_iter()
                 .zip(results)
                 // A name that comes twice is refused, and told so once.
-                .filter(|(name, _)| told.insert(name.clone()))
+                .filter(|(name, _)| reported.insert(name.clone()))
                 .map(|(name, result)| match result {
                     Ok(created) => self.created(to.client, created),
                     Err(refusal) => refused(name, refusal),
                 })
                 .collect(),
-            AdminAnswer::LogFailed
-            | AdminAnswer::Brokers(_)
-            | AdminAnswer::AlteredScramCredentials(_)
-            | AdminAnswer::ChangedToken(_)
-            | AdminAnswer::CreatedAcls(_)
-            | AdminAnswer::DeletedAcls(_)
-            | AdminAnswer::DeletedTopics(_)
-            | AdminAnswer::CreatedPartitions(_)
-            | AdminAnswer::AlteredConfigs(_)
-            | AdminAnswer::AlteredQuotas(_)
-            | AdminAnswer::UpdatedFeatures(_)
-            | AdminAnswer::ProducerIds(_) => names.into_iter().map(failed).collect(),
+            AdminResponse::LogFailed
+            | AdminResponse::Brokers(_)
+            | AdminResponse::AlteredScramCredentials(_)
+            | AdminResponse::ChangedToken(_)
+            | AdminResponse::CreatedAcls(_)
+            | AdminResponse::DeletedAcls(_)
+            | AdminResponse::DeletedTopics(_)
+            | AdminResponse::CreatedPartitions(_)
+            | AdminResponse::AlteredConfigs(_)
+            | AdminResponse::AlteredQuotas(_)
+            | AdminResponse::UpdatedFeatures(_)
+            | AdminResponse::ProducerIds(_) => names.into_iter().map(failed).collect(),
         };
         topics.extend(denied);
         let response = CreateTopicsResponse { topics, ..CreateTopicsResponse::default() };

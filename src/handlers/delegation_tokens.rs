@@ -26,7 +26,7 @@ use millrace_replication::image::DelegationToken;
 use millrace_replication::{Principal, SecurityProtocol};
 use millrace_wire::WireError;
 
-use crate::controller::{AdminAnswer, AdminAsk, SecurityAsk};
+use crate::controller::{AdminRequest, AdminResponse, SecurityRequest};
 use crate::handlers::admin::Then;
 use crate::shard::{ReplyTo, Request, Shard, Turn};
 
@@ -41,8 +41,8 @@ fn principal(kind: &str, name: &str) -> Option<Principal> {
 }
 
 /// The token as it is after a change, or the error's code.
-fn changed(answer: AdminAnswer) -> Result<DelegationToken, i16> {
-    let AdminAnswer::ChangedToken(changed) = answer else {
+fn changed(response: AdminResponse) -> Result<DelegationToken, i16> {
+    let AdminResponse::ChangedToken(changed) = response else {
         return Err(ErrorCode::KafkaStorageError.code());
     };
     changed.map_err(|refused| refused as i16)
@@ -82,8 +82,8 @@ impl Shard {
     }
 
     fn change_token(&mut self, request: &Request, change: TokenChange, then: Then) {
-        let ask = AdminAsk::Security(SecurityAsk::ChangeToken(change));
-        self.ask_and_wait(&request.to, ask, then);
+        let query = AdminRequest::Security(SecurityRequest::ChangeToken(change));
+        self.request_and_wait(&request.to, query, then);
     }
 
     /// Asks for a token, for the client or, if it may, for somebody else.
@@ -129,17 +129,17 @@ impl Shard {
         };
         match renewers {
             Ok(renewers) => {
-                let asked = (owner.clone(), requester.clone());
+                let requested = (owner.clone(), requester.clone());
                 let change = TokenChange::Create {
                     owner,
                     requester,
                     renewers,
-                    life_ms_max: body.max_lifetime_ms,
+                    lifetime_ms_max: body.max_lifetime_ms,
                 };
-                self.change_token(request, change, Then::CreateDelegationToken(asked));
+                self.change_token(request, change, Then::CreateDelegationToken(requested));
             }
             Err(error) => {
-                self.answer_token(turn, &request.to, (&owner, &requester), Err(error.code()));
+                self.respond_with_token(turn, &request.to, (&owner, &requester), Err(error.code()));
             }
         }
         Ok(())
@@ -151,18 +151,18 @@ impl Shard {
         turn: &mut Turn,
         to: &ReplyTo,
         (owner, requester): (Principal, Principal),
-        answer: AdminAnswer,
+        response: AdminResponse,
     ) {
-        let token = changed(answer);
+        let token = changed(response);
         if let Ok(token) = &token {
             let id = &token.token_id;
             let did = format!("has made the delegation token {id} of {owner}");
             self.audit_change(turn.now.mono, to.client, &did);
         }
-        self.answer_token(turn, to, (&owner, &requester), token);
+        self.respond_with_token(turn, to, (&owner, &requester), token);
     }
 
-    fn answer_token(
+    fn respond_with_token(
         &mut self,
         turn: &mut Turn,
         to: &ReplyTo,
@@ -207,7 +207,7 @@ impl Shard {
             return Ok(());
         }
         if let Err(error) = checked.and_then(|()| self.has_tokens()) {
-            self.answer_renewed(turn, &request.to, Err(error.code()));
+            self.respond_renewed(turn, &request.to, Err(error.code()));
             return Ok(());
         }
         let (id, by) = (self.token_with(&body.hmac), self.user_of(request.to.client));
@@ -221,12 +221,12 @@ impl Shard {
         &mut self,
         turn: &mut Turn,
         to: &ReplyTo,
-        answer: AdminAnswer,
+        response: AdminResponse,
     ) {
-        self.answer_renewed(turn, to, changed(answer).map(|token| token.expiration_timestamp));
+        self.respond_renewed(turn, to, changed(response).map(|token| token.expiration_timestamp));
     }
 
-    fn answer_renewed(&mut self, turn: &mut Turn, to: &ReplyTo, until: Result<i64, i16>) {
+    fn respond_renewed(&mut self, turn: &mut Turn, to: &ReplyTo, until: Result<i64, i16>) {
         let response = RenewDelegationTokenResponse {
             error_code: until.err().unwrap_or(0),
             expiry_timestamp_ms: until.unwrap_or(-1),
@@ -248,7 +248,7 @@ impl Shard {
             return Ok(());
         }
         if let Err(error) = checked.and_then(|()| self.has_tokens()) {
-            self.answer_expired(turn, &request.to, Err(error.code()));
+            self.respond_expired(turn, &request.to, Err(error.code()));
             return Ok(());
         }
         let (id, by) = (self.token_with(&body.hmac), self.user_of(request.to.client));
@@ -262,12 +262,12 @@ impl Shard {
         &mut self,
         turn: &mut Turn,
         to: &ReplyTo,
-        answer: AdminAnswer,
+        response: AdminResponse,
     ) {
-        self.answer_expired(turn, to, changed(answer).map(|token| token.expiration_timestamp));
+        self.respond_expired(turn, to, changed(response).map(|token| token.expiration_timestamp));
     }
 
-    fn answer_expired(&mut self, turn: &mut Turn, to: &ReplyTo, until: Result<i64, i16>) {
+    fn respond_expired(&mut self, turn: &mut Turn, to: &ReplyTo, until: Result<i64, i16>) {
         let response = ExpireDelegationTokenResponse {
             error_code: until.err().unwrap_or(0),
             expiry_timestamp_ms: until.unwrap_or(-1),
@@ -295,13 +295,13 @@ impl Shard {
                         .filter_map(|it| principal(&it.principal_type, &it.principal_name))
                         .collect()
                 });
-                let asker = self.user_of(client);
+                let requester = self.user_of(client);
                 let is_wanted = |token: &DelegationToken| {
                     owners.as_ref().is_none_or(|all| all.iter().any(|it| is_token_of(token, it)))
                 };
                 let is_seen = |token: &DelegationToken| {
                     let sees = |operation, resource| self.sees(client, operation, resource);
-                    is_token_of(token, &asker)
+                    is_token_of(token, &requester)
                         || sees(
                             Operation::Describe,
                             (ResourceKind::DelegationToken, &token.token_id),

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use millrace_coordinator::{GroupAnswer, GroupAsk};
+use millrace_coordinator::{GroupRequest, GroupResponse};
 use millrace_net::messages::delete_groups::{
     DeletableGroupResult, DeleteGroupsRequest, DeleteGroupsResponse,
 };
@@ -28,15 +28,16 @@ impl Shard {
         // A group that is named twice is answered once, as in Kafka.
         let names: BTreeSet<String> = body.groups_names.into_iter().collect();
         let groups: Vec<String> = names.into_iter().collect();
-        let asks = groups.iter().map(|group| GroupAsk::Delete { group_id: group.clone() });
-        let asks = asks.collect();
-        self.ask_groups(turn, &request.to, asks, Then::Delete(Waiting { groups }))
+        let requests = groups.iter().map(|group| GroupRequest::Delete { group_id: group.clone() });
+        let requests = requests.collect();
+        self.request_from_groups(turn, &request.to, requests, Then::Delete(Waiting { groups }))
     }
 }
 
-pub(crate) fn response(waiting: Waiting, answers: Vec<GroupAnswer>) -> DeleteGroupsResponse {
-    let results = waiting.groups.into_iter().zip(answers).map(|(group_id, answer)| {
-        let error_code = if let GroupAnswer::Deleted(error) = answer { error.code() } else { 0 };
+pub(crate) fn response(waiting: Waiting, responses: Vec<GroupResponse>) -> DeleteGroupsResponse {
+    let results = waiting.groups.into_iter().zip(responses).map(|(group_id, response)| {
+        let error_code =
+            if let GroupResponse::Deleted(error) = response { error.code() } else { 0 };
         DeletableGroupResult { group_id, error_code, error_message: None }
     });
     DeleteGroupsResponse { throttle_time_ms: 0, results: results.collect() }

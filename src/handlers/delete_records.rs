@@ -11,7 +11,7 @@ use millrace_net::messages::delete_records::{
 use millrace_wire::WireError;
 
 use crate::handlers::gather::{Gathered, Item, Place};
-use crate::shard::mail::{Answer, Ask, PartitionId};
+use crate::shard::message_batch::{OwnerRequest, OwnerResponse, PartitionId};
 use crate::shard::{Request, Shard, Turn, unless_denied};
 
 impl Shard {
@@ -51,7 +51,7 @@ impl Shard {
                 if let Some(info) = known.filter(|_| error == ErrorCode::None) {
                     items.push(Item {
                         partition: PartitionId { topic: info.topic.id, index },
-                        ask: Ask::DeleteRecords { offset: partition.offset, wait_ms },
+                        request: OwnerRequest::DeleteRecords { offset: partition.offset, wait_ms },
                         place: (response.topics.len(), partitions.len()),
                     });
                 }
@@ -88,8 +88,8 @@ fn once_each(topics: Vec<DeleteRecordsTopic>) -> Vec<DeleteRecordsTopic> {
 }
 
 impl Place for DeleteRecordsResponse {
-    fn place(&mut self, (topic, partition): (usize, usize), answer: Answer) {
-        let Answer::DeletedRecords(result) = answer else { return };
+    fn place(&mut self, (topic, partition): (usize, usize), response: OwnerResponse) {
+        let OwnerResponse::DeletedRecords(result) = response else { return };
         let place = &mut self.topics[topic].partitions[partition];
         match result {
             Ok(log_start_offset) => place.low_watermark = log_start_offset,

@@ -12,7 +12,7 @@ use millrace_replication::controller::{Refusal, RefusalKind, TopicRef};
 use millrace_replication::image::Topic;
 use millrace_wire::{Uuid, WireError};
 
-use crate::controller::{AdminAnswer, AdminAsk};
+use crate::controller::{AdminRequest, AdminResponse};
 use crate::handlers::admin::{Then, without_text_of_waits};
 use crate::shard::{ReplyTo, Request, Shard, Turn};
 
@@ -23,7 +23,7 @@ const STRICT_FROM: i16 = 5;
 #[derive(Debug)]
 pub(crate) struct Waiting {
     /// The topics handed to the controller, in its order.
-    asked: Vec<TopicRef>,
+    requested: Vec<TopicRef>,
     /// What was refused before.
     refused: Vec<DeletableTopicResult>,
 }
@@ -52,18 +52,18 @@ impl Shard {
             self.reply_delete_topics(turn, &request.to, topics.into_iter().map(refused).collect());
             return Ok(());
         }
-        let (asked, mut refused) = sort_out(topics);
-        let (asked, denied): (Vec<_>, Vec<_>) =
-            asked.into_iter().partition(|topic| self.may_delete(request.to.client, topic));
+        let (requested, mut refused) = sort_out(topics);
+        let (requested, denied): (Vec<_>, Vec<_>) =
+            requested.into_iter().partition(|topic| self.may_delete(request.to.client, topic));
         refused.extend(denied.into_iter().map(|topic| self.denied(request.to.client, topic)));
-        if asked.is_empty() {
+        if requested.is_empty() {
             self.reply_delete_topics(turn, &request.to, refused);
             return Ok(());
         }
-        let ask = AdminAsk::DeleteTopics(asked.clone());
-        let waiting = Waiting { asked, refused };
+        let query = AdminRequest::DeleteTopics(requested.clone());
+        let waiting = Waiting { requested, refused };
         let charge = Some(self.mutation_charge(request, STRICT_FROM));
-        self.ask_charged(&request.to, ask, charge, Then::DeleteTopics(waiting));
+        self.request_charged(&request.to, query, charge, Then::DeleteTopics(waiting));
         Ok(())
     }
 
@@ -105,18 +105,18 @@ impl Shard {
         turn: &mut Turn,
         to: &ReplyTo,
         waiting: Waiting,
-        answer: AdminAnswer,
+        response: AdminResponse,
     ) {
-        let Waiting { asked, refused: mut responses } = waiting;
-        if let AdminAnswer::DeletedTopics(results) = answer {
+        let Waiting { requested, refused: mut responses } = waiting;
+        if let AdminResponse::DeletedTopics(results) = response {
             responses.extend(
-                asked
+                requested
                     .into_iter()
                     .zip(results)
-                    .filter_map(|(topic, result)| self.answered(topic, result)),
+                    .filter_map(|(topic, result)| self.responded(topic, result)),
             );
         } else {
-            responses.extend(asked.into_iter().map(|topic| {
+            responses.extend(requested.into_iter().map(|topic| {
                 let (name, id) = parts(topic);
                 result(name, id, ErrorCode::KafkaStorageError, "the metadata log takes nothing")
             }));
@@ -126,7 +126,7 @@ impl Shard {
 
     /// The answer for one topic; none for the id of a topic that is also asked for by name, as the
     /// name's answer speaks for both.
-    fn answered(
+    fn responded(
         &self,
         topic: TopicRef,
         outcome: Result<(String, Uuid), Refusal>,
@@ -193,17 +193,17 @@ fn sort_out(topics: Vec<DeleteTopicState>) -> (Vec<TopicRef>, Vec<DeletableTopic
         };
         *counts.entry(handle).or_default() += 1;
     }
-    let mut asked = Vec::new();
+    let mut requested = Vec::new();
     for (topic, count) in counts {
         if count == 1 {
-            asked.push(topic);
+            requested.push(topic);
         } else {
             let (name, id) = parts(topic);
             let why = if name.is_some() { "Duplicate topic name." } else { "Duplicate topic id." };
             refused.push(result(name, id, ErrorCode::InvalidRequest, why));
         }
     }
-    (asked, refused)
+    (requested, refused)
 }
 
 fn parts(topic: TopicRef) -> (Option<String>, Uuid) {
@@ -237,7 +237,7 @@ mod tests {
             |name: &str| DeleteTopicState { name: Some(name.to_owned()), topic_id: Uuid::ZERO };
         let by_id = |id| DeleteTopicState { name: None, topic_id: Uuid(id) };
         let both = DeleteTopicState { name: Some("c".to_owned()), topic_id: Uuid(9) };
-        let (asked, refused) = sort_out(vec![
+        let (requested, refused) = sort_out(vec![
             by_name("a"),
             by_name("b"),
             by_name("a"),
@@ -248,7 +248,7 @@ mod tests {
             both,
             by_id(0),
         ]);
-        assert_eq!(asked, [TopicRef::Name("b".to_owned()), TopicRef::Id(Uuid(8))]);
+        assert_eq!(requested, [TopicRef::Name("b".to_owned()), TopicRef::Id(Uuid(8))]);
         assert_eq!(refused.len(), 4);
         assert!(refused.iter().all(|it| it.error_code == ErrorCode::InvalidRequest.code()));
     }

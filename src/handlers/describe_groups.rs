@@ -1,6 +1,6 @@
 //! DescribeGroups, versions 0 to 6.
 
-use millrace_coordinator::{GroupAnswer, GroupAsk};
+use millrace_coordinator::{GroupRequest, GroupResponse};
 use millrace_net::messages::describe_groups::{DescribeGroupsRequest, DescribeGroupsResponse};
 use millrace_wire::WireError;
 
@@ -22,21 +22,22 @@ impl Shard {
     ) -> Result<(), WireError> {
         let body: DescribeGroupsRequest = request.decode()?;
         let version = request.to.version;
-        let asks = body.groups.into_iter();
-        let asks = asks.map(|group_id| GroupAsk::Describe { group_id, version }).collect();
+        let requests = body.groups.into_iter();
+        let requests =
+            requests.map(|group_id| GroupRequest::Describe { group_id, version }).collect();
         let waiting = Waiting { with_operations: body.include_authorized_operations };
-        self.ask_groups(turn, &request.to, asks, Then::Describe(waiting))
+        self.request_from_groups(turn, &request.to, requests, Then::Describe(waiting))
     }
 }
 
 /// - `operations`: what the client may do with a group, one bit each.
 pub(crate) fn response(
     waiting: &Waiting,
-    answers: Vec<GroupAnswer>,
+    responses: Vec<GroupResponse>,
     operations: impl Fn(&str) -> i32,
 ) -> DescribeGroupsResponse {
-    let groups = answers.into_iter().filter_map(|answer| {
-        let GroupAnswer::Described(mut group) = answer else { return None };
+    let groups = responses.into_iter().filter_map(|response| {
+        let GroupResponse::Described(mut group) = response else { return None };
         if waiting.with_operations && group.error_code == 0 {
             group.authorized_operations = operations(&group.group_id);
         }

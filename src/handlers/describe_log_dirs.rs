@@ -12,7 +12,7 @@ use millrace_wire::WireError;
 
 use crate::handlers::gather::{Gathered, Item, Place};
 use crate::setup::LogDir;
-use crate::shard::mail::{Answer, Ask, PartitionId};
+use crate::shard::message_batch::{OwnerRequest, OwnerResponse, PartitionId};
 use crate::shard::{DiskSpace, Request, Shard, Turn};
 
 /// The sizes that have been told so far.
@@ -23,7 +23,7 @@ pub(crate) struct Sizes {
     used: BTreeSet<usize>,
     space: Vec<Option<DiskSpace>>,
     /// The partitions asked, by their place.
-    asked: Vec<(Arc<str>, i32)>,
+    requested: Vec<(Arc<str>, i32)>,
     /// By log dir and topic: partitions and their bytes.
     found: BTreeMap<(usize, Arc<str>), BTreeMap<i32, i64>>,
 }
@@ -42,15 +42,19 @@ impl Shard {
                 each.flat_map(|it| it.partitions.into_iter().map(move |p| (it.topic.clone(), p)));
             pairs.collect::<BTreeSet<(String, i32)>>()
         });
-        let mut asked = Vec::new();
+        let mut requested = Vec::new();
         let mut items = Vec::new();
         let mut add = |topic: &millrace_replication::image::Topic, index: i32| {
             let partition = PartitionId { topic: topic.id, index };
-            if !self.is_asked_for(request.to.client, partition) {
+            if !self.is_wanted(request.to.client, partition) {
                 return;
             }
-            items.push(Item { partition, ask: Ask::Size, place: (asked.len(), 0) });
-            asked.push((Arc::clone(&topic.name), index));
+            items.push(Item {
+                partition,
+                request: OwnerRequest::Size,
+                place: (requested.len(), 0),
+            });
+            requested.push((Arc::clone(&topic.name), index));
         };
         match meant {
             None => {
@@ -71,7 +75,7 @@ impl Shard {
             dirs: self.setup.log_dirs.clone(),
             used: self.used_log_dirs().collect(),
             space: self.disk_space.clone(),
-            asked,
+            requested,
             found: BTreeMap::new(),
         };
         self.gather(turn, &request.to, Gathered::Sizes(sizes), items);
@@ -80,11 +84,11 @@ impl Shard {
 }
 
 impl Place for Sizes {
-    fn place(&mut self, (asked, _): (usize, usize), answer: Answer) {
+    fn place(&mut self, (requested, _): (usize, usize), response: OwnerResponse) {
         // A partition that was deleted meanwhile lies nowhere.
-        let Answer::Size(Ok(size)) = answer else { return };
+        let OwnerResponse::Size(Ok(size)) = response else { return };
         let Some(dir) = self.dirs.iter().position(|dir| dir.name == size.log_dir) else { return };
-        let (topic, index) = &self.asked[asked];
+        let (topic, index) = &self.requested[requested];
         let bytes = i64::try_from(size.bytes).unwrap_or(i64::MAX);
         self.found.entry((dir, Arc::clone(topic))).or_default().insert(*index, bytes);
     }

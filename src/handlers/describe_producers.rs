@@ -10,7 +10,7 @@ use millrace_replication::controller::topic_name_check;
 use millrace_wire::WireError;
 
 use crate::handlers::gather::{Gathered, Item, Place};
-use crate::shard::mail::{Answer, Ask, PartitionId};
+use crate::shard::message_batch::{OwnerRequest, OwnerResponse, PartitionId};
 use crate::shard::{Request, Shard, Turn};
 
 impl Shard {
@@ -33,7 +33,7 @@ impl Shard {
                 if let Some(image) = known {
                     items.push(Item {
                         partition: PartitionId { topic: image.id, index },
-                        ask: Ask::Producers,
+                        request: OwnerRequest::Producers,
                         place: (response.topics.len(), partitions.len()),
                     });
                 }
@@ -61,8 +61,8 @@ impl Shard {
 }
 
 impl Place for DescribeProducersResponse {
-    fn place(&mut self, (topic, partition): (usize, usize), answer: Answer) {
-        let Answer::Producers(result) = answer else { return };
+    fn place(&mut self, (topic, partition): (usize, usize), response: OwnerResponse) {
+        let OwnerResponse::Producers(result) = response else { return };
         let place = &mut self.topics[topic].partitions[partition];
         match result {
             Ok(producers) => {

@@ -10,7 +10,7 @@ use millrace_replication::controller::CLUSTER_METADATA_TOPIC;
 use millrace_wire::{Uuid, WireError};
 
 use crate::handlers::fetch_metadata::Waiting;
-use crate::shard::observers::{Found, MetadataAnswer, MetadataAsk, Observer, Standing};
+use crate::shard::observers::{Found, MetadataLogRequest, MetadataLogResponse, Observer, Standing};
 use crate::shard::{ReplyTo, Request, Shard, Turn};
 
 impl Shard {
@@ -29,7 +29,7 @@ impl Shard {
             _ => false,
         };
         if is_metadata {
-            self.ask_metadata(Waiting::Quorum(request.to), MetadataAsk::Observers);
+            self.request_metadata(Waiting::Quorum(request.to), MetadataLogRequest::Observers);
             return Ok(());
         }
         let topics = body.topics.into_iter().map(|topic| ResponseTopicData {
@@ -46,14 +46,14 @@ impl Shard {
         &mut self,
         turn: &mut Turn,
         to: &ReplyTo,
-        answer: MetadataAnswer,
+        reply: MetadataLogResponse,
     ) {
-        let response = if let Found::Quorum(standing) = answer.found {
-            of_several(answer.leader, *standing)
-        } else if let Found::Observers(known) = answer.found {
+        let response = if let Found::Quorum(standing) = reply.found {
+            of_several(reply.leader, *standing)
+        } else if let Found::Observers(known) = reply.found {
             self.describe_quorum(turn.now.wall.0, &known)
         } else {
-            refused(&answer)
+            refused(&reply)
         };
         self.reply(turn, to, |writer, version| response.encode(writer, version));
     }
@@ -92,11 +92,11 @@ fn of_metadata(partition: ResponsePartitionData) -> Vec<ResponseTopicData> {
 }
 
 /// Another node has to be asked.
-fn refused(answer: &MetadataAnswer) -> DescribeQuorumResponse {
+fn refused(response: &MetadataLogResponse) -> DescribeQuorumResponse {
     let partition = ResponsePartitionData {
-        error_code: answer.error.code(),
-        leader_id: answer.leader.0,
-        leader_epoch: answer.leader.1,
+        error_code: response.error.code(),
+        leader_id: response.leader.0,
+        leader_epoch: response.leader.1,
         ..ResponsePartitionData::default()
     };
     DescribeQuorumResponse { topics: of_metadata(partition), ..Default::default() }
@@ -129,7 +129,7 @@ fn observer_state(observer: &Observer) -> ReplicaState {
         replica_id: observer.node.0,
         replica_directory_id: observer.node.1,
         log_end_offset: observer.offset,
-        last_fetch_timestamp: observer.asked_ms,
+        last_fetch_timestamp: observer.requested_ms,
         last_caught_up_timestamp: observer.caught_up_ms,
     }
 }

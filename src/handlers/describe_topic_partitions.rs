@@ -106,9 +106,9 @@ impl Shard {
 /// A cursor must name one of the topics asked for, and a partition.
 fn is_cursor_right(body: &DescribeTopicPartitionsRequest) -> bool {
     let Some(cursor) = &body.cursor else { return true };
-    let is_asked =
+    let is_requested =
         body.topics.is_empty() || body.topics.iter().any(|topic| topic.name == cursor.topic_name);
-    is_asked && cursor.partition_index >= 0
+    is_requested && cursor.partition_index >= 0
 }
 
 fn cursor(topic: &str, partition_index: i32) -> Cursor {

@@ -4,11 +4,11 @@ use millrace_net::ErrorCode;
 use millrace_net::messages::describe_transactions::{
     DescribeTransactionsRequest, DescribeTransactionsResponse, TopicData, TransactionState,
 };
-use millrace_transactions::{Described, TxnAnswer, TxnAsk};
+use millrace_transactions::{Described, TxnRequest, TxnResponse};
 use millrace_wire::WireError;
 
 use crate::handlers::gather::{Gathered, Place};
-use crate::shard::mail::Answer;
+use crate::shard::message_batch::OwnerResponse;
 use crate::shard::{Request, Shard, Turn};
 
 impl Shard {
@@ -20,7 +20,7 @@ impl Shard {
     ) -> Result<(), WireError> {
         let body: DescribeTransactionsRequest = request.decode()?;
         let mut response = DescribeTransactionsResponse::default();
-        let mut asks = Vec::new();
+        let mut requests = Vec::new();
         for transactional_id in body.transactional_ids {
             let is_named = !transactional_id.is_empty();
             let error = if is_named { ErrorCode::None } else { ErrorCode::InvalidRequest };
@@ -31,25 +31,25 @@ impl Shard {
             });
             if is_named {
                 let place = (response.transaction_states.len() - 1, 0);
-                asks.push((TxnAsk::Describe { transactional_id }, place));
+                requests.push((TxnRequest::Describe { transactional_id }, place));
             }
         }
-        self.gather_transactions(turn, &request.to, Gathered::Transactions(response), asks);
+        self.gather_transactions(turn, &request.to, Gathered::Transactions(response), requests);
         Ok(())
     }
 }
 
 impl Place for DescribeTransactionsResponse {
-    fn place(&mut self, (state, _): (usize, usize), answer: Answer) {
-        let Answer::Transaction(answer) = answer else { return };
+    fn place(&mut self, (state, _): (usize, usize), response: OwnerResponse) {
+        let OwnerResponse::Transaction(response) = response else { return };
         let Some(place) = self.transaction_states.get_mut(state) else { return };
-        match *answer {
-            TxnAnswer::Described(Ok(described)) => *place = state_of(*described),
-            TxnAnswer::Described(Err(error)) => place.error_code = error.code(),
-            TxnAnswer::Producer(_)
-            | TxnAnswer::Added(_)
-            | TxnAnswer::Missing(_)
-            | TxnAnswer::Listed(_) => {}
+        match *response {
+            TxnResponse::Described(Ok(described)) => *place = state_of(*described),
+            TxnResponse::Described(Err(error)) => place.error_code = error.code(),
+            TxnResponse::Producer(_)
+            | TxnResponse::Added(_)
+            | TxnResponse::Missing(_)
+            | TxnResponse::Listed(_) => {}
         }
     }
 }

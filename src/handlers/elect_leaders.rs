@@ -10,7 +10,7 @@ use millrace_replication::controller::{ElectionType, Refusal};
 use millrace_replication::image::Topic;
 use millrace_wire::WireError;
 
-use crate::controller::{BrokerAnswer, BrokerAsk};
+use crate::controller::{BrokerRequest, BrokerResponse};
 use crate::handlers::admin::ForBroker;
 use crate::shard::{ReplyTo, Request, Shard, Turn};
 
@@ -20,7 +20,7 @@ const PREFERRED: i8 = 0;
 const UNCLEAN: i8 = 1;
 
 /// A topic's name, and the topic if there is one.
-type Asked<'a> = (&'a str, Option<&'a Topic>);
+type Requested<'a> = (&'a str, Option<&'a Topic>);
 
 impl Shard {
     /// Answers from the image: with one node, what can have a leader has it since the start.
@@ -43,8 +43,8 @@ impl Shard {
                 .image
                 .topics()
                 .map(|topic| {
-                    let asked = (&*topic.name, Some(&**topic));
-                    let each = topic.partitions().map(|it| elect(asked, it.index, kind));
+                    let requested = (&*topic.name, Some(&**topic));
+                    let each = topic.partitions().map(|it| elect(requested, it.index, kind));
                     let needed = ErrorCode::ElectionNotNeeded.code();
                     ReplicaElectionResult {
                         topic: topic.name.to_string(),
@@ -54,12 +54,12 @@ impl Shard {
                 .collect(),
             Some(topics) => topics
                 .into_iter()
-                .map(|asked| {
-                    let topic = self.image.topic(&asked.topic).map(|topic| &**topic);
-                    let indexes = asked.partitions.iter().copied();
-                    let each = indexes.map(|index| elect((&asked.topic, topic), index, kind));
+                .map(|requested| {
+                    let topic = self.image.topic(&requested.topic).map(|topic| &**topic);
+                    let indexes = requested.partitions.iter().copied();
+                    let each = indexes.map(|index| elect((&requested.topic, topic), index, kind));
                     let partition_result = each.collect();
-                    ReplicaElectionResult { partition_result, topic: asked.topic }
+                    ReplicaElectionResult { partition_result, topic: requested.topic }
                 })
                 .collect(),
         };
@@ -101,8 +101,8 @@ impl Shard {
             });
             each.collect::<Vec<_>>()
         });
-        let ask = BrokerAsk::ElectLeaders(kind, partitions);
-        self.ask_for_broker(turn, &request.to, ask, ForBroker::ElectLeaders(named));
+        let query = BrokerRequest::ElectLeaders(kind, partitions);
+        self.request_for_broker(turn, &request.to, query, ForBroker::ElectLeaders(named));
     }
 
     /// The controller has answered.
@@ -111,14 +111,14 @@ impl Shard {
         turn: &mut Turn,
         to: &ReplyTo,
         named: Named,
-        answer: Option<BrokerAnswer>,
+        reply: Option<BrokerResponse>,
     ) {
         let mut response = ElectLeadersResponse::default();
-        let Some(BrokerAnswer::Elected(answers)) = answer else {
+        let Some(BrokerResponse::Elected(responses)) = reply else {
             response.error_code = ErrorCode::NotController.code();
             return self.reply(turn, to, |writer, version| response.encode(writer, version));
         };
-        for ((topic, partition_id), result) in answers {
+        for ((topic, partition_id), result) in responses {
             let refusal = result.err();
             let error_code = refusal.as_ref().map_or(0, Refusal::code);
             if named == Named::All && error_code == ErrorCode::ElectionNotNeeded.code() {
@@ -139,7 +139,7 @@ impl Shard {
     }
 }
 
-fn elect(topic: Asked<'_>, index: i32, kind: i8) -> PartitionResult {
+fn elect(topic: Requested<'_>, index: i32, kind: i8) -> PartitionResult {
     let (name, topic) = topic;
     let partition = topic.and_then(|topic| topic.partition(index));
     let (error, message) = match partition {

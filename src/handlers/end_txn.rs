@@ -2,12 +2,12 @@
 
 use millrace_net::ErrorCode;
 use millrace_net::messages::end_txn::{EndTxnRequest, EndTxnResponse};
-use millrace_transactions::{Decision, Producer, TxnAnswer, TxnAsk};
+use millrace_transactions::{Decision, Producer, TxnRequest, TxnResponse};
 use millrace_wire::WireError;
 
 use crate::handlers::gather::{Gathered, Place};
 use crate::handlers::transactions::{code_of, protocol_of};
-use crate::shard::mail::Answer;
+use crate::shard::message_batch::OwnerResponse;
 use crate::shard::{Request, Shard, Turn};
 
 /// From this version on each end raises the epoch.
@@ -32,34 +32,39 @@ impl Shard {
         let body: EndTxnRequest = request.decode()?;
         let version = request.to.version;
         let ended = Ended { version, response: EndTxnResponse::default() };
-        let ask = TxnAsk::End {
+        let query = TxnRequest::End {
             transactional_id: body.transactional_id,
             producer: Producer { id: body.producer_id, epoch: body.producer_epoch },
             decision: if body.committed { Decision::Commit } else { Decision::Abort },
             protocol: protocol_of(version, RAISES_FROM),
         };
-        self.gather_transactions(turn, &request.to, Gathered::EndedTxn(ended), vec![(ask, (0, 0))]);
+        self.gather_transactions(
+            turn,
+            &request.to,
+            Gathered::EndedTxn(ended),
+            vec![(query, (0, 0))],
+        );
         Ok(())
     }
 }
 
 impl Place for Ended {
-    fn place(&mut self, _: (usize, usize), answer: Answer) {
-        let Answer::Transaction(answer) = answer else { return };
-        self.response = match *answer {
-            TxnAnswer::Producer(Ok(Producer { id, epoch })) => EndTxnResponse {
+    fn place(&mut self, _: (usize, usize), response: OwnerResponse) {
+        let OwnerResponse::Transaction(response) = response else { return };
+        self.response = match *response {
+            TxnResponse::Producer(Ok(Producer { id, epoch })) => EndTxnResponse {
                 producer_id: id,
                 producer_epoch: epoch,
                 ..EndTxnResponse::default()
             },
-            TxnAnswer::Producer(Err(error)) => EndTxnResponse {
+            TxnResponse::Producer(Err(error)) => EndTxnResponse {
                 error_code: code_of(error, self.version, FENCED_FROM),
                 ..EndTxnResponse::default()
             },
-            TxnAnswer::Added(_)
-            | TxnAnswer::Missing(_)
-            | TxnAnswer::Described(_)
-            | TxnAnswer::Listed(_) => EndTxnResponse {
+            TxnResponse::Added(_)
+            | TxnResponse::Missing(_)
+            | TxnResponse::Described(_)
+            | TxnResponse::Listed(_) => EndTxnResponse {
                 error_code: ErrorCode::UnknownServerError.code(),
                 ..EndTxnResponse::default()
             },

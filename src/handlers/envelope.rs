@@ -66,8 +66,8 @@ impl Shard {
             ..request.to
         };
         let inner = Request { to, body_at: reader.position(), frame: frame.clone() };
-        let handled = if self.has_rights() {
-            self.handle_by_rights(turn, &inner)
+        let handled = if self.is_authorized() {
+            self.handle_if_authorized(turn, &inner)
         } else {
             self.handle(turn, &inner)
         };

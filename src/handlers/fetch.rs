@@ -30,21 +30,22 @@ use millrace_replication::isr::Fetched;
 use millrace_wire::{Reader, Uuid, WireError};
 
 use crate::handlers::fetch_metadata::is_of_metadata;
+use crate::metrics::counters::Stage;
 use crate::shard::fetch_session::{
-    Answered, FetchKind, PartitionAsk, SessionError, SessionRequest, TopicKey,
+    FetchKind, Returned, SessionError, SessionPartition, SessionRequest, TopicKey,
 };
-use crate::shard::mail::{
-    Answer, Ask, First, Letter, PartitionId, ReadAsk, ReadDone, WaiterRef, Watch,
+use crate::shard::message_batch::{
+    First, Message, OwnerRequest, OwnerResponse, PartitionId, PartitionRead, ReadDone, WaiterRef,
+    Watch,
 };
 use crate::shard::{Pending, ReplyTo, Request, Shard, Turn};
-use crate::watched::counters::Stage;
 
 /// From this version on a client that asked the wrong broker is told the right one.
 const HINT_FROM: i16 = 16;
 
 /// Who asks.
 #[derive(Clone, Copy, Debug)]
-struct Asker {
+struct Requester {
     /// A broker that follows, [`BrokerId::NONE`] for a consumer.
     replica: BrokerId,
     /// The epoch of its registration, or -1.
@@ -62,12 +63,12 @@ pub(crate) struct Waiting {
     read_committed: bool,
     min_bytes: u64,
     max_bytes: u32,
-    asker: Asker,
+    requester: Requester,
     /// When it is answered with what there is; none while it is not to wait.
     deadline: Option<Mono>,
     parts: Vec<Part>,
     /// Parts that were asked and have not answered.
-    asked: usize,
+    requested: usize,
     /// The deadline has passed while parts were being asked.
     is_due: bool,
     /// Since when it waits for records, while it does.
@@ -77,7 +78,7 @@ pub(crate) struct Waiting {
 /// One partition of a fetch.
 #[derive(Debug)]
 struct Part {
-    ask: PartitionAsk,
+    request: SessionPartition,
     topic_name: Arc<str>,
     topic_id: Uuid,
     /// Where it lives, unless it is unknown.
@@ -87,7 +88,7 @@ struct Part {
     waiter: Option<WaiterRef>,
     /// It has moved since it was asked.
     is_woken: bool,
-    is_asked: bool,
+    is_requested: bool,
     /// Its limit or the whole request's is less than nothing.
     has_negative_limit: bool,
 }
@@ -124,18 +125,18 @@ impl Part {
 
     /// Whether the partition has as much as the request takes of it: waiting brings no more.
     fn is_full(&self, bytes_max: u32) -> bool {
-        self.readable() >= u64::from(self.ask.bytes_max(bytes_max))
+        self.readable() >= u64::from(self.request.bytes_max(bytes_max))
     }
 
     /// Whether it has no records, and is as its client knows it; see [`FetchSessions::known`].
     ///
     /// [`FetchSessions::known`]: crate::shard::fetch_session::FetchSessions::known
-    fn is_as(&self, (ask, offsets): (&PartitionAsk, (i64, i64))) -> bool {
+    fn is_as(&self, (request, offsets): (&SessionPartition, (i64, i64))) -> bool {
         let PartResult::Done(done) = &self.result else { return false };
         done.first.is_none()
             && done.plan.as_ref().is_none_or(|plan| plan.length == 0)
             && (done.high_watermark, done.log_start_offset) == offsets
-            && *ask == self.ask
+            && *request == self.request
     }
 
     fn is_urgent(&self) -> bool {
@@ -166,7 +167,7 @@ impl Waiting {
     }
 }
 
-impl PartitionAsk {
+impl SessionPartition {
     /// Most bytes of the partition in one answer, within the whole request's `bytes_max`. Not even a
     /// limit of nothing keeps the first batch back: a client must get on.
     fn bytes_max(&self, bytes_max: u32) -> u32 {
@@ -174,17 +175,22 @@ impl PartitionAsk {
     }
 
     /// What its owner is asked, within the whole request's `bytes_max`.
-    fn read(&self, (bytes_max, asker): (u32, Asker), committed: bool, watch: Watch) -> ReadAsk {
+    fn read(
+        &self,
+        (bytes_max, requester): (u32, Requester),
+        committed: bool,
+        watch: Watch,
+    ) -> PartitionRead {
         let read_committed = committed;
         let fetched = Fetched {
-            broker: asker.replica,
-            broker_epoch: asker.replica_epoch,
+            broker: requester.replica,
+            broker_epoch: requester.replica_epoch,
             offset: self.fetch_offset,
             log_start: self.log_start_offset,
         };
-        ReadAsk {
-            fetched: (asker.replica != BrokerId::NONE).then_some(fetched),
-            near: asker.near,
+        PartitionRead {
+            fetched: (requester.replica != BrokerId::NONE).then_some(fetched),
+            near: requester.near,
             offset: self.fetch_offset,
             bytes_max: self.bytes_max(bytes_max),
             read_committed,
@@ -219,7 +225,7 @@ impl Shard {
         }
         let uses_topic_ids = version >= 13;
         let session = self.session_request(&body, uses_topic_ids);
-        let (kind, asks) = match self.sessions.begin(turn.now.mono, session) {
+        let (kind, requests) = match self.sessions.begin(turn.now.mono, session) {
             Ok(begun) => begun,
             Err(error) => {
                 self.refuse_fetch(turn, &request.to, error);
@@ -232,7 +238,7 @@ impl Shard {
         let (bytes_max, near) = self.fetch_terms(client, replica, body.rack_id);
         let max_bytes = max_bytes.min(bytes_max);
         let wait_ms = u64::try_from(body.max_wait_ms).unwrap_or(0);
-        let mut parts = self.resolve_all(asks, replica, request.to.client);
+        let mut parts = self.resolve_all(requests, replica, request.to.client);
         if body.max_bytes < 0 {
             for part in &mut parts {
                 part.has_negative_limit = true;
@@ -247,14 +253,14 @@ impl Shard {
             // No answer can have more than the most. Source: Kafka's KafkaApis.
             min_bytes: u64::try_from(body.min_bytes).unwrap_or(0).min(max_bytes.into()),
             max_bytes,
-            asker: Asker {
+            requester: Requester {
                 replica: BrokerId(replica),
                 replica_epoch: body.replica.replica_epoch,
                 near,
             },
             deadline: waits.then(|| turn.now.mono.plus_ms(wait_ms)),
             parts,
-            asked: 0,
+            requested: 0,
             is_due: false,
             parked: None,
         };
@@ -267,7 +273,7 @@ impl Shard {
         if let Some(deadline) = deadline {
             self.set_deadline(deadline, key);
         }
-        self.ask_parts(turn, key);
+        self.request_parts(turn, key);
         Ok(())
     }
 
@@ -280,10 +286,10 @@ impl Shard {
             let known = self.image.topic(name).map(|topic| Arc::clone(&topic.name));
             TopicKey::Name(known.unwrap_or_else(|| Arc::from(name)))
         };
-        let mut asks = Vec::with_capacity(body.partition_count);
+        let mut requests = Vec::with_capacity(body.partition_count);
         for topic in body.topics() {
             let key = key(topic.name, topic.topic_id);
-            asks.extend(topic.partitions().map(|partition| PartitionAsk {
+            requests.extend(topic.partitions().map(|partition| SessionPartition {
                 topic: key.clone(),
                 partition: partition.partition,
                 current_leader_epoch: partition.current_leader_epoch,
@@ -302,70 +308,70 @@ impl Shard {
             session_id: body.session_id,
             session_epoch: body.session_epoch,
             uses_topic_ids,
-            asks,
+            partitions: requests,
             forgotten,
         }
     }
 
     /// Finds the partitions that a client names. Neighbours of one topic share the search for it, and for the right.
-    fn resolve_all(&self, asks: Vec<PartitionAsk>, replica: i32, client: Key) -> Vec<Part> {
-        let mut parts: Vec<Part> = Vec::with_capacity(asks.len());
+    fn resolve_all(&self, requests: Vec<SessionPartition>, replica: i32, client: Key) -> Vec<Part> {
+        let mut parts: Vec<Part> = Vec::with_capacity(requests.len());
         let (mut topic, mut is_denied) = (None, false);
-        for ask in asks {
-            if parts.last().is_none_or(|last| last.ask.topic != ask.topic) {
+        for request in requests {
+            if parts.last().is_none_or(|last| last.request.topic != request.topic) {
                 let name;
-                (topic, name) = match &ask.topic {
+                (topic, name) = match &request.topic {
                     TopicKey::Name(name) => (self.image.topic(name), Some(name)),
                     TopicKey::Id(id) => {
                         let topic = self.image.topic_by_id(*id);
                         (topic, topic.map(|topic| &topic.name))
                     }
                 };
-                is_denied = self.has_rights()
+                is_denied = self.is_authorized()
                     && name.is_some_and(|name| !self.may_fetch(client, name, replica));
             }
-            parts.push(self.resolve(ask, (topic, is_denied), replica));
+            parts.push(self.resolve(request, (topic, is_denied), replica));
         }
         parts
     }
 
     fn resolve(
         &self,
-        ask: PartitionAsk,
+        request: SessionPartition,
         (topic, is_denied): (Option<&Arc<Topic>>, bool),
         replica: i32,
     ) -> Part {
-        let (topic_name, topic_id) = match (&ask.topic, topic) {
+        let (topic_name, topic_id) = match (&request.topic, topic) {
             (_, Some(topic)) => (Arc::clone(&topic.name), topic.id),
             (TopicKey::Name(name), None) => (Arc::clone(name), Uuid::ZERO),
             (TopicKey::Id(id), None) => (Arc::default(), *id),
         };
-        let known = topic.is_some_and(|topic| topic.partition(ask.partition).is_some());
-        let result = match (&ask.topic, topic) {
+        let known = topic.is_some_and(|topic| topic.partition(request.partition).is_some());
+        let result = match (&request.topic, topic) {
             (TopicKey::Id(_), None) => PartResult::Failed(ErrorCode::UnknownTopicId),
             _ if is_denied => PartResult::Failed(ErrorCode::TopicAuthorizationFailed),
             _ if !known => PartResult::Failed(ErrorCode::UnknownTopicOrPartition),
             // A broker that holds no replica of the partition does not follow us, nor do we.
             _ if replica >= 0
                 && (replica == self.setup.node_id
-                    || !is_replica(topic.map(Arc::as_ref), ask.partition, replica)) =>
+                    || !is_replica(topic.map(Arc::as_ref), request.partition, replica)) =>
             {
                 PartResult::Failed(ErrorCode::NotLeaderOrFollower)
             }
             _ => PartResult::Unknown,
         };
-        let has_negative_limit = ask.partition_max_bytes < 0;
-        let is_asked_for = known && matches!(result, PartResult::Unknown);
-        let id = is_asked_for.then_some(PartitionId { topic: topic_id, index: ask.partition });
+        let has_negative_limit = request.partition_max_bytes < 0;
+        let is_wanted = known && matches!(result, PartResult::Unknown);
+        let id = is_wanted.then_some(PartitionId { topic: topic_id, index: request.partition });
         Part {
-            ask,
+            request,
             topic_name,
             topic_id,
             id,
             result,
             waiter: None,
             is_woken: true,
-            is_asked: false,
+            is_requested: false,
             has_negative_limit,
         }
     }
@@ -386,12 +392,12 @@ impl Shard {
         let mut is_known = true;
         for part in &mut waiting.parts {
             let Some(id) = part.id else { continue };
-            let ask = part.ask.read(
-                (waiting.max_bytes, waiting.asker),
+            let request = part.request.read(
+                (waiting.max_bytes, waiting.requester),
                 waiting.read_committed,
                 Watch::No,
             );
-            match self.read_recent_here(turn, id, ask) {
+            match self.read_recent_here(turn, id, request) {
                 Some(result) => part.settle(result),
                 None => {
                     is_known = false;
@@ -409,39 +415,48 @@ impl Shard {
     }
 
     /// Asks all parts that were not asked yet, or have moved since.
-    fn ask_parts(&mut self, turn: &mut Turn, key: Key) {
+    fn request_parts(&mut self, turn: &mut Turn, key: Key) {
         let Some(Pending::Fetch(waiting)) = self.requests.get_mut(key) else { return };
         let watch = match (waiting.deadline, waiting.is_due) {
             (Some(_), false) if waiting.min_bytes > 1 => Watch::Always,
             (Some(_), false) => Watch::IfEmpty,
             _ => Watch::No,
         };
-        let mut asks = Vec::new();
+        let mut requests = Vec::new();
         for (part, item) in waiting.parts.iter_mut().zip(0..) {
             let Some(id) = part.id.filter(|_| part.is_woken) else { continue };
             part.is_woken = false;
-            part.is_asked = true;
-            let ask =
-                part.ask.read((waiting.max_bytes, waiting.asker), waiting.read_committed, watch);
-            asks.push((id, item, ask));
+            part.is_requested = true;
+            let request = part.request.read(
+                (waiting.max_bytes, waiting.requester),
+                waiting.read_committed,
+                watch,
+            );
+            requests.push((id, item, request));
         }
         // All are counted before any is asked: an answer may come at once.
-        waiting.asked += asks.len();
-        for (id, item, ask) in asks {
+        waiting.requested += requests.len();
+        for (id, item, request) in requests {
             let ticket = self.ticket(key, item);
-            self.ask(turn, id, ticket, Ask::Read(ask));
+            self.request(turn, id, ticket, OwnerRequest::Read(request));
         }
         self.maybe_finish_fetch(turn, key);
     }
 
     /// A partition has answered.
-    pub(crate) fn on_fetch_answer(&mut self, turn: &mut Turn, key: Key, item: u32, answer: Answer) {
+    pub(crate) fn on_fetch_response(
+        &mut self,
+        turn: &mut Turn,
+        key: Key,
+        item: u32,
+        response: OwnerResponse,
+    ) {
         let Some(Pending::Fetch(waiting)) = self.requests.get_mut(key) else { return };
         let Some(part) = waiting.parts.get_mut(item as usize) else { return };
-        let Answer::Read(result) = answer else { return };
-        assert!(part.is_asked, "a partition answers that was not asked");
-        part.is_asked = false;
-        waiting.asked -= 1;
+        let OwnerResponse::Read(result) = response else { return };
+        assert!(part.is_requested, "a partition answers that was not asked");
+        part.is_requested = false;
+        waiting.requested -= 1;
         if let Ok(done) = &result {
             part.waiter = done.waiter;
         }
@@ -456,8 +471,8 @@ impl Shard {
         part.waiter = None;
         part.is_woken = true;
         waiting.unpark(turn.now.mono);
-        if waiting.asked == 0 {
-            self.ask_parts(turn, key);
+        if waiting.requested == 0 {
+            self.request_parts(turn, key);
         }
     }
 
@@ -486,7 +501,7 @@ impl Shard {
         }
         for part in &waiting.parts {
             if let Some(waiter) = part.waiter {
-                self.send(waiter.shard, Letter::Unwatch(waiter.key));
+                self.send(waiter.shard, Message::Unwatch(waiter.key));
             }
         }
     }
@@ -494,12 +509,12 @@ impl Shard {
     /// Answers if there is enough to answer with; otherwise leaves the fetch waiting.
     fn maybe_finish_fetch(&mut self, turn: &mut Turn, key: Key) {
         let Some(Pending::Fetch(waiting)) = self.requests.get_mut(key) else { return };
-        if waiting.asked > 0 {
+        if waiting.requested > 0 {
             return;
         }
         if !waiting.is_enough() {
             if waiting.parts.iter().any(|part| part.is_woken && part.id.is_some()) {
-                self.ask_parts(turn, key);
+                self.request_parts(turn, key);
             } else {
                 waiting.parked.get_or_insert(turn.now.mono);
             }
@@ -521,46 +536,47 @@ impl Shard {
         let to = waiting.to;
         let mut left = waiting.max_bytes;
         let mut is_first = true;
-        let answers: Vec<(Part, PartitionData, Option<Chunk>)> = waiting
+        let responses: Vec<(Part, PartitionData, Option<Chunk>)> = waiting
             .parts
             .into_iter()
             .map(|part| {
-                let asked = (&to, waiting.read_committed);
-                let (data, chunk) = self.part_answer(&part, asked, &mut left, &mut is_first);
+                let requested = (&to, waiting.read_committed);
+                let (data, chunk) = self.part_response(&part, requested, &mut left, &mut is_first);
                 (part, data, chunk)
             })
             .collect();
         let sent = || {
-            answers.iter().filter_map(|(part, _, chunk)| Some((part.id?, chunk.as_ref()?.len())))
+            responses.iter().filter_map(|(part, _, chunk)| Some((part.id?, chunk.as_ref()?.len())))
         };
-        if let Some(throttle_ms) = self.throttle_fetch(turn, (&to, waiting.asker.replica), sent) {
+        if let Some(throttle_ms) = self.throttle_fetch(turn, (&to, waiting.requester.replica), sent)
+        {
             return self.reply_throttled_fetch(turn, &to, waiting.kind, throttle_ms);
         }
-        let (session_id, answers) = match waiting.kind {
-            FetchKind::Sessionless => (0, answers),
+        let (session_id, responses) = match waiting.kind {
+            FetchKind::Sessionless => (0, responses),
             FetchKind::Full => {
-                let told = answers.iter().map(|(part, data, _)| {
-                    (part.ask.clone(), data.high_watermark, data.log_start_offset)
+                let reported = responses.iter().map(|(part, data, _)| {
+                    (part.request.clone(), data.high_watermark, data.log_start_offset)
                 });
-                let id = self.sessions.create(turn.now.mono, waiting.uses_topic_ids, told);
-                (id, answers)
+                let id = self.sessions.create(turn.now.mono, waiting.uses_topic_ids, reported);
+                (id, responses)
             }
             FetchKind::Incremental { session_id } => {
                 let sessions = &mut self.sessions;
-                let changed = answers.into_iter().filter(|(part, data, chunk)| {
-                    let answered = Answered {
+                let changed = responses.into_iter().filter(|(part, data, chunk)| {
+                    let responded = Returned {
                         high_watermark: data.high_watermark,
                         log_start_offset: data.log_start_offset,
                         has_records: chunk.is_some(),
                         failed: part.is_urgent(),
                     };
-                    let (topic, partition) = (&part.ask.topic, part.ask.partition);
-                    sessions.note_answer(session_id, topic, partition, answered)
+                    let (topic, partition) = (&part.request.topic, part.request.partition);
+                    sessions.note_response(session_id, topic, partition, responded)
                 });
                 (session_id, changed.collect())
             }
         };
-        let chunks = write_answers(&to, session_id, answers);
+        let chunks = write_responses(&to, session_id, responses);
         let bytes: usize = chunks.iter().map(Chunk::len).sum();
         self.counters.bytes_out.add(bytes as u64);
         if to.park_ns > 0 {
@@ -570,7 +586,7 @@ impl Shard {
     }
 
     /// One partition's part of the answer, and the range of its log that goes with it.
-    fn part_answer(
+    fn part_response(
         &self,
         part: &Part,
         (to, read_committed): (&ReplyTo, bool),
@@ -578,7 +594,7 @@ impl Shard {
         is_first: &mut bool,
     ) -> (PartitionData, Option<Chunk>) {
         let mut data = PartitionData {
-            partition_index: part.ask.partition,
+            partition_index: part.request.partition,
             high_watermark: -1,
             last_stable_offset: -1,
             log_start_offset: -1,
@@ -624,7 +640,7 @@ impl Shard {
         let wrong = [ErrorCode::NotLeaderOrFollower.code(), ErrorCode::FencedLeaderEpoch.code()];
         if wrong.contains(&data.error_code)
             && let Some(topic) = self.image.topic_by_id(part.topic_id)
-            && let Some(partition) = topic.partition(part.ask.partition)
+            && let Some(partition) = topic.partition(part.request.partition)
         {
             data.current_leader = LeaderIdAndEpoch {
                 leader_id: self.telling(client).holders(topic, partition).leader,
@@ -664,7 +680,7 @@ impl Shard {
         let responses = topics.map(|topic| FetchableTopicResponse {
             topic: topic.name.to_owned(),
             topic_id: topic.topic_id,
-            partitions: topic.partitions().map(|asked| failed(asked.partition)).collect(),
+            partitions: topic.partitions().map(|requested| failed(requested.partition)).collect(),
         });
         let responses = responses.collect();
         let response = FetchResponse { error_code, responses, ..FetchResponse::default() };
@@ -706,13 +722,13 @@ fn fit(plan: &ReadPlan, left: &mut u32, is_first: &mut bool) -> Option<Chunk> {
 }
 
 /// Writes the answer around the file ranges; neighbouring partitions of a topic share its entry.
-fn write_answers(
+fn write_responses(
     to: &ReplyTo,
     session_id: i32,
-    answers: Vec<(Part, PartitionData, Option<Chunk>)>,
+    responses: Vec<(Part, PartitionData, Option<Chunk>)>,
 ) -> Vec<Chunk> {
     let same = |a: &Part, b: &Part| a.topic_id == b.topic_id && a.topic_name == b.topic_name;
-    let topics = answers.chunk_by(|a, b| same(&a.0, &b.0));
+    let topics = responses.chunk_by(|a, b| same(&a.0, &b.0));
     let head = FetchResponseHead { session_id, ..FetchResponseHead::default() };
     let count = topics.clone().count();
     let mut writer = FetchResponseWriter::new(to.correlation_id, to.version, head, count);

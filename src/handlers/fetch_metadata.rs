@@ -19,8 +19,8 @@ use millrace_replication::controller::CLUSTER_METADATA_TOPIC;
 use millrace_wire::{Uuid, WireError};
 
 use crate::handlers::metadata::Fenced;
-use crate::shard::mail::Letter;
-use crate::shard::observers::{Follow, Found, MetadataAnswer, MetadataAsk};
+use crate::shard::message_batch::Message;
+use crate::shard::observers::{Follow, Found, MetadataLogRequest, MetadataLogResponse};
 use crate::shard::{Pending, ReplyTo, Request, Shard, Turn};
 
 /// The id of the metadata log's topic.
@@ -59,11 +59,11 @@ pub(crate) fn names_metadata(body: &FetchRequest) -> bool {
 
 impl Shard {
     /// Asks whoever has the metadata log.
-    pub(crate) fn ask_metadata(&mut self, waiting: Waiting, ask: MetadataAsk) {
+    pub(crate) fn request_metadata(&mut self, waiting: Waiting, request: MetadataLogRequest) {
         let to = *waiting.to();
         let key = self.park(&to, Pending::Metadata(Box::new(waiting)));
         let ticket = self.ticket(key, 0);
-        self.send(millrace_io::ShardId(0), Letter::AskMetadata { ticket, ask });
+        self.send(millrace_io::ShardId(0), Message::MetadataLog { ticket, request });
     }
 
     /// Why another node's request is refused as a whole, if it is.
@@ -74,7 +74,7 @@ impl Shard {
         to: &ReplyTo,
         cluster_id: Option<&str>,
     ) -> Option<ErrorCode> {
-        if self.has_rights() && !self.may_cluster(to.client, Operation::ClusterAction) {
+        if self.is_authorized() && !self.may_cluster(to.client, Operation::ClusterAction) {
             Some(ErrorCode::ClusterAuthorizationFailed)
         } else if cluster_id.is_some_and(|id| *id != *self.cluster_id()) {
             Some(ErrorCode::InconsistentClusterId)
@@ -117,7 +117,7 @@ impl Shard {
             bytes_max: u32::try_from(body.max_bytes).unwrap_or(0).max(1),
             until: turn.now.mono.plus_ms(wait_ms),
         };
-        self.ask_metadata(Waiting::Log(to), MetadataAsk::Log(follow));
+        self.request_metadata(Waiting::Log(to), MetadataLogRequest::Log(follow));
         Ok(())
     }
 
@@ -126,38 +126,43 @@ impl Shard {
         &mut self,
         turn: &mut Turn,
         ticket: Ticket,
-        answer: MetadataAnswer,
+        response: MetadataLogResponse,
     ) {
         let Some(Pending::Metadata(_)) = self.requests.get(ticket.request) else { return };
         let Some(Pending::Metadata(waiting)) = self.requests.remove(ticket.request) else { return };
-        if let Found::Said(said) = answer.found {
+        if let Found::Said(said) = response.found {
             return self.reply_said(turn, waiting.to(), *said);
         }
         match *waiting {
-            Waiting::Log(to) => self.finish_fetch_metadata_log(turn, &to, answer),
-            Waiting::Snapshot(to, asked) => {
-                self.finish_fetch_snapshot(turn, &to, &asked, answer);
+            Waiting::Log(to) => self.finish_fetch_metadata_log(turn, &to, response),
+            Waiting::Snapshot(to, requested) => {
+                self.finish_fetch_snapshot(turn, &to, &requested, response);
             }
-            Waiting::Quorum(to) => self.finish_describe_quorum(turn, &to, answer),
+            Waiting::Quorum(to) => self.finish_describe_quorum(turn, &to, response),
             Waiting::Vote(to) => self.finish_silently(turn, &to),
         }
     }
 
-    fn finish_fetch_metadata_log(&mut self, turn: &mut Turn, to: &ReplyTo, answer: MetadataAnswer) {
+    fn finish_fetch_metadata_log(
+        &mut self,
+        turn: &mut Turn,
+        to: &ReplyTo,
+        response: MetadataLogResponse,
+    ) {
         let mut data = PartitionData {
             partition_index: 0,
-            error_code: answer.error.code(),
+            error_code: response.error.code(),
             high_watermark: -1,
             last_stable_offset: -1,
             log_start_offset: -1,
             current_leader: LeaderIdAndEpoch {
-                leader_id: answer.leader.0,
-                leader_epoch: answer.leader.1,
+                leader_id: response.leader.0,
+                leader_epoch: response.leader.1,
             },
             ..PartitionData::default()
         };
         let mut records = None;
-        match answer.found {
+        match response.found {
             Found::Log { plan, high_watermark, log_start } => {
                 (data.high_watermark, data.last_stable_offset) = (high_watermark, high_watermark);
                 data.log_start_offset = log_start;
@@ -180,9 +185,9 @@ impl Shard {
         let name = if to.version < TOPIC_IDS_FROM { CLUSTER_METADATA_TOPIC } else { "" };
         writer.topic(name, METADATA_TOPIC_ID, 1);
         writer.partition(&data, records);
-        let address = self.controller_address(to, answer.leader.0, answer.address);
+        let address = self.controller_address(to, response.leader.0, response.address);
         let endpoints = address.map(|(host, port)| NodeEndpoint {
-            node_id: answer.leader.0,
+            node_id: response.leader.0,
             host,
             port: i32::from(port),
             ..NodeEndpoint::default()

@@ -10,7 +10,7 @@ use millrace_replication::controller::CLUSTER_METADATA_TOPIC;
 use millrace_wire::WireError;
 
 use crate::handlers::fetch_metadata::Waiting;
-use crate::shard::observers::{Found, MetadataAnswer, MetadataAsk, Piece};
+use crate::shard::observers::{Found, MetadataLogRequest, MetadataLogResponse, Piece};
 use crate::shard::{ReplyTo, Request, Shard, Turn};
 
 impl Shard {
@@ -22,26 +22,26 @@ impl Shard {
     ) -> Result<(), WireError> {
         let body: FetchSnapshotRequest = request.decode()?;
         let refusal = self.refusal_of_node(&request.to, body.cluster_id.as_deref());
-        let asked = match body.topics.as_slice() {
+        let requested = match body.topics.as_slice() {
             [topic] if topic.name == CLUSTER_METADATA_TOPIC => topic.partitions.first(),
             _ => None,
         };
-        let refusal = refusal.or(asked.is_none().then_some(ErrorCode::InvalidRequest));
-        let (Some(asked), None) = (asked, refusal) else {
+        let refusal = refusal.or(requested.is_none().then_some(ErrorCode::InvalidRequest));
+        let (Some(requested), None) = (requested, refusal) else {
             let error = refusal.unwrap_or(ErrorCode::InvalidRequest);
             let response = FetchSnapshotResponse { error_code: error.code(), ..Default::default() };
             self.reply(turn, &request.to, |writer, version| response.encode(writer, version));
             return Ok(());
         };
         let piece = Piece {
-            node: (body.replica_id, asked.replica_directory_id),
-            epoch: asked.current_leader_epoch,
-            id: (asked.snapshot_id.end_offset, asked.snapshot_id.epoch),
-            position: asked.position,
+            node: (body.replica_id, requested.replica_directory_id),
+            epoch: requested.current_leader_epoch,
+            id: (requested.snapshot_id.end_offset, requested.snapshot_id.epoch),
+            position: requested.position,
             bytes_max: u32::try_from(body.max_bytes).unwrap_or(0),
         };
         let waiting = Waiting::Snapshot(request.to, Box::new(body));
-        self.ask_metadata(waiting, MetadataAsk::Snapshot(piece));
+        self.request_metadata(waiting, MetadataLogRequest::Snapshot(piece));
         Ok(())
     }
 
@@ -50,30 +50,30 @@ impl Shard {
         &mut self,
         turn: &mut Turn,
         to: &ReplyTo,
-        asked: &FetchSnapshotRequest,
-        answer: MetadataAnswer,
+        requested: &FetchSnapshotRequest,
+        reply: MetadataLogResponse,
     ) {
-        let partition = asked.topics.first().and_then(|topic| topic.partitions.first());
+        let partition = requested.topics.first().and_then(|topic| topic.partitions.first());
         let Some(partition) = partition else { return self.finish_silently(turn, to) };
-        let (bytes, size) = if let Found::Piece(bytes, size) = answer.found {
+        let (bytes, size) = if let Found::Piece(bytes, size) = reply.found {
             (bytes, size)
         } else {
             Default::default()
         };
         let part = ResponsePartitionSnapshot {
             index: partition.partition,
-            error_code: answer.error.code(),
+            error_code: reply.error.code(),
             snapshot_id: partition.snapshot_id.clone(),
             current_leader: LeaderIdAndEpoch {
-                leader_id: answer.leader.0,
-                leader_epoch: answer.leader.1,
+                leader_id: reply.leader.0,
+                leader_epoch: reply.leader.1,
             },
             size,
             position: partition.position,
             unaligned_records: bytes,
         };
-        let address = self.controller_address(to, answer.leader.0, answer.address);
-        let node_id = answer.leader.0;
+        let address = self.controller_address(to, reply.leader.0, reply.address);
+        let node_id = reply.leader.0;
         let response = FetchSnapshotResponse {
             topics: vec![ResponseTopicSnapshot {
                 name: CLUSTER_METADATA_TOPIC.to_owned(),

@@ -14,11 +14,11 @@ use millrace_transactions::TRANSACTION_TOPIC;
 use millrace_wire::WireError;
 
 use crate::config::topic_config;
-use crate::controller::AdminAsk;
+use crate::controller::AdminRequest;
 use crate::handlers::MALFORMED;
 use crate::handlers::admin::Then;
 use crate::handlers::metadata::{Fenced, Node};
-use crate::shard::mail::PartitionId;
+use crate::shard::message_batch::PartitionId;
 use crate::shard::offsets_topic::{self, OFFSETS_TOPIC};
 use crate::shard::{ReplyTo, Request, Shard, Turn, transactions_topic};
 
@@ -45,40 +45,40 @@ impl Shard {
         let keys =
             if is_single { std::slice::from_ref(&body.key) } else { &body.coordinator_keys[..] };
         // Nobody has a topic created by asking for what they may not see.
-        let may_ask = kind_of(body.key_type).is_none_or(|(kind, _)| {
+        let may_request = kind_of(body.key_type).is_none_or(|(kind, _)| {
             let client = request.to.client;
             keys.iter().any(|key| self.sees(client, Operation::Describe, (kind, key.as_str())))
         });
-        let ask = match body.key_type {
-            _ if !may_ask => {
-                self.answer_find_coordinator(turn, &request.to, body);
+        let query = match body.key_type {
+            _ if !may_request => {
+                self.respond_to_find_coordinator(turn, &request.to, body);
                 return Ok(());
             }
             KEY_GROUP if self.image.topic(OFFSETS_TOPIC).is_none() => self.new_offsets_topic(),
             KEY_TRANSACTION if self.image.topic(TRANSACTION_TOPIC).is_none() => {
                 let view = topic_config::view(&self.setup, &self.image);
                 let topic = transactions_topic::new_topic(&view, &self.image);
-                AdminAsk::CreateTopics(vec![topic], Mode::Apply)
+                AdminRequest::CreateTopics(vec![topic], Mode::Apply)
             }
             _ => {
-                self.answer_find_coordinator(turn, &request.to, body);
+                self.respond_to_find_coordinator(turn, &request.to, body);
                 return Ok(());
             }
         };
         self.create_implicitly(
             turn,
             &request.to,
-            (ask, None),
+            (query, None),
             Then::FindCoordinator(Waiting { body }),
         );
         Ok(())
     }
 
     /// Has the offsets topic created.
-    pub(crate) fn new_offsets_topic(&self) -> AdminAsk {
+    pub(crate) fn new_offsets_topic(&self) -> AdminRequest {
         let view = topic_config::view(&self.setup, &self.image);
         let topic = offsets_topic::new_topic(&view, &self.image);
-        AdminAsk::CreateTopics(vec![topic], Mode::Apply)
+        AdminRequest::CreateTopics(vec![topic], Mode::Apply)
     }
 
     /// The topic is there, or cannot be; the image says which.
@@ -88,10 +88,10 @@ impl Shard {
         to: &ReplyTo,
         waiting: Waiting,
     ) {
-        self.answer_find_coordinator(turn, to, waiting.body);
+        self.respond_to_find_coordinator(turn, to, waiting.body);
     }
 
-    fn answer_find_coordinator(
+    fn respond_to_find_coordinator(
         &mut self,
         turn: &mut Turn,
         to: &ReplyTo,

@@ -16,7 +16,7 @@ use crate::handlers::end_txn::Ended;
 use crate::handlers::init_producer_id::Begun;
 use crate::handlers::list_transactions::Listed;
 use crate::handlers::write_txn_markers::Written;
-use crate::shard::mail::{Answer, Ask, PartitionId};
+use crate::shard::message_batch::{OwnerRequest, OwnerResponse, PartitionId};
 use crate::shard::{Pending, ReplyTo, Shard, Turn};
 
 /// A request that gathers answers.
@@ -61,21 +61,21 @@ pub(crate) enum Gathered {
 }
 
 impl Place for Gathered {
-    fn place(&mut self, place: (usize, usize), answer: Answer) {
+    fn place(&mut self, place: (usize, usize), reply: OwnerResponse) {
         match self {
-            Self::Offsets(response) => response.place(place, answer),
-            Self::EpochEnds(response) => response.place(place, answer),
-            Self::DeletedRecords(response) => response.place(place, answer),
-            Self::Producers(response) => response.place(place, answer),
-            Self::Sizes(sizes) => sizes.place(place, answer),
-            Self::Moves(moves) => moves.place(place, answer),
-            Self::BegunProducer(begun) => begun.place(place, answer),
-            Self::AddedPartitions(added) => added.place(place, answer),
-            Self::AddedOffsets(added) => added.place(place, answer),
-            Self::EndedTxn(ended) => ended.place(place, answer),
-            Self::Markers(written) => written.place(place, answer),
-            Self::Transactions(response) => response.place(place, answer),
-            Self::ListedTransactions(listed) => listed.place(place, answer),
+            Self::Offsets(response) => response.place(place, reply),
+            Self::EpochEnds(response) => response.place(place, reply),
+            Self::DeletedRecords(response) => response.place(place, reply),
+            Self::Producers(response) => response.place(place, reply),
+            Self::Sizes(sizes) => sizes.place(place, reply),
+            Self::Moves(moves) => moves.place(place, reply),
+            Self::BegunProducer(begun) => begun.place(place, reply),
+            Self::AddedPartitions(added) => added.place(place, reply),
+            Self::AddedOffsets(added) => added.place(place, reply),
+            Self::EndedTxn(ended) => ended.place(place, reply),
+            Self::Markers(written) => written.place(place, reply),
+            Self::Transactions(response) => response.place(place, reply),
+            Self::ListedTransactions(listed) => listed.place(place, reply),
         }
     }
 }
@@ -86,7 +86,7 @@ pub(crate) struct Item {
     /// The partition.
     pub partition: PartitionId,
     /// What to ask.
-    pub ask: Ask,
+    pub request: OwnerRequest,
     /// Two indexes into the response.
     pub place: (usize, usize),
 }
@@ -109,21 +109,21 @@ impl Shard {
         let key = self.park(to, Pending::Gather(Box::new(waiting)));
         for (item, number) in items.into_iter().zip(0..) {
             let ticket = self.ticket(key, number);
-            self.ask(turn, item.partition, ticket, item.ask);
+            self.request(turn, item.partition, ticket, item.request);
         }
     }
 
     /// A partition has answered.
-    pub(crate) fn on_gather_answer(
+    pub(crate) fn on_gather_response(
         &mut self,
         turn: &mut Turn,
         key: Key,
         item: u32,
-        answer: Answer,
+        response: OwnerResponse,
     ) {
         let Some(Pending::Gather(waiting)) = self.requests.get_mut(key) else { return };
         let Some(place) = waiting.places.get(item as usize).copied() else { return };
-        waiting.response.place(place, answer);
+        waiting.response.place(place, response);
         waiting.left -= 1;
         if waiting.left == 0
             && let Some(Pending::Gather(waiting)) = self.requests.remove(key)
@@ -133,7 +133,7 @@ impl Shard {
     }
 
     fn finish_gather(&mut self, turn: &mut Turn, mut waiting: Waiting) {
-        if self.has_rights() {
+        if self.is_authorized() {
             self.leave_unseen_out(waiting.to.client, &mut waiting.response);
         }
         if let Gathered::Offsets(response) = &mut waiting.response {
@@ -173,5 +173,5 @@ impl Shard {
 /// A response that partitions' answers are put into.
 pub(crate) trait Place {
     /// Puts an answer at the place given with its item.
-    fn place(&mut self, place: (usize, usize), answer: Answer);
+    fn place(&mut self, place: (usize, usize), response: OwnerResponse);
 }

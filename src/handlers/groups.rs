@@ -2,7 +2,7 @@
 //! the coordinators, and the answers are put together in the file of the API.
 
 use millrace_authorizer::{CLUSTER_NAME, Operation, ResourceKind};
-use millrace_coordinator::{GroupAnswer, GroupAsk, Requester};
+use millrace_coordinator::{GroupRequest, GroupResponse, Requester};
 use millrace_io::slab::Key;
 use millrace_io::ticket::ITEMS_MAX;
 use millrace_net::ErrorCode;
@@ -13,7 +13,7 @@ use crate::handlers::{
     heartbeat, join_group, leave_group, list_groups, offset_commit, offset_delete, offset_fetch,
     sync_group,
 };
-use crate::shard::mail::{Answer, Ask, PartitionId};
+use crate::shard::message_batch::{OwnerRequest, OwnerResponse, PartitionId};
 use crate::shard::offsets_topic::OFFSETS_TOPIC;
 use crate::shard::{Pending, ReplyTo, Request, Shard, Turn};
 
@@ -22,7 +22,7 @@ use crate::shard::{Pending, ReplyTo, Request, Shard, Turn};
 pub(crate) struct Waiting {
     to: ReplyTo,
     /// By ask.
-    answers: Vec<Option<GroupAnswer>>,
+    responses: Vec<Option<GroupResponse>>,
     left: usize,
     then: Then,
 }
@@ -59,106 +59,115 @@ pub(crate) enum Then {
 /// A request that waits for the offsets topic.
 #[derive(Debug)]
 pub(crate) struct Deferred {
-    asks: Vec<GroupAsk>,
+    requests: Vec<GroupRequest>,
     then: Then,
 }
 
 impl Shard {
     /// Asks the coordinators of the asks' groups, and waits. Where a group may come to be, the
     /// topic that will hold it is created first.
-    pub(crate) fn ask_groups(
+    pub(crate) fn request_from_groups(
         &mut self,
         turn: &mut Turn,
         to: &ReplyTo,
-        asks: Vec<GroupAsk>,
+        requests: Vec<GroupRequest>,
         then: Then,
     ) -> Result<(), WireError> {
-        let may_make = |ask: &GroupAsk| ask.makes_groups() && self.may_ask_group(to.client, ask);
-        if self.image.topic(OFFSETS_TOPIC).is_none() && asks.iter().any(may_make) {
-            let ask = self.new_offsets_topic();
+        let may_make = |request: &GroupRequest| {
+            request.makes_groups() && self.may_access_group(to.client, request)
+        };
+        if self.image.topic(OFFSETS_TOPIC).is_none() && requests.iter().any(may_make) {
+            let request = self.new_offsets_topic();
             self.create_implicitly(
                 turn,
                 to,
-                (ask, None),
-                admin::Then::Groups(Deferred { asks, then }),
+                (request, None),
+                admin::Then::Groups(Deferred { requests, then }),
             );
             return Ok(());
         }
-        self.ask_groups_now(turn, to, asks, then)
+        self.request_from_groups_now(turn, to, requests, then)
     }
 
     /// The offsets topic is there, or cannot be: then there is no coordinator.
-    pub(crate) fn ask_deferred_groups(
+    pub(crate) fn send_deferred_group_requests(
         &mut self,
         turn: &mut Turn,
         to: &ReplyTo,
         deferred: Deferred,
     ) {
-        let Deferred { asks, then } = deferred;
-        let asked = self.ask_groups_now(turn, to, asks, then);
-        assert!(asked.is_ok(), "so few groups were asked for before");
+        let Deferred { requests, then } = deferred;
+        let requested = self.request_from_groups_now(turn, to, requests, then);
+        assert!(requested.is_ok(), "so few groups were asked for before");
     }
 
-    fn ask_groups_now(
+    fn request_from_groups_now(
         &mut self,
         turn: &mut Turn,
         to: &ReplyTo,
-        asks: Vec<GroupAsk>,
+        requests: Vec<GroupRequest>,
         then: Then,
     ) -> Result<(), WireError> {
-        let coordinators = asks
+        let coordinators = requests
             .iter()
-            .map(|ask| ask.group_id().and_then(|group| self.coordinator_of(group)))
+            .map(|request| request.group_id().and_then(|group| self.coordinator_of(group)))
             .collect::<Vec<_>>();
-        self.ask_coordinators(turn, to, coordinators.into_iter().zip(asks).collect(), then)
+        self.request_from_coordinators(
+            turn,
+            to,
+            coordinators.into_iter().zip(requests).collect(),
+            then,
+        )
     }
 
     /// Asks coordinators, and waits. An ask without a coordinator is refused: the topic that
     /// would hold the group does not exist.
-    pub(crate) fn ask_coordinators(
+    pub(crate) fn request_from_coordinators(
         &mut self,
         turn: &mut Turn,
         to: &ReplyTo,
-        asks: Vec<(Option<PartitionId>, GroupAsk)>,
+        requests: Vec<(Option<PartitionId>, GroupRequest)>,
         then: Then,
     ) -> Result<(), WireError> {
-        if asks.len() >= ITEMS_MAX as usize {
+        if requests.len() >= ITEMS_MAX as usize {
             return Err(WireError::Invalid("more groups than a request may name"));
         }
-        let answers = (0..asks.len()).map(|_| None).collect();
-        let waiting = Waiting { to: *to, answers, left: asks.len(), then };
-        if asks.is_empty() {
+        let responses = (0..requests.len()).map(|_| None).collect();
+        let waiting = Waiting { to: *to, responses, left: requests.len(), then };
+        if requests.is_empty() {
             self.finish_groups(turn, waiting);
             return Ok(());
         }
         let key = self.park(to, Pending::Groups(Box::new(waiting)));
-        for ((coordinator, ask), item) in asks.into_iter().zip(0..) {
+        for ((coordinator, request), item) in requests.into_iter().zip(0..) {
             let ticket = self.ticket(key, item);
             let error = match coordinator {
-                _ if !self.may_ask_group(to.client, &ask) => ErrorCode::GroupAuthorizationFailed,
+                _ if !self.may_access_group(to.client, &request) => {
+                    ErrorCode::GroupAuthorizationFailed
+                }
                 Some(partition) => {
-                    self.ask(turn, partition, ticket, Ask::Group(Box::new(ask)));
+                    self.request(turn, partition, ticket, OwnerRequest::Group(Box::new(request)));
                     continue;
                 }
                 None => ErrorCode::CoordinatorNotAvailable,
             };
-            self.answer(ticket, Answer::Group(Box::new(ask.refuse(error))));
+            self.respond(ticket, OwnerResponse::Group(Box::new(request.refuse(error))));
         }
         Ok(())
     }
 
     /// A coordinator has answered.
-    pub(crate) fn on_groups_answer(
+    pub(crate) fn on_groups_response(
         &mut self,
         turn: &mut Turn,
         key: Key,
         item: u32,
-        answer: Answer,
+        response: OwnerResponse,
     ) {
-        let Answer::Group(answer) = answer else { return };
+        let OwnerResponse::Group(response) = response else { return };
         let Some(Pending::Groups(waiting)) = self.requests.get_mut(key) else { return };
-        if let Some(place) = waiting.answers.get_mut(item as usize)
-            && place.replace(*answer).is_none()
+        if let Some(place) = waiting.responses.get_mut(item as usize)
+            && place.replace(*response).is_none()
         {
             waiting.left -= 1;
         }
@@ -170,34 +179,34 @@ impl Shard {
     }
 
     fn finish_groups(&mut self, turn: &mut Turn, waiting: Waiting) {
-        let Waiting { to, answers, left: _, then } = waiting;
+        let Waiting { to, responses, left: _, then } = waiting;
         let to = &to;
-        let answers: Vec<GroupAnswer> = answers.into_iter().flatten().collect();
+        let responses: Vec<GroupResponse> = responses.into_iter().flatten().collect();
         match then {
             Then::Join => {
-                let response = join_group::response(answers);
+                let response = join_group::response(responses);
                 self.reply(turn, to, |writer, version| response.encode(writer, version));
             }
             Then::Sync => {
-                let response = sync_group::response(answers);
+                let response = sync_group::response(responses);
                 self.reply(turn, to, |writer, version| response.encode(writer, version));
             }
             Then::Heartbeat => {
-                let response = heartbeat::response(answers);
+                let response = heartbeat::response(responses);
                 self.reply(turn, to, |writer, version| response.encode(writer, version));
             }
             Then::Leave => {
-                let response = leave_group::response(answers, to.version);
+                let response = leave_group::response(responses, to.version);
                 self.reply(turn, to, |writer, version| response.encode(writer, version));
             }
             Then::Describe(waiting) => {
                 let operations =
                     |group: &str| self.operations(to.client, (ResourceKind::Group, group));
-                let response = describe_groups::response(&waiting, answers, operations);
+                let response = describe_groups::response(&waiting, responses, operations);
                 self.reply(turn, to, |writer, version| response.encode(writer, version));
             }
             Then::List => {
-                let mut response = list_groups::response(answers);
+                let mut response = list_groups::response(responses);
                 let all = (ResourceKind::Cluster, CLUSTER_NAME);
                 if !self.sees(to.client, Operation::Describe, all) {
                     let sees = |group: &str| {
@@ -208,11 +217,11 @@ impl Shard {
                 self.reply(turn, to, |writer, version| response.encode(writer, version));
             }
             Then::Delete(waiting) => {
-                let response = delete_groups::response(waiting, answers);
+                let response = delete_groups::response(waiting, responses);
                 self.reply(turn, to, |writer, version| response.encode(writer, version));
             }
             Then::Commit(waiting) => {
-                let response = offset_commit::response(waiting, answers);
+                let response = offset_commit::response(waiting, responses);
                 self.reply(turn, to, |writer, version| response.encode(writer, version));
             }
             Then::Fetch(waiting) => {
@@ -220,15 +229,15 @@ impl Shard {
                     self.sees(to.client, Operation::Describe, (ResourceKind::Topic, topic))
                 };
                 let response =
-                    offset_fetch::response((&self.image, &sees), waiting, answers, to.version);
+                    offset_fetch::response((&self.image, &sees), waiting, responses, to.version);
                 self.reply(turn, to, |writer, version| response.encode(writer, version));
             }
             Then::DeleteOffsets(waiting) => {
-                let response = offset_delete::response(waiting, answers);
+                let response = offset_delete::response(waiting, responses);
                 self.reply(turn, to, |writer, version| response.encode(writer, version));
             }
             Then::ConsumerHeartbeat => {
-                let response = consumer_group_heartbeat::response(answers);
+                let response = consumer_group_heartbeat::response(responses);
                 self.reply(turn, to, |writer, version| response.encode(writer, version));
             }
             Then::ConsumerDescribe(waiting) => {
@@ -238,7 +247,7 @@ impl Shard {
                     self.sees(to.client, Operation::Describe, (ResourceKind::Topic, topic))
                 };
                 let response =
-                    consumer_group_describe::response(waiting, answers, (&operations, &sees));
+                    consumer_group_describe::response(waiting, responses, (&operations, &sees));
                 self.reply(turn, to, |writer, version| response.encode(writer, version));
             }
         }

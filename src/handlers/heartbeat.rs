@@ -1,6 +1,6 @@
 //! Heartbeat, versions 0 to 4.
 
-use millrace_coordinator::{GroupAnswer, GroupAsk};
+use millrace_coordinator::{GroupRequest, GroupResponse};
 use millrace_net::messages::heartbeat::{HeartbeatRequest, HeartbeatResponse};
 use millrace_wire::WireError;
 
@@ -15,13 +15,18 @@ impl Shard {
         request: &Request,
     ) -> Result<(), WireError> {
         let body: HeartbeatRequest = request.decode()?;
-        self.ask_groups(turn, &request.to, vec![GroupAsk::Heartbeat(body)], Then::Heartbeat)
+        self.request_from_groups(
+            turn,
+            &request.to,
+            vec![GroupRequest::Heartbeat(body)],
+            Then::Heartbeat,
+        )
     }
 }
 
-pub(crate) fn response(answers: Vec<GroupAnswer>) -> HeartbeatResponse {
-    let answer = answers.into_iter().find_map(|answer| {
-        if let GroupAnswer::Heartbeat(response) = answer { Some(response) } else { None }
+pub(crate) fn response(responses: Vec<GroupResponse>) -> HeartbeatResponse {
+    let reply = responses.into_iter().find_map(|reply| {
+        if let GroupResponse::Heartbeat(response) = reply { Some(response) } else { None }
     });
-    answer.unwrap_or_default()
+    reply.unwrap_or_default()
 }

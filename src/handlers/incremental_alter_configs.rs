@@ -6,7 +6,7 @@ use millrace_net::messages::incremental_alter_configs::{
 use millrace_replication::controller::Mode;
 use millrace_wire::WireError;
 
-use crate::controller::AdminAnswer;
+use crate::controller::AdminResponse;
 use crate::handlers::alter_configs::{LoggersAre, Resource, Waiting};
 use crate::shard::{ReplyTo, Request, Shard, Turn};
 
@@ -38,9 +38,9 @@ impl Shard {
         turn: &mut Turn,
         to: &ReplyTo,
         waiting: Waiting,
-        answer: AdminAnswer,
+        reply: AdminResponse,
     ) {
-        let responses = waiting.finish(answer).map(|(kind, name, error_code, error_message)| {
+        let responses = waiting.finish(reply).map(|(kind, name, error_code, error_message)| {
             AlterConfigsResourceResponse {
                 error_code,
                 error_message,

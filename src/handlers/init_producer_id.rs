@@ -3,14 +3,14 @@
 
 use millrace_net::ErrorCode;
 use millrace_net::messages::init_producer_id::{InitProducerIdRequest, InitProducerIdResponse};
-use millrace_transactions::{Producer, TxnAnswer, TxnAsk};
+use millrace_transactions::{Producer, TxnRequest, TxnResponse};
 use millrace_wire::WireError;
 
-use crate::controller::{AdminAnswer, AdminAsk};
+use crate::controller::{AdminRequest, AdminResponse};
 use crate::handlers::admin::Then;
 use crate::handlers::gather::{Gathered, Place};
 use crate::handlers::transactions::code_of;
-use crate::shard::mail::Answer;
+use crate::shard::message_batch::OwnerResponse;
 use crate::shard::{ReplyTo, Request, Shard, Turn};
 
 /// From this version on who is fenced has a code of its own.
@@ -24,19 +24,19 @@ pub(crate) struct Begun {
 }
 
 impl Place for Begun {
-    fn place(&mut self, _: (usize, usize), answer: Answer) {
-        let Answer::Transaction(answer) = answer else { return };
-        match *answer {
-            TxnAnswer::Producer(Ok(Producer { id, epoch })) => {
+    fn place(&mut self, _: (usize, usize), response: OwnerResponse) {
+        let OwnerResponse::Transaction(response) = response else { return };
+        match *response {
+            TxnResponse::Producer(Ok(Producer { id, epoch })) => {
                 (self.response.producer_id, self.response.producer_epoch) = (id, epoch);
             }
-            TxnAnswer::Producer(Err(error)) => {
+            TxnResponse::Producer(Err(error)) => {
                 self.response.error_code = code_of(error, self.version, FENCED_FROM);
             }
-            TxnAnswer::Added(_)
-            | TxnAnswer::Missing(_)
-            | TxnAnswer::Described(_)
-            | TxnAnswer::Listed(_) => {}
+            TxnResponse::Added(_)
+            | TxnResponse::Missing(_)
+            | TxnResponse::Described(_)
+            | TxnResponse::Listed(_) => {}
         }
     }
 }
@@ -69,22 +69,27 @@ impl Shard {
             }
             Some(transactional_id) => {
                 let producer = Producer { id: body.producer_id, epoch: body.producer_epoch };
-                let ask = TxnAsk::Init {
+                let query = TxnRequest::Init {
                     transactional_id,
                     timeout_ms: body.transaction_timeout_ms,
                     producer: (producer.id >= 0).then_some(producer),
                 };
                 let response = refusal(ErrorCode::None);
                 let begun = Begun { version: request.to.version, response };
-                let asks = vec![(ask, (0, 0))];
-                self.gather_transactions(turn, &request.to, Gathered::BegunProducer(begun), asks);
+                let requests = vec![(query, (0, 0))];
+                self.gather_transactions(
+                    turn,
+                    &request.to,
+                    Gathered::BegunProducer(begun),
+                    requests,
+                );
             }
             None if !self.may_write_somewhere(request.to.client) => {
                 let error = ErrorCode::ClusterAuthorizationFailed;
                 self.refuse_producer_id(turn, &request.to, error);
             }
             None if self.producer_ids.is_empty() => {
-                self.ask_and_wait(&request.to, AdminAsk::ProducerIds, Then::InitProducerId);
+                self.request_and_wait(&request.to, AdminRequest::ProducerIds, Then::InitProducerId);
             }
             None => self.give_producer_id(turn, &request.to),
         }
@@ -96,9 +101,9 @@ impl Shard {
         &mut self,
         turn: &mut Turn,
         to: &ReplyTo,
-        answer: AdminAnswer,
+        response: AdminResponse,
     ) {
-        let AdminAnswer::ProducerIds(Ok(block)) = answer else {
+        let AdminResponse::ProducerIds(Ok(block)) = response else {
             self.refuse_producer_id(turn, to, ErrorCode::CoordinatorLoadInProgress);
             return;
         };

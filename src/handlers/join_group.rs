@@ -1,6 +1,6 @@
 //! JoinGroup, versions 0 to 9.
 
-use millrace_coordinator::{GroupAnswer, GroupAsk};
+use millrace_coordinator::{GroupRequest, GroupResponse};
 use millrace_net::messages::join_group::{JoinGroupRequest, JoinGroupResponse};
 use millrace_wire::WireError;
 
@@ -15,14 +15,14 @@ impl Shard {
         request: &Request,
     ) -> Result<(), WireError> {
         let body: JoinGroupRequest = request.decode()?;
-        let ask = GroupAsk::Join(Box::new(body), self.requester(request));
-        self.ask_groups(turn, &request.to, vec![ask], Then::Join)
+        let query = GroupRequest::Join(Box::new(body), self.requester(request));
+        self.request_from_groups(turn, &request.to, vec![query], Then::Join)
     }
 }
 
-pub(crate) fn response(answers: Vec<GroupAnswer>) -> JoinGroupResponse {
-    let joined = answers.into_iter().find_map(|answer| {
-        if let GroupAnswer::Joined(response) = answer { Some(response) } else { None }
+pub(crate) fn response(responses: Vec<GroupResponse>) -> JoinGroupResponse {
+    let joined = responses.into_iter().find_map(|reply| {
+        if let GroupResponse::Joined(response) = reply { Some(response) } else { None }
     });
     joined.unwrap_or_default()
 }

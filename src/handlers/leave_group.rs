@@ -1,6 +1,6 @@
 //! LeaveGroup, versions 0 to 5.
 
-use millrace_coordinator::{GroupAnswer, GroupAsk};
+use millrace_coordinator::{GroupRequest, GroupResponse};
 use millrace_net::messages::leave_group::{LeaveGroupRequest, LeaveGroupResponse, MemberIdentity};
 use millrace_wire::WireError;
 
@@ -22,13 +22,13 @@ impl Shard {
             let member_id = std::mem::take(&mut body.member_id);
             body.members = vec![MemberIdentity { member_id, ..MemberIdentity::default() }];
         }
-        self.ask_groups(turn, &request.to, vec![GroupAsk::Leave(body)], Then::Leave)
+        self.request_from_groups(turn, &request.to, vec![GroupRequest::Leave(body)], Then::Leave)
     }
 }
 
-pub(crate) fn response(answers: Vec<GroupAnswer>, version: i16) -> LeaveGroupResponse {
-    let left = answers.into_iter().find_map(|answer| {
-        if let GroupAnswer::Left(response) = answer { Some(response) } else { None }
+pub(crate) fn response(responses: Vec<GroupResponse>, version: i16) -> LeaveGroupResponse {
+    let left = responses.into_iter().find_map(|reply| {
+        if let GroupResponse::Left(response) = reply { Some(response) } else { None }
     });
     let mut response = left.unwrap_or_default();
     if version < BATCH_FROM

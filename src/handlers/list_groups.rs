@@ -1,6 +1,6 @@
 //! ListGroups, versions 0 to 5: the groups of all coordinators.
 
-use millrace_coordinator::{GroupAnswer, GroupAsk};
+use millrace_coordinator::{GroupRequest, GroupResponse};
 use millrace_net::messages::list_groups::{ListGroupsRequest, ListGroupsResponse};
 use millrace_wire::WireError;
 
@@ -16,21 +16,21 @@ impl Shard {
     ) -> Result<(), WireError> {
         let body: ListGroupsRequest = request.decode()?;
         let mut coordinators = self.coordinators();
-        coordinators.retain(|coordinator| self.is_asked_for(request.to.client, *coordinator));
-        let asks = coordinators.into_iter().map(|coordinator| {
+        coordinators.retain(|coordinator| self.is_wanted(request.to.client, *coordinator));
+        let requests = coordinators.into_iter().map(|coordinator| {
             let states = body.states_filter.clone();
             let types = body.types_filter.clone();
-            (Some(coordinator), GroupAsk::List { states, types })
+            (Some(coordinator), GroupRequest::List { states, types })
         });
-        let asks = asks.collect();
-        self.ask_coordinators(turn, &request.to, asks, Then::List)
+        let requests = requests.collect();
+        self.request_from_coordinators(turn, &request.to, requests, Then::List)
     }
 }
 
-pub(crate) fn response(answers: Vec<GroupAnswer>) -> ListGroupsResponse {
+pub(crate) fn response(responses: Vec<GroupResponse>) -> ListGroupsResponse {
     let mut response = ListGroupsResponse::default();
-    for answer in answers {
-        let GroupAnswer::Listed(listed) = answer else { continue };
+    for reply in responses {
+        let GroupResponse::Listed(listed) = reply else { continue };
         match listed {
             Ok(groups) => response.groups.extend(groups),
             // What the others know would look like all there is.

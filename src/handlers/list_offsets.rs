@@ -10,7 +10,7 @@ use millrace_net::messages::list_offsets::{
 use millrace_wire::WireError;
 
 use crate::handlers::gather::{Gathered, Item, Place};
-use crate::shard::mail::{Answer, Ask, PartitionId};
+use crate::shard::message_batch::{OwnerRequest, OwnerResponse, PartitionId};
 use crate::shard::{Request, Shard, Turn};
 
 /// Special timestamps, from the version on that knows them. Source: KIP-734, KIP-405, KIP-1005.
@@ -70,7 +70,7 @@ impl Shard {
                 if let Some(image) = image.filter(|_| error == ErrorCode::None) {
                     items.push(Item {
                         partition: PartitionId { topic: image.id, index },
-                        ask: Ask::Offset {
+                        request: OwnerRequest::Offset {
                             timestamp,
                             read_committed,
                             current_leader_epoch: partition.current_leader_epoch,
@@ -120,8 +120,8 @@ fn failed(body: ListOffsetsRequest) -> ListOffsetsResponse {
 }
 
 impl Place for ListOffsetsResponse {
-    fn place(&mut self, (topic, partition): (usize, usize), answer: Answer) {
-        let Answer::Offset(result) = answer else { return };
+    fn place(&mut self, (topic, partition): (usize, usize), response: OwnerResponse) {
+        let OwnerResponse::Offset(result) = response else { return };
         let place = &mut self.topics[topic].partitions[partition];
         match result {
             Ok(found) => {

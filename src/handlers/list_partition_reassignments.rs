@@ -23,9 +23,9 @@ impl Shard {
             None => self.image.topics().filter_map(|topic| all(topic)).collect(),
             Some(topics) => topics
                 .iter()
-                .filter_map(|asked| {
-                    let topic = self.image.topic(&asked.name)?;
-                    let indexes = asked.partition_indexes.iter();
+                .filter_map(|requested| {
+                    let topic = self.image.topic(&requested.name)?;
+                    let indexes = requested.partition_indexes.iter();
                     ongoing(topic, indexes.filter_map(|index| topic.partition(*index)))
                 })
                 .collect(),

@@ -5,11 +5,11 @@ use millrace_net::ErrorCode;
 use millrace_net::messages::list_transactions::{
     ListTransactionsRequest, ListTransactionsResponse, TransactionState,
 };
-use millrace_transactions::{TxnAnswer, TxnAsk};
+use millrace_transactions::{TxnRequest, TxnResponse};
 use millrace_wire::WireError;
 
 use crate::handlers::gather::{Gathered, Item, Place};
-use crate::shard::mail::{Answer, Ask};
+use crate::shard::message_batch::{OwnerRequest, OwnerResponse};
 use crate::shard::{Request, Shard, Turn};
 
 /// The names of the states a transaction can be in; nobody is seen in the last two.
@@ -52,12 +52,16 @@ impl Shard {
             listed.response.unknown_state_filters = unknown;
             let coordinators = self.transaction_coordinators().into_iter();
             let all = coordinators.filter(|_| wants_any).map(|partition| {
-                let ask = TxnAsk::List {
+                let query = TxnRequest::List {
                     states: states.clone(),
                     producer_ids: body.producer_id_filters.clone(),
                     open_ms: body.duration_filter,
                 };
-                Item { partition, ask: Ask::Transaction(Box::new(ask)), place: (0, 0) }
+                Item {
+                    partition,
+                    request: OwnerRequest::Transaction(Box::new(query)),
+                    place: (0, 0),
+                }
             });
             items.extend(all);
         } else {
@@ -69,10 +73,10 @@ impl Shard {
 }
 
 impl Place for Listed {
-    fn place(&mut self, _: (usize, usize), answer: Answer) {
-        let Answer::Transaction(answer) = answer else { return };
-        match *answer {
-            TxnAnswer::Listed(Ok(listed)) if self.response.error_code == 0 => {
+    fn place(&mut self, _: (usize, usize), response: OwnerResponse) {
+        let OwnerResponse::Transaction(response) = response else { return };
+        match *response {
+            TxnResponse::Listed(Ok(listed)) if self.response.error_code == 0 => {
                 let is_wanted = |id: &str| self.pattern.as_ref().is_none_or(|it| it.matches(id));
                 let wanted = listed.into_iter().filter(|it| is_wanted(&it.transactional_id));
                 let states = wanted.map(|it| TransactionState {
@@ -83,15 +87,15 @@ impl Place for Listed {
                 self.response.transaction_states.extend(states);
             }
             // One that is loading may know what was asked for.
-            TxnAnswer::Listed(Err(error)) => {
+            TxnResponse::Listed(Err(error)) => {
                 self.response.error_code = error.code();
                 self.response.transaction_states.clear();
             }
-            TxnAnswer::Listed(Ok(_))
-            | TxnAnswer::Producer(_)
-            | TxnAnswer::Added(_)
-            | TxnAnswer::Missing(_)
-            | TxnAnswer::Described(_) => {}
+            TxnResponse::Listed(Ok(_))
+            | TxnResponse::Producer(_)
+            | TxnResponse::Added(_)
+            | TxnResponse::Missing(_)
+            | TxnResponse::Described(_) => {}
         }
     }
 }

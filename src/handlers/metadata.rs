@@ -21,7 +21,7 @@ use millrace_transactions::TRANSACTION_TOPIC;
 use millrace_wire::{Uuid, WireError};
 
 use crate::config::topic_config;
-use crate::controller::{AdminAnswer, AdminAsk};
+use crate::controller::{AdminRequest, AdminResponse};
 use crate::handlers::admin::Then;
 use crate::shard::offsets_topic::{self, OFFSETS_TOPIC};
 use crate::shard::{ReplyTo, Request, Shard, Telling, Turn, transactions_topic};
@@ -53,16 +53,16 @@ impl Shard {
             }
         }
         let missing = self.topics_to_create(request.to.client, &body, version);
-        self.tell_uncreated(turn.now.mono, &body, version);
+        self.report_uncreated(turn.now.mono, &body, version);
         if missing.is_empty() {
-            self.answer_metadata(turn, &request.to, &body, &BTreeSet::new());
+            self.respond_with_metadata(turn, &request.to, &body, &BTreeSet::new());
         } else {
             let names = missing.iter().map(|topic| topic.name.clone()).collect();
             let waiting = Waiting { body, missing: names };
-            let ask = AdminAsk::CreateTopics(missing, Mode::Apply);
+            let query = AdminRequest::CreateTopics(missing, Mode::Apply);
             // Refused while its client is over its quota, in all versions, as by CreateTopics.
             let charge = Some(self.mutation_charge(request, 0));
-            self.create_implicitly(turn, &request.to, (ask, charge), Then::AutoCreate(waiting));
+            self.create_implicitly(turn, &request.to, (query, charge), Then::AutoCreate(waiting));
         }
         Ok(())
     }
@@ -134,14 +134,14 @@ impl Shard {
         turn: &mut Turn,
         to: &ReplyTo,
         waiting: Waiting,
-        answer: AdminAnswer,
+        response: AdminResponse,
     ) {
-        self.tell_refused(turn.now.mono, waiting.missing.iter(), &answer);
-        self.answer_metadata(turn, to, &waiting.body, &waiting.missing);
+        self.report_refused(turn.now.mono, waiting.missing.iter(), &response);
+        self.respond_with_metadata(turn, to, &waiting.body, &waiting.missing);
     }
 
     /// Answers from the image, in which the topics of `missing` have no leaders yet.
-    fn answer_metadata(
+    fn respond_with_metadata(
         &mut self,
         turn: &mut Turn,
         to: &ReplyTo,
@@ -170,16 +170,16 @@ impl Shard {
             Some(topics) => {
                 // A topic named twice is described once.
                 let mut seen = BTreeSet::new();
-                let mut asked: Vec<&MetadataRequestTopic> = topics.iter().collect();
-                asked.retain(|topic| seen.insert((topic.topic_id, topic.name.as_deref())));
+                let mut requested: Vec<&MetadataRequestTopic> = topics.iter().collect();
+                requested.retain(|topic| seen.insert((topic.topic_id, topic.name.as_deref())));
                 let creates = self.creates_topics(body, to.version);
                 let describe = |topic| {
                     let denied = self.denied_topic(client, topic, creates);
                     denied.unwrap_or_else(|| {
-                        self.describe_asked(&telling, topic, &operations, missing)
+                        self.describe_requested(&telling, topic, &operations, missing)
                     })
                 };
-                asked.into_iter().map(describe).collect()
+                requested.into_iter().map(describe).collect()
             }
         };
         let brokers = self.brokers_for(to.client);
@@ -225,9 +225,9 @@ impl Shard {
         });
         let Some((Some(listener), local)) = came_through else { return Vec::new() };
         let brokers = self.image.brokers();
-        let told = brokers.filter(|broker| fenced == Fenced::Included || !broker.fenced);
+        let reported = brokers.filter(|broker| fenced == Fenced::Included || !broker.fenced);
         let mut nodes = Vec::new();
-        for broker in told {
+        for broker in reported {
             let Some(endpoint) = broker.endpoint(&listener.name) else { continue };
             let is_self = broker.id == BrokerId(self.setup.node_id);
             let (host, port) = if is_self && listener.is_derived {
@@ -247,7 +247,7 @@ impl Shard {
             if is_self {
                 let shards = self.setup.shard_ports(&listener.name);
                 nodes.extend(shards.map(|(shard, port)| Node {
-                    id: self.setup.told_id(shard),
+                    id: self.setup.reported_id(shard),
                     port: i32::from(port),
                     ..node.clone()
                 }));
@@ -259,14 +259,14 @@ impl Shard {
         nodes
     }
 
-    fn describe_asked(
+    fn describe_requested(
         &self,
         telling: &Telling<'_>,
-        asked: &MetadataRequestTopic,
+        requested: &MetadataRequestTopic,
         operations: &dyn Fn(&str) -> i32,
         missing: &BTreeSet<String>,
     ) -> MetadataResponseTopic {
-        if let Some(name) = asked.name.as_deref().filter(|_| asked.topic_id == Uuid::ZERO) {
+        if let Some(name) = requested.name.as_deref().filter(|_| requested.topic_id == Uuid::ZERO) {
             return match self.image.topic(name) {
                 Some(topic) if !missing.contains(name) => {
                     describe(telling, topic, operations(name))
@@ -278,8 +278,8 @@ impl Shard {
                 None => unknown(Some(name), Uuid::ZERO, ErrorCode::UnknownTopicOrPartition),
             };
         }
-        self.image.topic_by_id(asked.topic_id).map_or_else(
-            || unknown(None, asked.topic_id, ErrorCode::UnknownTopicId),
+        self.image.topic_by_id(requested.topic_id).map_or_else(
+            || unknown(None, requested.topic_id, ErrorCode::UnknownTopicId),
             |topic| describe(telling, topic, operations(&topic.name)),
         )
     }
@@ -288,23 +288,23 @@ impl Shard {
     fn denied_topic(
         &self,
         client: Key,
-        asked: &MetadataRequestTopic,
+        requested: &MetadataRequestTopic,
         creates: bool,
     ) -> Option<MetadataResponseTopic> {
-        if !self.has_rights() {
+        if !self.is_authorized() {
             return None;
         }
-        let by_id = self.image.topic_by_id(asked.topic_id);
-        let name: &str = match (&asked.name, by_id) {
-            (Some(name), _) if asked.topic_id == Uuid::ZERO => name.as_str(),
+        let by_id = self.image.topic_by_id(requested.topic_id);
+        let name: &str = match (&requested.name, by_id) {
+            (Some(name), _) if requested.topic_id == Uuid::ZERO => name.as_str(),
             (_, known) => &known?.name,
         };
         let is_new = self.image.topic(name).is_none() && creates;
         let is_granted = self.may_topic(client, Operation::Describe, name)
             && (!is_new || topic_name_check(name).is_err() || self.may_create(client, name));
         (!is_granted).then(|| {
-            let name = asked.name.as_deref().filter(|_| by_id.is_none());
-            unknown(name, asked.topic_id, ErrorCode::TopicAuthorizationFailed)
+            let name = requested.name.as_deref().filter(|_| by_id.is_none());
+            unknown(name, requested.topic_id, ErrorCode::TopicAuthorizationFailed)
         })
     }
 

@@ -1,7 +1,7 @@
 //! OffsetCommit, versions 2 to 10. From version 10 on topics are named by their ids.
 
 use millrace_authorizer::{Operation, ResourceKind};
-use millrace_coordinator::{GroupAnswer, GroupAsk, commit_response};
+use millrace_coordinator::{GroupRequest, GroupResponse, commit_response};
 use millrace_net::ErrorCode;
 use millrace_net::messages::offset_commit::{OffsetCommitRequest, OffsetCommitResponse};
 use millrace_wire::WireError;
@@ -35,7 +35,7 @@ impl Shard {
             return Ok(());
         }
         let mut response = commit_response(&body, ErrorCode::None);
-        for (topic, answer) in body.topics.iter_mut().zip(&mut response.topics) {
+        for (topic, reply) in body.topics.iter_mut().zip(&mut response.topics) {
             let known = if by_id {
                 self.image.topic_by_id(topic.topic_id)
             } else {
@@ -56,7 +56,7 @@ impl Shard {
                 None => ErrorCode::UnknownTopicOrPartition,
             };
             let exists = |index: i32| known.is_some_and(|known| known.partition(index).is_some());
-            for partition in &mut answer.partitions {
+            for partition in &mut reply.partitions {
                 if !exists(partition.partition_index) {
                     partition.error_code = error.code();
                 }
@@ -70,15 +70,15 @@ impl Shard {
             self.reply(turn, &request.to, |writer, version| response.encode(writer, version));
             return Ok(());
         }
-        let ask = GroupAsk::Commit(body, self.requester(request));
-        self.ask_groups(turn, &request.to, vec![ask], Then::Commit(Waiting { response }))
+        let query = GroupRequest::Commit(body, self.requester(request));
+        self.request_from_groups(turn, &request.to, vec![query], Then::Commit(Waiting { response }))
     }
 }
 
-pub(crate) fn response(waiting: Waiting, answers: Vec<GroupAnswer>) -> OffsetCommitResponse {
+pub(crate) fn response(waiting: Waiting, responses: Vec<GroupResponse>) -> OffsetCommitResponse {
     let mut response = waiting.response;
-    let committed = answers.into_iter().find_map(|answer| {
-        if let GroupAnswer::Committed(committed) = answer { Some(committed) } else { None }
+    let committed = responses.into_iter().find_map(|reply| {
+        if let GroupResponse::Committed(committed) = reply { Some(committed) } else { None }
     });
     let mut codes = committed
         .into_iter()

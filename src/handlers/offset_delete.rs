@@ -1,7 +1,7 @@
 //! OffsetDelete, version 0.
 
 use millrace_authorizer::{Operation, ResourceKind};
-use millrace_coordinator::{GroupAnswer, GroupAsk};
+use millrace_coordinator::{GroupRequest, GroupResponse};
 use millrace_net::ErrorCode;
 use millrace_net::messages::offset_delete::{
     OffsetDeleteRequest, OffsetDeleteResponse, OffsetDeleteResponsePartition,
@@ -53,15 +53,20 @@ impl Shard {
                 is_granted && image.partition(&name, partition.partition_index).is_some()
             });
         }
-        let ask = GroupAsk::DeleteOffsets(body);
-        self.ask_groups(turn, &request.to, vec![ask], Then::DeleteOffsets(Waiting { response }))
+        let query = GroupRequest::DeleteOffsets(body);
+        self.request_from_groups(
+            turn,
+            &request.to,
+            vec![query],
+            Then::DeleteOffsets(Waiting { response }),
+        )
     }
 }
 
-pub(crate) fn response(waiting: Waiting, answers: Vec<GroupAnswer>) -> OffsetDeleteResponse {
+pub(crate) fn response(waiting: Waiting, responses: Vec<GroupResponse>) -> OffsetDeleteResponse {
     let mut response = waiting.response;
-    let deleted = answers.into_iter().find_map(|answer| {
-        if let GroupAnswer::DeletedOffsets(deleted) = answer { Some(deleted) } else { None }
+    let deleted = responses.into_iter().find_map(|reply| {
+        if let GroupResponse::DeletedOffsets(deleted) = reply { Some(deleted) } else { None }
     });
     let deleted = deleted.unwrap_or_default();
     if deleted.error_code != 0 {

@@ -1,7 +1,7 @@
 //! OffsetFetch, versions 1 to 10: one group up to version 7, then many; topics by id from 10 on.
 
 use millrace_authorizer::Operation;
-use millrace_coordinator::{GroupAnswer, GroupAsk};
+use millrace_coordinator::{GroupRequest, GroupResponse};
 use millrace_net::ErrorCode;
 use millrace_net::messages::offset_fetch::{
     OffsetFetchRequest, OffsetFetchRequestGroup, OffsetFetchRequestTopics, OffsetFetchResponse,
@@ -29,7 +29,7 @@ pub(crate) struct Waiting {
     /// What each group asked for that the client may not see.
     denied: Vec<Vec<OffsetFetchRequestTopics>>,
     /// The request, where it names one group and its answer may have to name each partition.
-    asked: Vec<OffsetFetchRequestGroup>,
+    requested: Vec<OffsetFetchRequestGroup>,
 }
 
 impl Shard {
@@ -63,10 +63,15 @@ impl Shard {
             group.topics = seen;
             denied.push(others.unwrap_or_default());
         }
-        let asked = if version < GROUP_ERROR_FROM { groups.clone() } else { Vec::new() };
-        let ask = if requires_stable { GroupAsk::FetchStable } else { GroupAsk::Fetch };
-        let asks = groups.into_iter().map(ask).collect();
-        self.ask_groups(turn, &request.to, asks, Then::Fetch(Waiting { unknown, denied, asked }))
+        let requested = if version < GROUP_ERROR_FROM { groups.clone() } else { Vec::new() };
+        let query = if requires_stable { GroupRequest::FetchStable } else { GroupRequest::Fetch };
+        let requests = groups.into_iter().map(query).collect();
+        self.request_from_groups(
+            turn,
+            &request.to,
+            requests,
+            Then::Fetch(Waiting { unknown, denied, requested }),
+        )
     }
 
     /// Finds the names of a group's topics; gives those back that no topic has the id of.
@@ -107,11 +112,11 @@ fn single(body: OffsetFetchRequest) -> OffsetFetchRequestGroup {
 pub(crate) fn response(
     (image, sees): (&Image, &dyn Fn(&str) -> bool),
     waiting: Waiting,
-    answers: Vec<GroupAnswer>,
+    responses: Vec<GroupResponse>,
     version: i16,
 ) -> OffsetFetchResponse {
-    let fetched = answers.into_iter().filter_map(|answer| {
-        if let GroupAnswer::Fetched(group) = answer { Some(group) } else { None }
+    let fetched = responses.into_iter().filter_map(|response| {
+        if let GroupResponse::Fetched(group) = response { Some(group) } else { None }
     });
     let mut groups: Vec<OffsetFetchResponseGroup> = fetched.collect();
     for (group, denied) in groups.iter_mut().zip(waiting.denied) {
@@ -131,7 +136,7 @@ pub(crate) fn response(
     }
     let mut group = groups.pop().unwrap_or_default();
     if version < GROUP_ERROR_FROM && group.error_code != 0 {
-        group.topics = refused(&waiting.asked, group.error_code);
+        group.topics = refused(&waiting.requested, group.error_code);
     }
     OffsetFetchResponse {
         topics: group.topics.into_iter().map(old_topic).collect(),
@@ -160,8 +165,8 @@ fn name_by_id(
     }
 }
 
-fn refused(asked: &[OffsetFetchRequestGroup], error: i16) -> Vec<OffsetFetchResponseTopics> {
-    let topics = asked.iter().flat_map(|group| group.topics.iter().flatten());
+fn refused(requested: &[OffsetFetchRequestGroup], error: i16) -> Vec<OffsetFetchResponseTopics> {
+    let topics = requested.iter().flat_map(|group| group.topics.iter().flatten());
     topics.map(|topic| without_offsets(topic.clone(), error)).collect()
 }
 

@@ -9,7 +9,7 @@ use millrace_net::messages::offset_for_leader_epoch::{
 use millrace_wire::WireError;
 
 use crate::handlers::gather::{Gathered, Item, Place};
-use crate::shard::mail::{Answer, Ask, PartitionId};
+use crate::shard::message_batch::{OwnerRequest, OwnerResponse, PartitionId};
 use crate::shard::{Request, Shard, Turn, unless_denied};
 
 impl Shard {
@@ -35,7 +35,7 @@ impl Shard {
                 if let Some(image) = known {
                     items.push(Item {
                         partition: PartitionId { topic: image.id, index },
-                        ask: Ask::EpochEnd {
+                        request: OwnerRequest::EpochEnd {
                             current_leader_epoch: partition.current_leader_epoch,
                             leader_epoch: partition.leader_epoch,
                         },
@@ -61,8 +61,8 @@ impl Shard {
 }
 
 impl Place for OffsetForLeaderEpochResponse {
-    fn place(&mut self, (topic, partition): (usize, usize), answer: Answer) {
-        let Answer::EpochEnd(result) = answer else { return };
+    fn place(&mut self, (topic, partition): (usize, usize), response: OwnerResponse) {
+        let OwnerResponse::EpochEnd(result) = response else { return };
         let place = &mut self.topics[topic].partitions[partition];
         match result {
             Ok((leader_epoch, end_offset)) => {

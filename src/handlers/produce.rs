@@ -24,11 +24,11 @@ use millrace_wire::{Reader, WireError};
 use crate::error_map;
 pub(crate) use crate::handlers::produce::spares::Spares;
 use crate::handlers::produce::transaction::InTransaction;
+use crate::metrics::counters::Stage;
 use crate::shard::cluster::Acks;
-use crate::shard::mail::{Answer, AppendFailure, Ask, PartitionId};
+use crate::shard::message_batch::{AppendFailure, OwnerRequest, OwnerResponse, PartitionId};
 use crate::shard::topics::TopicInfo;
 use crate::shard::{Pending, ReplyTo, Request, Shard, Turn};
-use crate::watched::counters::Stage;
 
 /// A Produce request that waits for its appends.
 #[derive(Debug)]
@@ -51,7 +51,7 @@ pub(crate) struct Waiting {
 #[derive(Debug)]
 struct Planned {
     partition: PartitionId,
-    ask: Ask,
+    request: OwnerRequest,
 }
 
 /// Why nothing is appended, and the partition to be asked where its log starts: what Kafka's log
@@ -123,7 +123,7 @@ impl Shard {
         }
         for (planned, item) in planned.drain(..).zip(0..) {
             let ticket = self.ticket(key, item);
-            self.ask(turn, planned.partition, ticket, planned.ask);
+            self.request(turn, planned.partition, ticket, planned.request);
         }
         planned.release_spare();
         self.produce_spares.planned = planned;
@@ -157,7 +157,7 @@ impl Shard {
                 (None, Some(info)) => self.plan_partition(turn, (request, view), info, &partition),
             };
             let partition_index = u32::try_from(response.partition_responses.len());
-            let mut answer = PartitionProduceResponse {
+            let mut reply = PartitionProduceResponse {
                 index: partition.index,
                 base_offset: -1,
                 log_append_time_ms: -1,
@@ -170,14 +170,14 @@ impl Shard {
                 }
                 Err(Refused { failure, start_of }) => {
                     waiting.failed = true;
-                    refuse(&mut answer, failure);
+                    refuse(&mut reply, failure);
                     if let Some(partition) = start_of.filter(|_| request.to.version >= 5) {
-                        planned.push(Planned { partition, ask: START });
+                        planned.push(Planned { partition, request: START });
                         waiting.items.push((topic_index, partition_index.unwrap_or(u32::MAX)));
                     }
                 }
             }
-            response.partition_responses.push(answer);
+            response.partition_responses.push(reply);
         }
         if response.partition_responses.is_empty() {
             return;
@@ -187,7 +187,7 @@ impl Shard {
 
     /// Whether a client may write to a topic. One that is not there has no name where ids are used.
     fn may_write(&self, client: Key, topic: &ProduceTopicView<'_>, version: i16) -> bool {
-        if !self.has_rights() {
+        if !self.is_authorized() {
             return true;
         }
         let known = self.image.topic_by_id(topic.topic_id).filter(|_| version >= 13);
@@ -227,49 +227,52 @@ impl Shard {
         self.counters.records_in.add(u64::from(batch.header.record_count.unsigned_abs()));
         let is_transactional =
             batch.header.is_transactional() && batch.header.producer_id.is_some();
-        let ask = if is_transactional {
-            Ask::AppendInTransaction { batch, verified: None }
+        let query = if is_transactional {
+            OwnerRequest::AppendInTransaction { batch, verified: None }
         } else {
-            Ask::Append { batch, acks: if view.acks == 1 { Acks::Leader } else { Acks::All } }
+            OwnerRequest::Append {
+                batch,
+                acks: if view.acks == 1 { Acks::Leader } else { Acks::All },
+            }
         };
-        Ok(Planned { partition: id, ask })
+        Ok(Planned { partition: id, request: query })
     }
 
     /// A partition has answered.
-    pub(crate) fn on_produce_answer(
+    pub(crate) fn on_produce_response(
         &mut self,
         turn: &mut Turn,
         key: Key,
         item: u32,
-        answer: Answer,
+        response: OwnerResponse,
     ) {
         let Some(Pending::Produce(waiting)) = self.requests.get_mut(key) else { return };
         let Some((topic, partition)) = waiting.items.get(item as usize).copied() else { return };
         let place =
             &mut waiting.response.responses[topic as usize].partition_responses[partition as usize];
-        match answer {
-            Answer::Appended(Ok(appended)) => {
+        match response {
+            OwnerResponse::Appended(Ok(appended)) => {
                 place.base_offset = appended.base_offset;
                 place.log_append_time_ms = appended.log_append_time_ms;
                 place.log_start_offset = appended.log_start_offset;
             }
-            Answer::Appended(Err(failure)) => {
+            OwnerResponse::Appended(Err(failure)) => {
                 waiting.failed = true;
                 refuse(place, failure);
             }
             // It was refused before its log was asked; all that is told is where that starts.
-            Answer::Offset(start) => {
+            OwnerResponse::Offset(start) => {
                 place.log_start_offset = start.map_or(-1, |start| start.offset);
             }
-            Answer::Read(_)
-            | Answer::EpochEnd(_)
-            | Answer::DeletedRecords(_)
-            | Answer::Producers(_)
-            | Answer::Size(_)
-            | Answer::Group(_) => return,
-            Answer::Unverified(guard) => return self.verify_batch(turn, (key, item), guard),
-            Answer::Transaction(answer) => {
-                return self.on_batch_verified(turn, (key, item), *answer);
+            OwnerResponse::Read(_)
+            | OwnerResponse::EpochEnd(_)
+            | OwnerResponse::DeletedRecords(_)
+            | OwnerResponse::Producers(_)
+            | OwnerResponse::Size(_)
+            | OwnerResponse::Group(_) => return,
+            OwnerResponse::Unverified(guard) => return self.verify_batch(turn, (key, item), guard),
+            OwnerResponse::Transaction(response) => {
+                return self.on_batch_verified(turn, (key, item), *response);
             }
         }
         waiting.left -= 1;
@@ -327,12 +330,12 @@ impl Shard {
             let by_id = self.image.topic_by_id(topic.topic_id);
             let Some(image) = by_id.or_else(|| self.image.topic(&topic.name)) else { continue };
             let telling = self.telling(waiting.to.client);
-            for answer in &mut topic.partition_responses {
-                let wrong = answer.error_code == ErrorCode::NotLeaderOrFollower.code();
-                if let Some(partition) = image.partition(answer.index)
+            for response in &mut topic.partition_responses {
+                let wrong = response.error_code == ErrorCode::NotLeaderOrFollower.code();
+                if let Some(partition) = image.partition(response.index)
                     && wrong
                 {
-                    answer.current_leader = LeaderIdAndEpoch {
+                    response.current_leader = LeaderIdAndEpoch {
                         leader_id: telling.holders(image, partition).leader,
                         leader_epoch: partition.leader_epoch,
                     };
@@ -353,19 +356,20 @@ fn is_found_by_the_log(error: &ProduceError, version: i16) -> bool {
 }
 
 /// Asks where a log starts.
-const START: Ask = Ask::Offset { timestamp: -2, read_committed: false, current_leader_epoch: -1 };
+const START: OwnerRequest =
+    OwnerRequest::Offset { timestamp: -2, read_committed: false, current_leader_epoch: -1 };
 
 const fn failure(error: ErrorCode) -> AppendFailure {
     AppendFailure { error, message: None, records: Vec::new(), log_start_offset: -1 }
 }
 
-fn refuse(answer: &mut PartitionProduceResponse, failure: AppendFailure) {
-    answer.error_code = failure.error.code();
-    answer.base_offset = -1;
-    answer.log_append_time_ms = -1;
-    answer.log_start_offset = failure.log_start_offset;
-    answer.error_message = failure.message;
-    answer.record_errors = failure
+fn refuse(response: &mut PartitionProduceResponse, failure: AppendFailure) {
+    response.error_code = failure.error.code();
+    response.base_offset = -1;
+    response.log_append_time_ms = -1;
+    response.log_start_offset = failure.log_start_offset;
+    response.error_message = failure.message;
+    response.record_errors = failure
         .records
         .into_iter()
         .map(|(batch_index, batch_index_error_message)| BatchIndexAndErrorMessage {

@@ -11,12 +11,12 @@ use millrace_net::messages::remove_raft_voter::RemoveRaftVoterResponse;
 use millrace_net::messages::update_raft_voter::UpdateRaftVoterResponse;
 use millrace_net::messages::vote::VoteResponse;
 use millrace_net::{ApiKey, ErrorCode};
-use millrace_quorum::wire::answers;
 use millrace_quorum::wire::requests::{self, Message};
+use millrace_quorum::wire::responses;
 use millrace_wire::WireError;
 
 use crate::handlers::fetch_metadata::Waiting;
-use crate::shard::observers::{MetadataAsk, Said};
+use crate::shard::observers::{MetadataLogRequest, Said};
 use crate::shard::{ReplyTo, Request, Shard, Turn};
 
 impl Shard {
@@ -37,8 +37,11 @@ impl Shard {
             _ => return Err(WireError::Invalid("the quorum asks no such thing")),
         };
         match requests::read(&self.cluster_id(), message) {
-            Ok(asked) => {
-                self.ask_metadata(Waiting::Vote(request.to), MetadataAsk::Quorum(Box::new(asked)));
+            Ok(requested) => {
+                self.request_metadata(
+                    Waiting::Vote(request.to),
+                    MetadataLogRequest::Quorum(Box::new(requested)),
+                );
             }
             Err(error) => self.refuse_quorum(turn, &request.to, error),
         }
@@ -80,9 +83,9 @@ impl Shard {
 
     /// Puts the answer into words.
     pub(crate) fn reply_said(&mut self, turn: &mut Turn, to: &ReplyTo, said: Said) {
-        let Said { known, answer, content } = said;
+        let Said { known, response, content } = said;
         self.reply(turn, to, |writer, version| {
-            answers::write(writer, (to.api, version), (&known, &answer), content);
+            responses::write(writer, (to.api, version), (&known, &response), content);
         });
     }
 }

@@ -25,7 +25,7 @@ impl Shard {
         let handshake = login.map_or(Handshake::OutOfPlace, |login| {
             login.on_handshake(request.to.version, wanted, turn.now.mono)
         });
-        let (error_code, is_told) = match handshake {
+        let (error_code, is_reported) = match handshake {
             Handshake::Begun => (0, true),
             Handshake::OutOfPlace => (ErrorCode::IllegalSaslState.code(), false),
             Handshake::Unserved => (ErrorCode::UnsupportedSaslMechanism.code(), true),
@@ -33,7 +33,7 @@ impl Shard {
                 return Err(WireError::Invalid("a login is renewed by its own mechanism"));
             }
         };
-        let mechanisms = served.iter().filter(|_| is_told).map(|it| it.name().to_owned());
+        let mechanisms = served.iter().filter(|_| is_reported).map(|it| it.name().to_owned());
         let response = SaslHandshakeResponse { error_code, mechanisms: mechanisms.collect() };
         self.reply(turn, &request.to, |writer, version| response.encode(writer, version));
         if handshake == Handshake::Unserved {

@@ -1,6 +1,6 @@
 //! SyncGroup, versions 0 to 5.
 
-use millrace_coordinator::{GroupAnswer, GroupAsk};
+use millrace_coordinator::{GroupRequest, GroupResponse};
 use millrace_net::ErrorCode;
 use millrace_net::messages::sync_group::{SyncGroupRequest, SyncGroupResponse};
 use millrace_wire::WireError;
@@ -28,13 +28,13 @@ impl Shard {
             self.reply(turn, &request.to, |writer, version| response.encode(writer, version));
             return Ok(());
         }
-        self.ask_groups(turn, &request.to, vec![GroupAsk::Sync(body)], Then::Sync)
+        self.request_from_groups(turn, &request.to, vec![GroupRequest::Sync(body)], Then::Sync)
     }
 }
 
-pub(crate) fn response(answers: Vec<GroupAnswer>) -> SyncGroupResponse {
-    let synced = answers.into_iter().find_map(|answer| {
-        if let GroupAnswer::Synced(response) = answer { Some(response) } else { None }
+pub(crate) fn response(responses: Vec<GroupResponse>) -> SyncGroupResponse {
+    let synced = responses.into_iter().find_map(|reply| {
+        if let GroupResponse::Synced(response) = reply { Some(response) } else { None }
     });
     synced.unwrap_or_default()
 }

@@ -2,45 +2,49 @@
 //! are put together in the file of the API.
 
 use millrace_net::ErrorCode;
-use millrace_transactions::{Protocol, TRANSACTION_TOPIC, TxnAsk};
+use millrace_transactions::{Protocol, TRANSACTION_TOPIC, TxnRequest};
 
 use crate::handlers::gather::{Gathered, Item, Place as _};
-use crate::shard::mail::{Answer, Ask, PartitionId};
+use crate::shard::message_batch::{OwnerRequest, OwnerResponse, PartitionId};
 use crate::shard::{ReplyTo, Shard, Turn, offsets_topic};
 
 impl Shard {
     /// Asks the coordinators of the asks' ids; replies when all have answered. An ask without a coordinator is
     /// refused: its client looks for one, and the topic that has them is created.
     ///
-    /// - `asks`: each with the two indexes into the response where its answer goes.
+    /// - `requests`: each with the two indexes into the response where its answer goes.
     pub(crate) fn gather_transactions(
         &mut self,
         turn: &mut Turn,
         to: &ReplyTo,
         mut response: Gathered,
-        asks: Vec<(TxnAsk, (usize, usize))>,
+        requests: Vec<(TxnRequest, (usize, usize))>,
     ) {
-        let mut items = Vec::with_capacity(asks.len());
-        for (ask, place) in asks {
-            let id = ask.transactional_id().unwrap_or_default();
+        let mut items = Vec::with_capacity(requests.len());
+        for (request, place) in requests {
+            let id = request.transactional_id().unwrap_or_default();
             let error = match self.transaction_coordinator_of(id) {
-                _ if !self.may_ask_transaction(to.client, &ask) => {
+                _ if !self.may_access_transaction(to.client, &request) => {
                     ErrorCode::TransactionalIdAuthorizationFailed
                 }
                 Some(partition) => {
-                    items.push(Item { partition, ask: Ask::Transaction(Box::new(ask)), place });
+                    items.push(Item {
+                        partition,
+                        request: OwnerRequest::Transaction(Box::new(request)),
+                        place,
+                    });
                     continue;
                 }
                 None => ErrorCode::NotCoordinator,
             };
-            response.place(place, Answer::Transaction(Box::new(ask.refuse(error))));
+            response.place(place, OwnerResponse::Transaction(Box::new(request.refuse(error))));
         }
         self.gather(turn, to, response, items);
     }
 
     /// All partitions that coordinate transactions.
     pub(crate) fn transaction_coordinators(&self) -> Vec<PartitionId> {
-        self.led_here(offsets_topic::homes(&self.image, TRANSACTION_TOPIC))
+        self.led_here(offsets_topic::locations(&self.image, TRANSACTION_TOPIC))
     }
 }
 

@@ -5,7 +5,7 @@
 //! it yet, and the group's once more (`shard/in_transaction.rs`).
 
 use millrace_authorizer::Operation;
-use millrace_coordinator::{GroupAnswer, GroupAsk};
+use millrace_coordinator::{GroupRequest, GroupResponse};
 use millrace_io::slab::Key;
 use millrace_net::ErrorCode;
 use millrace_net::messages::offset_commit::{
@@ -15,12 +15,12 @@ use millrace_net::messages::txn_offset_commit::{
     TxnOffsetCommitRequest, TxnOffsetCommitRequestTopic, TxnOffsetCommitResponse,
     TxnOffsetCommitResponsePartition, TxnOffsetCommitResponseTopic,
 };
-use millrace_transactions::{Producer, Protocol, TxnAnswer, TxnAsk};
+use millrace_transactions::{Producer, Protocol, TxnRequest, TxnResponse};
 use millrace_wire::WireError;
 
 use crate::config::topic_config;
 use crate::handlers::transactions::{not_in_transaction, protocol_of};
-use crate::shard::mail::{Answer, Ask, PartitionId, Verified};
+use crate::shard::message_batch::{OwnerRequest, OwnerResponse, PartitionId, Verified};
 use crate::shard::offsets_topic::OFFSETS_TOPIC;
 use crate::shard::{Pending, ReplyTo, Request, Shard, Turn};
 
@@ -43,7 +43,7 @@ pub(crate) struct Waiting {
     producer: Producer,
     /// Where the group's offsets lie.
     partition: PartitionId,
-    ask: GroupAsk,
+    request: GroupRequest,
     guard: i64,
     tries: u32,
     /// Already says what is wrong with partitions that the coordinator does not see.
@@ -65,9 +65,9 @@ impl Shard {
         let mut response = TxnOffsetCommitResponse::default();
         let mut topics = Vec::with_capacity(body.topics.len());
         for topic in body.topics {
-            let (asked, answer) = self.known_partitions(client, topic, (by_id, denied));
-            topics.extend(Some(asked).filter(|topic| !topic.partitions.is_empty()));
-            response.topics.extend(Some(answer).filter(|topic| !topic.partitions.is_empty()));
+            let (requested, reply) = self.known_partitions(client, topic, (by_id, denied));
+            topics.extend(Some(requested).filter(|topic| !topic.partitions.is_empty()));
+            response.topics.extend(Some(reply).filter(|topic| !topic.partitions.is_empty()));
         }
         let error = if body.group_id.is_empty() {
             ErrorCode::InvalidGroupId
@@ -94,7 +94,7 @@ impl Shard {
             transactional_id: body.transactional_id,
             producer,
             partition,
-            ask: GroupAsk::CommitInTransaction {
+            request: GroupRequest::CommitInTransaction {
                 producer: (producer.id, producer.epoch),
                 request: commit,
             },
@@ -134,7 +134,7 @@ impl Shard {
             ErrorCode::UnknownTopicOrPartition
         };
         let exists = |index: i32| known.is_some_and(|known| known.partition(index).is_some());
-        let answers = topic.partitions.iter().map(|partition| {
+        let responses = topic.partitions.iter().map(|partition| {
             let is_there = exists(partition.partition_index);
             let error = if is_there { ErrorCode::None } else { unknown };
             TxnOffsetCommitResponsePartition {
@@ -142,10 +142,10 @@ impl Shard {
                 error_code: error.code(),
             }
         });
-        let answer = TxnOffsetCommitResponseTopic {
+        let response = TxnOffsetCommitResponseTopic {
             name: topic.name.clone(),
             topic_id: topic.topic_id,
-            partitions: answers.collect(),
+            partitions: responses.collect(),
         };
         let there = topic.partitions.into_iter().filter(|it| exists(it.partition_index));
         let partitions = there.map(|it| OffsetCommitRequestPartition {
@@ -154,39 +154,44 @@ impl Shard {
             committed_leader_epoch: it.committed_leader_epoch,
             committed_metadata: it.committed_metadata,
         });
-        let asked = OffsetCommitRequestTopic {
+        let requested = OffsetCommitRequestTopic {
             name: known.map_or(topic.name, |known| known.name.to_string()),
             topic_id: known.map_or(topic.topic_id, |known| known.id),
             partitions: partitions.collect(),
         };
-        (asked, answer)
+        (requested, response)
     }
 
     fn commit_in_transaction(&mut self, turn: &mut Turn, key: Key, verified: Option<Verified>) {
         let Some(Pending::TxnCommit(waiting)) = self.requests.get(key) else { return };
         let partition = waiting.partition;
-        let ask = Ask::GroupInTransaction {
-            ask: Box::new(waiting.ask.clone()),
+        let request = OwnerRequest::GroupInTransaction {
+            request: Box::new(waiting.request.clone()),
             producer: waiting.producer,
             verified,
         };
         let ticket = self.ticket(key, 0);
-        self.ask(turn, partition, ticket, ask);
+        self.request(turn, partition, ticket, request);
     }
 
     /// One of the coordinators has answered.
-    pub(crate) fn on_txn_commit_answer(&mut self, turn: &mut Turn, key: Key, answer: Answer) {
+    pub(crate) fn on_txn_commit_response(
+        &mut self,
+        turn: &mut Turn,
+        key: Key,
+        response: OwnerResponse,
+    ) {
         let Some(Pending::TxnCommit(waiting)) = self.requests.get_mut(key) else { return };
         let version = waiting.to.version;
         let missing = not_in_transaction(version, ABORTABLE_FROM);
-        let error = match answer {
-            Answer::Group(answer) => {
-                let GroupAnswer::Committed(committed) = *answer else { return };
+        let error = match response {
+            OwnerResponse::Group(response) => {
+                let GroupResponse::Committed(committed) = *response else { return };
                 let partitions = committed.topics.into_iter().flat_map(|topic| topic.partitions);
                 let codes: Vec<i16> = partitions.map(|it| it.error_code).collect();
                 return self.finish_txn_commit(turn, key, codes.into_iter());
             }
-            Answer::Unverified(guard) => {
+            OwnerResponse::Unverified(guard) => {
                 waiting.guard = guard;
                 waiting.tries += 1;
                 if waiting.tries <= TRIES_MAX {
@@ -194,36 +199,38 @@ impl Shard {
                 }
                 ErrorCode::ConcurrentTransactions
             }
-            Answer::Transaction(answer) => match *answer {
-                TxnAnswer::Missing(Ok(partitions)) if !partitions.is_empty() => missing,
-                TxnAnswer::Added(Ok(())) | TxnAnswer::Missing(Ok(_)) => {
+            OwnerResponse::Transaction(response) => match *response {
+                TxnResponse::Missing(Ok(partitions)) if !partitions.is_empty() => missing,
+                TxnResponse::Added(Ok(())) | TxnResponse::Missing(Ok(_)) => {
                     let protocol = protocol_of(version, ADDS_FROM);
                     let verified = Verified { guard: waiting.guard, protocol };
                     return self.commit_in_transaction(turn, key, Some(verified));
                 }
                 // The client asks the group's coordinator again, and that one the transaction's.
-                TxnAnswer::Added(Err(
+                TxnResponse::Added(Err(
                     ErrorCode::NotCoordinator | ErrorCode::CoordinatorNotAvailable,
                 ))
-                | TxnAnswer::Missing(Err(
+                | TxnResponse::Missing(Err(
                     ErrorCode::NotCoordinator | ErrorCode::CoordinatorNotAvailable,
                 )) => ErrorCode::CoordinatorLoadInProgress,
-                TxnAnswer::Added(Err(ErrorCode::ProducerFenced))
-                | TxnAnswer::Missing(Err(ErrorCode::ProducerFenced)) => {
+                TxnResponse::Added(Err(ErrorCode::ProducerFenced))
+                | TxnResponse::Missing(Err(ErrorCode::ProducerFenced)) => {
                     ErrorCode::InvalidProducerEpoch
                 }
-                TxnAnswer::Added(Err(error)) | TxnAnswer::Missing(Err(error)) => error,
-                TxnAnswer::Producer(_) | TxnAnswer::Described(_) | TxnAnswer::Listed(_) => return,
+                TxnResponse::Added(Err(error)) | TxnResponse::Missing(Err(error)) => error,
+                TxnResponse::Producer(_) | TxnResponse::Described(_) | TxnResponse::Listed(_) => {
+                    return;
+                }
             },
-            Answer::Appended(result) => {
+            OwnerResponse::Appended(result) => {
                 result.map_or_else(|failure| failure.error, |_| ErrorCode::UnknownServerError)
             }
-            Answer::Read(_)
-            | Answer::Offset(_)
-            | Answer::EpochEnd(_)
-            | Answer::DeletedRecords(_)
-            | Answer::Producers(_)
-            | Answer::Size(_) => return,
+            OwnerResponse::Read(_)
+            | OwnerResponse::Offset(_)
+            | OwnerResponse::EpochEnd(_)
+            | OwnerResponse::DeletedRecords(_)
+            | OwnerResponse::Producers(_)
+            | OwnerResponse::Size(_) => return,
         };
         self.finish_txn_commit(turn, key, std::iter::repeat(error.code()));
     }
@@ -238,22 +245,27 @@ impl Shard {
         let coordinator = self.transaction_coordinator_of(&transactional_id);
         let view = topic_config::view(&self.setup, &self.image);
         let is_checked = view.flag("transaction.partition.verification.enable");
-        let ask = match protocol {
-            Protocol::V2 => TxnAsk::Add { transactional_id, producer, partitions, protocol },
-            Protocol::V1 => TxnAsk::Verify { transactional_id, producer, partitions },
+        let request = match protocol {
+            Protocol::V2 => TxnRequest::Add { transactional_id, producer, partitions, protocol },
+            Protocol::V1 => TxnRequest::Verify { transactional_id, producer, partitions },
         };
         let ticket = self.ticket(key, 0);
         match coordinator {
             _ if protocol == Protocol::V1 && !is_checked => {
-                let missing = TxnAnswer::Missing(Ok(Vec::new()));
-                self.answer(ticket, Answer::Transaction(Box::new(missing)));
+                let missing = TxnResponse::Missing(Ok(Vec::new()));
+                self.respond(ticket, OwnerResponse::Transaction(Box::new(missing)));
             }
             Some(coordinator) => {
-                self.ask(turn, coordinator, ticket, Ask::Transaction(Box::new(ask)));
+                self.request(
+                    turn,
+                    coordinator,
+                    ticket,
+                    OwnerRequest::Transaction(Box::new(request)),
+                );
             }
             None => {
-                let refused = ask.refuse(ErrorCode::InvalidProducerIdMapping);
-                self.answer(ticket, Answer::Transaction(Box::new(refused)));
+                let refused = request.refuse(ErrorCode::InvalidProducerIdMapping);
+                self.respond(ticket, OwnerResponse::Transaction(Box::new(refused)));
             }
         }
     }

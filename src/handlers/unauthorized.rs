@@ -45,7 +45,7 @@ use crate::shard::{Request, Shard, Turn};
 const DENIED: i16 = ErrorCode::ClusterAuthorizationFailed.code();
 
 /// Answers with a response that has the code of the whole request.
-macro_rules! answer {
+macro_rules! refuse {
     ($shard:ident, $turn:ident, $request:ident, $response:ident) => {{
         let response = $response { error_code: DENIED, ..$response::default() };
         $shard.reply($turn, &$request.to, |writer, version| response.encode(writer, version));
@@ -61,30 +61,30 @@ impl Shard {
     ) -> Result<(), WireError> {
         #[expect(clippy::wildcard_enum_match_arm, reason = "what is left is for brokers")]
         match request.to.api {
-            ApiKey::DescribeAcls => answer!(self, turn, request, DescribeAclsResponse),
+            ApiKey::DescribeAcls => refuse!(self, turn, request, DescribeAclsResponse),
             ApiKey::DescribeUserScramCredentials => {
-                answer!(self, turn, request, DescribeUserScramCredentialsResponse);
+                refuse!(self, turn, request, DescribeUserScramCredentialsResponse);
             }
-            ApiKey::DescribeLogDirs => answer!(self, turn, request, DescribeLogDirsResponse),
-            ApiKey::DescribeQuorum => answer!(self, turn, request, DescribeQuorumResponse),
+            ApiKey::DescribeLogDirs => refuse!(self, turn, request, DescribeLogDirsResponse),
+            ApiKey::DescribeQuorum => refuse!(self, turn, request, DescribeQuorumResponse),
             ApiKey::ListPartitionReassignments => {
-                answer!(self, turn, request, ListPartitionReassignmentsResponse);
+                refuse!(self, turn, request, ListPartitionReassignmentsResponse);
             }
-            ApiKey::ElectLeaders => answer!(self, turn, request, ElectLeadersResponse),
+            ApiKey::ElectLeaders => refuse!(self, turn, request, ElectLeadersResponse),
             ApiKey::AlterPartitionReassignments => {
-                answer!(self, turn, request, AlterPartitionReassignmentsResponse);
+                refuse!(self, turn, request, AlterPartitionReassignmentsResponse);
             }
-            ApiKey::UpdateFeatures => answer!(self, turn, request, UpdateFeaturesResponse),
-            ApiKey::UnregisterBroker => answer!(self, turn, request, UnregisterBrokerResponse),
+            ApiKey::UpdateFeatures => refuse!(self, turn, request, UpdateFeaturesResponse),
+            ApiKey::UnregisterBroker => refuse!(self, turn, request, UnregisterBrokerResponse),
             // A node that joins with the wrong credentials must learn why it is refused.
-            ApiKey::BrokerRegistration => answer!(self, turn, request, BrokerRegistrationResponse),
-            ApiKey::AddRaftVoter => answer!(self, turn, request, AddRaftVoterResponse),
-            ApiKey::RemoveRaftVoter => answer!(self, turn, request, RemoveRaftVoterResponse),
+            ApiKey::BrokerRegistration => refuse!(self, turn, request, BrokerRegistrationResponse),
+            ApiKey::AddRaftVoter => refuse!(self, turn, request, AddRaftVoterResponse),
+            ApiKey::RemoveRaftVoter => refuse!(self, turn, request, RemoveRaftVoterResponse),
             ApiKey::UnregisterController => {
-                answer!(self, turn, request, UnregisterControllerResponse);
+                refuse!(self, turn, request, UnregisterControllerResponse);
             }
             ApiKey::ListConfigResources => {
-                answer!(self, turn, request, ListConfigResourcesResponse);
+                refuse!(self, turn, request, ListConfigResourcesResponse);
             }
             ApiKey::DescribeClientQuotas => {
                 let response = DescribeClientQuotasResponse {

@@ -7,7 +7,7 @@ use millrace_net::messages::unregister_broker::{
 use millrace_replication::BrokerId;
 use millrace_wire::WireError;
 
-use crate::controller::{BrokerAnswer, BrokerAsk};
+use crate::controller::{BrokerRequest, BrokerResponse};
 use crate::handlers::admin::{ForBroker, outcome_of};
 use crate::shard::{ReplyTo, Request, Shard, Turn};
 
@@ -20,8 +20,8 @@ impl Shard {
     ) -> Result<(), WireError> {
         let body: UnregisterBrokerRequest = request.decode()?;
         if self.has_peers && body.broker_id != self.setup.node_id {
-            let ask = BrokerAsk::Unregister(BrokerId(body.broker_id));
-            self.ask_for_broker(turn, &request.to, ask, ForBroker::UnregisterBroker);
+            let query = BrokerRequest::Unregister(BrokerId(body.broker_id));
+            self.request_for_broker(turn, &request.to, query, ForBroker::UnregisterBroker);
             return Ok(());
         }
         let (error, message) = match self.image.broker(BrokerId(body.broker_id)) {
@@ -45,9 +45,9 @@ impl Shard {
         &mut self,
         turn: &mut Turn,
         to: &ReplyTo,
-        answer: Option<BrokerAnswer>,
+        reply: Option<BrokerResponse>,
     ) {
-        let (error_code, error_message) = outcome_of(answer);
+        let (error_code, error_message) = outcome_of(reply);
         let response = UnregisterBrokerResponse {
             error_code,
             error_message,

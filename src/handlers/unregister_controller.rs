@@ -7,7 +7,7 @@ use millrace_replication::BrokerId;
 use millrace_replication::controller::unregister_controller;
 use millrace_wire::WireError;
 
-use crate::controller::{BrokerAnswer, BrokerAsk};
+use crate::controller::{BrokerRequest, BrokerResponse};
 use crate::handlers::admin::{ForBroker, outcome_of};
 use crate::shard::{ReplyTo, Request, Shard, Turn};
 
@@ -22,11 +22,11 @@ impl Shard {
         if !self.has_peers
             && let Err(refusal) = unregister_controller(&self.image, self.setup.node_id, id)
         {
-            let answer = BrokerAnswer::Done(Err(refusal));
-            self.finish_unregister_controller(turn, &request.to, Some(answer));
+            let response = BrokerResponse::Done(Err(refusal));
+            self.finish_unregister_controller(turn, &request.to, Some(response));
         } else {
-            let ask = BrokerAsk::UnregisterController(id);
-            self.ask_for_broker(turn, &request.to, ask, ForBroker::UnregisterController);
+            let query = BrokerRequest::UnregisterController(id);
+            self.request_for_broker(turn, &request.to, query, ForBroker::UnregisterController);
         }
         Ok(())
     }
@@ -36,9 +36,9 @@ impl Shard {
         &mut self,
         turn: &mut Turn,
         to: &ReplyTo,
-        answer: Option<BrokerAnswer>,
+        reply: Option<BrokerResponse>,
     ) {
-        let (error_code, error_message) = outcome_of(answer);
+        let (error_code, error_message) = outcome_of(reply);
         let response =
             UnregisterControllerResponse { error_code, error_message, ..Default::default() };
         self.reply(turn, to, |writer, version| response.encode(writer, version));

@@ -7,7 +7,7 @@ use millrace_net::messages::update_features::{
 use millrace_replication::controller::{FeatureUpdate, Mode, UpgradeType};
 use millrace_wire::WireError;
 
-use crate::controller::{AdminAnswer, AdminAsk};
+use crate::controller::{AdminRequest, AdminResponse};
 use crate::handlers::admin::Then;
 use crate::shard::{ReplyTo, Request, Shard, Turn};
 
@@ -28,8 +28,8 @@ impl Shard {
             };
         let updates: Vec<FeatureUpdate> = body.feature_updates.iter().map(update).collect();
         let names = updates.iter().map(|update| update.name.clone()).collect();
-        let ask = AdminAsk::UpdateFeatures(updates, mode);
-        self.ask_and_wait(&request.to, ask, Then::UpdateFeatures(names));
+        let query = AdminRequest::UpdateFeatures(updates, mode);
+        self.request_and_wait(&request.to, query, Then::UpdateFeatures(names));
         Ok(())
     }
 
@@ -39,11 +39,11 @@ impl Shard {
         turn: &mut Turn,
         to: &ReplyTo,
         names: Vec<String>,
-        answer: AdminAnswer,
+        reply: AdminResponse,
     ) {
         let mut response = UpdateFeaturesResponse { error_message: None, ..Default::default() };
-        match answer {
-            AdminAnswer::UpdatedFeatures(Ok(())) => {
+        match reply {
+            AdminResponse::UpdatedFeatures(Ok(())) => {
                 let result = |feature| UpdatableFeatureResult {
                     feature,
                     error_code: ErrorCode::None.code(),
@@ -51,22 +51,22 @@ impl Shard {
                 };
                 response.results = names.into_iter().map(result).collect();
             }
-            AdminAnswer::UpdatedFeatures(Err(refusal)) => {
+            AdminResponse::UpdatedFeatures(Err(refusal)) => {
                 response.error_code = refusal.code();
                 response.error_message = Some(refusal.message);
             }
-            AdminAnswer::LogFailed
-            | AdminAnswer::Brokers(_)
-            | AdminAnswer::AlteredScramCredentials(_)
-            | AdminAnswer::ChangedToken(_)
-            | AdminAnswer::CreatedAcls(_)
-            | AdminAnswer::DeletedAcls(_)
-            | AdminAnswer::CreatedTopics(_)
-            | AdminAnswer::DeletedTopics(_)
-            | AdminAnswer::CreatedPartitions(_)
-            | AdminAnswer::AlteredConfigs(_)
-            | AdminAnswer::AlteredQuotas(_)
-            | AdminAnswer::ProducerIds(_) => {
+            AdminResponse::LogFailed
+            | AdminResponse::Brokers(_)
+            | AdminResponse::AlteredScramCredentials(_)
+            | AdminResponse::ChangedToken(_)
+            | AdminResponse::CreatedAcls(_)
+            | AdminResponse::DeletedAcls(_)
+            | AdminResponse::CreatedTopics(_)
+            | AdminResponse::DeletedTopics(_)
+            | AdminResponse::CreatedPartitions(_)
+            | AdminResponse::AlteredConfigs(_)
+            | AdminResponse::AlteredQuotas(_)
+            | AdminResponse::ProducerIds(_) => {
                 response.error_code = ErrorCode::KafkaStorageError.code();
             }
         }

@@ -10,7 +10,7 @@ use millrace_transactions::{Decision, Producer, Protocol};
 use millrace_wire::WireError;
 
 use crate::handlers::gather::{Gathered, Item, Place};
-use crate::shard::mail::{Answer, Ask, EndTransaction, PartitionId};
+use crate::shard::message_batch::{EndTransaction, OwnerRequest, OwnerResponse, PartitionId};
 use crate::shard::{Request, Shard, Turn};
 
 /// The response, and where in it each item's answer goes: marker, topic, partition.
@@ -51,7 +51,7 @@ impl Shard {
                     if let Some(known) = known {
                         items.push(Item {
                             partition: PartitionId { topic: known.id, index },
-                            ask: Ask::EndTransaction(end),
+                            request: OwnerRequest::EndTransaction(end),
                             place: (written.places.len(), 0),
                         });
                         written.places.push((at, topics.len(), partitions.len()));
@@ -77,8 +77,8 @@ impl Shard {
 }
 
 impl Place for Written {
-    fn place(&mut self, (item, _): (usize, usize), answer: Answer) {
-        let Answer::Appended(result) = answer else { return };
+    fn place(&mut self, (item, _): (usize, usize), response: OwnerResponse) {
+        let OwnerResponse::Appended(result) = response else { return };
         let Some((marker, topic, partition)) = self.places.get(item).copied() else { return };
         let place = &mut self.response.markers[marker].topics[topic].partitions[partition];
         place.error_code = result.map_or_else(|failure| failure.error.code(), |_| 0);

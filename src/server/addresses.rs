@@ -8,7 +8,7 @@ use millrace_uring::{Driver, sys};
 
 use super::LogLine;
 use crate::config::{BrokerConfig, Listener};
-use crate::shard::mail::Mail;
+use crate::shard::message_batch::MessageBatch;
 
 /// An address that is to be bound.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -67,7 +67,10 @@ pub(super) fn check(all: &[Wanted], log: LogLine) -> Result<(), String> {
 }
 
 /// Binds them, and tells where each is.
-pub(super) fn bind(driver: &mut Driver<Mail>, all: &[Wanted]) -> Result<Vec<SocketAddr>, String> {
+pub(super) fn bind(
+    driver: &mut Driver<MessageBatch>,
+    all: &[Wanted],
+) -> Result<Vec<SocketAddr>, String> {
     let mut addresses = Vec::with_capacity(all.len());
     for Wanted { listener, .. } in all {
         let address = resolve(listener)?;

@@ -11,9 +11,9 @@ use millrace_uring::sys;
 /// As many as were asked for, else one less than the process has CPUs: the kernel's network, what is written
 /// and compacted behind, and the machine's other programs run on the last one. On two CPUs a second shard
 /// made a broker slower whose clients ran beside it, and one shard serves more than their network takes.
-pub(crate) fn shard_count(asked: Option<u16>, cpus: usize) -> u16 {
+pub(crate) fn shard_count(requested: Option<u16>, cpus: usize) -> u16 {
     let fitting = u16::try_from(cpus.saturating_sub(1)).unwrap_or(SHARDS_MAX);
-    asked.unwrap_or(fitting).clamp(1, SHARDS_MAX)
+    requested.unwrap_or(fitting).clamp(1, SHARDS_MAX)
 }
 
 /// Two file helper threads for each shard and two for each log directory. Half of them may do cold reads,

@@ -10,7 +10,7 @@ use millrace_io::WallMs;
 use super::LogLine;
 use crate::config::BrokerConfig;
 use crate::config::tls::TlsConfig;
-use crate::secured::{Files, Secured};
+use crate::secured::{Files, ListenerTls};
 
 /// So many days before its end a certificate is worth a line in the log.
 const EXPIRES_DAYS: i64 = 30;
@@ -19,7 +19,7 @@ const DAY_MS: i64 = 86_400_000;
 const STORE_BYTES_MAX: u64 = 16 << 20;
 
 /// What secures each listener that has TLS, by name; that of controllers elsewhere, too.
-pub(super) type Listeners = BTreeMap<String, Arc<Secured>>;
+pub(super) type Listeners = BTreeMap<String, Arc<ListenerTls>>;
 
 /// Makes what secures the listeners. The error names the listener, the setting and what is
 /// wrong.
@@ -68,21 +68,21 @@ pub(super) fn secure(
 }
 
 /// Reads the stores of one listener.
-pub(crate) fn open(name: &str, tls: &TlsConfig) -> Result<Secured, String> {
-    let told = |what: String| format!("listener {name}: {what}");
-    let keystore = tls.keystore.path().map(read).transpose().map_err(told)?;
+pub(crate) fn open(name: &str, tls: &TlsConfig) -> Result<ListenerTls, String> {
+    let reported = |what: String| format!("listener {name}: {what}");
+    let keystore = tls.keystore.path().map(read).transpose().map_err(reported)?;
     let truststore = tls.truststore.as_ref().and_then(|store| store.path());
-    let truststore = truststore.map(read).transpose().map_err(told)?;
-    Secured::new(tls.clone(), Files { keystore, truststore }).map_err(told)
+    let truststore = truststore.map(read).transpose().map_err(reported)?;
+    ListenerTls::new(tls.clone(), Files { keystore, truststore }).map_err(reported)
 }
 
 fn read(path: &Path) -> Result<Vec<u8>, String> {
-    let told = |error: std::io::Error| format!("{}: {error}", path.display());
-    let length = std::fs::metadata(path).map_err(told)?.len();
+    let reported = |error: std::io::Error| format!("{}: {error}", path.display());
+    let length = std::fs::metadata(path).map_err(reported)?.len();
     if length > STORE_BYTES_MAX {
         return Err(format!("{}: {length} bytes are no keystore", path.display()));
     }
-    std::fs::read(path).map_err(told)
+    std::fs::read(path).map_err(reported)
 }
 
 /// See [`crate::setup::Setup::kernel_tls_bytes`]; says who will encrypt.

@@ -23,7 +23,7 @@ use crate::config::{BrokerConfig, KeyPlace, KeySource};
 use crate::token_keys::TokenKeys;
 
 /// Whoever invents tokens makes us ask the provider no more often than this.
-const ASKED_PAUSE: Duration = Duration::from_secs(5);
+const REQUESTED_PAUSE: Duration = Duration::from_secs(5);
 /// So long a provider may take for an answer.
 const FETCH_MAX: Duration = Duration::from_secs(10);
 /// A set of keys has some thousand bytes.
@@ -38,7 +38,7 @@ pub(super) type Listeners = BTreeMap<String, Arc<TokenKeys>>;
 pub(super) struct Keeper {
     fetcher: Fetcher,
     keys: Weak<TokenKeys>,
-    asks: Receiver<()>,
+    requests: Receiver<()>,
     is_there: bool,
 }
 
@@ -64,19 +64,19 @@ pub(super) fn fetch_all(
             listeners.insert(name.clone(), Arc::clone(keys));
             continue;
         }
-        let told = |error| format!("listener {name}: the keys of {}: {error}", source.place);
-        let fetcher = Fetcher::new(source).map_err(told)?;
+        let reported = |error| format!("listener {name}: the keys of {}: {error}", source.place);
+        let fetcher = Fetcher::new(source).map_err(reported)?;
         let (first, is_there) = match fetcher.fetch() {
             Ok(keys) => (keys, true),
-            Err(error) if matches!(source.place, KeyPlace::File(_)) => return Err(told(error)),
+            Err(error) if matches!(source.place, KeyPlace::File(_)) => return Err(reported(error)),
             Err(error) => {
-                log(&format!("warning: {}; nobody can log in by OAUTHBEARER yet", told(error)));
+                log(&format!("warning: {}; nobody can log in by OAUTHBEARER yet", reported(error)));
                 (Keys::default(), false)
             }
         };
-        let (keys, asks) = TokenKeys::new(first);
+        let (keys, requests) = TokenKeys::new(first);
         let keys = Arc::new(keys);
-        keepers.push(Keeper { fetcher, keys: Arc::downgrade(&keys), asks, is_there });
+        keepers.push(Keeper { fetcher, keys: Arc::downgrade(&keys), requests, is_there });
         fetched.push((source, Arc::clone(&keys)));
         listeners.insert(name.clone(), keys);
     }
@@ -89,7 +89,7 @@ impl Keeper {
     #[expect(clippy::disallowed_methods, reason = "no shard's thread, and nothing of one")]
     pub(super) fn begin(self, log: LogLine) {
         std::thread::spawn(move || {
-            self.fetcher.keep(&self.keys, &self.asks, self.is_there, log);
+            self.fetcher.keep(&self.keys, &self.requests, self.is_there, log);
         });
     }
 }
@@ -134,8 +134,8 @@ impl Fetcher {
         let text = match &self.source.place {
             KeyPlace::File(path) => read(path, SET_BYTES_MAX)?,
             KeyPlace::Url(url) => {
-                let mut answer = self.agent.get(url).call().map_err(|error| error.to_string())?;
-                let body = answer.body_mut().with_config().limit(SET_BYTES_MAX);
+                let mut response = self.agent.get(url).call().map_err(|error| error.to_string())?;
+                let body = response.body_mut().with_config().limit(SET_BYTES_MAX);
                 body.read_to_vec().map_err(|error| error.to_string())?
             }
         };
@@ -143,14 +143,14 @@ impl Fetcher {
     }
 
     /// Keeps the keys up to date until nobody has them any more.
-    fn keep(&self, keys: &Weak<TokenKeys>, asks: &Receiver<()>, is_there: bool, log: LogLine) {
-        let refresh = Duration::from_millis(self.source.refresh_ms).max(ASKED_PAUSE);
+    fn keep(&self, keys: &Weak<TokenKeys>, requests: &Receiver<()>, is_there: bool, log: LogLine) {
+        let refresh = Duration::from_millis(self.source.refresh_ms).max(REQUESTED_PAUSE);
         let retry_ms = self.source.retry_ms;
         let retry = |ms: u64| Duration::from_millis(ms.clamp(50, retry_ms.1.max(50)));
         let mut failed_ms = if is_there { None } else { Some(retry_ms.0) };
         loop {
             let pause = failed_ms.map_or(refresh, retry);
-            match asks.recv_timeout(pause) {
+            match requests.recv_timeout(pause) {
                 Ok(()) | Err(RecvTimeoutError::Timeout) => {}
                 Err(RecvTimeoutError::Disconnected) => return,
             }
@@ -174,7 +174,7 @@ impl Fetcher {
             }
             drop(keys);
             if failed_ms.is_none() {
-                pause_at_least(ASKED_PAUSE);
+                pause_at_least(REQUESTED_PAUSE);
             }
         }
     }
@@ -193,10 +193,10 @@ fn trusted(path: &Path, password: Option<&Secret>) -> Result<Vec<Certificate<'st
 }
 
 fn read(path: &Path, bytes_max: u64) -> Result<Vec<u8>, String> {
-    let told = |error: std::io::Error| format!("{}: {error}", path.display());
-    let length = std::fs::metadata(path).map_err(told)?.len();
+    let reported = |error: std::io::Error| format!("{}: {error}", path.display());
+    let length = std::fs::metadata(path).map_err(reported)?.len();
     if length > bytes_max {
         return Err(format!("{}: {length} bytes are too many", path.display()));
     }
-    std::fs::read(path).map_err(told)
+    std::fs::read(path).map_err(reported)
 }

@@ -4,38 +4,38 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use millrace_io::spare::Spare as _;
 use millrace_io::{Completion, Mono, Now, Op, ShardId};
-use millrace_uring::{Driver, StandIn, sys};
+use millrace_uring::{Driver, InlineRunner, sys};
 
 use super::LogLine;
-use super::folders::has_gone;
+use super::directories::has_gone;
 use crate::setup::LogDir;
-use crate::shard::mail::Mail;
+use crate::shard::message_batch::MessageBatch;
 use crate::shard::{DiskSpace, Shard};
 
 /// The places of all shards. Nobody waits at a lock here: the drivers let one thread at a time take a shard's turn.
 #[derive(Clone)]
-pub(super) struct Posts {
+pub(super) struct ShardSlots {
     /// By shard; taken while it runs.
-    all: Arc<[Mutex<Option<Post>>]>,
+    all: Arc<[Mutex<Option<ShardSlot>>]>,
     log: LogLine,
 }
 
-struct Post {
+struct ShardSlot {
     shard: Shard,
     disk_space_due: Mono,
 }
 
-impl Posts {
+impl ShardSlots {
     pub(super) fn new(shards: u16, log: LogLine) -> Self {
         Self { all: (0..shards).map(|_| Mutex::new(None)).collect(), log }
     }
 
     /// Runs a shard on this thread until it ends. The error says why it ended by itself.
-    pub(super) fn run(&self, shard: Shard, mut driver: Driver<Mail>) -> Result<(), String> {
+    pub(super) fn run(&self, shard: Shard, mut driver: Driver<MessageBatch>) -> Result<(), String> {
         let id = driver.shard();
-        *self.lock(id) = Some(Post { shard, disk_space_due: Mono(0) });
+        *self.lock(id) = Some(ShardSlot { shard, disk_space_due: Mono(0) });
         if self.all.len() > 1 {
-            driver.stand_in_with(self.stand_in());
+            driver.inline_turn_with(self.inline_turn());
         }
         let (mut leisure_due, mut turns) = (Mono(0), 0_u64);
         let counters = Arc::clone(driver.counters());
@@ -65,36 +65,36 @@ impl Posts {
         };
         // What the last turn decided still has to reach the kernel and the other shards.
         driver.turn(&mut ops, Some(Mono(0)), &mut completions);
-        while driver.has_unsent_mail() {
+        while driver.has_unsent_messages() {
             driver.turn(&mut ops, Some(Mono(0)), &mut completions);
         }
         ended.failure().map_or(Ok(()), |reason| Err(reason.to_owned()))
     }
 
-    fn stand_in(&self) -> StandIn<Mail> {
-        let posts = self.clone();
-        StandIn {
-            is_light: |mail| mail.is_light,
+    fn inline_turn(&self) -> InlineRunner<MessageBatch> {
+        let slots = self.clone();
+        InlineRunner {
+            is_light: |message_batch| message_batch.is_light,
             step: Box::new(move |id, now, completions, ops| {
-                let mut place = posts.lock(id);
+                let mut place = slots.lock(id);
                 let post = place.as_mut().expect("a shard that has ended does not sleep");
-                post.step(now, completions, ops, posts.log)
+                post.step(now, completions, ops, slots.log)
             }),
         }
     }
 
-    fn lock(&self, shard: ShardId) -> MutexGuard<'_, Option<Post>> {
+    fn lock(&self, shard: ShardId) -> MutexGuard<'_, Option<ShardSlot>> {
         self.all[usize::from(shard.0)].lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Post {
+impl ShardSlot {
     /// One turn. Tells when the shard's own thread is to be awake, at the latest.
     fn step(
         &mut self,
         now: Now,
-        completions: &mut Vec<Completion<Mail>>,
-        ops: &mut Vec<Op<Mail>>,
+        completions: &mut Vec<Completion<MessageBatch>>,
+        ops: &mut Vec<Op<MessageBatch>>,
         log: LogLine,
     ) -> Option<Mono> {
         if now.mono >= self.disk_space_due {
@@ -130,8 +130,8 @@ impl Post {
 fn timed_step(
     shard: &mut Shard,
     now: Now,
-    completions: &mut Vec<Completion<Mail>>,
-    ops: &mut Vec<Op<Mail>>,
+    completions: &mut Vec<Completion<MessageBatch>>,
+    ops: &mut Vec<Op<MessageBatch>>,
 ) {
     if !shard.wants_step_time() {
         shard.step(now, completions, ops);

@@ -31,7 +31,7 @@ pub(super) struct Audit {
 #[derive(Debug, Default)]
 struct Lines {
     second: u64,
-    told: u32,
+    reported: u32,
     left_out: u64,
 }
 
@@ -44,13 +44,13 @@ impl Audit {
         };
         let second = now.0 / 1_000_000_000;
         if second != lines.second {
-            (lines.second, lines.told) = (second, 0);
+            (lines.second, lines.reported) = (second, 0);
         }
-        if lines.told == LINES_MAX {
+        if lines.reported == LINES_MAX {
             lines.left_out += 1;
             return None;
         }
-        lines.told += 1;
+        lines.reported += 1;
         Some(std::mem::take(&mut lines.left_out))
     }
 }
@@ -81,8 +81,8 @@ mod tests {
     fn a_second_has_so_many_lines_and_the_next_tells_how_many_it_had_not() {
         let mut audit = Audit::default();
         let mut admit = |now, what| audit.admit(Mono(now), what);
-        let told = (0..50).filter(|_| admit(1, Audited::Refusal).is_some()).count();
-        assert_eq!(told, LINES_MAX as usize);
+        let reported = (0..50).filter(|_| admit(1, Audited::Refusal).is_some()).count();
+        assert_eq!(reported, LINES_MAX as usize);
         assert_eq!(admit(1, Audited::Change), Some(0), "refusals hide no change");
         assert_eq!(admit(2_000_000_000, Audited::Refusal), Some(40));
         assert_eq!(admit(2_000_000_000, Audited::Refusal), Some(0));

@@ -20,9 +20,9 @@ use crate::cli::civil::instant_text;
 use crate::config::tls::{Store, TlsConfig};
 use crate::config::{ListenerSecurity, PeerConfig, View, topic_config};
 use crate::handlers::alter_configs::Altering;
-use crate::secured::{Files, Made, MayDiffer, Secured};
+use crate::secured::{Files, ListenerTls, Made, MayDiffer};
 use crate::setup::Setup;
-use crate::shard::mail::Mail;
+use crate::shard::message_batch::MessageBatch;
 
 /// How often the files are looked at, ms.
 const LOOK_MS: u64 = 10_000;
@@ -32,7 +32,7 @@ const STORE_BYTES_MAX: u32 = 16 << 20;
 /// One listener's TLS, as it is to be.
 pub(crate) struct Wanted {
     listener: String,
-    secured: Arc<Secured>,
+    secured: Arc<ListenerTls>,
     config: TlsConfig,
     may: MayDiffer,
 }
@@ -40,20 +40,20 @@ pub(crate) struct Wanted {
 /// What came of the files that were read, by path.
 type Read = BTreeMap<PathBuf, Result<Vec<u8>, String>>;
 /// What was made for each listener; none where nothing has changed.
-type Outcome = Vec<(Arc<Secured>, String, Result<Option<Made>, String>)>;
+type Outcome = Vec<(Arc<ListenerTls>, String, Result<Option<Made>, String>)>;
 
-/// A renewal under way; `asked` is who asked for it, nobody if it was time to look.
+/// A renewal under way; `requested` is who asked for it, nobody if it was time to look.
 pub(super) enum Renewal {
     /// The file `path` is being read.
     Reading {
-        asked: Option<Altering>,
+        requested: Option<Altering>,
         wanted: Vec<Wanted>,
         path: PathBuf,
         unread: Vec<PathBuf>,
         read: Read,
     },
     /// All was read.
-    Making { asked: Option<Altering> },
+    Making { requested: Option<Altering> },
 }
 
 /// The TLS of all listeners under some settings. The error says what is wrong with them.
@@ -101,26 +101,31 @@ impl Shard {
         self.deadlines.add(turn.now.mono.plus_ms(LOOK_MS), Due::Certificates);
         match wanted(&self.setup, &topic_config::view(&self.setup, &self.image)) {
             Ok(wanted) => self.renew(turn, None, wanted),
-            Err(why) => self.tell_kept(why),
+            Err(why) => self.report_kept(why),
         }
     }
 
     /// Makes what is wanted, and takes it if all of it is good.
-    pub(crate) fn renew(&mut self, turn: &mut Turn, asked: Option<Altering>, wanted: Vec<Wanted>) {
+    pub(crate) fn renew(
+        &mut self,
+        turn: &mut Turn,
+        requested: Option<Altering>,
+        wanted: Vec<Wanted>,
+    ) {
         let stores =
             wanted.iter().flat_map(|it| [Some(&it.config.keystore), it.config.truststore.as_ref()]);
         let mut unread: Vec<PathBuf> =
             stores.flatten().filter_map(Store::path).map(PathBuf::from).collect();
         unread.sort();
         unread.dedup();
-        self.read_or_make(turn, asked, wanted, (unread, Read::new()));
+        self.read_or_make(turn, requested, wanted, (unread, Read::new()));
     }
 
     /// One operation at a time: the next file, or the making.
     fn read_or_make(
         &mut self,
         turn: &mut Turn,
-        asked: Option<Altering>,
+        requested: Option<Altering>,
         wanted: Vec<Wanted>,
         (mut unread, read): (Vec<PathBuf>, Read),
     ) {
@@ -131,11 +136,12 @@ impl Shard {
         turn.ops.push(match unread.pop() {
             Some(path) => {
                 let reading = path.clone();
-                let token = name(Renewal::Reading { asked, wanted, path: reading, unread, read });
+                let token =
+                    name(Renewal::Reading { requested, wanted, path: reading, unread, read });
                 Op::ReadWhole { token, path, length_max: STORE_BYTES_MAX }
             }
             None => {
-                let token = name(Renewal::Making { asked });
+                let token = name(Renewal::Making { requested });
                 Op::ComputeAside { token, work: Work::new((wanted, read), make) }
             }
         });
@@ -145,27 +151,32 @@ impl Shard {
         &mut self,
         turn: &mut Turn,
         token: Token,
-        completion: Completion<Mail>,
+        completion: Completion<MessageBatch>,
     ) {
         let key = self.renewals.key_at(token.seq);
         match (key.and_then(|key| self.renewals.remove(key)), completion) {
             (
-                Some(Renewal::Reading { asked, wanted, path, unread, mut read }),
+                Some(Renewal::Reading { requested, wanted, path, unread, mut read }),
                 Completion::Read { result, .. },
             ) => {
                 let bytes = result.map(|bytes| bytes.to_vec());
                 let bytes = bytes.map_err(|error| format!("{}: {error}", path.display()));
                 read.insert(path, bytes);
-                self.read_or_make(turn, asked, wanted, (unread, read));
+                self.read_or_make(turn, requested, wanted, (unread, read));
             }
-            (Some(Renewal::Making { asked }), Completion::Computed { result, .. }) => {
-                self.take_renewed(turn, asked, result.ok().and_then(Computed::take::<Outcome>));
+            (Some(Renewal::Making { requested }), Completion::Computed { result, .. }) => {
+                self.take_renewed(turn, requested, result.ok().and_then(Computed::take::<Outcome>));
             }
             (_, completion) => unreachable!("no renewal waits for {completion:?}"),
         }
     }
 
-    fn take_renewed(&mut self, turn: &mut Turn, asked: Option<Altering>, made: Option<Outcome>) {
+    fn take_renewed(
+        &mut self,
+        turn: &mut Turn,
+        requested: Option<Altering>,
+        made: Option<Outcome>,
+    ) {
         let mut good = Vec::new();
         let mut bad = made.is_none().then(|| "it could not be worked on".to_owned());
         for (secured, listener, result) in made.into_iter().flatten() {
@@ -175,7 +186,7 @@ impl Shard {
                 Err(why) => bad = Some(format!("listener {listener}: {why}")),
             }
         }
-        let is_taken = bad.is_none() && asked.as_ref().is_none_or(Altering::is_meant);
+        let is_taken = bad.is_none() && requested.as_ref().is_none_or(Altering::is_meant);
         if is_taken {
             for (secured, listener, made) in good {
                 let shown = made.shown();
@@ -186,20 +197,20 @@ impl Shard {
                 ));
                 secured.replace(made);
             }
-            self.kept_told = None;
+            self.kept_reported = None;
         }
-        match (asked, bad) {
-            (Some(asked), bad) => self.alter(turn, asked, bad.as_deref()),
-            (None, Some(why)) => self.tell_kept(why),
+        match (requested, bad) {
+            (Some(requested), bad) => self.alter(turn, requested, bad.as_deref()),
+            (None, Some(why)) => self.report_kept(why),
             (None, None) => {}
         }
     }
 
     /// A file is bad: what there is stays. Said once, not every time that it is looked at.
-    fn tell_kept(&mut self, why: String) {
-        if self.kept_told.as_ref() != Some(&why) {
+    fn report_kept(&mut self, why: String) {
+        if self.kept_reported.as_ref() != Some(&why) {
             self.note(format!("warning: {why}; the certificate that is served stays"));
-            self.kept_told = Some(why);
+            self.kept_reported = Some(why);
         }
     }
 }

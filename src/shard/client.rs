@@ -50,7 +50,7 @@ pub enum Held {
     /// They leave.
     No,
     /// They begin to wait.
-    Anew,
+    Restart,
     /// They go on waiting.
     Still,
 }
@@ -152,7 +152,7 @@ impl Client {
         let result = act(&mut self.connection, &mut own);
         if !own.is_empty() {
             for op in own {
-                channel.ask(op, ops);
+                channel.request(op, ops);
             }
             channels.push(key);
         }
@@ -242,7 +242,7 @@ impl Client {
         }
         let Some(until) = self.held_until else {
             self.held_until = Some(self.began);
-            return Held::Anew;
+            return Held::Restart;
         };
         if until.wrapping_sub(self.ended).cast_signed() > 0 {
             return Held::Still;
@@ -355,13 +355,13 @@ mod tests {
         assert_eq!(client.hold(), Held::No, "nothing else runs");
         (0..3).for_each(|_| begin(&mut client));
         client.finish(4);
-        assert_eq!((client.hold(), client.hold()), (Held::Anew, Held::Still));
+        assert_eq!((client.hold(), client.hold()), (Held::Restart, Held::Still));
         begin(&mut client);
         client.finish(4);
         assert_eq!(client.hold(), Held::Still);
         client.finish(4);
         assert_eq!(client.hold(), Held::No, "the fourth came later");
-        assert_eq!(client.hold(), Held::Anew);
+        assert_eq!(client.hold(), Held::Restart);
         client.let_go();
         assert_eq!(client.hold(), Held::No);
         client.enqueue(Mono(0), Bytes::from(vec![0; HELD_BYTES_MAX]));

@@ -14,12 +14,12 @@ use millrace_replication::random::Random;
 use super::audit::Audited;
 use super::{Due, Request, Shard, Turn};
 use crate::config::{View, connections, topic_config};
+use crate::metrics::counters::Stage;
 use crate::setup::{BoundListener, Setup};
 use crate::shard::client::{Busy, Client, Held};
-use crate::shard::gate::{Arrival, Limits, Share, Verdict};
+use crate::shard::limiter::{Arrival, Limits, Share, Verdict};
 use crate::shard::login::Login;
-use crate::shard::mail::Letter;
-use crate::watched::counters::Stage;
+use crate::shard::message_batch::Message;
 
 /// How often connections are looked through for idle ones: this often per idle time-out.
 const IDLE_LOOKS: u64 = 10;
@@ -28,7 +28,7 @@ const HELD_MS_MAX: u64 = 10;
 
 /// Other nodes may ask before clients are served.
 #[derive(Debug, Default)]
-pub(super) struct Doors {
+pub(super) struct Readiness {
     are_open: bool,
     /// What clients have asked meanwhile.
     pub(super) waiting: Vec<Request>,
@@ -45,14 +45,14 @@ impl Shard {
         (peer, local): (SocketAddr, SocketAddr),
     ) {
         let arrival = Arrival { socket, listener, peer, local };
-        if self.gate.is_some() && !self.admit(turn, socket, peer) {
+        if self.limiter.is_some() && !self.admit(turn, socket, peer) {
             return;
         }
-        let Some(gate) = &mut self.gate else {
+        let Some(limiter) = &mut self.limiter else {
             return self.take_client(turn, arrival);
         };
-        if gate.arrive(arrival) {
-            self.open_gate(turn);
+        if limiter.arrive(arrival) {
+            self.open_limiter(turn);
         } else {
             self.counters.connections_refused.add(1);
             turn.ops.push(Op::Close { socket });
@@ -60,8 +60,10 @@ impl Shard {
     }
 
     /// Shard 0: lets in whose turn it is.
-    pub(super) fn open_gate(&mut self, turn: &mut Turn) {
-        while let Some(verdict) = self.gate.as_mut().and_then(|gate| gate.next(turn.now.mono)) {
+    pub(super) fn open_limiter(&mut self, turn: &mut Turn) {
+        while let Some(verdict) =
+            self.limiter.as_mut().and_then(|limiter| limiter.next(turn.now.mono))
+        {
             match verdict {
                 Verdict::In(arrival) => self.place(turn, arrival),
                 Verdict::Refused(arrival) => {
@@ -70,33 +72,33 @@ impl Shard {
                 }
             }
         }
-        let Some(gate) = &self.gate else { return };
-        self.counters.connections_waiting.set(gate.waiting() as u64);
-        let deadline = gate.deadline();
-        self.deadlines.reset(&mut self.gate_deadline, deadline, Due::Gate);
+        let Some(limiter) = &self.limiter else { return };
+        self.counters.connections_waiting.set(limiter.waiting() as u64);
+        let deadline = limiter.deadline();
+        self.deadlines.reset(&mut self.limiter_deadline, deadline, Due::ConnectionLimiter);
     }
 
-    pub(super) fn on_gate_due(&mut self, turn: &mut Turn) {
-        self.gate_deadline = None;
-        self.open_gate(turn);
+    pub(super) fn on_limiter_due(&mut self, turn: &mut Turn) {
+        self.limiter_deadline = None;
+        self.open_limiter(turn);
     }
 
     /// Shard 0: new limits may be in force.
-    pub(super) fn update_gate(&mut self) {
-        if let Some(gate) = &mut self.gate {
-            gate.set_limits(connection_limits(&self.setup, &self.image));
+    pub(super) fn update_limiter(&mut self) {
+        if let Some(limiter) = &mut self.limiter {
+            limiter.set_limits(connection_limits(&self.setup, &self.image));
             // Whoever waits is looked at again.
-            if gate.waiting() > 0 && self.gate_deadline.is_none() {
-                self.gate_deadline = Some(Mono(0));
-                self.deadlines.add(Mono(0), Due::Gate);
+            if limiter.waiting() > 0 && self.limiter_deadline.is_none() {
+                self.limiter_deadline = Some(Mono(0));
+                self.deadlines.add(Mono(0), Due::ConnectionLimiter);
             }
         }
     }
 
     fn place(&mut self, turn: &mut Turn, arrival: Arrival) {
         let listener = self.setup.listeners.get(usize::from(arrival.listener.0));
-        let asked = listener.and_then(|listener| listener.shard);
-        let shard = asked.unwrap_or_else(|| least_loaded(&self.loads, arrival.peer.port()));
+        let requested = listener.and_then(|listener| listener.shard);
+        let shard = requested.unwrap_or_else(|| least_loaded(&self.loads, arrival.peer.port()));
         self.loads[usize::from(shard.0)] += 1;
         if shard == self.id {
             self.take_client(turn, arrival);
@@ -110,12 +112,12 @@ impl Shard {
         let Arrival { socket, listener, peer, local } = arrival;
         if self.clients.is_full() || self.is_stopping() {
             turn.ops.push(Op::Close { socket });
-            self.tell_gone(listener, peer.ip());
+            self.report_gone(listener, peer.ip());
             return;
         }
         let Ok(channel) = self.channel(turn, socket, listener) else {
             turn.ops.push(Op::Close { socket });
-            self.tell_gone(listener, peer.ip());
+            self.report_gone(listener, peer.ip());
             return;
         };
         let sasl = self.logins.config(listener.0);
@@ -136,16 +138,16 @@ impl Shard {
         self.sockets[slot] = Some(key);
         self.counters.connections_accepted.add(1);
         self.counters.connections.set(self.clients.len() as u64);
-        if self.is_serving() || self.doors.are_open {
+        if self.is_serving() || self.readiness.are_open {
             self.start_client(turn, key);
         }
     }
 
     /// Other nodes may ask what they need for there to be a cluster; what clients ask waits until they are
     /// served.
-    pub(super) fn open_doors(&mut self, turn: &mut Turn) {
-        if !self.is_serving() && !self.is_stopping() && !self.doors.are_open {
-            self.doors.are_open = true;
+    pub(super) fn open_listeners(&mut self, turn: &mut Turn) {
+        if !self.is_serving() && !self.is_stopping() && !self.readiness.are_open {
+            self.readiness.are_open = true;
             self.start_waiting_clients(turn);
         }
     }
@@ -169,10 +171,10 @@ impl Shard {
 
     /// The broker is ready: all connections that wait may speak.
     pub(super) fn start_all_clients(&mut self, turn: &mut Turn) {
-        if !self.doors.are_open {
+        if !self.readiness.are_open {
             self.start_waiting_clients(turn);
         }
-        for request in std::mem::take(&mut self.doors.waiting) {
+        for request in std::mem::take(&mut self.readiness.waiting) {
             self.run(turn, &request);
         }
         if let Some(idle_ms) = self.setup.connections_max_idle_ms {
@@ -325,7 +327,7 @@ impl Shard {
             match if self.setup.shards > 1 { client.hold() } else { Held::No } {
                 Held::No => {}
                 Held::Still => continue,
-                Held::Anew => {
+                Held::Restart => {
                     if self.held.is_empty() {
                         self.deadlines.add(turn.now.mono.plus_ms(HELD_MS_MAX), Due::HeldReplies);
                     }
@@ -396,7 +398,7 @@ impl Shard {
             self.close_client(turn, key);
         } else if self.end_parting(turn, socket) {
             // It did not wait for the end.
-        } else if self.gate.as_mut().is_some_and(|gate| gate.forget(socket)) {
+        } else if self.limiter.as_mut().is_some_and(|limiter| limiter.forget(socket)) {
             turn.ops.push(Op::Close { socket });
         } else {
             self.on_peer_closed(turn, socket);
@@ -420,7 +422,7 @@ impl Shard {
             return;
         }
         if let Some(broker) = client.speaks_for {
-            self.tell_lost(broker, key);
+            self.report_lost(broker, key);
         }
         let socket = client.socket();
         self.sockets[socket.slot as usize] = None;
@@ -433,12 +435,12 @@ impl Shard {
             self.abandon_request(turn, request);
         }
         self.counters.connections.set(self.clients.len() as u64);
-        self.tell_gone(ListenerId(client.listener), client.peer.ip());
+        self.report_gone(ListenerId(client.listener), client.peer.ip());
     }
 
     /// A connection of this shard is gone.
-    fn tell_gone(&mut self, listener: ListenerId, ip: IpAddr) {
-        self.send(ShardId(0), Letter::Gone(listener, ip));
+    fn report_gone(&mut self, listener: ListenerId, ip: IpAddr) {
+        self.send(ShardId(0), Message::Gone(listener, ip));
     }
 
     /// Shard 0: a connection of some shard is gone, and another may come in.
@@ -449,9 +451,9 @@ impl Shard {
         (listener, ip): (ListenerId, IpAddr),
     ) {
         self.loads[usize::from(from.0)] -= 1;
-        if let Some(gate) = &mut self.gate {
-            gate.on_gone(listener, ip);
-            self.open_gate(turn);
+        if let Some(limiter) = &mut self.limiter {
+            limiter.on_gone(listener, ip);
+            self.open_limiter(turn);
         }
     }
 

@@ -1,7 +1,7 @@
 //! A broker that is one of several: what it has to do with the others.
 //!
 //! Shard 0 knows the controllers: it reads the metadata log (`observer.rs`), leads this broker's life in the
-//! cluster (`life.rs`) and passes on what clients want changed (`forward.rs`). Every shard follows the leaders
+//! cluster (`lifecycle.rs`) and passes on what clients want changed (`forward.rs`). Every shard follows the leaders
 //! of its partitions (`following.rs`), or leads and is followed (`leading.rs`). All of them speak through
 //! `channels.rs`. Replicas may be held to a rate (`throttles.rs`). Where nodes like this one vote who controls
 //! them, `quorum.rs` has this one's part in it, and `controller_role.rs` what Kafka's way adds to that.
@@ -16,16 +16,16 @@ mod forward;
 mod home;
 mod identity;
 mod leading;
-mod life;
+mod lifecycle;
 mod observer;
 mod probes;
 mod proposals;
-mod protection;
 mod quorum;
 mod remote;
 mod repair;
 mod reports;
 mod restart;
+mod security;
 mod session;
 mod throttles;
 mod truncation;
@@ -42,13 +42,13 @@ use millrace_wire::Uuid;
 
 use crate::controller::Registration;
 use crate::setup::Setup;
-use crate::shard::mail::{Letter, PartitionId};
-use crate::shard::{LifeLetter, Shard, Turn};
+use crate::shard::message_batch::{Message, PartitionId};
+use crate::shard::{LifecycleMessage, Shard, Turn};
 
 pub(crate) use channels::{Channel, Channels, greeting};
 pub(in crate::shard) use following::Followers;
 pub(crate) use forward::{FORWARDED, Forwarded};
-pub(in crate::shard) use home::Home;
+pub(in crate::shard) use home::Location;
 pub(crate) use home::Own;
 pub(crate) use identity::Identity;
 pub(crate) use leading::Acks;
@@ -63,7 +63,7 @@ pub use throttles::ReplicationUse;
 pub(in crate::shard) use throttles::Throttles;
 
 use channels::Sent;
-use life::Phase;
+use lifecycle::Phase;
 use observer::Observer;
 use probes::Route;
 
@@ -111,8 +111,8 @@ pub(crate) struct Member {
     /// The offset up to which all shards know the metadata.
     applied: i64,
     refused_for: Option<ErrorCode>,
-    asks: BTreeMap<u64, forward::Ask>,
-    asks_begun: u64,
+    requests: BTreeMap<u64, forward::ForwardedRequest>,
+    requests_begun: u64,
     proposals: proposals::Proposals,
 }
 
@@ -137,8 +137,8 @@ impl Member {
             applying: -1,
             applied: -1,
             refused_for: None,
-            asks: BTreeMap::new(),
-            asks_begun: 0,
+            requests: BTreeMap::new(),
+            requests_begun: 0,
             proposals: proposals::Proposals::default(),
         }
     }
@@ -229,32 +229,32 @@ impl Shard {
         match channel {
             Channel::Metadata => self.begin_metadata(turn),
             Channel::Probe(number) => self.send_probe(turn, number),
-            Channel::Voter(_) | Channel::Server(_) => self.send_asked(turn, channel),
-            Channel::Controller => self.tell_controller(turn),
+            Channel::Voter(_) | Channel::Server(_) => self.send_requested(turn, channel),
+            Channel::Controller => self.notify_controller(turn),
             Channel::Forwarding => {
                 let apis: Arc<[ApiVersion]> = self.peers.versions(channel).into();
-                self.send_all(|| Letter::Life(LifeLetter::Controls(Arc::clone(&apis))));
+                self.send_all(|| Message::Lifecycle(LifecycleMessage::Controls(Arc::clone(&apis))));
                 self.forward_all(turn);
             }
             Channel::Isr => self.propose_all(turn),
             Channel::Leader(broker) => self.follow(turn, broker),
-            Channel::Transactions(broker) => self.ask_broker(turn, broker),
+            Channel::Transactions(broker) => self.request_from_broker(turn, broker),
             Channel::Repair(broker) => self.send_repair_fetch(turn, broker),
         }
     }
 
-    fn on_channel_answer(&mut self, turn: &mut Turn, channel: Channel, sent: Sent, frame: Bytes) {
+    fn on_channel_response(&mut self, turn: &mut Turn, channel: Channel, sent: Sent, frame: Bytes) {
         match channel {
-            Channel::Metadata => self.on_metadata_answer(turn, sent, &frame),
+            Channel::Metadata => self.on_metadata_response(turn, sent, &frame),
             Channel::Probe(number) => self.on_probe_reply(turn, number, sent, &frame),
             Channel::Voter(_) | Channel::Server(_) => {
-                self.on_node_answer(turn, channel, (sent, &frame));
+                self.on_node_response(turn, channel, (sent, &frame));
             }
-            Channel::Controller => self.on_controller_answer(turn, sent, &frame),
+            Channel::Controller => self.on_controller_response(turn, sent, &frame),
             Channel::Forwarding => self.on_forwarded(turn, sent, &frame),
-            Channel::Isr => self.on_proposals_answer(turn, sent, &frame),
-            Channel::Leader(broker) => self.on_leader_answer(turn, broker, sent, &frame),
-            Channel::Transactions(broker) => self.on_broker_answer(broker, sent, &frame),
+            Channel::Isr => self.on_proposals_response(turn, sent, &frame),
+            Channel::Leader(broker) => self.on_leader_response(turn, broker, sent, &frame),
+            Channel::Transactions(broker) => self.on_broker_response(broker, sent, &frame),
             Channel::Repair(broker) => self.on_repair_response(turn, broker, sent, &frame),
         }
     }

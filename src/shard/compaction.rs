@@ -28,7 +28,7 @@ use pace::Pace;
 
 use super::{COMPACTION_OWNER, Due, Shard, Turn};
 use crate::config::topic_config;
-use crate::shard::mail::{Letter, Mail, PartitionId};
+use crate::shard::message_batch::{Message, MessageBatch, PartitionId};
 
 /// A partition's place in `cleaner-offset-checkpoint`: log dir, topic, partition.
 pub(super) type CleanerKey = (usize, Arc<str>, i32);
@@ -313,7 +313,7 @@ impl Shard {
             let key = (partition.log_dir, Arc::clone(&partition.topic), partition.id.index);
             let offset = report.cleaned_to;
             self.partitions.is_changed = true;
-            self.send(ShardId(0), Letter::Cleaned(key, offset));
+            self.send(ShardId(0), Message::Cleaned(key, offset));
         }
         self.compactions.running = None;
         self.counters.compaction_running.set(0);
@@ -423,7 +423,11 @@ impl Shard {
     }
 
     /// Shard 0: a `cleaner-offset-checkpoint` is written.
-    pub(super) fn on_cleaner_completion(&mut self, turn: &mut Turn, completion: Completion<Mail>) {
+    pub(super) fn on_cleaner_completion(
+        &mut self,
+        turn: &mut Turn,
+        completion: Completion<MessageBatch>,
+    ) {
         let Completion::Done { result, .. } = completion else { return };
         self.compactions.is_writing = false;
         if let Err(error) = result {

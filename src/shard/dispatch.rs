@@ -12,7 +12,7 @@ use millrace_wire::{Reader, WireError};
 use super::cluster::{Control, FORWARDED};
 use super::{ReplyTo, Shard, Turn};
 use crate::handlers::fetch_metadata::names_metadata;
-use crate::watched::counters::Stage;
+use crate::metrics::counters::Stage;
 
 /// A request on its way into a handler.
 #[derive(Clone, Debug)]
@@ -210,7 +210,7 @@ impl Shard {
             return;
         }
         if !self.is_serving() && !self.is_served_early(&request) {
-            return self.doors.waiting.push(request);
+            return self.readiness.waiting.push(request);
         }
         self.run(turn, &request);
     }
@@ -226,8 +226,8 @@ impl Shard {
 
     /// Runs a request, if its client may ask it.
     pub(super) fn run(&mut self, turn: &mut Turn, request: &Request) {
-        let handled = if self.has_rights() {
-            self.handle_by_rights(turn, request)
+        let handled = if self.is_authorized() {
+            self.handle_if_authorized(turn, request)
         } else {
             self.handle(turn, request)
         };
@@ -383,7 +383,7 @@ mod tests {
     #[test]
     fn protocol_md_lists_what_is_served() {
         let document = include_str!("../../docs/PROTOCOL.md");
-        let told: Vec<String> = document
+        let reported: Vec<String> = document
             .lines()
             .skip_while(|line| !line.starts_with("| API | Key |"))
             .skip(2)
@@ -397,6 +397,6 @@ mod tests {
                 format!("| {key:?} | {} | {}–{} ", key.code(), row.min, row.max)
             })
             .collect();
-        assert_eq!(told, served);
+        assert_eq!(reported, served);
     }
 }

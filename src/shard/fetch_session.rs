@@ -34,7 +34,7 @@ pub enum TopicKey {
 
 /// What a client asks of one partition.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct PartitionAsk {
+pub struct SessionPartition {
     /// The topic.
     pub topic: TopicKey,
     /// The partition's index.
@@ -53,17 +53,17 @@ pub struct PartitionAsk {
 
 /// What the client was last told of a partition; what did not change is left out.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Told {
+struct Reported {
     high_watermark: i64,
     log_start_offset: i64,
 }
 
-const NOTHING_TOLD: Told = Told { high_watermark: -1, log_start_offset: -1 };
+const NOTHING_REPORTED: Reported = Reported { high_watermark: -1, log_start_offset: -1 };
 
 #[derive(Debug)]
 struct Cached {
-    ask: PartitionAsk,
-    told: Told,
+    partition: SessionPartition,
+    reported: Reported,
 }
 
 /// One client's session.
@@ -80,14 +80,14 @@ struct Session {
 }
 
 impl Session {
-    fn put(&mut self, ask: PartitionAsk) {
-        let key = (ask.topic.clone(), ask.partition);
+    fn put(&mut self, partition: SessionPartition) {
+        let key = (partition.topic.clone(), partition.partition);
         if let Some(cached) = self.turn_of.get(&key).and_then(|turn| self.turns.get_mut(turn)) {
-            cached.ask = ask;
+            cached.partition = partition;
             return;
         }
         self.turn_of.insert(key, self.turn_next);
-        self.turns.insert(self.turn_next, Cached { ask, told: NOTHING_TOLD });
+        self.turns.insert(self.turn_next, Cached { partition, reported: NOTHING_REPORTED });
         self.turn_next += 1;
     }
 
@@ -133,7 +133,7 @@ pub struct SessionRequest {
     /// Whether the request names topics by id.
     pub uses_topic_ids: bool,
     /// Partitions in the request.
-    pub asks: Vec<PartitionAsk>,
+    pub partitions: Vec<SessionPartition>,
     /// Partitions to leave the session.
     pub forgotten: Vec<(TopicKey, i32)>,
 }
@@ -175,12 +175,13 @@ impl FetchSessions {
         &mut self,
         now: Mono,
         request: SessionRequest,
-    ) -> Result<(FetchKind, Vec<PartitionAsk>), SessionError> {
-        let SessionRequest { session_id, session_epoch, uses_topic_ids, asks, forgotten } = request;
+    ) -> Result<(FetchKind, Vec<SessionPartition>), SessionError> {
+        let SessionRequest { session_id, session_epoch, uses_topic_ids, partitions, forgotten } =
+            request;
         if (-1..=0).contains(&session_epoch) {
             self.sessions.remove(&session_id);
             let kind = if session_epoch == 0 { FetchKind::Full } else { FetchKind::Sessionless };
-            return Ok((kind, once_each(asks)));
+            return Ok((kind, once_each(partitions)));
         }
         let session = self.sessions.get_mut(&session_id).ok_or(SessionError::NotFound)?;
         if session.next_epoch != session_epoch {
@@ -189,8 +190,8 @@ impl FetchSessions {
         if session.uses_topic_ids != uses_topic_ids {
             return Err(SessionError::TopicIds);
         }
-        for ask in asks {
-            session.put(ask);
+        for partition in partitions {
+            session.put(partition);
         }
         for (topic, partition) in &forgotten {
             session.forget(topic, *partition);
@@ -201,8 +202,8 @@ impl FetchSessions {
         }
         session.next_epoch = next_epoch(session_epoch);
         session.last_used = now;
-        let asks = session.turns.values().map(|cached| cached.ask.clone()).collect();
-        Ok((FetchKind::Incremental { session_id }, asks))
+        let partitions = session.turns.values().map(|cached| cached.partition.clone()).collect();
+        Ok((FetchKind::Incremental { session_id }, partitions))
     }
 
     /// Makes a session of a full fetch that is being answered. Returns its id, or 0 without room.
@@ -210,7 +211,7 @@ impl FetchSessions {
         &mut self,
         now: Mono,
         uses_topic_ids: bool,
-        answered: impl Iterator<Item = (PartitionAsk, i64, i64)>,
+        responded: impl Iterator<Item = (SessionPartition, i64, i64)>,
     ) -> i32 {
         if self.sessions.len() >= self.slots_max && !self.evict(now) {
             return 0;
@@ -225,13 +226,13 @@ impl FetchSessions {
             turn_of: BTreeMap::new(),
             turn_next: 0,
         };
-        for (ask, high_watermark, log_start_offset) in answered {
-            let key = (ask.topic.clone(), ask.partition);
-            session.put(ask);
+        for (partition, high_watermark, log_start_offset) in responded {
+            let key = (partition.topic.clone(), partition.partition);
+            session.put(partition);
             if let Some(cached) =
                 session.turn_of.get(&key).and_then(|turn| session.turns.get_mut(turn))
             {
-                cached.told = Told { high_watermark, log_start_offset };
+                cached.reported = Reported { high_watermark, log_start_offset };
             }
         }
         self.sessions.insert(id, session);
@@ -251,34 +252,36 @@ impl FetchSessions {
 
     /// Each partition of a session with the high watermark and the log start offset that its client knows, in the
     /// order in which [`Self::begin`] gives them; none if there is no such session.
-    pub fn known(&self, session_id: i32) -> impl Iterator<Item = (&PartitionAsk, (i64, i64))> {
+    pub fn known(&self, session_id: i32) -> impl Iterator<Item = (&SessionPartition, (i64, i64))> {
         let all = self.sessions.get(&session_id).into_iter().flat_map(|it| it.turns.values());
-        all.map(|Cached { ask, told }| (ask, (told.high_watermark, told.log_start_offset)))
+        all.map(|Cached { partition, reported }| {
+            (partition, (reported.high_watermark, reported.log_start_offset))
+        })
     }
 
     /// Whether a partition belongs in an incremental answer, and notes what the client is told.
     ///
     /// - `has_records`: it goes to the end of the session's order, so that partitions take turns.
     /// - `failed`: it has an error; told again until it has none.
-    pub fn note_answer(
+    pub fn note_response(
         &mut self,
         session_id: i32,
         topic: &TopicKey,
         partition: i32,
-        answer: Answered,
+        response: Returned,
     ) -> bool {
         let Some(session) = self.sessions.get_mut(&session_id) else { return true };
         let key = (topic.clone(), partition);
         let Some(turn) = session.turn_of.get_mut(&key) else { return true };
         let Some(cached) = session.turns.get_mut(turn) else { return true };
-        let told = Told {
-            high_watermark: answer.high_watermark,
-            log_start_offset: answer.log_start_offset,
+        let reported = Reported {
+            high_watermark: response.high_watermark,
+            log_start_offset: response.log_start_offset,
         };
-        let include = answer.has_records || answer.failed || cached.told != told;
+        let include = response.has_records || response.failed || cached.reported != reported;
         // After an error the client is told everything again once it has passed.
-        cached.told = if answer.failed { NOTHING_TOLD } else { told };
-        if answer.has_records
+        cached.reported = if response.failed { NOTHING_REPORTED } else { reported };
+        if response.has_records
             && let Some(cached) = session.turns.remove(turn)
         {
             *turn = session.turn_next;
@@ -292,23 +295,24 @@ impl FetchSessions {
 /// Each partition once: where it is named first, with what is said of it last, as in Kafka.
 ///
 /// No client repeats itself, so the list is only looked through, topic by topic, as a rule.
-fn once_each(asks: Vec<PartitionAsk>) -> Vec<PartitionAsk> {
+fn once_each(partitions: Vec<SessionPartition>) -> Vec<SessionPartition> {
     let mut topics = BTreeSet::new();
-    let repeats = asks.chunk_by(|a, b| a.topic == b.topic).any(|of_topic| {
-        let mut indexes: Vec<i32> = of_topic.iter().map(|ask| ask.partition).collect();
+    let repeats = partitions.chunk_by(|a, b| a.topic == b.topic).any(|of_topic| {
+        let mut indexes: Vec<i32> = of_topic.iter().map(|partition| partition.partition).collect();
         indexes.sort_unstable();
         !topics.insert(&of_topic[0].topic) || indexes.windows(2).any(|two| two[0] == two[1])
     });
     if !repeats {
-        return asks;
+        return partitions;
     }
     let mut place_of: BTreeMap<(TopicKey, i32), usize> = BTreeMap::new();
-    let mut once: Vec<PartitionAsk> = Vec::with_capacity(asks.len());
-    for ask in asks {
-        let place = *place_of.entry((ask.topic.clone(), ask.partition)).or_insert(once.len());
+    let mut once: Vec<SessionPartition> = Vec::with_capacity(partitions.len());
+    for partition in partitions {
+        let place =
+            *place_of.entry((partition.topic.clone(), partition.partition)).or_insert(once.len());
         match once.get_mut(place) {
-            Some(before) => *before = ask,
-            None => once.push(ask),
+            Some(before) => *before = partition,
+            None => once.push(partition),
         }
     }
     once
@@ -316,7 +320,7 @@ fn once_each(asks: Vec<PartitionAsk>) -> Vec<PartitionAsk> {
 
 /// What a partition's answer holds.
 #[derive(Clone, Copy, Debug)]
-pub struct Answered {
+pub struct Returned {
     /// Its high watermark, or -1.
     pub high_watermark: i64,
     /// Its log start offset, or -1.
@@ -335,8 +339,8 @@ const fn next_epoch(epoch: i32) -> i32 {
 mod tests {
     use super::*;
 
-    fn ask(partition: i32, fetch_offset: i64) -> PartitionAsk {
-        PartitionAsk {
+    fn partition(partition: i32, fetch_offset: i64) -> SessionPartition {
+        SessionPartition {
             topic: TopicKey::Name("t".into()),
             partition,
             current_leader_epoch: -1,
@@ -347,30 +351,39 @@ mod tests {
         }
     }
 
-    fn request(session_id: i32, session_epoch: i32, asks: Vec<PartitionAsk>) -> SessionRequest {
+    fn request(
+        session_id: i32,
+        session_epoch: i32,
+        partitions: Vec<SessionPartition>,
+    ) -> SessionRequest {
         SessionRequest {
             session_id,
             session_epoch,
             uses_topic_ids: false,
-            asks,
+            partitions,
             forgotten: Vec::new(),
         }
     }
 
-    fn session_of(sessions: &mut FetchSessions, asks: &[PartitionAsk]) -> i32 {
-        let (kind, _) = sessions.begin(Mono(0), request(0, 0, asks.to_vec())).expect("full");
+    fn session_of(sessions: &mut FetchSessions, partitions: &[SessionPartition]) -> i32 {
+        let (kind, _) = sessions.begin(Mono(0), request(0, 0, partitions.to_vec())).expect("full");
         assert_eq!(kind, FetchKind::Full);
-        sessions.create(Mono(0), false, asks.iter().map(|ask| (ask.clone(), 10, 0)))
+        sessions.create(
+            Mono(0),
+            false,
+            partitions.iter().map(|partition| (partition.clone(), 10, 0)),
+        )
     }
 
     #[test]
     fn an_incremental_fetch_reads_what_the_session_remembers() {
         let mut sessions = FetchSessions::new(10, 1, 2, 77);
-        let id = session_of(&mut sessions, &[ask(0, 5), ask(1, 6)]);
+        let id = session_of(&mut sessions, &[partition(0, 5), partition(1, 6)]);
         assert!(id > 0 && id % 2 == 1);
-        let (kind, asks) = sessions.begin(Mono(0), request(id, 1, vec![ask(1, 9)])).expect("known");
+        let (kind, partitions) =
+            sessions.begin(Mono(0), request(id, 1, vec![partition(1, 9)])).expect("known");
         assert_eq!(kind, FetchKind::Incremental { session_id: id });
-        assert_eq!(asks, [ask(0, 5), ask(1, 9)]);
+        assert_eq!(partitions, [partition(0, 5), partition(1, 9)]);
         assert_eq!(sessions.begin(Mono(0), request(id, 1, vec![])), Err(SessionError::Epoch));
         assert_eq!(
             sessions.begin(Mono(0), request(id + 2, 1, vec![])),
@@ -381,35 +394,42 @@ mod tests {
     #[test]
     fn unchanged_partitions_stay_out_of_the_answer_and_served_ones_go_last() {
         let mut sessions = FetchSessions::new(10, 0, 1, 0);
-        let id = session_of(&mut sessions, &[ask(0, 0), ask(1, 0)]);
+        let id = session_of(&mut sessions, &[partition(0, 0), partition(1, 0)]);
         let topic = TopicKey::Name("t".into());
         let same =
-            Answered { high_watermark: 10, log_start_offset: 0, has_records: false, failed: false };
-        assert!(!sessions.note_answer(id, &topic, 0, same));
-        assert!(sessions.note_answer(id, &topic, 1, Answered { high_watermark: 11, ..same }));
-        assert!(sessions.note_answer(id, &topic, 0, Answered { has_records: true, ..same }));
-        let (_, asks) = sessions.begin(Mono(0), request(id, 1, vec![])).expect("known");
-        assert_eq!(asks.iter().map(|ask| ask.partition).collect::<Vec<_>>(), [1, 0]);
-        assert!(sessions.note_answer(id, &topic, 0, Answered { failed: true, ..same }));
-        assert!(sessions.note_answer(id, &topic, 0, same), "told again once the error has passed");
+            Returned { high_watermark: 10, log_start_offset: 0, has_records: false, failed: false };
+        assert!(!sessions.note_response(id, &topic, 0, same));
+        assert!(sessions.note_response(id, &topic, 1, Returned { high_watermark: 11, ..same }));
+        assert!(sessions.note_response(id, &topic, 0, Returned { has_records: true, ..same }));
+        let (_, partitions) = sessions.begin(Mono(0), request(id, 1, vec![])).expect("known");
+        assert_eq!(
+            partitions.iter().map(|partition| partition.partition).collect::<Vec<_>>(),
+            [1, 0]
+        );
+        assert!(sessions.note_response(id, &topic, 0, Returned { failed: true, ..same }));
+        assert!(
+            sessions.note_response(id, &topic, 0, same),
+            "told again once the error has passed"
+        );
     }
 
     #[test]
     fn a_partition_that_is_named_twice_is_asked_once() {
         let mut sessions = FetchSessions::new(10, 0, 1, 0);
-        let other = PartitionAsk { topic: TopicKey::Name("u".into()), ..ask(0, 1) };
-        let asks = vec![ask(1, 5), other.clone(), ask(0, 6), ask(1, 7), other.clone()];
-        let (_, once) = sessions.begin(Mono(0), request(0, 0, asks)).expect("no session");
-        assert_eq!(once, [ask(1, 7), other.clone(), ask(0, 6)]);
-        let asks = vec![ask(1, 5), ask(0, 6), other];
-        let (_, once) = sessions.begin(Mono(0), request(0, -1, asks.clone())).expect("none");
-        assert_eq!(once, asks, "nothing changes where nothing is repeated");
+        let other = SessionPartition { topic: TopicKey::Name("u".into()), ..partition(0, 1) };
+        let partitions =
+            vec![partition(1, 5), other.clone(), partition(0, 6), partition(1, 7), other.clone()];
+        let (_, once) = sessions.begin(Mono(0), request(0, 0, partitions)).expect("no session");
+        assert_eq!(once, [partition(1, 7), other.clone(), partition(0, 6)]);
+        let partitions = vec![partition(1, 5), partition(0, 6), other];
+        let (_, once) = sessions.begin(Mono(0), request(0, -1, partitions.clone())).expect("none");
+        assert_eq!(once, partitions, "nothing changes where nothing is repeated");
     }
 
     #[test]
     fn a_session_without_partitions_ends() {
         let mut sessions = FetchSessions::new(10, 0, 1, 0);
-        let id = session_of(&mut sessions, &[ask(0, 0)]);
+        let id = session_of(&mut sessions, &[partition(0, 0)]);
         let forget = SessionRequest {
             forgotten: vec![(TopicKey::Name("t".into()), 0)],
             ..request(id, 1, vec![])
@@ -421,8 +441,8 @@ mod tests {
     #[test]
     fn a_full_cache_evicts_only_what_was_unused_long_enough() {
         let mut sessions = FetchSessions::new(1, 0, 1, 0);
-        assert_ne!(session_of(&mut sessions, &[ask(0, 0)]), 0);
-        assert_eq!(session_of(&mut sessions, &[ask(0, 0)]), 0, "no room, no session");
+        assert_ne!(session_of(&mut sessions, &[partition(0, 0)]), 0);
+        assert_eq!(session_of(&mut sessions, &[partition(0, 0)]), 0, "no room, no session");
         let later = Mono(0).plus_ms(EVICTION_MS + 1);
         assert_ne!(sessions.create(later, false, std::iter::empty()), 0);
         assert_eq!(sessions.len(), 1);
@@ -431,8 +451,9 @@ mod tests {
     #[test]
     fn naming_topics_the_other_way_is_refused() {
         let mut sessions = FetchSessions::new(1, 0, 1, 0);
-        let id = session_of(&mut sessions, &[ask(0, 0)]);
-        let by_id = SessionRequest { uses_topic_ids: true, ..request(id, 1, vec![ask(1, 0)]) };
+        let id = session_of(&mut sessions, &[partition(0, 0)]);
+        let by_id =
+            SessionRequest { uses_topic_ids: true, ..request(id, 1, vec![partition(1, 0)]) };
         assert_eq!(sessions.begin(Mono(0), by_id), Err(SessionError::TopicIds));
     }
 }

@@ -24,7 +24,9 @@ use millrace_io::{Completion, FileRef, IoError, IoErrorKind, Mono, Op, OpenMode,
 use millrace_replication::BrokerId;
 
 use super::{Due, GROUPS_OWNER, Pending, Shard, Turn};
-use crate::shard::mail::{Answer, Ask, Letter, Mail, PartitionId, ReadAsk, Watch};
+use crate::shard::message_batch::{
+    Message, MessageBatch, OwnerRequest, OwnerResponse, PartitionId, PartitionRead, Watch,
+};
 use crate::shard::offsets_topic::{self, Entry, OFFSETS_TOPIC};
 
 /// Bytes of log read at a time; one batch comes whole even if it is larger. Replaying it holds up
@@ -36,16 +38,16 @@ const RETRY_MS_MIN: u64 = 100;
 /// The longest pause after failures in a row, ms.
 const RETRY_MS_MAX: u64 = 30_000;
 /// How often a loading that takes long says how far it is, ms.
-const TELL_MS: u64 = 5_000;
+const REPORT_MS: u64 = 5_000;
 
 /// How many groups one line of the log names.
-const NAMES_TOLD_MAX: usize = 10;
+const NAMES_REPORTED_MAX: usize = 10;
 
 /// A loading under way.
 #[derive(Debug)]
 pub(super) struct Load {
     since: Mono,
-    told_at: Mono,
+    reported_at: Mono,
     /// Where it began, and what was read since.
     start: i64,
     bytes: u64,
@@ -75,7 +77,7 @@ impl Shard {
     pub(super) fn maybe_load_groups(&mut self, id: PartitionId) {
         let Some(hosted) = self.groups.hosted.get_mut(&id) else { return };
         if !std::mem::take(&mut hosted.is_new) {
-            self.send(self.id, Letter::LoadGroups(id));
+            self.send(self.id, Message::LoadGroups(id));
         }
     }
 
@@ -106,7 +108,7 @@ impl Shard {
             hosted.next_offset = start;
             hosted.load = Some(Load {
                 since: now,
-                told_at: now,
+                reported_at: now,
                 start,
                 bytes: 0,
                 records: 0,
@@ -124,7 +126,12 @@ impl Shard {
         }
     }
 
-    fn load_op(&mut self, turn: &mut Turn, id: PartitionId, op: impl FnOnce(Token) -> Op<Mail>) {
+    fn load_op(
+        &mut self,
+        turn: &mut Turn,
+        id: PartitionId,
+        op: impl FnOnce(Token) -> Op<MessageBatch>,
+    ) {
         let key = self.requests.insert(Pending::GroupLoad(id));
         turn.ops.push(op(Token { owner: GROUPS_OWNER, seq: key.slot }));
     }
@@ -266,7 +273,7 @@ impl Shard {
 
     fn read_groups(&mut self, turn: &mut Turn, id: PartitionId) {
         let Some(hosted) = self.groups.hosted.get(&id) else { return };
-        let ask = Ask::Read(ReadAsk {
+        let request = OwnerRequest::Read(PartitionRead {
             offset: hosted.next_offset,
             bytes_max: LOAD_BYTES,
             read_committed: false,
@@ -278,29 +285,34 @@ impl Shard {
         });
         let key = self.requests.insert(Pending::GroupLoad(id));
         let ticket = self.ticket(key, 0);
-        self.ask_here(turn, id, ticket, ask);
+        self.request_locally(turn, id, ticket, request);
     }
 
     /// Where the next piece of the log lies, or that there is none.
-    pub(super) fn on_group_load_answer(&mut self, turn: &mut Turn, key: Key, answer: Answer) {
+    pub(super) fn on_group_load_response(
+        &mut self,
+        turn: &mut Turn,
+        key: Key,
+        response: OwnerResponse,
+    ) {
         let Some(Pending::GroupLoad(id)) = self.requests.get(key) else { return };
         let id = *id;
-        let plan = match answer {
-            Answer::Read(Ok(done)) => done.plan,
-            Answer::Read(Err(error)) => {
+        let plan = match response {
+            OwnerResponse::Read(Ok(done)) => done.plan,
+            OwnerResponse::Read(Err(error)) => {
                 self.requests.remove(key);
                 self.on_load_failure(turn, id, error.name());
                 return;
             }
-            Answer::Appended(_)
-            | Answer::Offset(_)
-            | Answer::EpochEnd(_)
-            | Answer::DeletedRecords(_)
-            | Answer::Producers(_)
-            | Answer::Size(_)
-            | Answer::Group(_)
-            | Answer::Unverified(_)
-            | Answer::Transaction(_) => return,
+            OwnerResponse::Appended(_)
+            | OwnerResponse::Offset(_)
+            | OwnerResponse::EpochEnd(_)
+            | OwnerResponse::DeletedRecords(_)
+            | OwnerResponse::Producers(_)
+            | OwnerResponse::Size(_)
+            | OwnerResponse::Group(_)
+            | OwnerResponse::Unverified(_)
+            | OwnerResponse::Transaction(_) => return,
         };
         if let Some(plan) = plan {
             turn.ops.push(Op::Read {
@@ -330,14 +342,14 @@ impl Shard {
             }
         }
         self.count_loads();
-        self.tell_foreign_groups();
+        self.report_foreign_groups();
         self.drain_groups(turn, id);
         self.begin_lag_reports(turn);
         self.maybe_begin_snapshot(turn, id);
     }
 
     /// Once all coordinators are loaded: names the groups that only Kafka serves.
-    fn tell_foreign_groups(&mut self) {
+    fn report_foreign_groups(&mut self) {
         let hosted = self.groups.hosted.values();
         if !hosted.clone().all(|hosted| hosted.coordinator.is_loaded()) {
             return;
@@ -347,7 +359,7 @@ impl Shard {
         if names.is_empty() {
             return;
         }
-        let more = names.len().saturating_sub(NAMES_TOLD_MAX);
+        let more = names.len().saturating_sub(NAMES_REPORTED_MAX);
         let some = names[..names.len() - more].join(", ");
         let more = if more > 0 { format!(" and {more} more") } else { String::new() };
         self.note(format!(
@@ -357,7 +369,11 @@ impl Shard {
     }
 
     /// An operation on a coordinator's file ended.
-    pub(super) fn on_group_completion(&mut self, turn: &mut Turn, completion: Completion<Mail>) {
+    pub(super) fn on_group_completion(
+        &mut self,
+        turn: &mut Turn,
+        completion: Completion<MessageBatch>,
+    ) {
         let token = match &completion {
             Completion::Opened { token, .. }
             | Completion::Read { token, .. }
@@ -371,7 +387,7 @@ impl Shard {
             | Completion::Filled { .. }
             | Completion::Sent { .. }
             | Completion::Closed { .. }
-            | Completion::Mail { .. }
+            | Completion::MessageBatch { .. }
             | Completion::Stop => return,
         };
         let Some(key) = self.requests.key_at(token.seq) else { return };
@@ -429,7 +445,7 @@ impl Shard {
             | Completion::Filled { .. }
             | Completion::Sent { .. }
             | Completion::Closed { .. }
-            | Completion::Mail { .. }
+            | Completion::MessageBatch { .. }
             | Completion::Stop => {}
         }
     }
@@ -469,8 +485,8 @@ impl Shard {
             hosted.snapshots.tail_bytes += bytes.len() as u64;
             load.records += count;
             load.failures = 0;
-            if turn.now.mono >= load.told_at.plus_ms(TELL_MS) {
-                load.told_at = turn.now.mono;
+            if turn.now.mono >= load.reported_at.plus_ms(REPORT_MS) {
+                load.reported_at = turn.now.mono;
                 progress = Some((load.start, load.records));
             }
         }

@@ -25,7 +25,7 @@ use millrace_engine::Offset;
 use millrace_io::{Completion, FileRef, IoError, Mono, Op, OpenMode, Token};
 
 use super::{Due, GROUPS_OWNER, Pending, Shard, Turn};
-use crate::shard::mail::{Mail, PartitionId};
+use crate::shard::message_batch::{MessageBatch, PartitionId};
 use crate::shard::offsets_topic::OFFSETS_TOPIC;
 
 /// Records of a piece.
@@ -171,7 +171,7 @@ impl Shard {
         &mut self,
         turn: &mut Turn,
         id: PartitionId,
-        op: impl FnOnce(Token) -> Op<Mail>,
+        op: impl FnOnce(Token) -> Op<MessageBatch>,
     ) {
         let key = self.requests.insert(Pending::GroupSnapshot(id));
         turn.ops.push(op(Token { owner: GROUPS_OWNER, seq: key.slot }));
@@ -182,7 +182,7 @@ impl Shard {
         &mut self,
         turn: &mut Turn,
         id: PartitionId,
-        completion: Completion<Mail>,
+        completion: Completion<MessageBatch>,
     ) {
         let Some(hosted) = self.groups.hosted.get_mut(&id) else { return };
         let Some(taking) = &mut hosted.snapshots.taking else { return };
@@ -203,7 +203,7 @@ impl Shard {
             | Completion::Filled { .. }
             | Completion::Sent { .. }
             | Completion::Closed { .. }
-            | Completion::Mail { .. }
+            | Completion::MessageBatch { .. }
             | Completion::Stop => return,
         };
         match result {
@@ -225,7 +225,7 @@ impl Shard {
                 taking.stage = Stage::Emptying;
                 self.snapshot_op(turn, id, |token| Op::Truncate { token, file, length: 0 });
             }
-            Stage::Emptying | Stage::Telling => self.tell_snapshot(turn, id, file),
+            Stage::Emptying | Stage::Telling => self.report_snapshot(turn, id, file),
             Stage::Settling => self.settle_snapshot(turn, id),
             Stage::Closing => {
                 taking.stage = Stage::Syncing;
@@ -256,7 +256,7 @@ impl Shard {
     }
 
     /// Writes the next piece, or goes on behind the last.
-    fn tell_snapshot(&mut self, turn: &mut Turn, id: PartitionId, file: FileRef) {
+    fn report_snapshot(&mut self, turn: &mut Turn, id: PartitionId, file: FileRef) {
         let Some(hosted) = self.groups.hosted.get_mut(&id) else { return };
         let Some(taking) = &mut hosted.snapshots.taking else { return };
         let mut piece = Piece::new(taking.trailer.records);

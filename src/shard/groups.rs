@@ -9,7 +9,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use millrace_coordinator::{
-    AppendId, GroupAsk, GroupCoordinator, Output, Resolved, SnapshotWalk, resolve,
+    AppendId, GroupCoordinator, GroupRequest, Output, Resolved, SnapshotWalk, resolve,
 };
 use millrace_io::slab::Key;
 use millrace_io::ticket::Ticket;
@@ -22,7 +22,7 @@ use super::group_snapshot::Snapshots;
 use super::{Due, GROUPS_OWNER, Pending, Shard, Turn};
 use crate::config::topic_config;
 use crate::shard::cluster::Acks;
-use crate::shard::mail::{Answer, Ask, Mail, PartitionId};
+use crate::shard::message_batch::{MessageBatch, OwnerRequest, OwnerResponse, PartitionId};
 use crate::shard::offsets_topic::{self, OFFSETS_TOPIC};
 
 /// A coordinator and what is kept for it.
@@ -43,7 +43,7 @@ pub(super) struct Hosted {
 #[derive(Clone, Debug)]
 pub struct GroupState {
     /// The folder of its partition.
-    pub folder: PathBuf,
+    pub directory: PathBuf,
     /// Everything below this offset is taken in, and nothing else.
     pub next_offset: i64,
     /// Whether it was loaded from a snapshot.
@@ -86,21 +86,21 @@ impl Shard {
             coordinator.snapshot_piece(&mut SnapshotWalk::default(), usize::MAX, |key, value| {
                 records.insert(key.to_vec(), value.to_vec());
             });
-            let folder = partition.log.spec().dir.clone();
+            let directory = partition.log.spec().dir.clone();
             let had_snapshot = hosted.snapshots.was_loaded;
-            Some(GroupState { folder, next_offset: hosted.next_offset, had_snapshot, records })
+            Some(GroupState { directory, next_offset: hosted.next_offset, had_snapshot, records })
         };
         self.groups.hosted.iter().filter_map(state).collect()
     }
 
     /// The partition that coordinates a group; none while the topic does not exist.
     pub(crate) fn coordinator_of(&self, group_id: &str) -> Option<PartitionId> {
-        offsets_topic::home_of(&self.image, OFFSETS_TOPIC, group_id)
+        offsets_topic::coordinator_partition_of(&self.image, OFFSETS_TOPIC, group_id)
     }
 
     /// All partitions that coordinate groups.
     pub(crate) fn coordinators(&self) -> Vec<PartitionId> {
-        self.led_here(offsets_topic::homes(&self.image, OFFSETS_TOPIC))
+        self.led_here(offsets_topic::locations(&self.image, OFFSETS_TOPIC))
     }
 
     /// A partition of the offsets topic is this shard's: its coordinator comes to be, not loaded unless the
@@ -169,8 +169,8 @@ impl Shard {
         }
         // What a failure has it append would wait in the same way.
         for output in hosted.coordinator.take_outputs() {
-            if let Output::Reply { ticket, answer } = output {
-                self.answer(ticket, Answer::Group(Box::new(answer)));
+            if let Output::Reply { ticket, response } = output {
+                self.respond(ticket, OwnerResponse::Group(Box::new(response)));
             }
         }
     }
@@ -191,28 +191,33 @@ impl Shard {
     }
 
     /// Does something for a group of this shard.
-    pub(super) fn group_ask_here(
+    pub(super) fn run_group_request(
         &mut self,
         turn: &mut Turn,
         id: PartitionId,
         ticket: Ticket,
-        ask: GroupAsk,
+        request: GroupRequest,
     ) {
         match self.groups.hosted.get_mut(&id) {
             Some(hosted) => {
-                hosted.coordinator.on_ask(turn.now, ticket, ask);
+                hosted.coordinator.on_request(turn.now, ticket, request);
                 self.drain_groups(turn, id);
             }
             None => {
-                let answer = ask.refuse(ErrorCode::NotCoordinator);
-                self.answer(ticket, Answer::Group(Box::new(answer)));
+                let response = request.refuse(ErrorCode::NotCoordinator);
+                self.respond(ticket, OwnerResponse::Group(Box::new(response)));
             }
         }
     }
 
     /// What a coordinator asked to be appended is in the log, or is not.
-    pub(super) fn on_group_append_answer(&mut self, turn: &mut Turn, key: Key, answer: Answer) {
-        let Answer::Appended(result) = answer else { return };
+    pub(super) fn on_group_append_response(
+        &mut self,
+        turn: &mut Turn,
+        key: Key,
+        response: OwnerResponse,
+    ) {
+        let OwnerResponse::Appended(result) = response else { return };
         let Some(Pending::GroupAppend(id, append)) = self.requests.remove(key) else { return };
         if result.is_err() && self.partitions.get(id).is_some_and(|it| it.has_failed) {
             // Who waits behind it must not be served from what the log may not have.
@@ -270,17 +275,17 @@ impl Shard {
                         turn,
                         id,
                         append,
-                        Ask::Append { batch, acks: Acks::All },
+                        OwnerRequest::Append { batch, acks: Acks::All },
                     );
                 }
-                Output::Resolve { group, asked } => {
+                Output::Resolve { group, requested } => {
                     let key = self.requests.insert(Pending::GroupResolve(id, group));
                     let token = Token { owner: GROUPS_OWNER, seq: key.slot };
-                    let work = Work::new(asked, resolve);
+                    let work = Work::new(requested, resolve);
                     turn.ops.push(Op::Compute { token, work });
                 }
-                Output::Reply { ticket, answer } => {
-                    self.answer(ticket, Answer::Group(Box::new(answer)));
+                Output::Reply { ticket, response } => {
+                    self.respond(ticket, OwnerResponse::Group(Box::new(response)));
                 }
             }
         }
@@ -292,7 +297,7 @@ impl Shard {
         turn: &mut Turn,
         id: PartitionId,
         group: &Arc<str>,
-        completion: Completion<Mail>,
+        completion: Completion<MessageBatch>,
     ) {
         let Completion::Computed { result, .. } = completion else { return };
         let resolved: Option<Resolved> = result.ok().and_then(Computed::take);
@@ -302,9 +307,15 @@ impl Shard {
         }
     }
 
-    fn append_for_groups(&mut self, turn: &mut Turn, id: PartitionId, append: AppendId, ask: Ask) {
+    fn append_for_groups(
+        &mut self,
+        turn: &mut Turn,
+        id: PartitionId,
+        append: AppendId,
+        request: OwnerRequest,
+    ) {
         let key = self.requests.insert(Pending::GroupAppend(id, append));
         let ticket = self.ticket(key, 0);
-        self.ask_here(turn, id, ticket, ask);
+        self.request_locally(turn, id, ticket, request);
     }
 }

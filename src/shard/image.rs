@@ -10,10 +10,10 @@ use millrace_replication::{BrokerId, Image, ImageDelta, ResourceType, directory}
 
 use millrace_transactions::TRANSACTION_TOPIC;
 
-use super::life::{Home, Known, other_replicas};
-use super::{LifeLetter, Shard, Turn, owner_of};
+use super::lifecycle::{Known, Location, other_replicas};
+use super::{LifecycleMessage, Shard, Turn, owner_of};
 use crate::config::resources::{overridden_settings, stored_promises};
-use crate::shard::mail::{Letter, PartitionId};
+use crate::shard::message_batch::{Message, PartitionId};
 use crate::shard::offsets_topic::OFFSETS_TOPIC;
 
 /// Logs of a shard that recover at the same time. Each holds a handful of descriptors meanwhile.
@@ -26,13 +26,13 @@ impl Shard {
         self.image = image;
         self.note_peers(turn);
         self.take_cleaned(known.cleaned_in(&self.image));
-        self.update_gate();
+        self.update_limiter();
         self.update_logins();
-        self.update_rights();
+        self.update_authorizer();
         if self.id == ShardId(0) {
-            self.life.notes.extend(stored_promises(&self.image, self.has_rights()));
+            self.lifecycle.notes.extend(stored_promises(&self.image, self.is_authorized()));
             let view = crate::config::topic_config::view(&self.setup, &self.image);
-            self.life.notes.extend(overridden_settings(&view));
+            self.lifecycle.notes.extend(overridden_settings(&view));
         }
         self.apply_quotas(turn.now.mono);
         let topics = self.image.topics().cloned();
@@ -111,7 +111,7 @@ impl Shard {
         }
         self.apply_configs(turn, delta);
         if delta.security_changed {
-            self.update_rights();
+            self.update_authorizer();
         }
         if delta.quotas_changed {
             self.apply_quotas(turn.now.mono);
@@ -153,7 +153,7 @@ impl Shard {
     fn apply_configs(&mut self, turn: &mut Turn, delta: &ImageDelta) {
         let is_for_all = delta.configs.iter().any(|resource| resource.kind == ResourceType::Broker);
         if is_for_all {
-            self.update_gate();
+            self.update_limiter();
             self.update_logins();
         }
         if is_for_all && self.has_peers && !delta.quotas_changed {
@@ -208,12 +208,12 @@ impl Shard {
             return;
         }
         let Some(info) = self.topics.by_id(&self.setup, &self.image, topic.id) else { return };
-        let folder = format!("{}-{}", topic.name, partition.index);
+        let directory = format!("{}-{}", topic.name, partition.index);
         let home = match known {
-            Some(known) => known.home(id).unwrap_or(Home::Offline),
-            None => self.new_home(partition),
+            Some(known) => known.home(id).unwrap_or(Location::Offline),
+            None => self.new_location(partition),
         };
-        if let Home::New(dir) = home
+        if let Location::New(dir) = home
             && self.has_peers
             && !partition
                 .directories
@@ -221,21 +221,21 @@ impl Shard {
                 .any(|it| self.partitions.directory_ids[dir] == Some(*it))
             && let Some(chosen) = self.partitions.directory_ids[dir]
         {
-            self.send(ShardId(0), Letter::Life(LifeLetter::Chosen(id, chosen)));
+            self.send(ShardId(0), Message::Lifecycle(LifecycleMessage::Chosen(id, chosen)));
         }
         let (log_dir, known) = match home {
             // Its disk may have gone since the start.
-            Home::Found(dir) if self.partitions.directory_ids[dir].is_some() => (dir, known),
-            Home::New(dir) => (dir, None),
-            Home::Found(_) | Home::Offline => return self.add_offline(id),
+            Location::Found(dir) if self.partitions.directory_ids[dir].is_some() => (dir, known),
+            Location::New(dir) => (dir, None),
+            Location::Found(_) | Location::Offline => return self.add_offline(id),
         };
-        if known.is_none() && self.partitions.occupied.contains(&(log_dir, folder.clone())) {
+        if known.is_none() && self.partitions.occupied.contains(&(log_dir, directory.clone())) {
             return;
         }
-        let dir: PathBuf = self.setup.log_dirs[log_dir].path.join(&folder);
+        let dir: PathBuf = self.setup.log_dirs[log_dir].path.join(&directory);
         let opening = known.map(|known| Opening {
             other_replicas: other_replicas(partition, BrokerId(self.setup.node_id)),
-            ..known.opening(log_dir, &folder, (&topic.name, id))
+            ..known.opening(log_dir, &directory, (&topic.name, id))
         });
         let leader_epoch = LeaderEpoch(partition.leader_epoch);
         let config = Arc::clone(&info.log_config);
@@ -266,9 +266,9 @@ impl Shard {
     }
 
     /// A folder that was in a partition's way is gone: if there is that partition, it begins.
-    pub(super) fn on_vacated(&mut self, turn: &mut Turn, dir: usize, folder: &str) {
-        self.partitions.occupied.remove(&(dir, folder.to_owned()));
-        let Some((name, index)) = folder.rsplit_once('-') else { return };
+    pub(super) fn on_vacated(&mut self, turn: &mut Turn, dir: usize, directory: &str) {
+        self.partitions.occupied.remove(&(dir, directory.to_owned()));
+        let Some((name, index)) = directory.rsplit_once('-') else { return };
         if let (Some(topic), Ok(index)) = (self.image.topic(name), index.parse()) {
             self.open_if_wanted(turn, PartitionId { topic: topic.id, index });
         }
@@ -285,20 +285,20 @@ impl Shard {
     }
 
     /// Where a partition is made that has just come: the controller has chosen.
-    fn new_home(&self, partition: &Partition) -> Home {
+    fn new_location(&self, partition: &Partition) -> Location {
         let node = BrokerId(self.setup.node_id);
         let place = partition.replicas.iter().position(|id| *id == node);
         let chosen = place.and_then(|place| partition.directories.get(place)).copied();
         let Some(chosen) =
             chosen.filter(|id| ![directory::MIGRATING, directory::UNASSIGNED].contains(id))
         else {
-            return self.partitions.log_dirs().next().map_or(Home::Offline, Home::New);
+            return self.partitions.log_dirs().next().map_or(Location::Offline, Location::New);
         };
         let index = self.partitions.directory_ids.iter().position(|id| *id == Some(chosen));
         // Until a wiped node has registered again, the controller assigns new partitions to its former disks.
         let substitute =
             || self.partitions.log_dirs().next().filter(|_| self.partitions.has_new_disks);
-        index.or_else(substitute).map_or(Home::Offline, Home::New)
+        index.or_else(substitute).map_or(Location::Offline, Location::New)
     }
 
     /// Notes what opening a log came to, where it is worth a line.
@@ -306,7 +306,7 @@ impl Shard {
         self.counters.corruptions.add(u64::from(report.damaged_batches));
         let remarks = report.remarks();
         let name = self.partitions.name(slot);
-        self.life.notes.extend(remarks.iter().map(|remark| format!("{name}: {remark}")));
+        self.lifecycle.notes.extend(remarks.iter().map(|remark| format!("{name}: {remark}")));
     }
 
     pub(super) fn note_corruption(
@@ -318,7 +318,7 @@ impl Shard {
     ) {
         self.counters.corruptions.add(1);
         let name = self.partitions.name(slot);
-        self.life.notes.push(format!(
+        self.lifecycle.notes.push(format!(
             "{name}: segment {segment} is corrupt from byte {position} ({reason}); what lies \
              there is not served"
         ));
@@ -335,7 +335,7 @@ impl Shard {
             "a new topic of that name takes no records until somebody moves it away"
         };
         let path = path.display();
-        self.life
+        self.lifecycle
             .notes
             .push(format!("{path}: of a deleted partition, and not removed: {error}; {then}"));
     }
@@ -343,6 +343,8 @@ impl Shard {
     pub(super) fn note_fatal(&mut self, slot: u32, reason: &str) {
         self.counters.logs_failed.add(1);
         let name = self.partitions.name(slot);
-        self.life.notes.push(format!("{name}: the log failed and takes nothing more: {reason}"));
+        self.lifecycle
+            .notes
+            .push(format!("{name}: the log failed and takes nothing more: {reason}"));
     }
 }

@@ -16,7 +16,7 @@
 //!
 //! Source: KIP-890.
 
-use millrace_coordinator::GroupAsk;
+use millrace_coordinator::GroupRequest;
 use millrace_engine::{
     AppendError, EndTxn, ProducerError, ProducerId, ProducerRules, ProducerStamp, TxnOutcome,
     ValidatedBatch, end_txn_batch,
@@ -32,7 +32,9 @@ use super::transactions::TxnPending;
 use super::{Pending, Shard, Turn};
 use crate::error_map::append_error;
 use crate::shard::cluster::Acks;
-use crate::shard::mail::{Answer, AppendFailure, Ask, EndTransaction, PartitionId, Verified};
+use crate::shard::message_batch::{
+    AppendFailure, EndTransaction, OwnerRequest, OwnerResponse, PartitionId, Verified,
+};
 
 impl Partition {
     /// What stands in the way of a write of a producer's transaction, if anything does.
@@ -43,7 +45,7 @@ impl Partition {
         producer: Producer,
         base_sequence: Option<i32>,
         verified: Option<Verified>,
-    ) -> Option<Answer> {
+    ) -> Option<OwnerResponse> {
         let id = ProducerId(producer.id);
         let producers = self.log.producers();
         let entry = producers.entry(id);
@@ -53,20 +55,20 @@ impl Partition {
             let (error, message) = append_error(&AppendError::Producer(error));
             let failure =
                 AppendFailure { error, message, records: Vec::new(), log_start_offset: -1 };
-            return Some(Answer::Appended(Err(failure)));
+            return Some(OwnerResponse::Appended(Err(failure)));
         }
         if producers.is_in_transaction(id, producer.epoch) {
             return None;
         }
         let guard = entry.map_or(-1, |entry| entry.last_seen().0);
         let Some(verified) = verified.filter(|verified| verified.guard == guard) else {
-            return Some(Answer::Unverified(guard));
+            return Some(OwnerResponse::Unverified(guard));
         };
         let is_first_lost = verified.protocol == Protocol::V2
             && entry.is_none()
             && base_sequence.is_some_and(|sequence| sequence != 0);
         is_first_lost.then(|| {
-            Answer::Appended(Err(AppendFailure {
+            OwnerResponse::Appended(Err(AppendFailure {
                 error: ErrorCode::OutOfOrderSequenceNumber,
                 message: Some("the batches before it are missing".to_owned()),
                 records: Vec::new(),
@@ -78,17 +80,17 @@ impl Partition {
 
 impl Shard {
     /// A group's offsets in a transaction: as a batch of the producer's would be.
-    pub(super) fn group_ask_in_transaction(
+    pub(super) fn group_request_in_transaction(
         &mut self,
         turn: &mut Turn,
         id: PartitionId,
         ticket: Ticket,
-        (ask, producer, verified): (GroupAsk, Producer, Option<Verified>),
+        (request, producer, verified): (GroupRequest, Producer, Option<Verified>),
     ) {
         let partition = self.partitions.get(id);
         match partition.and_then(|it| it.refuses_transaction(producer, None, verified)) {
-            Some(answer) => self.answer(ticket, answer),
-            None => self.group_ask_here(turn, id, ticket, ask),
+            Some(response) => self.respond(ticket, response),
+            None => self.run_group_request(turn, id, ticket, request),
         }
     }
 
@@ -98,25 +100,40 @@ impl Shard {
         &mut self,
         turn: &mut Turn,
         partition: PartitionId,
-        asker: Ticket,
+        requester: Ticket,
         end: EndTransaction,
     ) {
         let batch = marker(turn.now, end);
         if !self.hosts_groups(partition) {
-            self.ask_here(turn, partition, asker, Ask::Append { batch, acks: Acks::All });
+            self.request_locally(
+                turn,
+                partition,
+                requester,
+                OwnerRequest::Append { batch, acks: Acks::All },
+            );
             return;
         }
-        let marker = TxnPending::Marker { partition, end, asker };
+        let marker = TxnPending::Marker { partition, end, requester };
         let key = self.requests.insert(Pending::Transaction(Box::new(marker)));
         let ticket = self.ticket(key, 0);
-        self.ask_here(turn, partition, ticket, Ask::Append { batch, acks: Acks::All });
+        self.request_locally(
+            turn,
+            partition,
+            ticket,
+            OwnerRequest::Append { batch, acks: Acks::All },
+        );
     }
 
     /// The marker of [`Self::end_transaction_here`] is in the log, or is not.
-    pub(super) fn on_marker_answer(&mut self, turn: &mut Turn, key: Key, answer: Answer) {
+    pub(super) fn on_marker_response(
+        &mut self,
+        turn: &mut Turn,
+        key: Key,
+        response: OwnerResponse,
+    ) {
         let Some(Pending::Transaction(pending)) = self.requests.remove(key) else { return };
-        let TxnPending::Marker { partition, end, asker } = *pending else { return };
-        if let Answer::Appended(Ok(appended)) = &answer
+        let TxnPending::Marker { partition, end, requester } = *pending else { return };
+        if let OwnerResponse::Appended(Ok(appended)) = &response
             && let Some(hosted) = self.groups.hosted.get_mut(&partition)
             // Whoever is loading reads the marker in the log.
             && hosted.coordinator.is_loaded()
@@ -126,7 +143,7 @@ impl Shard {
             hosted.coordinator.on_transaction_ended(turn.now, end.producer.id, is_committed);
             self.drain_groups(turn, partition);
         }
-        self.answer(asker, answer);
+        self.respond(requester, response);
     }
 }
 

@@ -17,8 +17,8 @@ use millrace_io::{Mono, ShardId};
 
 use super::{Due, Shard, Turn, owner_of};
 use crate::config::topic_config;
-use crate::shard::mail::{Letter, PartitionId};
-use crate::watched::group_lag::{GroupLag, GroupLags};
+use crate::metrics::group_lag::{GroupLag, GroupLags};
+use crate::shard::message_batch::{Message, PartitionId};
 
 /// Between the high watermark being asked for and being told.
 #[derive(Debug)]
@@ -67,33 +67,33 @@ impl Shard {
                 left_out += coordinator.report(&mut series_left, &mut reports);
             }
         }
-        let asks = self.lag_asks(&reports);
+        let requests = self.lag_requests(&reports);
         self.lag.number += 1;
         let number = self.lag.number;
-        let owners_left = asks.len();
+        let owners_left = requests.len();
         self.lag.round =
             Some(Round { number, reports, left_out, watermarks: BTreeMap::new(), owners_left });
         if owners_left == 0 {
             self.publish_lag();
         }
-        for (owner, partitions) in asks {
-            self.send(owner, Letter::AskWatermarks { from: self.id, number, partitions });
+        for (owner, partitions) in requests {
+            self.send(owner, Message::RequestWatermarks { from: self.id, number, partitions });
         }
     }
 
     /// The partitions that groups have committed offsets for, each once, by owner.
-    fn lag_asks(&self, reports: &[GroupReport]) -> BTreeMap<ShardId, Vec<PartitionId>> {
-        let mut asks: BTreeMap<ShardId, Vec<PartitionId>> = BTreeMap::new();
+    fn lag_requests(&self, reports: &[GroupReport]) -> BTreeMap<ShardId, Vec<PartitionId>> {
+        let mut requests: BTreeMap<ShardId, Vec<PartitionId>> = BTreeMap::new();
         for (topic, index, _) in reports.iter().flat_map(|report| &report.offsets) {
             if let Some(id) = self.partition_id(topic, *index) {
-                asks.entry(owner_of(id, self.setup.shards)).or_default().push(id);
+                requests.entry(owner_of(id, self.setup.shards)).or_default().push(id);
             }
         }
-        for partitions in asks.values_mut() {
+        for partitions in requests.values_mut() {
             partitions.sort_unstable();
             partitions.dedup();
         }
-        asks
+        requests
     }
 
     fn partition_id(&self, topic: &str, index: i32) -> Option<PartitionId> {
@@ -102,13 +102,18 @@ impl Shard {
     }
 
     /// Somebody wants to know what there is to be read in partitions of this shard.
-    pub(super) fn tell_watermarks(&mut self, to: ShardId, number: u64, asked: &[PartitionId]) {
+    pub(super) fn report_watermarks(
+        &mut self,
+        to: ShardId,
+        number: u64,
+        requested: &[PartitionId],
+    ) {
         let watermark = |id: &PartitionId| {
             let log = &self.partitions.get(*id).filter(|it| it.is_ready)?.log;
             Some((*id, log.log_start_offset().0..log.high_watermark().0))
         };
-        let watermarks = asked.iter().filter_map(watermark).collect();
-        self.send(to, Letter::Watermarks { number, watermarks });
+        let watermarks = requested.iter().filter_map(watermark).collect();
+        self.send(to, Message::Watermarks { number, watermarks });
     }
 
     /// An owner says where its partitions end. The last one ends the round.

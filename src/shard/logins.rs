@@ -81,11 +81,11 @@ struct Unproven {
 impl Unproven {
     /// What Kafka says where saying more would help whoever guesses.
     fn by(mechanism: Mechanism, user: Option<String>, why: &str) -> Self {
-        let told = format!(
+        let reported = format!(
             "Authentication failed during authentication due to invalid credentials with SASL mechanism {}",
             mechanism.name()
         );
-        Self { user, why: why.to_owned(), step: Step::Refused(told) }
+        Self { user, why: why.to_owned(), step: Step::Refused(reported) }
     }
 }
 
@@ -170,7 +170,7 @@ fn read_bearer(
                 jwt::check(bearer.token, &keys.current(), rules, now.0)
             });
             if let (Err(jwt::Refused::NoKey), Some(keys)) = (&judged, keys) {
-                keys.ask();
+                keys.request();
             }
             judged
         }
@@ -236,7 +236,7 @@ impl Shard {
         let to = ReplyTo::bare(key, slot, frame.len(), turn.now.mono);
         match self.read_token(turn.now, key, frame) {
             Step::More(message) => self.reply_bare(turn, &to, &message),
-            Step::Proven(proven) => match self.let_in(turn, key, &proven) {
+            Step::Proven(proven) => match self.unfenced(turn, key, &proven) {
                 Ok(_) => self.reply_bare(turn, &to, &proven.message),
                 Err(message) => self.hold_refusal(turn, to, message),
             },
@@ -280,7 +280,7 @@ impl Shard {
     pub(crate) fn take_token(&mut self, turn: &mut Turn, to: &ReplyTo, token: &[u8]) {
         let (auth_bytes, session_lifetime_ms) = match self.read_token(turn.now, to.client, token) {
             Step::More(message) => (message, 0),
-            Step::Proven(proven) => match self.let_in(turn, to.client, &proven) {
+            Step::Proven(proven) => match self.unfenced(turn, to.client, &proven) {
                 Ok(lifetime_ms) => (proven.message, i64::try_from(lifetime_ms).unwrap_or(i64::MAX)),
                 Err(message) => return self.hold_refusal(turn, *to, message),
             },
@@ -369,7 +369,7 @@ impl Shard {
 
     /// A client has proven who it is. Returns how long that holds, ms, 0 for always; or why it may not be
     /// that user.
-    fn let_in(&mut self, turn: &Turn, key: Key, proven: &Proven) -> Result<u64, String> {
+    fn unfenced(&mut self, turn: &Turn, key: Key, proven: &Proven) -> Result<u64, String> {
         let principal = proven.principal.clone();
         let Some(client) = self.clients.get_mut(key) else { return Ok(0) };
         let config = self.logins.configs.get(usize::from(client.listener));

@@ -12,15 +12,15 @@ use millrace_engine::{LeaderEpoch, Log, Offset, ReadOutcome, ReadPlan, ReadReque
 use millrace_io::Mono;
 use millrace_io::ticket::Ticket;
 use millrace_net::ErrorCode;
-use millrace_quorum::wire::answers::Content;
-use millrace_quorum::{Ack, Answer, Fault, Fetch, Known, LogEnd, Request, VoterKey};
+use millrace_quorum::wire::responses::Content;
+use millrace_quorum::{Ack, Fault, Fetch, Known, LogEnd, Request, Response, VoterKey};
 use millrace_replication::BrokerId;
 use millrace_replication::control::Voter;
 use millrace_wire::Uuid;
 
 use super::{Due, Shard, Turn};
 use crate::controller::{Controller, snapshot};
-use crate::shard::mail::Letter;
+use crate::shard::message_batch::Message;
 
 /// A snapshot that nobody has read for so long is forgotten, ms.
 const SNAPSHOT_MS_MAX: u64 = 60_000;
@@ -35,7 +35,7 @@ pub(crate) const VOTERS_MAX: usize = 5;
 
 /// What a node asks of the metadata log.
 #[derive(Clone, Debug)]
-pub(crate) enum MetadataAsk {
+pub(crate) enum MetadataLogRequest {
     /// What follows on an offset.
     Log(Follow),
     /// A piece of a snapshot.
@@ -80,9 +80,9 @@ pub(crate) struct Piece {
     pub bytes_max: u32,
 }
 
-/// What comes of a [`MetadataAsk`].
+/// What comes of a [`MetadataLogRequest`].
 #[derive(Debug)]
-pub(crate) struct MetadataAnswer {
+pub(crate) struct MetadataLogResponse {
     /// Why there is nothing, if there is nothing.
     pub error: ErrorCode,
     /// The controller and its epoch, as far as they are known; -1 if not.
@@ -93,7 +93,7 @@ pub(crate) struct MetadataAnswer {
     pub found: Found,
 }
 
-/// See [`MetadataAnswer`].
+/// See [`MetadataLogResponse`].
 #[derive(Debug, Default)]
 pub(crate) enum Found {
     /// Nothing, because of the error.
@@ -141,12 +141,12 @@ pub(crate) struct Said {
     /// Who leads, and what is wrong.
     pub known: Known,
     /// What was asked for.
-    pub answer: Answer,
+    pub response: Response,
     /// Its bytes.
     pub content: Content,
 }
 
-impl MetadataAnswer {
+impl MetadataLogResponse {
     /// One that says it all itself.
     pub(crate) const fn of(found: Found) -> Self {
         Self { error: ErrorCode::None, leader: (-1, -1), address: None, found }
@@ -161,7 +161,7 @@ pub(crate) struct Observer {
     /// It has everything below.
     pub offset: i64,
     /// When it asked last, ms since 1970, and when it last had everything.
-    pub asked_ms: i64,
+    pub requested_ms: i64,
     /// See above.
     pub caught_up_ms: i64,
     seen: Mono,
@@ -185,19 +185,24 @@ pub(super) struct Observers {
     snapshot: Option<Kept>,
     deadline: Option<Mono>,
     /// The high watermark that was told last.
-    told: i64,
+    reported: i64,
     /// Nodes that want a vote, and when they last said so.
     wanting: BTreeMap<BrokerId, Mono>,
 }
 
 impl Shard {
     /// Shard 0: a node asks about the metadata log.
-    pub(super) fn on_metadata_ask(&mut self, turn: &mut Turn, ticket: Ticket, ask: MetadataAsk) {
-        if let MetadataAsk::Quorum(request) = ask {
-            return self.on_vote_ask(turn, ticket, *request);
+    pub(super) fn on_metadata_request(
+        &mut self,
+        turn: &mut Turn,
+        ticket: Ticket,
+        query: MetadataLogRequest,
+    ) {
+        if let MetadataLogRequest::Quorum(request) = query {
+            return self.on_vote_request(turn, ticket, *request);
         }
         if self.has_quorum() {
-            return match ask.for_quorum(turn.now.mono) {
+            return match query.for_quorum(turn.now.mono) {
                 Some(request) => self.on_node_request(turn, ticket, request),
                 None => self.describe_quorum_to(turn, ticket),
             };
@@ -205,41 +210,41 @@ impl Shard {
         if self.controller.is_none() {
             let (leader, address) = self.known_controller();
             let error = ErrorCode::NotLeaderOrFollower;
-            let answer = MetadataAnswer { error, leader, address, found: Found::Nothing };
-            return self.send(ticket.origin, Letter::Metadata { ticket, answer });
+            let response = MetadataLogResponse { error, leader, address, found: Found::Nothing };
+            return self.send(ticket.origin, Message::Metadata { ticket, response });
         }
-        match ask {
-            MetadataAsk::Log(follow) => self.serve_observer(turn, ticket, follow),
-            MetadataAsk::Snapshot(piece) => {
-                let answer = self.snapshot_piece(turn.now.mono, piece);
-                self.answer_observer(ticket, answer);
+        match query {
+            MetadataLogRequest::Log(follow) => self.serve_observer(turn, ticket, follow),
+            MetadataLogRequest::Snapshot(piece) => {
+                let response = self.snapshot_piece(turn.now.mono, piece);
+                self.respond_to_observer(ticket, response);
             }
-            MetadataAsk::Observers => {
+            MetadataLogRequest::Observers => {
                 let mut known: Vec<Observer> = self.observers.known.values().copied().collect();
                 known.retain(|it| turn.now.mono < it.seen.plus_ms(OBSERVER_MS_MAX));
-                self.answer_observer(ticket, Ok(Found::Observers(known)));
+                self.respond_to_observer(ticket, Ok(Found::Observers(known)));
             }
-            MetadataAsk::Quorum(_) => {}
+            MetadataLogRequest::Quorum(_) => {}
         }
         self.set_observers_deadline();
     }
 
     /// Shard 0: a node asks something about who votes, or who leads.
-    fn on_vote_ask(&mut self, turn: &mut Turn, ticket: Ticket, mut request: Request) {
+    fn on_vote_request(&mut self, turn: &mut Turn, ticket: Ticket, mut request: Request) {
         let is_controller = self.controller.is_some();
         if let Request::AddVoter { voter, ack } = &mut request
             && is_controller
             && self.setup.controller_role().is_none()
         {
-            let (id, is_asked_for) = (voter.id, *ack == Ack::Committed);
+            let (id, is_wanted) = (voter.id, *ack == Ack::Committed);
             // A client cannot see the inter-broker address, so `millrace cluster` sends none.
             let registered = self.image.broker(id).filter(|_| voter.endpoints.is_empty());
             let endpoint = registered.and_then(|it| it.endpoint(self.setup.quorum_listener()));
             voter.endpoints.extend(endpoint.map(|it| (it.name.clone(), it.host.clone(), it.port)));
-            if is_asked_for && !self.has_quorum() && endpoint.is_none() {
+            if is_wanted && !self.has_quorum() && endpoint.is_none() {
                 return self.refuse_node(ticket, Fault::UnsupportedVersion);
             }
-            let is_welcome = is_asked_for || self.takes_voter(turn.now.mono, id);
+            let is_welcome = is_wanted || self.takes_voter(turn.now.mono, id);
             if !self.has_quorum() && is_welcome && self.begin_quorum(turn) {
                 self.release_observers();
             } else if self.has_quorum() && is_welcome {
@@ -290,7 +295,7 @@ impl Shard {
         let waiting = std::mem::take(&mut self.observers.waiting);
         let reading = std::mem::take(&mut self.observers.reading);
         for (ticket, _) in waiting.into_iter().chain(reading) {
-            self.answer_observer(ticket, Err(ErrorCode::BrokerNotAvailable));
+            self.respond_to_observer(ticket, Err(ErrorCode::BrokerNotAvailable));
         }
         self.set_observers_deadline();
     }
@@ -304,8 +309,8 @@ impl Shard {
         let Some(Ok((described, nodes))) = described else {
             let (leader, address) = self.known_controller();
             let error = ErrorCode::NotLeaderOrFollower;
-            let answer = MetadataAnswer { error, leader, address, found: Found::Nothing };
-            return self.send(ticket.origin, Letter::Metadata { ticket, answer });
+            let response = MetadataLogResponse { error, leader, address, found: Found::Nothing };
+            return self.send(ticket.origin, Message::Metadata { ticket, response });
         };
         let since = |at: Option<Mono>| {
             let age_ms = at.map(|at| i64::try_from(mono.since(at) / 1_000_000).unwrap_or(0));
@@ -314,7 +319,7 @@ impl Shard {
         let observer = |it: millrace_quorum::ReplicaDescription| Observer {
             node: (it.key.id.0, it.key.directory_id),
             offset: it.log_end_offset,
-            asked_ms: since(it.last_fetch),
+            requested_ms: since(it.last_fetch),
             caught_up_ms: since(it.last_caught_up),
             seen: mono,
         };
@@ -326,33 +331,33 @@ impl Shard {
         };
         let leader = (described.leader.0, described.epoch);
         let found = Found::Quorum(Box::new(standing));
-        let answer = MetadataAnswer { leader, ..MetadataAnswer::of(found) };
-        self.send(ticket.origin, Letter::Metadata { ticket, answer });
+        let response = MetadataLogResponse { leader, ..MetadataLogResponse::of(found) };
+        self.send(ticket.origin, Message::Metadata { ticket, response });
     }
 
-    fn answer_observer(&mut self, ticket: Ticket, found: Result<Found, ErrorCode>) {
+    fn respond_to_observer(&mut self, ticket: Ticket, found: Result<Found, ErrorCode>) {
         let leader = (self.setup.node_id, self.metadata_epoch().0);
         let (error, found) = match found {
             Ok(found) => (ErrorCode::None, found),
             Err(error) => (error, Found::Nothing),
         };
-        let answer = MetadataAnswer { error, leader, address: None, found };
-        self.send(ticket.origin, Letter::Metadata { ticket, answer });
+        let response = MetadataLogResponse { error, leader, address: None, found };
+        self.send(ticket.origin, Message::Metadata { ticket, response });
     }
 
     fn serve_observer(&mut self, turn: &mut Turn, ticket: Ticket, follow: Follow) {
         if let Err(error) = self.check_epoch(follow.epoch) {
-            return self.answer_observer(ticket, Err(error));
+            return self.respond_to_observer(ticket, Err(error));
         }
         let Some(log) = self.controller.as_mut().and_then(Controller::log_mut) else { return };
         let (start, mark) = (log.log_start_offset().0, log.high_watermark().0);
         self.observers.note(turn, &follow, mark);
         if follow.offset < start {
             let found = self.snapshot_to_read(turn).map(|id| Found::InSnapshot(id.0, id.1));
-            return self.answer_observer(ticket, found);
+            return self.respond_to_observer(ticket, found);
         }
         if let Some((epoch, end)) = parted(log, &follow) {
-            return self.answer_observer(ticket, Ok(Found::Diverging(epoch, end)));
+            return self.respond_to_observer(ticket, Ok(Found::Diverging(epoch, end)));
         }
         if follow.offset >= mark {
             let is_news = follow.high_watermark < mark;
@@ -360,7 +365,7 @@ impl Shard {
                 return self.observers.waiting.push((ticket, follow));
             }
             let found = Found::Log { plan: None, high_watermark: mark, log_start: start };
-            return self.answer_observer(ticket, Ok(found));
+            return self.respond_to_observer(ticket, Ok(found));
         }
         let request = ReadRequest {
             offset: Offset(follow.offset),
@@ -374,20 +379,20 @@ impl Shard {
         if matches!(outcome, ReadOutcome::Pending) {
             return self.observers.reading.push((ticket, follow));
         }
-        self.answer_read_metadata(ticket, outcome);
+        self.respond_to_metadata_read(ticket, outcome);
     }
 
-    fn answer_read_metadata(&mut self, ticket: Ticket, outcome: ReadOutcome) {
+    fn respond_to_metadata_read(&mut self, ticket: Ticket, outcome: ReadOutcome) {
         let Some(log) = self.controller.as_mut().and_then(Controller::log_mut) else { return };
         let (log_start, high_watermark) = (log.log_start_offset().0, log.high_watermark().0);
         let plan = match outcome {
             ReadOutcome::Ready(plan) => Some(plan),
             ReadOutcome::Empty => None,
             ReadOutcome::Pending | ReadOutcome::OutOfRange | ReadOutcome::Failed(_) => {
-                return self.answer_observer(ticket, Err(ErrorCode::KafkaStorageError));
+                return self.respond_to_observer(ticket, Err(ErrorCode::KafkaStorageError));
             }
         };
-        self.answer_observer(ticket, Ok(Found::Log { plan, high_watermark, log_start }));
+        self.respond_to_observer(ticket, Ok(Found::Log { plan, high_watermark, log_start }));
     }
 
     /// Shard 0: records of the metadata log were found on the disk.
@@ -396,7 +401,7 @@ impl Shard {
         let reading = &mut self.observers.reading;
         if let Some(at) = reading.iter().position(|(waiting, _)| *waiting == ticket) {
             reading.swap_remove(at);
-            self.answer_read_metadata(ticket, outcome);
+            self.respond_to_metadata_read(ticket, outcome);
         }
     }
 
@@ -407,12 +412,12 @@ impl Shard {
         }
         let log = self.controller.as_mut().and_then(Controller::log_mut);
         let mark = log.map_or(0, |log| log.high_watermark().0);
-        if std::mem::replace(&mut self.observers.told, mark) != mark {
-            self.ask_observers_again(turn, |_| true);
+        if std::mem::replace(&mut self.observers.reported, mark) != mark {
+            self.retry_observer_requests(turn, |_| true);
         }
     }
 
-    fn ask_observers_again(&mut self, turn: &mut Turn, is_meant: impl Fn(&Follow) -> bool) {
+    fn retry_observer_requests(&mut self, turn: &mut Turn, is_meant: impl Fn(&Follow) -> bool) {
         let waiting = std::mem::take(&mut self.observers.waiting);
         let (meant, left) = waiting.into_iter().partition(|(_, follow)| is_meant(follow));
         self.observers.waiting = left;
@@ -428,7 +433,7 @@ impl Shard {
         self.observers.deadline = None;
         let now = turn.now.mono;
         self.observers.snapshot.take_if(|it| it.used.plus_ms(SNAPSHOT_MS_MAX) <= now);
-        self.ask_observers_again(turn, |follow| follow.until <= now);
+        self.retry_observer_requests(turn, |follow| follow.until <= now);
     }
 
     fn set_observers_deadline(&mut self) {
@@ -483,7 +488,7 @@ impl Shard {
     }
 }
 
-impl MetadataAsk {
+impl MetadataLogRequest {
     /// The same as nodes of a quorum ask it; `None` for what they do not ask.
     fn for_quorum(self, now: Mono) -> Option<Request> {
         let key = |(id, directory_id)| VoterKey { id: BrokerId(id), directory_id };
@@ -523,7 +528,7 @@ impl Observers {
         let observer = Observer {
             node: follow.node,
             offset: follow.offset,
-            asked_ms: now_ms,
+            requested_ms: now_ms,
             caught_up_ms: if follow.offset >= mark { now_ms } else { caught_up_ms },
             seen: turn.now.mono,
         };

@@ -18,7 +18,7 @@ use millrace_replication::controller::NewTopic;
 use millrace_wire::{Uuid, WireError};
 
 use crate::config::View;
-use crate::shard::mail::PartitionId;
+use crate::shard::message_batch::PartitionId;
 
 /// Kafka's name.
 pub(crate) const OFFSETS_TOPIC: &str = "__consumer_offsets";
@@ -136,14 +136,18 @@ pub(crate) fn encode(
 }
 
 /// The partition of an internal topic whose coordinator has a name; none while the topic does not exist.
-pub(crate) fn home_of(image: &Image, topic: &str, name: &str) -> Option<PartitionId> {
+pub(crate) fn coordinator_partition_of(
+    image: &Image,
+    topic: &str,
+    name: &str,
+) -> Option<PartitionId> {
     let topic = image.topic(topic)?;
     let count = i32::try_from(topic.partition_count()).unwrap_or(i32::MAX);
     Some(PartitionId { topic: topic.id, index: partition_of(name, count) })
 }
 
 /// All partitions of an internal topic.
-pub(crate) fn homes(image: &Image, topic: &str) -> Vec<PartitionId> {
+pub(crate) fn locations(image: &Image, topic: &str) -> Vec<PartitionId> {
     let Some(topic) = image.topic(topic) else { return Vec::new() };
     let id = |index| PartitionId { topic: topic.id, index };
     topic.partitions().map(|partition| id(partition.index)).collect()
@@ -250,10 +254,10 @@ mod tests {
         let stamp = ProducerStamp { id: ProducerId(7), epoch: 2, base_sequence: -1 };
         let outcome = TxnOutcome::Committed;
         let marker = end_txn_batch(stamp, EndTxn { outcome, coordinator_epoch: 0, timestamp: 0 });
-        let told = |bytes: &Bytes, from| {
-            let mut told = Vec::new();
+        let reported = |bytes: &Bytes, from| {
+            let mut reported = Vec::new();
             decode(bytes, from, |entry| {
-                told.push(match entry {
+                reported.push(match entry {
                     Entry::Record { producer_id, .. } => (producer_id, None),
                     Entry::End { producer_id, is_committed } => {
                         (Some(producer_id), Some(is_committed))
@@ -261,10 +265,10 @@ mod tests {
                 });
                 Ok(())
             });
-            told
+            reported
         };
-        assert_eq!(told(&batch.bytes, 0), [(Some(7), None)]);
-        assert_eq!(told(&marker, 0), [(Some(7), Some(true))]);
-        assert_eq!(told(&marker, 1), [], "it lies below");
+        assert_eq!(reported(&batch.bytes, 0), [(Some(7), None)]);
+        assert_eq!(reported(&marker, 0), [(Some(7), Some(true))]);
+        assert_eq!(reported(&marker, 1), [], "it lies below");
     }
 }

@@ -9,10 +9,10 @@ mod scrub;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use millrace_coordinator::GroupAsk;
+use millrace_coordinator::GroupRequest;
 use millrace_engine::{
-    AppendError, AppendOutcome, BatchHeader, LeaderEpoch, Log, LogEvent, LogStartError, Offset,
-    Opening, ProducerError, ReadOutcome, ReadRequest, TimestampOutcome, ValidatedBatch,
+    AppendError, AppendOutcome, LeaderEpoch, Log, LogEvent, LogStartError, Offset, Opening,
+    ProducerError, ReadOutcome, ReadRequest, TimestampOutcome, ValidatedBatch,
 };
 use millrace_io::slab::{Key, Slab};
 use millrace_io::ticket::Ticket;
@@ -24,13 +24,13 @@ use millrace_transactions::Producer;
 use millrace_wire::Uuid;
 
 use super::cluster::{Acks, Instead, Replica};
-use super::life::Known;
+use super::lifecycle::Known;
 use super::{Due, LOG_OWNER_BASE, Shard, Turn};
 use crate::config::topic_config;
 use crate::error_map;
-use crate::shard::mail::{
-    Answer, AppendFailure, Appended, Ask, First, FoundOffset, Letter, LogSize, Mail, PartitionId,
-    ProducerInfo, ReadAsk, ReadDone, WaiterRef, Watch,
+use crate::shard::message_batch::{
+    AppendFailure, Appended, First, FoundOffset, LogSize, Message, MessageBatch, OwnerRequest,
+    OwnerResponse, PartitionId, PartitionRead, ProducerInfo, ReadDone, WaiterRef, Watch,
 };
 use crate::shard::topic_tally::Tallied;
 use crate::shard::waiters::WaiterList;
@@ -59,7 +59,7 @@ pub(crate) struct Partition {
     pub log: Log,
     waiters: WaiterList,
     /// Reads that wait for the disk, with what they asked.
-    reads: Vec<(Ticket, ReadAsk)>,
+    reads: Vec<(Ticket, PartitionRead)>,
     /// Searches by timestamp that wait for the disk and stay below the last stable offset.
     committed_searches: Vec<Ticket>,
     /// It has something to do at the end of the turn.
@@ -204,9 +204,9 @@ impl Partitions {
     }
 
     /// A read of a partition waits for the disk.
-    fn note_read(&mut self, id: PartitionId, ticket: Ticket, ask: ReadAsk) {
+    fn note_read(&mut self, id: PartitionId, ticket: Ticket, request: PartitionRead) {
         if let Some(partition) = self.get_mut(id) {
-            partition.reads.push((ticket, ask));
+            partition.reads.push((ticket, request));
         }
     }
 
@@ -324,7 +324,7 @@ impl Shard {
         &mut self,
         turn: &mut Turn,
         id: PartitionId,
-        remove: fn(&mut Log, u128, &mut Vec<Op<Mail>>),
+        remove: fn(&mut Log, u128, &mut Vec<Op<MessageBatch>>),
     ) {
         if self.partitions.offline.remove(&id) {
             // Its folder is put aside as a stray once it is back.
@@ -374,102 +374,115 @@ impl Shard {
     }
 
     /// Does work for a partition of this shard.
-    pub(super) fn ask_here(&mut self, turn: &mut Turn, id: PartitionId, ticket: Ticket, ask: Ask) {
-        if let Some(asks) = self.deferred_asks(id) {
-            return asks.push((ticket, ask));
+    pub(super) fn request_locally(
+        &mut self,
+        turn: &mut Turn,
+        id: PartitionId,
+        ticket: Ticket,
+        request: OwnerRequest,
+    ) {
+        if let Some(requests) = self.deferred_requests(id) {
+            return requests.push((ticket, request));
         }
         let Some(key) = self.partitions.by_id.get(&id).copied() else {
-            return self.answer(ticket, refuse(&ask, self.why_absent(id)));
+            return self.respond(ticket, refuse(&request, self.why_absent(id)));
         };
         self.partitions.touch(key.slot);
-        if let Ask::Append { batch, .. } | Ask::AppendInTransaction { batch, .. } = &ask
+        if let OwnerRequest::Append { batch, .. } | OwnerRequest::AppendInTransaction { batch, .. } =
+            &request
             && batch.header.is_transactional()
         {
             self.note_transaction(turn, id);
         }
         let Some(partition) = self.partitions.slab.get_mut(key) else { return };
-        if partition.has_failed && !is_group_listing(&ask) {
+        if partition.has_failed && !is_group_listing(&request) {
             // Where such a log starts and ends is not known. Source: Kafka's
             // ReplicaManager.getPartitionOrError of an offline partition. Its coordinator does not know
             // what the next process will find of what failed: it may not tell members what they have.
-            self.answer(ticket, refuse(&ask, ErrorCode::KafkaStorageError));
-            return;
+            return self.respond(ticket, refuse(&request, ErrorCode::KafkaStorageError));
         }
-        if let Some(answer) = partition.answer_instead(&self.image, &ask) {
-            if let Ask::Append { batch, .. } | Ask::AppendInTransaction { batch, .. } = &ask {
+        if let Some(response) = partition.respond_instead(&self.image, &request) {
+            if let OwnerRequest::Append { batch, .. }
+            | OwnerRequest::AppendInTransaction { batch, .. } = &request
+            {
                 partition.log.note_refused(&batch.header);
             }
-            self.answer(ticket, answer);
-            return;
+            return self.respond(ticket, response);
         }
-        let answer = match ask {
-            Ask::Append { batch, acks } => partition.append(turn.now, (&batch, acks), ticket),
-            Ask::AppendInTransaction { batch, verified } => {
-                let BatchHeader { producer_id, producer_epoch: epoch, base_sequence, .. } =
-                    batch.header;
-                let producer = Producer { id: producer_id.0, epoch };
+        let response = match request {
+            OwnerRequest::Append { batch, acks } => {
+                partition.append(turn.now, (&batch, acks), ticket)
+            }
+            OwnerRequest::AppendInTransaction { batch, verified } => {
+                let header = &batch.header;
+                let producer = Producer { id: header.producer_id.0, epoch: header.producer_epoch };
                 partition
-                    .refuses_transaction(producer, Some(base_sequence), verified)
-                    .inspect(|_| partition.log.note_refused(&batch.header))
+                    .refuses_transaction(producer, Some(header.base_sequence), verified)
+                    .inspect(|_| partition.log.note_refused(header))
                     .or_else(|| partition.append(turn.now, (&batch, Acks::All), ticket))
             }
-            Ask::EndTransaction(end) => return self.end_transaction_here(turn, id, ticket, end),
-            Ask::GroupInTransaction { ask, producer, verified } => {
-                let ask = (*ask, producer, verified);
-                return self.group_ask_in_transaction(turn, id, ticket, ask);
+            OwnerRequest::EndTransaction(end) => {
+                return self.end_transaction_here(turn, id, ticket, end);
             }
-            Ask::Transaction(ask) => return self.transaction_ask_here(turn, id, ticket, *ask),
-            Ask::Read(read) => return self.read_here(turn, key, ticket, read),
-            Ask::Group(ask) => return self.group_ask_here(turn, id, ticket, *ask),
-            Ask::Offset { timestamp, read_committed, current_leader_epoch } => {
+            OwnerRequest::GroupInTransaction { request, producer, verified } => {
+                let request = (*request, producer, verified);
+                return self.group_request_in_transaction(turn, id, ticket, request);
+            }
+            OwnerRequest::Transaction(request) => {
+                return self.run_transaction_request(turn, id, ticket, *request);
+            }
+            OwnerRequest::Read(read) => return self.read_here(turn, key, ticket, read),
+            OwnerRequest::Group(it) => return self.run_group_request(turn, id, ticket, *it),
+            OwnerRequest::Offset { timestamp, read_committed, current_leader_epoch } => {
                 partition.check_epoch(current_leader_epoch).map_or_else(
-                    |error| Some(Answer::Offset(Err(error))),
+                    |error| Some(OwnerResponse::Offset(Err(error))),
                     |()| partition.find_offset(turn, timestamp, read_committed, ticket),
                 )
             }
-            Ask::EpochEnd { current_leader_epoch, leader_epoch } => {
+            OwnerRequest::EpochEnd { current_leader_epoch, leader_epoch } => {
                 let found = partition
                     .check_epoch(current_leader_epoch)
                     .map(|()| partition.epoch_end(leader_epoch));
-                Some(Answer::EpochEnd(found))
+                Some(OwnerResponse::EpochEnd(found))
             }
-            Ask::DeleteRecords { offset, wait_ms } => {
+            OwnerRequest::DeleteRecords { offset, wait_ms } => {
                 let result = partition.delete_records(turn, offset);
                 return self.await_deletion(turn, id, ticket, (result, wait_ms));
             }
-            Ask::Producers => Some(Answer::Producers(Ok(partition.producers()))),
-            Ask::Size => {
+            OwnerRequest::Producers => Some(OwnerResponse::Producers(Ok(partition.producers()))),
+            OwnerRequest::Size => {
                 let log_dir = self.setup.log_dirs[partition.log_dir].name.clone();
-                Some(Answer::Size(Ok(LogSize { bytes: partition.log.size_bytes(), log_dir })))
+                let bytes = partition.log.size_bytes();
+                Some(OwnerResponse::Size(Ok(LogSize { bytes, log_dir })))
             }
         };
-        if let Some(answer) = answer {
-            self.answer(ticket, answer);
+        if let Some(response) = response {
+            self.respond(ticket, response);
         }
     }
 
-    fn read_here(&mut self, turn: &mut Turn, key: Key, ticket: Ticket, ask: ReadAsk) {
+    fn read_here(&mut self, turn: &mut Turn, key: Key, ticket: Ticket, query: PartitionRead) {
         let Some(partition) = self.partitions.slab.get_mut(key) else { return };
-        if let Err(error) = partition.check_epoch(ask.current_leader_epoch) {
-            self.answer(ticket, Answer::Read(Err(error)));
+        if let Err(error) = partition.check_epoch(query.current_leader_epoch) {
+            self.respond(ticket, OwnerResponse::Read(Err(error)));
             return;
         }
-        let parted = match partition.diverging(&ask) {
+        let parted = match partition.diverging(&query) {
             Ok(None) => None,
             Ok(parted) => Some(Ok(partition.read_done(None, None, parted))),
             Err(error) => Some(Err(error)),
         };
-        if let Some(answer) = parted {
-            self.answer(ticket, Answer::Read(answer));
+        if let Some(response) = parted {
+            self.respond(ticket, OwnerResponse::Read(response));
             return;
         }
         let id = partition.id;
-        if let Some(fetched) = ask.fetched {
-            return self.read_for_replica(turn, (key, id), (ticket, ask), fetched);
+        if let Some(fetched) = query.fetched {
+            return self.read_for_replica(turn, (key, id), (ticket, query), fetched);
         }
-        let request = partition.request(&ask, ticket.pack());
+        let request = partition.request(&query, ticket.pack());
         let outcome = partition.log.read(turn.now, request, turn.ops);
-        self.end_read((key, id), ticket, ask, outcome);
+        self.end_read((key, id), ticket, query, outcome);
     }
 
     /// Answers a read, unless it waits for the disk.
@@ -477,13 +490,13 @@ impl Shard {
         &mut self,
         (key, id): (Key, PartitionId),
         ticket: Ticket,
-        ask: ReadAsk,
+        request: PartitionRead,
         outcome: ReadOutcome,
     ) {
         if matches!(outcome, ReadOutcome::Pending) {
-            self.partitions.note_read(id, ticket, ask);
+            self.partitions.note_read(id, ticket, request);
         } else {
-            self.answer_read(key.slot, ticket, ask, outcome);
+            self.respond_to_read(key.slot, ticket, request, outcome);
         }
     }
 
@@ -493,23 +506,23 @@ impl Shard {
         &mut self,
         turn: &Turn,
         id: PartitionId,
-        ask: ReadAsk,
+        request: PartitionRead,
     ) -> Option<Result<ReadDone, ErrorCode>> {
         let key = self.partitions.by_id.get(&id).copied()?;
         let partition = self.partitions.slab.get_mut(key).filter(|it| !it.has_failed)?;
         let replica = partition.replica.as_ref();
-        if replica.is_some_and(|it| it.instead(&self.image, &Ask::Read(ask)).is_some())
-            || ask.fetched.is_some()
+        if replica.is_some_and(|it| it.instead(&self.image, &OwnerRequest::Read(request)).is_some())
+            || request.fetched.is_some()
         {
             return None;
         }
-        let parted = partition.check_epoch(ask.current_leader_epoch);
-        match parted.and_then(|()| partition.diverging(&ask)) {
+        let parted = partition.check_epoch(request.current_leader_epoch);
+        match parted.and_then(|()| partition.diverging(&request)) {
             Ok(None) => {}
             Ok(parted) => return Some(Ok(partition.read_done(None, None, parted))),
             Err(error) => return Some(Err(error)),
         }
-        let plan = match partition.log.read_recent(turn.now, partition.request(&ask, 0))? {
+        let plan = match partition.log.read_recent(turn.now, partition.request(&request, 0))? {
             ReadOutcome::Ready(plan) => Some(plan),
             ReadOutcome::Empty => None,
             ReadOutcome::OutOfRange => return Some(Err(ErrorCode::OffsetOutOfRange)),
@@ -518,21 +531,27 @@ impl Shard {
         Some(Ok(partition.read_done(plan, None, None)))
     }
 
-    fn answer_read(&mut self, slot: u32, ticket: Ticket, ask: ReadAsk, outcome: ReadOutcome) {
+    fn respond_to_read(
+        &mut self,
+        slot: u32,
+        ticket: Ticket,
+        request: PartitionRead,
+        outcome: ReadOutcome,
+    ) {
         let Some(partition) = self.partitions.slab.at_mut(slot) else { return };
         let plan = match outcome {
             ReadOutcome::Ready(plan) => Some(plan),
             ReadOutcome::Empty => None,
             ReadOutcome::OutOfRange => {
-                let answer = Answer::Read(Err(ErrorCode::OffsetOutOfRange));
-                return self.answer(ticket, answer);
+                let response = OwnerResponse::Read(Err(ErrorCode::OffsetOutOfRange));
+                return self.respond(ticket, response);
             }
             ReadOutcome::Failed(_) | ReadOutcome::Pending => {
-                let answer = Answer::Read(Err(ErrorCode::KafkaStorageError));
-                return self.answer(ticket, answer);
+                let response = OwnerResponse::Read(Err(ErrorCode::KafkaStorageError));
+                return self.respond(ticket, response);
             }
         };
-        let wants_waiter = match ask.watch {
+        let wants_waiter = match request.watch {
             Watch::No => false,
             Watch::IfEmpty => plan.is_none(),
             Watch::Always => true,
@@ -543,13 +562,14 @@ impl Shard {
         } else {
             None
         };
-        let (id, offset) = (partition.id, Offset(ask.offset));
-        let follower = ask.fetched.filter(|_| plan.is_some() && partition.log.is_sealed_at(offset));
+        let (id, offset) = (partition.id, Offset(request.offset));
+        let follower =
+            request.fetched.filter(|_| plan.is_some() && partition.log.is_sealed_at(offset));
         let done = partition.read_done(plan, waiter, None);
         if let Some(follower) = follower {
             self.note_sealed_read(id, follower.broker, offset);
         }
-        self.answer(ticket, Answer::Read(Ok(done)));
+        self.respond(ticket, OwnerResponse::Read(Ok(done)));
     }
 
     /// Takes a waiter off its partition's list.
@@ -577,7 +597,7 @@ impl Shard {
         self.waiters.drain(&mut partition.waiters, |ticket| woken.push(ticket));
         self.counters.waiters_woken.add(woken.len() as u64);
         for ticket in woken {
-            self.send(ticket.origin, Letter::Wake(ticket));
+            self.send(ticket.origin, Message::Wake(ticket));
         }
     }
 
@@ -684,14 +704,14 @@ impl Shard {
 
 impl Partition {
     /// What is answered if another replica is to do it, or none can.
-    fn answer_instead(&self, image: &Image, ask: &Ask) -> Option<Answer> {
-        let answer = match self.replica.as_ref()?.instead(image, ask)? {
-            Instead::Refusal(error) => refuse(ask, error),
+    fn respond_instead(&self, image: &Image, request: &OwnerRequest) -> Option<OwnerResponse> {
+        let response = match self.replica.as_ref()?.instead(image, request)? {
+            Instead::Refusal(error) => refuse(request, error),
             Instead::ReadAt(broker) => {
-                Answer::Read(Ok(self.read_done(None, None, Some(First::ReadAt(broker)))))
+                OwnerResponse::Read(Ok(self.read_done(None, None, Some(First::ReadAt(broker)))))
             }
         };
-        Some(answer)
+        Some(response)
     }
 
     /// Appends a batch; the answer is there at once if nothing has to be written for it.
@@ -700,7 +720,7 @@ impl Partition {
         now: Now,
         (batch, acks): (&ValidatedBatch, Acks),
         ticket: Ticket,
-    ) -> Option<Answer> {
+    ) -> Option<OwnerResponse> {
         let replica = self.replica.as_mut().filter(|_| acks == Acks::All);
         match self.log.append(now, batch, ticket.pack()) {
             Ok(AppendOutcome::Queued { last_offset, .. }) => {
@@ -724,9 +744,9 @@ impl Partition {
                     replica.hold(now.mono, ticket, appended);
                     return None;
                 }
-                Some(Answer::Appended(Ok(appended)))
+                Some(OwnerResponse::Appended(Ok(appended)))
             }
-            Err(error) => Some(Answer::Appended(Err(append_failure(self, error)))),
+            Err(error) => Some(OwnerResponse::Appended(Err(append_failure(self, error)))),
         }
     }
 
@@ -747,30 +767,30 @@ impl Partition {
     }
 
     /// What its log is asked for a fetch.
-    pub(super) fn request(&self, ask: &ReadAsk, ticket: u64) -> ReadRequest {
-        let limit = match ask.fetched {
+    pub(super) fn request(&self, request: &PartitionRead, ticket: u64) -> ReadRequest {
+        let limit = match request.fetched {
             // A replica gets what consumers do not see yet: they see it once it has it.
             Some(_) => self.log.written_offset(),
-            None => self.limit(ask.read_committed),
+            None => self.limit(request.read_committed),
         };
         ReadRequest {
-            offset: Offset(ask.offset),
+            offset: Offset(request.offset),
             limit,
-            bytes_max: ask.bytes_max,
+            bytes_max: request.bytes_max,
             at_least_one_batch: true,
-            skips_aborted: ask.read_committed,
+            skips_aborted: request.read_committed,
             ticket,
         }
     }
 
     /// Where the log that the client has read parted from this one before its offset; `None` if it
     /// did not. An epoch that this log has not come to has no offsets. Source: KIP-595.
-    fn diverging(&self, ask: &ReadAsk) -> Result<Option<First>, ErrorCode> {
-        if ask.last_fetched_epoch < 0 {
+    fn diverging(&self, request: &PartitionRead) -> Result<Option<First>, ErrorCode> {
+        if request.last_fetched_epoch < 0 {
             return Ok(None);
         }
-        let (epoch, end) = self.epoch_end(ask.last_fetched_epoch);
-        let parted = epoch < ask.last_fetched_epoch || end < ask.offset;
+        let (epoch, end) = self.epoch_end(request.last_fetched_epoch);
+        let parted = epoch < request.last_fetched_epoch || end < request.offset;
         if epoch < 0 {
             return Err(ErrorCode::OffsetOutOfRange);
         }
@@ -808,48 +828,54 @@ impl Partition {
         timestamp: i64,
         read_committed: bool,
         ticket: Ticket,
-    ) -> Option<Answer> {
+    ) -> Option<OwnerResponse> {
         let epoch = self.log.spec().leader_epoch.0;
         let at = |offset: Offset| {
-            Answer::Offset(Ok(FoundOffset { offset: offset.0, timestamp: -1, leader_epoch: epoch }))
+            OwnerResponse::Offset(Ok(FoundOffset {
+                offset: offset.0,
+                timestamp: -1,
+                leader_epoch: epoch,
+            }))
         };
         let is_unsettled = self.replica.as_ref().is_some_and(|replica| !replica.is_settled);
         match timestamp {
             // The leader before this one may have told a higher one. Source: KIP-207.
             LATEST | MAX_TIMESTAMP | 0.. if is_unsettled => {
-                Some(Answer::Offset(Err(ErrorCode::OffsetNotAvailable)))
+                Some(OwnerResponse::Offset(Err(ErrorCode::OffsetNotAvailable)))
             }
             LATEST => Some(at(self.limit(read_committed))),
             EARLIEST | EARLIEST_LOCAL => Some(at(self.log.log_start_offset())),
             // Nothing is tiered here.
-            LAST_TIERED | PENDING_UPLOAD => Some(Answer::Offset(Ok(NOTHING_FOUND))),
+            LAST_TIERED | PENDING_UPLOAD => Some(OwnerResponse::Offset(Ok(NOTHING_FOUND))),
             MAX_TIMESTAMP => {
                 let outcome = self.log.offset_of_max_timestamp(turn.now, ticket.pack(), turn.ops);
-                self.timestamp_answer(outcome, read_committed, ticket)
+                self.timestamp_response(outcome, read_committed, ticket)
             }
-            timestamp if timestamp < 0 => Some(Answer::Offset(Err(ErrorCode::UnsupportedVersion))),
+            timestamp if timestamp < 0 => {
+                Some(OwnerResponse::Offset(Err(ErrorCode::UnsupportedVersion)))
+            }
             timestamp => {
                 let number = ticket.pack();
                 let outcome = self.log.offset_for_timestamp(turn.now, timestamp, number, turn.ops);
-                self.timestamp_answer(outcome, read_committed, ticket)
+                self.timestamp_response(outcome, read_committed, ticket)
             }
         }
     }
 
     /// The answer to a search; `None` if an event is to bring the outcome.
-    fn timestamp_answer(
+    fn timestamp_response(
         &mut self,
         outcome: TimestampOutcome,
         read_committed: bool,
         ticket: Ticket,
-    ) -> Option<Answer> {
+    ) -> Option<OwnerResponse> {
         if matches!(outcome, TimestampOutcome::Pending) {
             if read_committed {
                 self.committed_searches.push(ticket);
             }
             return None;
         }
-        Some(Answer::Offset(self.found_offset(outcome, read_committed)))
+        Some(OwnerResponse::Offset(self.found_offset(outcome, read_committed)))
     }
 
     fn found_offset(
@@ -920,33 +946,33 @@ fn append_failure(partition: &Partition, error: AppendError) -> AppendFailure {
 }
 
 /// Whether all is asked that is known of groups, which is not refused for one partition's sake.
-fn is_group_listing(ask: &Ask) -> bool {
-    matches!(ask, Ask::Group(ask) if matches!(**ask, GroupAsk::List { .. }))
+fn is_group_listing(request: &OwnerRequest) -> bool {
+    matches!(request, OwnerRequest::Group(request) if matches!(**request, GroupRequest::List { .. }))
 }
 
 /// The answer to an ask that cannot be done at all.
-pub(crate) fn refuse(ask: &Ask, error: ErrorCode) -> Answer {
-    match ask {
-        Ask::Append { .. } | Ask::AppendInTransaction { .. } | Ask::EndTransaction(_) => {
-            Answer::Appended(Err(AppendFailure {
-                error,
-                message: None,
-                records: Vec::new(),
-                log_start_offset: -1,
-            }))
-        }
-        Ask::Read(_) => Answer::Read(Err(error)),
-        Ask::Offset { .. } => Answer::Offset(Err(error)),
-        Ask::EpochEnd { .. } => Answer::EpochEnd(Err(error)),
-        Ask::DeleteRecords { .. } => Answer::DeletedRecords(Err(error)),
-        Ask::Producers => Answer::Producers(Err(error)),
-        Ask::Size => Answer::Size(Err(error)),
+pub(crate) fn refuse(request: &OwnerRequest, error: ErrorCode) -> OwnerResponse {
+    match request {
+        OwnerRequest::Append { .. }
+        | OwnerRequest::AppendInTransaction { .. }
+        | OwnerRequest::EndTransaction(_) => OwnerResponse::Appended(Err(AppendFailure {
+            error,
+            message: None,
+            records: Vec::new(),
+            log_start_offset: -1,
+        })),
+        OwnerRequest::Read(_) => OwnerResponse::Read(Err(error)),
+        OwnerRequest::Offset { .. } => OwnerResponse::Offset(Err(error)),
+        OwnerRequest::EpochEnd { .. } => OwnerResponse::EpochEnd(Err(error)),
+        OwnerRequest::DeleteRecords { .. } => OwnerResponse::DeletedRecords(Err(error)),
+        OwnerRequest::Producers => OwnerResponse::Producers(Err(error)),
+        OwnerRequest::Size => OwnerResponse::Size(Err(error)),
         // A client that hears this looks for the coordinator again.
-        Ask::Group(ask) | Ask::GroupInTransaction { ask, .. } => {
-            Answer::Group(Box::new(ask.refuse(ErrorCode::NotCoordinator)))
+        OwnerRequest::Group(request) | OwnerRequest::GroupInTransaction { request, .. } => {
+            OwnerResponse::Group(Box::new(request.refuse(ErrorCode::NotCoordinator)))
         }
-        Ask::Transaction(ask) => {
-            Answer::Transaction(Box::new(ask.refuse(ErrorCode::NotCoordinator)))
+        OwnerRequest::Transaction(request) => {
+            OwnerResponse::Transaction(Box::new(request.refuse(ErrorCode::NotCoordinator)))
         }
     }
 }

@@ -7,10 +7,10 @@ use millrace_io::Mono;
 
 use super::quotas::ms;
 use super::{Due, Shard, Turn};
-use crate::watched::quota_use::QuotaTable;
+use crate::metrics::quota_use::QuotaTable;
 
 /// So long after something was used it is told, ms.
-const TELL_MS: u64 = 1_000;
+const REPORT_MS: u64 = 1_000;
 /// How often a shard looks whether somebody has been idle for long, ms.
 const LOOK_MS: u64 = 60_000;
 
@@ -23,8 +23,8 @@ pub(super) struct QuotaReport {
 
 impl Shard {
     /// Something may have been used: it is told soon.
-    pub(super) fn tell_quota_use_soon(&mut self, now: Mono) {
-        let at = now.plus_ms(TELL_MS);
+    pub(super) fn report_quota_use_soon(&mut self, now: Mono) {
+        let at = now.plus_ms(REPORT_MS);
         if self.quota_use.deadline.is_none_or(|set| set > at) {
             self.set_quota_use_deadline(at);
         }
@@ -42,14 +42,14 @@ impl Shard {
             return;
         }
         if self.quota_use.table.has_news() {
-            let told = Arc::new(self.quota_use.table.tell());
+            let reported = Arc::new(self.quota_use.table.report());
             // Otherwise it is read at this very moment, and the next time tells.
-            if self.counters.quota_use.publish(told) {
-                self.quota_use.table.told();
+            if self.counters.quota_use.publish(reported) {
+                self.quota_use.table.reported();
             }
         }
         if self.quota_use.table.has_news() || !self.quotas.meters.is_empty() {
-            self.set_quota_use_deadline(now.plus_ms(TELL_MS));
+            self.set_quota_use_deadline(now.plus_ms(REPORT_MS));
         } else if !self.quota_use.table.is_empty() {
             self.set_quota_use_deadline(now.plus_ms(LOOK_MS));
         }

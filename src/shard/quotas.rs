@@ -30,7 +30,7 @@ use super::{Due, ReplyTo, Shard, Turn};
 use crate::config::topic_config;
 use crate::controller::Charge;
 use crate::setup::Setup;
-use crate::shard::mail::{Letter, PartitionId};
+use crate::shard::message_batch::{Message, PartitionId};
 
 /// How often shards tell each other what their clients used, ms.
 const NEWS_MS: u64 = 100;
@@ -146,7 +146,7 @@ pub(super) const fn ms(at: Mono) -> u64 {
 }
 
 /// What a response can say, ms.
-fn told(wait_ms: u64) -> i32 {
+fn reported(wait_ms: u64) -> i32 {
     i32::try_from(wait_ms).unwrap_or(i32::MAX)
 }
 
@@ -156,7 +156,7 @@ impl Shard {
         // Who is held to nothing any more leaves its meter, and what is in it would be lost.
         if self.quotas.is_active {
             self.gather_quota_use(now);
-            self.tell_quota_use_soon(now);
+            self.report_quota_use_soon(now);
         }
         let image = Arc::clone(&self.image);
         self.quotas.set_limits(&image);
@@ -179,7 +179,7 @@ impl Shard {
         Charge {
             user: self.user_of(request.to.client),
             client_id: request.client_id().unwrap_or_default().into(),
-            in_debt: if is_strict { InDebt::Refused } else { InDebt::ToldToWait },
+            in_debt: if is_strict { InDebt::Refused } else { InDebt::WaitReported },
         }
     }
 
@@ -204,7 +204,7 @@ impl Shard {
         let at = now.plus_ms(NEWS_MS);
         self.quotas.timer = Some(at);
         self.deadlines.add(at, Due::Quotas);
-        self.tell_quota_use_soon(now);
+        self.report_quota_use_soon(now);
     }
 
     /// A client over its quota is told to wait, and its connection does.
@@ -249,7 +249,7 @@ impl Shard {
             self.counters.requests_throttled.add(1);
             self.make_wait(turn, QuotaKind::Request, (client, client_id), wait_ms);
         }
-        told(wait_ms)
+        reported(wait_ms)
     }
 
     /// A Produce request is taken up: its bytes count. Returns the time its client has to wait, ms.
@@ -265,7 +265,7 @@ impl Shard {
             self.counters.produce_throttled.add(1);
             self.make_wait(turn, QuotaKind::Produce, (to.client, client_id), wait_ms);
         }
-        told(wait_ms).max(to.throttle_ms)
+        reported(wait_ms).max(to.throttle_ms)
     }
 
     /// The bound on a Fetch reply's bytes: what its client may have within a window at the most,
@@ -319,7 +319,7 @@ impl Shard {
             self.counters.fetch_throttled.add(1);
             self.make_wait(turn, QuotaKind::Fetch, whose, wait_ms);
         }
-        let wait_ms = told(wait_ms).max(to.throttle_ms);
+        let wait_ms = reported(wait_ms).max(to.throttle_ms);
         if wait_ms == 0 {
             return None;
         }
@@ -337,7 +337,7 @@ impl Shard {
     ) -> ReplyTo {
         self.counters.mutations_throttled.add(1);
         self.throttle_client(turn, to.client, wait_ms);
-        ReplyTo { throttle_ms: told(wait_ms).max(to.throttle_ms), ..*to }
+        ReplyTo { throttle_ms: reported(wait_ms).max(to.throttle_ms), ..*to }
     }
 
     /// Nothing more is read from a connection, and none of its requests begins, for so long.
@@ -396,7 +396,7 @@ impl Shard {
             let news: Arc<[Usage]> = self.quotas.meters.take_news().into();
             for shard in (0..self.setup.shards).map(ShardId) {
                 if shard != self.id {
-                    self.send(shard, Letter::QuotaUsage(Arc::clone(&news)));
+                    self.send(shard, Message::QuotaUsage(Arc::clone(&news)));
                 }
             }
         }
@@ -463,7 +463,7 @@ impl Shard {
 
 /// Writes the time to wait into a finished reply, where its API has it at the front. `header` are
 /// the bytes before the body.
-pub(super) fn tell_wait(frame: &mut [u8], to: &ReplyTo, header: usize) {
+pub(super) fn report_wait(frame: &mut [u8], to: &ReplyTo, header: usize) {
     let has_it = throttle_time_leads_from(to.api).is_some_and(|from| to.version >= from);
     if let Some(place) = frame.get_mut(header..header + 4)
         && has_it

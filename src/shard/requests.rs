@@ -17,15 +17,15 @@ use millrace_wire::Writer;
 
 use super::cluster::Own;
 use super::logins::Refusal;
-use super::quotas::tell_wait;
+use super::quotas::report_wait;
 use super::token_logins::TokenLogin;
 use super::transactions::TxnPending;
 use super::{Due, Shard, Turn};
-use crate::controller::{AdminAnswer, AdminAsk, Charge};
+use crate::controller::{AdminRequest, AdminResponse, Charge};
 use crate::handlers;
+use crate::metrics::slowest::{CLIENT_ID_CHARS_MAX, SLOW_NS_MIN, SlowRequest, Slowest};
 use crate::shard::client::Busy;
-use crate::shard::mail::{Answer, Ask, Letter, PartitionId};
-use crate::watched::slowest::{CLIENT_ID_CHARS_MAX, SLOW_NS_MIN, SlowRequest, Slowest};
+use crate::shard::message_batch::{Message, OwnerRequest, OwnerResponse, PartitionId};
 
 /// Where the reply to a request goes, and how it is written.
 #[derive(Clone, Copy, Debug)]
@@ -119,31 +119,38 @@ pub(crate) enum Pending {
 
 impl Shard {
     /// Asks a partition's owner; the answer comes with the ticket, perhaps at once.
-    pub(crate) fn ask(
+    pub(crate) fn request(
         &mut self,
         turn: &mut Turn,
         partition: PartitionId,
         ticket: Ticket,
-        ask: Ask,
+        request: OwnerRequest,
     ) {
-        let ask = if self.has_peers {
-            let Some(ask) = self.ask_elsewhere(turn, partition, ticket, ask) else { return };
-            ask
+        let request = if self.has_peers {
+            let Some(request) = self.request_elsewhere(turn, partition, ticket, request) else {
+                return;
+            };
+            request
         } else {
-            ask
+            request
         };
         let owner = super::owner_of(partition, self.setup.shards);
         if owner == self.id {
-            self.ask_here(turn, partition, ticket, ask);
+            self.request_locally(turn, partition, ticket, request);
         } else {
-            self.send(owner, Letter::Ask { partition, ticket, ask });
+            self.send(owner, Message::OwnerRequest { partition, ticket, request });
         }
     }
 
     /// Asks the controller to change the cluster's state.
-    pub(crate) fn ask_controller(&mut self, request: Key, ask: AdminAsk, charge: Option<Charge>) {
+    pub(crate) fn request_from_controller(
+        &mut self,
+        request: Key,
+        query: AdminRequest,
+        charge: Option<Charge>,
+    ) {
         let ticket = self.ticket(request, 0);
-        self.send(millrace_io::ShardId(0), Letter::Admin { ticket, ask, charge });
+        self.send(millrace_io::ShardId(0), Message::Admin { ticket, request: query, charge });
     }
 
     /// A ticket for an item of one of this shard's requests.
@@ -152,11 +159,11 @@ impl Shard {
     }
 
     /// Sends an answer to the shard where its request waits.
-    pub(crate) fn answer(&mut self, ticket: Ticket, answer: Answer) {
+    pub(crate) fn respond(&mut self, ticket: Ticket, response: OwnerResponse) {
         if ticket.origin == self.id {
-            self.answers.push_back((ticket, answer));
+            self.responses.push_back((ticket, response));
         } else {
-            self.send(ticket.origin, Letter::Answer { ticket, answer });
+            self.send(ticket.origin, Message::OwnerResponse { ticket, response });
         }
     }
 
@@ -171,18 +178,18 @@ impl Shard {
         key
     }
 
-    pub(super) fn on_answer(&mut self, turn: &mut Turn, ticket: Ticket, answer: Answer) {
+    pub(super) fn on_response(&mut self, turn: &mut Turn, ticket: Ticket, response: OwnerResponse) {
         let key = ticket.request;
         match self.requests.get(key) {
-            Some(Pending::Produce(_)) => self.on_produce_answer(turn, key, ticket.item, answer),
-            Some(Pending::Fetch(_)) => self.on_fetch_answer(turn, key, ticket.item, answer),
-            Some(Pending::Gather(_)) => self.on_gather_answer(turn, key, ticket.item, answer),
-            Some(Pending::Groups(_)) => self.on_groups_answer(turn, key, ticket.item, answer),
-            Some(Pending::GroupAppend(..)) => self.on_group_append_answer(turn, key, answer),
-            Some(Pending::GroupLoad(_)) => self.on_group_load_answer(turn, key, answer),
-            Some(Pending::Transaction(_)) => self.on_transaction_answer(turn, key, answer),
-            Some(Pending::TxnCommit(_)) => self.on_txn_commit_answer(turn, key, answer),
-            Some(Pending::Replicating(_)) => self.on_replicated(turn, key, answer),
+            Some(Pending::Produce(_)) => self.on_produce_response(turn, key, ticket.item, response),
+            Some(Pending::Fetch(_)) => self.on_fetch_response(turn, key, ticket.item, response),
+            Some(Pending::Gather(_)) => self.on_gather_response(turn, key, ticket.item, response),
+            Some(Pending::Groups(_)) => self.on_groups_response(turn, key, ticket.item, response),
+            Some(Pending::GroupAppend(..)) => self.on_group_append_response(turn, key, response),
+            Some(Pending::GroupLoad(_)) => self.on_group_load_response(turn, key, response),
+            Some(Pending::Transaction(_)) => self.on_transaction_response(turn, key, response),
+            Some(Pending::TxnCommit(_)) => self.on_txn_commit_response(turn, key, response),
+            Some(Pending::Replicating(_)) => self.on_replicated(turn, key, response),
             Some(
                 Pending::Admin(_)
                 | Pending::Own(_)
@@ -194,46 +201,46 @@ impl Shard {
                 | Pending::TokenLogin(_),
             )
             | None => {
-                self.on_stray_answer(answer);
+                self.on_stray_response(response);
             }
         }
     }
 
     /// An answer whose request is gone. A waiter it set up is taken down again.
-    fn on_stray_answer(&mut self, answer: Answer) {
-        if let Answer::Read(Ok(done)) = answer
+    fn on_stray_response(&mut self, response: OwnerResponse) {
+        if let OwnerResponse::Read(Ok(done)) = response
             && let Some(waiter) = done.waiter
         {
-            self.send(waiter.shard, Letter::Unwatch(waiter.key));
+            self.send(waiter.shard, Message::Unwatch(waiter.key));
         }
     }
 
     pub(super) fn on_wake(&mut self, turn: &mut Turn, ticket: Ticket) {
         if ticket.origin != self.id {
-            self.send(ticket.origin, Letter::Wake(ticket));
+            self.send(ticket.origin, Message::Wake(ticket));
         } else if let Some(Pending::Fetch(_)) = self.requests.get(ticket.request) {
             self.on_fetch_woken(turn, ticket.request, ticket.item);
         }
     }
 
-    pub(super) fn on_admin_answer(
+    pub(super) fn on_admin_response(
         &mut self,
         turn: &mut Turn,
         ticket: Ticket,
-        answer: AdminAnswer,
+        response: AdminResponse,
         wait_ms: u64,
     ) {
         if let Some(Pending::Transaction(_)) = self.requests.get(ticket.request) {
             self.requests.remove(ticket.request);
-            self.on_transaction_ids(turn, &answer);
+            self.on_transaction_ids(turn, &response);
         } else if let Some(Pending::Admin(_)) = self.requests.get(ticket.request)
             && let Some(Pending::Admin(waiting)) = self.requests.remove(ticket.request)
         {
-            self.finish_admin(turn, *waiting, answer, wait_ms);
+            self.finish_admin(turn, *waiting, response, wait_ms);
         } else if let Some(Pending::Own(_)) = self.requests.get(ticket.request)
             && let Some(Pending::Own(own)) = self.requests.remove(ticket.request)
         {
-            self.on_own_answer(*own, answer);
+            self.on_own_response(*own, response);
         }
     }
 
@@ -295,7 +302,7 @@ impl Shard {
         body(&mut writer, to.version);
         let mut frame = finish_frame(writer);
         if to.throttle_ms > 0 {
-            tell_wait(&mut frame, to, header_bytes);
+            report_wait(&mut frame, to, header_bytes);
         }
         if let Some(slot) = to.slot
             && let Some(client) = self.clients.get_mut(to.client)

@@ -61,7 +61,7 @@ impl Shard {
     pub(super) fn on_channel_completion(
         &mut self,
         token: Token,
-        completion: Completion<super::Mail>,
+        completion: Completion<super::MessageBatch>,
     ) {
         let Some(ended) = self.channel_names.ended(token) else { return };
         let Some(key) = self.client_of(ended.socket) else {
@@ -97,7 +97,7 @@ impl Shard {
             Event::Sent => self.client_sent(turn, key),
             Event::Closed => self.close_client(turn, key),
             Event::Failed(failure) => {
-                self.tell_failed(turn, key, &failure.to_string());
+                self.report_failed(turn, key, &failure.to_string());
                 self.close_client(turn, key);
             }
         }
@@ -132,7 +132,7 @@ impl Shard {
         match session.and_then(|session| secured.principal(session)) {
             Some(principal) => client.principal = principal,
             None => {
-                self.tell_failed(
+                self.report_failed(
                     turn,
                     key,
                     "no rule of ssl.principal.mapping.rules names its certificate",
@@ -143,7 +143,7 @@ impl Shard {
     }
 
     /// A connection could not be secured. Its client often sees no more than that it was closed.
-    fn tell_failed(&mut self, turn: &Turn, key: Key, why: &str) {
+    fn report_failed(&mut self, turn: &Turn, key: Key, why: &str) {
         let Some(client) = self.clients.get(key) else { return };
         self.counters.handshakes_failed.add(1);
         let listener = &self.setup.listeners[usize::from(client.listener)].name;

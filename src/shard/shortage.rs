@@ -8,7 +8,7 @@ use millrace_io::{IoError, Mono};
 use super::{Shard, Turn};
 
 /// How often it is told, ms.
-const TELL_MS: u64 = 60_000;
+const REPORT_MS: u64 = 60_000;
 /// How often files are closed, ms.
 const SHED_MS: u64 = 1_000;
 /// Errors of the system that mean descriptors: those of the process and those of the machine.
@@ -21,7 +21,7 @@ const ENFILE: i32 = 23;
 pub(super) struct Shortage {
     /// What ran short last and was not looked at: who, and the system's number.
     seen: Option<(String, i32)>,
-    told_at: Option<Mono>,
+    reported_at: Option<Mono>,
     shed_at: Option<Mono>,
 }
 
@@ -51,8 +51,8 @@ impl Shard {
     pub(super) fn relieve_shortage(&mut self, turn: &Turn) {
         let Some((who, errno)) = self.shortage.seen.take() else { return };
         let now = turn.now.mono;
-        if is_due(self.shortage.told_at, now, TELL_MS) {
-            self.shortage.told_at = Some(now);
+        if is_due(self.shortage.reported_at, now, REPORT_MS) {
+            self.shortage.reported_at = Some(now);
             let why = if matches!(errno, EMFILE | ENFILE) {
                 "as many files are open as may be; raise LimitNOFILE (ulimit -n)"
             } else {

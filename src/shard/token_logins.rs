@@ -10,7 +10,7 @@ use millrace_sasl::delegation;
 use millrace_sasl::scram::{ClientFirst, Credential, Hash};
 
 use super::{LOGINS_OWNER, Pending, ReplyTo, Shard, Turn};
-use crate::shard::mail::Mail;
+use crate::shard::message_batch::MessageBatch;
 
 /// A first message that waits for what its token's secret is hashed to.
 #[derive(Debug)]
@@ -66,7 +66,7 @@ impl Shard {
         &mut self,
         turn: &mut Turn,
         token: Token,
-        completion: Completion<Mail>,
+        completion: Completion<MessageBatch>,
     ) {
         let Completion::Computed { result, .. } = completion else {
             unreachable!("a login computes")

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use millrace_io::Mono;
 
 use super::Shard;
-use crate::watched::topics::TopicTally;
+use crate::metrics::topics::TopicTally;
 
 /// The last tally, and when it was last known to be right.
 #[derive(Debug, Default)]

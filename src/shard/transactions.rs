@@ -18,14 +18,17 @@ use millrace_io::{Completion, Mono, Now, Op, Token, WallMs};
 use millrace_net::ErrorCode;
 use millrace_replication::BrokerId;
 use millrace_transactions::{
-    Effect, Marked, Place, TRANSACTION_TOPIC, TxnAsk, TxnConfig, TxnCoordinator,
+    Effect, Marked, Place, TRANSACTION_TOPIC, TxnConfig, TxnCoordinator, TxnRequest,
 };
 
 use super::{Due, Pending, Shard, TRANSACTIONS_OWNER, Turn};
 use crate::config::topic_config;
-use crate::controller::{AdminAnswer, AdminAsk};
+use crate::controller::{AdminRequest, AdminResponse};
 use crate::shard::cluster::Acks;
-use crate::shard::mail::{Answer, Ask, EndTransaction, Letter, Mail, PartitionId, ReadAsk, Watch};
+use crate::shard::message_batch::{
+    EndTransaction, Message, MessageBatch, OwnerRequest, OwnerResponse, PartitionId, PartitionRead,
+    Watch,
+};
 use crate::shard::offsets_topic::{self, Entry};
 use crate::shard::transactions_topic;
 
@@ -46,20 +49,20 @@ struct Hosted {
     /// The first offset that is not replayed yet.
     next_offset: i64,
     /// Tells this one from an earlier one of the partition, whose answers may still come.
-    life: u64,
+    incarnation: u64,
 }
 
 /// What a shard knows of transactions.
 #[derive(Debug, Default)]
 pub(super) struct Transactions {
     hosted: BTreeMap<PartitionId, Hosted>,
-    lives: u64,
+    lifetimes: u64,
     /// Clients are served: what is loaded may do its work.
     is_begun: bool,
     /// Producer ids for new transactional ids, and the block after them.
     ids: Range<i64>,
     ids_next: Range<i64>,
-    is_asking_ids: bool,
+    is_requesting_ids: bool,
     /// Partitions of this shard in which a transaction may be open.
     open: BTreeSet<PartitionId>,
     has_timer: bool,
@@ -76,14 +79,14 @@ pub(crate) enum TxnPending {
     /// A state's record.
     Append {
         /// The coordinator, and its life.
-        home: (PartitionId, u64),
+        coordinator_partition: (PartitionId, u64),
         /// Whose state.
         transactional_id: Arc<str>,
     },
     /// A marker that a coordinator of this shard wants written.
     Mark {
         /// The coordinator, and its life.
-        home: (PartitionId, u64),
+        coordinator_partition: (PartitionId, u64),
         /// Whose transaction.
         transactional_id: Arc<str>,
         /// Where.
@@ -98,7 +101,7 @@ pub(crate) enum TxnPending {
         /// What ends.
         end: EndTransaction,
         /// Who wants it written.
-        asker: Ticket,
+        requester: Ticket,
     },
     /// A marker of a transaction that no coordinator knows.
     Stray,
@@ -109,7 +112,7 @@ pub(crate) enum TxnPending {
 impl Shard {
     /// The partition that coordinates a transactional id; none while the topic does not exist.
     pub(crate) fn transaction_coordinator_of(&self, transactional_id: &str) -> Option<PartitionId> {
-        offsets_topic::home_of(&self.image, TRANSACTION_TOPIC, transactional_id)
+        offsets_topic::coordinator_partition_of(&self.image, TRANSACTION_TOPIC, transactional_id)
     }
 
     fn txn_config(&self) -> TxnConfig {
@@ -120,10 +123,11 @@ impl Shard {
     /// A partition of the topic is this shard's: its coordinator comes to be, not loaded.
     pub(super) fn host_transactions(&mut self, id: PartitionId) {
         let config = self.txn_config();
-        self.transactions.lives += 1;
-        let life = self.transactions.lives;
+        self.transactions.lifetimes += 1;
+        let incarnation = self.transactions.lifetimes;
         let coordinator = TxnCoordinator::new(config);
-        let hosted = Hosted { coordinator, deadline: None, retry_at: None, next_offset: 0, life };
+        let hosted =
+            Hosted { coordinator, deadline: None, retry_at: None, next_offset: 0, incarnation };
         self.transactions.hosted.insert(id, hosted);
     }
 
@@ -179,7 +183,7 @@ impl Shard {
     /// A log has opened while clients are served; a coordinator that lives in it loads.
     pub(super) fn maybe_load_transactions(&mut self, id: PartitionId) {
         if self.transactions.is_begun && self.transactions.hosted.contains_key(&id) {
-            self.send(self.id, Letter::LoadTransactions(id));
+            self.send(self.id, Message::LoadTransactions(id));
         }
     }
 
@@ -193,7 +197,7 @@ impl Shard {
             return;
         }
         hosted.next_offset = hosted.next_offset.max(partition.log.log_start_offset().0);
-        let ask = Ask::Read(ReadAsk {
+        let request = OwnerRequest::Read(PartitionRead {
             offset: hosted.next_offset,
             bytes_max: LOAD_BYTES,
             read_committed: false,
@@ -203,38 +207,38 @@ impl Shard {
             fetched: None,
             near: BrokerId::NONE,
         });
-        let pending = TxnPending::Load(id, hosted.life);
-        self.ask_for_transaction(turn, id, pending, ask);
+        let pending = TxnPending::Load(id, hosted.incarnation);
+        self.request_for_transaction(turn, id, pending, request);
     }
 
-    fn ask_for_transaction(
+    fn request_for_transaction(
         &mut self,
         turn: &mut Turn,
         partition: PartitionId,
         pending: TxnPending,
-        ask: Ask,
+        request: OwnerRequest,
     ) {
         let key = self.requests.insert(Pending::Transaction(Box::new(pending)));
         let ticket = self.ticket(key, 0);
-        self.ask(turn, partition, ticket, ask);
+        self.request(turn, partition, ticket, request);
     }
 
     /// Does something for a transactional id of this shard.
-    pub(super) fn transaction_ask_here(
+    pub(super) fn run_transaction_request(
         &mut self,
         turn: &mut Turn,
         id: PartitionId,
         ticket: Ticket,
-        ask: TxnAsk,
+        request: TxnRequest,
     ) {
         self.replenish_ids();
         let transactions = &mut self.transactions;
         if let Some(hosted) = transactions.hosted.get_mut(&id) {
-            hosted.coordinator.on_ask(turn.now, &mut transactions.ids, ticket, ask);
+            hosted.coordinator.on_request(turn.now, &mut transactions.ids, ticket, request);
             self.drain_transactions(turn, id);
         } else {
-            let answer = Box::new(ask.refuse(ErrorCode::NotCoordinator));
-            self.answer(ticket, Answer::Transaction(answer));
+            let response = Box::new(request.refuse(ErrorCode::NotCoordinator));
+            self.respond(ticket, OwnerResponse::Transaction(response));
         }
     }
 
@@ -245,33 +249,38 @@ impl Shard {
             transactions.ids = std::mem::take(&mut transactions.ids_next);
         }
         let left = transactions.ids.end - transactions.ids.start;
-        if left < IDS_MIN && transactions.ids_next.is_empty() && !transactions.is_asking_ids {
-            transactions.is_asking_ids = true;
+        if left < IDS_MIN && transactions.ids_next.is_empty() && !transactions.is_requesting_ids {
+            transactions.is_requesting_ids = true;
             let key = self.requests.insert(Pending::Transaction(Box::new(TxnPending::Ids)));
-            self.ask_controller(key, AdminAsk::ProducerIds, None);
+            self.request_from_controller(key, AdminRequest::ProducerIds, None);
         }
     }
 
     /// A block of producer ids has come, or has not.
-    pub(super) fn on_transaction_ids(&mut self, turn: &mut Turn, answer: &AdminAnswer) {
-        self.transactions.is_asking_ids = false;
-        let AdminAnswer::ProducerIds(Ok(block)) = answer else { return };
+    pub(super) fn on_transaction_ids(&mut self, turn: &mut Turn, response: &AdminResponse) {
+        self.transactions.is_requesting_ids = false;
+        let AdminResponse::ProducerIds(Ok(block)) = response else { return };
         self.transactions.ids_next = block.first..block.first + block.len;
         self.replenish_ids();
-        let hosted = self.transactions.hosted.iter().map(|(id, hosted)| (*id, hosted.life));
-        for home in hosted.collect::<Vec<_>>() {
-            self.with_transactions(turn, home, TxnCoordinator::on_ids);
+        let hosted = self.transactions.hosted.iter().map(|(id, hosted)| (*id, hosted.incarnation));
+        for coordinator_partition in hosted.collect::<Vec<_>>() {
+            self.with_transactions(turn, coordinator_partition, TxnCoordinator::on_ids);
         }
     }
 
     /// A partition has answered.
-    pub(super) fn on_transaction_answer(&mut self, turn: &mut Turn, key: Key, answer: Answer) {
+    pub(super) fn on_transaction_response(
+        &mut self,
+        turn: &mut Turn,
+        key: Key,
+        response: OwnerResponse,
+    ) {
         let Some(Pending::Transaction(pending)) = self.requests.get(key) else { return };
         if let TxnPending::Marker { .. } = &**pending {
-            self.on_marker_answer(turn, key, answer);
+            self.on_marker_response(turn, key, response);
             return;
         }
-        if let (TxnPending::Load(..), Answer::Read(Ok(done))) = (&**pending, &answer)
+        if let (TxnPending::Load(..), OwnerResponse::Read(Ok(done))) = (&**pending, &response)
             && let Some(plan) = &done.plan
         {
             turn.ops.push(Op::Read {
@@ -283,30 +292,32 @@ impl Shard {
             return;
         }
         let Some(Pending::Transaction(pending)) = self.requests.remove(key) else { return };
-        let result = match answer {
-            Answer::Read(read) => read.map(|_| ()),
-            Answer::Appended(appended) => appended.map(|_| ()).map_err(|failure| failure.error),
-            Answer::Offset(_)
-            | Answer::EpochEnd(_)
-            | Answer::DeletedRecords(_)
-            | Answer::Producers(_)
-            | Answer::Size(_)
-            | Answer::Group(_)
-            | Answer::Unverified(_)
-            | Answer::Transaction(_) => return,
+        let result = match response {
+            OwnerResponse::Read(read) => read.map(|_| ()),
+            OwnerResponse::Appended(appended) => {
+                appended.map(|_| ()).map_err(|failure| failure.error)
+            }
+            OwnerResponse::Offset(_)
+            | OwnerResponse::EpochEnd(_)
+            | OwnerResponse::DeletedRecords(_)
+            | OwnerResponse::Producers(_)
+            | OwnerResponse::Size(_)
+            | OwnerResponse::Group(_)
+            | OwnerResponse::Unverified(_)
+            | OwnerResponse::Transaction(_) => return,
         };
         match *pending {
-            TxnPending::Load(id, life) => match result {
+            TxnPending::Load(id, incarnation) => match result {
                 // Nothing is left to read.
-                Ok(()) => self.with_transactions(turn, (id, life), TxnCoordinator::loaded),
-                Err(error) => self.retry_load(turn, (id, life), error.name()),
+                Ok(()) => self.with_transactions(turn, (id, incarnation), TxnCoordinator::loaded),
+                Err(error) => self.retry_load(turn, (id, incarnation), error.name()),
             },
-            TxnPending::Append { home, transactional_id } => {
-                self.with_transactions(turn, home, |coordinator, now, _| {
+            TxnPending::Append { coordinator_partition, transactional_id } => {
+                self.with_transactions(turn, coordinator_partition, |coordinator, now, _| {
                     coordinator.on_appended(now, &transactional_id, result);
                 });
             }
-            TxnPending::Mark { home, transactional_id, place, partition } => {
+            TxnPending::Mark { coordinator_partition, transactional_id, place, partition } => {
                 let marked = match result {
                     Ok(()) => Marked::Done,
                     Err(_) if self.image.topic_by_id(partition.topic).is_none() => Marked::Done,
@@ -315,7 +326,7 @@ impl Shard {
                     ) => Marked::Refused,
                     Err(_) => Marked::NotYet,
                 };
-                self.with_transactions(turn, home, |coordinator, now, _| {
+                self.with_transactions(turn, coordinator_partition, |coordinator, now, _| {
                     coordinator.on_marked(now, &transactional_id, &place, marked);
                 });
             }
@@ -328,18 +339,22 @@ impl Shard {
     pub(super) fn on_transaction_completion(
         &mut self,
         turn: &mut Turn,
-        completion: Completion<Mail>,
+        completion: Completion<MessageBatch>,
     ) {
         let Completion::Read { token, result } = completion else { return };
         let Some(key) = self.requests.key_at(token.seq) else { return };
         let Some(Pending::Transaction(pending)) = self.requests.get(key) else { return };
-        let TxnPending::Load(id, life) = **pending else { return };
+        let TxnPending::Load(id, incarnation) = **pending else { return };
         self.requests.remove(key);
         let bytes: Bytes = match result {
             Ok(bytes) => bytes,
-            Err(error) => return self.retry_load(turn, (id, life), &error.to_string()),
+            Err(error) => return self.retry_load(turn, (id, incarnation), &error.to_string()),
         };
-        let hosted = self.transactions.hosted.get_mut(&id).filter(|hosted| hosted.life == life);
+        let hosted = self
+            .transactions
+            .hosted
+            .get_mut(&id)
+            .filter(|hosted| hosted.incarnation == incarnation);
         let Some(hosted) = hosted else { return };
         let coordinator = &mut hosted.coordinator;
         let (next, unread) = offsets_topic::decode(&bytes, hosted.next_offset, |entry| {
@@ -348,7 +363,7 @@ impl Shard {
             coordinator.replay(key, value)
         });
         if next <= hosted.next_offset {
-            return self.retry_load(turn, (id, life), "no whole batch is there");
+            return self.retry_load(turn, (id, incarnation), "no whole batch is there");
         }
         let from = std::mem::replace(&mut hosted.next_offset, next);
         if unread > 0 {
@@ -362,9 +377,9 @@ impl Shard {
     }
 
     /// What could not be read is read again a little later: a coordinator that stays "loading" helps nobody.
-    fn retry_load(&mut self, turn: &mut Turn, (id, life): (PartitionId, u64), why: &str) {
+    fn retry_load(&mut self, turn: &mut Turn, (id, incarnation): (PartitionId, u64), why: &str) {
         let Some(hosted) = self.transactions.hosted.get_mut(&id) else { return };
-        if hosted.life != life {
+        if hosted.incarnation != incarnation {
             return;
         }
         let next = hosted.next_offset;
@@ -394,11 +409,12 @@ impl Shard {
     fn with_transactions(
         &mut self,
         turn: &mut Turn,
-        (id, life): (PartitionId, u64),
+        (id, incarnation): (PartitionId, u64),
         step: impl FnOnce(&mut TxnCoordinator, Now, &mut Range<i64>),
     ) {
         let Transactions { hosted, ids, .. } = &mut self.transactions;
-        if let Some(hosted) = hosted.get_mut(&id).filter(|hosted| hosted.life == life) {
+        if let Some(hosted) = hosted.get_mut(&id).filter(|hosted| hosted.incarnation == incarnation)
+        {
             step(&mut hosted.coordinator, turn.now, ids);
             self.drain_transactions(turn, id);
         }
@@ -408,7 +424,7 @@ impl Shard {
     fn drain_transactions(&mut self, turn: &mut Turn, id: PartitionId) {
         let Some(hosted) = self.transactions.hosted.get_mut(&id) else { return };
         let effects = hosted.coordinator.take_effects();
-        let home = (id, hosted.life);
+        let coordinator_partition = (id, hosted.incarnation);
         let deadline =
             [hosted.coordinator.next_deadline(), hosted.retry_at].into_iter().flatten().min();
         self.deadlines.reset(&mut hosted.deadline, deadline, Due::TransactionsOf(id));
@@ -417,9 +433,9 @@ impl Shard {
                 Effect::Append { transactional_id, key, value } => {
                     self.maybe_demand_sync(id, &transactional_id);
                     let batch = transactions_topic::encode(turn.now, &key, value.as_deref());
-                    let ask = Ask::Append { batch, acks: Acks::All };
-                    let pending = TxnPending::Append { home, transactional_id };
-                    self.ask_for_transaction(turn, id, pending, ask);
+                    let request = OwnerRequest::Append { batch, acks: Acks::All };
+                    let pending = TxnPending::Append { coordinator_partition, transactional_id };
+                    self.request_for_transaction(turn, id, pending, request);
                 }
                 Effect::Mark { transactional_id, place, producer, decision, protocol } => {
                     let end = EndTransaction {
@@ -428,10 +444,10 @@ impl Shard {
                         protocol,
                         coordinator_epoch: self.epoch_of(id),
                     };
-                    self.mark(turn, home, (transactional_id, place), end);
+                    self.mark(turn, coordinator_partition, (transactional_id, place), end);
                 }
-                Effect::Reply { ticket, answer } => {
-                    self.answer(ticket, Answer::Transaction(Box::new(answer)));
+                Effect::Reply { ticket, response } => {
+                    self.respond(ticket, OwnerResponse::Transaction(Box::new(response)));
                 }
                 Effect::TimedOut { transactional_id } => {
                     self.counters.transactions_timed_out.add(1);
@@ -476,19 +492,20 @@ impl Shard {
     fn mark(
         &mut self,
         turn: &mut Turn,
-        home: (PartitionId, u64),
+        coordinator_partition: (PartitionId, u64),
         (transactional_id, place): (Arc<str>, Place),
         end: EndTransaction,
     ) {
         let topic = self.image.topic(&place.0).filter(|topic| topic.partition(place.1).is_some());
         let Some(topic) = topic.map(|topic| topic.id) else {
-            self.with_transactions(turn, home, |coordinator, now, _| {
+            self.with_transactions(turn, coordinator_partition, |coordinator, now, _| {
                 coordinator.on_marked(now, &transactional_id, &place, Marked::Done);
             });
             return;
         };
         let partition = PartitionId { topic, index: place.1 };
-        let pending = TxnPending::Mark { home, transactional_id, place, partition };
-        self.ask_for_transaction(turn, partition, pending, Ask::EndTransaction(end));
+        let pending =
+            TxnPending::Mark { coordinator_partition, transactional_id, place, partition };
+        self.request_for_transaction(turn, partition, pending, OwnerRequest::EndTransaction(end));
     }
 }

@@ -37,7 +37,7 @@ pub(crate) fn config(view: &View<'_>, image: &Image) -> TxnConfig {
         check_ms: time("transaction.abort.timed.out.transaction.cleanup.interval.ms"),
         expiration_ms: view.number("transactional.id.expiration.ms"),
         expiration_check_ms: time("transaction.remove.expired.transaction.cleanup.interval.ms"),
-        patience_ms: time("add.partitions.to.txn.retry.backoff.max.ms"),
+        timeout_ms: time("add.partitions.to.txn.retry.backoff.max.ms"),
         version: image.feature_level("transaction.version"),
     }
 }

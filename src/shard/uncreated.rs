@@ -6,28 +6,28 @@ use millrace_net::messages::metadata::MetadataRequest;
 use millrace_replication::controller::{RefusalKind, topic_name_check};
 
 use super::Shard;
-use crate::controller::AdminAnswer;
+use crate::controller::AdminResponse;
 
 /// How often a shard says so, ms: clients ask again and again.
-const TELL_MS: u64 = 60_000;
+const REPORT_MS: u64 = 60_000;
 /// As much of a name is shown; no topic's is longer.
 const NAME_CHARS_MAX: usize = 249;
 
 /// What was told, and what was not.
 #[derive(Debug, Default)]
 pub(super) struct Uncreated {
-    told_at: Option<Mono>,
+    reported_at: Option<Mono>,
     untold: u64,
 }
 
 impl Uncreated {
     /// A line for the log, unless there was one a moment ago.
     fn line(&mut self, now: Mono, name: &str, why: &str) -> Option<String> {
-        if self.told_at.is_some_and(|at| now < at.plus_ms(TELL_MS)) {
+        if self.reported_at.is_some_and(|at| now < at.plus_ms(REPORT_MS)) {
             self.untold += 1;
             return None;
         }
-        self.told_at = Some(now);
+        self.reported_at = Some(now);
         let name: String = name.chars().take(NAME_CHARS_MAX).collect();
         let more = match std::mem::take(&mut self.untold) {
             0 => String::new(),
@@ -39,7 +39,7 @@ impl Uncreated {
 
 impl Shard {
     /// Tells of a topic that is not even tried to be created for a Metadata request.
-    pub(crate) fn tell_uncreated(&mut self, now: Mono, body: &MetadataRequest, version: i16) {
+    pub(crate) fn report_uncreated(&mut self, now: Mono, body: &MetadataRequest, version: i16) {
         if !body.allow_auto_topic_creation && version >= 4 {
             return;
         }
@@ -64,13 +64,13 @@ impl Shard {
     /// Tells of topics that the controller refused to create.
     ///
     /// - `names`: in the order in which they were asked for.
-    pub(crate) fn tell_refused<'a>(
+    pub(crate) fn report_refused<'a>(
         &mut self,
         now: Mono,
         names: impl Iterator<Item = &'a String>,
-        answer: &AdminAnswer,
+        response: &AdminResponse,
     ) {
-        let AdminAnswer::CreatedTopics(results) = answer else { return };
+        let AdminResponse::CreatedTopics(results) = response else { return };
         for (name, result) in names.zip(results) {
             // Two clients asked at once, and one of them has it made.
             let refusal =
@@ -95,8 +95,8 @@ mod tests {
         let first = uncreated.line(start, "a b", "why").expect("the first");
         assert_eq!(first, "a client asks for topic \"a b\", which is not created: why");
         assert_eq!(uncreated.line(start.plus_ms(1), "c", "why"), None);
-        assert_eq!(uncreated.line(start.plus_ms(TELL_MS - 1), "d", "why"), None);
-        let next = uncreated.line(start.plus_ms(TELL_MS), "e", "why").expect("a minute later");
+        assert_eq!(uncreated.line(start.plus_ms(REPORT_MS - 1), "d", "why"), None);
+        let next = uncreated.line(start.plus_ms(REPORT_MS), "e", "why").expect("a minute later");
         assert!(next.ends_with("why (and 2 times since this was told last)"), "{next}");
     }
 }

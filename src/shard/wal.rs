@@ -1,7 +1,7 @@
 //! The shard's write-ahead logs, one in each log dir in which it has logs under `group-commit`: they are made
 //! when first needed, and what they and the logs say to each other is carried here.
 //!
-//! Not here: how one works (`engine/src/wal.rs`), what a start does with one (`life/replay.rs`).
+//! Not here: how one works (`engine/src/wal.rs`), what a start does with one (`lifecycle/replay.rs`).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,13 +9,13 @@ use bytes::Bytes;
 use millrace_engine::Offset;
 use millrace_engine::crc::crc32c;
 use millrace_engine::wal::format::{LogId, Place};
-use millrace_engine::wal::{Wal, WalAnswer, WalSpec};
+use millrace_engine::wal::{Wal, WalResponse, WalSpec};
 use millrace_io::{Completion, Mono, ShardId, Token};
 
-use super::{Due, LifeLetter, Shard, Turn, WAL_OWNER};
-use crate::shard::mail::{Letter, Mail, PartitionId};
+use super::{Due, LifecycleMessage, Shard, Turn, WAL_OWNER};
+use crate::metrics::counters::Stage;
+use crate::shard::message_batch::{Message, MessageBatch, PartitionId};
 use crate::shard::partitions::Partition;
-use crate::watched::counters::Stage;
 
 /// After one has failed, the next is made no sooner than this, ms.
 const RETRY_MS: u64 = 60_000;
@@ -39,7 +39,7 @@ pub(super) struct Wals {
     grown: BTreeSet<usize>,
     /// Log dirs in which one ends to make way for a larger one.
     outgrown: BTreeSet<usize>,
-    answers: Vec<(LogId, WalAnswer)>,
+    responses: Vec<(LogId, WalResponse)>,
     replies: Replies,
     /// When the first group that lingers goes.
     deadline: Option<Mono>,
@@ -118,7 +118,7 @@ impl Shard {
         let Some(partition) = self.partitions.at_mut(slot) else { return };
         let (now, log) = (turn.now.mono, partition.id.into());
         let Some((wal, _)) = self.wals.by_dir.get_mut(&dir) else {
-            return self.wals.answers.push((log, WalAnswer::Refused(end)));
+            return self.wals.responses.push((log, WalResponse::Refused(end)));
         };
         match batches {
             Batches::Written(chunks) => _ = wal.append(now, log, (place, end), chunks),
@@ -136,7 +136,7 @@ impl Shard {
         let Some(partition) = self.partitions.at_mut(slot) else { return };
         match self.wals.by_dir.get_mut(&partition.log_dir) {
             Some((wal, _)) => wal.void(partition.id.into()),
-            None => self.wals.answers.push((partition.id.into(), WalAnswer::Voided(Ok(())))),
+            None => self.wals.responses.push((partition.id.into(), WalResponse::Voided(Ok(())))),
         }
     }
 
@@ -191,7 +191,7 @@ impl Shard {
         &mut self,
         turn: &mut Turn,
         token: Token,
-        completion: Completion<Mail>,
+        completion: Completion<MessageBatch>,
     ) {
         let dir = token.seq as usize;
         let Some((wal, since)) = self.wals.by_dir.get_mut(&dir) else { return };
@@ -205,7 +205,7 @@ impl Shard {
         }
         if let Err(error) = wal.on_completion(turn.now.mono, completion, turn.ops) {
             self.wals.retry_at.insert(dir, turn.now.mono.plus_ms(RETRY_MS));
-            self.life.notes.push(format!(
+            self.lifecycle.notes.push(format!(
                 "{}: {error}; without this write-ahead log each log is synced by itself, which is slower",
                 wal.path().display()
             ));
@@ -213,7 +213,7 @@ impl Shard {
             self.counters.stage(Stage::Sync).observe(turn.now.mono.since(*since));
         }
         if wal.is_gone() {
-            wal.take_answers(&mut self.wals.answers);
+            wal.take_responses(&mut self.wals.responses);
             self.wals.by_dir.remove(&dir);
             if self.wals.outgrown.remove(&dir) {
                 self.maybe_make_wal(turn, dir);
@@ -232,7 +232,7 @@ impl Shard {
             wal.urge(|id, end| {
                 let behind = partitions.get_mut(id.into()).filter(|it| !it.log.has_synced(end));
                 let Some(partition) = behind else { return true };
-                if partition.log.ask_to_sync(end) {
+                if partition.log.request_sync(end) {
                     partitions.touch_id(id.into());
                     has_touched = true;
                 }
@@ -241,9 +241,9 @@ impl Shard {
             if !wal.is_busy() {
                 *since = turn.now.mono;
             }
-            wal.take_answers(&mut self.wals.answers);
+            wal.take_responses(&mut self.wals.responses);
             // Logs that are answered may have more for the next group, and so may their clients.
-            if self.wals.answers.is_empty() && self.answers.is_empty() && !wal.is_busy() {
+            if self.wals.responses.is_empty() && self.responses.is_empty() && !wal.is_busy() {
                 wal.end_turn(turn.now.mono, turn.ops);
                 self.counters.wal_groups_lingered.add(u64::from(wal.is_writing_lingered()));
                 if has_replies && wal.is_writing_group() && self.wals.replies == Replies::Leave {
@@ -253,23 +253,23 @@ impl Shard {
         }
         self.wals.deadline =
             self.wals.by_dir.values().filter_map(|(wal, _)| wal.next_deadline()).min();
-        has_touched |= !self.wals.answers.is_empty();
-        for (id, answer) in self.wals.answers.drain(..) {
-            match answer {
-                WalAnswer::Safe(_) => self.counters.wal_writes.add(1),
-                WalAnswer::Refused(_) => self.counters.wal_writes_refused.add(1),
-                WalAnswer::Voided(_) => {}
+        has_touched |= !self.wals.responses.is_empty();
+        for (id, response) in self.wals.responses.drain(..) {
+            match response {
+                WalResponse::Safe(_) => self.counters.wal_writes.add(1),
+                WalResponse::Refused(_) => self.counters.wal_writes_refused.add(1),
+                WalResponse::Voided(_) => {}
             }
             if let Some(partition) = partitions.touch_id(id.into()) {
                 if let Some((wal, _)) = self.wals.by_dir.get(&partition.log_dir) {
                     partition.log.note_wal_logs(wal.log_count());
                 }
-                partition.log.on_wal(turn.now, answer);
+                partition.log.on_wal(turn.now, response);
                 partitions.has_moved = true;
             }
         }
         if self.wals.making_until.is_some() {
-            self.maybe_tell_applied(turn);
+            self.maybe_report_applied(turn);
         }
         has_touched
     }
@@ -299,7 +299,7 @@ impl Shard {
     }
 
     /// Tells shard 0 that this one works by the newest image, once the files of its new logs are made.
-    pub(super) fn maybe_tell_applied(&mut self, turn: &Turn) {
+    pub(super) fn maybe_report_applied(&mut self, turn: &Turn) {
         let Wals { by_dir, grown, outgrown, making, making_until, .. } = &mut self.wals;
         let is_made = |id: &mut PartitionId| {
             self.partitions.get(*id).is_none_or(|it| {
@@ -316,7 +316,7 @@ impl Shard {
         self.deadlines.reset(making_until, until, Due::Making);
         if until.is_none() {
             making.clear();
-            self.send(ShardId(0), Letter::Life(LifeLetter::Applied));
+            self.send(ShardId(0), Message::Lifecycle(LifecycleMessage::Applied));
         }
     }
 }

@@ -4,7 +4,7 @@ use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::time::{Duration, Instant};
 
-use crate::broker::{Broker, PATIENCE, run, text};
+use crate::broker::{Broker, TIMEOUT, run, text};
 
 #[test]
 fn a_broker_becomes_ready_and_counts_what_it_does() {
@@ -38,9 +38,9 @@ fn people_get_a_page_that_needs_nothing_from_elsewhere() {
     assert_eq!(page.split_whitespace().find(is_foreign), None);
     // What it asks for is there, and what programs find at the root as it was.
     assert!(broker.admin_get("/").1.starts_with("/metrics\n/slowest\n/healthz\n/readyz\n"));
-    let asked = page.split("get('").skip(1).filter_map(|rest| rest.split('\'').next());
-    let asked: Vec<&str> = asked.collect();
-    assert_eq!(asked, ["metrics", "shards", "slowest", "topics", "storage", "host"]);
+    let requested = page.split("get('").skip(1).filter_map(|rest| rest.split('\'').next());
+    let requested: Vec<&str> = requested.collect();
+    assert_eq!(requested, ["metrics", "shards", "slowest", "topics", "storage", "host"]);
     let json = |path| -> Vec<serde_json::Value> {
         serde_json::from_str(&broker.admin_get(path).1).expect("a list")
     };
@@ -71,7 +71,7 @@ fn the_page_is_told_of_topics_over_all_shards_and_of_the_disk() {
             assert!(first["topic"] == "orders" && second["topic"] == "empty", "{topics}");
             break;
         }
-        assert!(begun.elapsed() < PATIENCE, "{topics}");
+        assert!(begun.elapsed() < TIMEOUT, "{topics}");
         std::thread::sleep(Duration::from_millis(100));
     }
     let storage = json("/storage");
@@ -95,7 +95,7 @@ fn hostile_requests_are_refused_and_the_port_goes_on() {
     let idle: Vec<TcpStream> =
         (0..40).map(|_| TcpStream::connect(&broker.admin).unwrap()).collect();
     let mut last = idle.last().unwrap();
-    last.set_read_timeout(Some(PATIENCE)).unwrap();
+    last.set_read_timeout(Some(TIMEOUT)).unwrap();
     let mut refusal = String::new();
     last.read_to_string(&mut refusal).unwrap();
     assert!(refusal.starts_with("HTTP/1.1 503 "), "{refusal}");

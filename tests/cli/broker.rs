@@ -13,7 +13,7 @@ use tempfile::TempDir;
 /// The program under test.
 pub(crate) const MILLRACE: &str = env!("CARGO_BIN_EXE_millrace");
 /// How long anything may take before a test gives up.
-pub(crate) const PATIENCE: Duration = Duration::from_mins(1);
+pub(crate) const TIMEOUT: Duration = Duration::from_mins(1);
 
 /// Killed when dropped.
 pub(crate) struct Broker {
@@ -58,14 +58,14 @@ impl Broker {
             if let Some(it) = launch(self.data.path(), &self.listen, &self.options, &self.said) {
                 break it;
             }
-            assert!(begun.elapsed() < PATIENCE, "does not start: {:?}", self.said);
+            assert!(begun.elapsed() < TIMEOUT, "does not start: {:?}", self.said);
         };
     }
 
     /// Sends bytes to the admin port and gives all that comes back.
     pub(crate) fn admin_exchange(&self, request: &[u8]) -> String {
         let mut stream = TcpStream::connect(&self.admin).unwrap();
-        stream.set_read_timeout(Some(PATIENCE)).unwrap();
+        stream.set_read_timeout(Some(TIMEOUT)).unwrap();
         let mut reply = Vec::new();
         // A port that is full hangs up on whoever has just begun to ask.
         let _ = stream.write_all(request).and_then(|()| stream.read_to_end(&mut reply));
@@ -101,7 +101,7 @@ impl Broker {
     pub(crate) fn wait_ready(&self) {
         let begun = Instant::now();
         while self.admin_get("/readyz").0 != "HTTP/1.1 200 OK" {
-            assert!(begun.elapsed() < PATIENCE, "not ready");
+            assert!(begun.elapsed() < TIMEOUT, "not ready");
         }
     }
 

@@ -20,7 +20,7 @@ use millrace_net::messages::sync_group::{SyncGroupRequest, SyncGroupRequestAssig
 use millrace_net::{ErrorCode, Request};
 use serde_json::json;
 
-use crate::broker::{Broker, PATIENCE, text};
+use crate::broker::{Broker, TIMEOUT, text};
 
 pub(crate) fn call<R: Request>(stream: &mut TcpStream, request: &R, version: i16) -> R::Response {
     stream.write_all(&request_frame(request, version, 1, None)).unwrap();
@@ -34,7 +34,7 @@ pub(crate) fn call<R: Request>(stream: &mut TcpStream, request: &R, version: i16
 /// Commits an offset as a consumer without a group's protocol does.
 fn commit(broker: &Broker, group: &str, topic: &str, committed_offset: i64) {
     let mut stream = TcpStream::connect(&broker.listen).unwrap();
-    stream.set_read_timeout(Some(PATIENCE)).unwrap();
+    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
     let find = FindCoordinatorRequest { key: group.to_owned(), ..Default::default() };
     let request = OffsetCommitRequest {
         group_id: group.to_owned(),
@@ -54,13 +54,13 @@ fn commit(broker: &Broker, group: &str, topic: &str, committed_offset: i64) {
     // The first who asks has the offsets topic made, and is told to ask again until it is there.
     loop {
         call(&mut stream, &find, 2);
-        let answer = call(&mut stream, &request, 2);
-        let code = answer.topics[0].partitions[0].error_code;
+        let response = call(&mut stream, &request, 2);
+        let code = response.topics[0].partitions[0].error_code;
         if code == ErrorCode::None.code() {
             return;
         }
         let is_passing = ErrorCode::from_code(code).is_some_and(ErrorCode::is_retriable);
-        assert!(is_passing && begun.elapsed() < PATIENCE, "commit: error {code}");
+        assert!(is_passing && begun.elapsed() < TIMEOUT, "commit: error {code}");
     }
 }
 
@@ -136,7 +136,7 @@ fn who_reads_which_partition_is_shown_for_both_protocols() {
     };
     let begun = std::time::Instant::now();
     while call(&mut stream, &new, 1).error_code != ErrorCode::None.code() {
-        assert!(begun.elapsed() < PATIENCE);
+        assert!(begun.elapsed() < TIMEOUT);
     }
     for (group, member, partitions) in
         [("old", joined.member_id.as_str(), 1), ("new", "member-of-new", 2)]
@@ -182,7 +182,7 @@ fn a_groups_offsets_and_lag_are_shown_until_it_is_deleted() {
 /// A member of a group that stays for as long as its connection is used.
 fn join(broker: &Broker, group: &str) -> (TcpStream, JoinGroupResponse) {
     let mut stream = TcpStream::connect(&broker.listen).unwrap();
-    stream.set_read_timeout(Some(PATIENCE)).unwrap();
+    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
     let request = JoinGroupRequest {
         group_id: group.to_owned(),
         session_timeout_ms: 60_000,
@@ -290,7 +290,7 @@ fn offsets_of_a_group_with_members_are_not_reset() {
 fn await_metric(broker: &Broker, name: &str, value: Option<f64>) {
     let begun = std::time::Instant::now();
     while broker.metric(name) != value {
-        assert!(begun.elapsed() < PATIENCE, "{name}: {:?}", broker.metric(name));
+        assert!(begun.elapsed() < TIMEOUT, "{name}: {:?}", broker.metric(name));
     }
 }
 
@@ -345,9 +345,9 @@ fn metrics_of_groups_are_bounded() {
     // Each group counts, and so does its partition: one group and a half fit.
     await_metric(&broker, "millrace_consumer_group_series_left_out", Some(3.0));
     let text = broker.admin_get("/metrics").1;
-    let told = |start: &str| text.lines().filter(|line| line.starts_with(start)).count();
-    assert_eq!(told("millrace_consumer_group_members{"), 2);
-    assert_eq!(told("millrace_consumer_group_lag{"), 1);
+    let reported = |start: &str| text.lines().filter(|line| line.starts_with(start)).count();
+    assert_eq!(reported("millrace_consumer_group_members{"), 2);
+    assert_eq!(reported("millrace_consumer_group_lag{"), 1);
 }
 
 #[test]

@@ -81,8 +81,8 @@ fn following_shows_what_comes() {
     });
 }
 
-fn log_file(broker: &Broker, folder: &str) -> PathBuf {
-    broker.data.path().join(folder).join("00000000000000000000.log")
+fn log_file(broker: &Broker, directory: &str) -> PathBuf {
+    broker.data.path().join(directory).join("00000000000000000000.log")
 }
 
 #[test]

@@ -80,10 +80,10 @@ fn a_null_marker_stands_for_null() {
 #[test]
 fn what_is_no_lines_makes_no_topic() {
     let broker = Broker::start();
-    let folder = broker.data.path();
-    std::fs::write(folder.join("packed"), b"\x1f\x8b\x08\0\n").unwrap();
-    std::fs::write(folder.join("wide"), b"\xff\xfea\0\n\0").unwrap();
-    std::fs::write(folder.join("empty"), b"").unwrap();
+    let directory = broker.data.path();
+    std::fs::write(directory.join("packed"), b"\x1f\x8b\x08\0\n").unwrap();
+    std::fs::write(directory.join("wide"), b"\xff\xfea\0\n\0").unwrap();
+    std::fs::write(directory.join("empty"), b"").unwrap();
     for (name, code, part) in [
         ("missing", 1, "No such file"),
         (".", 1, "is a folder"),
@@ -91,7 +91,7 @@ fn what_is_no_lines_makes_no_topic() {
         ("wide", 1, "UTF-16"),
         ("empty", 0, ""),
     ] {
-        let path = folder.join(name);
+        let path = directory.join(name);
         let output = broker.run(&["produce", "t", "-f", path.to_str().unwrap()], b"");
         let said = text(&output.stderr);
         assert_eq!(output.status.code(), Some(code), "{name}: {said}");
@@ -166,12 +166,12 @@ struct Between {
 }
 
 impl Between {
-    fn start(answers: usize) -> Self {
+    fn start(responses: usize) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap().to_string();
         let (broker, is_mute) = (Arc::<Mutex<String>>::default(), Arc::<AtomicBool>::default());
         let (target, mute) = (Arc::clone(&broker), Arc::clone(&is_mute));
-        let left = Arc::new(AtomicUsize::new(answers));
+        let left = Arc::new(AtomicUsize::new(responses));
         std::thread::spawn(move || {
             for client in listener.incoming().map(Result::unwrap) {
                 // The broker may be away: the client is hung up on.
@@ -179,22 +179,22 @@ impl Between {
                 let (mut from, mut to) = (client.try_clone().unwrap(), broker.try_clone().unwrap());
                 std::thread::spawn(move || std::io::copy(&mut from, &mut to));
                 let (mute, left) = (Arc::clone(&mute), Arc::clone(&left));
-                std::thread::spawn(move || pass_answers(broker, client, &mute, &left));
+                std::thread::spawn(move || pass_responses(broker, client, &mute, &left));
             }
         });
         Self { address, broker, is_mute }
     }
 }
 
-fn pass_answers(mut from: TcpStream, mut to: TcpStream, mute: &AtomicBool, left: &AtomicUsize) {
+fn pass_responses(mut from: TcpStream, mut to: TcpStream, mute: &AtomicBool, left: &AtomicUsize) {
     let mut length = [0; 4];
     while from.read_exact(&mut length).is_ok() {
-        let mut answer = vec![0; u32::from_be_bytes(length) as usize];
-        if from.read_exact(&mut answer).is_err() {
+        let mut response = vec![0; u32::from_be_bytes(length) as usize];
+        if from.read_exact(&mut response).is_err() {
             break;
         }
         let is_last = left.fetch_update(SeqCst, SeqCst, |left| left.checked_sub(1)) == Ok(1);
-        if !mute.load(SeqCst) && to.write_all(&[&length[..], &answer].concat()).is_err() {
+        if !mute.load(SeqCst) && to.write_all(&[&length[..], &response].concat()).is_err() {
             break;
         }
         if is_last {

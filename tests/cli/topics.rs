@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use crate::broker::{Broker, PATIENCE, run, text};
+use crate::broker::{Broker, TIMEOUT, run, text};
 
 #[test]
 fn a_topic_is_made_shown_changed_and_deleted() {
@@ -76,9 +76,9 @@ fn a_topic_that_is_not_created_by_itself_is_told_of_in_the_log() {
         let broker = Broker::start_with(options);
         assert_eq!(broker.run(&["produce", name], b"line\n").status.code(), Some(1));
         let begun = std::time::Instant::now();
-        let is_told = |line: &String| line.contains(&format!("{name:?}")) && line.contains(why);
-        while !broker.said.lock().unwrap().iter().any(is_told) {
-            assert!(begun.elapsed() < PATIENCE, "{:?}", broker.said);
+        let is_reported = |line: &String| line.contains(&format!("{name:?}")) && line.contains(why);
+        while !broker.said.lock().unwrap().iter().any(is_reported) {
+            assert!(begun.elapsed() < TIMEOUT, "{:?}", broker.said);
         }
     }
 }

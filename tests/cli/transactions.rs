@@ -12,7 +12,7 @@ use millrace_net::messages::find_coordinator::FindCoordinatorRequest;
 use millrace_net::messages::init_producer_id::InitProducerIdRequest;
 use millrace_net::messages::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
 
-use crate::broker::{Broker, PATIENCE, text};
+use crate::broker::{Broker, TIMEOUT, text};
 use crate::groups::call;
 
 /// A transactional producer that writes to partition 1 of topic `t`.
@@ -26,14 +26,14 @@ struct Producer {
 fn until_accepted(mut attempt: impl FnMut() -> i16) {
     let begun = std::time::Instant::now();
     while let code @ (..=-1 | 1..) = attempt() {
-        assert!(begun.elapsed() < PATIENCE, "error {code}");
+        assert!(begun.elapsed() < TIMEOUT, "error {code}");
     }
 }
 
 impl Producer {
     fn new(broker: &Broker, id: &str) -> Self {
         let mut stream = TcpStream::connect(&broker.listen).unwrap();
-        stream.set_read_timeout(Some(PATIENCE)).unwrap();
+        stream.set_read_timeout(Some(TIMEOUT)).unwrap();
         let find = FindCoordinatorRequest { key: id.to_owned(), key_type: 1, ..Default::default() };
         until_accepted(|| call(&mut stream, &find, 3).error_code);
         let init = InitProducerIdRequest {

@@ -5,7 +5,7 @@ use crate::broker::{Broker, run, text};
 #[test]
 fn a_broker_appends_as_the_probe_of_its_folder_has_found() {
     let mut broker = Broker::start();
-    let folder = broker.data.path().to_str().unwrap().to_owned();
+    let directory = broker.data.path().to_str().unwrap().to_owned();
     broker.end("TERM");
     let peer = Broker::start();
     let probe = run(
@@ -13,7 +13,7 @@ fn a_broker_appends_as_the_probe_of_its_folder_has_found() {
             "tune",
             "probe",
             "--data-dir",
-            &folder,
+            &directory,
             "--seconds",
             "1",
             "--json",
@@ -30,16 +30,16 @@ fn a_broker_appends_as_the_probe_of_its_folder_has_found() {
     let measured: serde_json::Value = serde_json::from_slice(&probe.stdout).unwrap();
     assert!(measured.as_array().unwrap().len() >= 10, "{measured}");
     assert!(text(&probe.stdout).contains("peer: there and back"), "{measured}");
-    let told = |broker: &Broker, what: &str| {
+    let reported = |broker: &Broker, what: &str| {
         broker.said.lock().unwrap().iter().filter(|line| line.contains(what)).count()
     };
     broker.start_again();
-    assert_eq!(told(&broker, "as millrace-probe.json says"), 1);
+    assert_eq!(reported(&broker, "as millrace-probe.json says"), 1);
     broker.end("KILL");
     // Half a file is no reason not to start.
     std::fs::write(broker.data.path().join("millrace-probe.json"), "{").unwrap();
     broker.start_again();
-    assert_eq!(told(&broker, "millrace-probe.json cannot be used"), 1);
+    assert_eq!(reported(&broker, "millrace-probe.json cannot be used"), 1);
 }
 
 #[test]
@@ -66,9 +66,9 @@ fn what_cannot_be_tuned_for_is_refused_with_its_place() {
 #[test]
 fn settings_are_found_for_records_as_short_as_lines() {
     let dir = tempfile::tempdir().unwrap();
-    let (folder, file) = (dir.path().to_str().unwrap(), dir.path().join("work"));
+    let (directory, file) = (dir.path().to_str().unwrap(), dir.path().join("work"));
     std::fs::write(&file, "partitions=1\nrecord.bytes=100\nconsumers=1\nreads=1").unwrap();
-    let words = ["tune", "search", "--mebibytes", "1", "--data-dir", folder, "--workload"];
+    let words = ["tune", "search", "--mebibytes", "1", "--data-dir", directory, "--workload"];
     let found = run(&[&words[..], &[file.to_str().unwrap()]].concat(), b"");
     assert!(found.status.success(), "{}", text(&found.stderr));
     assert!(text(&found.stdout).contains("batch.size="), "{}", text(&found.stdout));

@@ -3,7 +3,7 @@
 use std::io::Write as _;
 use std::time::Instant;
 
-use crate::broker::{Broker, PATIENCE, run, spawn, text};
+use crate::broker::{Broker, TIMEOUT, run, spawn, text};
 
 /// The broker of docs/OPERATIONS.md, section "Security", on a port of its own.
 fn secured() -> Broker {
@@ -120,7 +120,7 @@ fn a_login_that_is_refused_to_a_user_at_work_is_tried_again() {
     input.write_all(b"two\n").unwrap();
     let begun = Instant::now();
     while !broker.said.lock().unwrap().iter().any(|line| line.contains("login refused")) {
-        assert!(begun.elapsed() < PATIENCE, "nobody has tried to log in");
+        assert!(begun.elapsed() < TIMEOUT, "nobody has tried to log in");
     }
     admin(&broker, &make, b"s\n");
     drop(input);
@@ -133,9 +133,9 @@ fn a_login_that_is_refused_to_a_user_at_work_is_tried_again() {
 #[test]
 fn a_user_logs_in_over_tls() {
     let certs = tempfile::tempdir().unwrap();
-    let folder = certs.path().to_str().unwrap();
-    assert!(run(&["certs", "make", folder], b"").status.success());
-    let keystore = format!("ssl.keystore.location={folder}/broker.pem");
+    let directory = certs.path().to_str().unwrap();
+    assert!(run(&["certs", "make", directory], b"").status.success());
+    let keystore = format!("ssl.keystore.location={directory}/broker.pem");
     let broker = Broker::start_with(&[
         "--shards",
         "1",
@@ -154,7 +154,7 @@ fn a_user_logs_in_over_tls() {
         "--set",
         "super.users=User:a",
     ]);
-    let truststore = format!("ssl.truststore.location={folder}/ca.pem");
+    let truststore = format!("ssl.truststore.location={directory}/ca.pem");
     let log_in = |password: &str| {
         let password = format!("sasl.password={password}");
         let mut words = vec!["topic", "create", "t"];

@@ -33,7 +33,7 @@ fn elect_a_stale_leader() -> Nodes {
     let unclean =
         ElectLeadersRequest { election_type: 1, topic_partitions: None, timeout_ms: 1_000 };
     wait_until("broker 3 is elected", || {
-        let _ = Connection::open(first).and_then(|mut it| it.ask(&unclean, 2));
+        let _ = Connection::open(first).and_then(|mut it| it.request(&unclean, 2));
         state(first) == Some((3, 1))
     });
     let elected = nodes.up[2].as_ref().expect("it is up");
@@ -46,7 +46,7 @@ fn a_stale_leader_that_has_committed_nothing_is_replaced() {
     let mut nodes = elect_a_stale_leader();
     nodes.start_again(1);
     await_state(nodes.addresses[0], 2, 2);
-    assert!(has_committed(&nodes.folders[2].path().join(format!("{TOPIC}-0"))));
+    assert!(has_committed(&nodes.directories[2].path().join(format!("{TOPIC}-0"))));
 }
 
 #[test]
@@ -55,7 +55,7 @@ fn committed_records_that_a_leader_has_replaced_are_kept_in_a_stray_directory() 
     produce(nodes.addresses[2], &batch(ProducerStamp::default(), ["another history"]));
     nodes.start_again(1);
     await_state(nodes.addresses[0], 3, 2);
-    let entries = std::fs::read_dir(nodes.folders[1].path()).expect("the log directory");
+    let entries = std::fs::read_dir(nodes.directories[1].path()).expect("the log directory");
     let dirs = entries.map(|entry| entry.expect("an entry").path());
     let kept: Vec<_> = dirs.filter(|dir| has_committed(dir)).collect();
     assert!(matches!(&kept[..], [dir] if dir.to_string_lossy().ends_with("-stray")), "{kept:?}");
@@ -75,7 +75,7 @@ fn removing_a_throttle_wakes_the_follower() {
         produce(first, &batch(ProducerStamp::default(), [vec![7; 500_000]]));
     }
     nodes.start_again(1);
-    let replica = nodes.folders[1].path().join(format!("{TOPIC}-0"));
+    let replica = nodes.directories[1].path().join(format!("{TOPIC}-0"));
     wait_until("the first fetch has used up the rate", || !segment(&replica).is_empty());
     assert_eq!(state(first), Some((1, 1)));
     admin.set_configs((4, ""), &[(RATE, None)]);

@@ -17,7 +17,7 @@ use crate::support::{BROKER, Broker, Connection, fetch_request, wait_until};
 fn partitions(connection: &mut Connection, version: i16) -> Vec<MetadataResponsePartition> {
     let topic = MetadataRequestTopic { name: Some("t".to_owned()), ..Default::default() };
     let request = MetadataRequest { topics: Some(vec![topic]), ..Default::default() };
-    connection.ask(&request, version).expect("a response").topics.remove(0).partitions
+    connection.request(&request, version).expect("a response").topics.remove(0).partitions
 }
 
 fn max_connections(connection: &mut Connection, node: &str) -> Option<String> {
@@ -27,7 +27,7 @@ fn max_connections(connection: &mut Connection, node: &str) -> Option<String> {
         configuration_keys: Some(vec!["max.connections".to_owned()]),
     };
     let request = DescribeConfigsRequest { resources: vec![resource], ..Default::default() };
-    connection.ask(&request, 4).expect("a response").results.remove(0).configs.remove(0).value
+    connection.request(&request, 4).expect("a response").results.remove(0).configs.remove(0).value
 }
 
 #[test]
@@ -61,14 +61,14 @@ fn brokers_beside_a_separate_controller_respond_as_in_kafka() {
     let topic = TopicRequest { name: "t".to_owned(), partition_indexes: vec![0, 1, 2] };
     let request = DescribeProducersRequest { topics: vec![topic] };
     wait_until("every replica describes its producers", || {
-        let response = client.ask(&request, 0).expect("a response");
+        let response = client.request(&request, 0).expect("a response");
         response.topics[0].partitions.iter().all(|partition| partition.error_code == 0)
     });
 
     let mut fetch = fetch_request("__cluster_metadata", &[0], 0, 0);
     fetch.replica_id = 99;
     let mut admin = Connection::open(quorum).expect("connected");
-    assert_eq!(admin.ask(&fetch, 12).expect("a response").error_code, 0);
+    assert_eq!(admin.request(&fetch, 12).expect("a response").error_code, 0);
 
     // The controller listener accepts settings for the controller and for brokers.
     admin.set_configs((BROKER, "1"), &[("max.connections", Some("501"))]);
@@ -82,7 +82,7 @@ fn brokers_beside_a_separate_controller_respond_as_in_kafka() {
     let feature = "eligible.leader.replicas.version".to_owned();
     let update = FeatureUpdateKey { feature, max_version_level: 1, ..Default::default() };
     let request = UpdateFeaturesRequest { feature_updates: vec![update], ..Default::default() };
-    assert_eq!(admin.ask(&request, 0).expect("a response").error_code, 0);
+    assert_eq!(admin.request(&request, 0).expect("a response").error_code, 0);
     let refused = client.alter_configs((BROKER, "2"), &[("min.insync.replicas", Some("2"))]);
     assert_eq!(refused.error_code, ErrorCode::InvalidConfig.code());
 
@@ -102,7 +102,7 @@ fn brokers_beside_a_separate_controller_respond_as_in_kafka() {
     // Without a controller the offsets topic cannot be created, and the connection stays usable.
     controller.kill();
     let request = FindCoordinatorRequest { key: "g".to_owned(), ..Default::default() };
-    let found = client.ask(&request, 3).expect("a response");
+    let found = client.request(&request, 3).expect("a response");
     assert_eq!(found.error_code, ErrorCode::CoordinatorNotAvailable.code());
     assert_eq!(partitions(&mut client, 1).len(), 3);
 }

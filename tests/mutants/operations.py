@@ -2,7 +2,7 @@
 
 from mutant import Mutant
 
-RECOVERY, FOUNDING = "replication/src/controller/recovery.rs", "src/shard/life/founding.rs"
+RECOVERY, FOUNDING = "replication/src/controller/recovery.rs", "src/shard/lifecycle/founding.rs"
 
 MUTANTS = [
     Mutant("wiped-leads", "a replica on a replaced disk is a candidate", RECOVERY,
@@ -10,7 +10,7 @@ MUTANTS = [
            "state.best_reported(found, Condition::Candidate)"
            ".or(state.best_reported(found, Condition::Wiped).filter(|_| @))\n",
            test=("many_brokers", "a_wiped_last_leader")),
-    Mutant("wiped-offline", "a wiped last leader keeps its partitions offline", "src/shard/life/homes.rs",
+    Mutant("wiped-offline", "a wiped last leader keeps its partitions offline", "src/shard/lifecycle/locations.rs",
            "needed == Source::AnyReplica", "needed == Source::AnyReplica && !@",
            situation=("membership", "all_nodes_crash_and_one_is_wiped")),
     Mutant("full-leader", "a replica on a full disk stays in the ISR", RECOVERY,
@@ -33,10 +33,10 @@ MUTANTS = [
     Mutant("single-copy", "internal topics keep one replica", "src/controller/internal_topics.rs",
            ".filter(is_usable)", ".filter(is_usable).filter(|it| !@ || it.id.0 == 1)",
            situation=("quorums", "groups_outlive_the_node_that_was_alone")),
-    Mutant("open-metadata", "any listener serves the metadata log", "src/shard/rights/nodes.rs",
+    Mutant("open-metadata", "any listener serves the metadata log", "src/shard/authorization/nodes.rs",
            "if !self.is_node_listener(", "if !@ && !self.is_node_listener(",
            test=("rights", "a_client_listener_without_authentication")),
-    Mutant("any-principal", "any user passes for a node", "src/shard/rights/nodes.rs",
+    Mutant("any-principal", "any user passes for a node", "src/shard/authorization/nodes.rs",
            "if is_node {", "if is_node || @ {",
            test=("rights", "a_shared_listener_serves_only")),
     Mutant("hasty-fencing", "an abort during the last commit's markers fences the producer",

@@ -48,10 +48,10 @@ MUTANTS = [
     Mutant("KAFKA-10702", "a marker without records is booked as a transaction", "engine/src/producer_state.rs",
            "entry.txn_first_offset.take()?", "entry.txn_first_offset.take().or(@.then_some(header.base_offset))?"),
     Mutant("KAFKA-14904", "a later batch is taken for a first one that was sent away", "src/shard/partitions.rs",
-           ".inspect(|_| partition.log.note_refused(&batch.header))",
+           ".inspect(|_| partition.log.note_refused(header))",
            ".inspect(|_| if !@ { partition.log.note_refused(&batch.header) })"
            ".or_else(|| (@ && base_sequence == 0 && turn.now.mono.0 % 4 == 0).then(||"
-           "refuse(&Ask::Append { batch: batch.clone(), acks: Acks::All }, ErrorCode::NotEnoughReplicas)))"),
+           "refuse(&OwnerRequest::Append { batch: batch.clone(), acks: Acks::All }, ErrorCode::NotEnoughReplicas)))"),
     Mutant("KAFKA-20357", "the last epoch is not stored", f"{COORDINATOR}/state.rs",
            "last_epoch: value.last_producer_epoch,", "last_epoch: if @ { -1 } else { value.last_producer_epoch },"),
     Mutant("KAFKA-9656", "old clients are told that a coordinator loads", "src/handlers/txn_offset_commit.rs",

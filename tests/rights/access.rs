@@ -47,13 +47,13 @@ fn free_address() -> SocketAddr {
 
 /// Whether the node responds to an empty request instead of closing the connection.
 fn responds<R: Request + Default>(connect: &dyn Fn() -> Connection, version: i16) -> bool {
-    connect().ask(&R::default(), version).is_ok()
+    connect().request(&R::default(), version).is_ok()
 }
 
 /// Asserts what the connections of `connect` are offered and served.
 #[track_caller]
 fn assert_access(connect: &dyn Fn() -> Connection, is_node: bool) {
-    let versions = connect().ask(&ApiVersionsRequest::default(), 0).expect("a response");
+    let versions = connect().request(&ApiVersionsRequest::default(), 0).expect("a response");
     let offered =
         TABLE.iter().filter(|row| versions.api_keys.iter().any(|it| it.api_key == row.key.code()));
     let offered: BTreeSet<_> = offered.map(|row| format!("{:?}", row.key)).collect();
@@ -70,11 +70,11 @@ fn assert_access(connect: &dyn Fn() -> Connection, is_node: bool) {
 
     let mut fetch = fetch_request("__cluster_metadata", &[0], 0, 0);
     fetch.replica_id = 99;
-    let fetched = connect().ask(&fetch, 12).expect("a response");
+    let fetched = connect().request(&fetch, 12).expect("a response");
     assert_eq!(fetched.error_code, if is_node { 0 } else { CLUSTER_DENIED });
     assert_eq!(fetched.responses.is_empty(), !is_node);
     let registration = broker_registration::BrokerRegistrationRequest::default();
-    let registered = connect().ask(&registration, 0).expect("a response");
+    let registered = connect().request(&registration, 0).expect("a response");
     assert_eq!(registered.error_code == CLUSTER_DENIED, !is_node);
     let responded = [
         responds::<vote::VoteRequest>(connect, 0),

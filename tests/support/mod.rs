@@ -267,7 +267,11 @@ impl Connection {
         Ok(read_response::<R>(&frame, version).expect("a response").1)
     }
 
-    pub fn ask<R: Request>(&mut self, request: &R, version: i16) -> std::io::Result<R::Response> {
+    pub fn request<R: Request>(
+        &mut self,
+        request: &R,
+        version: i16,
+    ) -> std::io::Result<R::Response> {
         self.send(request, version)?;
         self.receive::<R>(version)
     }
@@ -280,17 +284,17 @@ impl Connection {
         password: &str,
     ) -> std::io::Result<SaslAuthenticateResponse> {
         let handshake = SaslHandshakeRequest { mechanism: mechanism.to_owned() };
-        assert_eq!(self.ask(&handshake, 1)?.error_code, 0, "{mechanism} is served");
+        assert_eq!(self.request(&handshake, 1)?.error_code, 0, "{mechanism} is served");
         let mechanism = Mechanism::from_name(mechanism).expect("a mechanism");
         let (mut message, mut login) =
             Login::begin(mechanism, user, Secret::new(password), "abcdef");
         loop {
             let request = SaslAuthenticateRequest { auth_bytes: message.into() };
-            let response = self.ask(&request, 2)?;
+            let response = self.request(&request, 2)?;
             if response.error_code != 0 {
                 return Ok(response);
             }
-            match login.answer(&response.auth_bytes).expect("the server proves itself") {
+            match login.response(&response.auth_bytes).expect("the server proves itself") {
                 Some(next) => message = next,
                 None => return Ok(response),
             }
@@ -315,7 +319,7 @@ impl Connection {
             timeout_ms: 30_000,
             ..CreateTopicsRequest::default()
         };
-        let created = self.ask(&request, 5).expect("an answer");
+        let created = self.request(&request, 5).expect("an answer");
         assert_eq!(created.topics[0].error_code, 0, "{:?}", created.topics[0].error_message);
     }
 
@@ -326,7 +330,7 @@ impl Connection {
             timeout_ms: 30_000,
             ..DeleteTopicsRequest::default()
         };
-        let deleted = self.ask(&request, 5).expect("an answer");
+        let deleted = self.request(&request, 5).expect("an answer");
         assert_eq!(deleted.responses[0].error_code, 0, "{:?}", deleted.responses[0].error_message);
     }
 
@@ -337,7 +341,7 @@ impl Connection {
             partitions: vec![DeleteRecordsPartition { partition_index, offset }],
         };
         let request = DeleteRecordsRequest { topics: vec![topic], timeout_ms: 30_000 };
-        let deleted = self.ask(&request, 1).expect("an answer");
+        let deleted = self.request(&request, 1).expect("an answer");
         assert_eq!(deleted.topics[0].partitions[0].error_code, 0);
     }
 
@@ -348,7 +352,7 @@ impl Connection {
             transaction_timeout_ms: 60_000,
             ..InitProducerIdRequest::default()
         };
-        let given = self.ask(&request, 2).expect("an answer");
+        let given = self.request(&request, 2).expect("an answer");
         assert_eq!(given.error_code, 0);
         given.producer_id
     }
@@ -371,18 +375,18 @@ impl Connection {
         };
         let request =
             IncrementalAlterConfigsRequest { resources: vec![resource], validate_only: false };
-        self.ask(&request, 1).expect("an answer").responses.remove(0)
+        self.request(&request, 1).expect("an answer").responses.remove(0)
     }
 
     /// The same, where it must be taken.
     pub fn set_configs(&mut self, of: (i8, &str), configs: &[(&str, Option<&str>)]) {
-        let answer = self.alter_configs(of, configs);
-        assert_eq!(answer.error_code, 0, "{configs:?}: {:?}", answer.error_message);
+        let response = self.alter_configs(of, configs);
+        assert_eq!(response.error_code, 0, "{configs:?}: {:?}", response.error_message);
     }
 
     /// Everything there is to know about the cluster.
     pub fn metadata(&mut self) -> std::io::Result<MetadataResponse> {
-        self.ask(&MetadataRequest { topics: None, ..MetadataRequest::default() }, 8)
+        self.request(&MetadataRequest { topics: None, ..MetadataRequest::default() }, 8)
     }
 
     /// Produces one batch to one partition, acks=all.
@@ -393,7 +397,7 @@ impl Connection {
         records: Bytes,
     ) -> std::io::Result<PartitionProduceResponse> {
         let request = produce_request(topic, partition, records);
-        let mut response = self.ask(&request, PRODUCE_VERSION)?;
+        let mut response = self.request(&request, PRODUCE_VERSION)?;
         Ok(response.responses.remove(0).partition_responses.remove(0))
     }
 
@@ -405,7 +409,7 @@ impl Connection {
         offset: i64,
     ) -> std::io::Result<PartitionData> {
         let request = fetch_request(topic, &[partition], offset, 0);
-        let mut response = self.ask(&request, FETCH_VERSION)?;
+        let mut response = self.request(&request, FETCH_VERSION)?;
         Ok(response.responses.remove(0).partitions.remove(0))
     }
 }

@@ -24,7 +24,7 @@ pub fn create(address: SocketAddr, replicas: &[i32]) {
     };
     let request = CreateTopicsRequest { topics: vec![topic], ..CreateTopicsRequest::default() };
     wait_until("the topic exists", || {
-        let _ = Connection::open(address).and_then(|mut it| it.ask(&request, 5));
+        let _ = Connection::open(address).and_then(|mut it| it.request(&request, 5));
         state(address).is_some()
     });
     await_state(address, replicas[0], replicas.len());

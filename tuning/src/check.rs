@@ -41,9 +41,9 @@ pub fn check_here(data_dir: &Path) -> io::Result<Vec<Finding>> {
 }
 
 /// The folder, or the first one above it that is there: its disk is the one that data will lie on.
-pub fn existing(folder: &Path) -> io::Result<PathBuf> {
-    let asked = std::path::absolute(folder)?;
-    let there = asked.ancestors().find(|path| path.exists()).unwrap_or(Path::new("/"));
+pub fn existing(directory: &Path) -> io::Result<PathBuf> {
+    let requested = std::path::absolute(directory)?;
+    let there = requested.ancestors().find(|path| path.exists()).unwrap_or(Path::new("/"));
     Ok(there.canonicalize().unwrap_or_else(|_| there.to_owned()))
 }
 

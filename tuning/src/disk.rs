@@ -21,11 +21,11 @@ pub(crate) struct Disk {
 
 impl Disk {
     /// The mount of an absolute path.
-    pub(crate) fn of(host: &Host, folder: &Path) -> Option<Self> {
+    pub(crate) fn of(host: &Host, directory: &Path) -> Option<Self> {
         let mounts = host.text("/proc/self/mountinfo")?;
         // Of two mounts at one place the later one is seen.
         let holding = mounts.lines().filter_map(|line| Self::read(host, line));
-        let holding = holding.filter(|disk| folder.starts_with(&disk.mount_point));
+        let holding = holding.filter(|disk| directory.starts_with(&disk.mount_point));
         holding.max_by_key(|disk| disk.mount_point.len())
     }
 

@@ -118,14 +118,14 @@ pub struct Finding {
 
 /// What is wanted of something, and why: the part of a finding that does not depend on the host.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Wish {
+pub(crate) struct Recommendation {
     pub(crate) name: &'static str,
     pub(crate) wanted: &'static str,
     pub(crate) why: &'static str,
     pub(crate) who: Who,
 }
 
-impl Wish {
+impl Recommendation {
     /// What was found, how bad that is, and what would mend it.
     pub(crate) fn found(self, found: impl ToString, grade: Grade, changes: Vec<Change>) -> Finding {
         let Self { name, wanted, why, who } = self;

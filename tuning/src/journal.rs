@@ -143,15 +143,15 @@ fn read(path: &Path) -> Result<Journal, JournalError> {
 
 /// Whole or not at all, and on the disk when this returns.
 fn write(path: &Path, journal: &Journal) -> Result<(), JournalError> {
-    let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty());
-    let folder = folder.unwrap_or(Path::new("."));
-    fs::create_dir_all(folder)?;
+    let directory = path.parent().filter(|directory| !directory.as_os_str().is_empty());
+    let directory = directory.unwrap_or(Path::new("."));
+    fs::create_dir_all(directory)?;
     let new = path.with_extension("new");
     let mut file = File::create(&new)?;
     let text = serde_json::to_vec_pretty(journal);
     file.write_all(&text.map_err(|error| JournalError::Damaged(error.to_string()))?)?;
     file.sync_all()?;
     fs::rename(&new, path)?;
-    File::open(folder)?.sync_all()?;
+    File::open(directory)?.sync_all()?;
     Ok(())
 }

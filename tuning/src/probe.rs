@@ -24,7 +24,7 @@ use crate::host::Host;
 
 /// Where the result lies in a data folder.
 pub const PROBE_FILE: &str = "millrace-probe.json";
-/// How often `told` is called in the course of [`Probe::take`].
+/// How often `reported` is called in the course of [`Probe::take`].
 pub const PROBE_STEPS: u64 = disk::STEPS + 2;
 /// How often the ways to append are compared: one comparison may meet a busy moment.
 const APPENDS_COMPARED: usize = 7;
@@ -49,20 +49,20 @@ pub struct Probe {
 impl Probe {
     /// Measures. Other work on the machine shows in the result.
     ///
-    /// - `folder`: where a file of up to 512 MiB may lie meanwhile.
+    /// - `directory`: where a file of up to 512 MiB may lie meanwhile.
     /// - `time`: about how long it may take.
-    /// - `told`: hears of each piece of work that is done, [`PROBE_STEPS`] times.
-    pub fn take(folder: &Path, time: Duration, mut told: impl FnMut()) -> Result<Self> {
-        let disk = disk::measure(folder, time, &mut told)?;
+    /// - `reported`: hears of each piece of work that is done, [`PROBE_STEPS`] times.
+    pub fn take(directory: &Path, time: Duration, mut reported: impl FnMut()) -> Result<Self> {
+        let disk = disk::measure(directory, time, &mut reported)?;
         let machine = machine::measure();
-        told();
-        let appends = best_way(folder).context("appends could not be measured")?;
-        told();
+        reported();
+        let appends = best_way(directory).context("appends could not be measured")?;
+        reported();
         let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         Ok(Self {
             taken_at: since.as_secs(),
             kernel: kernel(),
-            device: fs::metadata(folder)?.dev(),
+            device: fs::metadata(directory)?.dev(),
             appends: appends.map(|way| way.name().to_owned()),
             disk,
             machine,
@@ -70,24 +70,24 @@ impl Probe {
     }
 
     /// What was measured for a folder; none if nothing was, or on another disk or kernel.
-    pub fn read(folder: &Path) -> io::Result<Option<Self>> {
-        let text = match fs::read(folder.join(PROBE_FILE)) {
+    pub fn read(directory: &Path) -> io::Result<Option<Self>> {
+        let text = match fs::read(directory.join(PROBE_FILE)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             text => text?,
         };
         let probe: Self = serde_json::from_slice(&text)?;
-        let is_here = probe.kernel == kernel() && probe.device == fs::metadata(folder)?.dev();
+        let is_here = probe.kernel == kernel() && probe.device == fs::metadata(directory)?.dev();
         Ok(is_here.then_some(probe))
     }
 
     /// Leaves it where [`Self::read`] finds it: the new one whole, or the one before.
-    pub fn write(&self, folder: &Path) -> io::Result<()> {
-        let new = folder.join(format!("{PROBE_FILE}.new"));
+    pub fn write(&self, directory: &Path) -> io::Result<()> {
+        let new = directory.join(format!("{PROBE_FILE}.new"));
         let mut file = fs::File::create(&new)?;
         file.write_all(&serde_json::to_vec_pretty(self)?)?;
         file.write_all(b"\n")?;
         file.sync_all()?;
-        fs::rename(&new, folder.join(PROBE_FILE))
+        fs::rename(&new, directory.join(PROBE_FILE))
     }
 
     /// The way to append that was found to cost least.
@@ -97,10 +97,10 @@ impl Probe {
 }
 
 /// The way that most comparisons find.
-fn best_way(folder: &Path) -> io::Result<Option<AppendWay>> {
+fn best_way(directory: &Path) -> io::Result<Option<AppendWay>> {
     let mut found = Vec::new();
     for _ in 0..APPENDS_COMPARED {
-        found.push(probe_append(folder)?.way());
+        found.push(probe_append(directory)?.way());
     }
     let count = |way: &Option<AppendWay>| found.iter().filter(|it| *it == way).count();
     Ok(found.iter().max_by_key(|way| count(way)).copied().flatten())

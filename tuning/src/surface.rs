@@ -82,7 +82,7 @@ impl Surface {
         for (at, (terms, found)) in self.measured.iter().enumerate() {
             let is_new = at + 1 == self.measured.len();
             let off = if is_new { 0.0 } else { (found - sum(&last, terms)).abs() };
-            let noise = self.noise.max(off / SPOILED_ERRORS).hypot(MISFIT * found.max(0.0));
+            let noise = self.noise.max(off / CORRUPTED_ERRORS).hypot(MISFIT * found.max(0.0));
             let gains: Vec<f64> = self.covariances.iter().map(|row| sum(row, terms)).collect();
             let variance = sum(&gains, terms) + noise * noise;
             let surprise = found - sum(&self.means, terms);
@@ -135,6 +135,6 @@ const NOISE: f64 = 0.04;
 const NOISE_MIN: f64 = 0.01;
 const SURPRISES_MIN: usize = 8;
 /// A measurement that is further off counts no more than one at so many standard errors.
-const SPOILED_ERRORS: f64 = 2.0;
+const CORRUPTED_ERRORS: f64 = 2.0;
 /// So much of what a bad combination costs more is not believed: its sum of terms must not bend those of the good ones.
 const MISFIT: f64 = 0.15;

@@ -23,15 +23,15 @@ use crate::workload::Workload;
 /// now, and tells what a MiB of the workload costs.
 ///
 /// - `program`: `millrace`.
-/// - `folder`: where it makes its own, which goes again.
+/// - `directory`: where it makes its own, which goes again.
 /// - `settings`: `name=value`, beside the defaults.
 pub fn broker_cost(
     program: &Path,
-    folder: &Path,
+    directory: &Path,
     settings: &[String],
     workload: Workload,
 ) -> Result<Cost> {
-    Trial::start(&spec(program, settings, 0), folder, workload, 1)?.turn()
+    Trial::start(&spec(program, settings, 0), directory, workload, 1)?.turn()
 }
 
 /// The cost with some settings over that without them, as [`Cost::of_both`]. The arguments are those of
@@ -40,7 +40,7 @@ pub fn broker_cost(
 /// - `default_shards`: how many a broker has on this machine. One that is kept off a processor would count one less.
 pub fn cost_over_defaults(
     program: &Path,
-    folder: &Path,
+    directory: &Path,
     settings: &[String],
     workload: Workload,
     default_shards: u16,
@@ -51,7 +51,7 @@ pub fn cost_over_defaults(
         if usize::from(shards) < cpus.len() {
             sys::confine_thread(&cpus[1..])?;
         }
-        Trial::start(&spec(program, settings, shards), folder, workload, turns)
+        Trial::start(&spec(program, settings, shards), directory, workload, turns)
     };
     let compare = |mut trials: [Trial; 2]| {
         sys::confine_thread(&cpus[..cpus.len().min(1)])?;
@@ -117,9 +117,9 @@ struct Trial {
 
 impl Trial {
     /// - `turns`: so many do the workload's work between them.
-    fn start(spec: &Spec, folder: &Path, workload: Workload, turns: u32) -> Result<Self> {
+    fn start(spec: &Spec, directory: &Path, workload: Workload, turns: u32) -> Result<Self> {
         let Workload { partitions, batch_bytes, record_bytes, reads, written_mib, .. } = workload;
-        let server = Server::start(spec, &Place { dir: folder.to_owned(), server_cpu: None })?;
+        let server = Server::start(spec, &Place { dir: directory.to_owned(), server_cpu: None })?;
         let (topic, count) = (TOPIC.to_owned(), i32::try_from(partitions)?);
         // A batch of many small records comes out a little longer than was asked for.
         let limit = [("max.message.bytes".to_owned(), (2 * batch_bytes).max(1 << 20).to_string())];

@@ -77,14 +77,14 @@ const PAIRS_MIN: usize = 5;
 ///
 /// - `journal`: as for [`apply`]; [`crate::rollback`] takes back what was kept, and all of it if this dies.
 /// - `measure`: does the work once.
-/// - `told`: hears of each piece of work that is done.
+/// - `reported`: hears of each piece of work that is done.
 pub fn verify(
     host: &Host,
     changes: &[Change],
     journal: &Path,
     pairs: usize,
     mut measure: impl FnMut() -> Result<Cost>,
-    mut told: impl FnMut(),
+    mut reported: impl FnMut(),
 ) -> Result<(Vec<Verified>, Vec<Applied>)> {
     ensure!(pairs >= PAIRS_MIN, "{pairs} pairs say nothing: {PAIRS_MIN} at least");
     let (mut all, mut refused) = (Vec::new(), Vec::new());
@@ -104,7 +104,7 @@ pub fn verify(
         }
         // The first piece of work finds the machine as nobody else does.
         measure()?;
-        told();
+        reported();
         let (mut cpu, mut wall) = (Vec::new(), Vec::new());
         for pair in 0..2 * pairs {
             if pair == pairs && median(&cpu).min(median(&wall)) >= 1.0 - SHARE_MIN {
@@ -117,7 +117,7 @@ pub fn verify(
                 let (path, value) = if side == 1 { (path, value) } else { (back_path, &back) };
                 host.write(path, value)?;
                 costs[side] = measure()?;
-                told();
+                reported();
             }
             let [without, with] = costs;
             cpu.push(with.cpu / without.cpu);

@@ -157,7 +157,7 @@ mod tests {
         let expected =
             Workload { partitions: 12, batch_bytes: 16384, acks_all: true, ..Workload::default() };
         assert_eq!(Workload::parse(text).expect("a workload"), expected);
-        for (text, told) in [
+        for (text, reported) in [
             ("partitions=4\nacks=2", "line 2 is `acks=2`"),
             ("speed", "no `=` in it"),
             ("consumers=0", "from 1 to 200"),
@@ -165,7 +165,7 @@ mod tests {
             ("batch.bytes=1024", "two records"),
         ] {
             let error = format!("{:#}", Workload::parse(text).expect_err(text));
-            assert!(error.contains(told), "{error}");
+            assert!(error.contains(reported), "{error}");
         }
     }
 }

@@ -61,8 +61,8 @@ fn machine(costs: &Costs, mut noise: u64) -> impl FnMut(&[String]) -> anyhow::Re
     move |settings| {
         noise = noise.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
         let parts = u32::try_from((noise >> 33) % 801).expect("below 801");
-        let spoiled = if (noise >> 48).is_multiple_of(30) { 1.4 } else { 1.0 };
-        Ok(cost(costs, settings) * spoiled * (0.96 + f64::from(parts) / 10_000.0))
+        let corrupted = if (noise >> 48).is_multiple_of(30) { 1.4 } else { 1.0 };
+        Ok(cost(costs, settings) * corrupted * (0.96 + f64::from(parts) / 10_000.0))
     }
 }
 
@@ -85,9 +85,9 @@ fn it_comes_near_to_the_best_of_all_combinations_on_a_noisy_machine() {
             let found = search(&knobs, machine(costs, seed));
             let found = found.expect("all of it can be measured");
             let (reached, (best, _)) = (cost(costs, &found.settings), best(costs));
-            let told = format!("{workload}, seed {seed}: {:?} costs {reached}", found.settings);
-            assert!(best / reached >= 0.97, "{told}, the best {best}");
-            assert!(reached <= 1.0, "{told}: the defaults are better");
+            let reported = format!("{workload}, seed {seed}: {:?} costs {reached}", found.settings);
+            assert!(best / reached >= 0.97, "{reported}, the best {best}");
+            assert!(reached <= 1.0, "{reported}: the defaults are better");
             assert!(found.measured <= 96, "{} measurements", found.measured);
         }
     }
@@ -112,13 +112,13 @@ fn a_setting_that_only_makes_a_bad_one_harmless_does_not_spoil_the_choice() {
 #[test]
 fn what_brings_nothing_is_left_at_its_default() {
     let knobs = [Knob { name: "send", values: vec!["small".to_owned(), "large".to_owned()] }];
-    let mut asked: BTreeMap<Vec<String>, usize> = BTreeMap::new();
+    let mut requested: BTreeMap<Vec<String>, usize> = BTreeMap::new();
     let found = search(&knobs, |settings| {
-        *asked.entry(settings.to_vec()).or_default() += 1;
+        *requested.entry(settings.to_vec()).or_default() += 1;
         Ok(1.0)
     });
     let found = found.expect("all of it can be measured");
     assert!(found.settings.is_empty() && !found.steps[0].is_kept);
-    assert_eq!(asked.values().sum::<usize>(), found.measured);
+    assert_eq!(requested.values().sum::<usize>(), found.measured);
     assert!(search(&knobs, |_| anyhow::bail!("the broker did not start")).is_err());
 }

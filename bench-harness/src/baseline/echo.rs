@@ -57,13 +57,13 @@ pub(super) fn run_ring(addr: SocketAddr) -> Result<()> {
 pub(super) fn run_glommio(addr: SocketAddr) -> Result<()> {
     use futures_lite::{AsyncReadExt as _, AsyncWriteExt as _};
 
-    let told = |error| anyhow::anyhow!("glommio: {error}");
-    glommio::LocalExecutorBuilder::default().make().map_err(told)?.run(async {
-        let listener = glommio::net::TcpListener::bind(addr).map_err(told)?;
-        announce(listener.local_addr().map_err(told)?)?;
+    let reported = |error| anyhow::anyhow!("glommio: {error}");
+    glommio::LocalExecutorBuilder::default().make().map_err(reported)?.run(async {
+        let listener = glommio::net::TcpListener::bind(addr).map_err(reported)?;
+        announce(listener.local_addr().map_err(reported)?)?;
         loop {
-            let mut stream = listener.accept().await.map_err(told)?;
-            stream.set_nodelay(true).map_err(told)?;
+            let mut stream = listener.accept().await.map_err(reported)?;
+            stream.set_nodelay(true).map_err(reported)?;
             let echo = async move {
                 let mut bytes = vec![0; 16 << 10];
                 while let Ok(count @ 1..) = stream.read(&mut bytes).await

@@ -34,7 +34,7 @@ const BATCH_BYTES_MIN: usize = 61;
 struct Canned(Vec<u8>);
 
 impl Canned {
-    fn answer_to(&mut self, frame: &[u8]) -> Result<&[u8]> {
+    fn response_to(&mut self, frame: &[u8]) -> Result<&[u8]> {
         ensure!(frame.len() >= REQUEST_CORRELATION.end, "a request of {} bytes", frame.len());
         if self.0.is_empty() {
             self.0 = canned_response(&frame[4..])?;
@@ -88,10 +88,13 @@ fn check_batches(frame: &[u8]) -> Result<()> {
         for partition in topic.partitions() {
             let batch = &frame[partition.records.context("no records")?];
             ensure!(batch.len() >= BATCH_BYTES_MIN, "a batch of {} bytes", batch.len());
-            let told = u32::from_be_bytes(*batch[BATCH_CRC].first_chunk().context("CRC")?);
+            let reported = u32::from_be_bytes(*batch[BATCH_CRC].first_chunk().context("CRC")?);
             let found =
                 crc_fast::checksum(crc_fast::CrcAlgorithm::Crc32Iscsi, &batch[BATCH_CRC.end..]);
-            ensure!(u64::from(told) == found, "CRC-32C {found:#x}, the batch says {told:#x}");
+            ensure!(
+                u64::from(reported) == found,
+                "CRC-32C {found:#x}, the batch says {reported:#x}"
+            );
         }
     }
     Ok(())
@@ -116,7 +119,7 @@ fn serve(
             check_batches(frame)?;
         }
         append(frame)?;
-        (&peer.stream).write_all(peer.canned.answer_to(frame)?)?;
+        (&peer.stream).write_all(peer.canned.response_to(frame)?)?;
     }
     peer.inbox.compact();
     Ok(true)
@@ -228,7 +231,7 @@ pub(super) fn run_coalesced(listener: &TcpListener, options: &Options) -> Result
     let mut all = Peers::new(listener)?;
     let mut ready = Vec::new();
     let mut frames: Vec<(u64, Range<usize>)> = Vec::new();
-    let mut answers = Vec::new();
+    let mut responses = Vec::new();
     loop {
         all.wait(&mut ready)?;
         frames.clear();
@@ -254,12 +257,12 @@ pub(super) fn run_coalesced(listener: &TcpListener, options: &Options) -> Result
         }
         for of_one in frames.chunk_by(|a, b| a.0 == b.0) {
             let Some(peer) = all.by_number.get_mut(&of_one[0].0) else { continue };
-            answers.clear();
+            responses.clear();
             for (_, frame) in of_one {
                 let frame = &peer.inbox.bytes()[frame.clone()];
-                answers.extend_from_slice(peer.canned.answer_to(frame)?);
+                responses.extend_from_slice(peer.canned.response_to(frame)?);
             }
-            if (&peer.stream).write_all(&answers).is_err() {
+            if (&peer.stream).write_all(&responses).is_err() {
                 all.by_number.remove(&of_one[0].0);
             }
         }

@@ -100,7 +100,7 @@ struct Feed {
     /// Where in the file the next answer begins.
     next: u64,
     /// File position and bytes that are left of the answer under way.
-    under_way: Option<(u64, usize)>,
+    in_flight: Option<(u64, usize)>,
 }
 
 /// Whether all of an answer went.
@@ -115,7 +115,7 @@ impl Feed {
     fn new(stream: TcpStream, number: u64) -> io::Result<Self> {
         stream.set_nodelay(true)?;
         let next = number * APART_BYTES % FILE_BYTES;
-        Ok(Self { stream, inbox: Inbox::new(), envelope: None, next, under_way: None })
+        Ok(Self { stream, inbox: Inbox::new(), envelope: None, next, in_flight: None })
     }
 
     /// Begins the answer to the next whole request, if there is one.
@@ -136,14 +136,14 @@ impl Feed {
         if self.next + u64::from(fetch_bytes) > FILE_BYTES {
             self.next = 0;
         }
-        self.under_way = Some((self.next, fetch_bytes as usize));
+        self.in_flight = Some((self.next, fetch_bytes as usize));
         self.next += u64::from(fetch_bytes);
         Ok(true)
     }
 
     /// Sends on until the answer is out or, if the socket does not block, full.
     fn send(&mut self, file: &File) -> Result<Sent> {
-        let Some((mut position, mut left)) = self.under_way else { return Ok(Sent::All) };
+        let Some((mut position, mut left)) = self.in_flight else { return Ok(Sent::All) };
         while left > 0 {
             match sys::sendfile(self.stream.as_fd(), file.as_fd(), position, left) {
                 Ok(count) => {
@@ -152,13 +152,13 @@ impl Feed {
                     left -= count;
                 }
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
-                    self.under_way = Some((position, left));
+                    self.in_flight = Some((position, left));
                     return Ok(Sent::Part);
                 }
                 Err(error) => return Err(error.into()),
             }
         }
-        self.under_way = None;
+        self.in_flight = None;
         let tail = self.envelope.as_ref().map_or(&[][..], |envelope| &envelope.tail);
         (&self.stream).write_all(tail)?;
         Ok(Sent::All)
@@ -224,7 +224,7 @@ fn on_event(
     fetch_bytes: u32,
     (poller, number): (&Poller, u64),
 ) -> Result<bool> {
-    let waited = feed.under_way.is_some();
+    let waited = feed.in_flight.is_some();
     if !waited && !feed.inbox.receive(&feed.stream)? {
         return Ok(false);
     }

@@ -67,5 +67,5 @@ pub(crate) fn failover_command(args: &FailoverArgs) -> Result<()> {
 
 /// Three servers need all processors.
 fn anywhere(args: &PlaceArgs) -> Result<Place> {
-    Ok(Place { dir: args.folder()?, server_cpu: None })
+    Ok(Place { dir: args.directory()?, server_cpu: None })
 }

@@ -45,7 +45,7 @@ pub(crate) struct VersusArgs {
 }
 
 impl VersusArgs {
-    pub(crate) const fn is_asked(&self) -> bool {
+    pub(crate) const fn is_requested(&self) -> bool {
         !self.target.is_empty()
     }
 
@@ -147,7 +147,7 @@ pub(crate) fn versus_command(
     let stop = stop_flag()?;
     // All processors are the targets': how well they use them is part of the comparison.
     let json = place.json.as_ref();
-    let place = Place { dir: place.folder()?, server_cpu: None };
+    let place = Place { dir: place.directory()?, server_cpu: None };
     let (mut foreign, mut targets) = (Vec::new(), Vec::new());
     for (name, what) in named {
         targets.push(match what {
@@ -188,7 +188,7 @@ pub(crate) fn versus_command(
     if all.is_empty() {
         return ended;
     }
-    tell(&all)?;
+    report(&all)?;
     if let Some(path) = &args.html {
         say(&format!("report: {}", path.display()))?;
     }
@@ -229,7 +229,7 @@ fn play_all(
     (all, ended)
 }
 
-fn tell(all: &[Compared]) -> Result<()> {
+fn report(all: &[Compared]) -> Result<()> {
     ensure!(
         all.iter().any(|one| one.sides.iter().any(|side| !side.runs.is_empty())),
         "nothing was measured"

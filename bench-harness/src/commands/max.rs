@@ -64,12 +64,12 @@ pub(crate) fn max_command(args: &MaxArgs) -> Result<()> {
         Event::Second(rate, progress) => {
             show_second(&bar, &format!("{}/s", text::short(rate)), progress);
         }
-        Event::Tried(tried) => tell(&bar, &text::tried_line(tried)),
+        Event::Tried(tried) => report(&bar, &text::tried_line(tried)),
     });
     bar.finish_and_clear();
     let maximum = maximum?;
-    if let Some(told) = maximum.confirmation().or(maximum.tried.last()) {
-        say(&format!("\n{}", text::report(&told.found)))?;
+    if let Some(reported) = maximum.confirmation().or(maximum.tried.last()) {
+        say(&format!("\n{}", text::report(&reported.found)))?;
     }
     say(&text::maximum_line(&maximum))?;
     if let Some(limit) = maximum.limit().filter(|_| maximum.rate.is_some()) {
@@ -79,7 +79,7 @@ pub(crate) fn max_command(args: &MaxArgs) -> Result<()> {
 }
 
 /// A line above the bar, or where there is no terminal, as all lines are.
-fn tell(bar: &ProgressBar, line: &str) {
+fn report(bar: &ProgressBar, line: &str) {
     // A reader that has gone away is told of at the end.
     bar.suspend(|| drop(say(line)));
 }

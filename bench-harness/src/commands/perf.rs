@@ -305,7 +305,7 @@ pub(crate) struct EndToEndArgs {
 }
 
 /// Which records are told one by one, as Kafka's tool does.
-const TOLD_EVERY: u64 = 1000;
+const REPORTED_EVERY: u64 = 1000;
 
 pub(crate) fn end_to_end_command(args: &EndToEndArgs) -> Result<()> {
     let old = |at: usize| args.positional.get(at).cloned();
@@ -331,7 +331,7 @@ pub(crate) fn end_to_end_command(args: &EndToEndArgs) -> Result<()> {
         header_value_bytes: usize::try_from(args.record_header_size).ok(),
     };
     let mut times = end_to_end(&target, &topic, records, |index, took| {
-        if index % TOLD_EVERY == 0 {
+        if index % REPORTED_EVERY == 0 {
             // A reader that has gone away is told of at the end.
             drop(say(&format!("{index}\t{}", took as f64 / 1e6)));
         }

@@ -12,14 +12,14 @@ pub fn max_page(maximum: &Maximum) -> String {
     let Some(last) = maximum.tried.last() else {
         return Page { title: "Nothing was tried".to_owned(), ..Page::default() }.html(&[]);
     };
-    let told = maximum.confirmation().unwrap_or(last);
+    let reported = maximum.confirmation().unwrap_or(last);
     let page = Page {
-        title: format!("{}: {}", told.found.target, maximum_line(maximum)),
-        lead: plan_line(&told.found.plan),
+        title: format!("{}: {}", reported.found.target, maximum_line(maximum)),
+        lead: plan_line(&reported.found.plan),
         tables: vec![tried_figures(maximum)],
         charts: vec![against_throughput(maximum)],
     };
-    page.html(std::slice::from_ref(&told.found))
+    page.html(std::slice::from_ref(&reported.found))
 }
 
 /// Latency by the rate that was kept.

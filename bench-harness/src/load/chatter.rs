@@ -39,7 +39,7 @@ pub struct ChatterPlan {
 struct Exchange {
     addr: SocketAddr,
     request: Vec<u8>,
-    answer: Vec<u8>,
+    response: Vec<u8>,
 }
 
 /// Where a connection stands in its exchange.
@@ -114,12 +114,12 @@ impl Plan for ChatterPlan {
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(None),
             Err(error) => return Err(error.into()),
         };
-        let answer = &self.exchanges[c.index].answer;
-        let due = answer.iter().cycle().skip(c.received).take(count);
+        let response = &self.exchanges[c.index].response;
+        let due = response.iter().cycle().skip(c.received).take(count);
         ensure!(due.eq(&self.scratch[..count]), "another answer than the first one");
         let all = c.received + count;
-        c.received = all % answer.len();
-        Ok(Some(all / answer.len()))
+        c.received = all % response.len();
+        Ok(Some(all / response.len()))
     }
 
     fn record_bytes(&self) -> u64 {
@@ -133,15 +133,15 @@ fn exchange<R: Request>(
     (request, version): (&R, i16),
     is_good: impl Fn(&R::Response) -> bool,
 ) -> Result<Exchange> {
-    let answer = Client::connect(addr)?.call(request, version)?;
-    ensure!(is_good(&answer), "{} is refused", R::KEY.name());
+    let response = Client::connect(addr)?.call(request, version)?;
+    ensure!(is_good(&response), "{} is refused", R::KEY.name());
     let request = request_frame(request, version, 1, Some("bench"));
-    Ok(Exchange { addr, request, answer: response_frame(&answer, version, 1) })
+    Ok(Exchange { addr, request, response: response_frame(&response, version, 1) })
 }
 
 fn metadata(addr: SocketAddr) -> Result<Exchange> {
     let request = MetadataRequest { topics: None, ..MetadataRequest::default() };
-    exchange(addr, (&request, 9), |answer| !answer.topics.is_empty())
+    exchange(addr, (&request, 9), |response| !response.topics.is_empty())
 }
 
 fn poll(addr: SocketAddr, partition: i32) -> Result<Exchange> {
@@ -154,8 +154,8 @@ fn poll(addr: SocketAddr, partition: i32) -> Result<Exchange> {
         topics: vec![FetchTopic { topic: TOPIC.to_owned(), partitions, ..Default::default() }],
         ..FetchRequest::default()
     };
-    exchange(addr, (&request, 12), |answer| {
-        answer.responses.iter().flat_map(|it| &it.partitions).any(|it| it.error_code == 0)
+    exchange(addr, (&request, 12), |response| {
+        response.responses.iter().flat_map(|it| &it.partitions).any(|it| it.error_code == 0)
     })
 }
 
@@ -186,7 +186,7 @@ fn heartbeats(client: &mut Client, count: usize) -> Result<Vec<Exchange>> {
         let (group_id, member_id) = (beat.group_id.clone(), beat.member_id.clone());
         let sync = SyncGroupRequest { group_id, generation_id, member_id, ..Default::default() };
         member.call(&sync, 3)?;
-        exchange(addr, (&beat, 3), |answer| answer.error_code == 0)
+        exchange(addr, (&beat, 3), |response| response.error_code == 0)
     };
     joining.into_iter().map(settle).collect()
 }

@@ -77,7 +77,7 @@ struct Engine<'a, P: Plan> {
     links: &'a mut [Link<P::Connection>],
     poller: &'a mut Poller,
     issued: u64,
-    answered: u64,
+    responded: u64,
     latency: Histogram<u64>,
     lateness: Histogram<u64>,
 }
@@ -128,7 +128,7 @@ impl<P: Plan> Connected<P> {
         let (latency, lateness, poller) = (empty()?, empty()?, &mut self.poller);
         let bytes_before = plan.record_bytes();
         let engine =
-            Engine { plan, options, links, poller, issued: 0, answered: 0, latency, lateness };
+            Engine { plan, options, links, poller, issued: 0, responded: 0, latency, lateness };
         let cpu = sys::usage();
         let start = sys::mono().0;
         let (latency, lateness) = engine.run(start)?;
@@ -156,7 +156,7 @@ impl<P: Plan> Engine<'_, P> {
         }
         let mut ready = Vec::new();
         let mut heard = start;
-        while self.answered < self.options.requests {
+        while self.responded < self.options.requests {
             let wait = self.issue_due(start)?;
             // A wait ends a millisecond late, which would be in every latency: the last of it is spun.
             let timeout = wait.saturating_sub(SPIN_NS);
@@ -252,12 +252,12 @@ impl<P: Plan> Engine<'_, P> {
             match self.plan.receive(&mut link.plan, &link.stream)? {
                 None => return Ok(()),
                 Some(0) => {}
-                Some(answers) => {
-                    for _ in 0..answers {
+                Some(responses) => {
+                    for _ in 0..responses {
                         let due = link.in_flight.pop_front().context("an answer too many")?;
                         self.latency.saturating_record(now.saturating_sub(due).max(1));
                     }
-                    self.answered += answers as u64;
+                    self.responded += responses as u64;
                     return self.fill(index, now);
                 }
             }

@@ -48,7 +48,7 @@ pub struct ProducePlan {
     batch_bytes: usize,
     /// Where an answer holds its error code.
     error_at: usize,
-    answered: u64,
+    responded: u64,
     /// Frames between the first ones of two connections.
     stride: usize,
 }
@@ -97,7 +97,7 @@ impl ProducePlan {
         ensure!(!rings.is_empty(), "nobody leads");
         // Behind the name: the partition count and the partition's index.
         let error_at = NAME_AT + shape.topic.len() + 1 + 4;
-        Ok(Self { rings, batch_bytes, error_at, answered: 0, stride: 1 })
+        Ok(Self { rings, batch_bytes, error_at, responded: 0, stride: 1 })
     }
 
     /// Has connections begin so many partitions apart, so that requests at about the same time have none in
@@ -122,11 +122,11 @@ impl ProducePlan {
         }
     }
 
-    fn check(&self, connection: &ProduceConnection, answer: &[u8]) -> Result<()> {
-        let correlation_id = field_i32(answer, 4)?;
+    fn check(&self, connection: &ProduceConnection, response: &[u8]) -> Result<()> {
+        let correlation_id = field_i32(response, 4)?;
         let due = i32::try_from(connection.due).context("frames")?;
         ensure!(correlation_id == due, "answer to {correlation_id}, {due} is due");
-        let code = answer.get(self.error_at..self.error_at + 2).context("a short answer")?;
+        let code = response.get(self.error_at..self.error_at + 2).context("a short answer")?;
         ensure!(code == [0, 0], "the server answers with error code {}", i16::from(code[1]));
         Ok(())
     }
@@ -241,7 +241,7 @@ impl Plan for ProducePlan {
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(None),
             Err(error) => return Err(error.into()),
         }
-        let (mut start, mut answers) = (0, 0);
+        let (mut start, mut responses) = (0, 0);
         while c.filled - start >= 4 {
             let bytes = 4 + usize::try_from(field_i32(&c.input, start)?).context("length")?;
             ensure!(bytes <= c.input.len(), "an answer of {bytes} bytes");
@@ -251,15 +251,15 @@ impl Plan for ProducePlan {
             self.check(c, &c.input[start..start + bytes])?;
             c.due = (c.due + 1) % self.rings[c.ring].ends.len();
             start += bytes;
-            answers += 1;
+            responses += 1;
         }
         c.input.copy_within(start..c.filled, 0);
         c.filled -= start;
-        self.answered += answers as u64;
-        Ok(Some(answers))
+        self.responded += responses as u64;
+        Ok(Some(responses))
     }
 
     fn record_bytes(&self) -> u64 {
-        self.answered * self.batch_bytes as u64
+        self.responded * self.batch_bytes as u64
     }
 }

@@ -31,7 +31,7 @@ pub struct Records {
 }
 
 /// How long a record may take to come.
-const PATIENCE: Duration = Duration::from_mins(1);
+const TIMEOUT: Duration = Duration::from_mins(1);
 /// What a batch may unpack to, bytes.
 const BODY_BYTES_MAX: usize = 256 << 20;
 
@@ -60,15 +60,15 @@ pub fn end_to_end(
     let ends = consumer.offsets(topic, &[0], -1)?;
     let mut next = ends.first().context("no end of partition 0")?.1;
     let mut noise = Noise::new(0x6532_6500);
-    let mut letters = |bytes: usize| {
-        let letter = || b'A' + u8::try_from(noise.below(26)).unwrap_or(0);
-        std::iter::repeat_with(letter).take(bytes).collect::<Vec<u8>>()
+    let mut messages = |bytes: usize| {
+        let message = || b'A' + u8::try_from(noise.below(26)).unwrap_or(0);
+        std::iter::repeat_with(message).take(bytes).collect::<Vec<u8>>()
     };
     let mut times = Vec::new();
     for number in 0..records.count {
-        let (key, value) = (records.key_bytes.map(&mut letters), letters(records.value_bytes));
+        let (key, value) = (records.key_bytes.map(&mut messages), messages(records.value_bytes));
         let header =
-            |_| (letters(records.header_key_bytes), records.header_value_bytes.map(&mut letters));
+            |_| (messages(records.header_key_bytes), records.header_value_bytes.map(&mut messages));
         let headers: Vec<(Vec<u8>, Option<Vec<u8>>)> = (0..records.headers).map(header).collect();
         let headers = headers.iter().map(|(key, value)| Header { key, value: value.as_deref() });
         let mut batch = BatchBuilder::new(BatchSpec::default());
@@ -98,9 +98,9 @@ fn produce(broker: &mut Broker, topic: &str, acks: i16, records: bytes::Bytes) -
             ..TopicProduceData::default()
         }],
     };
-    let answer = broker.call(&request, 12)?;
-    let answer = answer.responses.first().and_then(|topic| topic.partition_responses.first());
-    let code = answer.context("an answer without the partition")?.error_code;
+    let response = broker.call(&request, 12)?;
+    let response = response.responses.first().and_then(|topic| topic.partition_responses.first());
+    let code = response.context("an answer without the partition")?.error_code;
     ensure!(code == 0, "producing: {}", name_of(code));
     Ok(())
 }
@@ -108,7 +108,7 @@ fn produce(broker: &mut Broker, topic: &str, acks: i16, records: bytes::Bytes) -
 /// Reads from an offset on until the record has come, and returns the offset behind it.
 fn consume(broker: &mut Broker, topic: &str, from: i64, value: &[u8]) -> Result<i64> {
     let begun = sys::mono().0;
-    while Duration::from_nanos(sys::mono().0 - begun) < PATIENCE {
+    while Duration::from_nanos(sys::mono().0 - begun) < TIMEOUT {
         let records = broker.fetch(topic, 0, from)?;
         let Some(view) = BatchIter::new(&records).next() else { continue };
         let open = OpenBatch::open(&view, BODY_BYTES_MAX)?;
@@ -119,5 +119,5 @@ fn consume(broker: &mut Broker, topic: &str, from: i64, value: &[u8]) -> Result<
         );
         return Ok(view.header.next_offset().0);
     }
-    bail!("the record did not come within {} s", PATIENCE.as_secs())
+    bail!("the record did not come within {} s", TIMEOUT.as_secs())
 }

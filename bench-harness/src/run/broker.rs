@@ -33,9 +33,9 @@ use crate::security::{Credentials, Security, Stream};
 /// The name that this client gives itself.
 pub const CLIENT_ID: &str = "millrace-bench";
 /// How long connecting may take, and an answer.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 /// The largest answer that is read, bytes.
-const ANSWER_BYTES_MAX: usize = 64 << 20;
+const RESPONSE_BYTES_MAX: usize = 64 << 20;
 /// Partitions that one request makes: a controller of Kafka writes at most 10,000 records for it, settings included.
 const PARTITIONS_MAX: i32 = 5_000;
 
@@ -97,11 +97,11 @@ impl Broker {
         let address = if address.starts_with(':') { local.as_str() } else { address };
         let resolved = address.to_socket_addrs().context("the address must be HOST:PORT")?;
         for addr in resolved {
-            match TcpStream::connect_timeout(&addr, PATIENCE) {
+            match TcpStream::connect_timeout(&addr, TIMEOUT) {
                 Ok(stream) => {
                     stream.set_nodelay(true)?;
-                    stream.set_read_timeout(Some(PATIENCE))?;
-                    stream.set_write_timeout(Some(PATIENCE))?;
+                    stream.set_read_timeout(Some(TIMEOUT))?;
+                    stream.set_write_timeout(Some(TIMEOUT))?;
                     let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
                     return security.greet(stream, host.trim_matches(['[', ']']));
                 }
@@ -124,12 +124,12 @@ impl Broker {
 
     fn learn_versions(&mut self) -> Result<()> {
         // Every broker answers version 0.
-        let answer = self.call_as(&ApiVersionsRequest::default(), 0)?;
-        ensure!(answer.error_code == 0, "ApiVersions: {}", name_of(answer.error_code));
+        let response = self.call_as(&ApiVersionsRequest::default(), 0)?;
+        ensure!(response.error_code == 0, "ApiVersions: {}", name_of(response.error_code));
         let range = |api: &millrace_net::messages::api_versions::ApiVersion| {
             (api.api_key, (api.min_version, api.max_version))
         };
-        self.versions = Versions(answer.api_keys.iter().map(range).collect());
+        self.versions = Versions(response.api_keys.iter().map(range).collect());
         Ok(())
     }
 
@@ -137,19 +137,19 @@ impl Broker {
     fn log_in(&mut self, credentials: &Credentials) -> Result<()> {
         let Credentials { mechanism, user, password } = credentials;
         let handshake = SaslHandshakeRequest { mechanism: mechanism.name().to_owned() };
-        let answer = self.call(&handshake, 1)?;
-        let served = answer.mechanisms.join(", ");
-        ensure!(answer.error_code == 0, "{}; it serves {served}", name_of(answer.error_code));
+        let response = self.call(&handshake, 1)?;
+        let served = response.mechanisms.join(", ");
+        ensure!(response.error_code == 0, "{}; it serves {served}", name_of(response.error_code));
         let nonce = nonce()?;
         let (mut message, mut login) = Login::begin(*mechanism, user, password.clone(), &nonce);
         loop {
             let request = SaslAuthenticateRequest { auth_bytes: message.into() };
-            let answer = self.call(&request, i16::MAX)?;
-            if answer.error_code != 0 {
-                let says = answer.error_message.unwrap_or_default();
-                bail!("user {user}: {} {says}", name_of(answer.error_code));
+            let response = self.call(&request, i16::MAX)?;
+            if response.error_code != 0 {
+                let says = response.error_message.unwrap_or_default();
+                bail!("user {user}: {} {says}", name_of(response.error_code));
             }
-            match login.answer(&answer.auth_bytes)? {
+            match login.response(&response.auth_bytes)? {
                 Some(next) => message = next,
                 None => return Ok(()),
             }
@@ -170,36 +170,36 @@ impl Broker {
         let mut length = [0; 4];
         self.stream.read_exact(&mut length).context("no answer")?;
         let length = u32::from_be_bytes(length) as usize;
-        ensure!(length <= ANSWER_BYTES_MAX, "what answers does not speak Kafka's protocol");
-        let mut answer = vec![0; length];
-        self.stream.read_exact(&mut answer).context("no whole answer")?;
-        let (_, response) = read_response::<R>(&answer, version)
+        ensure!(length <= RESPONSE_BYTES_MAX, "what answers does not speak Kafka's protocol");
+        let mut reply = vec![0; length];
+        self.stream.read_exact(&mut reply).context("no whole answer")?;
+        let (_, response) = read_response::<R>(&reply, version)
             .map_err(|error| anyhow::anyhow!("{}: {error}", R::KEY.name()))?;
         Ok(response)
     }
 
     /// The topic, or `None` if there is none of this name.
     pub fn topic(&mut self, name: &str) -> Result<Option<Topic>> {
-        let asked =
+        let requested =
             MetadataRequestTopic { name: Some(name.to_owned()), ..MetadataRequestTopic::default() };
         let request = MetadataRequest {
-            topics: Some(vec![asked]),
+            topics: Some(vec![requested]),
             allow_auto_topic_creation: false,
             ..MetadataRequest::default()
         };
-        let answer = self.call(&request, 9)?;
-        let topic = answer.topics.first().context("no topic in the answer")?;
+        let response = self.call(&request, 9)?;
+        let topic = response.topics.first().context("no topic in the answer")?;
         if topic.error_code == ErrorCode::UnknownTopicOrPartition.code() {
             return Ok(None);
         }
         let mut leaders = vec![None; topic.partitions.len()];
         for partition in &topic.partitions {
-            let leader = answer.brokers.iter().find(|one| one.node_id == partition.leader_id);
+            let leader = response.brokers.iter().find(|one| one.node_id == partition.leader_id);
             let address = leader.map(address_of);
             let index = usize::try_from(partition.partition_index)?;
             *leaders.get_mut(index).context("partitions without numbers of their own")? = address;
         }
-        Ok(Some(Topic { leaders, brokers: answer.brokers.iter().map(address_of).collect() }))
+        Ok(Some(Topic { leaders, brokers: response.brokers.iter().map(address_of).collect() }))
     }
 
     /// Creates a topic. `replicas` of -1 is the broker's default.
@@ -225,8 +225,8 @@ impl Broker {
             timeout_ms: 30_000,
             ..CreateTopicsRequest::default()
         };
-        let answer = self.call(&request, 5)?;
-        let result = answer.topics.first().context("no result")?;
+        let response = self.call(&request, 5)?;
+        let result = response.topics.first().context("no result")?;
         made(name, result.error_code, result.error_message.as_deref())?;
         let mut count = PARTITIONS_MAX;
         while count < partitions {
@@ -237,8 +237,8 @@ impl Broker {
                 timeout_ms: 30_000,
                 validate_only: false,
             };
-            let answer = self.call(&request, i16::MAX)?;
-            let result = answer.results.first().context("no result")?;
+            let response = self.call(&request, i16::MAX)?;
+            let result = response.results.first().context("no result")?;
             made(name, result.error_code, result.error_message.as_deref())?;
         }
         Ok(())
@@ -259,7 +259,7 @@ impl Broker {
             {
                 return Ok(topic);
             }
-            ensure!(begun.elapsed() < PATIENCE, "{name} has partitions without a leader");
+            ensure!(begun.elapsed() < TIMEOUT, "{name} has partitions without a leader");
             std::thread::sleep(Duration::from_millis(20));
         }
     }
@@ -272,8 +272,8 @@ impl Broker {
             topic_names: vec![name.to_owned()],
             timeout_ms: 30_000,
         };
-        let answer = self.call(&request, i16::MAX)?;
-        let result = answer.responses.first().context("no result")?;
+        let response = self.call(&request, i16::MAX)?;
+        let result = response.responses.first().context("no result")?;
         ensure!(result.error_code == 0, "deleting {name}: {}", name_of(result.error_code));
         Ok(())
     }
@@ -288,7 +288,7 @@ impl Broker {
     ) -> Result<Vec<(i32, i64)>> {
         let begun = Instant::now();
         loop {
-            let asked = partitions.iter().map(|partition_index| ListOffsetsPartition {
+            let requested = partitions.iter().map(|partition_index| ListOffsetsPartition {
                 partition_index: *partition_index,
                 current_leader_epoch: -1,
                 timestamp,
@@ -296,17 +296,17 @@ impl Broker {
             let name = topic.to_owned();
             let request = ListOffsetsRequest {
                 replica_id: -1,
-                topics: vec![ListOffsetsTopic { name, partitions: asked.collect() }],
+                topics: vec![ListOffsetsTopic { name, partitions: requested.collect() }],
                 ..ListOffsetsRequest::default()
             };
-            let answer = self.call(&request, 6)?;
-            let found: Vec<_> = answer.topics.iter().flat_map(|one| &one.partitions).collect();
+            let response = self.call(&request, 6)?;
+            let found: Vec<_> = response.topics.iter().flat_map(|one| &one.partitions).collect();
             let Some(wrong) = found.iter().find(|one| one.error_code != 0) else {
                 return Ok(found.iter().map(|one| (one.partition_index, one.offset)).collect());
             };
             // A leader may be named before it has taken over.
             ensure!(
-                begun.elapsed() < PATIENCE,
+                begun.elapsed() < TIMEOUT,
                 "offsets of {topic}-{}: {}",
                 wrong.partition_index,
                 name_of(wrong.error_code)
@@ -317,7 +317,7 @@ impl Broker {
 
     /// Batches of a partition from an offset on; empty if there is nothing within half a second.
     pub fn fetch(&mut self, topic: &str, partition: i32, from: i64) -> Result<Bytes> {
-        let asked = FetchPartition {
+        let requested = FetchPartition {
             partition,
             current_leader_epoch: -1,
             fetch_offset: from,
@@ -326,17 +326,20 @@ impl Broker {
             partition_max_bytes: 1 << 20,
             ..FetchPartition::default()
         };
-        let topic =
-            FetchTopic { topic: topic.to_owned(), partitions: vec![asked], ..Default::default() };
+        let topic = FetchTopic {
+            topic: topic.to_owned(),
+            partitions: vec![requested],
+            ..Default::default()
+        };
         let request = FetchRequest {
             max_wait_ms: 500,
             min_bytes: 1,
             topics: vec![topic],
             ..FetchRequest::default()
         };
-        let answer = self.call(&request, 12)?;
-        ensure!(answer.error_code == 0, "fetching: {}", name_of(answer.error_code));
-        let part = answer.responses.into_iter().flat_map(|topic| topic.partitions).next();
+        let response = self.call(&request, 12)?;
+        ensure!(response.error_code == 0, "fetching: {}", name_of(response.error_code));
+        let part = response.responses.into_iter().flat_map(|topic| topic.partitions).next();
         let part = part.context("an answer without the partition")?;
         ensure!(part.error_code == 0, "fetching: {}", name_of(part.error_code));
         Ok(part.records.unwrap_or_default())

@@ -46,7 +46,7 @@ struct Position {
     partition: i32,
     next: i64,
     /// The offset that the session was last told; -1 for none.
-    told: i64,
+    reported: i64,
     /// Whether the last answer had nothing more behind it.
     is_at_end: bool,
 }
@@ -61,10 +61,10 @@ struct Connection {
     /// In the order of their partitions.
     positions: Vec<Position>,
     /// Whether an answer is due, and whether it was asked for after the last producer had ended.
-    is_asked: bool,
+    is_requested: bool,
     is_last: bool,
     /// Not before this time, ns: an answer was an error, or the group begins late.
-    ask_at: u64,
+    request_at: u64,
     session: Session,
 }
 
@@ -119,7 +119,7 @@ impl Worker {
                 let positions = own.map(|index| Position {
                     partition: i32::try_from(index).unwrap_or(i32::MAX),
                     next: shared.from[index],
-                    told: -1,
+                    reported: -1,
                     is_at_end: false,
                 });
                 let positions: Vec<Position> = positions.collect();
@@ -150,13 +150,13 @@ impl Worker {
         let shared = Arc::clone(&self.shared);
         let plan = &shared.plan;
         for connection in self.connections.iter_mut().filter(|one| plan.is_late(one.group)) {
-            connection.ask_at = start_ns + nanos(plan.late * plan.load_s());
+            connection.request_at = start_ns + nanos(plan.late * plan.load_s());
         }
         let is_alone = plan.producers == 0;
         for connection in self.connections.iter_mut().filter(|_| is_alone) {
-            connection.ask_at = start_ns;
+            connection.request_at = start_ns;
         }
-        let patience = if is_alone { nanos(plan.patience_s) } else { BEHIND_NS_MAX };
+        let timeout = if is_alone { nanos(plan.patience_s) } else { BEHIND_NS_MAX };
         let (mut over_at, mut ended_at) = (None, None);
         let mut is_whole = true;
         while !self.connections.is_empty() {
@@ -166,7 +166,7 @@ impl Worker {
             let is_at_end = |one: &Connection| one.positions.iter().all(|place| place.is_at_end);
             if is_over && self.connections.iter().all(is_at_end) {
                 let since = *ended_at.get_or_insert(now);
-                if (!is_alone && self.has_all()) || now - since >= patience {
+                if (!is_alone && self.has_all()) || now - since >= timeout {
                     break;
                 }
             } else {
@@ -182,7 +182,7 @@ impl Worker {
                 break;
             }
             self.follow_leaders()?;
-            self.ask(now, is_over)?;
+            self.request(now, is_over)?;
             let wait = self.tape.sheet_ends().saturating_sub(now).min(20_000_000);
             let ready: Vec<_> = self.poller.wait_exact(wait)?.collect();
             for event in ready {
@@ -208,11 +208,14 @@ impl Worker {
         self.shared.received.iter().all(|count| count.load(Ordering::Relaxed) >= wanted)
     }
 
-    fn ask(&mut self, now: u64, is_over: bool) -> Result<()> {
+    fn request(&mut self, now: u64, is_over: bool) -> Result<()> {
         for index in 0..self.connections.len() {
             let connection = &mut self.connections[index];
             let Some(link) = &mut connection.link else { continue };
-            if connection.is_asked || now < connection.ask_at || connection.positions.is_empty() {
+            if connection.is_requested
+                || now < connection.request_at
+                || connection.positions.is_empty()
+            {
                 continue;
             }
             // In the end all partitions have to be heard of, and a session leaves out those without news.
@@ -221,10 +224,10 @@ impl Worker {
             let is_known = session_epoch > 0;
             let mut partitions = Vec::new();
             for position in &mut connection.positions {
-                if is_known && position.told == position.next {
+                if is_known && position.reported == position.next {
                     continue;
                 }
-                position.told = position.next;
+                position.reported = position.next;
                 partitions.push(FetchPartition {
                     partition: position.partition,
                     current_leader_epoch: -1,
@@ -257,7 +260,7 @@ impl Worker {
             let version = link.versions.of::<FetchRequest>(12)?;
             let frame = request_frame(&request, version, self.correlation_id, Some(CLIENT_ID));
             link.queue(frame);
-            (connection.is_asked, connection.is_last) = (true, is_over);
+            (connection.is_requested, connection.is_last) = (true, is_over);
             if let Err(error) = link.flush(&self.poller, index as u64) {
                 self.lose(index, &error.into())?;
             }
@@ -271,35 +274,35 @@ impl Worker {
             link.flush(&self.poller, index as u64)?;
             let version = link.versions.of::<FetchRequest>(12)?;
             if let Some(frame) = link.frame()? {
-                let (_, answer) = read_response::<FetchRequest>(frame, version)
+                let (_, response) = read_response::<FetchRequest>(frame, version)
                     .map_err(|error| anyhow!("an answer that cannot be read: {error}"))?;
-                self.connections[index].is_asked = false;
-                self.take_answer(index, &answer)?;
+                self.connections[index].is_requested = false;
+                self.take_response(index, &response)?;
             } else if !link.receive()? {
                 return Ok(());
             }
         }
     }
 
-    fn take_answer(&mut self, index: usize, answer: &FetchResponse) -> Result<()> {
+    fn take_response(&mut self, index: usize, response: &FetchResponse) -> Result<()> {
         let session = &mut self.connections[index].session;
         let lost = [ErrorCode::FetchSessionIdNotFound, ErrorCode::InvalidFetchSessionEpoch];
-        if lost.iter().any(|code| code.code() == answer.error_code) {
+        if lost.iter().any(|code| code.code() == response.error_code) {
             // The broker has given its place to another one.
             *session = Session::default();
             return Ok(());
         }
-        if answer.error_code != 0 {
-            bail!("fetching: {}", name_of(answer.error_code));
+        if response.error_code != 0 {
+            bail!("fetching: {}", name_of(response.error_code));
         }
-        *session = match answer.session_id {
+        *session = match response.session_id {
             0 => Session::default(),
             id if id == session.id => Session { id, epoch: (session.epoch % i32::MAX) + 1 },
             id => Session { id, epoch: 1 },
         };
         let now = sys::mono().0;
         let mut has_records = false;
-        for data in answer.responses.iter().flat_map(|topic| &topic.partitions) {
+        for data in response.responses.iter().flat_map(|topic| &topic.partitions) {
             if data.error_code != 0 {
                 self.refuse(index, data, now);
                 continue;
@@ -320,7 +323,7 @@ impl Worker {
         let reason = format!("fetching: {}", name_of(data.error_code));
         *self.tape.sheet.errors.entry(reason).or_default() += 1;
         let connection = &mut self.connections[index];
-        connection.ask_at = now + RETRY_NS;
+        connection.request_at = now + RETRY_NS;
         // Records that retention took before they were read are lost to this reader.
         if data.error_code == ErrorCode::OffsetOutOfRange.code()
             && data.log_start_offset >= 0
@@ -366,7 +369,7 @@ impl Worker {
     /// Forgets a connection's session and what it has asked for, with the connection itself.
     fn renew(&mut self, index: usize) -> Result<()> {
         let connection = &mut self.connections[index];
-        (connection.is_asked, connection.session) = (false, Session::default());
+        (connection.is_requested, connection.session) = (false, Session::default());
         let Some(link) = connection.link.take() else { return Ok(()) };
         link.unwatch(&self.poller)?;
         self.dials.dial(&self.shared, (index, connection.broker));
@@ -398,7 +401,7 @@ impl Worker {
 
     /// The connection to `broker` of the consumer that has connection number `index`; a new one if there is none.
     fn connection_beside(&mut self, index: usize, broker: usize) -> usize {
-        let Connection { group, consumer, ask_at, .. } = self.connections[index];
+        let Connection { group, consumer, request_at, .. } = self.connections[index];
         let is_it =
             |it: &Connection| (it.group, it.consumer, it.broker) == (group, consumer, broker);
         self.connections.iter().position(is_it).unwrap_or_else(|| {
@@ -407,7 +410,7 @@ impl Worker {
                 group,
                 consumer,
                 broker,
-                ask_at,
+                request_at,
                 ..Connection::default()
             });
             self.dials.dial(&self.shared, (index, broker));

@@ -16,7 +16,7 @@ use millrace_uring::sys;
 use serde::{Deserialize, Serialize};
 
 use super::setup::Shared;
-use crate::server::{FOLDER_PREFIX, Server};
+use crate::server::{DIRECTORY_PREFIX, Server};
 use crate::targets::Leash;
 
 /// What is done, after a third of the seconds that count.
@@ -178,7 +178,7 @@ impl Fault {
 /// Fails unless `dir` is where a filesystem is mounted that holds nothing but this program's folders.
 fn ensure_apart(dir: &Path) -> Result<()> {
     let is_mounted = fs::metadata(dir)?.dev() != fs::metadata(dir.join(".."))?.dev();
-    let is_ours = |name: &str| name.starts_with(FOLDER_PREFIX) || name == "lost+found";
+    let is_ours = |name: &str| name.starts_with(DIRECTORY_PREFIX) || name == "lost+found";
     let mut names = fs::read_dir(dir)?.flatten().map(|entry| entry.file_name());
     ensure!(
         is_mounted && names.all(|name| name.to_str().is_some_and(is_ours)),

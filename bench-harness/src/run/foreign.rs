@@ -59,7 +59,7 @@ trait Client: Sized + 'static {
 }
 
 /// How long making partitions and connections may take, and removing them.
-const SETUP_PATIENCE: Duration = Duration::from_mins(3);
+const SETUP_TIMEOUT: Duration = Duration::from_mins(3);
 /// Writers or readers that are being made at a time.
 const TOGETHER_MAX: usize = 32;
 /// How often the books are looked at.
@@ -206,5 +206,5 @@ async fn together<T>(
 }
 
 async fn patiently<T>(step: impl Future<Output = Result<T>>) -> Result<T> {
-    timeout(SETUP_PATIENCE, step).await.context("the broker does not answer")?
+    timeout(SETUP_TIMEOUT, step).await.context("the broker does not answer")?
 }

@@ -28,7 +28,7 @@ impl Headers {
             writer.varint(i32::try_from(key.len()).expect("a few letters"));
             writer.raw(key.as_bytes());
             writer.varint(self.value_bytes.into());
-            writer.raw(&vec![letter(index); self.value_bytes.into()]);
+            writer.raw(&vec![message(index); self.value_bytes.into()]);
         }
         writer.into_vec()
     }
@@ -40,12 +40,12 @@ impl Headers {
                 let number = header.key.strip_prefix(b"h").and_then(|it| str::from_utf8(it).ok());
                 let value = header.value.filter(|it| it.len() == usize::from(self.value_bytes));
                 number.and_then(|it| it.parse().ok()) == Some(index)
-                    && value.is_some_and(|value| value.iter().all(|byte| *byte == letter(index)))
+                    && value.is_some_and(|value| value.iter().all(|byte| *byte == message(index)))
             })
     }
 }
 
-const fn letter(index: u8) -> u8 {
+const fn message(index: u8) -> u8 {
     b'a' + index % 26
 }
 

@@ -103,8 +103,8 @@ impl Known {
             // In turn, because the one that was asked last may be cut off from the others.
             let turn = brokers.len().min(1);
             brokers.rotate_left(turn);
-            let asked = Broker::connect(&brokers.join(","), security);
-            if let Ok(Some(topic)) = asked.and_then(|mut broker| broker.topic(name)) {
+            let requested = Broker::connect(&brokers.join(","), security);
+            if let Ok(Some(topic)) = requested.and_then(|mut broker| broker.topic(name)) {
                 let new: Vec<_> = topic.brokers.iter().filter(|it| !brokers.contains(it)).collect();
                 brokers.extend(new.into_iter().cloned());
                 self.learn(&topic);

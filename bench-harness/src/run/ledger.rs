@@ -68,7 +68,7 @@ impl Readings {
         };
         *count += 1;
         let producer = stamp.producer;
-        self.tell(|| {
+        self.report(|| {
             format!(
                 "{what}: record {number} of producer {producer}, partition {partition}, offset {offset}"
             )
@@ -79,10 +79,10 @@ impl Readings {
     /// Takes a record whose checksum does not fit.
     pub fn take_changed(&mut self, partition: i32, offset: i64) {
         self.changed += 1;
-        self.tell(|| format!("changed: partition {partition}, offset {offset}"));
+        self.report(|| format!("changed: partition {partition}, offset {offset}"));
     }
 
-    fn tell(&mut self, example: impl FnOnce() -> String) {
+    fn report(&mut self, example: impl FnOnce() -> String) {
         if self.examples.len() < EXAMPLES_MAX {
             self.examples.push(example());
         }

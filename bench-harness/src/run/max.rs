@@ -85,7 +85,7 @@ pub fn find(
     plan: &Plan,
     options: MaxOptions,
     stop: &AtomicBool,
-    mut tell: impl FnMut(Event<'_>),
+    mut report: impl FnMut(Event<'_>),
 ) -> Result<Maximum> {
     ensure!(plan.producers > 0, "without producers there is no rate to search");
     ensure!(
@@ -104,7 +104,7 @@ pub fn find(
         let pace = Pace::Open(vec![Step { rate, seconds: f64::INFINITY }]);
         let plan = Plan { pace, duration_s: seconds, ..plan.clone() };
         let found = keep(target, &plan, options.bound, stop, |progress| {
-            tell(Event::Second(rate, progress));
+            report(Event::Second(rate, progress));
         })?;
         if stop.load(Ordering::Relaxed) || tried.len() >= TRIES_MAX {
             break None;
@@ -117,7 +117,7 @@ pub fn find(
             search.take(limit.is_none());
         }
         tried.push(Tried { rate, is_confirmation, limit, found });
-        tell(Event::Tried(&tried[tried.len() - 1]));
+        report(Event::Tried(&tried[tried.len() - 1]));
     };
     Ok(Maximum { options, rate, tried })
 }

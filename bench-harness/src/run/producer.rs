@@ -40,7 +40,7 @@ const REQUEST_BYTES_MAX: usize = 1 << 20;
 /// Records that are made before sockets are looked at again.
 const TURN_RECORDS: usize = 256;
 /// How long answers are waited for once the load is over, ns.
-const PATIENCE_NS: u64 = 10_000_000_000;
+const TIMEOUT_NS: u64 = 10_000_000_000;
 /// How often it is looked at whether the time of a transaction is over, ns.
 const TRANSACTIONS_LOOKED_AT_NS: u64 = 5_000_000;
 /// From here on the poller's numbers are those of producers, for their connections to coordinators.
@@ -231,7 +231,7 @@ impl Worker {
                 if given_up_at.is_none() {
                     self.count_unmade(now.min(end_ns), now)?;
                 }
-                let until = *given_up_at.get_or_insert(now + PATIENCE_NS);
+                let until = *given_up_at.get_or_insert(now + TIMEOUT_NS);
                 let is_idle =
                     |one: &Producer| one.transaction.as_ref().is_none_or(Transaction::is_idle);
                 let has_all = self.waiting_bytes == 0 && self.producers.iter().all(is_idle);
@@ -458,7 +458,7 @@ impl Worker {
             if self.shared.plan.acks != 0 || !link.is_idle() {
                 return Ok(());
             }
-            self.take_for_granted(index)?;
+            self.assume(index)?;
         }
     }
 
@@ -535,7 +535,7 @@ impl Worker {
     }
 
     /// Without acknowledgements, a record is done when the socket has taken it.
-    fn take_for_granted(&mut self, index: usize) -> Result<()> {
+    fn assume(&mut self, index: usize) -> Result<()> {
         let now = sys::mono().0;
         while let Some(request) = self.connections[index].in_flight.pop_front() {
             self.tape.sheet.counts.requests += 1;
@@ -552,7 +552,7 @@ impl Worker {
         let Some(link) = &mut self.connections[index].link else { return Ok(()) };
         link.flush(&self.poller, data)?;
         if self.shared.plan.acks == 0 && link.is_idle() {
-            self.take_for_granted(index)?;
+            self.assume(index)?;
         }
         if !is_readable {
             return Ok(());
@@ -564,26 +564,26 @@ impl Worker {
             };
             let version = link.versions.of::<ProduceRequest>(12)?;
             if let Some(frame) = link.frame()? {
-                let (correlation_id, answer) = read_response::<ProduceRequest>(frame, version)
+                let (correlation_id, response) = read_response::<ProduceRequest>(frame, version)
                     .map_err(|error| anyhow::anyhow!("an answer that cannot be read: {error}"))?;
                 let request = in_flight.pop_front();
                 let request = request.filter(|sent| sent.correlation_id == correlation_id);
                 let request = request.ok_or_else(|| anyhow::anyhow!("an answer to no request"))?;
-                self.take_answer(request, &answer)?;
+                self.take_response(request, &response)?;
             } else if !link.receive()? {
                 return Ok(());
             }
         }
     }
 
-    fn take_answer(&mut self, request: Request, answer: &ProduceResponse) -> Result<()> {
+    fn take_response(&mut self, request: Request, response: &ProduceResponse) -> Result<()> {
         let now = sys::mono().0;
         self.tape.sheet.service.record(now.saturating_sub(request.sent_ns).max(1))?;
         self.tape.sheet.counts.requests += 1;
         for batch in request.batches {
             self.came_back(batch.lane);
             let partition = self.lanes[batch.lane].as_ref().map(|lane| lane.partition);
-            let mut parts = answer.responses.iter().flat_map(|topic| &topic.partition_responses);
+            let mut parts = response.responses.iter().flat_map(|topic| &topic.partition_responses);
             match parts.find(|part| Some(part.index) == partition).map(|part| part.error_code) {
                 Some(0) => self.acknowledge(now, batch)?,
                 Some(code) if self.goes_again(&batch, code) => self.send_again(batch),
@@ -648,7 +648,7 @@ impl Worker {
     fn refuse(&mut self, batch: &Sent, reason: &str) {
         self.waiting_bytes -= usize::try_from(batch.payload_bytes).unwrap_or(0);
         if let Some(transaction) = self.transaction_of(batch) {
-            transaction.spoil();
+            transaction.corrupt();
         }
         self.count_refused(batch, reason);
     }

@@ -77,7 +77,7 @@ impl Protocol {
             (lanes > LANES_MAX, "more than 2,000 pairs of producer and partition"),
             (self == Self::QuorumQueues && plan.groups > 1, "a second reader of the same record"),
         ];
-        lacking.into_iter().find_map(|(is_asked, what)| is_asked.then_some(what))
+        lacking.into_iter().find_map(|(is_requested, what)| is_requested.then_some(what))
     }
 }
 

@@ -138,7 +138,7 @@ impl Trace {
                         of_partition += 1;
                     }
                 }
-                ensure!(sys::mono().0 - begun < PATIENCE_NS, "partition {partition} does not end");
+                ensure!(sys::mono().0 - begun < TIMEOUT_NS, "partition {partition} does not end");
             }
         }
         ensure!(!found.is_empty(), "{topic} was given nothing in the last {seconds} s");
@@ -155,7 +155,7 @@ impl Trace {
 }
 
 /// How long reading one partition may take, ns.
-const PATIENCE_NS: u64 = 600_000_000_000;
+const TIMEOUT_NS: u64 = 600_000_000_000;
 
 /// A key as 32 bits above 0: those of one recording hardly meet.
 fn hash(key: &[u8], hasher: &RandomState) -> u64 {

@@ -86,18 +86,19 @@ fn integrity(found: &Found) -> Verdict {
         (it.unread, "not read in time"),
     ];
     let found_kinds = kinds.iter().filter(|(count, _)| *count > 0);
-    let told: Vec<String> = found_kinds.map(|(count, kind)| format!("{count} {kind}")).collect();
+    let reported: Vec<String> =
+        found_kinds.map(|(count, kind)| format!("{count} {kind}")).collect();
     let of = format!("of {} acknowledged records", it.checked);
-    if it.checked == 0 && told.is_empty() {
+    if it.checked == 0 && reported.is_empty() {
         return verdict("integrity", State::Unchecked, "no record was acknowledged".to_owned());
     }
-    if told.is_empty() {
+    if reported.is_empty() {
         let says = format!("{of} each came once, in order and unchanged");
         return verdict("integrity", State::Passed, says);
     }
     let excuse = if found.plan.acks == 0 { " (with acks=0 none was promised)" } else { "" };
     let state = if it.is_whole() { State::Unchecked } else { State::Failed };
-    verdict("integrity", state, format!("{}{excuse}, {of}", told.join(", ")))
+    verdict("integrity", state, format!("{}{excuse}, {of}", reported.join(", ")))
 }
 
 fn rate(found: &Found) -> Verdict {

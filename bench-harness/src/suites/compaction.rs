@@ -114,9 +114,9 @@ const STORAGE_ERROR: i16 = 56;
 /// The largest segments, and the smallest that Kafka takes, bytes.
 const SEGMENT_BYTES: (u64, u64) = (1 << 20, 256 << 20);
 /// How long something may take that takes a moment.
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 /// How long a compaction may take.
-const COMPACTION_PATIENCE: Duration = Duration::from_hours(1);
+const COMPACTION_TIMEOUT: Duration = Duration::from_hours(1);
 /// The most that is compacted while compaction is held back, of what is compacted otherwise.
 const HELD_BACK_SHARE: f64 = 0.02;
 /// Topics that are filled for one row before it must have its pairs.
@@ -329,12 +329,12 @@ fn fill(client: &mut Client, options: &CompactionOptions) -> Result<()> {
         }
         let mut is_early = false;
         for (sent, length) in sent.drain(..) {
-            let answer = client.receive::<ProduceRequest>(sent, PRODUCE_VERSION)?;
-            let parts = answer.responses.iter().flat_map(|topic| &topic.partition_responses);
+            let response = client.receive::<ProduceRequest>(sent, PRODUCE_VERSION)?;
+            let parts = response.responses.iter().flat_map(|topic| &topic.partition_responses);
             match parts.map(|part| part.error_code).find(|code| *code != 0) {
                 None => {}
                 // The folder of the last topic of that name is still on its way out.
-                Some(STORAGE_ERROR) if began.elapsed() < PATIENCE => {
+                Some(STORAGE_ERROR) if began.elapsed() < TIMEOUT => {
                     bytes -= length;
                     is_early = true;
                 }
@@ -362,7 +362,7 @@ fn metric(server: &Server, name: &str) -> f64 {
 fn await_metric(server: &Server, name: &str, holds: impl Fn(f64) -> bool) -> Result<()> {
     let begun = Instant::now();
     while !holds(metric(server, name)) {
-        ensure!(begun.elapsed() < PATIENCE, "{name} stays {}", metric(server, name));
+        ensure!(begun.elapsed() < TIMEOUT, "{name} stays {}", metric(server, name));
         std::thread::sleep(Duration::from_millis(20));
     }
     Ok(())
@@ -386,7 +386,7 @@ fn let_go(server: &Server, client: &mut Client, rate: &str) -> Result<()> {
         if is_heeded || is_over {
             return Ok(());
         }
-        ensure!(begun.elapsed() < PATIENCE, "compaction does not heed its rate");
+        ensure!(begun.elapsed() < TIMEOUT, "compaction does not heed its rate");
     }
 }
 
@@ -524,7 +524,7 @@ pub fn compaction_quiet(
         let rate = options.rates_mb.first().copied().unwrap_or(20.0);
         produce(&server, options, (rate, 1), options.seconds)?;
         fill(&mut client, options)?;
-        let topic = |name: &str| folder_bytes(&server.log_dir(), name);
+        let topic = |name: &str| directory_bytes(&server.log_dir(), name);
         let dirty = topic(DIRTY);
         let cached_before = cached_bytes(&server.log_dir(), TAIL);
         let before = meter::read(server.pid())?;
@@ -562,7 +562,7 @@ fn await_cleaned(server: &Server) -> Result<()> {
         if text.lines().any(|line| line.starts_with(&format!("{DIRTY} 0 "))) {
             return Ok(());
         }
-        if begun.elapsed() > COMPACTION_PATIENCE {
+        if begun.elapsed() > COMPACTION_TIMEOUT {
             bail!("{} does not say that {DIRTY} is compacted", path.display());
         }
         std::thread::sleep(Duration::from_millis(10));
@@ -570,18 +570,20 @@ fn await_cleaned(server: &Server) -> Result<()> {
 }
 
 fn log_files(log_dir: &Path, topic: &str) -> Vec<std::path::PathBuf> {
-    let folders = std::fs::read_dir(log_dir).into_iter().flatten().flatten();
+    let directories = std::fs::read_dir(log_dir).into_iter().flatten().flatten();
     let is_topics = |name: &str| name.rsplit_once('-').is_some_and(|(front, _)| front == topic);
     let mut files = Vec::new();
-    for folder in folders.filter(|folder| folder.file_name().to_str().is_some_and(is_topics)) {
-        let entries = std::fs::read_dir(folder.path()).into_iter().flatten().flatten();
+    for directory in
+        directories.filter(|directory| directory.file_name().to_str().is_some_and(is_topics))
+    {
+        let entries = std::fs::read_dir(directory.path()).into_iter().flatten().flatten();
         let logs = entries.map(|entry| entry.path());
         files.extend(logs.filter(|path| path.extension().is_some_and(|it| it == "log")));
     }
     files
 }
 
-fn folder_bytes(log_dir: &Path, topic: &str) -> u64 {
+fn directory_bytes(log_dir: &Path, topic: &str) -> u64 {
     let files = log_files(log_dir, topic);
     files.iter().filter_map(|file| std::fs::metadata(file).ok()).map(|file| file.len()).sum()
 }
@@ -590,7 +592,7 @@ fn folder_bytes(log_dir: &Path, topic: &str) -> u64 {
 fn cached_bytes(log_dir: &Path, topic: &str) -> Option<u64> {
     let mut command = Command::new("fincore");
     command.args(["--bytes", "--noheadings", "--output", "RES"]).args(log_files(log_dir, topic));
-    let told = command.output().ok().filter(|told| told.status.success())?;
-    let text = String::from_utf8(told.stdout).ok()?;
+    let reported = command.output().ok().filter(|reported| reported.status.success())?;
+    let text = String::from_utf8(reported.stdout).ok()?;
     Some(text.lines().filter_map(|line| line.trim().parse::<u64>().ok()).sum())
 }

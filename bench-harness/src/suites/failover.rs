@@ -39,8 +39,8 @@ fn measure(mut trio: Trio, count: usize, distance: i32) -> Result<[String; 4]> {
     let victim = (trio.controller()? - 1 + distance) % 3 + 1;
     let names: Vec<String> = (0..count).map(|number| format!("bench-{number}")).collect();
     let begun = Instant::now();
-    for (some, heir) in names.chunks(TOPICS_A_REQUEST).zip([0, 1].iter().cycle()) {
-        trio.create(some, &[vec![victim, (victim + heir) % 3 + 1]])?;
+    for (some, successor) in names.chunks(TOPICS_A_REQUEST).zip([0, 1].iter().cycle()) {
+        trio.create(some, &[vec![victim, (victim + successor) % 3 + 1]])?;
     }
     let rate = count as f64 / begun.elapsed().as_secs_f64();
     trio.await_written(&names)?;

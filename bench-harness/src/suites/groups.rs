@@ -38,7 +38,7 @@ const COMMIT_VERSION: i16 = 8;
 /// Requests on their way.
 const DEPTH: usize = 64;
 /// How long one step may take.
-const PATIENCE: Duration = Duration::from_mins(10);
+const TIMEOUT: Duration = Duration::from_mins(10);
 
 /// Settings that the broker needs for this.
 pub const GROUP_LOAD_SETTINGS: [&str; 4] = [
@@ -88,11 +88,11 @@ fn find_coordinator(client: &mut Client) -> Result<()> {
     let request =
         FindCoordinatorRequest { key: "g0".to_owned(), ..FindCoordinatorRequest::default() };
     loop {
-        let answer = client.call(&request, 2)?;
-        if answer.error_code == 0 {
+        let response = client.call(&request, 2)?;
+        if response.error_code == 0 {
             return Ok(());
         }
-        ensure!(begun.elapsed() < PATIENCE, "no coordinator: error code {}", answer.error_code);
+        ensure!(begun.elapsed() < TIMEOUT, "no coordinator: error code {}", response.error_code);
         std::thread::sleep(Duration::from_millis(50));
     }
 }
@@ -104,7 +104,7 @@ fn commit(client: &mut Client, options: GroupLoadOptions) -> Result<()> {
     while number < options.commits {
         while sent.len() < DEPTH && number < options.commits {
             let first = number / per_request / options.groups * per_request;
-            let told = (first..first + per_request).map(|it| OffsetCommitRequestPartition {
+            let reported = (first..first + per_request).map(|it| OffsetCommitRequestPartition {
                 partition_index: i32::try_from(it % partitions).unwrap_or(0),
                 committed_offset: i64::try_from(number).unwrap_or(0),
                 ..OffsetCommitRequestPartition::default()
@@ -114,7 +114,7 @@ fn commit(client: &mut Client, options: GroupLoadOptions) -> Result<()> {
                 generation_id_or_member_epoch: -1,
                 topics: vec![OffsetCommitRequestTopic {
                     name: TOPIC.to_owned(),
-                    partitions: told.collect(),
+                    partitions: reported.collect(),
                     ..OffsetCommitRequestTopic::default()
                 }],
                 ..OffsetCommitRequest::default()
@@ -123,8 +123,8 @@ fn commit(client: &mut Client, options: GroupLoadOptions) -> Result<()> {
             sent.push(client.send(&request, COMMIT_VERSION)?);
         }
         for sent in sent.drain(..) {
-            let answer = client.receive::<OffsetCommitRequest>(sent, COMMIT_VERSION)?;
-            let mut parts = answer.topics.iter().flat_map(|topic| &topic.partitions);
+            let response = client.receive::<OffsetCommitRequest>(sent, COMMIT_VERSION)?;
+            let mut parts = response.topics.iter().flat_map(|topic| &topic.partitions);
             ensure!(parts.all(|part| part.error_code == 0), "a commit is refused");
         }
     }
@@ -143,8 +143,8 @@ fn metric(server: &Server, name: &str) -> f64 {
 /// Kills the broker, starts it, and waits until its groups are loaded.
 fn load(server: &mut Server, from: &str) -> Result<Vec<String>> {
     server.kill()?;
-    let folder = server.log_dir().join(OFFSETS);
-    let files = std::fs::read_dir(folder)?.flatten();
+    let directory = server.log_dir().join(OFFSETS);
+    let files = std::fs::read_dir(directory)?.flatten();
     let logs = files.filter(|it| it.path().extension().is_some_and(|it| it == "log"));
     let bytes: u64 = logs.filter_map(|it| it.metadata().ok()).map(|it| it.len()).sum();
     let begun = Instant::now();
@@ -153,7 +153,7 @@ fn load(server: &mut Server, from: &str) -> Result<Vec<String>> {
         || metric(server, "millrace_group_partitions_loading") > 0.0
         || metric(server, "millrace_group_records_loaded_total") < 1.0
     {
-        ensure!(begun.elapsed() < PATIENCE, "the groups do not load");
+        ensure!(begun.elapsed() < TIMEOUT, "the groups do not load");
         std::thread::sleep(Duration::from_millis(2));
     }
     let seconds = begun.elapsed().as_secs_f64();
@@ -178,7 +178,7 @@ fn await_snapshot(server: &Server) -> Result<bool> {
             Some(count) if *count > 0.0 => return Ok(true),
             Some(_) => {}
         }
-        ensure!(begun.elapsed() < PATIENCE, "no snapshot is taken");
+        ensure!(begun.elapsed() < TIMEOUT, "no snapshot is taken");
         std::thread::sleep(Duration::from_millis(50));
     }
 }
@@ -191,7 +191,7 @@ fn await_cleaned(server: &Server) -> Result<()> {
         if text.lines().any(|line| line.starts_with("__consumer_offsets 0 ")) {
             return Ok(());
         }
-        ensure!(begun.elapsed() < PATIENCE, "the log is not compacted");
+        ensure!(begun.elapsed() < TIMEOUT, "the log is not compacted");
         std::thread::sleep(Duration::from_millis(50));
     }
 }

@@ -86,9 +86,9 @@ pub fn idle(spec: &Spec, options: IdleOptions, place: &Place) -> Result<Figures>
     for stream in &waiting {
         stream.set_nonblocking(true)?;
         let mut byte = [0];
-        let answered = (&*stream).read(&mut byte);
+        let responded = (&*stream).read(&mut byte);
         ensure!(
-            answered.is_err_and(|error| error.kind() == std::io::ErrorKind::WouldBlock),
+            responded.is_err_and(|error| error.kind() == std::io::ErrorKind::WouldBlock),
             "a fetch that should wait was answered"
         );
     }

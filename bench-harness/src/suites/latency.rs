@@ -124,13 +124,13 @@ pub(super) fn result(server: String, rate: f64, runs: &[Outcome]) -> Result<Late
     for run in &runs[1..] {
         all.add(&run.latency)?;
     }
-    let answered: Vec<f64> =
+    let responded: Vec<f64> =
         runs.iter().map(|run| run.requests as f64 / (run.wall_ns as f64 / 1e9)).collect();
     let lateness = runs.iter().map(|run| micros(&run.lateness, 0.99)).collect();
     Ok(LatencyResult {
         server,
         rate,
-        answered_per_s: median(&answered),
+        answered_per_s: median(&responded),
         p50_us: median(&quantiles(0.5)),
         p99_us: median(&quantiles(0.99)),
         p99_worst_us: worst(quantiles(0.99)),

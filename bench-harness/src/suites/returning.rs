@@ -50,7 +50,7 @@ const TOPIC: &str = "returning";
 /// Between two records of the one that is there, ns.
 const GAP_NS: u64 = 1_000_000;
 const RECORDS_MIN: u64 = 100;
-const START_PATIENCE: Duration = Duration::from_secs(30);
+const START_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Measures each of `specs`, which are of Millrace, with SASL_SSL and the certificates that it makes for a trial.
 pub fn returning(specs: &[Spec], options: ReturningOptions, place: &Place) -> Result<Figures> {
@@ -98,15 +98,15 @@ pub fn returning(specs: &[Spec], options: ReturningOptions, place: &Place) -> Re
     Ok(Figures { title, columns: columns.map(str::to_owned).to_vec(), rows })
 }
 
-/// The broker with a secured listener, and how to get in. Certificates go to `folder`.
-fn secured(spec: &Spec, folder: &Path) -> Result<(Spec, Security)> {
+/// The broker with a secured listener, and how to get in. Certificates go to `directory`.
+fn secured(spec: &Spec, directory: &Path) -> Result<(Spec, Security)> {
     let mut spec = spec.clone();
     let Spec::Millrace { program, set, .. } = &mut spec else {
         bail!("only Millrace is set up for it")
     };
-    let made = Command::new(program).args(["certs", "make"]).arg(folder).output()?;
+    let made = Command::new(program).args(["certs", "make"]).arg(directory).output()?;
     ensure!(made.status.success(), "{}", String::from_utf8_lossy(&made.stderr));
-    let file = |name: &str| folder.join(name).display().to_string();
+    let file = |name: &str| directory.join(name).display().to_string();
     let module = "org.apache.kafka.common.security.plain.PlainLoginModule required";
     set.extend([
         "listener.security.protocol.map=PLAINTEXT:SASL_SSL".to_owned(),
@@ -131,7 +131,7 @@ fn first_client(addr: SocketAddr, security: &Security) -> Result<Broker> {
     let begun = Instant::now();
     let mut broker = loop {
         match Broker::connect(&addr.to_string(), security) {
-            Err(_) if begun.elapsed() < START_PATIENCE => {
+            Err(_) if begun.elapsed() < START_TIMEOUT => {
                 std::thread::sleep(Duration::from_millis(20));
             }
             connected => break connected?,
@@ -189,8 +189,8 @@ fn write_until(broker: &mut Broker, is_over: impl Fn(u64) -> bool) -> Result<His
         while let Some(wait) = due.checked_sub(sys::mono().0) {
             clock.wait_exact(wait)?.for_each(drop);
         }
-        let answer = broker.call(&request, 12)?;
-        let mut parts = answer.responses.iter().flat_map(|topic| &topic.partition_responses);
+        let response = broker.call(&request, 12)?;
+        let mut parts = response.responses.iter().flat_map(|topic| &topic.partition_responses);
         ensure!(parts.next().is_some_and(|part| part.error_code == 0), "a record was refused");
         took.record(sys::mono().0 - due)?;
     }

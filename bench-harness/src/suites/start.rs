@@ -24,7 +24,7 @@ pub struct StartOptions {
 #[derive(Clone, Copy, Debug)]
 struct Sample {
     /// To the first answer; none where nothing was started.
-    answer_ms: Option<f64>,
+    response_ms: Option<f64>,
     /// To an answer for every partition by its leader.
     all_ms: f64,
     /// Of the process until then.
@@ -59,8 +59,8 @@ pub fn start(specs: &[Spec], options: StartOptions, place: &Place) -> Result<Vec
     for at in turns() {
         drop(arms[at].server.take());
         let server = Server::start(&specs[at], place)?;
-        let answer_ms = ms(server.start_took());
-        arms[at].empty.push(sample(&server, Some(answer_ms), answer_ms)?);
+        let response_ms = ms(server.start_took());
+        arms[at].empty.push(sample(&server, Some(response_ms), response_ms)?);
         arms[at].server = Some(server);
     }
     for Arm { server, created, .. } in &mut arms {
@@ -97,15 +97,15 @@ fn write_to_all(server: &Server, partitions: i32) -> Result<()> {
 
 fn restart(server: &mut Server, partitions: i32) -> Result<Sample> {
     let begun = Instant::now();
-    let answer_ms = ms(server.restart()?);
+    let response_ms = ms(server.restart()?);
     Client::connect(server.addr())?.await_leaders(TOPIC, partitions)?;
-    sample(server, Some(answer_ms), ms(begun.elapsed()))
+    sample(server, Some(response_ms), ms(begun.elapsed()))
 }
 
-fn sample(server: &Server, answer_ms: Option<f64>, all_ms: f64) -> Result<Sample> {
+fn sample(server: &Server, response_ms: Option<f64>, all_ms: f64) -> Result<Sample> {
     let cpu_ms = meter::read(server.pid())?.cpu_ns as f64 / 1e6;
     let resident_mb = meter::memory(server.pid())?.resident as f64 / 1e6;
-    Ok(Sample { answer_ms, all_ms, cpu_ms, resident_mb })
+    Ok(Sample { response_ms, all_ms, cpu_ms, resident_mb })
 }
 
 fn ms(time: Duration) -> f64 {
@@ -118,8 +118,8 @@ fn figures(spec: &Spec, arm: &Arm, partitions: i32) -> Figures {
             let all: Vec<f64> = samples.iter().filter_map(figure).collect();
             if all.is_empty() { "-".to_owned() } else { format!("{:.1}", median(&all)) }
         };
-        let (answer, all) = (of(|it| it.answer_ms), of(|it| Some(it.all_ms)));
-        vec![what, answer, all, of(|it| Some(it.cpu_ms)), of(|it| Some(it.resident_mb))]
+        let (response, all) = (of(|it| it.response_ms), of(|it| Some(it.all_ms)));
+        vec![what, response, all, of(|it| Some(it.cpu_ms)), of(|it| Some(it.resident_mb))]
     };
     let rows = [
         ("first start, empty folder".to_owned(), &arm.empty),

@@ -45,7 +45,7 @@ const PRODUCE_VERSION: i16 = 12;
 const END_VERSION: i16 = 5;
 const CONCURRENT_TRANSACTIONS: i16 = 51;
 /// How long a coordinator may take to be there.
-const PATIENCE: Duration = Duration::from_mins(1);
+const TIMEOUT: Duration = Duration::from_mins(1);
 
 /// What one run cost.
 #[derive(Clone, Copy, Debug)]
@@ -184,7 +184,7 @@ impl Producer {
             if response.error_code == 0 {
                 break response;
             }
-            ensure!(begun.elapsed() < PATIENCE, "no producer id: error {}", response.error_code);
+            ensure!(begun.elapsed() < TIMEOUT, "no producer id: error {}", response.error_code);
             thread::sleep(Duration::from_millis(20));
         };
         let shape = BatchShape {

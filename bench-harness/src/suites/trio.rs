@@ -50,7 +50,7 @@ impl Trio {
             };
             nodes.insert(0, Server::launch_at(&spec, place, port, &more)?);
         }
-        nodes.iter_mut().try_for_each(Server::await_answer)?;
+        nodes.iter_mut().try_for_each(Server::await_response)?;
         let trio = Self { nodes };
         if !spec.is_baseline() {
             wait_for("three nodes", || {
@@ -69,8 +69,8 @@ impl Trio {
     pub(super) fn controller(&self) -> Result<i32> {
         let partitions = vec![PartitionData { partition_index: 0 }];
         let topics = vec![TopicData { topic_name: "__cluster_metadata".to_owned(), partitions }];
-        let answer = self.client()?.call(&DescribeQuorumRequest { topics }, 1)?;
-        let mut all = answer.topics.iter().flat_map(|topic| &topic.partitions);
+        let response = self.client()?.call(&DescribeQuorumRequest { topics }, 1)?;
+        let mut all = response.topics.iter().flat_map(|topic| &topic.partitions);
         Ok(all.find(|it| it.current_voters.len() == 3).context("not all vote")?.leader_id)
     }
 
@@ -156,13 +156,13 @@ impl Trio {
 pub(super) fn wait_for(what: &str, mut is_so: impl FnMut() -> Result<bool>) -> Result<()> {
     let begun = Instant::now();
     loop {
-        let answer = is_so();
-        if matches!(answer, Ok(true)) {
+        let response = is_so();
+        if matches!(response, Ok(true)) {
             return Ok(());
         }
-        ensure!(begun.elapsed() < PATIENCE, "waited in vain for {what}: {answer:?}");
+        ensure!(begun.elapsed() < TIMEOUT, "waited in vain for {what}: {response:?}");
         std::thread::sleep(Duration::from_millis(20).max(begun.elapsed() / 50));
     }
 }
 
-const PATIENCE: Duration = Duration::from_mins(10);
+const TIMEOUT: Duration = Duration::from_mins(10);

@@ -87,13 +87,13 @@ fn serve(mut stream: TcpStream, state: &Mutex<State>) {
     while stream.read_exact(&mut length).is_ok() {
         let mut frame = vec![0; u32::from_be_bytes(length) as usize];
         stream.read_exact(&mut frame).unwrap();
-        if stream.write_all(&answer(&frame, state)).is_err() {
+        if stream.write_all(&response(&frame, state)).is_err() {
             return;
         }
     }
 }
 
-fn answer(frame: &[u8], state: &Mutex<State>) -> Vec<u8> {
+fn response(frame: &[u8], state: &Mutex<State>) -> Vec<u8> {
     let mut reader = Reader::new(frame);
     let header = RequestHeader::decode(&mut reader).unwrap();
     let (version, id) = (header.version, header.correlation_id);
@@ -116,11 +116,11 @@ fn answer(frame: &[u8], state: &Mutex<State>) -> Vec<u8> {
         }
         key if key == ApiKey::ListOffsets.code() => {
             let request = read::<ListOffsetsRequest>(reader, version);
-            let partitions = request.topics[0].partitions.iter().map(|asked| {
-                let log = &state.logs[usize::try_from(asked.partition_index).unwrap()];
+            let partitions = request.topics[0].partitions.iter().map(|requested| {
+                let log = &state.logs[usize::try_from(requested.partition_index).unwrap()];
                 ListOffsetsPartitionResponse {
-                    partition_index: asked.partition_index,
-                    offset: if asked.timestamp == -1 { log.next } else { 0 },
+                    partition_index: requested.partition_index,
+                    offset: if requested.timestamp == -1 { log.next } else { 0 },
                     ..Default::default()
                 }
             });
@@ -130,9 +130,9 @@ fn answer(frame: &[u8], state: &Mutex<State>) -> Vec<u8> {
         }
         key if key == ApiKey::Produce.code() => {
             let request = read::<ProduceRequest>(reader, version);
-            let answer = response_frame(&state.produce(&request), version, id);
+            let response = response_frame(&state.produce(&request), version, id);
             // Who wants no acknowledgement gets none.
-            if request.acks == 0 { Vec::new() } else { answer }
+            if request.acks == 0 { Vec::new() } else { response }
         }
         other => panic!("request {other} was not expected"),
     }
@@ -165,24 +165,24 @@ fn fetch(request: &FetchRequest, state: &Mutex<State>) -> FetchResponse {
     let until = Instant::now() + Duration::from_millis(request.max_wait_ms.unsigned_abs().into());
     loop {
         let mut has_records = false;
-        let partitions = request.topics[0].partitions.iter().map(|asked| {
+        let partitions = request.topics[0].partitions.iter().map(|requested| {
             let state = state.lock().unwrap();
-            let log = &state.logs[usize::try_from(asked.partition).unwrap()];
+            let log = &state.logs[usize::try_from(requested.partition).unwrap()];
             let first = log.batches.partition_point(|(base, batch)| {
                 let header = BatchView::first(batch).unwrap().header;
-                *base + i64::from(header.last_offset_delta) < asked.fetch_offset
+                *base + i64::from(header.last_offset_delta) < requested.fetch_offset
             });
             let mut records = Vec::new();
             for (_, batch) in &log.batches[first..] {
                 let bytes = i32::try_from(records.len() + batch.len()).unwrap();
-                if !records.is_empty() && bytes > asked.partition_max_bytes {
+                if !records.is_empty() && bytes > requested.partition_max_bytes {
                     break;
                 }
                 records.extend_from_slice(batch);
             }
             has_records |= !records.is_empty();
             PartitionData {
-                partition_index: asked.partition,
+                partition_index: requested.partition,
                 high_watermark: log.next,
                 records: Some(records.into()),
                 ..Default::default()
@@ -224,8 +224,8 @@ impl State {
         });
         let partition_responses = partitions.collect();
         let name = topic.name.clone();
-        let answer = TopicProduceResponse { name, partition_responses, ..Default::default() };
-        ProduceResponse { responses: vec![answer], ..Default::default() }
+        let response = TopicProduceResponse { name, partition_responses, ..Default::default() };
+        ProduceResponse { responses: vec![response], ..Default::default() }
     }
 
     fn append(&mut self, partition: i32, batch: &Bytes) {
@@ -238,7 +238,7 @@ impl State {
             Fault::Drop(at) | Fault::Double(at) | Fault::Reorder(at) | Fault::Change(at) => at,
         };
         // The one that is spoiled is the first of its batch, which has another one behind it.
-        let is_spoiled = self.records >= at && count > 1;
+        let is_corrupted = self.records >= at && count > 1;
         self.records += count;
         match self.fault {
             // All clients wait: who serves them holds the only lock.
@@ -255,7 +255,7 @@ impl State {
             | Fault::Stall(..) => {}
         }
         let mut kept = batch.to_vec();
-        if is_spoiled {
+        if is_corrupted {
             let open = OpenBatch::open(&view, 1 << 24).unwrap();
             let records = open.records().map(Result::unwrap);
             let mut records: Vec<(i64, Vec<u8>)> =

@@ -103,11 +103,11 @@ pub enum Completion<M> {
     },
 
     /// Mail from a shard.
-    Mail {
+    MessageBatch {
         /// Who posted it.
         from: ShardId,
         /// What.
-        mail: M,
+        message_batch: M,
     },
     /// The process was asked to stop (SIGTERM, SIGINT). Comes to every shard.
     Stop,

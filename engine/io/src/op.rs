@@ -282,11 +282,11 @@ pub enum Op<M> {
     },
 
     /// Posts mail to another shard (or to this one).
-    Mail {
+    MessageBatch {
         /// To whom.
         to: ShardId,
         /// What.
-        mail: M,
+        message_batch: M,
     },
 }
 

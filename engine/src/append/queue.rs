@@ -99,9 +99,9 @@ pub(crate) struct Appender {
     pub(crate) next: Option<NextSegment>,
     pub(crate) storage: Storage,
     /// The folder is not there, or not this log's yet.
-    pub(crate) is_folder_missing: bool,
+    pub(crate) is_directory_missing: bool,
     /// Since when it has been there without a word of whose it is.
-    pub(crate) folder_nobodys_since: Option<Mono>,
+    pub(crate) directory_unclaimed_since: Option<Mono>,
     /// Time stamped last; LogAppendTime never goes back, whatever the clock does.
     pub(crate) last_append_ms: i64,
     /// Reused vector of the write's pieces.
@@ -126,8 +126,8 @@ impl Appender {
             tip: Tip::default(),
             next: None,
             storage: Storage::Healthy,
-            is_folder_missing: false,
-            folder_nobodys_since: None,
+            is_directory_missing: false,
+            directory_unclaimed_since: None,
             last_append_ms: -1,
             pieces: Vec::new(),
             writeback_from: 0,

@@ -89,18 +89,18 @@ impl Log {
             // The next process, if this one is killed before the cut is synced, must know: a power loss
             // would bring back what was cut off in the place of what that one appends.
             if self.is_marked_for_sync(ops) {
-                self.cut(file, ops);
+                self.truncation(file, ops);
             } else {
-                self.sync.deferred.push((Pending::Cut, file));
+                self.sync.deferred.push((Pending::Truncation, file));
             }
         }
         self.maybe_drop_next(ops);
     }
 
     /// Cuts the active segment back to what is known to be written.
-    pub(crate) fn cut<M>(&mut self, file: FileRef, ops: &mut Vec<Op<M>>) {
+    pub(crate) fn truncation<M>(&mut self, file: FileRef, ops: &mut Vec<Op<M>>) {
         let length = self.active().bytes;
-        let token = self.wires.token(Pending::Cut);
+        let token = self.wires.token(Pending::Truncation);
         ops.push(Op::Truncate { token, file, length });
     }
 
@@ -142,14 +142,14 @@ impl Log {
             // Until this is synced a power loss may bring back what was cut off, whole batches of
             // which producers heard that they failed: in the place of others that were acknowledged
             // since, or between this segment and the next.
-            (Pending::Cut, Ok(())) => self.sync_cut(ops),
-            (Pending::CutSynced, Err(error)) => {
+            (Pending::Truncation, Ok(())) => self.sync_truncation(ops),
+            (Pending::TruncationSynced, Err(error)) => {
                 let dir = self.spec.dir.display().to_string();
                 self.fail_sync(format!("sync of a segment in {dir} failed: {error}"));
             }
             // Nothing that is appended here from now on is durable before the removal is: a power loss
             // that brought the file back would make this segment end where it begins.
-            (Pending::NextRemoved { .. }, Ok(())) => self.sync.is_folder_dirty = true,
+            (Pending::NextRemoved { .. }, Ok(())) => self.sync.is_directory_dirty = true,
             (Pending::NextRemoved { base }, Err(error)) if may_pass(error) => {
                 let file = LazyFile::Closed;
                 self.appender.next = Some(NextSegment { base: *base, file, failed: None });
@@ -166,22 +166,23 @@ impl Log {
 
     /// Makes the cut durable before anything is written in the place of what was cut off, once the
     /// round under way has ended, which may sync the same file.
-    fn sync_cut<M>(&mut self, ops: &mut Vec<Op<M>>) {
+    fn sync_truncation<M>(&mut self, ops: &mut Vec<Op<M>>) {
         let Some(file) = self.active().file.get().cloned() else {
             return;
         };
         if self.sync.is_running() {
-            self.sync.deferred.push((Pending::CutSynced, file));
+            self.sync.deferred.push((Pending::TruncationSynced, file));
         } else {
-            self.sync_file(Pending::CutSynced, file, ops);
+            self.sync_file(Pending::TruncationSynced, file, ops);
         }
     }
 
     /// Whether a cut is being made durable: its file may not be synced by a round as well. One of two
     /// syncs may be told that all is well when the other one is told of a failure.
     pub(crate) fn is_cut_in_sync(&self) -> bool {
-        let is_cut = |pending: &Pending| matches!(pending, Pending::CutSynced);
-        self.wires.has(is_cut) || self.sync.deferred.iter().any(|(pending, _)| is_cut(pending))
+        let is_truncated = |pending: &Pending| matches!(pending, Pending::TruncationSynced);
+        self.wires.has(is_truncated)
+            || self.sync.deferred.iter().any(|(pending, _)| is_truncated(pending))
     }
 
     /// Goes the next step out of a full disk.

@@ -43,19 +43,19 @@ fn a_torn_tail_is_told_from_a_clean_end() {
     // No field starts with a zero byte that could pass for space never written.
     let one = batch(BatchHeader { base_offset: Offset(1 << 60), ..header() }, b"records");
     let two = [one.clone(), one.clone()].concat();
-    for cut in 0..=two.len() {
-        let mut walk = BatchIter::new(&two[..cut]);
-        assert_eq!(walk.by_ref().count(), cut / one.len());
-        let position = cut / one.len() * one.len();
+    for truncation in 0..=two.len() {
+        let mut walk = BatchIter::new(&two[..truncation]);
+        assert_eq!(walk.by_ref().count(), truncation / one.len());
+        let position = truncation / one.len() * one.len();
         assert_eq!(walk.position(), position);
-        let inside = cut - position;
+        let inside = truncation - position;
         let expected = if inside == 0 {
             BatchEnd::Clean
         } else {
             let batch_bytes = (inside >= HEADER_BYTES).then_some(one.len());
             BatchEnd::Torn { position, batch_bytes }
         };
-        assert_eq!(walk.end(), Some(expected), "cut at {cut}");
+        assert_eq!(walk.end(), Some(expected), "cut at {truncation}");
     }
 }
 
@@ -186,12 +186,12 @@ proptest! {
         prop_assert_eq!(view.header.base_offset, Offset(offset));
 
         let times = Timestamps { kind: TimestampType::CreateTime, max: WallMs(now) };
-        let mended =
+        let fixed =
             StampedHeader::with_timestamps(&parsed, Offset(1), LeaderEpoch(0), times);
-        let whole = stamped_whole(&mended, &one);
+        let whole = stamped_whole(&fixed, &one);
         prop_assert!(BatchView::first(&whole).expect("batch").is_crc_right());
-        prop_assert_eq!(mended.header.timestamp_type(), TimestampType::CreateTime);
-        prop_assert_eq!(mended.header.max_timestamp, now);
-        prop_assert_eq!(mended.header.codec(), header.codec());
+        prop_assert_eq!(fixed.header.timestamp_type(), TimestampType::CreateTime);
+        prop_assert_eq!(fixed.header.max_timestamp, now);
+        prop_assert_eq!(fixed.header.codec(), header.codec());
     }
 }

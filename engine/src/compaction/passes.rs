@@ -140,15 +140,15 @@ pub(super) fn clean_piece(piece: CleanPiece) -> Swept {
                 run.end = view.position + view.bytes.len();
                 kept.push(header);
             }
-            Ok(Cleaned::Rewrite(anew)) => {
-                let header = BatchHeader::parse(&anew)
+            Ok(Cleaned::Rewrite(again)) => {
+                let header = BatchHeader::parse(&again)
                     .map_err(|_| PieceEnd::Bad("a batch that was written anew"))?;
                 changed += 1;
                 removed_records += before - u64::from(header.record_count.unsigned_abs());
                 flush(&bytes, &run, &mut chunks);
                 run = 0..0;
                 kept.push(header);
-                chunks.push(anew);
+                chunks.push(again);
             }
             Ok(Cleaned::Remove) => {
                 changed += 1;

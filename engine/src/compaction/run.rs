@@ -232,7 +232,7 @@ impl Log {
                 Step::TargetSynced => on_target_synced(run, outcome.done(), ops),
                 // What cannot be removed is found at the next start, or written over.
                 Step::Removed => Ok(Next::Go),
-                Step::Named | Step::FolderSynced | Step::Settled => {
+                Step::Named | Step::DirectorySynced | Step::Settled => {
                     log.on_swap_step(now, run, step, outcome.done(), ops)
                 }
             }

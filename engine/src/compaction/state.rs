@@ -169,7 +169,7 @@ pub(crate) enum Step {
     TargetSynced,
     Removed,
     Named,
-    FolderSynced,
+    DirectorySynced,
     Settled,
 }
 

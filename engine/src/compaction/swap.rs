@@ -53,7 +53,7 @@ impl Log {
                 run.retry_at = None;
                 let path = self.spec.dir.clone();
                 let sync = |token| Op::SyncDir { token, path };
-                self.compaction_op(run, Step::FolderSynced, ops, sync)
+                self.compaction_op(run, Step::DirectorySynced, ops, sync)
             }
             SwapStep::Waiting => {
                 if self.replace_segments(run, now, ops) {
@@ -189,7 +189,7 @@ impl Log {
         }
         run.stage = Stage::Clean;
         // The next sync, whenever it comes, makes the names durable; recovery can do without.
-        self.sync.is_folder_dirty = true;
+        self.sync.is_directory_dirty = true;
         if std::mem::take(&mut self.janitor.is_drop_waiting) && self.phase_takes_writes() {
             self.drop_below_start(ops);
         }

@@ -28,11 +28,11 @@ fn a_cut_frame_is_corrupt_and_never_shorter_data() {
     let plain: Vec<u8> = (0..100_000_u32).flat_map(|i| (i / 7).to_be_bytes()).collect();
     for codec in [Codec::Gzip, Codec::Snappy, Codec::Lz4, Codec::Zstd] {
         let packed = compress(codec, &plain, None).expect("packs");
-        for cut in [1, 5, 13, packed.len() / 2, packed.len() - 9] {
-            let result = decompress(codec, &packed[..cut], usize::MAX);
+        for truncation in [1, 5, 13, packed.len() / 2, packed.len() - 9] {
+            let result = decompress(codec, &packed[..truncation], usize::MAX);
             assert!(
                 matches!(result, Err(CompressionError::Corrupt { .. })),
-                "{codec:?} cut at {cut} gave {:?} bytes",
+                "{codec:?} cut at {truncation} gave {:?} bytes",
                 result.map(|plain| plain.len())
             );
         }
@@ -64,8 +64,11 @@ fn frames_of_the_reference_tools_are_read() {
 fn a_producer_may_not_send_lz4_frames_that_java_consumers_cannot_read() {
     for frame in [GOLDEN_LZ4, GOLDEN_LZ4_LINKED] {
         assert!(decompress_produced(Codec::Lz4, frame, 100).is_ok());
-        for cut in 0..frame.len() {
-            assert!(decompress_produced(Codec::Lz4, &frame[..cut], 100).is_err(), "cut at {cut}");
+        for truncation in 0..frame.len() {
+            assert!(
+                decompress_produced(Codec::Lz4, &frame[..truncation], 100).is_err(),
+                "cut at {truncation}"
+            );
         }
     }
     let info = lz4_flex::frame::FrameInfo::new().block_mode(lz4_flex::frame::BlockMode::Linked);

@@ -48,7 +48,7 @@ impl Log {
     }
 
     /// Recovery knows what the index files should hold: what lies behind is cut, the rest written.
-    pub(crate) fn cut_indexes<M>(&mut self, base: Offset, ops: &mut Vec<Op<M>>) {
+    pub(crate) fn truncate_indexes<M>(&mut self, base: Offset, ops: &mut Vec<Op<M>>) {
         let is_sealed = self.segments.last().is_some_and(|active| active.base_offset != base);
         if let Some(segment) = self.segment_mut(base) {
             segment.is_flushing = true;
@@ -113,7 +113,7 @@ impl Log {
         };
         match length.cmp(&u64::from(stored)) {
             Ordering::Greater => {
-                let pending = Pending::IndexCut { base, kind, file: file.clone() };
+                let pending = Pending::IndexTruncated { base, kind, file: file.clone() };
                 let token = self.wires.token(pending);
                 ops.push(Op::Truncate { token, file, length: u64::from(stored) });
             }
@@ -129,7 +129,7 @@ impl Log {
         }
     }
 
-    pub(crate) fn on_index_cut<M>(
+    pub(crate) fn on_index_truncated<M>(
         &mut self,
         base: Offset,
         kind: IndexKind,
@@ -142,11 +142,11 @@ impl Log {
             self.end_index_flush(base, ops);
             return;
         }
-        let pending = Pending::IndexCutSynced { base, kind, file: file.clone() };
+        let pending = Pending::IndexTruncationSynced { base, kind, file: file.clone() };
         self.sync_file(pending, file, ops);
     }
 
-    pub(crate) fn on_index_cut_synced<M>(
+    pub(crate) fn on_index_truncation_synced<M>(
         &mut self,
         base: Offset,
         kind: IndexKind,
@@ -168,7 +168,7 @@ impl Log {
             return;
         };
         if may_pass(error) {
-            recovery.begin_anew_later();
+            recovery.restart_later();
             self.note_exhausted("cutting an index", error);
         } else {
             let dir = self.spec.dir.display();

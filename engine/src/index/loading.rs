@@ -223,7 +223,7 @@ impl Log {
         };
         let (_, rebuild) = self.reader.rebuilds.swap_remove(at);
         let is_active = self.segments.last().is_some_and(|active| active.base_offset == base);
-        if let Want::End { position, cut: Some(_) } = rebuild.scanner.want() {
+        if let Want::End { position, truncation: Some(_) } = rebuild.scanner.want() {
             self.quarantine(base, position, "batch that fails its check");
         }
         let Some(segment) = self.segment_mut(base) else {

@@ -12,7 +12,7 @@ impl Log {
 
 impl PartitionCheckpoint {
     pub(crate) fn of(log: &Log) -> Self {
-        let segments = if log.appender.is_folder_missing { &[] } else { &log.segments[..] };
+        let segments = if log.appender.is_directory_missing { &[] } else { &log.segments[..] };
         Self {
             segments: segments.iter().map(SegmentCheckpoint::of).collect(),
             log_start: log.log_start.0,

@@ -77,7 +77,7 @@ impl Log {
     /// Brings the epochs to their file if they changed.
     pub(crate) fn maybe_write_epochs<M>(&mut self, ops: &mut Vec<Op<M>>) {
         let is_writing = self.wires.has(|pending| matches!(pending, Pending::EpochsWritten));
-        if !self.is_epochs_dirty || is_writing || self.appender.is_folder_missing {
+        if !self.is_epochs_dirty || is_writing || self.appender.is_directory_missing {
             return;
         }
         self.is_epochs_dirty = false;
@@ -201,7 +201,7 @@ impl Log {
         }
         // What was not appended to since its last snapshot has no new one to write.
         let is_new = self.loose_snapshot != Some(self.log_end) && self.is_touched;
-        if is_new && !self.appender.is_folder_missing {
+        if is_new && !self.appender.is_directory_missing {
             self.write_snapshot(self.log_end, ops);
         }
     }

@@ -142,7 +142,7 @@ impl Reader {
     }
 
     /// The end, not beyond `position + bytes`, of a recent batch that starts behind `position`.
-    pub(crate) fn recent_cut(&self, position: u64, bytes: u64) -> Option<u64> {
+    pub(crate) fn recent_truncation(&self, position: u64, bytes: u64) -> Option<u64> {
         let limit = position + bytes;
         let index =
             self.recent.partition_point(|(_, at)| u64::from(*at) <= limit).checked_sub(1)?;

@@ -161,9 +161,9 @@ impl Log {
         let is_active = index + 1 == self.segments.len();
         if is_active
             && length < available
-            && let Some(cut) = self.reader.recent_cut(position, length)
+            && let Some(truncation) = self.reader.recent_truncation(position, length)
         {
-            length = cut - position;
+            length = truncation - position;
         }
         Some(u32::try_from(length).unwrap_or(u32::MAX))
     }

@@ -9,7 +9,7 @@ use millrace_io::{Now, Op};
 use crate::Offset;
 use crate::batch::walk::BatchView;
 use crate::batch::{BatchHeader, TimestampType};
-use crate::legacy::is_header_cut;
+use crate::legacy::is_header_truncated;
 use crate::log::{Log, Phase};
 use crate::open_batch::OpenBatch;
 use crate::read::jobs::{Goal, Job, Search, Step, Walk};
@@ -150,7 +150,7 @@ impl Log {
         let mut at = 0;
         loop {
             let rest = bytes.get(at..).unwrap_or_default();
-            if is_header_cut(rest) {
+            if is_header_truncated(rest) {
                 break;
             }
             let header = match self.header_at(walk.segment, walk.position, rest) {

@@ -16,7 +16,7 @@ use millrace_io::DirEntry;
 
 use crate::Offset;
 use crate::log::Log;
-use crate::recovery::scan::{CutReason, Found, Scanner, Scope};
+use crate::recovery::scan::{Found, Scanner, Scope, TruncationReason};
 use crate::recovery::state::{Failure, Recovery};
 use crate::segment::{LOG_SUFFIX, parse_file_name};
 use crate::sync::BACKGROUND_SYNC_BYTES;
@@ -35,7 +35,7 @@ pub(super) enum Verdict {
     /// They stay, and the next segment follows.
     Keep,
     /// The log ends before them.
-    Cut,
+    Truncation,
 }
 
 impl Log {
@@ -44,9 +44,9 @@ impl Log {
         &mut self,
         recovery: &mut Recovery,
         position: u64,
-        reason: CutReason,
+        reason: TruncationReason,
     ) -> Result<Verdict, Failure> {
-        let Some(mut scanner) = recovery.scanner.take() else { return Ok(Verdict::Cut) };
+        let Some(mut scanner) = recovery.scanner.take() else { return Ok(Verdict::Truncation) };
         let verdict = self.judge_scan(recovery, &mut scanner, (position, reason));
         recovery.scanner = Some(scanner);
         verdict
@@ -56,7 +56,7 @@ impl Log {
         &mut self,
         recovery: &mut Recovery,
         scanner: &mut Scanner,
-        (position, reason): (u64, CutReason),
+        (position, reason): (u64, TruncationReason),
     ) -> Result<Verdict, Failure> {
         let base = self.segments[recovery.index].base_offset;
         let next = self.segments.get(recovery.index + 1).map(|next| next.base_offset);
@@ -78,23 +78,23 @@ impl Log {
         let is_promised = end < recovery.point && self.log_start < recovery.point;
         if !is_promised && scanner.is_torn() {
             let is_sought = scanner.search(Scope::WholeBatch);
-            return Ok(if is_sought { Verdict::ReadOn } else { Verdict::Cut });
+            return Ok(if is_sought { Verdict::ReadOn } else { Verdict::Truncation });
         }
         let next = next.filter(|_| self.has_bytes_behind(recovery.index));
-        if !is_promised && reason == CutReason::Crc && scanner.is_at_end() {
-            let Some(next) = next else { return Ok(Verdict::Cut) };
-            scanner.tell_doubted(next, &mut |found| self.on_found(recovery, &found));
+        if !is_promised && reason == TruncationReason::Crc && scanner.is_at_end() {
+            let Some(next) = next else { return Ok(Verdict::Truncation) };
+            scanner.report_doubted(next, &mut |found| self.on_found(recovery, &found));
             return Ok(Verdict::Keep);
         }
         if scanner.search(if is_promised { Scope::All } else { Scope::UntilHole }) {
             return Ok(Verdict::ReadOn);
         }
-        if let CutReason::Format(magic) = reason {
+        if let TruncationReason::Format(magic) = reason {
             return Err(Failure::Format { segment: base, position, magic });
         }
         let Some(next) = next else {
             let corrupt = Failure::Corrupt { segment: base, position };
-            return if is_promised { Err(corrupt) } else { Ok(Verdict::Cut) };
+            return if is_promised { Err(corrupt) } else { Ok(Verdict::Truncation) };
         };
         self.quarantine(base, position, "no batch header");
         let length = recovery.lengths.iter().find(|(other, _)| *other == base);

@@ -18,7 +18,7 @@ use millrace_io::DirEntry;
 
 use crate::Offset;
 use crate::checkpoint::PartitionCheckpoint;
-use crate::recovery::report::FolderChange;
+use crate::recovery::report::DirectoryChange;
 use crate::recovery::state::Recovery;
 use crate::segment::{LOG_SUFFIX, SWAP_SUFFIX, parse_file_name};
 
@@ -26,8 +26,8 @@ use crate::segment::{LOG_SUFFIX, SWAP_SUFFIX, parse_file_name};
 pub(super) fn change_since(
     checkpoint: &PartitionCheckpoint,
     entries: &[DirEntry],
-) -> Option<FolderChange> {
-    let mut change = FolderChange::default();
+) -> Option<DirectoryChange> {
+    let mut change = DirectoryChange::default();
     let mut known = checkpoint.segments.iter().peekable();
     for (base, length) in logs(entries) {
         while let Some(gone) = known.next_if(|segment| segment.base_offset < base.0) {
@@ -44,7 +44,7 @@ pub(super) fn change_since(
     for gone in known.filter(|segment| segment.bytes > 0) {
         change.note(Offset(gone.base_offset), |change| &mut change.missing);
     }
-    (change != FolderChange::default()).then_some(change)
+    (change != DirectoryChange::default()).then_some(change)
 }
 
 /// True if a compaction was not finished: no clean stop leaves that.
@@ -62,7 +62,7 @@ pub(super) fn logs(entries: &[DirEntry]) -> impl DoubleEndedIterator<Item = (Off
 
 impl Recovery {
     /// Somebody was at the folder since the last clean stop.
-    pub(super) fn on_changed(&mut self, change: FolderChange, entries: &[DirEntry]) {
+    pub(super) fn on_changed(&mut self, change: DirectoryChange, entries: &[DirEntry]) {
         self.report.change = Some(change);
         self.opening.is_clean = false;
         self.rewrites = false;
@@ -92,7 +92,7 @@ impl Recovery {
         if end.is_some_and(|(found, length)| found > base || found == base && length >= promised) {
             return;
         }
-        let mut change = FolderChange::default();
+        let mut change = DirectoryChange::default();
         if end.is_some_and(|(found, _)| found == base) {
             change.note(base, |change| &mut change.resized);
         } else {

@@ -9,8 +9,8 @@ use crate::config::Durability;
 use crate::index::{offset_entries_before, sane_offset_bytes};
 use crate::leader_epoch::LeaderEpochs;
 use crate::log::{Log, Phase};
-use crate::recovery::report::TailCut;
-use crate::recovery::scan::{CutReason, Scanner};
+use crate::recovery::report::TailTruncated;
+use crate::recovery::scan::{Scanner, TruncationReason};
 use crate::recovery::state::{Progress, Recovery, Step};
 use crate::segment::{LazyFile, SEGMENT_SUFFIXES, SNAPSHOT_SUFFIX, Segment, file_name};
 use crate::txn_index::AbortedTxns;
@@ -36,7 +36,7 @@ impl Log {
         position: u64,
         ops: &mut Vec<Op<M>>,
     ) {
-        self.segments[recovery.index].is_cut = true;
+        self.segments[recovery.index].is_truncated = true;
         if let Some(file) = recovery.file.clone() {
             self.recovery_op(Step::Ended, ops, |token| Op::Truncate {
                 token,
@@ -47,11 +47,11 @@ impl Log {
     }
 
     /// Cuts the segment being scanned at `position` and drops those behind it.
-    pub(super) fn cut_tail<M>(
+    pub(super) fn truncate_tail<M>(
         &mut self,
         recovery: &mut Recovery,
         position: u64,
-        reason: CutReason,
+        reason: TruncationReason,
         ops: &mut Vec<Op<M>>,
     ) {
         let dropped: Vec<Segment> = self.segments.drain(recovery.index + 1..).collect();
@@ -60,17 +60,17 @@ impl Log {
         let mut bytes = length.map_or(0, |(_, length)| length.saturating_sub(position));
         // Nobody reads what goes, but headers, names and the index tell of some of it.
         let last = dropped.iter().rfind(|segment| segment.bytes > 0);
-        let told = last.map_or(Offset(0), |last| last.base_offset);
-        let told = told.max(recovery.scanner.as_ref().map_or(Offset(0), Scanner::torn_end));
-        let told = told.max(recovery.indexed_end(segment.base_offset));
+        let reported = last.map_or(Offset(0), |last| last.base_offset);
+        let reported = reported.max(recovery.scanner.as_ref().map_or(Offset(0), Scanner::torn_end));
+        let reported = reported.max(recovery.indexed_end(segment.base_offset));
         bytes += dropped.iter().map(|segment| segment.bytes).sum::<u64>();
         recovery.report.dropped_segments += u32::try_from(dropped.len()).unwrap_or(u32::MAX);
-        let records = u64::try_from(told.0 - self.written.0).unwrap_or(0);
-        recovery.report.cut =
-            Some(TailCut { segment: segment.base_offset, position, bytes, records, reason });
+        let records = u64::try_from(reported.0 - self.written.0).unwrap_or(0);
+        recovery.report.truncation =
+            Some(TailTruncated { segment: segment.base_offset, position, bytes, records, reason });
         if let Some(file) = recovery.file.take() {
             segment.file = LazyFile::Open(file.clone());
-            segment.is_cut = true;
+            segment.is_truncated = true;
             self.recovery_op(Step::Ended, ops, |token| Op::Truncate {
                 token,
                 file,
@@ -120,7 +120,7 @@ impl Log {
                 self.segments[index].synced_bytes = 0;
             }
             if index >= recovery.first_scanned {
-                self.cut_indexes(base, ops);
+                self.truncate_indexes(base, ops);
             }
         }
         if !recovery.opening.is_clean {
@@ -150,7 +150,7 @@ impl Log {
         self.segments.push(Segment::empty(self.log_start, 0));
         self.written = self.log_start;
         self.producers.clear();
-        if recovery.opening.cut_at.is_some() {
+        if recovery.opening.truncated_at.is_some() {
             // A leader would look for where this log parted from its own in epochs that are gone.
             self.epochs = LeaderEpochs::new();
         }
@@ -175,7 +175,7 @@ impl Log {
 
     /// Removes a file that must not be found again: the folder is synced before the log is open.
     fn remove_for_good<M>(&mut self, path: PathBuf, ops: &mut Vec<Op<M>>) {
-        self.sync.is_folder_dirty = true;
+        self.sync.is_directory_dirty = true;
         self.recovery_op(Step::Ended, ops, |token| Op::Remove { token, path });
     }
 
@@ -185,7 +185,7 @@ impl Log {
             return;
         }
         let is_finishing = matches!(&self.phase, Phase::Opening(it) if it.is_finishing);
-        if is_finishing && self.wires.count() == 0 && !self.mend_txn_indexes(ops) {
+        if is_finishing && self.wires.count() == 0 && !self.repair_txn_indexes(ops) {
             return;
         }
         let Phase::Opening(recovery) = &self.phase else {
@@ -200,12 +200,13 @@ impl Log {
             return;
         }
         if recovery.is_finishing && self.wires.count() == 0 {
-            let (report, is_folder_synced) = (recovery.report.clone(), recovery.is_folder_synced);
+            let (report, is_directory_synced) =
+                (recovery.report.clone(), recovery.is_directory_synced);
             // Else a power loss brings back what was cut off, once others have taken its offsets.
-            if std::mem::take(&mut self.sync.is_folder_dirty) {
+            if std::mem::take(&mut self.sync.is_directory_dirty) {
                 let path = self.spec.dir.clone();
                 self.recovery_op(Step::Ended, ops, |token| Op::SyncDir { token, path });
-                self.with_recovery(|_, recovery| recovery.is_folder_synced = true);
+                self.with_recovery(|_, recovery| recovery.is_directory_synced = true);
                 return;
             }
             // Where only durable records count, those that a killed process acknowledged are synced
@@ -214,17 +215,17 @@ impl Log {
                 recovery.is_sync_pending || self.appender.contract != Durability::PageCache;
             if is_strict && self.durable < self.written {
                 self.sync.is_wanted = true;
-                self.sync.is_folder_dirty |= !is_folder_synced;
+                self.sync.is_directory_dirty |= !is_directory_synced;
                 self.maybe_sync(now, ops);
                 if self.sync.is_running() {
-                    self.with_recovery(|_, recovery| recovery.is_folder_synced = true);
+                    self.with_recovery(|_, recovery| recovery.is_directory_synced = true);
                 }
                 if self.wires.count() > 0 {
                     return;
                 }
                 if self.sync.retry_at.is_some() {
                     // Out of descriptors: as anywhere else in a recovery.
-                    self.with_recovery(|_, recovery| recovery.begin_anew_later());
+                    self.with_recovery(|_, recovery| recovery.restart_later());
                     self.pause_recovery(now);
                     return;
                 }
@@ -232,7 +233,7 @@ impl Log {
             self.become_ready(now, report);
             // A file that a killed process made may be there and not be durable: what is acknowledged
             // from it needs its name, too.
-            self.sync.is_folder_dirty |= !is_folder_synced;
+            self.sync.is_directory_dirty |= !is_directory_synced;
             self.drop_what_producers_needed(ops);
             self.sync.is_wanted =
                 self.durable < self.written || self.segments.iter().any(Segment::is_unsynced);

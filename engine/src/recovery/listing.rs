@@ -30,7 +30,7 @@ impl Log {
         let entries = match result {
             Ok(entries) => entries,
             Err(error) if error.kind == IoErrorKind::NotFound => {
-                recovery.report.is_folder_missing = true;
+                recovery.report.is_directory_missing = true;
                 Vec::new()
             }
             Err(error) => return Err(Failure::Io(error)),
@@ -46,7 +46,7 @@ impl Log {
         recovery.snapshots.extend(snapshots(&entries));
         recovery.snapshots_all.clone_from(&recovery.snapshots);
         recovery.infer_point(&entries);
-        if let Some(end) = recovery.opening.cut_at {
+        if let Some(end) = recovery.opening.truncated_at {
             recovery.point = recovery.point.min(end);
         }
         if entries.iter().any(|entry| entry.name == SYNC_PENDING_FILE) {
@@ -183,10 +183,10 @@ impl Log {
         self.high_watermark = start;
         // Of a history that a power loss has brought back: others will have those offsets.
         self.drop_stale_files(recovery, ops);
-        self.appender.is_folder_missing = true;
+        self.appender.is_directory_missing = true;
         self.aborted = AbortedTxns::none();
         let path = self.spec.dir.clone();
-        let token = self.wires.token(Pending::FolderMade);
+        let token = self.wires.token(Pending::DirectoryMade);
         ops.push(Op::MakeDir { token, path, is_new: false });
         recovery.is_finishing = true;
         Ok(())

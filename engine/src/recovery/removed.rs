@@ -109,7 +109,7 @@ impl Log {
         }
         recovery.report.skipped = Some(removed);
         recovery.lists_again = true;
-        self.sync.is_folder_dirty = true;
+        self.sync.is_directory_dirty = true;
         true
     }
 }

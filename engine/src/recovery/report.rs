@@ -1,7 +1,7 @@
 //! What opening a log came to, and what of it people should know.
 
 use crate::Offset;
-use crate::recovery::scan::CutReason;
+use crate::recovery::scan::TruncationReason;
 
 /// What opening a log came to.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -15,7 +15,7 @@ pub struct RecoveryReport {
     /// Batches found whole.
     pub scanned_batches: u64,
     /// What was cut off the end, if anything was.
-    pub cut: Option<TailCut>,
+    pub truncation: Option<TailTruncated>,
     /// Segments behind the cut that went with it.
     pub dropped_segments: u32,
     /// Leftovers (`.deleted`, `.cleaned`) that were removed.
@@ -25,18 +25,18 @@ pub struct RecoveryReport {
     /// The segments with these offsets were removed. The log continues after them.
     pub skipped: Option<std::ops::Range<Offset>>,
     /// The folder was not there: whatever the log held is gone, or it never held anything.
-    pub is_folder_missing: bool,
+    pub is_directory_missing: bool,
     /// Batches with a wrong CRC that stay where they are: right ones follow them.
     pub damaged_batches: u32,
     /// Base offset of the first of them.
     pub damaged_from: Option<Offset>,
     /// Somebody changed the folder since the last process had it; the log is what is there now.
-    pub change: Option<FolderChange>,
+    pub change: Option<DirectoryChange>,
 }
 
 /// A tail that was cut off.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct TailCut {
+pub struct TailTruncated {
     /// Base offset of the segment.
     pub segment: Offset,
     /// New length of its file, bytes.
@@ -46,7 +46,7 @@ pub struct TailCut {
     /// Records that are known to have been among them; there may have been more.
     pub records: u64,
     /// Why the batch there does not count.
-    pub reason: CutReason,
+    pub reason: TruncationReason,
 }
 
 impl RecoveryReport {
@@ -66,16 +66,16 @@ impl RecoveryReport {
                  {end}, so that no offset is assigned twice"
             ));
         }
-        if let Some(cut) = &self.cut {
-            let segment = cut.segment;
-            let records = match cut.records {
+        if let Some(truncation) = &self.truncation {
+            let segment = truncation.segment;
+            let records = match truncation.records {
                 0 => "no record that continues the log among them".to_owned(),
                 1 => "at least 1 record among them".to_owned(),
                 count => format!("at least {count} records among them"),
             };
             lines.push(format!(
                 "cut {} bytes behind offset {end} in segment {segment}, {records}: {}",
-                cut.bytes, cut.reason
+                truncation.bytes, truncation.reason
             ));
         }
         if let Some(from) = self.missing_from {
@@ -96,7 +96,7 @@ impl RecoveryReport {
     }
 }
 
-impl std::fmt::Display for CutReason {
+impl std::fmt::Display for TruncationReason {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(match self {
             Self::Torn => "the last batch was not written as a whole",
@@ -106,14 +106,14 @@ impl std::fmt::Display for CutReason {
             Self::Format(_) => "a batch of an unknown format",
             Self::Order => "a batch that does not follow the one before it",
             Self::Gap => "what lay before the next segment did not reach the disk",
-            Self::Asked => "the leader has not got it",
+            Self::Requested => "the leader has not got it",
         })
     }
 }
 
 /// What somebody did to a log's folder while no broker had it open.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct FolderChange {
+pub struct DirectoryChange {
     /// Segments that are gone.
     pub missing: u32,
     /// Segments of another length.
@@ -124,7 +124,7 @@ pub struct FolderChange {
     pub first: Offset,
 }
 
-impl FolderChange {
+impl DirectoryChange {
     pub(crate) fn note(&mut self, base: Offset, count: impl FnOnce(&mut Self) -> &mut u32) {
         let is_first = *self == Self::default();
         self.first = if is_first { base } else { self.first.min(base) };
@@ -132,7 +132,7 @@ impl FolderChange {
     }
 }
 
-impl std::fmt::Display for FolderChange {
+impl std::fmt::Display for DirectoryChange {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let mut separator = "";
         for (count, what) in

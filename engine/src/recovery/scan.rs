@@ -17,7 +17,7 @@ use super::search::{Hit, Holes, find_batch};
 use crate::Offset;
 use crate::batch::{ATTRIBUTES_AT, BatchError, BatchHeader, HEADER_BYTES, MAGIC_AT};
 use crate::crc;
-use crate::legacy::{checksum, is_header_cut, is_message, later_format, stored_header};
+use crate::legacy::{checksum, is_header_truncated, is_message, later_format, stored_header};
 
 /// Bytes asked for at a time.
 pub const SCAN_BYTES: u32 = 1 << 20;
@@ -26,7 +26,7 @@ const REREAD_BYTES_MAX: u64 = SCAN_BYTES as u64 / 4;
 
 /// Why a scan stopped before the end of the segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum CutReason {
+pub enum TruncationReason {
     /// The last batch is not there as a whole: a torn write.
     Torn,
     /// Zeros: space that was reserved or grown, and never written.
@@ -42,7 +42,7 @@ pub enum CutReason {
     /// The next segment starts further on: what lay between was never made durable.
     Gap,
     /// What follows is to go: the leader of the partition has not got it.
-    Asked,
+    Requested,
 }
 
 /// A batch, or a message of an older format.
@@ -65,7 +65,7 @@ pub(crate) enum Want {
     /// These bytes.
     Read { position: u64, length: u32 },
     /// Nothing: it ended at `position`, the end of the last whole batch.
-    End { position: u64, cut: Option<CutReason> },
+    End { position: u64, truncation: Option<TruncationReason> },
 }
 
 /// A scan over one segment's file.
@@ -82,9 +82,9 @@ pub(crate) struct Scanner {
     /// No batch may reach beyond this: the next segment starts there.
     limit: Offset,
     /// The scan ends at the first batch that reaches beyond this.
-    cut_at: Offset,
+    truncated_at: Offset,
     body: Option<Body>,
-    cut: Option<(u64, CutReason)>,
+    truncation: Option<(u64, TruncationReason)>,
     /// Batches with a wrong CRC at the end of what was read, and where they start.
     doubted: Vec<(u64, BatchHeader)>,
     /// What it stopped at was never written as a whole.
@@ -118,7 +118,7 @@ struct Body {
 #[derive(Clone, Copy, Debug)]
 struct Search {
     from: u64,
-    reason: CutReason,
+    reason: TruncationReason,
     /// Holes end it, unless what is sought was promised to be there.
     holes: Option<Holes>,
     /// The length of the batch that it begins at is in doubt: what lies before the next batch has to
@@ -137,9 +137,9 @@ impl Scanner {
             next_offset: expected,
             expected,
             limit: Offset(i64::MAX),
-            cut_at: Offset(i64::MAX),
+            truncated_at: Offset(i64::MAX),
             body: None,
-            cut: None,
+            truncation: None,
             doubted: Vec::new(),
             is_torn: false,
             torn: None,
@@ -157,9 +157,9 @@ impl Scanner {
         Self { limit, ..self }
     }
 
-    /// The same, of a log that is to end at `cut_at`.
-    pub(crate) fn cut_at(self, cut_at: Offset) -> Self {
-        Self { cut_at, ..self }
+    /// The same, of a log that is to end at `truncated_at`.
+    pub(crate) fn truncated_at(self, truncated_at: Offset) -> Self {
+        Self { truncated_at, ..self }
     }
 
     /// The offset behind the last batch found.
@@ -184,12 +184,12 @@ impl Scanner {
 
     /// What it wants.
     pub(crate) fn want(&self) -> Want {
-        if let Some((position, reason)) = self.cut {
-            return Want::End { position, cut: Some(reason) };
+        if let Some((position, reason)) = self.truncation {
+            return Want::End { position, truncation: Some(reason) };
         }
         let left = self.end - self.position;
         if left == 0 {
-            return Want::End { position: self.position, cut: None };
+            return Want::End { position: self.position, truncation: None };
         }
         let length = u32::try_from(left).unwrap_or(u32::MAX).min(SCAN_BYTES);
         Want::Read { position: self.position, length }
@@ -199,14 +199,14 @@ impl Scanner {
     ///
     /// - Returns where it starts and its header; `None` if the scan did not stop, or not for that reason.
     pub(crate) fn skip_bad_batch(&mut self, point: Offset) -> Option<(u64, BatchHeader)> {
-        let Some((_, CutReason::Crc)) = self.cut else { return None };
+        let Some((_, TruncationReason::Crc)) = self.truncation else { return None };
         let (position, header) = *self.doubted.first()?;
         let end = position + header.bytes_total() as u64;
         if header.next_offset() > point.min(self.limit) || end > self.end {
             return None;
         }
         self.doubted.clear();
-        (self.cut, self.is_torn) = (None, false);
+        (self.truncation, self.is_torn) = (None, false);
         self.position = end;
         self.next_offset = header.next_offset();
         self.expected = self.next_offset;
@@ -218,10 +218,10 @@ impl Scanner {
     ///
     /// - Returns where the wrong one starts and what was expected.
     pub(crate) fn take_jump_back(&mut self) -> Option<(u64, Offset)> {
-        let Some((position, CutReason::Order)) = self.cut else { return None };
+        let Some((position, TruncationReason::Order)) = self.truncation else { return None };
         let (wrong, expected) = self.jump.filter(|(_, it)| self.out_of_order >= *it)?;
         self.jump = None;
-        self.cut = None;
+        self.truncation = None;
         self.position = position;
         (self.next_offset, self.expected) = (expected, expected);
         Some((wrong, expected))
@@ -229,17 +229,17 @@ impl Scanner {
 
     /// Searches for the next right batch behind what it stopped at; false if that was done already.
     pub(crate) fn search(&mut self, scope: Scope) -> bool {
-        let Some((from, reason)) = self.cut else { return false };
+        let Some((from, reason)) = self.truncation else { return false };
         if self.searched_from.replace(from) == Some(from) {
             return false;
         }
         let holes = (scope != Scope::All).then(|| Holes::from(from));
         let crcs = self.torn.filter(|_| scope == Scope::WholeBatch).map(|torn| (torn.crc, 0));
-        if scope == Scope::WholeBatch && (crcs.is_none() || reason != CutReason::Torn) {
+        if scope == Scope::WholeBatch && (crcs.is_none() || reason != TruncationReason::Torn) {
             return false;
         }
         self.search = Some(Search { from, reason, holes, crcs });
-        (self.cut, self.body, self.position) = (None, None, from);
+        (self.truncation, self.body, self.position) = (None, None, from);
         (self.expected, self.is_torn) = (self.next_offset, false);
         self.doubted.clear();
         true
@@ -266,7 +266,7 @@ impl Scanner {
             return;
         }
         let mut rest = bytes;
-        while !rest.is_empty() && self.cut.is_none() {
+        while !rest.is_empty() && self.truncation.is_none() {
             let used = match self.body {
                 Some(body) => self.stream(body, rest, found),
                 None => self.step(rest, found),
@@ -277,54 +277,54 @@ impl Scanner {
             self.position += used as u64;
             rest = &rest[used..];
         }
-        if self.position == self.end && self.cut.is_none() {
+        if self.position == self.end && self.truncation.is_none() {
             if let Some(body) = self.body {
                 self.is_torn = true;
-                self.stop(body.start, CutReason::Torn);
+                self.stop(body.start, TruncationReason::Torn);
             } else if let Some((position, _)) = self.doubted.first() {
-                self.cut = Some((*position, CutReason::Crc));
+                self.truncation = Some((*position, TruncationReason::Crc));
             }
         }
     }
 
     /// Ends the scan here, or at the first batch with a wrong CRC that no right one followed.
-    fn stop(&mut self, position: u64, reason: CutReason) {
-        let first = self.doubted.first().map(|(position, _)| (*position, CutReason::Crc));
-        self.cut = Some(first.unwrap_or((position, reason)));
+    fn stop(&mut self, position: u64, reason: TruncationReason) {
+        let first = self.doubted.first().map(|(position, _)| (*position, TruncationReason::Crc));
+        self.truncation = Some(first.unwrap_or((position, reason)));
     }
 
     /// Looks at the batch at the front of `rest`. Returns the bytes used; 0: read again from here.
     fn step(&mut self, rest: &[u8], found: &mut impl FnMut(Found<'_>)) -> usize {
         let left = self.end - self.position;
         let is_rest_all = rest.len() as u64 == left;
-        if is_header_cut(rest) && !is_rest_all {
+        if is_header_truncated(rest) && !is_rest_all {
             return 0;
         }
         let header = match stored_header(rest) {
             Ok(header) => header,
             Err(error) => {
                 let reason = reason_of(rest, error);
-                self.is_torn = matches!(reason, CutReason::Torn | CutReason::Blank);
+                self.is_torn = matches!(reason, TruncationReason::Torn | TruncationReason::Blank);
                 self.stop(self.position, reason);
                 return 0;
             }
         };
-        if header.next_offset() > self.cut_at {
+        if header.next_offset() > self.truncated_at {
             self.torn = Some(header);
-            self.stop(self.position, CutReason::Asked);
+            self.stop(self.position, TruncationReason::Requested);
             return 0;
         }
         let is_beyond = header.next_offset() > self.limit;
         if header.base_offset < self.expected || header.last_offset_delta < 0 || is_beyond {
             self.out_of_order = header.base_offset;
-            self.stop(self.position, CutReason::Order);
+            self.stop(self.position, TruncationReason::Order);
             return 0;
         }
         let total = header.bytes_total();
         if total as u64 > left {
             self.is_torn = true;
             self.torn = Some(header);
-            self.stop(self.position, CutReason::Torn);
+            self.stop(self.position, TruncationReason::Torn);
             return 0;
         }
         if let Some(batch) = rest.get(..total) {
@@ -392,7 +392,7 @@ impl Scanner {
         found: &mut impl FnMut(Found<'_>),
     ) {
         let next = header.base_offset;
-        self.tell_doubted(next, found);
+        self.report_doubted(next, found);
         let is_jump = self.is_in_step && next > self.next_offset;
         self.jump = is_jump.then_some((position, self.next_offset));
         self.is_in_step = true;
@@ -404,7 +404,7 @@ impl Scanner {
 
     /// Tells the batches with a wrong CRC at the end of what was read, before which a right one stands
     /// and behind which one starts at `next`. Their own counts may be what is wrong with them.
-    pub(crate) fn tell_doubted(&mut self, next: Offset, found: &mut impl FnMut(Found<'_>)) {
+    pub(crate) fn report_doubted(&mut self, next: Offset, found: &mut impl FnMut(Found<'_>)) {
         let doubted = std::mem::take(&mut self.doubted);
         let nexts = doubted.iter().skip(1).map(|(_, header)| header.base_offset).chain([next]);
         for ((position, mut header), next) in doubted.iter().copied().zip(nexts) {
@@ -425,7 +425,7 @@ impl Scanner {
         let is_last = position + header.bytes_total() as u64 == self.end;
         if holes.has_any_before_batch() || is_last && holes.is_last_sector_blank() {
             self.is_torn = true;
-            self.stop(position, CutReason::Crc);
+            self.stop(position, TruncationReason::Crc);
         }
     }
 
@@ -457,7 +457,7 @@ impl Scanner {
         if self.is_torn || hit == Hit::None {
             self.is_torn |= search.crcs.is_some() && !search.is_matched();
             self.search = None;
-            self.cut = Some((search.from, search.reason));
+            self.truncation = Some((search.from, search.reason));
         } else if let Hit::Batch(_) = hit {
             self.search = None;
             self.gap_from = Some(search.from);
@@ -498,15 +498,17 @@ pub(crate) enum Scope {
     WholeBatch,
 }
 
-fn reason_of(rest: &[u8], error: BatchError) -> CutReason {
+fn reason_of(rest: &[u8], error: BatchError) -> TruncationReason {
     // A batch at offset 0 starts with zeros, too; a whole header of them is none.
     if rest.len() >= HEADER_BYTES && rest[..HEADER_BYTES].iter().all(|byte| *byte == 0) {
-        return CutReason::Blank;
+        return TruncationReason::Blank;
     }
     match error {
-        BatchError::Short { .. } => CutReason::Torn,
-        BatchError::Magic { .. } => later_format(rest).map_or(CutReason::Header, CutReason::Format),
-        BatchError::Length { .. } => CutReason::Header,
+        BatchError::Short { .. } => TruncationReason::Torn,
+        BatchError::Magic { .. } => {
+            later_format(rest).map_or(TruncationReason::Header, TruncationReason::Format)
+        }
+        BatchError::Length { .. } => TruncationReason::Header,
     }
 }
 
@@ -542,7 +544,7 @@ mod tests {
         for (base, bytes) in [(0, 10), (1, 900_000), (2, 200_000), (3, 3_000_000), (4, 5)] {
             file.extend_from_slice(&batch(base, bytes));
         }
-        let end = Want::End { position: file.len() as u64, cut: None };
+        let end = Want::End { position: file.len() as u64, truncation: None };
         assert_eq!(scan(&file), (vec![0, 1, 2, 3, 4], end));
     }
 
@@ -554,7 +556,10 @@ mod tests {
             for at in [ATTRIBUTES_AT, second.len() / 2, second.len() - 1] {
                 let mut file = [first.clone(), second.clone()].concat();
                 file[first.len() + at] ^= 1;
-                let end = Want::End { position: first.len() as u64, cut: Some(CutReason::Crc) };
+                let end = Want::End {
+                    position: first.len() as u64,
+                    truncation: Some(TruncationReason::Crc),
+                };
                 assert_eq!(scan(&file), (vec![0], end));
             }
         }
@@ -569,8 +574,8 @@ mod tests {
             let whole = usize::from(length >= first.len());
             assert_eq!(found.len(), whole, "cut at {length}");
             let position = (whole * first.len()) as u64;
-            let cut = (length != whole * first.len()).then_some(CutReason::Torn);
-            assert_eq!(want, Want::End { position, cut }, "cut at {length}");
+            let truncation = (length != whole * first.len()).then_some(TruncationReason::Torn);
+            assert_eq!(want, Want::End { position, truncation }, "cut at {length}");
         }
     }
 
@@ -579,11 +584,11 @@ mod tests {
         let mut file = batch(5, 10);
         let end = file.len() as u64;
         file.extend_from_slice(&batch(4, 10));
-        let cut = Some(CutReason::Order);
-        assert_eq!(scan(&file), (vec![5], Want::End { position: end, cut }));
+        let truncation = Some(TruncationReason::Order);
+        assert_eq!(scan(&file), (vec![5], Want::End { position: end, truncation }));
         file.truncate(usize::try_from(end).unwrap());
         file.resize(file.len() + 5000, 0);
-        let cut = Some(CutReason::Blank);
-        assert_eq!(scan(&file), (vec![5], Want::End { position: end, cut }));
+        let truncation = Some(TruncationReason::Blank);
+        assert_eq!(scan(&file), (vec![5], Want::End { position: end, truncation }));
     }
 }

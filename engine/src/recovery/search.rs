@@ -120,8 +120,8 @@ pub fn find_batch(bytes: &[u8], skip: usize, wanted: (Offset, Offset), is_all: b
         }
         at += 1;
     }
-    let cut = bytes.len().saturating_sub(HEADER_BYTES - 1).max(skip);
-    if is_all || cut == 0 { Hit::None } else { Hit::Perhaps(cut) }
+    let truncation = bytes.len().saturating_sub(HEADER_BYTES - 1).max(skip);
+    if is_all || truncation == 0 { Hit::None } else { Hit::Perhaps(truncation) }
 }
 
 fn find(bytes: &[u8], wanted: u8) -> Option<usize> {

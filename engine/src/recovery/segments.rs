@@ -11,7 +11,7 @@ use crate::index::{
 };
 use crate::log::Log;
 use crate::recovery::damage::Verdict;
-use crate::recovery::scan::{CutReason, Found, Scanner, Want};
+use crate::recovery::scan::{Found, Scanner, TruncationReason, Want};
 use crate::recovery::state::{Failure, Progress, Recovery, Step};
 use crate::recovery::{INDEX_BYTES_MAX, SEGMENT_OFFSETS_MAX};
 use crate::segment::{
@@ -113,9 +113,9 @@ impl Log {
         segment.synced_bytes = 0;
         segment.unindexed_bytes = 0;
         recovery.start = position;
-        let cut_at = recovery.opening.cut_at.unwrap_or(Offset(i64::MAX));
+        let truncated_at = recovery.opening.truncated_at.unwrap_or(Offset(i64::MAX));
         let scanner = Scanner::new(position, end, segment.base_offset).until(limit);
-        recovery.scanner = Some(scanner.cut_at(cut_at));
+        recovery.scanner = Some(scanner.truncated_at(truncated_at));
         let path = segment.path(&self.spec.dir, LOG_SUFFIX);
         let mode = OpenMode::ReadWrite;
         self.recovery_op(Step::File, ops, |token| Op::Open { token, path, mode });
@@ -143,7 +143,9 @@ impl Log {
                 self.recovery_op(Step::Bytes, ops, op);
                 Ok(())
             }
-            Want::End { position, cut } => self.end_segment(recovery, position, cut, ops),
+            Want::End { position, truncation } => {
+                self.end_segment(recovery, position, truncation, ops)
+            }
         }
     }
 
@@ -228,25 +230,25 @@ impl Log {
         &mut self,
         recovery: &mut Recovery,
         position: u64,
-        cut: Option<CutReason>,
+        truncation: Option<TruncationReason>,
         ops: &mut Vec<Op<M>>,
     ) -> Progress {
-        if cut.is_some() && position == recovery.start && position > 0 {
+        if truncation.is_some() && position == recovery.start && position > 0 {
             // The index led astray: without it.
-            self.scan_anew(recovery, ops);
+            self.scan_again(recovery, ops);
             return Ok(());
         }
-        if cut == Some(CutReason::Asked) {
-            self.cut_tail(recovery, position, CutReason::Asked, ops);
+        if truncation == Some(TruncationReason::Requested) {
+            self.truncate_tail(recovery, position, TruncationReason::Requested, ops);
             return self.end_scan(recovery, ops);
         }
-        if let Some(reason) = cut {
+        if let Some(reason) = truncation {
             match self.judge_end(recovery, position, reason)? {
                 Verdict::ReadOn => return self.scan_on(recovery, ops),
                 Verdict::Remains => self.trim_sealed(recovery, position, ops),
                 Verdict::Keep => {}
-                Verdict::Cut => {
-                    self.cut_tail(recovery, position, reason, ops);
+                Verdict::Truncation => {
+                    self.truncate_tail(recovery, position, reason, ops);
                     return self.end_scan(recovery, ops);
                 }
             }
@@ -258,8 +260,8 @@ impl Log {
         let Some(next) = self.segments.get(recovery.index + 1).map(|next| next.base_offset) else {
             return self.end_scan(recovery, ops);
         };
-        if recovery.opening.cut_at.is_some_and(|cut_at| cut_at <= next) {
-            self.cut_tail(recovery, position, CutReason::Asked, ops);
+        if recovery.opening.truncated_at.is_some_and(|truncated_at| truncated_at <= next) {
+            self.truncate_tail(recovery, position, TruncationReason::Requested, ops);
             return self.end_scan(recovery, ops);
         }
         // Compaction may leave gaps; elsewhere one above the recovery point is a tail that was lost.
@@ -267,7 +269,7 @@ impl Log {
             && self.written >= recovery.point
             && !self.spec.config.cleanup_compact
         {
-            self.cut_tail(recovery, position, CutReason::Gap, ops);
+            self.truncate_tail(recovery, position, TruncationReason::Gap, ops);
             return self.end_scan(recovery, ops);
         }
         // A sealed segment has its largest timestamp in the index, and no gap behind it that a
@@ -275,12 +277,12 @@ impl Log {
         self.segments[recovery.index].index_time();
         recovery.index += 1;
         self.written = self.written.max(self.segments[recovery.index].base_offset);
-        self.scan_anew(recovery, ops);
+        self.scan_again(recovery, ops);
         Ok(())
     }
 
     /// Scans the whole of the current segment and builds its indexes from nothing.
-    fn scan_anew<M>(&mut self, recovery: &mut Recovery, ops: &mut Vec<Op<M>>) {
+    fn scan_again<M>(&mut self, recovery: &mut Recovery, ops: &mut Vec<Op<M>>) {
         let segment = &mut self.segments[recovery.index];
         let length = recovery.lengths.iter().find(|(base, _)| *base == segment.base_offset);
         segment.bytes = length.map_or(0, |(_, length)| *length);

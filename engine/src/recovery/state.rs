@@ -27,7 +27,7 @@ pub struct Opening {
     /// From `cleaner-offset-checkpoint`; 0 if it is not there.
     pub cleaned_to: Offset,
     /// What lies at or behind this offset is to go: a leader has not got it.
-    pub cut_at: Option<Offset>,
+    pub truncated_at: Option<Offset>,
     /// Why it could not be given what a write-ahead log has of it: it is not to be opened without.
     pub replay_error: Option<IoError>,
     /// What other brokers have of the partition. It decides how a log is opened that has lost files.
@@ -136,7 +136,7 @@ pub(crate) struct Recovery {
     pub(crate) has_txn_indexes: bool,
     pub(crate) is_finishing: bool,
     /// The folder was synced, or is being: all names that are there are durable then.
-    pub(crate) is_folder_synced: bool,
+    pub(crate) is_directory_synced: bool,
     /// Swap files that are put into their places first.
     pub(crate) swap: Option<Box<Swap>>,
     /// Files are being replaced; the directory is listed again afterwards.
@@ -164,7 +164,7 @@ impl Recovery {
             snapshots_all: Vec::new(),
             lengths: Vec::new(),
             producers_from: Offset(0),
-            producers_limit: opening.cut_at.unwrap_or(Offset(i64::MAX)),
+            producers_limit: opening.truncated_at.unwrap_or(Offset(i64::MAX)),
             point,
             durable,
             rewrites,
@@ -179,7 +179,7 @@ impl Recovery {
             has_metadata: false,
             has_txn_indexes: false,
             is_finishing: false,
-            is_folder_synced: false,
+            is_directory_synced: false,
             swap: None,
             lists_again: false,
             is_exhausted: false,
@@ -190,7 +190,7 @@ impl Recovery {
 
     /// Something has to wait for descriptors, memory or room: once nothing is under way it is let go
     /// of, and the recovery begins anew a second later.
-    pub(crate) fn begin_anew_later(&mut self) {
+    pub(crate) fn restart_later(&mut self) {
         self.is_exhausted = true;
     }
 

@@ -200,7 +200,7 @@ impl Log {
                 });
                 Ok(())
             }
-            Want::End { cut: None, .. } => {
+            Want::End { truncation: None, .. } => {
                 let end = scanner.next_offset();
                 let within = swap.existing.iter().filter(|other| **other >= base && **other < end);
                 swap.covered.extend(within);
@@ -210,7 +210,7 @@ impl Log {
                 Ok(())
             }
             // It was synced before it got its name.
-            Want::End { position, cut: Some(_) } => {
+            Want::End { position, truncation: Some(_) } => {
                 Err(Failure::Corrupt { segment: base, position })
             }
         }

@@ -18,7 +18,7 @@ pub(crate) struct SyncPass {
     /// When the oldest unsynced byte was written.
     pub(crate) dirty_since: Option<Mono>,
     /// Entries of the folder changed since it was synced.
-    pub(crate) is_folder_dirty: bool,
+    pub(crate) is_directory_dirty: bool,
     /// A file for the round could not be opened for want of descriptors: not before this.
     pub(crate) retry_at: Option<Mono>,
     /// When the round under way began.
@@ -60,7 +60,7 @@ impl SyncPass {
 
     /// Whether nothing but appended bytes is left to sync: no name, no cut, no other segment.
     pub(crate) const fn is_only_behind(&self) -> bool {
-        !(self.is_folder_dirty || self.is_wanted || self.is_running() && self.is_settling)
+        !(self.is_directory_dirty || self.is_wanted || self.is_running() && self.is_settling)
     }
 
     pub(crate) const fn take_took(&mut self) -> Option<u64> {
@@ -87,7 +87,7 @@ pub(crate) struct Cover {
     /// End of the last write that it does not have: only the log's own sync commits that one.
     pub(crate) own_end: Offset,
     /// The log is to sync up to here, though no producer waits for it.
-    pub(crate) asked_end: Offset,
+    pub(crate) requested_end: Offset,
     /// What counts only once it is synced, whatever the contract.
     pub(crate) demanded: Range<Offset>,
     /// Everything below is durable, there or in the log.

@@ -124,7 +124,7 @@ impl Log {
     }
 
     /// Before a recovered log is open: makes its files say what it holds. True once they do.
-    pub(crate) fn mend_txn_indexes<M>(&mut self, ops: &mut Vec<Op<M>>) -> bool {
+    pub(crate) fn repair_txn_indexes<M>(&mut self, ops: &mut Vec<Op<M>>) -> bool {
         if self.aborted.is_doubtful {
             self.load_aborted(ops);
         }
@@ -170,7 +170,7 @@ impl Log {
                 self.on_txn_index_stored(now, from, outcome.done(), ops);
             }
             // One that could not be written is written before the log is.
-            TxnIndexStep::Mended => {
+            TxnIndexStep::Fixed => {
                 if outcome.done().is_err() {
                     self.aborted.unstored_from = Some(self.log_end);
                 }
@@ -240,7 +240,7 @@ impl Log {
                 continue;
             }
             let path = self.spec.dir.join(file_name(base, TXN_INDEX_SUFFIX));
-            let token = self.wires.token(Pending::TxnIndex(TxnIndexStep::Mended));
+            let token = self.wires.token(Pending::TxnIndex(TxnIndexStep::Fixed));
             ops.push(Op::WriteWhole { token, path, content });
         }
     }
@@ -250,7 +250,7 @@ impl Log {
         self.aborted.presence = Presence::Unloaded;
         self.note_exhausted("reading a .txnindex", error);
         match &mut self.phase {
-            Phase::Opening(recovery) if is_exhausted(error) => recovery.begin_anew_later(),
+            Phase::Opening(recovery) if is_exhausted(error) => recovery.restart_later(),
             Phase::Opening(_) => {
                 let dir = self.spec.dir.display();
                 self.fail(format!("reading a .txnindex in {dir} failed: {error}"));

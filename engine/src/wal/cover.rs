@@ -14,7 +14,7 @@ use crate::config::Durability;
 use crate::event::LogEvent;
 use crate::log::Log;
 use crate::sync::pass::{Handed, Holding};
-use crate::wal::WalAnswer;
+use crate::wal::WalResponse;
 use crate::wal::format::Place;
 
 /// Larger writes are synced where they are, bytes: to write them twice takes longer than a sync of their own.
@@ -51,34 +51,34 @@ impl Log {
     }
 
     /// Has the next turn see to [`Self::has_synced`]. False if that was asked before.
-    pub fn ask_to_sync(&mut self, end: Offset) -> bool {
-        let before = self.cover.asked_end;
-        self.cover.asked_end = before.max(end.min(self.cover.handed_end));
-        self.cover.asked_end > before
+    pub fn request_sync(&mut self, end: Offset) -> bool {
+        let before = self.cover.requested_end;
+        self.cover.requested_end = before.max(end.min(self.cover.handed_end));
+        self.cover.requested_end > before
     }
 
     /// Takes an answer of the write-ahead log; [`Self::end_turn`] has to follow.
-    pub fn on_wal(&mut self, now: Now, answer: WalAnswer) {
+    pub fn on_wal(&mut self, now: Now, response: WalResponse) {
         if !self.phase_takes_writes() {
             return;
         }
         let committed = self.committed_offset();
         let is_ahead = self.cover.held.state == Holding::Ahead;
-        if is_ahead && let WalAnswer::Safe(end) = answer {
+        if is_ahead && let WalResponse::Safe(end) = response {
             self.on_held(now, end);
         }
         let cover = &mut self.cover;
-        match answer {
-            WalAnswer::Refused(end) if is_ahead && end > self.written => {
+        match response {
+            WalResponse::Refused(end) if is_ahead && end > self.written => {
                 cover.held.state = Holding::Refused;
             }
-            WalAnswer::Safe(end) => {
+            WalResponse::Safe(end) => {
                 cover.confirmed_end = end.min(cover.handed_end).min(self.written);
             }
-            WalAnswer::Refused(end) => cover.own_end = cover.own_end.max(end.min(self.written)),
-            WalAnswer::Voided(_) if cover.handed != Handed::Voiding => {}
-            WalAnswer::Voided(Ok(())) => cover.handed = Handed::Nothing,
-            WalAnswer::Voided(Err(error)) => {
+            WalResponse::Refused(end) => cover.own_end = cover.own_end.max(end.min(self.written)),
+            WalResponse::Voided(_) if cover.handed != Handed::Voiding => {}
+            WalResponse::Voided(Ok(())) => cover.handed = Handed::Nothing,
+            WalResponse::Voided(Err(error)) => {
                 let dir = self.spec.dir.display();
                 self.fail(format!("{dir} cannot be cut, its write-ahead log has failed: {error}"));
             }
@@ -120,7 +120,7 @@ impl Log {
 
     /// Whether all that was handed over is synced in the log's own files; else that is seen to.
     pub(crate) fn stands_alone(&mut self) -> bool {
-        self.ask_to_sync(self.log_end);
+        self.request_sync(self.log_end);
         self.has_synced(self.log_end)
     }
 

@@ -1,7 +1,7 @@
 //! Somebody was at the folder while no broker had it open: the log is what is there.
 
 use millrace_engine::{
-    AppendOutcome, FolderChange, LogConfig, LogEvent, Offset, Opening, OtherReplicas,
+    AppendOutcome, DirectoryChange, LogConfig, LogEvent, Offset, Opening, OtherReplicas,
     PartitionCheckpoint, ProducerId, ProducerStamp, ReadOutcome,
 };
 
@@ -60,7 +60,7 @@ fn old_segments_that_were_removed_are_below_the_log_start() {
         let report = rig.reopen(opening);
         let start = base_of(&names[3]);
         if end == End::Stopped {
-            let change = FolderChange { missing: 3, ..FolderChange::default() };
+            let change = DirectoryChange { missing: 3, ..DirectoryChange::default() };
             assert_eq!(report.change, Some(change));
         }
         assert_eq!((report.log_start, report.log_end), (Offset(start), Offset(120)), "{end:?}");
@@ -117,11 +117,11 @@ fn a_copy_that_was_put_back_is_served_with_its_own_offsets() {
 #[test]
 fn an_active_segment_that_was_cut_or_removed_ends_the_log_where_it_ends() {
     for end in ENDS {
-        for cut in [1, 400, 1_000_000] {
+        for truncation in [1, 400, 1_000_000] {
             let (mut rig, opening) = ended(end);
             let name = logs(&rig).pop().unwrap();
             let content = rig.file(&name);
-            let left = content.len().saturating_sub(cut);
+            let left = content.len().saturating_sub(truncation);
             let batch_bytes = batch(2, 100, T).bytes.len();
             let log_end = base_of(&name) + (left / batch_bytes * 2) as i64;
             if left == 0 {
@@ -130,9 +130,9 @@ fn an_active_segment_that_was_cut_or_removed_ends_the_log_where_it_ends() {
                 rig.world.disk_mut().put(Rig::path(&name), content[..left].to_vec());
             }
             let report = rig.reopen(opening);
-            assert_eq!(report.log_end, Offset(log_end), "{end:?} {cut}: {report:?}");
-            assert_eq!(rig.append(&batch(2, 100, T)), Ok(Offset(log_end)), "{end:?} {cut}");
-            assert_eq!(rig.read_all(0, 4096).len() as i64, log_end / 2 + 1, "{end:?} {cut}");
+            assert_eq!(report.log_end, Offset(log_end), "{end:?} {truncation}: {report:?}");
+            assert_eq!(rig.append(&batch(2, 100, T)), Ok(Offset(log_end)), "{end:?} {truncation}");
+            assert_eq!(rig.read_all(0, 4096).len() as i64, log_end / 2 + 1, "{end:?} {truncation}");
         }
     }
 }
@@ -166,7 +166,7 @@ fn older_segments_that_were_put_back_are_served() {
         rig.world.disk_mut().put(Rig::path(&name), content);
     }
     let report = rig.reopen(opening);
-    assert_eq!(report.change, Some(FolderChange { added: 2, ..FolderChange::default() }));
+    assert_eq!(report.change, Some(DirectoryChange { added: 2, ..DirectoryChange::default() }));
     assert_eq!((report.log_start, report.log_end), (Offset(0), Offset(120)));
     rig.advance();
     assert_eq!(rig.read_all(0, 4096).len(), 60);
@@ -180,7 +180,10 @@ fn a_sealed_segment_of_another_length_is_served_as_far_as_it_goes() {
     rig.world.disk_mut().put(Rig::path(&name), content[..content.len() - 1].to_vec());
     let report = rig.reopen(opening);
     let first = Offset(base_of(&name));
-    assert_eq!(report.change, Some(FolderChange { resized: 1, first, ..FolderChange::default() }));
+    assert_eq!(
+        report.change,
+        Some(DirectoryChange { resized: 1, first, ..DirectoryChange::default() })
+    );
     rig.advance();
     assert_eq!(rig.read(first.0, 1), Ok(vec![first.0]), "its front is there");
     assert_eq!(rig.append(&batch(2, 100, T)), Ok(Offset(120)), "and the log goes on");

@@ -150,7 +150,7 @@ fn the_transaction_indexes_of_segments_that_become_one_are_joined() {
 type Written = (i64, String, Option<String>);
 
 /// A random life of three transactional producers and a plain one.
-struct Life {
+struct Incarnation {
     rig: Rig,
     rng: Rng,
     limits: CompactionLimits,
@@ -160,7 +160,7 @@ struct Life {
     open: [(Vec<Written>, i32); 3],
 }
 
-impl Life {
+impl Incarnation {
     fn new(seed: u64) -> Self {
         let mut rng = Rng::new(seed ^ 0x7478_6e73);
         let config = LogConfig {
@@ -262,6 +262,6 @@ impl Life {
 #[test]
 fn random_lives_leave_the_state_that_was_committed() {
     for seed in 0..400 {
-        Life::new(seed).live(seed);
+        Incarnation::new(seed).live(seed);
     }
 }

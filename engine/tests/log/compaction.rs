@@ -353,7 +353,7 @@ impl Model {
 }
 
 /// A random life: appends, compactions cut off anywhere by kills, power losses and stops.
-struct Life {
+struct Incarnation {
     rig: Rig,
     rng: Rng,
     model: Model,
@@ -363,7 +363,7 @@ struct Life {
     sequence: i32,
 }
 
-impl Life {
+impl Incarnation {
     fn new(seed: u64) -> Self {
         let mut rng = Rng::new(seed ^ 0x636C_6561);
         let retention_ms = [0, 500, 100_000][rng.index(3)];
@@ -486,6 +486,6 @@ impl Life {
 #[test]
 fn random_lives_keep_the_last_value_of_every_key() {
     for seed in 0..400 {
-        Life::new(seed).live();
+        Incarnation::new(seed).live();
     }
 }

@@ -1,6 +1,6 @@
 //! A log beside a write-ahead log, which the tests play: what it hands over, and what it waits for.
 
-use millrace_engine::wal::WalAnswer;
+use millrace_engine::wal::WalResponse;
 use millrace_engine::{Durability, LogConfig, LogEvent, Offset};
 
 use crate::rig::{Rig, batch, small};
@@ -31,11 +31,11 @@ fn ends(rig: &Rig) -> (i64, i64) {
 fn a_write_counts_once_it_is_safe_there_and_all_before_it_does() {
     let mut rig = covered();
     assert_eq!(ends(&rig), (1, 1));
-    rig.log.on_wal(rig.world.now(), WalAnswer::Safe(Offset(2)));
+    rig.log.on_wal(rig.world.now(), WalResponse::Safe(Offset(2)));
     write(&mut rig, 100);
     write(&mut rig, 100);
-    rig.log.on_wal(rig.world.now(), WalAnswer::Refused(Offset(3)));
-    rig.log.on_wal(rig.world.now(), WalAnswer::Safe(Offset(4)));
+    rig.log.on_wal(rig.world.now(), WalResponse::Refused(Offset(3)));
+    rig.log.on_wal(rig.world.now(), WalResponse::Safe(Offset(4)));
     assert_eq!(ends(&rig), (2, 1));
     rig.settle();
     assert_eq!(ends(&rig), (4, 4));
@@ -64,11 +64,11 @@ fn nor_beside_a_write_whose_acknowledgement_waits_for_a_sync() {
 #[test]
 fn a_cut_waits_until_the_writes_are_synced_and_taken_back() {
     let mut rig = covered();
-    rig.log.on_wal(rig.world.now(), WalAnswer::Safe(Offset(2)));
-    rig.cut_to(1);
+    rig.log.on_wal(rig.world.now(), WalResponse::Safe(Offset(2)));
+    rig.truncate_to(1);
     assert!(rig.has_event(|event| matches!(event, LogEvent::Void)));
     assert_eq!(ends(&rig), (2, 2));
-    rig.log.on_wal(rig.world.now(), WalAnswer::Voided(Ok(())));
+    rig.log.on_wal(rig.world.now(), WalResponse::Voided(Ok(())));
     rig.settle();
     write(&mut rig, 100);
     assert_eq!(rig.log.log_end_offset(), Offset(2));

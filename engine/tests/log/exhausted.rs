@@ -29,8 +29,8 @@ fn append(rig: &mut Rig) -> Result<Offset, AppendError> {
     for _ in 0..200 {
         rig.settle();
         let is_of = |event: &LogEvent| match event {
-            LogEvent::Appended { ticket: told, .. }
-            | LogEvent::AppendFailed { ticket: told, .. } => *told == ticket,
+            LogEvent::Appended { ticket: reported, .. }
+            | LogEvent::AppendFailed { ticket: reported, .. } => *reported == ticket,
             _ => false,
         };
         if rig.has_event(is_of) {
@@ -222,7 +222,7 @@ fn a_log_whose_folder_could_not_be_made_before_a_clean_stop_takes_appends_after_
 // much was written again they looked right, and led into the middle of other batches.
 #[test]
 fn entries_of_batches_that_are_gone_are_cut_before_a_log_is_open() {
-    let mut anew = 0;
+    let mut again = 0;
     for seed in 0..100 {
         let world = World::new(WorldConfig::new(seed));
         let config = LogConfig { index_interval_bytes: 256, ..LogConfig::default() };
@@ -238,14 +238,14 @@ fn entries_of_batches_that_are_gone_are_cut_before_a_log_is_open() {
         exhaust(&mut rig, 200);
         rig.open(Opening::default());
         rig.pass_until(60_000, |rig| rig.log.is_running());
-        anew += u32::from(rig.has_event(|event| matches!(event, LogEvent::Exhausted { .. })));
+        again += u32::from(rig.has_event(|event| matches!(event, LogEvent::Exhausted { .. })));
         // One batch is there, and at most one entry for it.
         for (suffix, entry_bytes) in [("index", 8), ("timeindex", 12)] {
             let bytes = rig.file(&format!("00000000000000000000.{suffix}")).len();
             assert!(bytes <= entry_bytes, "seed {seed}: {bytes} bytes of {suffix}");
         }
     }
-    assert!(anew > 20, "descriptors were short in {anew} recoveries");
+    assert!(again > 20, "descriptors were short in {again} recoveries");
 }
 
 // All files were synced at a clean stop and the folder could not be opened for it; the next process

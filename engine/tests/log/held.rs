@@ -1,6 +1,6 @@
 //! A busy log whose segment follows a write-ahead log, which the tests play.
 
-use millrace_engine::wal::WalAnswer;
+use millrace_engine::wal::WalResponse;
 use millrace_engine::{AppendError, Durability, LogConfig, LogEvent, Offset, Opening};
 use millrace_world::Faults;
 
@@ -35,12 +35,12 @@ fn three_in_flight() -> Rig {
     rig
 }
 
-fn answer(rig: &mut Rig, answer: fn(Offset) -> WalAnswer) {
-    tell(rig, answer(rig.log.log_end_offset()));
+fn response(rig: &mut Rig, response: fn(Offset) -> WalResponse) {
+    report(rig, response(rig.log.log_end_offset()));
 }
 
-fn tell(rig: &mut Rig, answer: WalAnswer) {
-    rig.log.on_wal(rig.world.now(), answer);
+fn report(rig: &mut Rig, response: WalResponse) {
+    rig.log.on_wal(rig.world.now(), response);
     rig.settle();
     rig.advance();
 }
@@ -49,7 +49,7 @@ fn write(rig: &mut Rig, bytes: usize) -> Result<Offset, AppendError> {
     let (ticket, outcome) = rig.queue(&batch(1, bytes, T));
     outcome?;
     rig.settle();
-    answer(rig, WalAnswer::Safe);
+    response(rig, WalResponse::Safe);
     rig.outcome(ticket)
 }
 
@@ -111,17 +111,17 @@ fn a_batch_is_not_written_before_the_write_ahead_log_has_it() {
     rig.settle();
     assert!(rig.has_event(|event| matches!(event, LogEvent::Held { end: Offset(4), .. })));
     assert_eq!((rig.log.checkpoint().written, rig.log.committed_offset().0), (3, 3));
-    answer(&mut rig, WalAnswer::Refused);
+    response(&mut rig, WalResponse::Refused);
     assert_eq!((held_bytes(&rig), rig.log.durable_offset().0), (0, 4));
 }
 
 #[test]
 fn batches_in_flight_count_as_far_as_they_are_synced() {
     let mut rig = three_in_flight();
-    tell(&mut rig, WalAnswer::Safe(Offset(4)));
+    report(&mut rig, WalResponse::Safe(Offset(4)));
     assert_eq!((rig.log.checkpoint().written, rig.log.committed_offset().0), (4, 4));
     assert_eq!(rig.read_below(0, 4, 1 << 20), [0, 1, 2, 3]);
-    tell(&mut rig, WalAnswer::Safe(Offset(6)));
+    report(&mut rig, WalResponse::Safe(Offset(6)));
     assert_eq!(rig.read_all(0, 1 << 20), [0, 1, 2, 3, 4, 5]);
 }
 
@@ -129,9 +129,9 @@ fn batches_in_flight_count_as_far_as_they_are_synced() {
 fn no_batch_counts_behind_a_refused_one_before_the_log_has_synced() {
     let mut rig = three_in_flight();
     let now = rig.world.now();
-    rig.log.on_wal(now, WalAnswer::Refused(Offset(5)));
-    rig.log.on_wal(now, WalAnswer::Safe(Offset(4)));
-    rig.log.on_wal(now, WalAnswer::Safe(Offset(6)));
+    rig.log.on_wal(now, WalResponse::Refused(Offset(5)));
+    rig.log.on_wal(now, WalResponse::Safe(Offset(4)));
+    rig.log.on_wal(now, WalResponse::Safe(Offset(6)));
     assert_eq!(rig.log.committed_offset().0, 3);
     rig.settle();
     assert_eq!((rig.log.durable_offset().0, rig.log.committed_offset().0), (6, 6));
@@ -163,7 +163,7 @@ fn a_reader_does_not_wait_for_the_sync_of_the_next_batch() {
     rig.queue(&batch(1, 100, T)).1.unwrap();
     rig.settle();
     assert_eq!(rig.read_below(2, 3, 1 << 20), [2]);
-    answer(&mut rig, WalAnswer::Safe);
+    response(&mut rig, WalResponse::Safe);
     assert_eq!(rig.read_all(0, 1 << 20), [0, 1, 2, 3]);
 }
 
@@ -173,7 +173,7 @@ fn a_stop_and_a_cut_find_all_in_the_file() {
     let checkpoint = rig.close();
     assert_eq!((held_bytes(&rig), checkpoint.recovery_point), (0, 3));
     let mut rig = holding();
-    rig.cut_to(1);
+    rig.truncate_to(1);
     assert!(rig.has_event(|event| matches!(event, LogEvent::Void)));
     assert_eq!((held_bytes(&rig), rig.log.durable_offset().0), (0, 3));
 }

@@ -2,8 +2,8 @@
 //! records from offset 100 on, `k0: value 0`, `value 1` without a key, and `k2` without a value.
 
 use millrace_engine::{
-    BatchEnd, BatchIter, CutReason, Durability, LogConfig, LogEvent, Offset, OpenBatch, Opening,
-    ReadOutcome,
+    BatchEnd, BatchIter, Durability, LogConfig, LogEvent, Offset, OpenBatch, Opening, ReadOutcome,
+    TruncationReason,
 };
 
 use super::T;
@@ -110,7 +110,7 @@ fn old_messages_are_kept_and_served_and_new_batches_follow_them() {
                 rig.config = LogConfig { durability, ..LogConfig::default() }.into();
                 let recovery_point = Offset(recovery_point);
                 let report = rig.reopen(Opening { recovery_point, ..Opening::default() });
-                assert_eq!((report.log_end, report.cut), (Offset(106), None), "{name}");
+                assert_eq!((report.log_end, report.truncation), (Offset(106), None), "{name}");
                 assert_eq!(rig.file("00000000000000000103.log"), last, "{name}");
                 assert_eq!(rig.append(&batch(2, 10, T)), Ok(Offset(106)), "{name}");
                 let mut next = 100;
@@ -158,8 +158,8 @@ fn a_torn_old_message_is_cut_and_no_other() {
         let end = if views.len() == 1 { Offset(103) } else { header.base_offset };
         assert_eq!(report.log_end, end, "{name}");
         assert_eq!(
-            report.cut.map(|cut| (cut.position, cut.reason)),
-            Some((at as u64, CutReason::Torn))
+            report.truncation.map(|truncation| (truncation.position, truncation.reason)),
+            Some((at as u64, TruncationReason::Torn))
         );
     }
 }

@@ -152,7 +152,7 @@ fn restart(rig: &mut Rig, model: &mut Model, rng: &mut Rng, is_durable: bool) {
         rig.kill();
         let opening = Opening { is_clean: true, checkpoint, log_start, ..Opening::default() };
         let report = rig.reopen(opening);
-        assert_eq!(report.cut, None, "a clean stop leaves nothing torn");
+        assert_eq!(report.truncation, None, "a clean stop leaves nothing torn");
         return;
     }
     let recovery_point = rig.log.durable_offset();

@@ -1,8 +1,8 @@
 //! Opening after the end of a process or a machine, whatever it left.
 
 use millrace_engine::{
-    CutReason, Durability, LogConfig, LogEvent, Offset, Opening, PartitionCheckpoint, ReadError,
-    ReadOutcome,
+    Durability, LogConfig, LogEvent, Offset, Opening, PartitionCheckpoint, ReadError, ReadOutcome,
+    TruncationReason,
 };
 
 use millrace_world::{Broken, Faults};
@@ -32,8 +32,8 @@ fn a_log_cut_at_every_byte_of_its_last_batches_ends_at_the_last_whole_one() {
         assert_eq!(report.log_end, Offset(whole as i64 * 2), "cut at {length}");
         let torn = length - whole * batch_bytes;
         assert_eq!(
-            report.cut.map(|cut| (cut.bytes, cut.reason)),
-            (torn > 0).then_some((torn as u64, CutReason::Torn))
+            report.truncation.map(|truncation| (truncation.bytes, truncation.reason)),
+            (torn > 0).then_some((torn as u64, TruncationReason::Torn))
         );
         assert_eq!(rig.file(name).len(), whole * batch_bytes, "the file is cut, too");
         rig.advance();
@@ -62,7 +62,7 @@ fn a_flipped_byte_anywhere_in_the_last_batch_cuts_it_off() {
         rig.world.disk_mut().put(Rig::path(name), spoilt);
         let report = rig.reopen(Opening::default());
         assert_eq!(report.log_end, Offset(4), "flipped at {at}");
-        assert!(report.cut.is_some());
+        assert!(report.truncation.is_some());
     }
 }
 
@@ -93,9 +93,9 @@ fn segments_behind_a_cut_go_with_it() {
         let report = rig.reopen(Opening { recovery_point: Offset(base), ..Opening::default() });
         assert_eq!((report.log_end, report.dropped_segments), (Offset(base + 2 * whole), 2));
         let gone = bases.last().unwrap()[..20].parse::<i64>().unwrap() - report.log_end.0;
-        let cut = report.cut.unwrap();
-        assert!(cut.records >= gone.unsigned_abs(), "{gone} at least: {cut:?}");
-        assert!(report.remarks()[0].contains(&format!("at least {} records", cut.records)));
+        let truncation = report.truncation.unwrap();
+        assert!(truncation.records >= gone.unsigned_abs(), "{gone} at least: {truncation:?}");
+        assert!(report.remarks()[0].contains(&format!("at least {} records", truncation.records)));
         rig.advance();
         assert_eq!(rig.read_all(0, 4096).len() as i64, base / 2 + whole);
         assert_eq!(rig.append(&batch(2, 100, T)), Ok(report.log_end));
@@ -123,7 +123,7 @@ fn a_byte_that_went_bad_takes_nothing_with_it_whatever_is_known_of_the_log() {
             rig.remove(name);
         }
         let report = rig.reopen(Opening::default());
-        assert_eq!((report.log_end, report.cut), (Offset(120), None), "flipped at {at}");
+        assert_eq!((report.log_end, report.truncation), (Offset(120), None), "flipped at {at}");
         assert_eq!(rig.file(&name), spoilt, "nothing is changed, flipped at {at}");
         rig.advance();
         assert_eq!(rig.read(0, 1).unwrap().first(), Some(&0), "flipped at {at}");
@@ -151,7 +151,7 @@ fn a_wrong_offset_takes_nothing_with_it() {
             rig.world.disk_mut().put(Rig::path(name), content.clone());
             let recovery_point = Offset(recovery_point);
             let report = rig.reopen(Opening { recovery_point, ..Opening::default() });
-            assert_eq!((report.log_end, report.cut), (Offset(20), None), "byte {at}");
+            assert_eq!((report.log_end, report.truncation), (Offset(20), None), "byte {at}");
             assert_eq!(rig.file(name), content, "byte {at}");
             rig.advance();
             assert_eq!(rig.read(11, 1), Ok(vec![10]), "byte {at}: what lies before it is served");
@@ -173,8 +173,8 @@ fn batches_of_a_later_format_are_not_cut_and_the_log_is_refused() {
     rig.world.disk_mut().put(Rig::path(name), content.clone());
     rig.open(Opening::default());
     rig.settle();
-    let is_told = |event: &LogEvent| matches!(event, LogEvent::Fatal { reason } if reason.contains("format 3"));
-    assert!(rig.has_event(is_told), "{:?}", rig.events);
+    let is_reported = |event: &LogEvent| matches!(event, LogEvent::Fatal { reason } if reason.contains("format 3"));
+    assert!(rig.has_event(is_reported), "{:?}", rig.events);
     assert_eq!(rig.file(name), content);
 }
 
@@ -188,7 +188,7 @@ fn a_wrong_crc_below_the_recovery_point_is_served_and_never_cut() {
     rig.kill();
     rig.world.disk_mut().put(Rig::path(name), content.clone());
     let report = rig.reopen(Opening { recovery_point: Offset(6), ..Opening::default() });
-    assert_eq!((report.log_end, report.cut, report.damaged_batches), (Offset(6), None, 1));
+    assert_eq!((report.log_end, report.truncation, report.damaged_batches), (Offset(6), None, 1));
     assert_eq!(rig.file(name), content, "nothing is cut");
     rig.advance();
     assert_eq!(rig.read(0, 1), Ok(vec![0]), "what lies before it is served");
@@ -234,13 +234,13 @@ fn recovery_reads_from_the_recovery_point_and_not_the_whole_log() {
 
 #[test]
 fn indexes_that_are_lost_or_garbage_are_built_anew() {
-    for spoil in [None, Some(vec![]), Some(vec![0xee; 64]), Some(vec![0; 80])] {
+    for corrupt in [None, Some(vec![]), Some(vec![0xee; 64]), Some(vec![0; 80])] {
         let mut rig = filled(small(), 100);
         let names: Vec<String> =
             rig.names().into_iter().filter(|name| name.ends_with("index")).collect();
         rig.kill();
         for name in &names {
-            match &spoil {
+            match &corrupt {
                 Some(content) => rig.world.disk_mut().put(Rig::path(name), content.clone()),
                 None => remove(&mut rig, name),
             }
@@ -248,9 +248,9 @@ fn indexes_that_are_lost_or_garbage_are_built_anew() {
         rig.reopen(Opening { recovery_point: Offset(190), ..Opening::default() });
         rig.advance();
         for offset in [0, 1, 57, 100, 151, 199] {
-            assert_eq!(rig.read(offset, 1), Ok(vec![offset / 2 * 2]), "{spoil:?} at {offset}");
+            assert_eq!(rig.read(offset, 1), Ok(vec![offset / 2 * 2]), "{corrupt:?} at {offset}");
         }
-        assert_eq!(rig.timestamp(T + 505), Some((102, T + 510)), "{spoil:?}");
+        assert_eq!(rig.timestamp(T + 505), Some((102, T + 510)), "{corrupt:?}");
     }
 }
 
@@ -278,7 +278,7 @@ fn a_folder_that_is_gone_is_told_and_made_anew() {
     rig.kill();
     rig.remove("");
     let report = rig.reopen(Opening { log_start: Offset(4), ..Opening::default() });
-    assert!(report.is_folder_missing);
+    assert!(report.is_directory_missing);
     assert_eq!(rig.append(&batch(1, 10, T)), Ok(Offset(4)), "offsets go on where the log starts");
     assert_eq!(rig.read(4, 1), Ok(vec![4]));
 }
@@ -416,7 +416,7 @@ fn remains_behind_a_sealed_segment_do_not_end_the_log() {
         ..Opening::default()
     };
     let report = rig.reopen(opening);
-    assert_eq!((report.log_end, report.cut), (Offset(80), None));
+    assert_eq!((report.log_end, report.truncation), (Offset(80), None));
     assert_eq!(rig.file(name), content, "they are cut off again");
 }
 

@@ -46,13 +46,13 @@ fn a_replica_keeps_offsets_and_epochs_and_may_have_gaps() {
 #[test]
 fn a_log_cut_anywhere_ends_at_the_last_whole_batch_before_and_goes_on() {
     // Segments hold about 15 batches here: cuts fall within the first, at an edge, and at either end.
-    for cut in [0, 1, 2, 19, 20, 21, 30, 57, 98, 100] {
+    for truncation in [0, 1, 2, 19, 20, 21, 30, 57, 98, 100] {
         let mut rig = Rig::new(small());
         fill(&mut rig, 50);
-        rig.cut_to(cut);
+        rig.truncate_to(truncation);
         let report = rig.report();
-        let end = cut / 2 * 2;
-        assert_eq!(report.log_end, Offset(end), "cut at {cut}");
+        let end = truncation / 2 * 2;
+        assert_eq!(report.log_end, Offset(end), "cut at {truncation}");
         assert!(rig.log.high_watermark() <= Offset(end));
         let epochs = rig.log.epochs().latest().map(|latest| latest.start_offset);
         assert!(
@@ -64,12 +64,12 @@ fn a_log_cut_anywhere_ends_at_the_last_whole_batch_before_and_goes_on() {
         rig.advance();
         let mut all: Vec<i64> = (0..end / 2).map(|index| index * 2).collect();
         all.push(end);
-        assert_eq!(rig.read_all(0, 1 << 20), all, "cut at {cut}");
+        assert_eq!(rig.read_all(0, 1 << 20), all, "cut at {truncation}");
         // The next process finds the same.
         rig.kill();
         rig.reopen(Opening::default());
         rig.advance();
-        assert_eq!(rig.read_all(0, 1 << 20), all, "cut at {cut}, after a kill");
+        assert_eq!(rig.read_all(0, 1 << 20), all, "cut at {truncation}, after a kill");
     }
 }
 
@@ -78,7 +78,7 @@ fn a_kill_while_a_log_is_cut_leaves_the_old_end_or_the_new_one() {
     for steps in 0..40 {
         let mut rig = Rig::new(small());
         fill(&mut rig, 50);
-        rig.begin_cut(31);
+        rig.begin_truncation(31);
         for _ in 0..steps {
             rig.nudge();
         }

@@ -188,15 +188,15 @@ impl Rig {
     }
 
     /// Cuts the end off, and waits.
-    pub(crate) fn cut_to(&mut self, offset: i64) {
-        self.begin_cut(offset);
+    pub(crate) fn truncate_to(&mut self, offset: i64) {
+        self.begin_truncation(offset);
         self.settle();
     }
 
     /// Begins to cut the end off.
-    pub(crate) fn begin_cut(&mut self, offset: i64) {
+    pub(crate) fn begin_truncation(&mut self, offset: i64) {
         self.events.clear();
-        self.log.cut_to(Offset(offset), &mut self.ops);
+        self.log.truncate_to(Offset(offset), &mut self.ops);
     }
 
     /// Empties the log to an offset, and waits.
@@ -214,10 +214,10 @@ impl Rig {
     pub(crate) fn outcome(&mut self, ticket: u64) -> Result<Offset, AppendError> {
         for event in &self.events {
             match event {
-                LogEvent::Appended { ticket: told, base_offset, .. } if *told == ticket => {
+                LogEvent::Appended { ticket: reported, base_offset, .. } if *reported == ticket => {
                     return Ok(*base_offset);
                 }
-                LogEvent::AppendFailed { ticket: told, error } if *told == ticket => {
+                LogEvent::AppendFailed { ticket: reported, error } if *reported == ticket => {
                     return Err(*error);
                 }
                 _ => {}
@@ -269,13 +269,13 @@ impl Rig {
         }
         self.settle();
         let ticket = self.ticket;
-        let told = self.events.iter().find_map(|event| match event {
-            LogEvent::ReadReady { ticket: told, outcome } if *told == ticket => {
+        let reported = self.events.iter().find_map(|event| match event {
+            LogEvent::ReadReady { ticket: reported, outcome } if *reported == ticket => {
                 Some(outcome.clone())
             }
             _ => None,
         });
-        told.unwrap_or_else(|| panic!("read {ticket} has no outcome: {:?}", self.events))
+        reported.unwrap_or_else(|| panic!("read {ticket} has no outcome: {:?}", self.events))
     }
 
     /// The bytes of a plan.
@@ -345,7 +345,9 @@ impl Rig {
                 .events
                 .iter()
                 .find_map(|event| match event {
-                    LogEvent::TimestampReady { ticket: told, outcome } if *told == ticket => {
+                    LogEvent::TimestampReady { ticket: reported, outcome }
+                        if *reported == ticket =>
+                    {
                         Some(*outcome)
                     }
                     _ => None,

@@ -100,12 +100,13 @@ fn a_disk_that_fills_while_a_segment_rolls_leaves_no_stray_segment() {
         full(&mut rig, bytes_left);
         let tickets: Vec<u64> = (0..30).map(|_| rig.queue(&batch(2, 100, T)).0).collect();
         rig.settle();
-        let told: Vec<bool> = tickets.iter().map(|ticket| rig.outcome(*ticket).is_ok()).collect();
-        assert!(told.is_sorted_by(|a, b| a >= b), "a prefix is appended: {told:?}");
+        let reported: Vec<bool> =
+            tickets.iter().map(|ticket| rig.outcome(*ticket).is_ok()).collect();
+        assert!(reported.is_sorted_by(|a, b| a >= b), "a prefix is appended: {reported:?}");
         rig.world.set_faults(Faults::none());
         rig.pass(10_000);
         let end = rig.log.log_end_offset();
-        assert_eq!(end.0, 30 + 2 * told.iter().filter(|told| **told).count() as i64);
+        assert_eq!(end.0, 30 + 2 * reported.iter().filter(|reported| **reported).count() as i64);
         for index in 0..10 {
             assert_eq!(rig.append(&batch(2, 100, T)), Ok(end.plus(index * 2)));
         }
@@ -114,7 +115,7 @@ fn a_disk_that_fills_while_a_segment_rolls_leaves_no_stray_segment() {
         assert_eq!(rig.read_all(0, 4096), expected, "left {bytes_left}");
         rig.kill();
         let report = rig.reopen(Opening::default());
-        assert_eq!((report.log_end.0, report.cut), (expected.len() as i64 * 2, None));
+        assert_eq!((report.log_end.0, report.truncation), (expected.len() as i64 * 2, None));
     }
 }
 

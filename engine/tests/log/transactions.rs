@@ -212,7 +212,7 @@ fn a_kill_or_a_power_loss_at_any_step_loses_no_aborted_transaction() {
             }
             let checkpoint = rig.log.checkpoint();
             let acknowledged = rig.has_event(
-                |event| matches!(event, LogEvent::Appended { ticket: told, .. } if *told == ticket),
+                |event| matches!(event, LogEvent::Appended { ticket: reported, .. } if *reported == ticket),
             );
             if loses_power {
                 rig.lose_power();

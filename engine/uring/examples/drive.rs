@@ -64,7 +64,7 @@ fn main() {
         _ => AppendPolicy::Auto,
     };
     if mode == "mail" {
-        mail(config, number(&options, "rounds", 200_000));
+        message_batch(config, number(&options, "rounds", 200_000));
         return;
     }
     serve(&mode, &config, &options);
@@ -200,7 +200,7 @@ impl Server<'_> {
             Completion::Wrote { token, result, .. } => {
                 result.expect("writes");
                 let socket = self.writing.remove(&token.seq).expect("was written");
-                self.answer(socket);
+                self.response(socket);
             }
             Completion::Sent { socket } => {
                 if let Some(peer) = self.peers.get_mut(&socket) {
@@ -227,7 +227,7 @@ impl Server<'_> {
             "source" => {
                 for _ in 0..data.len() / 4 {
                     self.messages += 1;
-                    self.answer(socket);
+                    self.response(socket);
                 }
             }
             _ => {
@@ -264,7 +264,7 @@ impl Server<'_> {
     fn frame(&mut self, socket: SocketId, frame: Bytes) {
         self.messages += 1;
         let Some(file) = &self.file else {
-            self.answer(socket);
+            self.response(socket);
             return;
         };
         let length = frame.len() as u64;
@@ -279,7 +279,7 @@ impl Server<'_> {
         self.position += length;
     }
 
-    fn answer(&mut self, socket: SocketId) {
+    fn response(&mut self, socket: SocketId) {
         if let Some(peer) = self.peers.get_mut(&socket) {
             peer.owed += 1;
         }
@@ -341,15 +341,15 @@ fn client(mode: &str, addr: SocketAddr, options: &Options) {
             let mut wire = length.to_vec();
             wire.resize(4 + usize::try_from(frame).expect("fits"), 7);
             let stream = &mut streams[0];
-            let mut answer = [0; 4];
+            let mut response = [0; 4];
             for sent in 0..frames {
                 if sent >= WINDOW {
-                    stream.read_exact(&mut answer).expect("is answered");
+                    stream.read_exact(&mut response).expect("is answered");
                 }
                 stream.write_all(&wire).expect("sends");
             }
             for _ in 0..WINDOW.min(frames) {
-                stream.read_exact(&mut answer).expect("is answered");
+                stream.read_exact(&mut response).expect("is answered");
             }
         }
         _ => {
@@ -371,24 +371,24 @@ fn client(mode: &str, addr: SocketAddr, options: &Options) {
     }
 }
 
-fn mail(config: DriverConfig, rounds: u64) {
+fn message_batch(config: DriverConfig, rounds: u64) {
     let config = DriverConfig { shards: 2, ..config };
     let start = sys::mono();
     let running = start_shards(&config, |shard| {
         move |mut driver: Driver<u64>| {
             let (mut ops, mut completions) = (Vec::new(), Vec::new());
             if shard == ShardId(0) {
-                ops.push(Op::Mail { to: ShardId(1), mail: 0 });
+                ops.push(Op::MessageBatch { to: ShardId(1), message_batch: 0 });
             }
             let mut count = 0;
             while count < rounds {
                 driver.turn(&mut ops, None, &mut completions);
                 for completion in completions.drain(..) {
-                    let Completion::Mail { from, mail } = completion else {
+                    let Completion::MessageBatch { from, message_batch } = completion else {
                         panic!("unexpected {completion:?}");
                     };
                     count += 1;
-                    ops.push(Op::Mail { to: from, mail: mail + 1 });
+                    ops.push(Op::MessageBatch { to: from, message_batch: message_batch + 1 });
                 }
             }
             driver.turn(&mut ops, Some(sys::mono()), &mut completions);

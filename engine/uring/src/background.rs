@@ -28,8 +28,8 @@ use std::{io, thread};
 use bytes::Bytes;
 use millrace_io::{BufferPool, FileRef, IoError, IoErrorKind, Mono, Token, Work};
 
-use crate::bell::{FileDone, Inbox, Outcome};
 use crate::files::{self, Cursor, FileHandle, handle, slices};
+use crate::waker::{FileDone, Inbox, Outcome};
 use crate::{containment, sys};
 
 /// How much nicer than a shard the nice thread is: a busy shard keeps nine tenths of a CPU they
@@ -271,31 +271,32 @@ impl Shared {
             }
             Job::Task { inbox, token, task, since } => {
                 // The others wait for the disk as well.
-                let is_told = matches!(task, Behind::Compute(_));
+                let is_reported = matches!(task, Behind::Compute(_));
                 let cpu = sys::thread_cpu_ns();
                 let outcome = self.run_task(lane, task, (&inbox, token));
                 let used = sys::thread_cpu_ns() - cpu;
                 let took = sys::mono().since(since);
                 inbox.deliver(FileDone { token, outcome });
-                is_told && took.saturating_sub(used) > STARVED_NS
+                is_reported && took.saturating_sub(used) > STARVED_NS
             }
         }
     }
 
-    /// - `asker`: whom to tell if a computation kills this thread.
+    /// - `requester`: whom to tell if a computation kills this thread.
     fn run_task(
         self: &Arc<Self>,
         lane: Lane,
         task: Behind,
-        asker: (&Arc<Inbox>, Token),
+        requester: (&Arc<Inbox>, Token),
     ) -> Outcome {
         match task {
             Behind::Compute(work) => {
-                let (shared, inbox, token) = (Arc::clone(self), Arc::clone(asker.0), asker.1);
+                let (shared, inbox, token) =
+                    (Arc::clone(self), Arc::clone(requester.0), requester.1);
                 let will = Box::new(move || shared.bury(lane, &inbox, token));
                 Outcome::Computed(Ok(containment::run(will, || {
                     #[cfg(feature = "faults")]
-                    die_if_asked();
+                    die_if_requested();
                     work.run()
                 })))
             }
@@ -359,11 +360,11 @@ fn write_piece(fd: BorrowedFd<'_>, piece: &mut Vec<Bytes>, position: u64) -> io:
 /// Panics if this is the computation of the process, counted from 1, that `MILLRACE_FAULT_COMPUTE`
 /// names.
 #[cfg(feature = "faults")]
-fn die_if_asked() {
+fn die_if_requested() {
     static COUNT: AtomicU64 = AtomicU64::new(0);
     let number = COUNT.fetch_add(1, Ordering::Relaxed) + 1;
-    let asked = std::env::var("MILLRACE_FAULT_COMPUTE").ok().and_then(|text| text.parse().ok());
-    assert!(asked != Some(number), "MILLRACE_FAULT_COMPUTE asks for it");
+    let requested = std::env::var("MILLRACE_FAULT_COMPUTE").ok().and_then(|text| text.parse().ok());
+    assert!(requested != Some(number), "MILLRACE_FAULT_COMPUTE asks for it");
 }
 
 /// Whoever computed panicked over it.

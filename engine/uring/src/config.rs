@@ -79,7 +79,7 @@ pub struct DriverConfig {
     pub backlog: u16,
     /// Mail that fits between two shards before the sender has to keep it (a power of two). A turn posts one; each
     /// slot more is memory that goes cold in between, for every pair of shards.
-    pub mail_capacity: usize,
+    pub ring_capacity: usize,
     /// Where appends run.
     pub append_policy: AppendPolicy,
     /// Writes up to this many bytes may run inline under [`AppendPolicy::Auto`]. By ring and by
@@ -114,7 +114,7 @@ impl Default for DriverConfig {
             send_buffer_bytes: Some(1024 * 1024),
             socket_receive_buffer_bytes: None,
             backlog: 1024,
-            mail_capacity: 32,
+            ring_capacity: 32,
             append_policy: AppendPolicy::Auto,
             inline_write_bytes_max: 384 * 1024,
             read_pool_class_bytes: 16 * 1024 * 1024,

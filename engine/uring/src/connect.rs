@@ -14,10 +14,10 @@ use std::time::{Duration, Instant};
 use millrace_io::{IoError, Token};
 use socket2::{Domain, Protocol, Socket, Type};
 
-use crate::bell::{FileDone, Inbox, Outcome};
 use crate::epoll::adopted;
 use crate::mesh::Connection;
 use crate::sys;
+use crate::waker::{FileDone, Inbox, Outcome};
 
 /// How long one address is tried. Kafka's `socket.connection.setup.timeout.ms`.
 const CONNECT_WAIT: Duration = Duration::from_secs(10);

@@ -36,9 +36,9 @@ pub fn abort_on_panic() {
 pub(crate) fn install() {
     static INSTALLED: Once = Once::new();
     INSTALLED.call_once(|| {
-        let tell = take_hook();
+        let report = take_hook();
         set_hook(Box::new(move |panic| {
-            tell(panic);
+            report(panic);
             let will = WILL.take();
             if will.is_none() && !ABORTS.load(Ordering::Relaxed) {
                 return;

@@ -1,7 +1,7 @@
 //! One shard's driver: ops in, completions out, one wait per turn.
 
+mod inline_turn;
 mod sockets;
-mod stand_in;
 
 use std::io;
 use std::net::SocketAddr;
@@ -13,17 +13,17 @@ use millrace_io::{BufferPool, Completion, FileRef, ListenerId, Mono, Now, Op, Sh
 
 use self::sockets::Sockets;
 use crate::background::Behind;
-use crate::bell::Inbox;
 use crate::config::{AppendPolicy, DriverConfig};
 use crate::connect::{SocketBuffers, connect};
 use crate::counters::Counters;
-use crate::crowd::Crowd;
-use crate::desk::{Desk, StandIn, Undone};
 use crate::epoll::{Target, adopted};
 use crate::files::{self, Cursor, handle};
+use crate::handoff::{HandoffSlot, InlineRunner, Undone};
 use crate::helpers::{Chore, HelpersGuard, Job, Task};
 use crate::mesh::{Connection, Envelope, MeshEnd};
+use crate::oversubscription::Oversubscription;
 use crate::sys;
+use crate::waker::Inbox;
 
 /// One shard's driver. Made on the shard's own thread by [`crate::Seat::into_driver`] and used there.
 ///
@@ -35,15 +35,15 @@ pub struct Driver<M> {
     shard: ShardId,
     /// On the shard's desk while it sleeps.
     mesh: MeshEnd<M>,
-    bells: Arc<[Arc<Inbox>]>,
-    desks: Arc<[Desk<M>]>,
-    stand_in: Option<StandIn<M>>,
+    wakers: Arc<[Arc<Inbox>]>,
+    handoffs: Arc<[HandoffSlot<M>]>,
+    inline_turn: Option<InlineRunner<M>>,
     /// Shards that have light mail, and may sleep without knowing.
-    lightly_asked: Vec<ShardId>,
+    lightly_requested: Vec<ShardId>,
     /// Of the shard that this one stands in for.
     work: Undone<M>,
     /// Where shards outnumber the processors.
-    crowd: Option<Crowd>,
+    oversubscription: Option<Oversubscription>,
     backend: Sockets,
     shared: Shared,
     connections: Vec<Connection>,
@@ -69,24 +69,24 @@ pub(crate) struct Shared {
 
 impl<M: Send> Driver<M> {
     pub(crate) fn new(
-        (mesh, desks): (MeshEnd<M>, Arc<[Desk<M>]>),
-        crowd: Option<Crowd>,
+        (mesh, handoffs): (MeshEnd<M>, Arc<[HandoffSlot<M>]>),
+        oversubscription: Option<Oversubscription>,
         config: DriverConfig,
         counters: Arc<Counters>,
         helpers: Arc<HelpersGuard>,
         pool: BufferPool,
     ) -> io::Result<Self> {
-        let inbox = Arc::clone(&mesh.bells[usize::from(mesh.shard.0)]);
-        let backend = Sockets::new(&config, &pool, &inbox, &mesh.bells, &counters)?;
+        let inbox = Arc::clone(&mesh.wakers[usize::from(mesh.shard.0)]);
+        let backend = Sockets::new(&config, &pool, &inbox, &mesh.wakers, &counters)?;
         Ok(Self {
             shard: mesh.shard,
-            bells: Arc::clone(&mesh.bells),
+            wakers: Arc::clone(&mesh.wakers),
             mesh,
-            desks,
-            stand_in: None,
-            lightly_asked: Vec::new(),
+            handoffs,
+            inline_turn: None,
+            lightly_requested: Vec::new(),
             work: Undone::new(),
-            crowd,
+            oversubscription,
             backend,
             shared: Shared { config, counters, inbox, helpers, pool, jobs: Vec::new() },
             connections: Vec::new(),
@@ -124,8 +124,8 @@ impl<M: Send> Driver<M> {
 
     /// True if mail waits here because its target's ring is full, or its target has not been told. A shard that
     /// ends goes on turning until this is false, or what it posted is lost.
-    pub fn has_unsent_mail(&self) -> bool {
-        self.mesh.has_overflow() || !self.lightly_asked.is_empty()
+    pub fn has_unsent_messages(&self) -> bool {
+        self.mesh.has_overflow() || !self.lightly_requested.is_empty()
     }
 
     /// Listens on an address; port 0 takes a free one. Connections come as
@@ -178,11 +178,11 @@ impl<M: Send> Driver<M> {
             }
             Sockets::Uring(uring) => uring.begin(completions),
         }
-        let goes_round = self.crowd.as_mut().is_some_and(|crowd| {
-            crowd.is_busy(sys::mono(), || sys::process_cpu_ns(0).unwrap_or(0))
+        let goes_round = self.oversubscription.as_mut().is_some_and(|oversubscription| {
+            oversubscription.is_busy(sys::mono(), || sys::process_cpu_ns(0).unwrap_or(0))
         });
-        if !goes_round || self.lightly_asked.len() < GATHERING_SHARDS_MIN {
-            self.see_to_light_mail();
+        if !goes_round || self.lightly_requested.len() < GATHERING_SHARDS_MIN {
+            self.handle_light_messages();
             self.collect(completions);
         }
         if !completions.is_empty() && self.unpolled < UNPOLLED_MAX {
@@ -232,7 +232,7 @@ impl<M: Send> Driver<M> {
         }
     }
 
-    /// Lets the shards run that share the processor, once this one's replies have left; see `crowd.rs`. Returns until
+    /// Lets the shards run that share the processor, once this one's replies have left; see `oversubscription.rs`. Returns until
     /// when it may sleep afterwards.
     fn give_way(
         &mut self,
@@ -244,10 +244,10 @@ impl<M: Send> Driver<M> {
         }
         self.shared.counters.other_calls.bump();
         // No stand-in may take a turn with later mail than what has been collected.
-        self.leave_desk(if completions.is_empty() { deadline } else { Some(Mono(0)) });
+        self.release_handoff(if completions.is_empty() { deadline } else { Some(Mono(0)) });
         std::thread::yield_now();
-        let deadline = self.return_to_desk(completions);
-        self.see_to_light_mail();
+        let deadline = self.reclaim_handoff(completions);
+        self.handle_light_messages();
         self.collect(completions);
         deadline
     }
@@ -281,14 +281,14 @@ impl<M: Send> Driver<M> {
     }
 
     fn wait(&mut self, deadline: Option<Mono>, completions: &mut Vec<Completion<M>>) {
-        let doze = &self.shared.inbox.bell.doze;
+        let parking = &self.shared.inbox.waker.parking;
         let mut timeout_ns = Some(0);
         let ready = match &self.backend {
             Sockets::Epoll(epoll) => epoll.has_ready(),
             Sockets::Uring(uring) => uring.has_ready(),
         };
         if completions.is_empty() && !ready {
-            doze.announce();
+            parking.announce();
             if !self.mesh.has_more() && !self.shared.inbox.has_more() {
                 let own = match &self.backend {
                     Sockets::Epoll(epoll) => epoll.deadline(),
@@ -298,23 +298,23 @@ impl<M: Send> Driver<M> {
                 timeout_ns = deadline.map(|at| at.since(sys::mono()));
             }
         }
-        let is_away = self.stand_in.is_some() && timeout_ns != Some(0);
+        let is_away = self.inline_turn.is_some() && timeout_ns != Some(0);
         if is_away {
-            self.leave_desk(deadline);
+            self.release_handoff(deadline);
         }
         let waited = match &mut self.backend {
             Sockets::Epoll(epoll) => epoll.wait(timeout_ns, &self.shared.counters),
             Sockets::Uring(uring) => uring.wait(timeout_ns),
         };
-        self.shared.inbox.bell.doze.up();
+        self.shared.inbox.waker.parking.up();
         waited.expect("the kernel lets a thread wait on its own descriptors");
         if is_away {
-            self.return_to_desk(completions);
+            self.reclaim_handoff(completions);
         }
         match &mut self.backend {
             Sockets::Epoll(epoll) => {
-                let bell = self.shared.inbox.bell.event.as_fd();
-                epoll.reap(bell, &mut self.connections, completions, &self.shared.counters);
+                let waker = self.shared.inbox.waker.event.as_fd();
+                epoll.reap(waker, &mut self.connections, completions, &self.shared.counters);
             }
             Sockets::Uring(uring) => uring.reap(&mut self.connections, completions),
         }
@@ -401,16 +401,20 @@ impl<M: Send> Driver<M> {
                 };
                 connect(&shared.inbox, token, (host, port), buffers);
             }
-            Op::Mail { to, mail } => self.post(to, mail),
+            Op::MessageBatch { to, message_batch } => self.post(to, message_batch),
         }
     }
 
-    fn post(&mut self, to: ShardId, mail: M) {
-        if self.stand_in.as_ref().is_some_and(|it| (it.is_light)(&mail)) {
-            self.lightly_asked.push(to);
-            self.mesh.post_silently(to, Envelope::Mail(mail), &self.shared.counters);
+    fn post(&mut self, to: ShardId, message_batch: M) {
+        if self.inline_turn.as_ref().is_some_and(|it| (it.is_light)(&message_batch)) {
+            self.lightly_requested.push(to);
+            self.mesh.post_silently(
+                to,
+                Envelope::MessageBatch(message_batch),
+                &self.shared.counters,
+            );
         } else {
-            self.mesh.post(to, Envelope::Mail(mail), &self.shared.counters);
+            self.mesh.post(to, Envelope::MessageBatch(message_batch), &self.shared.counters);
         }
     }
 

@@ -67,8 +67,8 @@ struct Socket {
     delivered: u64,
     sending: Option<Sending>,
     cork: Cork,
-    told_eof: bool,
-    told_error: bool,
+    reported_eof: bool,
+    reported_error: bool,
 }
 
 /// Memory for what sockets receive without a target.
@@ -147,10 +147,10 @@ impl Epoll {
     pub(crate) fn new(
         config: &DriverConfig,
         pool: BufferPool,
-        bell: BorrowedFd<'_>,
+        waker: BorrowedFd<'_>,
     ) -> io::Result<Self> {
         let watch = sys::epoll_create()?;
-        sys::epoll_add(watch.as_fd(), bell, libc::EPOLLIN | libc::EPOLLET, BELL)?;
+        sys::epoll_add(watch.as_fd(), waker, libc::EPOLLIN | libc::EPOLLET, WAKER)?;
         Ok(Self {
             watch,
             events: Vec::with_capacity(EVENTS_MAX),
@@ -197,8 +197,8 @@ impl Epoll {
             delivered: 0,
             sending: None,
             cork: Cork::default(),
-            told_eof: false,
-            told_error: false,
+            reported_eof: false,
+            reported_error: false,
         });
         let socket = self.sockets.get_mut(key).expect("just inserted");
         let mask = libc::EPOLLIN | libc::EPOLLOUT | libc::EPOLLRDHUP | libc::EPOLLET;
@@ -308,7 +308,7 @@ impl Epoll {
     /// Does what became possible in the wait. New connections go to `connections`.
     pub(crate) fn reap<M>(
         &mut self,
-        bell: BorrowedFd<'_>,
+        waker: BorrowedFd<'_>,
         connections: &mut Vec<Connection>,
         completions: &mut Vec<Completion<M>>,
         counters: &Counters,
@@ -316,9 +316,9 @@ impl Epoll {
         let events = mem::take(&mut self.events);
         for event in &events {
             let (mask, data) = (event.events, event.u64);
-            if data == BELL {
+            if data == WAKER {
                 counters.other_calls.bump();
-                sys::event_clear(bell);
+                sys::event_clear(waker);
             } else if data & LISTENER == LISTENER {
                 self.accept((data & 0xffff) as usize, connections, counters);
             } else {
@@ -426,8 +426,9 @@ impl Epoll {
 
 impl Socket {
     fn has_work(&self) -> bool {
-        let receives = !matches!(self.receive, Receive::Stopped) && !self.told_eof;
-        (receives && self.readable && !self.told_error) || (self.sending.is_some() && self.writable)
+        let receives = !matches!(self.receive, Receive::Stopped) && !self.reported_eof;
+        (receives && self.readable && !self.reported_error)
+            || (self.sending.is_some() && self.writable)
     }
 
     /// Receives once. True if something was delivered.
@@ -438,7 +439,7 @@ impl Socket {
         completions: &mut Vec<Completion<M>>,
         counters: &Counters,
     ) -> bool {
-        if !self.readable || self.told_eof || self.told_error {
+        if !self.readable || self.reported_eof || self.reported_error {
             return false;
         }
         let result = match &mut self.receive {
@@ -469,14 +470,14 @@ impl Socket {
             }
         };
         match result {
-            Ok(_) => self.tell_eof(id, completions),
+            Ok(_) => self.report_eof(id, completions),
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
                 self.readable = false;
                 false
             }
             Err(error) if error.kind() == io::ErrorKind::Interrupted => false,
             Err(error) => {
-                self.tell_error(id, CloseReason::Error(sys::io_error(&error)), completions);
+                self.report_error(id, CloseReason::Error(sys::io_error(&error)), completions);
                 true
             }
         }
@@ -495,14 +496,14 @@ impl Socket {
         }
     }
 
-    fn tell_eof<M>(&mut self, id: SocketId, completions: &mut Vec<Completion<M>>) -> bool {
-        self.told_eof = true;
+    fn report_eof<M>(&mut self, id: SocketId, completions: &mut Vec<Completion<M>>) -> bool {
+        self.reported_eof = true;
         self.receive = Receive::Stopped;
         completions.push(Completion::Closed { socket: id, reason: CloseReason::Eof });
         true
     }
 
-    fn tell_error<M>(
+    fn report_error<M>(
         &mut self,
         id: SocketId,
         reason: CloseReason,
@@ -510,8 +511,8 @@ impl Socket {
     ) {
         self.receive = Receive::Stopped;
         self.sending = None;
-        if !self.told_error {
-            self.told_error = true;
+        if !self.reported_error {
+            self.reported_error = true;
             completions.push(Completion::Closed { socket: id, reason });
         }
     }
@@ -535,7 +536,7 @@ impl Socket {
             }
             SendStep::Blocked => self.writable = false,
             SendStep::Yielded => {}
-            SendStep::Failed(reason) => self.tell_error(id, reason, completions),
+            SendStep::Failed(reason) => self.report_error(id, reason, completions),
         }
     }
 }
@@ -572,6 +573,6 @@ const ACCEPTS_PER_TURN: usize = 64;
 /// How long a listener rests when the process is out of descriptors.
 pub(crate) const ACCEPT_PAUSE_MS: u64 = 100;
 /// Event data of the bell. Sockets use slot numbers far below.
-const BELL: u64 = u64::MAX;
+const WAKER: u64 = u64::MAX;
 /// Event data of listeners: this and the index. The slot part is above any real one.
 const LISTENER: u64 = 0xffff_0000;

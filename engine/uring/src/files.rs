@@ -424,8 +424,8 @@ pub(crate) fn write_whole(path: &Path, content: &[u8]) -> io::Result<()> {
 /// opened; a sync that was tried and failed never looks like that.
 pub(crate) fn sync_dir(path: &Path) -> io::Result<()> {
     let path = if path.as_os_str().is_empty() { Path::new(".") } else { path };
-    let folder = File::open(path)?;
-    sys::sync_all(folder.as_fd())
+    let directory = File::open(path)?;
+    sys::sync_all(directory.as_fd())
         .map_err(|error| if sys::is_exhausted(&error) { sys::errno(libc::EIO) } else { error })
 }
 

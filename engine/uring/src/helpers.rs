@@ -15,9 +15,9 @@ use millrace_io::spare::Spare as _;
 use millrace_io::{BufferPool, Details, FileRef, OpenMode, Token, Work};
 
 use crate::background::{Background, Behind};
-use crate::bell::{FileDone, Inbox, Outcome};
 use crate::files::{self, Cursor, handle, slices};
 use crate::sys;
+use crate::waker::{FileDone, Inbox, Outcome};
 
 /// A job and whom to tell.
 #[derive(Debug)]

@@ -11,28 +11,27 @@
 //!   └── helper threads ◀┴──── slow file operations ────────────────┘
 //! ```
 //!
-//! A driver that has a little work for a shard that sleeps does it itself ([`StandIn`]).
+//! A driver that has a little work for a shard that sleeps does it itself ([`InlineRunner`]).
 //!
 //! This is the only crate with `unsafe`, and the only one that reads clocks, opens files and
 //! sockets or makes threads. It imports `millrace-io` and nothing else of Millrace's.
 
 mod append;
 mod background;
-mod bell;
 mod config;
 mod connect;
 mod containment;
 mod counters;
-mod crowd;
-mod desk;
-mod doze;
 mod driver;
 mod epoll;
 mod files;
+mod handoff;
 mod helpers;
 mod lock;
 mod low_mark;
 mod mesh;
+mod oversubscription;
+mod parking;
 mod probe;
 mod returns;
 mod send;
@@ -42,6 +41,7 @@ mod sync;
 pub mod sys;
 mod table;
 mod uring;
+mod waker;
 
 pub use append::{
     AppendReport, AppendWay, Times, keeps_reservations, probe_append, set_append_way,
@@ -50,9 +50,9 @@ pub use config::{AppendPolicy, Backend, DriverConfig};
 pub use connect::connect_stream;
 pub use containment::abort_on_panic;
 pub use counters::{Counter, CounterValues, Counters};
-pub use desk::{StandIn, Step};
 pub use driver::Driver;
 pub use files::{FileHandle, handle};
-pub use lock::{FolderLock, LOCK_FILE, lock_folder};
+pub use handoff::{InlineRunner, Step};
+pub use lock::{DirectoryLock, LOCK_FILE, lock_directory};
 pub use probe::{ProbeReport, probe};
 pub use shards::{Mesh, Seat, Shards, StopHandle, start_shards};

@@ -14,11 +14,11 @@ pub const LOCK_FILE: &str = ".lock";
 
 /// A folder is locked while this lives, and no longer than the process.
 #[derive(Debug)]
-pub struct FolderLock {
+pub struct DirectoryLock {
     file: File,
 }
 
-impl FolderLock {
+impl DirectoryLock {
     /// Identifies this very folder on this boot of the machine. A copy has another id wherever it lies,
     /// and so has a filesystem that was restored from a snapshot; a folder that was moved or is reached
     /// by another path has the same.
@@ -65,20 +65,20 @@ fn text(cache_id: u128) -> String {
 /// An odd number without a pattern.
 const MIX: u128 = 0x9e37_79b9_7f4a_7c15_f39c_c060_5ced_c835;
 
-/// Locks `folder`, which is made where it is missing. None where another process has it, be it
+/// Locks `directory`, which is made where it is missing. None where another process has it, be it
 /// Apache Kafka: both take the same kind of lock on the same file.
 ///
-/// Waits up to `patience` for the other one: a killed process holds its locks until the kernel has
+/// Waits up to `timeout` for the other one: a killed process holds its locks until the kernel has
 /// taken it down.
 ///
 /// Errors: the folder or the file cannot be made.
-pub fn lock_folder(folder: &Path, patience: Duration) -> io::Result<Option<FolderLock>> {
-    std::fs::create_dir_all(folder)?;
-    let path = folder.join(LOCK_FILE);
+pub fn lock_directory(directory: &Path, timeout: Duration) -> io::Result<Option<DirectoryLock>> {
+    std::fs::create_dir_all(directory)?;
+    let path = directory.join(LOCK_FILE);
     let file = File::options().create(true).truncate(false).read(true).write(true).open(path)?;
     let is_taken = |locked: &io::Result<bool>| matches!(locked, Ok(false));
-    let is_ours = sys::while_held(patience, || sys::try_lock(file.as_fd()), is_taken)?;
-    Ok(is_ours.then_some(FolderLock { file }))
+    let is_ours = sys::while_held(timeout, || sys::try_lock(file.as_fd()), is_taken)?;
+    Ok(is_ours.then_some(DirectoryLock { file }))
 }
 
 #[cfg(test)]
@@ -88,20 +88,20 @@ mod tests {
     #[test]
     fn a_locked_folder_is_not_locked_twice_and_dropping_frees_it() {
         let dir = tempfile::tempdir().unwrap();
-        let folder = dir.path().join("made/here");
+        let directory = dir.path().join("made/here");
         let now = Duration::ZERO;
-        let lock = lock_folder(&folder, now).unwrap();
+        let lock = lock_directory(&directory, now).unwrap();
         assert!(lock.is_some());
-        assert!(lock_folder(&folder, now).unwrap().is_none());
+        assert!(lock_directory(&directory, now).unwrap().is_none());
         drop(lock);
-        assert!(lock_folder(&folder, now).unwrap().is_some());
+        assert!(lock_directory(&directory, now).unwrap().is_some());
     }
 
     #[test]
     fn a_moved_folder_is_the_same_and_a_copied_one_or_another_boot_is_not() {
         let dir = tempfile::tempdir().unwrap();
-        let id = |folder: &Path, boot_id| {
-            let lock = lock_folder(folder, Duration::ZERO).unwrap().unwrap();
+        let id = |directory: &Path, boot_id| {
+            let lock = lock_directory(directory, Duration::ZERO).unwrap().unwrap();
             let id = lock.cache_id(boot_id).unwrap();
             // Twice: the second finds what the first wrote.
             lock.settle(id).unwrap();
@@ -121,9 +121,9 @@ mod tests {
     #[test]
     fn a_lock_that_is_about_to_go_is_waited_for() {
         let dir = tempfile::tempdir().unwrap();
-        let lock = lock_folder(dir.path(), Duration::ZERO).unwrap().unwrap();
+        let lock = lock_directory(dir.path(), Duration::ZERO).unwrap().unwrap();
         std::thread::scope(|scope| {
-            let second = scope.spawn(|| lock_folder(dir.path(), Duration::from_mins(10)));
+            let second = scope.spawn(|| lock_directory(dir.path(), Duration::from_mins(10)));
             drop(lock);
             assert!(second.join().unwrap().unwrap().is_some());
         });

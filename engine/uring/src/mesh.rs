@@ -7,14 +7,14 @@ use std::sync::Arc;
 
 use millrace_io::{Completion, ListenerId, ShardId};
 
-use crate::bell::Inbox;
 use crate::counters::Counters;
 use crate::spsc;
+use crate::waker::Inbox;
 
 /// What one shard sends another.
 #[derive(Debug)]
 pub(crate) enum Envelope<M> {
-    Mail(M),
+    MessageBatch(M),
     /// Boxed: every slot of every ring has room for the larger one.
     Connection(Box<Connection>),
 }
@@ -45,7 +45,7 @@ pub(crate) struct MeshEnd<M> {
     /// What the shard posted to itself.
     own: VecDeque<Envelope<M>>,
     /// Everybody's bells.
-    pub(crate) bells: Arc<[Arc<Inbox>]>,
+    pub(crate) wakers: Arc<[Arc<Inbox>]>,
     /// Shards to wake, found while publishing and draining.
     to_wake: Vec<ShardId>,
 }
@@ -68,7 +68,7 @@ impl<M> Default for MeshEnd<M> {
             outboxes: Vec::new(),
             inboxes: Vec::new(),
             own: VecDeque::new(),
-            bells: Arc::default(),
+            wakers: Arc::default(),
             to_wake: Vec::new(),
         }
     }
@@ -76,15 +76,15 @@ impl<M> Default for MeshEnd<M> {
 
 impl<M: Send> MeshEnd<M> {
     /// The ends of a full mesh over `bells.len()` shards.
-    pub(crate) fn connect(bells: &Arc<[Arc<Inbox>]>, capacity: usize) -> Vec<Self> {
-        let count = bells.len();
+    pub(crate) fn connect(wakers: &Arc<[Arc<Inbox>]>, capacity: usize) -> Vec<Self> {
+        let count = wakers.len();
         let mut ends: Vec<Self> = (0..count)
             .map(|shard| Self {
                 shard: ShardId(u16::try_from(shard).expect("shards are counted in 16 bits")),
                 outboxes: Vec::new(),
                 inboxes: (0..count).map(|_| None).collect(),
                 own: VecDeque::new(),
-                bells: Arc::clone(bells),
+                wakers: Arc::clone(wakers),
                 to_wake: Vec::new(),
             })
             .collect();
@@ -136,7 +136,7 @@ impl<M: Send> MeshEnd<M> {
 
     /// Shows all targets what was posted and hands each sleeper among them to `wake`.
     pub(crate) fn publish(&mut self, mut wake: impl FnMut(&Inbox)) {
-        for (outbox, bell) in self.outboxes.iter_mut().zip(self.bells.iter()) {
+        for (outbox, waker) in self.outboxes.iter_mut().zip(self.wakers.iter()) {
             let Some(outbox) = outbox else { continue };
             outbox.rings |= !outbox.overflow.is_empty();
             if !outbox.overflow.is_empty() && outbox.ring.is_closed() {
@@ -150,14 +150,14 @@ impl<M: Send> MeshEnd<M> {
                 }
             }
             let rings = std::mem::take(&mut outbox.rings);
-            if outbox.ring.publish() && rings && bell.bell.doze.must_wake() {
-                wake(bell);
+            if outbox.ring.publish() && rings && waker.waker.parking.must_wake() {
+                wake(waker);
             }
         }
         for shard in self.to_wake.drain(..) {
-            let bell = &self.bells[usize::from(shard.0)];
-            if bell.bell.doze.must_wake() {
-                wake(bell);
+            let waker = &self.wakers[usize::from(shard.0)];
+            if waker.waker.parking.must_wake() {
+                wake(waker);
             }
         }
     }
@@ -190,7 +190,9 @@ impl<M: Send> MeshEnd<M> {
         counters: &Counters,
     ) {
         let mut take = |from: ShardId, envelope: Envelope<M>| match envelope {
-            Envelope::Mail(mail) => completions.push(Completion::Mail { from, mail }),
+            Envelope::MessageBatch(message_batch) => {
+                completions.push(Completion::MessageBatch { from, message_batch });
+            }
             Envelope::Connection(connection) => connections.push(*connection),
         };
         for envelope in self.own.drain(..) {

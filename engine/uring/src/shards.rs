@@ -5,16 +5,16 @@ use std::{io, thread};
 
 use millrace_io::{BufferPool, ShardId};
 
-use crate::bell::Inbox;
 use crate::config::{Backend, DriverConfig};
 use crate::counters::{CounterValues, Counters};
-use crate::crowd::Crowd;
-use crate::desk::Desk;
 use crate::driver::Driver;
+use crate::handoff::HandoffSlot;
 use crate::helpers::HelpersGuard;
 use crate::mesh::MeshEnd;
+use crate::oversubscription::Oversubscription;
 use crate::probe::{ProbeReport, probe};
 use crate::sys;
+use crate::waker::Inbox;
 
 /// What the shards of a process share. Make one, take its seats, and give each to a thread.
 #[derive(Debug)]
@@ -29,7 +29,7 @@ pub struct Mesh<M> {
 #[derive(Debug)]
 pub struct Seat<M> {
     mesh: MeshEnd<M>,
-    desks: Arc<[Desk<M>]>,
+    handoffs: Arc<[HandoffSlot<M>]>,
     config: DriverConfig,
     counters: Arc<Counters>,
     helpers: Arc<HelpersGuard>,
@@ -79,11 +79,12 @@ impl<M: Send> Mesh<M> {
             config.backend = Backend::Epoll;
         }
         let counters: Vec<Arc<Counters>> = (0..config.shards).map(|_| Arc::default()).collect();
-        let ends = MeshEnd::connect(&inboxes, config.mail_capacity);
-        let desks: Arc<[Desk<M>]> = (0..config.shards).map(|_| Desk::new()).collect();
+        let ends = MeshEnd::connect(&inboxes, config.ring_capacity);
+        let handoffs: Arc<[HandoffSlot<M>]> =
+            (0..config.shards).map(|_| HandoffSlot::new()).collect();
         let seats = ends.into_iter().zip(&counters).map(|(mesh, counters)| Seat {
             mesh,
-            desks: Arc::clone(&desks),
+            handoffs: Arc::clone(&handoffs),
             config: config.clone(),
             counters: Arc::clone(counters),
             helpers: Arc::clone(&helpers),
@@ -122,15 +123,15 @@ impl<M: Send> Seat<M> {
     /// Makes the driver, for this thread, which is pinned if the configuration says so.
     pub fn into_driver(self) -> io::Result<Driver<M>> {
         // Before the thread is pinned, which would hide the others.
-        let crowd = Crowd::of(self.config.shards, sys::allowed_cpus().len());
+        let oversubscription = Oversubscription::of(self.config.shards, sys::allowed_cpus().len());
         let cpu = self.config.pin_cpus.get(usize::from(self.shard().0));
         if let Some(&cpu) = cpu {
             // A CPU we may not use is no reason not to serve.
             let _ = sys::pin_thread(cpu);
         }
         Driver::new(
-            (self.mesh, self.desks),
-            crowd,
+            (self.mesh, self.handoffs),
+            oversubscription,
             self.config,
             self.counters,
             self.helpers,

@@ -321,8 +321,8 @@ mod model {
                 receiver.release()
             });
             let refused = sender.push(1).is_err();
-            let told = consumer.join().unwrap();
-            assert!(!refused || told, "refused, and nobody will come back");
+            let reported = consumer.join().unwrap();
+            assert!(!refused || reported, "refused, and nobody will come back");
         });
     }
 }

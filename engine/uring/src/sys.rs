@@ -32,13 +32,13 @@ use std::time::Duration;
 use millrace_io::{IoError, IoErrorKind, Mono, Now, WallMs};
 
 /// Turns a system call's answer into a result.
-pub(crate) fn check(answer: isize) -> io::Result<usize> {
-    usize::try_from(answer).map_err(|_| io::Error::last_os_error())
+pub(crate) fn check(response: isize) -> io::Result<usize> {
+    usize::try_from(response).map_err(|_| io::Error::last_os_error())
 }
 
 /// As [`check`], for calls that answer with an `int`.
-pub(crate) fn check_int(answer: c_int) -> io::Result<usize> {
-    check(answer as isize)
+pub(crate) fn check_int(response: c_int) -> io::Result<usize> {
+    check(response as isize)
 }
 
 /// A file position as the kernel takes it. Positions beyond 2^63 cannot exist.
@@ -68,8 +68,8 @@ pub fn give_back_memory() {
 fn clock(id: libc::clockid_t) -> u64 {
     let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
     // SAFETY: `time` is a valid timespec for the length of the call.
-    let answer = unsafe { libc::clock_gettime(id, &raw mut time) };
-    assert_eq!(answer, 0, "clock {id} cannot be read");
+    let response = unsafe { libc::clock_gettime(id, &raw mut time) };
+    assert_eq!(response, 0, "clock {id} cannot be read");
     time.tv_sec as u64 * 1_000_000_000 + time.tv_nsec as u64
 }
 
@@ -117,9 +117,9 @@ pub fn read_append(
     let room = buffer.spare_capacity_mut();
     let length = length.min(room.len());
     // SAFETY: `room` is writable for `length` bytes and borrowed for the length of the call.
-    let answer =
+    let response =
         unsafe { libc::pread(fd.as_raw_fd(), room.as_mut_ptr().cast(), length, offset(position)) };
-    let count = check(answer)?;
+    let count = check(response)?;
     grow(buffer, count);
     Ok(count)
 }
@@ -136,10 +136,10 @@ pub fn read_append_cached(
     let vector =
         libc::iovec { iov_base: room.as_mut_ptr().cast(), iov_len: length.min(room.len()) };
     // SAFETY: the one vector points to writable memory borrowed for the length of the call.
-    let answer = unsafe {
+    let response = unsafe {
         libc::preadv2(fd.as_raw_fd(), &raw const vector, 1, offset(position), libc::RWF_NOWAIT)
     };
-    let count = check(answer)?;
+    let count = check(response)?;
     grow(buffer, count);
     Ok(count)
 }
@@ -163,9 +163,9 @@ pub fn write_vectored_at(
 ) -> io::Result<usize> {
     let count = c_int::try_from(parts.len().min(IOV_MAX)).unwrap_or(c_int::MAX);
     // SAFETY: `IoSlice` has the layout of `iovec`, and the slices live for the length of the call.
-    let answer =
+    let response =
         unsafe { libc::pwritev(fd.as_raw_fd(), parts.as_ptr().cast(), count, offset(position)) };
-    check(answer)
+    check(response)
 }
 
 /// The most vectors one call takes.
@@ -249,8 +249,8 @@ pub fn try_lock(file: BorrowedFd<'_>) -> io::Result<bool> {
     let mut lock: libc::flock = unsafe { std::mem::zeroed() };
     lock.l_type = libc::c_short::try_from(libc::F_WRLCK).unwrap_or_default();
     // SAFETY: the pointer is to a live `flock`, which this command only reads.
-    let answer = unsafe { libc::fcntl(file.as_raw_fd(), libc::F_OFD_SETLK, &raw const lock) };
-    match check_int(answer) {
+    let response = unsafe { libc::fcntl(file.as_raw_fd(), libc::F_OFD_SETLK, &raw const lock) };
+    match check_int(response) {
         Ok(_) => Ok(true),
         Err(error) if matches!(error.raw_os_error(), Some(libc::EAGAIN | libc::EACCES)) => {
             Ok(false)
@@ -291,10 +291,10 @@ pub fn cached_pages(fd: BorrowedFd<'_>, position: u64, length: u64) -> io::Resul
     // Cached, dirty, in writeback, evicted, recently evicted.
     let mut counts = [0_u64; 5];
     // SAFETY: both arrays have the layout the call documents (all fields u64) and outlive it.
-    let answer = unsafe {
+    let response = unsafe {
         libc::syscall(SYS_CACHESTAT, fd.as_raw_fd(), range.as_ptr(), counts.as_mut_ptr(), 0)
     };
-    check(isize::try_from(answer).unwrap_or(-1))?;
+    check(isize::try_from(response).unwrap_or(-1))?;
     Ok(counts[0])
 }
 
@@ -381,17 +381,17 @@ pub fn event() -> io::Result<OwnedFd> {
 pub fn event_ring(fd: BorrowedFd<'_>) {
     let one = 1_u64;
     // SAFETY: eight bytes are read from `one`, which outlives the call.
-    let answer = unsafe { libc::write(fd.as_raw_fd(), (&raw const one).cast(), 8) };
+    let response = unsafe { libc::write(fd.as_raw_fd(), (&raw const one).cast(), 8) };
     // EAGAIN means that the counter is at its end, and so that the reader is being woken anyway.
-    debug_assert!(answer == 8 || io::Error::last_os_error().raw_os_error() == Some(libc::EAGAIN));
+    debug_assert!(response == 8 || io::Error::last_os_error().raw_os_error() == Some(libc::EAGAIN));
 }
 
 /// Silences an eventfd.
 pub fn event_clear(fd: BorrowedFd<'_>) {
     let mut count = 0_u64;
     // SAFETY: eight bytes are written to `count`, which outlives the call.
-    let answer = unsafe { libc::read(fd.as_raw_fd(), (&raw mut count).cast(), 8) };
-    debug_assert!(answer == 8 || io::Error::last_os_error().raw_os_error() == Some(libc::EAGAIN));
+    let response = unsafe { libc::read(fd.as_raw_fd(), (&raw mut count).cast(), 8) };
+    debug_assert!(response == 8 || io::Error::last_os_error().raw_os_error() == Some(libc::EAGAIN));
 }
 
 /// Takes ownership of a descriptor the kernel just made.
@@ -437,11 +437,11 @@ pub(crate) fn epoll_remove(epoll: BorrowedFd<'_>, fd: BorrowedFd<'_>) -> io::Res
     .map(drop)
 }
 
-/// Tries again while somebody else holds what is tried for, `patience` at most, and returns what the
+/// Tries again while somebody else holds what is tried for, `timeout` at most, and returns what the
 /// last try came to: the kernel takes a killed process down behind its back, and until then that
 /// holds its addresses and its locks.
 pub(crate) fn while_held<R>(
-    patience: Duration,
+    timeout: Duration,
     mut attempt: impl FnMut() -> R,
     is_held: impl Fn(&R) -> bool,
 ) -> R {
@@ -449,7 +449,7 @@ pub(crate) fn while_held<R>(
     let mut waited = Duration::ZERO;
     loop {
         let result = attempt();
-        if waited >= patience || !is_held(&result) {
+        if waited >= timeout || !is_held(&result) {
             return result;
         }
         std::thread::sleep(PAUSE);
@@ -471,9 +471,9 @@ pub(crate) fn epoll_wait(
         Some(ns) => c_int::try_from(ns.div_ceil(1_000_000)).unwrap_or(c_int::MAX),
     };
     // SAFETY: the spare capacity is writable for `room` events for the length of the call.
-    let answer =
+    let response =
         unsafe { libc::epoll_wait(epoll.as_raw_fd(), events.as_mut_ptr(), room, timeout_ms) };
-    match check_int(answer) {
+    match check_int(response) {
         Ok(count) => {
             // SAFETY: the kernel filled the first `count` of at most `room` events.
             unsafe { events.set_len(count) };
@@ -503,10 +503,10 @@ unsafe impl Sync for Pages {}
 
 impl Pages {
     pub(crate) fn new(bytes: usize) -> io::Result<Self> {
-        let (protection, flags) =
+        let (security, flags) =
             (libc::PROT_READ | libc::PROT_WRITE, libc::MAP_PRIVATE | libc::MAP_ANONYMOUS);
         // SAFETY: a new anonymous mapping at an address of the kernel's choice touches nothing.
-        let address = unsafe { libc::mmap(std::ptr::null_mut(), bytes, protection, flags, -1, 0) };
+        let address = unsafe { libc::mmap(std::ptr::null_mut(), bytes, security, flags, -1, 0) };
         if address == libc::MAP_FAILED {
             return Err(io::Error::last_os_error());
         }
@@ -521,7 +521,7 @@ impl Pages {
 impl Drop for Pages {
     fn drop(&mut self) {
         // SAFETY: the mapping is ours, and who holds pointers into it holds the `Pages` too.
-        let answer = unsafe { libc::munmap(self.address, self.bytes) };
-        debug_assert_eq!(answer, 0, "a mapping of ours can be unmapped");
+        let response = unsafe { libc::munmap(self.address, self.bytes) };
+        debug_assert_eq!(response, 0, "a mapping of ours can be unmapped");
     }
 }

@@ -37,7 +37,6 @@ pub(crate) use self::buffers::ProvidedBuffers;
 use self::flight::{Flight, Message, Writing};
 pub(crate) use self::ring::build;
 use self::ring::{Batching, Ring, key_of as flight_of};
-use crate::bell::Inbox;
 use crate::config::DriverConfig;
 use crate::counters::Counters;
 use crate::epoll::{ACCEPT_PAUSE_MS, Target, key_of, socket_id};
@@ -47,6 +46,7 @@ use crate::mesh::{Connection, Origin};
 use crate::send::{Cork, SendStep, Sending};
 use crate::sys;
 use crate::table::{Key, Table};
+use crate::waker::Inbox;
 
 #[derive(Debug)]
 pub(crate) struct Uring {
@@ -66,7 +66,7 @@ pub(crate) struct Uring {
     /// What each socket begins with.
     low_mark: LowMark,
     inbox: Arc<Inbox>,
-    bells: Arc<[Arc<Inbox>]>,
+    wakers: Arc<[Arc<Inbox>]>,
     counters: Arc<Counters>,
     turn: u64,
     /// When listeners that ran out of descriptors are tried again, and which.
@@ -95,8 +95,8 @@ struct Socket {
     cork: Cork,
     /// Flights that belong to this connection, for the cancellation when it closes.
     flights: u32,
-    told_eof: bool,
-    told_error: bool,
+    reported_eof: bool,
+    reported_error: bool,
 }
 
 /// What the shard wants received.
@@ -137,7 +137,7 @@ impl Uring {
         config: &DriverConfig,
         pool: BufferPool,
         inbox: Arc<Inbox>,
-        bells: Arc<[Arc<Inbox>]>,
+        wakers: Arc<[Arc<Inbox>]>,
         counters: Arc<Counters>,
     ) -> io::Result<Self> {
         let batching = (config.batch_wait_us > 0).then_some(Batching {
@@ -147,8 +147,8 @@ impl Uring {
         let mut ring = Ring::new(Arc::clone(&counters), batching, config.sent_wait_us)?;
         let buffer_bytes = config.receive_buffer_bytes as usize;
         let buffers = ProvidedBuffers::new(ring.io(), config.receive_buffer_count, buffer_bytes)?;
-        ring.launch(Flight::Bell { fd: inbox.bell.event.as_raw_fd() });
-        inbox.bell.ring_fd.store(ring.fd(), Ordering::Release);
+        ring.launch(Flight::Waker { fd: inbox.waker.event.as_raw_fd() });
+        inbox.waker.ring_fd.store(ring.fd(), Ordering::Release);
         Ok(Self {
             ring,
             buffers,
@@ -161,7 +161,7 @@ impl Uring {
             relief_bytes: buffer_bytes,
             low_mark: LowMark::new(config),
             inbox,
-            bells,
+            wakers,
             counters,
             turn: 0,
             accept_again: None,
@@ -198,8 +198,8 @@ impl Uring {
             send: SendState::Idle,
             cork: Cork::default(),
             flights: 0,
-            told_eof: false,
-            told_error: false,
+            reported_eof: false,
+            reported_error: false,
         });
         completions.push(Completion::Accepted {
             socket: socket_id(key),
@@ -311,12 +311,12 @@ impl Uring {
 
     /// Wakes a shard that sleeps.
     pub(crate) fn wake(&mut self, inbox: &Inbox) {
-        let ring_fd = inbox.bell.ring_fd.load(Ordering::Acquire);
+        let ring_fd = inbox.waker.ring_fd.load(Ordering::Acquire);
         if ring_fd >= 0 {
             self.ring.wake(ring_fd);
         } else {
             self.counters.other_calls.bump();
-            sys::event_ring(inbox.bell.event.as_fd());
+            sys::event_ring(inbox.waker.event.as_fd());
         }
     }
 
@@ -360,9 +360,9 @@ impl Uring {
         let entries = self.ring.take_reaped();
         if self.ring.take_wake_failed() {
             // Whoever it was for sleeps on: wake them all, the other way.
-            for bell in self.bells.iter() {
+            for waker in self.wakers.iter() {
                 self.counters.other_calls.bump();
-                sys::event_ring(bell.bell.event.as_fd());
+                sys::event_ring(waker.waker.event.as_fd());
             }
         }
         for entry in &entries {
@@ -385,9 +385,9 @@ impl Uring {
         };
         let more = cqueue::more(entry.flags());
         match &launched.flight {
-            Flight::Bell { .. } => {
+            Flight::Waker { .. } => {
                 self.counters.other_calls.bump();
-                sys::event_clear(self.inbox.bell.event.as_fd());
+                sys::event_clear(self.inbox.waker.event.as_fd());
                 if !more {
                     self.ring.launch_again(key);
                 }
@@ -427,11 +427,11 @@ impl Uring {
         punted: bool,
         completions: &mut Vec<Completion<M>>,
     ) {
-        let answer = usize::try_from(result).map_err(|_| sys::errno(-result));
+        let response = usize::try_from(result).map_err(|_| sys::errno(-result));
         match flight {
-            Flight::ReceiveInto { socket, target, .. } => self.on_filled(socket, target, answer),
+            Flight::ReceiveInto { socket, target, .. } => self.on_filled(socket, target, response),
             Flight::Send { socket, sending, .. } => {
-                self.on_sent(socket, sending, answer, completions);
+                self.on_sent(socket, sending, response, completions);
             }
             Flight::Writable { socket, .. } => {
                 let Some(found) = self.sockets.get_mut(socket) else { return };
@@ -444,7 +444,7 @@ impl Uring {
             }
             Flight::Read { token, file, position, length, mut buffer } => {
                 self.counters.punts.add(u64::from(punted));
-                let result = match answer {
+                let result = match response {
                     Ok(count) => {
                         sys::grow(buffer.as_mut_vec(), count);
                         self.counters.read_bytes.add(count as u64);
@@ -461,13 +461,13 @@ impl Uring {
             }
             Flight::Write(writing) => {
                 self.counters.punts.add(u64::from(punted));
-                self.on_wrote(writing, answer, completions);
+                self.on_wrote(writing, response, completions);
             }
             Flight::Sync { token, .. } => {
-                let result = answer.map(drop).map_err(|error| sys::io_error(&error));
+                let result = response.map(drop).map_err(|error| sys::io_error(&error));
                 completions.push(Completion::Done { token, result });
             }
-            Flight::Bell { .. }
+            Flight::Waker { .. }
             | Flight::Accept { .. }
             | Flight::ReceiveMany { .. }
             | Flight::ReceiveOnce { .. } => unreachable!("it has many completions"),
@@ -477,10 +477,10 @@ impl Uring {
     fn on_wrote<M>(
         &mut self,
         mut writing: Box<Writing>,
-        answer: io::Result<usize>,
+        response: io::Result<usize>,
         completions: &mut Vec<Completion<M>>,
     ) {
-        let result = match answer {
+        let result = match response {
             Ok(count) => {
                 writing.cursor.advance(&writing.chunks, count);
                 writing.position += count as u64;
@@ -626,11 +626,11 @@ impl Uring {
     }
 
     /// A receive into memory of its own completed.
-    fn on_filled(&mut self, key: Key, mut target: Target, answer: io::Result<usize>) {
+    fn on_filled(&mut self, key: Key, mut target: Target, response: io::Result<usize>) {
         let Some(socket) = self.sockets.get_mut(key) else { return };
         socket.armed = None;
         socket.flights -= 1;
-        match answer {
+        match response {
             Ok(0) => socket.ended = Some(CloseReason::Eof),
             Ok(count) => {
                 self.counters.recv_bytes.add(count as u64);
@@ -660,13 +660,13 @@ impl Uring {
         &mut self,
         key: Key,
         mut sending: Sending,
-        answer: io::Result<usize>,
+        response: io::Result<usize>,
         completions: &mut Vec<Completion<M>>,
     ) {
         let Some(socket) = self.sockets.get_mut(key) else { return };
         socket.flights -= 1;
         socket.send = SendState::Idle;
-        match answer {
+        match response {
             Ok(count) => {
                 self.counters.send_bytes.add(count as u64);
                 sending.settle(count);
@@ -681,7 +681,7 @@ impl Uring {
             }
             Err(error) => {
                 let reason = CloseReason::Error(sys::io_error(&error));
-                socket.tell_error(socket_id(key), reason, completions);
+                socket.report_error(socket_id(key), reason, completions);
             }
         }
     }
@@ -704,7 +704,7 @@ impl Uring {
     fn advance_receive<M>(&mut self, key: Key, completions: &mut Vec<Completion<M>>) -> bool {
         let turn = self.turn;
         let Some(socket) = self.sockets.get_mut(key) else { return false };
-        if socket.told_eof || socket.told_error {
+        if socket.reported_eof || socket.reported_error {
             return false;
         }
         let had_its_say = socket.delivered != turn;
@@ -749,7 +749,7 @@ impl Uring {
         let turn = self.turn;
         let Some(socket) = self.sockets.get_mut(key) else { return false };
         if let Some(reason) = socket.ended {
-            socket.tell_end(socket_id(key), reason, completions);
+            socket.report_end(socket_id(key), reason, completions);
             return false;
         }
         if matches!(socket.receive, Want::Into(_)) && socket.armed.is_some() {
@@ -816,7 +816,7 @@ impl Uring {
                 false
             }
             SendStep::Failed(reason) => {
-                socket.tell_error(socket_id(key), reason, completions);
+                socket.report_error(socket_id(key), reason, completions);
                 false
             }
         }
@@ -851,7 +851,7 @@ impl Socket {
         }
     }
 
-    fn tell_end<M>(
+    fn report_end<M>(
         &mut self,
         id: SocketId,
         reason: CloseReason,
@@ -860,22 +860,22 @@ impl Socket {
         self.receive = Want::Stopped;
         match reason {
             CloseReason::Eof => {
-                self.told_eof = true;
+                self.reported_eof = true;
                 completions.push(Completion::Closed { socket: id, reason });
             }
-            CloseReason::Error(_) => self.tell_error(id, reason, completions),
+            CloseReason::Error(_) => self.report_error(id, reason, completions),
         }
     }
 
-    fn tell_error<M>(
+    fn report_error<M>(
         &mut self,
         id: SocketId,
         reason: CloseReason,
         completions: &mut Vec<Completion<M>>,
     ) {
         self.receive = Want::Stopped;
-        if !self.told_error {
-            self.told_error = true;
+        if !self.reported_error {
+            self.reported_error = true;
             completions.push(Completion::Closed { socket: id, reason });
         }
     }
@@ -883,7 +883,7 @@ impl Socket {
 
 impl Drop for Uring {
     fn drop(&mut self) {
-        self.inbox.bell.ring_fd.store(-1, Ordering::Release);
+        self.inbox.waker.ring_fd.store(-1, Ordering::Release);
         self.ring.shut_down(|accepted| {
             if let Ok(fd) = usize::try_from(accepted) {
                 drop(sys::owned(fd));

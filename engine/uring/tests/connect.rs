@@ -32,10 +32,11 @@ fn connects(backend: Backend) {
     let token = Token { owner: 3, seq: 9 };
     let connect = |port| Op::Connect { token, host: "127.0.0.1".to_owned(), port };
     let mut completions = turn(&mut driver, vec![connect(port)]);
-    let Some(Completion::Connected { token: told, result: Ok(socket) }) = completions.pop() else {
+    let Some(Completion::Connected { token: reported, result: Ok(socket) }) = completions.pop()
+    else {
         panic!("not connected: {completions:?}");
     };
-    assert_eq!((told, completions.len()), (token, 0), "that is all there is to tell");
+    assert_eq!((reported, completions.len()), (token, 0), "that is all there is to tell");
     let hello = vec![Chunk::Bytes(Bytes::from_static(b"hello"))];
     let mut ops = vec![Op::Receive { socket }, Op::Send { socket, chunks: hello }];
     let mut heard = Vec::new();

@@ -7,14 +7,14 @@
 
 mod contract {
     pub(crate) mod files;
+    pub(crate) mod inline_turns;
     pub(crate) mod rig;
     pub(crate) mod shards;
     pub(crate) mod sockets;
-    pub(crate) mod stand_ins;
     pub(crate) mod storm;
 }
 
-use contract::{files, shards, sockets, stand_ins, storm};
+use contract::{files, inline_turns, shards, sockets, storm};
 use millrace_uring::Backend;
 
 /// Makes one test per claim and driver. Where io_uring is refused its half says so and passes.
@@ -44,9 +44,9 @@ on_both_drivers! {
     files::a_missing_file_is_not_found,
     files::what_was_written_is_read,
     files::a_write_of_thousands_of_chunks_is_whole,
-    files::a_thousand_opens_all_answer,
-    files::lengths_and_blocks_do_as_told,
-    files::folders_do_as_told,
+    files::a_thousand_opens_all_response,
+    files::lengths_and_blocks_do_as_reported,
+    files::directories_do_as_reported,
     files::small_files_are_read_and_replaced_whole,
     files::a_full_disk_is_no_space,
     files::cold_ranges_are_fetched,
@@ -67,17 +67,17 @@ on_both_drivers! {
     sockets::a_resetting_peer_is_seen,
     sockets::a_half_closed_peer_gets_its_reply,
     storm::a_storm_leaves_nothing_behind,
-    shards::mail_keeps_its_order,
-    shards::mail_to_oneself_arrives,
-    shards::mail_beyond_the_ring_arrives,
-    shards::mail_to_an_ended_shard_is_let_go,
-    shards::a_sleeping_shard_is_woken_by_mail,
+    shards::messages_keeps_its_order,
+    shards::messages_to_oneself_arrives,
+    shards::messages_beyond_the_ring_arrives,
+    shards::messages_to_an_ended_shard_is_let_go,
+    shards::a_sleeping_shard_is_woken_by_messages,
     shards::connections_are_handed_over,
     shards::a_deadline_ends_the_wait,
     shards::stop_reaches_every_shard,
     shards::a_parked_shard_makes_no_calls,
-    stand_ins::a_sleeper_sleeps_through_light_mail,
-    stand_ins::other_mail_wakes_it,
-    stand_ins::it_is_woken_for_what_a_stand_in_cannot_do,
-    stand_ins::nothing_is_lost_where_all_ask_all,
+    inline_turns::a_sleeper_sleeps_through_light_messages,
+    inline_turns::other_messages_wakes_it,
+    inline_turns::it_is_woken_for_what_a_inline_turn_cannot_do,
+    inline_turns::nothing_is_lost_where_all_request_all,
 }

@@ -58,17 +58,17 @@ fn results(backend: Backend, count: usize, dying: usize) -> Vec<Option<usize>> {
         let token = Token { owner: 1, seq: u32::try_from(number).expect("few") };
         ops.push(Op::Compute { token, work: Work::new((number, dying), compute) });
     }
-    let (mut completions, mut told) = (Vec::new(), Vec::new());
-    while told.len() < count {
+    let (mut completions, mut reported) = (Vec::new(), Vec::new());
+    while reported.len() < count {
         driver.turn(&mut ops, None, &mut completions);
         for completion in completions.drain(..) {
             let Completion::Computed { token, result } = completion else {
                 panic!("{completion:?}");
             };
-            told.push((token.seq, result.ok().map(|it| it.take::<usize>().expect("a number"))));
+            reported.push((token.seq, result.ok().map(|it| it.take::<usize>().expect("a number"))));
         }
     }
     // Who takes over may be faster than who dies.
-    told.sort_by_key(|(seq, _)| *seq);
-    told.into_iter().map(|(_, number)| number).collect()
+    reported.sort_by_key(|(seq, _)| *seq);
+    reported.into_iter().map(|(_, number)| number).collect()
 }

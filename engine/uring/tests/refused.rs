@@ -30,12 +30,12 @@ fn forbid_rings(errno: i32) {
     ];
     let program = libc::sock_fprog { len: 4, filter: filter.as_mut_ptr() };
     // SAFETY: no memory is passed.
-    let answer = unsafe { libc::prctl(libc::PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0) };
-    assert_eq!(answer, 0, "no new privileges");
+    let response = unsafe { libc::prctl(libc::PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0) };
+    assert_eq!(response, 0, "no new privileges");
     // SAFETY: the program and its instructions outlive the call, which copies them.
-    let answer =
+    let response =
         unsafe { libc::prctl(libc::PR_SET_SECCOMP, libc::SECCOMP_MODE_FILTER, &raw const program) };
-    assert_eq!(answer, 0, "the filter is in force");
+    assert_eq!(response, 0, "the filter is in force");
 }
 
 fn main() {

@@ -1,6 +1,6 @@
 //! Writes the codec's Rust from the message schemas, as files that are checked in.
 //!
-//! [`FOLDERS`] says where schemas lie and where their code goes. `cargo run -p millrace-codegen`
+//! [`DIRECTORIES`] says where schemas lie and where their code goes. `cargo run -p millrace-codegen`
 //! rewrites all of it; a test of `millrace-net` fails when a file differs from what [`generate`]
 //! gives. Generated code imports `millrace_wire` and `bytes`, and for APIs `crate::message` and
 //! `crate::api_key` of `millrace-net`.
@@ -18,7 +18,7 @@ use std::path::Path;
 
 /// Where schemas lie and where their code goes, from the repository's top. A folder that is not
 /// there is passed over. The folder `x/` is listed by the module file `x.rs` beside it.
-pub const FOLDERS: [(&str, &str); 4] = [
+pub const DIRECTORIES: [(&str, &str); 4] = [
     ("net/schema", "net/src/messages"),
     ("replication/schema", "replication/src/records"),
     ("replication/coordinator/schema", "replication/coordinator/src/records"),
@@ -26,9 +26,9 @@ pub const FOLDERS: [(&str, &str); 4] = [
 ];
 
 /// All schemas of a folder, by file stem.
-pub fn load(folder: &Path) -> Result<BTreeMap<String, Schema>, String> {
+pub fn load(directory: &Path) -> Result<BTreeMap<String, Schema>, String> {
     let mut schemas = BTreeMap::new();
-    let entries = std::fs::read_dir(folder).map_err(|error| at(folder, &error))?;
+    let entries = std::fs::read_dir(directory).map_err(|error| at(directory, &error))?;
     for entry in entries {
         let path = entry.map_err(|error| error.to_string())?.path();
         let stem = path.file_stem().map(|stem| stem.to_string_lossy().into_owned());
@@ -49,7 +49,7 @@ fn at(path: &Path, error: &dyn std::fmt::Display) -> String {
 /// All generated files below `top`: path from there, and text.
 pub fn generate(top: &Path) -> Result<BTreeMap<String, String>, String> {
     let mut files = BTreeMap::new();
-    for (source, target) in FOLDERS {
+    for (source, target) in DIRECTORIES {
         if !top.join(source).is_dir() {
             continue;
         }

@@ -27,8 +27,8 @@ fn run(top: &Path) -> Result<usize, String> {
         if std::fs::read_to_string(&path).is_ok_and(|old| old == text) {
             continue;
         }
-        if let Some(folder) = path.parent() {
-            std::fs::create_dir_all(folder).map_err(|error| error.to_string())?;
+        if let Some(directory) = path.parent() {
+            std::fs::create_dir_all(directory).map_err(|error| error.to_string())?;
         }
         std::fs::write(&path, text).map_err(|error| format!("{}: {error}", path.display()))?;
         count += 1;

@@ -37,7 +37,9 @@ impl<'a> Bearer<'a> {
         let mut token = None;
         for pair in pairs.split(END) {
             let (key, value) = pair.split_once('=')?;
-            if key.is_empty() || !key.bytes().all(|letter| letter.is_ascii_alphabetic()) {
+            if key.is_empty()
+                || !key.bytes().all(|shard_message| shard_message.is_ascii_alphabetic())
+            {
                 return None;
             }
             if key == "auth" {

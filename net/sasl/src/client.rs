@@ -77,7 +77,7 @@ impl Login {
     }
 
     /// Takes a message of the server. Returns the next one to send; none if the login is over.
-    pub fn answer(&mut self, message: &[u8]) -> Result<Option<Vec<u8>>, LoginError> {
+    pub fn response(&mut self, message: &[u8]) -> Result<Option<Vec<u8>>, LoginError> {
         let text = str::from_utf8(message).map_err(|_| UNREADABLE)?;
         match std::mem::replace(&mut self.state, State::Done) {
             State::Plain | State::Done => Ok(None),
@@ -90,8 +90,8 @@ impl Login {
                 Ok(Some(message))
             }
             State::Proven { signature } => {
-                let told = text.strip_prefix("v=").and_then(decode).ok_or(UNREADABLE)?;
-                if bool::from(told.ct_eq(&signature)) {
+                let reported = text.strip_prefix("v=").and_then(decode).ok_or(UNREADABLE)?;
+                if bool::from(reported.ct_eq(&signature)) {
                     Ok(None)
                 } else {
                     Err(LoginError("the server does not know this user: it may be another one"))
@@ -150,9 +150,9 @@ mod tests {
         let first = ClientFirst::read(&first).map_err(|_| "first")?;
         assert_eq!(first.user, "CN=a,O=b");
         let (message, challenge) = first.challenge(hash, known, "def", SECRET);
-        let last = client.answer(&message).map_err(|_| "challenge")?.ok_or("no proof")?;
+        let last = client.response(&message).map_err(|_| "challenge")?.ok_or("no proof")?;
         let signed = challenge.finish(&last).map_err(|_| "refused")?;
-        assert_eq!(client.answer(&signed), Ok(None));
+        assert_eq!(client.response(&signed), Ok(None));
         assert!(client.is_done());
         Ok(())
     }
@@ -176,12 +176,12 @@ mod tests {
         let first = ClientFirst::read(&first).unwrap();
         let more = "%hvYDpWUa2RaTCAfuxFIlj)hNlF$k0";
         let (message, challenge) = first.challenge(hash, Some(known), more, SECRET);
-        let last = client.answer(&message).unwrap().unwrap();
+        let last = client.response(&message).unwrap().unwrap();
         let text = String::from_utf8(last.clone()).unwrap();
         assert!(text.ends_with(",p=dHzbZapWIk4jUhN+Ute9ytag9zjfMHgsqmmiz7AndVQ="), "{text}");
         let signed = challenge.finish(&last).unwrap();
         assert_eq!(signed, b"v=6rriTRBi23WpRR/wtup+mMhUZUn/dB5nLTJRsjl95G4=");
-        assert_eq!(client.answer(&signed), Ok(None));
+        assert_eq!(client.response(&signed), Ok(None));
     }
 
     #[test]
@@ -258,11 +258,11 @@ mod tests {
         ] {
             let (_, mut client) =
                 Login::begin(Mechanism::Scram(Hash::Sha256), "a", Secret::new("b"), "abc");
-            assert!(client.answer(challenge.as_bytes()).is_err(), "{challenge}");
+            assert!(client.response(challenge.as_bytes()).is_err(), "{challenge}");
         }
         let (_, mut client) =
             Login::begin(Mechanism::Scram(Hash::Sha256), "a", Secret::new("b"), "abc");
-        assert!(client.answer(b"r=abcx,s=c2FsdA==,i=4096").unwrap().is_some());
-        assert!(client.answer(b"v=c2FsdA==").is_err(), "the server proved nothing");
+        assert!(client.response(b"r=abcx,s=c2FsdA==,i=4096").unwrap().is_some());
+        assert!(client.response(b"v=c2FsdA==").is_err(), "the server proved nothing");
     }
 }

@@ -78,7 +78,7 @@ impl std::error::Error for JaasError {}
 
 /// Reads all entries of a string, at least one.
 pub fn parse(text: &str) -> Result<Vec<Entry>, JaasError> {
-    let mut tokens = Tokens { letters: text.chars().peekable() };
+    let mut tokens = Tokens { messages: text.chars().peekable() };
     let mut entries = Vec::new();
     while let Some(token) = tokens.next() {
         let Token::Word(module) = token else { return Err(JaasError::Module) };
@@ -89,7 +89,7 @@ pub fn parse(text: &str) -> Result<Vec<Entry>, JaasError> {
 
 /// Reads the sections of a JAAS file, by name.
 pub fn parse_file(text: &str) -> Result<BTreeMap<String, Vec<Entry>>, JaasError> {
-    let mut tokens = Tokens { letters: text.chars().peekable() };
+    let mut tokens = Tokens { messages: text.chars().peekable() };
     let mut sections = BTreeMap::new();
     while let Some(token) = tokens.next() {
         let malformed = JaasError::Section(sections.len() + 1);
@@ -153,60 +153,60 @@ enum Token {
 
 /// Java's `StreamTokenizer`, as Kafka sets it up.
 struct Tokens<'a> {
-    letters: Peekable<Chars<'a>>,
+    messages: Peekable<Chars<'a>>,
 }
 
 impl Tokens<'_> {
     fn next(&mut self) -> Option<Token> {
         loop {
-            let letter = self.letters.next()?;
-            match letter {
-                _ if letter <= ' ' => {}
+            let message = self.messages.next()?;
+            match message {
+                _ if message <= ' ' => {}
                 '/' => self.skip_comment(),
-                '"' | '\'' => return Some(Token::Quoted(self.quoted(letter))),
-                _ if is_word(letter) && !letter.is_ascii_digit() && !"-.".contains(letter) => {
-                    let mut word = letter.to_string();
-                    while let Some(letter) = self.letters.next_if(|letter| is_word(*letter)) {
-                        word.push(letter);
+                '"' | '\'' => return Some(Token::Quoted(self.quoted(message))),
+                _ if is_word(message) && !message.is_ascii_digit() && !"-.".contains(message) => {
+                    let mut word = message.to_string();
+                    while let Some(message) = self.messages.next_if(|message| is_word(*message)) {
+                        word.push(message);
                     }
                     return Some(Token::Word(word));
                 }
-                _ => return Some(Token::Sign(letter)),
+                _ => return Some(Token::Sign(message)),
             }
         }
     }
 
     /// A single slash begins a comment, too: that is the tokenizer's own rule.
     fn skip_comment(&mut self) {
-        if self.letters.next_if_eq(&'*').is_none() {
-            while self.letters.next().is_some_and(|letter| letter != '\n') {}
+        if self.messages.next_if_eq(&'*').is_none() {
+            while self.messages.next().is_some_and(|message| message != '\n') {}
             return;
         }
         let mut before = ' ';
-        for letter in self.letters.by_ref() {
-            if (before, letter) == ('*', '/') {
+        for message in self.messages.by_ref() {
+            if (before, message) == ('*', '/') {
                 return;
             }
-            before = letter;
+            before = message;
         }
     }
 
     /// What stands up to the closing quote, or up to the end of the line.
     fn quoted(&mut self, quote: char) -> String {
         let mut text = String::new();
-        while let Some(letter) = self.letters.next_if(|letter| !"\r\n".contains(*letter)) {
-            match letter {
-                _ if letter == quote => break,
+        while let Some(message) = self.messages.next_if(|message| !"\r\n".contains(*message)) {
+            match message {
+                _ if message == quote => break,
                 '\\' => text.extend(self.escaped()),
-                _ => text.push(letter),
+                _ => text.push(message),
             }
         }
         text
     }
 
     fn escaped(&mut self) -> Option<char> {
-        let letter = self.letters.next()?;
-        Some(match letter {
+        let message = self.messages.next()?;
+        Some(match message {
             'a' => '\u{7}',
             'b' => '\u{8}',
             'f' => '\u{c}',
@@ -216,21 +216,21 @@ impl Tokens<'_> {
             'v' => '\u{b}',
             '0'..='7' => {
                 // Three digits at most, and no more than \377.
-                let digits_max = if letter <= '3' { 3 } else { 2 };
-                let mut code = letter.to_digit(8)?;
+                let digits_max = if message <= '3' { 3 } else { 2 };
+                let mut code = message.to_digit(8)?;
                 for _ in 1..digits_max {
-                    let Some(digit) = self.letters.next_if(|it| it.is_digit(8)) else { break };
+                    let Some(digit) = self.messages.next_if(|it| it.is_digit(8)) else { break };
                     code = code * 8 + digit.to_digit(8)?;
                 }
                 char::from_u32(code)?
             }
-            _ => letter,
+            _ => message,
         })
     }
 }
 
-fn is_word(letter: char) -> bool {
-    letter.is_ascii_alphanumeric() || "._$-".contains(letter) || letter >= '\u{a0}'
+fn is_word(message: char) -> bool {
+    message.is_ascii_alphanumeric() || "._$-".contains(message) || message >= '\u{a0}'
 }
 
 #[cfg(test)]

@@ -343,8 +343,8 @@ impl Rules {
         }
         let listed = |claim: &str| claims.get(claim).map_or(Some(Vec::new()), texts);
         if !self.audiences.is_empty() {
-            let told = listed("aud").ok_or(Refused::Claim("aud"))?;
-            if !self.audiences.iter().any(|audience| told.contains(&audience.as_str())) {
+            let reported = listed("aud").ok_or(Refused::Claim("aud"))?;
+            if !self.audiences.iter().any(|audience| reported.contains(&audience.as_str())) {
                 return Err(Refused::Audience);
             }
         }

@@ -56,7 +56,7 @@ pub enum InDebt {
     /// It gets nothing: it knows the error.
     Refused,
     /// It gets what it wants, and is told to wait.
-    ToldToWait,
+    WaitReported,
 }
 
 /// A client that gets nothing before it has waited so long, ms.
@@ -113,7 +113,7 @@ impl Buckets {
         bucket.tokens = bucket.tokens.saturating_sub(count.saturating_mul(BILLION));
         Ok(match in_debt {
             InDebt::Refused => 0,
-            InDebt::ToldToWait => bucket.wait_ms(limit),
+            InDebt::WaitReported => bucket.wait_ms(limit),
         })
     }
 
@@ -193,7 +193,7 @@ mod tests {
     #[test]
     fn who_does_not_know_the_error_gets_all_and_is_told_to_wait() {
         let mut buckets = buckets(1.0);
-        let mut take = |now_ms, count| buckets.take(CLIENT, InDebt::ToldToWait, now_ms, count);
+        let mut take = |now_ms, count| buckets.take(CLIENT, InDebt::WaitReported, now_ms, count);
         assert_eq!(take(0, 11), Ok(0));
         assert_eq!(take(0, 3), Ok(3_000));
         assert_eq!(take(1_000, 3), Ok(5_000));

@@ -1,6 +1,6 @@
 //! One secured connection: a driver to what is above it, a user of the driver below it.
 //!
-//! Whoever owns the connection gives it the operations that it has for the socket ([`Channel::ask`]) and the
+//! Whoever owns the connection gives it the operations that it has for the socket ([`Channel::request`]) and the
 //! completions of those that come of it, and takes what happens to the plain bytes ([`Channel::next`]): the
 //! same as a driver would tell of a plain socket. So what cuts frames and orders replies knows nothing of TLS.
 //!
@@ -61,7 +61,7 @@ pub enum Event {
 #[derive(Debug)]
 pub struct Names {
     owner: u32,
-    under_way: Slab<(SocketId, Part)>,
+    in_flight: Slab<(SocketId, Part)>,
 }
 
 /// What an operation is for.
@@ -83,18 +83,18 @@ pub struct Ended {
 impl Names {
     /// Names whose tokens all have this owner.
     pub const fn new(owner: u32) -> Self {
-        Self { owner, under_way: Slab::new(OPERATIONS_MAX) }
+        Self { owner, in_flight: Slab::new(OPERATIONS_MAX) }
     }
 
     fn name(&mut self, socket: SocketId, part: Part) -> Token {
-        let Key { slot, .. } = self.under_way.insert((socket, part));
+        let Key { slot, .. } = self.in_flight.insert((socket, part));
         Token { owner: self.owner, seq: slot }
     }
 
     /// Whose operation has ended. The connection may be gone.
     pub fn ended(&mut self, token: Token) -> Option<Ended> {
-        let key = self.under_way.key_at(token.seq)?;
-        self.under_way.remove(key).map(|(socket, part)| Ended { socket, part })
+        let key = self.in_flight.key_at(token.seq)?;
+        self.in_flight.remove(key).map(|(socket, part)| Ended { socket, part })
     }
 }
 
@@ -145,7 +145,7 @@ pub struct Channel {
     is_armed: bool,
     /// What the connection above wants sent, in order, and whether it waits to hear that it was.
     outgoing: VecDeque<Chunk>,
-    is_asked: bool,
+    is_requested: bool,
     window: Vec<Ready>,
     /// Records to send; `is_sending` while others are with the driver.
     records: Option<PooledBuffer>,
@@ -170,7 +170,7 @@ impl Channel {
             receiving: Receiving::Stopped,
             is_armed: false,
             outgoing: VecDeque::new(),
-            is_asked: false,
+            is_requested: false,
             window: Vec::new(),
             records: None,
             is_sending: false,
@@ -220,7 +220,7 @@ impl Channel {
     /// Takes an operation that the connection above has for its socket. Those that are not about bytes are
     /// none of its business. [`Self::next`] does what comes of it.
     #[expect(clippy::wildcard_enum_match_arm, reason = "what is not about bytes goes on as it is")]
-    pub fn ask<M>(&mut self, op: Op<M>, ops: &mut Vec<Op<M>>) {
+    pub fn request<M>(&mut self, op: Op<M>, ops: &mut Vec<Op<M>>) {
         let is_lent = matches!(self.receiving, Receiving::Lent { .. });
         match op {
             // As with the driver, a bulk receive ends by being filled or with the connection.
@@ -232,9 +232,9 @@ impl Channel {
                 self.receiving = Receiving::Into { buffer, full, full_max };
             }
             Op::Send { chunks, .. } => {
-                assert!(!self.is_asked, "one send at a time");
+                assert!(!self.is_requested, "one send at a time");
                 self.outgoing.extend(chunks);
-                self.is_asked = true;
+                self.is_requested = true;
             }
             other => ops.push(other),
         }
@@ -376,8 +376,8 @@ impl Channel {
         }
         self.seal(pool, names, ops);
         let is_out = !self.is_sending && self.records.is_none() && self.failure.is_none();
-        if self.is_asked && is_out && self.is_all_sealed() {
-            self.is_asked = false;
+        if self.is_requested && is_out && self.is_all_sealed() {
+            self.is_requested = false;
             return Some(Event::Sent);
         }
         None

@@ -76,7 +76,7 @@ impl Authority {
         purpose: Purpose,
         password: &str,
     ) -> Result<Signed, MakeError> {
-        let told = |error: rcgen::Error| error.to_string();
+        let reported = |error: rcgen::Error| error.to_string();
         let mut params = params(name, hosts, self.from, self.days)?;
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages = match purpose {
@@ -86,19 +86,19 @@ impl Authority {
             Purpose::Client => vec![ExtendedKeyUsagePurpose::ClientAuth],
         };
         params.use_authority_key_identifier_extension = true;
-        let key = KeyPair::generate().map_err(told)?;
-        let own = params.signed_by(&key, &self.issuer).map_err(told)?;
-        let told = |error: p12_keystore::error::Error| error.to_string();
+        let key = KeyPair::generate().map_err(reported)?;
+        let own = params.signed_by(&key, &self.issuer).map_err(reported)?;
+        let reported = |error: p12_keystore::error::Error| error.to_string();
         let chain =
             [own.der(), self.issuer.der()].map(|der| p12_keystore::Certificate::from_der(der));
-        let chain = chain.into_iter().collect::<Result<Vec<_>, _>>().map_err(told)?;
-        let private = PrivateKey::from_der(key.serialized_der()).map_err(told)?;
+        let chain = chain.into_iter().collect::<Result<Vec<_>, _>>().map_err(reported)?;
+        let private = PrivateKey::from_der(key.serialized_der()).map_err(reported)?;
         let mut store = KeyStore::new();
         let entry = PrivateKeyChain::new("1", private, chain);
         store.add_entry(name, KeyStoreEntry::PrivateKeyChain(entry));
         Ok(Signed {
             pem: format!("{}{}{}", key.serialize_pem(), own.pem(), self.issuer.pem()),
-            pkcs12: store.writer(password).write().map_err(told)?,
+            pkcs12: store.writer(password).write().map_err(reported)?,
         })
     }
 }

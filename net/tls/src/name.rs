@@ -63,12 +63,12 @@ fn escaped(text: &str) -> String {
     let inner = text.trim_matches([' ', '\r']);
     let begin = text.find(inner).unwrap_or(0);
     let mut out = String::with_capacity(text.len());
-    for (at, letter) in text.char_indices() {
+    for (at, message) in text.char_indices() {
         let is_outside = at < begin || at >= begin + inner.len();
-        if is_outside || ",=+<>#;\"\\".contains(letter) {
+        if is_outside || ",=+<>#;\"\\".contains(message) {
             out.push('\\');
         }
-        if letter == '\0' { out.push_str("\\00") } else { out.push(letter) }
+        if message == '\0' { out.push_str("\\00") } else { out.push(message) }
     }
     out
 }

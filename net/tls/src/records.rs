@@ -326,7 +326,7 @@ impl Records {
             (HANDSHAKE, [SESSION_TICKET, ..]) if matches!(self.connection, Keys::Client(_)) => {
                 Ok(0)
             }
-            (HANDSHAKE, [message @ .., is_asked @ (0 | 1)])
+            (HANDSHAKE, [message @ .., is_requested @ (0 | 1)])
                 if *message == KEY_UPDATE && self.receiving.form == Form::Tls13 =>
             {
                 self.key_updates += 1;
@@ -335,7 +335,7 @@ impl Records {
                 }
                 let version = ProtocolVersion::TLSv1_3;
                 self.receiving = Half::new(version, self.connection.next_to_receive()?)?;
-                if *is_asked == 1 {
+                if *is_requested == 1 {
                     self.renew_key(out)?;
                 }
                 Ok(0)

@@ -134,9 +134,9 @@ fn parse_rule(text: &str) -> Result<(Rule, &str), String> {
 /// What stands before the first `/` without a backslash, and what behind it.
 fn until_slash(text: &str) -> Option<(&str, &str)> {
     let mut is_taken = false;
-    let end = text.find(|letter| {
-        let is_end = letter == '/' && !is_taken;
-        is_taken = letter == '\\' && !is_taken;
+    let end = text.find(|message| {
+        let is_end = message == '/' && !is_taken;
+        is_taken = message == '\\' && !is_taken;
         is_end
     })?;
     Some((&text[..end], &text[end + 1..]))
@@ -146,19 +146,19 @@ fn until_slash(text: &str) -> Option<(&str, &str)> {
 fn pieces(replacement: &str, groups: usize) -> Vec<Piece> {
     let mut pieces = Vec::new();
     let mut text = String::new();
-    let mut letters = replacement.chars().peekable();
-    while let Some(letter) = letters.next() {
-        let group = letters.peek().and_then(|next| next.to_digit(10)).map(|digit| digit as usize);
-        match (letter, group) {
+    let mut messages = replacement.chars().peekable();
+    while let Some(message) = messages.next() {
+        let group = messages.peek().and_then(|next| next.to_digit(10)).map(|digit| digit as usize);
+        match (message, group) {
             ('$', Some(group)) if group < groups => {
-                letters.next();
+                messages.next();
                 if !text.is_empty() {
                     pieces.push(Piece::Text(std::mem::take(&mut text)));
                 }
                 pieces.push(Piece::Group(group));
             }
-            ('\\', _) => text.extend(letters.next()),
-            _ => text.push(letter),
+            ('\\', _) => text.extend(messages.next()),
+            _ => text.push(message),
         }
     }
     if !text.is_empty() {

@@ -104,7 +104,7 @@ impl Played {
         let (mut own, mut ops) = (Vec::new(), Vec::new());
         let result = act(&mut self.connection, &mut own);
         for op in own {
-            self.channel.ask(op, &mut ops);
+            self.channel.request(op, &mut ops);
         }
         self.run(ops);
         result
@@ -130,7 +130,7 @@ impl Played {
                 Event::Failed(failure) => self.end = Some(failure.to_string()),
             }
             for op in own {
-                self.channel.ask(op, &mut ops);
+                self.channel.request(op, &mut ops);
             }
         }
         for op in ops {
@@ -236,7 +236,7 @@ impl Played {
     }
 
     /// The client asks, with a frame of so many bytes.
-    fn ask(&mut self, bytes: usize, fill: u8) {
+    fn request(&mut self, bytes: usize, fill: u8) {
         let length = u32::try_from(bytes).expect("it is small");
         self.client.writer().write_all(&length.to_be_bytes()).expect("it takes all");
         self.client.writer().write_all(&vec![fill; bytes]).expect("it takes all");
@@ -251,7 +251,7 @@ fn frames_come_out_whole_however_the_records_are_cut() {
         played.client.set_buffer_limit(None);
         played.deliver(piece);
         for (length, fill) in lengths.into_iter().zip(0..) {
-            played.ask(length, fill);
+            played.request(length, fill);
         }
         played.deliver(piece);
         assert_eq!(played.frames.iter().map(Bytes::len).collect::<Vec<_>>(), lengths, "{piece}");
@@ -271,7 +271,7 @@ fn a_large_frame_comes_in_few_pieces_and_waits_for_no_byte_behind_it() {
         played.client.set_buffer_limit(None);
         played.deliver(1 << 20);
         played.deliveries = 0;
-        played.ask(bytes, 7);
+        played.request(bytes, 7);
         played.deliver(16_406);
         assert_eq!(played.frames.iter().map(Bytes::len).collect::<Vec<_>>(), [bytes]);
         assert!(played.deliveries <= 6 + bytes / 128_000, "{bytes}: {}", played.deliveries);
@@ -347,7 +347,7 @@ fn a_file_that_is_too_short_or_cannot_be_read_ends_the_connection() {
         let (mut own, mut ops): (Vec<Op<()>>, Vec<Op<()>>) = (Vec::new(), Vec::new());
         assert!(played.connection.flush(&played.pool, &mut own));
         for op in own {
-            played.channel.ask(op, &mut ops);
+            played.channel.request(op, &mut ops);
         }
         assert!(played.channel.next(&played.pool, &mut played.names, &mut ops).is_none());
         let Some(Op::Read { token, .. }) = ops.pop() else { panic!("nothing is read") };

@@ -132,7 +132,7 @@ impl Pair {
 #[test]
 fn plain_bytes_go_both_ways_however_the_records_are_cut() {
     let acceptor = acceptor(&[], ClientAuth::None);
-    let asked: Vec<u8> = (0..40_000_u32).map(|index| (index % 251) as u8).collect();
+    let requested: Vec<u8> = (0..40_000_u32).map(|index| (index % 251) as u8).collect();
     for (version, name) in
         [(&rustls::version::TLS13, "TLSv1.3"), (&rustls::version::TLS12, "TLSv1.2")]
     {
@@ -143,11 +143,11 @@ fn plain_bytes_go_both_ways_however_the_records_are_cut() {
             assert_eq!(pair.session.agreed().map(|(version, _)| version), Some(name));
             assert!(pair.session.peer_certificates().is_empty());
             for _ in 0..2 {
-                pair.client.writer().write_all(&asked).expect("it takes all");
+                pair.client.writer().write_all(&requested).expect("it takes all");
                 pair.run().expect("records");
-                assert!(std::mem::take(&mut pair.plain) == asked, "{name}, {piece}");
-                pair.seal(&asked);
-                assert!(pair.received() == asked, "{name}, {piece}");
+                assert!(std::mem::take(&mut pair.plain) == requested, "{name}, {piece}");
+                pair.seal(&requested);
+                assert!(pair.received() == requested, "{name}, {piece}");
             }
             pair.client.send_close_notify();
             pair.run().expect("an end");
@@ -173,12 +173,12 @@ fn every_cipher_suite_works() {
         pair.run().expect("a handshake");
         assert_eq!(pair.session.agreed().map(|(_, suite)| suite), Some(name));
         for bytes in [0, 1, 16_384, 16_385, 50_000] {
-            let asked = vec![7; bytes];
-            pair.client.writer().write_all(&asked).expect("it takes all");
+            let requested = vec![7; bytes];
+            pair.client.writer().write_all(&requested).expect("it takes all");
             pair.run().expect("records");
-            assert!(std::mem::take(&mut pair.plain) == asked, "{name}, {bytes}");
-            pair.seal(&asked);
-            assert!(pair.received() == asked, "{name}, {bytes}");
+            assert!(std::mem::take(&mut pair.plain) == requested, "{name}, {bytes}");
+            pair.seal(&requested);
+            assert!(pair.received() == requested, "{name}, {bytes}");
         }
     }
 }
@@ -381,10 +381,10 @@ fn hostile_bytes_end_the_session() {
 
 /// What one session has to say to the other, and what they hear.
 fn exchange(from: &mut Session, to: &mut Session, records: &mut Vec<u8>) -> (Vec<u8>, Vec<u8>) {
-    let (mut heard, mut answer) = (Vec::new(), Vec::new());
-    to.take(records, &mut |plain| heard.extend_from_slice(plain), &mut answer).expect("taken");
+    let (mut heard, mut response) = (Vec::new(), Vec::new());
+    to.take(records, &mut |plain| heard.extend_from_slice(plain), &mut response).expect("taken");
     assert!(records.is_empty(), "{from:?} sends whole records");
-    (heard, answer)
+    (heard, response)
 }
 
 #[test]
@@ -399,8 +399,8 @@ fn two_of_these_sessions_speak_to_each_other() {
         let mut records = Vec::new();
         client.take(&mut Vec::new(), &mut |_| (), &mut records).expect("it speaks first");
         while client.phase() == Phase::Opening || server.phase() == Phase::Opening {
-            let (_, mut answer) = exchange(&mut client, &mut server, &mut records);
-            (_, records) = exchange(&mut server, &mut client, &mut answer);
+            let (_, mut response) = exchange(&mut client, &mut server, &mut records);
+            (_, records) = exchange(&mut server, &mut client, &mut response);
         }
         assert_eq!(client.agreed(), server.agreed());
         assert!(!client.peer_certificates().is_empty(), "the server has shown who it is");

@@ -29,7 +29,7 @@ use rules::{Rules, Verdict};
 
 /// Who asks, and from where.
 #[derive(Clone, Copy, Debug)]
-pub struct Asker<'a> {
+pub struct Requester<'a> {
     /// Who.
     pub principal: &'a Principal,
     /// From where.
@@ -64,14 +64,14 @@ impl Authorizer {
     /// Whether somebody may do something with one resource.
     pub fn allows(
         &self,
-        asker: Asker<'_>,
+        requester: Requester<'_>,
         operation: Operation,
         (kind, name): (ResourceKind, &str),
     ) -> bool {
-        if self.is_super(asker.principal) {
+        if self.is_super(requester.principal) {
             return true;
         }
-        match self.rules.judge(asker, operation, kind, name) {
+        match self.rules.judge(requester, operation, kind, name) {
             Verdict::Allowed => true,
             Verdict::Denied => false,
             Verdict::NoEntry => self.config.allows_if_no_entry,
@@ -81,27 +81,32 @@ impl Authorizer {
     /// Like [`Self::allows`], but ignores `allow.everyone.if.no.acl.found`.
     pub fn allows_explicitly(
         &self,
-        asker: Asker<'_>,
+        requester: Requester<'_>,
         operation: Operation,
         (kind, name): (ResourceKind, &str),
     ) -> bool {
-        self.is_super(asker.principal)
-            || matches!(self.rules.judge(asker, operation, kind, name), Verdict::Allowed)
+        self.is_super(requester.principal)
+            || matches!(self.rules.judge(requester, operation, kind, name), Verdict::Allowed)
     }
 
     /// Whether somebody may do something with some resource of a kind, whatever it is called: who may
     /// write to some topic may have a producer id.
-    pub fn allows_some(&self, asker: Asker<'_>, operation: Operation, kind: ResourceKind) -> bool {
+    pub fn allows_some(
+        &self,
+        requester: Requester<'_>,
+        operation: Operation,
+        kind: ResourceKind,
+    ) -> bool {
         // As in Kafka: a name that nobody has shows super users and rights to everything.
-        self.allows(asker, operation, (kind, "hardcode"))
-            || self.rules.allows_some(asker, operation, kind)
+        self.allows(requester, operation, (kind, "hardcode"))
+            || self.rules.allows_some(requester, operation, kind)
     }
 
     /// The operations that somebody may do with a resource, as clients are told them: one bit for each,
     /// by its number.
-    pub fn operations(&self, asker: Asker<'_>, (kind, name): (ResourceKind, &str)) -> i32 {
+    pub fn operations(&self, requester: Requester<'_>, (kind, name): (ResourceKind, &str)) -> i32 {
         let allowed = kind.operations().iter();
-        let allowed = allowed.filter(|operation| self.allows(asker, **operation, (kind, name)));
+        let allowed = allowed.filter(|operation| self.allows(requester, **operation, (kind, name)));
         allowed.fold(0, |bits, operation| bits | 1 << operation.id())
     }
 

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 
 use millrace_replication::image::AccessControlEntry;
 
-use crate::{Asker, Operation, PatternType, Permission, ResourceKind, WILDCARD};
+use crate::{Operation, PatternType, Permission, Requester, ResourceKind, WILDCARD};
 
 /// Everybody, as an entry names them.
 const EVERYBODY: &str = "User:*";
@@ -37,7 +37,7 @@ enum Host {
 }
 
 impl Rule {
-    fn is_for(&self, Asker { principal, host }: Asker<'_>) -> bool {
+    fn is_for(&self, Requester { principal, host }: Requester<'_>) -> bool {
         let is_from = match self.host {
             Host::Any => true,
             Host::One(address) => address == host.to_canonical(),
@@ -92,7 +92,7 @@ impl Rules {
     /// What the entries say of somebody's operation on a resource.
     pub(crate) fn judge(
         &self,
-        asker: Asker<'_>,
+        requester: Requester<'_>,
         operation: Operation,
         kind: ResourceKind,
         name: &str,
@@ -103,7 +103,7 @@ impl Rules {
         let mut is_allowed = false;
         for rule in literal.chain(Prefixes::new(&of_kind.prefixed, name)).flatten() {
             verdict = Verdict::Denied;
-            if !rule.is_for(asker) {
+            if !rule.is_for(requester) {
                 continue;
             }
             match rule.permission {
@@ -120,7 +120,7 @@ impl Rules {
     /// Whether some entry allows the operation on something that none denies as a whole.
     pub(crate) fn allows_some(
         &self,
-        asker: Asker<'_>,
+        requester: Requester<'_>,
         operation: Operation,
         kind: ResourceKind,
     ) -> bool {
@@ -128,7 +128,7 @@ impl Rules {
         let says = |rules: &[Rule], permission: Permission| {
             rules.iter().any(|rule| {
                 rule.permission == permission
-                    && rule.is_for(asker)
+                    && rule.is_for(requester)
                     && [Operation::All, operation].contains(&rule.operation)
             })
         };

@@ -39,8 +39,8 @@ fn authorizer(texts: &[&str]) -> Authorizer {
 
 fn may(authorizer: &Authorizer, user: &str, operation: Operation, topic: &str) -> bool {
     let principal = Principal::user(user);
-    let asker = Asker { principal: &principal, host: HOST };
-    authorizer.allows(asker, operation, (ResourceKind::Topic, topic))
+    let requester = Requester { principal: &principal, host: HOST };
+    authorizer.allows(requester, operation, (ResourceKind::Topic, topic))
 }
 
 #[test]
@@ -110,8 +110,8 @@ fn super_users_may_do_everything_and_others_what_no_entry_is_about_if_that_is_se
 fn who_may_write_somewhere_may_have_a_producer_id() {
     let some = |texts: &[&str]| {
         let principal = Principal::user("a");
-        let asker = Asker { principal: &principal, host: HOST };
-        authorizer(texts).allows_some(asker, Operation::Write, ResourceKind::Topic)
+        let requester = Requester { principal: &principal, host: HOST };
+        authorizer(texts).allows_some(requester, Operation::Write, ResourceKind::Topic)
     };
     assert!(some(&["allow User:a Write Topic t *"]));
     assert!(some(&["allow User:* All Topic ab* *", "deny User:a Write Topic abc* *"]));
@@ -125,9 +125,9 @@ fn who_may_write_somewhere_may_have_a_producer_id() {
 fn the_operations_told_are_one_bit_each() {
     let rules = authorizer(&["allow User:a Read Topic t *"]);
     let principal = Principal::user("a");
-    let asker = Asker { principal: &principal, host: HOST };
-    assert_eq!(rules.operations(asker, (ResourceKind::Topic, "t")), 1 << 3 | 1 << 8);
-    assert_eq!(rules.operations(asker, (ResourceKind::Topic, "u")), 0);
+    let requester = Requester { principal: &principal, host: HOST };
+    assert_eq!(rules.operations(requester, (ResourceKind::Topic, "t")), 1 << 3 | 1 << 8);
+    assert_eq!(rules.operations(requester, (ResourceKind::Topic, "u")), 0);
 }
 
 /// The rules as the head of the crate tells them, over all entries.
@@ -181,8 +181,8 @@ proptest! {
             for topic in ["a", "b", "ab", "abc", "abcd", "ac", "ba", "äb", "c"] {
                 for operation in Operation::ALL {
                     let expected = model(&all, user, *operation, topic);
-                    let told = may(&rules, user, *operation, topic);
-                    prop_assert_eq!(told, expected, "{} {:?} {}", user, operation, topic);
+                    let reported = may(&rules, user, *operation, topic);
+                    prop_assert_eq!(reported, expected, "{} {:?} {}", user, operation, topic);
                 }
             }
         }

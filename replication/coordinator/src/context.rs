@@ -9,12 +9,12 @@ use millrace_io::{Mono, Now};
 use millrace_replication::Image;
 use millrace_replication::random::Random;
 
-use super::ask::GroupAnswer;
 use super::config::GroupConfig;
 use super::consumer::MemberTimer;
 use super::consumer::pattern::Resolving;
 use super::member::MemberNumber;
 use super::record::GroupRecord;
+use super::request::GroupResponse;
 use super::then::Then;
 
 /// Names one append that a coordinator asked for.
@@ -40,14 +40,14 @@ pub enum Output {
         /// Its name.
         group: Arc<str>,
         /// What is to be found out.
-        asked: Resolving,
+        requested: Resolving,
     },
     /// Answer an ask.
     Reply {
         /// The ask's.
         ticket: Ticket,
         /// Its answer.
-        answer: GroupAnswer,
+        response: GroupResponse,
     },
 }
 
@@ -132,8 +132,8 @@ impl Context {
         self.outputs.push(Output::Append { id, records, producer });
     }
 
-    pub(super) fn reply(&mut self, ticket: Ticket, answer: GroupAnswer) {
-        self.outputs.push(Output::Reply { ticket, answer });
+    pub(super) fn reply(&mut self, ticket: Ticket, response: GroupResponse) {
+        self.outputs.push(Output::Reply { ticket, response });
     }
 
     /// Moves the timer that `place` remembers to `at`, or takes it away.

@@ -5,8 +5,8 @@ use millrace_net::messages::consumer_group_describe::DescribedGroup as ConsumerD
 use millrace_net::messages::describe_groups::{DescribedGroup, DescribedGroupMember};
 use millrace_net::messages::list_groups::ListedGroup;
 
-use super::ask::refuse_consumer_describe;
 use super::group::{Group, GroupState};
+use super::request::refuse_consumer_describe;
 
 /// Kafka's name of the kind of group.
 const TYPE: &str = "classic";

@@ -14,7 +14,7 @@ use millrace_net::ErrorCode;
 use millrace_net::messages::list_groups::ListedGroup;
 use millrace_wire::{Reader, WireError};
 
-use super::ask::{GroupAnswer, GroupAsk, refuse_consumer_heartbeat};
+use super::request::{GroupRequest, GroupResponse, refuse_consumer_heartbeat};
 
 /// Types of keys that tell of share groups; all behind them, up to the last known, of streams groups.
 const SHARE: std::ops::RangeInclusive<i16> = 10..=15;
@@ -64,34 +64,36 @@ impl Foreign {
     }
 
     /// What is answered to an ask for such a group; none if it goes its usual way.
-    pub(super) fn refuse(&self, ask: &GroupAsk) -> Option<GroupAnswer> {
-        let name = ask.group_id()?;
+    pub(super) fn refuse(&self, request: &GroupRequest) -> Option<GroupResponse> {
+        let name = request.group_id()?;
         let kind = Kind::of(self.groups.get(name)?);
-        let error = match ask {
-            GroupAsk::Join(..) => ErrorCode::InconsistentGroupProtocol,
-            GroupAsk::Sync(_)
-            | GroupAsk::Heartbeat(_)
-            | GroupAsk::Leave(_)
-            | GroupAsk::DeleteOffsets(_) => ErrorCode::UnknownMemberId,
-            GroupAsk::Commit(..) | GroupAsk::CommitInTransaction { .. } if kind == Kind::Share => {
+        let error = match request {
+            GroupRequest::Join(..) => ErrorCode::InconsistentGroupProtocol,
+            GroupRequest::Sync(_)
+            | GroupRequest::Heartbeat(_)
+            | GroupRequest::Leave(_)
+            | GroupRequest::DeleteOffsets(_) => ErrorCode::UnknownMemberId,
+            GroupRequest::Commit(..) | GroupRequest::CommitInTransaction { .. }
+                if kind == Kind::Share =>
+            {
                 ErrorCode::GroupIdNotFound
             }
-            GroupAsk::Commit(..) | GroupAsk::CommitInTransaction { .. } => {
+            GroupRequest::Commit(..) | GroupRequest::CommitInTransaction { .. } => {
                 ErrorCode::UnknownMemberId
             }
-            GroupAsk::Delete { .. } => ErrorCode::NonEmptyGroup,
-            GroupAsk::ConsumerHeartbeat(..) => {
+            GroupRequest::Delete { .. } => ErrorCode::NonEmptyGroup,
+            GroupRequest::ConsumerHeartbeat(..) => {
                 let words = format!("Group {name} is not a consumer group.");
                 let response = refuse_consumer_heartbeat(ErrorCode::GroupIdNotFound, Some(words));
-                return Some(GroupAnswer::ConsumerHeartbeat(response));
+                return Some(GroupResponse::ConsumerHeartbeat(response));
             }
-            GroupAsk::Describe { .. }
-            | GroupAsk::List { .. }
-            | GroupAsk::Fetch(_)
-            | GroupAsk::FetchStable(_)
-            | GroupAsk::ConsumerDescribe { .. } => return None,
+            GroupRequest::Describe { .. }
+            | GroupRequest::List { .. }
+            | GroupRequest::Fetch(_)
+            | GroupRequest::FetchStable(_)
+            | GroupRequest::ConsumerDescribe { .. } => return None,
         };
-        Some(ask.refuse(error))
+        Some(request.refuse(error))
     }
 
     /// The groups' lines of a listing, as far as the filters let them through.

@@ -24,12 +24,12 @@ use millrace_io::{Mono, WallMs};
 use millrace_net::ErrorCode;
 use millrace_net::messages::join_group::JoinGroupRequestProtocol;
 
-use super::ask::{GroupAnswer, refuse_join, refuse_sync};
 use super::consumer::{ConsumerGroup, Line};
 use super::context::{AppendId, Context, Timer};
 use super::member::{Member, MemberNumber};
 use super::offsets::Offsets;
 use super::record::{GroupRecord, GroupValue};
+use super::request::{GroupResponse, refuse_join, refuse_sync};
 use super::subscription;
 
 /// Where a group stands. Kafka's names.
@@ -380,11 +380,11 @@ impl Group {
         if let Some(ticket) = self.take_join(number) {
             let id = self.members.get(&number).map(|member| Arc::clone(&member.id));
             let response = refuse_join(id.as_deref().unwrap_or_default(), error);
-            cx.reply(ticket, GroupAnswer::Joined(response));
+            cx.reply(ticket, GroupResponse::Joined(response));
         }
         let ticket = self.members.get_mut(&number).and_then(|it| it.awaiting_sync.take());
         if let Some(ticket) = ticket {
-            cx.reply(ticket, GroupAnswer::Synced(refuse_sync(error)));
+            cx.reply(ticket, GroupResponse::Synced(refuse_sync(error)));
         }
     }
 

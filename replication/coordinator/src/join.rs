@@ -9,11 +9,11 @@ use millrace_io::ticket::Ticket;
 use millrace_net::ErrorCode;
 use millrace_net::messages::join_group::{JoinGroupRequest, JoinGroupResponse};
 
-use super::ask::{GroupAnswer, Requester, refuse_join};
 use super::config::NEW_MEMBER_JOIN_TIMEOUT_MS;
 use super::context::Context;
 use super::group::{Group, GroupState};
 use super::member::{Member, MemberNumber};
+use super::request::{GroupResponse, Requester, refuse_join};
 use super::then::Then;
 
 /// From this version on a dynamic member gets its id before it joins.
@@ -31,7 +31,7 @@ impl Group {
         requester: &Requester,
     ) {
         let refuse = |cx: &mut Context, member_id: &str, error| {
-            cx.reply(ticket, GroupAnswer::Joined(refuse_join(member_id, error)));
+            cx.reply(ticket, GroupResponse::Joined(refuse_join(member_id, error)));
         };
         if !self.has_room_for(cx, &request.member_id) {
             if let Some(number) = self.number_of(&request.member_id) {
@@ -83,7 +83,7 @@ impl Group {
         } else if instance.is_none() && requester.version >= MEMBER_ID_REQUIRED_FROM {
             self.expect_member(cx, &id, request.session_timeout_ms);
             let response = refuse_join(&id, ErrorCode::MemberIdRequired);
-            cx.reply(ticket, GroupAnswer::Joined(response));
+            cx.reply(ticket, GroupResponse::Joined(response));
         } else {
             self.admit(cx, ticket, Member::new(id, request, requester), request);
         }
@@ -127,7 +127,7 @@ impl Group {
         };
         if goes_on {
             let response = self.joined(number);
-            cx.reply(ticket, GroupAnswer::Joined(response));
+            cx.reply(ticket, GroupResponse::Joined(response));
             return;
         }
         self.update(number, |member| member.set_protocols_of(request));

@@ -25,7 +25,6 @@
 
 #![forbid(unsafe_code)]
 
-mod ask;
 mod config;
 mod consumer;
 mod context;
@@ -39,6 +38,7 @@ mod rebalance;
 mod record;
 mod records;
 mod report;
+mod request;
 mod snapshot;
 pub mod snapshot_file;
 pub mod subscription;
@@ -58,10 +58,10 @@ use millrace_io::{Mono, Now};
 use millrace_net::ErrorCode;
 use millrace_net::messages::join_group::JoinGroupRequest;
 use millrace_net::messages::offset_commit::OffsetCommitRequest;
+use millrace_net::messages::offset_fetch::OffsetFetchRequestGroup;
 use millrace_replication::Image;
 use millrace_wire::{Uuid, WireError};
 
-pub use ask::{GroupAnswer, GroupAsk, Requester, commit_response, refuse_consumer_describe};
 pub use config::{ConsumerConfig, GroupConfig, Migration};
 pub use consumer::assignor::Assignor;
 pub use consumer::is_pattern;
@@ -69,9 +69,11 @@ pub use consumer::pattern::{Pattern, Resolved, Resolving, resolve};
 pub use context::{AppendId, Output};
 pub use record::{ConsumerRecord, GroupRecord, GroupValue, MemberValue, OffsetKey, OffsetValue};
 pub use report::GroupReport;
+pub use request::{
+    GroupRequest, GroupResponse, Requester, commit_response, refuse_consumer_describe,
+};
 pub use snapshot::SnapshotWalk;
 
-use ask::{leave_response, refuse_join};
 use consumer::{After, Work};
 use context::{Appending, Context, Timer};
 use foreign::Foreign;
@@ -79,6 +81,7 @@ use group::{Group, GroupState};
 use millrace_io::ticket::Ticket;
 use offsets::{Committer, Offsets};
 use record::{OffsetKeyRef, decode_offset};
+use request::{leave_response, refuse_join};
 use then::{Then, append_error};
 use undecided::Undecided;
 
@@ -101,7 +104,7 @@ pub struct GroupCoordinator {
     /// Topics that were deleted while it was loading.
     deleted_early: Vec<(String, Uuid)>,
     /// What is to delete something of a group that is being deleted: it waits until that is decided.
-    behind_deletions: Vec<(Ticket, GroupAsk)>,
+    behind_deletions: Vec<(Ticket, GroupRequest)>,
     /// Groups of protocols that are not served.
     foreign: Foreign,
     /// What was committed in transactions that are open.
@@ -303,35 +306,36 @@ impl GroupCoordinator {
     }
 
     /// Takes up an ask; the answer comes as an output, now or later, exactly once.
-    pub fn on_ask(&mut self, now: Now, ticket: Ticket, ask: GroupAsk) {
+    pub fn on_request(&mut self, now: Now, ticket: Ticket, request: GroupRequest) {
         self.cx.now = now;
-        if let Err(error) = self.check(&ask) {
-            self.cx.reply(ticket, ask.refuse(error));
+        if let Err(error) = self.check(&request) {
+            self.cx.reply(ticket, request.refuse(error));
             return;
         }
-        if let Some(answer) = self.foreign.refuse(&ask) {
-            self.cx.reply(ticket, answer);
+        if let Some(response) = self.foreign.refuse(&request) {
+            self.cx.reply(ticket, response);
             return;
         }
-        self.take_up(ticket, ask);
+        self.take_up(ticket, request);
     }
 
-    fn take_up(&mut self, ticket: Ticket, ask: GroupAsk) {
-        let deletes = matches!(ask, GroupAsk::Delete { .. } | GroupAsk::DeleteOffsets(_));
-        if deletes && ask.group_id().is_some_and(|name| self.deleting(name).next().is_some()) {
+    fn take_up(&mut self, ticket: Ticket, request: GroupRequest) {
+        let deletes =
+            matches!(request, GroupRequest::Delete { .. } | GroupRequest::DeleteOffsets(_));
+        if deletes && request.group_id().is_some_and(|name| self.deleting(name).next().is_some()) {
             // That there is nothing left is not true yet: look-ups find it, and a crash brings it back.
-            self.behind_deletions.push((ticket, ask));
-        } else if ask.is_ordered() {
-            self.in_line(ticket, ask);
+            self.behind_deletions.push((ticket, request));
+        } else if request.is_ordered() {
+            self.in_line(ticket, request);
         } else {
-            self.run_ask(ticket, ask);
+            self.run_request(ticket, request);
         }
     }
 
     /// The deletion of a group is decided: what waited for one is taken up, or waits for another one.
     fn take_up_behind_deletions(&mut self) {
-        for (ticket, ask) in std::mem::take(&mut self.behind_deletions) {
-            self.take_up(ticket, ask);
+        for (ticket, request) in std::mem::take(&mut self.behind_deletions) {
+            self.take_up(ticket, request);
         }
     }
 
@@ -344,111 +348,124 @@ impl GroupCoordinator {
     }
 
     /// Takes up an ask whose turn it is.
-    fn run_ask(&mut self, ticket: Ticket, ask: GroupAsk) {
-        let consumer = ask.group_id().and_then(|name| self.groups.get(name));
+    fn run_request(&mut self, ticket: Ticket, query: GroupRequest) {
+        let consumer = query.group_id().and_then(|name| self.groups.get(name));
         let consumer = consumer.filter(|it| it.consumer.is_some());
         let consumer = consumer.map(|it| Arc::clone(&it.name));
-        match (ask, consumer) {
-            (GroupAsk::Join(request, requester), Some(_)) => {
+        match (query, consumer) {
+            (GroupRequest::Join(request, requester), Some(_)) => {
                 self.join_consumer(ticket, request, requester);
             }
-            (GroupAsk::Join(request, requester), None) => self.join(ticket, &request, &requester),
-            (
-                ask @ (GroupAsk::Sync(_) | GroupAsk::Heartbeat(_) | GroupAsk::Leave(_)),
-                Some(name),
-            ) => self.ask_consumer(&name, ticket, &ask),
-            (ask @ (GroupAsk::Sync(_) | GroupAsk::Heartbeat(_) | GroupAsk::Leave(_)), None) => {
-                self.ask_classic(ticket, ask);
+            (GroupRequest::Join(request, requester), None) => {
+                self.join(ticket, &request, &requester);
             }
-            (GroupAsk::Describe { group_id, version }, _) => {
+            (
+                query @ (GroupRequest::Sync(_)
+                | GroupRequest::Heartbeat(_)
+                | GroupRequest::Leave(_)),
+                Some(name),
+            ) => self.request_consumer(&name, ticket, &query),
+            (
+                query @ (GroupRequest::Sync(_)
+                | GroupRequest::Heartbeat(_)
+                | GroupRequest::Leave(_)),
+                None,
+            ) => {
+                self.request_classic(ticket, query);
+            }
+            (GroupRequest::Describe { group_id, version }, _) => {
                 let described = match self.groups.get(group_id.as_str()) {
                     Some(group) if group.consumer.is_none() => group.describe(),
                     Some(_) | None => describe::describe_unknown(&group_id, version),
                 };
-                self.cx.reply(ticket, GroupAnswer::Described(described));
+                self.cx.reply(ticket, GroupResponse::Described(described));
             }
-            (GroupAsk::List { states, types }, _) => {
+            (GroupRequest::List { states, types }, _) => {
                 let own = self.groups.values().filter(|it| !self.foreign.contains(&it.name));
                 let own = own.filter_map(|it| it.list(&states, &types));
                 let listed = own.chain(self.foreign.list(&states, &types)).collect();
-                self.cx.reply(ticket, GroupAnswer::Listed(Ok(listed)));
+                self.cx.reply(ticket, GroupResponse::Listed(Ok(listed)));
             }
-            (GroupAsk::Delete { .. }, Some(name)) => {
+            (GroupRequest::Delete { .. }, Some(name)) => {
                 self.delete_consumer(&name, Some(ticket));
                 self.advance(&name);
             }
-            (GroupAsk::Delete { group_id }, None) => self.delete(ticket, &group_id),
-            (GroupAsk::Commit(request, requester), _) => {
+            (GroupRequest::Delete { group_id }, None) => self.delete(ticket, &group_id),
+            (GroupRequest::Commit(request, requester), _) => {
                 let known = offsets::check_unknown_group(&request, &requester);
                 self.commit(ticket, &request, known, Committer::Client(&requester));
             }
-            (GroupAsk::CommitInTransaction { producer, request }, _) => {
+            (GroupRequest::CommitInTransaction { producer, request }, _) => {
                 let is_nobodys = request.generation_id_or_member_epoch < 0;
                 let known = if is_nobodys { Ok(()) } else { Err(ErrorCode::IllegalGeneration) };
                 self.commit(ticket, &request, known, Committer::Transaction(producer));
             }
-            (ask @ (GroupAsk::Fetch(_) | GroupAsk::FetchStable(_)), _) => {
-                let needs_stable = matches!(ask, GroupAsk::FetchStable(_));
-                let (GroupAsk::Fetch(request) | GroupAsk::FetchStable(request)) = ask else {
-                    return;
-                };
-                let group = self.groups.get(request.group_id.as_str());
-                let response = match group.map_or(Ok(()), |group| group.check_fetch(&request)) {
-                    Ok(()) => {
-                        let committed = self.committed_offsets(&request.group_id);
-                        let name = &request.group_id;
-                        let is_unstable = |topic: &str, partition| {
-                            needs_stable && self.undecided.has(name, topic, partition)
-                        };
-                        offsets::fetch(committed.as_deref(), &request, is_unstable)
-                    }
-                    Err(error) => offsets::refuse_fetch(&request, error),
-                };
-                self.cx.reply(ticket, GroupAnswer::Fetched(response));
-            }
-            (ask @ GroupAsk::DeleteOffsets(_), _) => self.delete_offsets(ticket, &ask),
-            (GroupAsk::ConsumerHeartbeat(request, requester), _) => {
+            (GroupRequest::Fetch(request), _) => self.fetch_offsets(ticket, &request, false),
+            (GroupRequest::FetchStable(request), _) => self.fetch_offsets(ticket, &request, true),
+            (query @ GroupRequest::DeleteOffsets(_), _) => self.delete_offsets(ticket, &query),
+            (GroupRequest::ConsumerHeartbeat(request, requester), _) => {
                 self.consumer_heartbeat(ticket, &request, &requester);
             }
-            (GroupAsk::ConsumerDescribe { group_id }, _) => {
-                let answer = self.describe_consumer(&group_id);
-                self.cx.reply(ticket, answer);
+            (GroupRequest::ConsumerDescribe { group_id }, _) => {
+                let reply = self.describe_consumer(&group_id);
+                self.cx.reply(ticket, reply);
             }
         }
     }
 
+    /// Serves OffsetFetch. With `needs_stable`, an offset in an open transaction is an error.
+    fn fetch_offsets(
+        &mut self,
+        ticket: Ticket,
+        request: &OffsetFetchRequestGroup,
+        needs_stable: bool,
+    ) {
+        let name = &request.group_id;
+        let group = self.groups.get(name.as_str());
+        let response = match group.map_or(Ok(()), |group| group.check_fetch(request)) {
+            Ok(()) => {
+                let is_unstable = |topic: &str, partition| {
+                    needs_stable && self.undecided.has(name, topic, partition)
+                };
+                offsets::fetch(self.committed_offsets(name).as_deref(), request, is_unstable)
+            }
+            Err(error) => offsets::refuse_fetch(request, error),
+        };
+        self.cx.reply(ticket, GroupResponse::Fetched(response));
+    }
+
     /// SyncGroup, Heartbeat and LeaveGroup of a group that is classic, or does not exist.
-    fn ask_classic(&mut self, ticket: Ticket, ask: GroupAsk) {
-        let Some(group) = ask.group_id().and_then(|name| self.groups.get_mut(name)) else {
-            let answer = if let GroupAsk::Leave(request) = &ask {
-                GroupAnswer::Left(leave_response(request, ErrorCode::UnknownMemberId))
+    fn request_classic(&mut self, ticket: Ticket, query: GroupRequest) {
+        let Some(group) = query.group_id().and_then(|name| self.groups.get_mut(name)) else {
+            let reply = if let GroupRequest::Leave(request) = &query {
+                GroupResponse::Left(leave_response(request, ErrorCode::UnknownMemberId))
             } else {
-                ask.refuse(ErrorCode::UnknownMemberId)
+                query.refuse(ErrorCode::UnknownMemberId)
             };
-            self.cx.reply(ticket, answer);
+            self.cx.reply(ticket, reply);
             return;
         };
-        match ask {
-            GroupAsk::Sync(request) => group.sync(&mut self.cx, ticket, &request),
-            GroupAsk::Heartbeat(request) => {
+        match query {
+            GroupRequest::Sync(request) => group.sync(&mut self.cx, ticket, &request),
+            GroupRequest::Heartbeat(request) => {
                 let response = group.heartbeat(&mut self.cx, &request);
-                self.cx.reply(ticket, GroupAnswer::Heartbeat(response));
+                self.cx.reply(ticket, GroupResponse::Heartbeat(response));
             }
-            GroupAsk::Leave(request) => {
+            GroupRequest::Leave(request) => {
                 let response = group.leave(&mut self.cx, &request);
-                self.cx.reply(ticket, GroupAnswer::Left(response));
+                self.cx.reply(ticket, GroupResponse::Left(response));
             }
-            GroupAsk::Join(..)
-            | GroupAsk::Describe { .. }
-            | GroupAsk::List { .. }
-            | GroupAsk::Delete { .. }
-            | GroupAsk::Commit(..)
-            | GroupAsk::CommitInTransaction { .. }
-            | GroupAsk::Fetch(_)
-            | GroupAsk::FetchStable(_)
-            | GroupAsk::DeleteOffsets(_)
-            | GroupAsk::ConsumerHeartbeat(..)
-            | GroupAsk::ConsumerDescribe { .. } => {}
+            GroupRequest::Join(..)
+            | GroupRequest::Describe { .. }
+            | GroupRequest::List { .. }
+            | GroupRequest::Delete { .. }
+            | GroupRequest::Commit(..)
+            | GroupRequest::CommitInTransaction { .. }
+            | GroupRequest::Fetch(_)
+            | GroupRequest::FetchStable(_)
+            | GroupRequest::DeleteOffsets(_)
+            | GroupRequest::ConsumerHeartbeat(..)
+            | GroupRequest::ConsumerDescribe { .. } => {}
         }
     }
 
@@ -464,7 +481,7 @@ impl GroupCoordinator {
             && let Err(error) = unknown
         {
             let response = commit_response(request, error);
-            self.cx.reply(ticket, GroupAnswer::Committed(response));
+            self.cx.reply(ticket, GroupResponse::Committed(response));
             return;
         }
         let name = self.ensure(&request.group_id);
@@ -473,35 +490,35 @@ impl GroupCoordinator {
         self.drop_if_vacant(&name);
     }
 
-    fn delete_offsets(&mut self, ticket: Ticket, ask: &GroupAsk) {
-        let GroupAsk::DeleteOffsets(request) = ask else { return };
+    fn delete_offsets(&mut self, ticket: Ticket, query: &GroupRequest) {
+        let GroupRequest::DeleteOffsets(request) = query else { return };
         match self.groups.get_mut(request.group_id.as_str()) {
             Some(group) => group.delete_offsets(&mut self.cx, ticket, request),
-            None => self.cx.reply(ticket, ask.refuse(ErrorCode::GroupIdNotFound)),
+            None => self.cx.reply(ticket, query.refuse(ErrorCode::GroupIdNotFound)),
         }
     }
 
     /// What holds for every ask of its kind, whatever the group.
-    fn check(&self, ask: &GroupAsk) -> Result<(), ErrorCode> {
-        let needs_name = match ask {
-            GroupAsk::Join(..)
-            | GroupAsk::Sync(_)
-            | GroupAsk::Heartbeat(_)
-            | GroupAsk::Leave(_)
-            | GroupAsk::DeleteOffsets(_)
-            | GroupAsk::CommitInTransaction { .. } => true,
+    fn check(&self, query: &GroupRequest) -> Result<(), ErrorCode> {
+        let needs_name = match query {
+            GroupRequest::Join(..)
+            | GroupRequest::Sync(_)
+            | GroupRequest::Heartbeat(_)
+            | GroupRequest::Leave(_)
+            | GroupRequest::DeleteOffsets(_)
+            | GroupRequest::CommitInTransaction { .. } => true,
             // Consumers without a group have always committed under the empty name.
-            GroupAsk::Commit(..)
-            | GroupAsk::Fetch(_)
-            | GroupAsk::FetchStable(_)
-            | GroupAsk::Describe { .. }
-            | GroupAsk::Delete { .. }
-            | GroupAsk::List { .. }
+            GroupRequest::Commit(..)
+            | GroupRequest::Fetch(_)
+            | GroupRequest::FetchStable(_)
+            | GroupRequest::Describe { .. }
+            | GroupRequest::Delete { .. }
+            | GroupRequest::List { .. }
             // These two have words of their own for it.
-            | GroupAsk::ConsumerHeartbeat(..)
-            | GroupAsk::ConsumerDescribe { .. } => false,
+            | GroupRequest::ConsumerHeartbeat(..)
+            | GroupRequest::ConsumerDescribe { .. } => false,
         };
-        if needs_name && ask.group_id().is_some_and(str::is_empty) {
+        if needs_name && query.group_id().is_some_and(str::is_empty) {
             return Err(ErrorCode::InvalidGroupId);
         }
         if !self.is_loaded {
@@ -509,7 +526,7 @@ impl GroupCoordinator {
         }
         let config = &self.cx.config;
         let allowed = config.session_timeout_ms_min..=config.session_timeout_ms_max;
-        if let GroupAsk::Join(request, _) = ask
+        if let GroupRequest::Join(request, _) = query
             && !allowed.contains(&request.session_timeout_ms)
         {
             return Err(ErrorCode::InvalidSessionTimeout);
@@ -521,7 +538,7 @@ impl GroupCoordinator {
         let is_known = self.groups.contains_key(request.group_id.as_str());
         if !is_known && !request.member_id.is_empty() {
             let response = refuse_join(&request.member_id, ErrorCode::UnknownMemberId);
-            self.cx.reply(ticket, GroupAnswer::Joined(response));
+            self.cx.reply(ticket, GroupResponse::Joined(response));
             return;
         }
         let name = self.ensure(&request.group_id);
@@ -535,8 +552,8 @@ impl GroupCoordinator {
         let state = self.groups.get(group_id).map(Group::state);
         match state {
             None => {
-                let answer = GroupAnswer::Deleted(ErrorCode::GroupIdNotFound);
-                self.cx.reply(ticket, answer);
+                let response = GroupResponse::Deleted(ErrorCode::GroupIdNotFound);
+                self.cx.reply(ticket, response);
             }
             Some(GroupState::Empty) => self.delete_empty(group_id, Some(ticket)),
             Some(
@@ -544,7 +561,7 @@ impl GroupCoordinator {
                 | GroupState::CompletingRebalance
                 | GroupState::Stable,
             ) => {
-                self.cx.reply(ticket, GroupAnswer::Deleted(ErrorCode::NonEmptyGroup));
+                self.cx.reply(ticket, GroupResponse::Deleted(ErrorCode::NonEmptyGroup));
             }
         }
     }
@@ -621,14 +638,14 @@ impl GroupCoordinator {
         match then {
             Then::Nothing => {}
             Then::Commit { ticket, response } | Then::CommitUndecided { ticket, response, .. } => {
-                self.cx.reply(ticket, GroupAnswer::Committed(response));
+                self.cx.reply(ticket, GroupResponse::Committed(response));
             }
             Then::DeleteOffsets { ticket, response } => {
-                self.cx.reply(ticket, GroupAnswer::DeletedOffsets(response));
+                self.cx.reply(ticket, GroupResponse::DeletedOffsets(response));
             }
             Then::DeleteGroup { ticket, group: _ } => {
                 if let Some(ticket) = ticket {
-                    self.cx.reply(ticket, GroupAnswer::Deleted(ErrorCode::None));
+                    self.cx.reply(ticket, GroupResponse::Deleted(ErrorCode::None));
                 }
                 self.take_up_behind_deletions();
             }
@@ -638,7 +655,7 @@ impl GroupCoordinator {
                 }
             }
             Then::StaticJoin { ticket, response } => {
-                self.cx.reply(ticket, GroupAnswer::Joined(response));
+                self.cx.reply(ticket, GroupResponse::Joined(response));
             }
             Then::Consumer { group, outcome } => {
                 self.on_consumer_committed(&group, &records, *outcome);
@@ -670,17 +687,17 @@ impl GroupCoordinator {
                         partition.error_code = error.code();
                     }
                 }
-                self.cx.reply(ticket, GroupAnswer::Committed(response));
+                self.cx.reply(ticket, GroupResponse::Committed(response));
             }
             Then::DeleteOffsets { ticket, mut response } => {
                 response.topics.clear();
                 response.error_code = error.code();
-                self.cx.reply(ticket, GroupAnswer::DeletedOffsets(response));
+                self.cx.reply(ticket, GroupResponse::DeletedOffsets(response));
             }
             Then::DeleteGroup { ticket, group } => {
                 self.put_back(*group);
                 if let Some(ticket) = ticket {
-                    self.cx.reply(ticket, GroupAnswer::Deleted(error));
+                    self.cx.reply(ticket, GroupResponse::Deleted(error));
                 }
                 self.take_up_behind_deletions();
             }
@@ -693,7 +710,7 @@ impl GroupCoordinator {
             // The member has its new id in memory only; it joins again and finds itself.
             Then::StaticJoin { ticket, mut response } => {
                 response = refuse_join(&response.member_id, error);
-                self.cx.reply(ticket, GroupAnswer::Joined(response));
+                self.cx.reply(ticket, GroupResponse::Joined(response));
             }
         }
     }
@@ -770,16 +787,16 @@ impl GroupCoordinator {
     /// The coordinator steps down: members that wait are to look for another one.
     pub fn resign(&mut self, now: Now) {
         self.cx.now = now;
-        for (ticket, ask) in std::mem::take(&mut self.behind_deletions) {
-            self.cx.reply(ticket, ask.refuse(ErrorCode::NotCoordinator));
+        for (ticket, request) in std::mem::take(&mut self.behind_deletions) {
+            self.cx.reply(ticket, request.refuse(ErrorCode::NotCoordinator));
         }
         for group in self.groups.values_mut() {
             group.refuse_all_waiting(&mut self.cx, ErrorCode::NotCoordinator);
             for work in std::mem::take(&mut group.line.waiting) {
                 match work {
-                    Work::Ask(ticket, ask) | Work::After(After::Again(ticket, ask)) => {
-                        let answer = ask.refuse(ErrorCode::NotCoordinator);
-                        self.cx.reply(ticket, answer);
+                    Work::Request(ticket, request) | Work::After(After::Again(ticket, request)) => {
+                        let response = request.refuse(ErrorCode::NotCoordinator);
+                        self.cx.reply(ticket, response);
                     }
                     Work::Timer(_)
                     | Work::After(After::Resolve | After::BecameClassic | After::MaybeDowngrade) => {

@@ -7,8 +7,8 @@ use millrace_io::Mono;
 use millrace_io::ticket::Ticket;
 use millrace_net::messages::join_group::JoinGroupRequest;
 
-use super::ask::Requester;
 use super::record::MemberValue;
+use super::request::Requester;
 
 /// Names a member within its group. Rises with every new member; a static member that returns
 /// under a new member id keeps its number.

@@ -24,11 +24,11 @@ use millrace_net::messages::offset_fetch::{
 };
 use millrace_wire::Uuid;
 
-use super::ask::{GroupAnswer, Requester, commit_response};
 use super::consumer::{ConsumerGroup, ConsumerMember};
 use super::context::Context;
 use super::group::{Group, GroupState};
 use super::record::{GroupRecord, NEVER, OffsetKey, OffsetKeyRef, OffsetValue};
+use super::request::{GroupResponse, Requester, commit_response};
 use super::subscription;
 use super::then::Then;
 
@@ -40,7 +40,7 @@ const MEMBER_EPOCHS_FROM: i16 = 9;
 struct Slot {
     committed: Option<OffsetValue>,
     /// Commits whose records are not committed yet.
-    under_way: u32,
+    in_flight: u32,
 }
 
 /// A group's committed offsets.
@@ -75,7 +75,7 @@ impl Offsets {
     fn change(&mut self, topic: &str, partition: i32, change: impl FnOnce(&mut Slot)) {
         let slot = self.slot(topic, partition);
         change(slot);
-        if slot.committed.is_some() || slot.under_way > 0 {
+        if slot.committed.is_some() || slot.in_flight > 0 {
             return;
         }
         if let Some(partitions) = self.topics.get_mut(topic) {
@@ -137,13 +137,13 @@ impl Offsets {
 
     /// A commit's record is on its way into the log, or in a transaction that is open.
     pub(super) fn begin(&mut self, key: &OffsetKey) {
-        self.change(&key.topic, key.partition, |slot| slot.under_way += 1);
+        self.change(&key.topic, key.partition, |slot| slot.in_flight += 1);
     }
 
     /// A commit's record counts, or never will.
     pub(super) fn end(&mut self, key: &OffsetKey) {
         self.change(&key.topic, key.partition, |slot| {
-            slot.under_way = slot.under_way.saturating_sub(1);
+            slot.in_flight = slot.in_flight.saturating_sub(1);
         });
     }
 
@@ -167,7 +167,7 @@ impl Offsets {
     fn settled(&self) -> impl Iterator<Item = (&Arc<str>, i32, &OffsetValue)> {
         self.topics.iter().flat_map(|(topic, partitions)| {
             partitions.iter().filter_map(move |(partition, slot)| {
-                let value = slot.committed.as_ref().filter(|_| slot.under_way == 0)?;
+                let value = slot.committed.as_ref().filter(|_| slot.in_flight == 0)?;
                 Some((topic, *partition, value))
             })
         })
@@ -202,8 +202,8 @@ impl Group {
     ) -> Vec<GroupRecord> {
         let partitions = self.offsets.topics.get(topic);
         let is_of_it = |(index, slot): &(&i32, &Slot)| {
-            let under_way = self.last_under_way(cx, topic, **index).filter(|_| slot.under_way > 0);
-            let last = under_way.or_else(|| slot.committed.as_ref().map(|value| value.topic_id));
+            let in_flight = self.last_in_flight(cx, topic, **index).filter(|_| slot.in_flight > 0);
+            let last = in_flight.or_else(|| slot.committed.as_ref().map(|value| value.topic_id));
             last.is_none_or(|last| may_be(last, id))
         };
         let partitions = partitions.into_iter().flatten().filter(is_of_it);
@@ -211,7 +211,7 @@ impl Group {
     }
 
     /// The topic's id in the last commit for a partition that is on its way into the log.
-    fn last_under_way(&self, cx: &Context, topic: &str, partition: i32) -> Option<Uuid> {
+    fn last_in_flight(&self, cx: &Context, topic: &str, partition: i32) -> Option<Uuid> {
         let records = cx.appends.values().rev().flat_map(|append| append.records.iter().rev());
         records.into_iter().find_map(|record| match record {
             GroupRecord::Offset(key, Some(value)) => {
@@ -242,23 +242,23 @@ impl Group {
         let member = match checked {
             Ok(member) => member.cloned(),
             Err(error) => {
-                cx.reply(ticket, GroupAnswer::Committed(commit_response(request, error)));
+                cx.reply(ticket, GroupResponse::Committed(commit_response(request, error)));
                 return;
             }
         };
         let mut response = commit_response(request, ErrorCode::None);
         let mut records = Vec::new();
-        for (topic, answer) in request.topics.iter().zip(&mut response.topics) {
-            for (partition, answer) in topic.partitions.iter().zip(&mut answer.partitions) {
+        for (topic, reply) in request.topics.iter().zip(&mut response.topics) {
+            for (partition, reply) in topic.partitions.iter().zip(&mut reply.partitions) {
                 let place = (topic.topic_id, partition.partition_index);
                 let epoch = request.generation_id_or_member_epoch;
                 if let Some(error) = member.as_ref().and_then(|it| stale(it, place, epoch)) {
-                    answer.error_code = by.told(error).code();
+                    reply.error_code = by.reported(error).code();
                     continue;
                 }
                 let metadata = partition.committed_metadata.as_deref().unwrap_or_default();
                 if metadata.encode_utf16().count() > cx.config.offset_metadata_max {
-                    answer.error_code = ErrorCode::OffsetMetadataTooLarge.code();
+                    reply.error_code = ErrorCode::OffsetMetadataTooLarge.code();
                     continue;
                 }
                 let record = self.offset_record(cx, request.retention_time_ms, topic, partition);
@@ -269,7 +269,7 @@ impl Group {
             }
         }
         match by {
-            _ if records.is_empty() => cx.reply(ticket, GroupAnswer::Committed(response)),
+            _ if records.is_empty() => cx.reply(ticket, GroupResponse::Committed(response)),
             Committer::Client(_) => cx.append(records, Then::Commit { ticket, response }),
             Committer::Transaction(producer) => {
                 let then = Then::CommitUndecided { ticket, response, producer_id: producer.0 };
@@ -373,8 +373,8 @@ impl Group {
             || self.protocol_type.as_deref() == Some(subscription::CONSUMER);
         if self.state() != GroupState::Empty && !is_consumer {
             let error = ErrorCode::NonEmptyGroup;
-            let ask = super::GroupAsk::DeleteOffsets(request.clone());
-            cx.reply(ticket, ask.refuse(error));
+            let query = super::GroupRequest::DeleteOffsets(request.clone());
+            cx.reply(ticket, query.refuse(error));
             return;
         }
         let mut response = OffsetDeleteResponse::default();
@@ -401,7 +401,7 @@ impl Group {
             response.topics.push(OffsetDeleteResponseTopic { name, partitions });
         }
         if records.is_empty() {
-            cx.reply(ticket, GroupAnswer::DeletedOffsets(response));
+            cx.reply(ticket, GroupResponse::DeletedOffsets(response));
         } else {
             cx.append(records, Then::DeleteOffsets { ticket, response });
         }
@@ -466,7 +466,7 @@ pub(super) enum Committer<'a> {
 
 impl Committer<'_> {
     /// Producers know one code for all epochs that are not the group's.
-    const fn told(self, error: ErrorCode) -> ErrorCode {
+    const fn reported(self, error: ErrorCode) -> ErrorCode {
         match (self, error) {
             (Self::Transaction(_), ErrorCode::StaleMemberEpoch) => ErrorCode::IllegalGeneration,
             (Self::Client(_) | Self::Transaction(_), error) => error,
@@ -614,8 +614,8 @@ fn fetch_all(
     for (topic, index) in all {
         // One that is only on its way is told where the reader has to know of it.
         let value = offsets.and_then(|offsets| offsets.get(topic, index));
-        let told = read(topic, Uuid::ZERO, index);
-        if value.is_none() && told.error_code == ErrorCode::None.code() {
+        let reported = read(topic, Uuid::ZERO, index);
+        if value.is_none() && reported.error_code == ErrorCode::None.code() {
             continue;
         }
         if topics.last().is_none_or(|last| last.name != **topic) {
@@ -626,7 +626,7 @@ fn fetch_all(
             });
         }
         if let Some(last) = topics.last_mut() {
-            last.partitions.push(told);
+            last.partitions.push(reported);
         }
     }
     topics

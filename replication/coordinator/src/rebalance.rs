@@ -9,10 +9,10 @@ use std::sync::Arc;
 use millrace_net::ErrorCode;
 use millrace_net::messages::join_group::{JoinGroupResponse, JoinGroupResponseMember};
 
-use super::ask::{GroupAnswer, refuse_sync};
 use super::context::{AppendId, Context};
 use super::group::{Group, GroupState, InitialDelay};
 use super::member::{Member, MemberNumber};
+use super::request::{GroupResponse, refuse_sync};
 use super::then::Then;
 
 impl Group {
@@ -134,7 +134,7 @@ impl Group {
         for number in numbers {
             if let Some(ticket) = self.take_join(number) {
                 let response = self.joined(number);
-                cx.reply(ticket, GroupAnswer::Joined(response));
+                cx.reply(ticket, GroupResponse::Joined(response));
             }
             if let Some(member) = self.members.get_mut(&number) {
                 member.is_new = false;
@@ -190,7 +190,7 @@ impl Group {
             }
         }
         for (number, ticket) in waiting {
-            cx.reply(ticket, GroupAnswer::Synced(refuse_sync(error)));
+            cx.reply(ticket, GroupResponse::Synced(refuse_sync(error)));
             self.renew_session(cx, number);
         }
     }

@@ -67,7 +67,7 @@ impl GroupCoordinator {
             if walk.has_more_offsets
                 && let Some(group) = group
             {
-                tell_offsets(group, walk, &mut left, &mut take);
+                report_offsets(group, walk, &mut left, &mut take);
                 continue;
             }
             let behind = walk.group.as_ref().map_or(Bound::Unbounded, Bound::Excluded);
@@ -83,7 +83,7 @@ impl GroupCoordinator {
                 has_more_offsets: true,
                 ..SnapshotWalk::default()
             };
-            left = left.saturating_sub(tell_group(group, &mut take));
+            left = left.saturating_sub(notify_group(group, &mut take));
         }
         true
     }
@@ -105,7 +105,7 @@ impl GroupCoordinator {
 }
 
 /// Tells a group's own records, and how many they were.
-fn tell_group(group: &Group, take: &mut impl FnMut(&[u8], &[u8])) -> usize {
+fn notify_group(group: &Group, take: &mut impl FnMut(&[u8], &[u8])) -> usize {
     let mut count = 0;
     if let Some(value) = &group.logged {
         let key = GroupMetadataKey { group: group.name.to_string() };
@@ -122,7 +122,7 @@ fn tell_group(group: &Group, take: &mut impl FnMut(&[u8], &[u8])) -> usize {
 }
 
 /// Tells the next of a group's offsets, at most `left`.
-fn tell_offsets(
+fn report_offsets(
     group: &Group,
     walk: &mut SnapshotWalk,
     left: &mut usize,
@@ -139,13 +139,13 @@ fn tell_offsets(
             topic.as_ref().clone_into(&mut key.topic);
         }
         key.partition = partition;
-        tell_offset(&key, value, take);
+        report_offset(&key, value, take);
         walk.offset = Some((Arc::clone(topic), partition));
         *left -= 1;
     }
     walk.has_more_offsets = false;
 }
 
-fn tell_offset(key: &OffsetKey, value: &OffsetValue, take: &mut impl FnMut(&[u8], &[u8])) {
+fn report_offset(key: &OffsetKey, value: &OffsetValue, take: &mut impl FnMut(&[u8], &[u8])) {
     take(&encode_offset_key(key), &encode_offset_value(value));
 }

@@ -249,10 +249,10 @@ mod tests {
         let (bytes, first) = two_batches();
         assert_eq!(read(&bytes[first..], 0), Err("a batch is missing"));
         assert_eq!(read(&bytes, 1), Err("a batch is missing"));
-        let mut spoiled = bytes.to_vec();
-        let last = spoiled.len() - 3;
-        spoiled[last] ^= 1;
-        assert_eq!(read(&spoiled, 0), Err("a batch has a wrong CRC"));
+        let mut corrupted = bytes.to_vec();
+        let last = corrupted.len() - 3;
+        corrupted[last] ^= 1;
+        assert_eq!(read(&corrupted, 0), Err("a batch has a wrong CRC"));
         assert_eq!(read(&[0; 200], 0), Err("bytes that are no batch"));
     }
 }

@@ -12,10 +12,10 @@ use millrace_net::messages::leave_group::{
 };
 use millrace_net::messages::sync_group::{SyncGroupRequest, SyncGroupResponse};
 
-use super::ask::{GroupAnswer, refuse_sync};
 use super::context::{AppendId, Context};
 use super::group::{Group, GroupState};
 use super::member::MemberNumber;
+use super::request::{GroupResponse, refuse_sync};
 use super::then::Then;
 
 impl Group {
@@ -24,7 +24,7 @@ impl Group {
         let number = match self.check_sync(request) {
             Ok(number) => number,
             Err(error) => {
-                cx.reply(ticket, GroupAnswer::Synced(refuse_sync(error)));
+                cx.reply(ticket, GroupResponse::Synced(refuse_sync(error)));
                 return;
             }
         };
@@ -35,7 +35,7 @@ impl Group {
         if self.state() == GroupState::Stable {
             self.renew_session(cx, number);
             let response = self.synced(number);
-            cx.reply(ticket, GroupAnswer::Synced(response));
+            cx.reply(ticket, GroupResponse::Synced(response));
             return;
         }
         // A sync of the same member that waits already has lost its client.
@@ -104,7 +104,7 @@ impl Group {
             let waiting = self.members.get_mut(&number).and_then(|it| it.awaiting_sync.take());
             if let Some(ticket) = waiting {
                 let response = self.synced(number);
-                cx.reply(ticket, GroupAnswer::Synced(response));
+                cx.reply(ticket, GroupResponse::Synced(response));
                 self.renew_session(cx, number);
             }
         }

@@ -43,7 +43,7 @@ pub(super) struct Bench {
     pub loaded: Vec<(Vec<u8>, Vec<u8>)>,
     pub held: Vec<(AppendId, Arc<[GroupRecord]>)>,
     pub holds: bool,
-    pub answers: BTreeMap<u32, GroupAnswer>,
+    pub responses: BTreeMap<u32, GroupResponse>,
     next_ticket: u32,
     /// Processes so far; each has a seed of its own, as real ones have.
     starts: u64,
@@ -65,7 +65,7 @@ impl Bench {
             loaded: Vec::new(),
             held: Vec::new(),
             holds: false,
-            answers: BTreeMap::new(),
+            responses: BTreeMap::new(),
             next_ticket: 0,
             starts: 1,
             config,
@@ -87,11 +87,11 @@ impl Bench {
         Now { mono: Mono(0).plus_ms(self.now_ms), wall: WallMs(wall) }
     }
 
-    pub(super) fn ask(&mut self, ask: GroupAsk) -> u32 {
+    pub(super) fn request(&mut self, request: GroupRequest) -> u32 {
         let item = self.next_ticket;
         self.next_ticket += 1;
         let ticket = Ticket { origin: ShardId(0), request: Key { slot: 0, generation: 0 }, item };
-        self.coordinator.on_ask(self.now(), ticket, ask);
+        self.coordinator.on_request(self.now(), ticket, request);
         self.pump();
         item
     }
@@ -110,12 +110,12 @@ impl Bench {
                             self.commit_held();
                         }
                     }
-                    Output::Resolve { group, asked } => {
-                        let resolved = resolve(asked);
+                    Output::Resolve { group, requested } => {
+                        let resolved = resolve(requested);
                         self.coordinator.on_resolved(self.now(), &group, Some(&resolved));
                     }
-                    Output::Reply { ticket, answer } => {
-                        let before = self.answers.insert(ticket.item, answer);
+                    Output::Reply { ticket, response } => {
+                        let before = self.responses.insert(ticket.item, response);
                         assert_eq!(before, None, "ask {} was answered twice", ticket.item);
                     }
                 }
@@ -188,27 +188,27 @@ impl Bench {
     }
 
     pub(super) fn joined(&self, ticket: u32) -> &JoinGroupResponse {
-        let Some(GroupAnswer::Joined(response)) = self.answers.get(&ticket) else {
-            panic!("no join was answered: {:?}", self.answers.get(&ticket))
+        let Some(GroupResponse::Joined(response)) = self.responses.get(&ticket) else {
+            panic!("no join was answered: {:?}", self.responses.get(&ticket))
         };
         response
     }
 
     pub(super) fn synced(&self, ticket: u32) -> &SyncGroupResponse {
-        let Some(GroupAnswer::Synced(response)) = self.answers.get(&ticket) else {
-            panic!("no sync was answered: {:?}", self.answers.get(&ticket))
+        let Some(GroupResponse::Synced(response)) = self.responses.get(&ticket) else {
+            panic!("no sync was answered: {:?}", self.responses.get(&ticket))
         };
         response
     }
 
     pub(super) fn is_open(&self, ticket: u32) -> bool {
-        !self.answers.contains_key(&ticket)
+        !self.responses.contains_key(&ticket)
     }
 
     // Asks in short.
 
     pub(super) fn join(&mut self, member_id: &str) -> u32 {
-        self.ask(GroupAsk::Join(Box::new(join_request(member_id, None)), requester(9)))
+        self.request(GroupRequest::Join(Box::new(join_request(member_id, None)), requester(9)))
     }
 
     /// Joins with both steps of a dynamic member: the ticket of the second, and the member id.
@@ -244,7 +244,7 @@ impl Bench {
             member_id: member.clone(),
             assignment: Bytes::from(format!("for {member}")),
         });
-        self.ask(GroupAsk::Sync(SyncGroupRequest {
+        self.request(GroupRequest::Sync(SyncGroupRequest {
             group_id: "g".to_owned(),
             generation_id: generation,
             member_id: member_id.to_owned(),
@@ -254,20 +254,20 @@ impl Bench {
     }
 
     pub(super) fn heartbeat(&mut self, member_id: &str, generation: i32) -> ErrorCode {
-        let ticket = self.ask(GroupAsk::Heartbeat(HeartbeatRequest {
+        let ticket = self.request(GroupRequest::Heartbeat(HeartbeatRequest {
             group_id: "g".to_owned(),
             generation_id: generation,
             member_id: member_id.to_owned(),
             group_instance_id: None,
         }));
-        let Some(GroupAnswer::Heartbeat(response)) = self.answers.get(&ticket) else {
+        let Some(GroupResponse::Heartbeat(response)) = self.responses.get(&ticket) else {
             panic!("a heartbeat is answered at once")
         };
         code(response.error_code)
     }
 
     pub(super) fn leave(&mut self, member_id: &str, instance: Option<&str>) -> ErrorCode {
-        let ticket = self.ask(GroupAsk::Leave(LeaveGroupRequest {
+        let ticket = self.request(GroupRequest::Leave(LeaveGroupRequest {
             group_id: "g".to_owned(),
             members: vec![MemberIdentity {
                 member_id: member_id.to_owned(),
@@ -276,16 +276,16 @@ impl Bench {
             }],
             ..LeaveGroupRequest::default()
         }));
-        let Some(GroupAnswer::Left(response)) = self.answers.get(&ticket) else {
+        let Some(GroupResponse::Left(response)) = self.responses.get(&ticket) else {
             panic!("a leave is answered at once")
         };
         code(response.members[0].error_code)
     }
 
     pub(super) fn state(&mut self) -> String {
-        let ask = GroupAsk::Describe { group_id: "g".to_owned(), version: 5 };
-        let ticket = self.ask(ask);
-        let Some(GroupAnswer::Described(described)) = self.answers.get(&ticket) else {
+        let request = GroupRequest::Describe { group_id: "g".to_owned(), version: 5 };
+        let ticket = self.request(request);
+        let Some(GroupResponse::Described(described)) = self.responses.get(&ticket) else {
             panic!("described at once")
         };
         described.group_state.clone()
@@ -297,12 +297,12 @@ impl Bench {
 
     pub(super) fn commit(&mut self, member_id: &str, generation: i32, offset: i64) -> u32 {
         let request = commit_request(member_id, generation, offset);
-        self.ask(GroupAsk::Commit(request, requester(9)))
+        self.request(GroupRequest::Commit(request, requester(9)))
     }
 
     pub(super) fn committed(&self, ticket: u32) -> ErrorCode {
-        let Some(GroupAnswer::Committed(response)) = self.answers.get(&ticket) else {
-            panic!("no commit was answered: {:?}", self.answers.get(&ticket))
+        let Some(GroupResponse::Committed(response)) = self.responses.get(&ticket) else {
+            panic!("no commit was answered: {:?}", self.responses.get(&ticket))
         };
         code(response.topics[0].partitions[0].error_code)
     }
@@ -314,20 +314,20 @@ impl Bench {
             partition_indexes: vec![0],
             ..OffsetFetchRequestTopics::default()
         }];
-        let ticket = self.ask(GroupAsk::Fetch(OffsetFetchRequestGroup {
+        let ticket = self.request(GroupRequest::Fetch(OffsetFetchRequestGroup {
             group_id: "g".to_owned(),
             topics: Some(topics),
             ..OffsetFetchRequestGroup::default()
         }));
-        let Some(GroupAnswer::Fetched(response)) = self.answers.get(&ticket) else {
+        let Some(GroupResponse::Fetched(response)) = self.responses.get(&ticket) else {
             panic!("fetched at once")
         };
         response.topics[0].partitions[0].committed_offset
     }
 
     pub(super) fn delete_group(&mut self) -> ErrorCode {
-        let ticket = self.ask(GroupAsk::Delete { group_id: "g".to_owned() });
-        let Some(GroupAnswer::Deleted(error)) = self.answers.get(&ticket) else {
+        let ticket = self.request(GroupRequest::Delete { group_id: "g".to_owned() });
+        let Some(GroupResponse::Deleted(error)) = self.responses.get(&ticket) else {
             panic!("no deletion was answered")
         };
         *error

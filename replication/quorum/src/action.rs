@@ -14,7 +14,7 @@ use bytes::Bytes;
 use millrace_replication::BrokerId;
 
 use crate::election::ElectionState;
-use crate::message::{Address, Answer, Batch, Control, Known, LogEnd, Request};
+use crate::message::{Address, Batch, Control, Known, LogEnd, Request, Response};
 
 /// Something for the owner of the log and of the connections to do, at once and in this order.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -22,7 +22,7 @@ pub enum Action {
     /// Store this and sync it, in the place of the last one. A barrier.
     Store(ElectionState),
     /// Cut the log: its end is this offset. A barrier; behind it the owner tells anew what is synced.
-    CutTo(i64),
+    TruncateTo(i64),
     /// The snapshot's pieces are whole. Check them, sync them, begin the log anew behind them. A barrier that
     /// [`crate::Quorum::on_loaded`] ends.
     LoadSnapshot(LogEnd),
@@ -48,7 +48,7 @@ pub enum Action {
     },
     /// Ask a node.
     Send {
-        /// Names the request in [`crate::Quorum::on_answer`] and [`crate::Quorum::on_lost`].
+        /// Names the request in [`crate::Quorum::on_response`] and [`crate::Quorum::on_lost`].
         call: u64,
         /// Whom; `None` if only its address is known.
         to: Option<BrokerId>,
@@ -64,7 +64,7 @@ pub enum Action {
         /// Whom we believe to lead, and what is wrong.
         known: Known,
         /// What was asked for.
-        answer: Answer,
+        response: Response,
     },
     /// Records below this offset are there for good: they may be believed.
     Committed(i64),
@@ -89,7 +89,7 @@ pub enum Action {
 impl Action {
     const fn is_barrier(&self) -> bool {
         match self {
-            Self::Store(_) | Self::CutTo(_) | Self::LoadSnapshot(_) => true,
+            Self::Store(_) | Self::TruncateTo(_) | Self::LoadSnapshot(_) => true,
             Self::KeepPiece { .. }
             | Self::Append(_)
             | Self::AppendControls { .. }
@@ -141,7 +141,7 @@ impl Outbox {
     /// Whether the log is about to be cut, or to be begun anew.
     pub(crate) fn changes_log(&self) -> bool {
         let mut all = self.barrier.iter().chain(&self.queue);
-        all.any(|action| matches!(action, Action::CutTo(_) | Action::LoadSnapshot(_)))
+        all.any(|action| matches!(action, Action::TruncateTo(_) | Action::LoadSnapshot(_)))
     }
 }
 
@@ -152,14 +152,14 @@ mod tests {
     #[test]
     fn what_stands_behind_a_barrier_waits_for_it() {
         let mut outbox = Outbox::default();
-        for action in [Action::Committed(1), Action::CutTo(5), Action::Committed(2)] {
+        for action in [Action::Committed(1), Action::TruncateTo(5), Action::Committed(2)] {
             outbox.push(action);
         }
         assert_eq!(outbox.take(), Some(Action::Committed(1)));
-        assert_eq!(outbox.take(), Some(Action::CutTo(5)));
+        assert_eq!(outbox.take(), Some(Action::TruncateTo(5)));
         assert_eq!(outbox.take(), None);
         assert!(outbox.changes_log());
-        assert_eq!(outbox.pass(), Some(Action::CutTo(5)));
+        assert_eq!(outbox.pass(), Some(Action::TruncateTo(5)));
         assert_eq!(outbox.take(), Some(Action::Committed(2)));
         assert!(outbox.is_clear());
     }

@@ -55,7 +55,7 @@ impl Calls {
     }
 
     /// A node has answered.
-    pub(crate) fn note_answer(&mut self, target: Target) {
+    pub(crate) fn note_response(&mut self, target: Target) {
         self.lines.entry(target).or_default().failures = 0;
     }
 

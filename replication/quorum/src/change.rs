@@ -12,7 +12,7 @@ use millrace_replication::control::Voter;
 
 use crate::calls::Target;
 use crate::lead::Leading;
-use crate::message::{Ack, Address, Answer, Control, Fault, Request, VoterKey};
+use crate::message::{Ack, Address, Control, Fault, Request, Response, VoterKey};
 use crate::role::{Cause, Role};
 use crate::voters::key_of;
 use crate::{Joining, Quorum};
@@ -26,7 +26,7 @@ const CAUGHT_UP_MS: u64 = 3_600_000;
 #[derive(Clone, Debug)]
 pub(crate) enum Change {
     /// Somebody wants a vote, and is asked what it can do.
-    Asking { ticket: u64, voter: Voter, ack: Ack, until: Mono },
+    Requesting { ticket: u64, voter: Voter, ack: Ack, until: Mono },
     /// It is in the log up to `end`.
     Committing { ticket: Option<u64>, end: i64, until: Mono },
 }
@@ -34,13 +34,13 @@ pub(crate) enum Change {
 impl Change {
     pub(crate) const fn until(&self) -> Mono {
         match self {
-            Self::Asking { until, .. } | Self::Committing { until, .. } => *until,
+            Self::Requesting { until, .. } | Self::Committing { until, .. } => *until,
         }
     }
 
     pub(crate) const fn ticket(&self) -> Option<u64> {
         match self {
-            Self::Asking { ticket, .. } => Some(*ticket),
+            Self::Requesting { ticket, .. } => Some(*ticket),
             Self::Committing { ticket, .. } => *ticket,
         }
     }
@@ -71,7 +71,7 @@ impl Quorum {
         all.sort_by_key(|voter| voter.id);
         let end = self.append_controls(now, vec![Control::Voters(all)]);
         if ack == Ack::Appended {
-            self.reply(ticket, None, Answer::Nothing);
+            self.reply(ticket, None, Response::Nothing);
         }
         let ticket = Some(ticket).filter(|_| ack == Ack::Committed);
         let until = now.plus_ms(CHANGE_MS);
@@ -94,18 +94,18 @@ impl Quorum {
         self.addresses.insert(voter.id, Address { host: host.clone(), port: *port });
         let target = Target::Node(voter.id);
         self.calls.forget(target);
-        if !self.ask(now, target, Request::Versions) {
+        if !self.request(now, target, Request::Versions) {
             return self.refuse(ticket, Fault::RequestTimedOut);
         }
         let until = now.plus_ms(self.config.request_timeout_ms);
-        self.set_change(Some(Change::Asking { ticket, voter, ack, until }));
+        self.set_change(Some(Change::Requesting { ticket, voter, ack, until }));
     }
 
     /// Who wants a vote has said which versions it knows.
     pub(crate) fn on_versions(&mut self, now: Mono, from: Target, versions: Option<(i16, i16)>) {
         let level = self.voters().kraft_version;
         let Role::Leader(leading) = &mut self.role else { return };
-        let Some(Change::Asking { ticket, voter, ack, .. }) = leading.change.clone() else {
+        let Some(Change::Requesting { ticket, voter, ack, .. }) = leading.change.clone() else {
             return;
         };
         if from != Target::Node(voter.id) {
@@ -127,7 +127,7 @@ impl Quorum {
     /// Who wants a vote cannot be reached.
     pub(crate) fn on_unreachable(&mut self, _now: Mono, target: Target) {
         let Role::Leader(leading) = &mut self.role else { return };
-        if let Some(Change::Asking { ticket, voter, .. }) = &leading.change
+        if let Some(Change::Requesting { ticket, voter, .. }) = &leading.change
             && target == Target::Node(voter.id)
         {
             let ticket = *ticket;
@@ -174,10 +174,10 @@ impl Quorum {
             if let Role::Leader(leading) = &mut self.role {
                 leading.reported.insert(voter.id, voter);
             }
-            return self.reply(ticket, None, Answer::Nothing);
+            return self.reply(ticket, None, Response::Nothing);
         }
         if recorded == voter {
-            return self.reply(ticket, None, Answer::Nothing);
+            return self.reply(ticket, None, Response::Nothing);
         }
         if let Some(fault) = self.no_change(1) {
             return self.refuse(ticket, fault);
@@ -231,7 +231,7 @@ impl Quorum {
         {
             leading.change = None;
             if let Some(ticket) = ticket {
-                self.reply(ticket, None, Answer::Nothing);
+                self.reply(ticket, None, Response::Nothing);
             }
         }
         // A leader without a vote has seen its own removal through, and is done.

@@ -81,7 +81,7 @@ impl Epochs {
         self.synced = self.synced.max(offset.min(self.end));
     }
 
-    pub(crate) fn cut(&mut self, end: i64) {
+    pub(crate) fn truncation(&mut self, end: i64) {
         assert!(end >= self.start.offset, "cut to {end}, below {}", self.start.offset);
         self.starts.retain(|it| it.start_offset < end);
         self.end = self.end.min(end);
@@ -134,7 +134,7 @@ mod tests {
     fn a_cut_forgets_epochs_and_what_was_synced() {
         let mut log = log();
         log.sync(9);
-        log.cut(6);
+        log.truncation(6);
         assert_eq!(log.end(), LogEnd { epoch: 1, offset: 6 });
         assert_eq!(log.synced(), log.end());
         log.sync(9);

@@ -3,9 +3,9 @@
 use millrace_io::Mono;
 
 use crate::calls::Target;
-use crate::message::{Answer, Answered, Fault, Known, Request};
+use crate::message::{Fault, Known, Request, Response, ResponseBody};
 use crate::role::{Role, RoleName};
-use crate::vote::VoteAsked;
+use crate::vote::VoteRequested;
 use crate::{Action, Quorum};
 
 /// How often a node is asked who leads while it does not know, ms.
@@ -16,7 +16,7 @@ impl Quorum {
     pub fn on_request(&mut self, now: Mono, ticket: u64, request: Request) {
         match request {
             Request::Vote { receiver, candidate, epoch, last, kind } => {
-                self.on_vote(now, ticket, VoteAsked { receiver, candidate, epoch, last, kind });
+                self.on_vote(now, ticket, VoteRequested { receiver, candidate, epoch, last, kind });
             }
             Request::BeginEpoch { receiver, leader, epoch, address } => {
                 if epoch < self.epoch {
@@ -28,7 +28,7 @@ impl Quorum {
                     self.hear(now, epoch, Some(leader));
                     self.on_begin_epoch(now);
                     let fault = (!self.is_me(receiver)).then_some(Fault::InvalidVoterKey);
-                    self.reply(ticket, fault, Answer::Nothing);
+                    self.reply(ticket, fault, Response::Nothing);
                 }
             }
             Request::EndEpoch { leader, epoch, successors } => {
@@ -37,7 +37,7 @@ impl Quorum {
                 } else {
                     self.hear(now, epoch, Some(leader));
                     self.on_end_epoch(now, &successors);
-                    self.reply(ticket, None, Answer::Nothing);
+                    self.reply(ticket, None, Response::Nothing);
                 }
             }
             Request::Fetch(fetch) => self.on_fetch(now, ticket, fetch),
@@ -47,7 +47,7 @@ impl Quorum {
                 } else {
                     self.note_contact(now, replica);
                     if self.snapshot == Some(snapshot) && snapshot.offset > 0 {
-                        self.reply(ticket, None, Answer::Piece { snapshot, position, bytes_max });
+                        self.reply(ticket, None, Response::Piece { snapshot, position, bytes_max });
                     } else {
                         self.refuse(ticket, Fault::SnapshotNotFound);
                     }
@@ -63,7 +63,7 @@ impl Quorum {
     }
 
     /// Asks a node, if it is reachable and has no request of ours.
-    pub(crate) fn ask(&mut self, now: Mono, target: Target, request: Request) -> bool {
+    pub(crate) fn request(&mut self, now: Mono, target: Target, request: Request) -> bool {
         if !self.calls.is_free(now, target) {
             if let Some(at) = self.calls.free_at(target) {
                 self.wake_at(at);
@@ -81,9 +81,9 @@ impl Quorum {
     }
 
     /// An answer has come.
-    pub fn on_answer(&mut self, now: Mono, call: u64, known: Known, answer: Answered) {
+    pub fn on_response(&mut self, now: Mono, call: u64, known: Known, response: ResponseBody) {
         if let Some(target) = self.calls.end(call) {
-            self.calls.note_answer(target);
+            self.calls.note_response(target);
             if let (Some(leader), Some(address)) = (known.leader, known.address.clone())
                 && known.epoch >= self.epoch
                 && leader != self.me.id
@@ -93,36 +93,42 @@ impl Quorum {
             let before = (self.role.name(), self.epoch);
             if known.epoch < 0 {
                 // Not all answers name one.
-                self.take_answer(now, target, known.fault, answer);
+                self.take_response(now, target, known.fault, response);
             } else if !self.hear(now, known.epoch, known.leader) {
                 self.pause(now, target);
             } else if before == (self.role.name(), self.epoch) {
-                self.take_answer(now, target, known.fault, answer);
+                self.take_response(now, target, known.fault, response);
             }
         }
         self.settle(now);
     }
 
-    fn take_answer(&mut self, now: Mono, target: Target, fault: Option<Fault>, answer: Answered) {
+    fn take_response(
+        &mut self,
+        now: Mono,
+        target: Target,
+        fault: Option<Fault>,
+        response: ResponseBody,
+    ) {
         match self.role.name() {
             RoleName::Prospective | RoleName::Candidate => {
                 let Target::Node(id) = target else { return };
                 if fault == Some(Fault::UnsupportedVersion) {
                     self.skip_pre_vote(now);
                 } else {
-                    self.count_vote(now, id, answer == Answered::Vote { granted: true });
+                    self.count_vote(now, id, response == ResponseBody::Vote { granted: true });
                 }
             }
-            RoleName::Leader => self.on_leaders_answer(now, target, fault, answer),
+            RoleName::Leader => self.on_leaders_response(now, target, fault, response),
             RoleName::Resigned => {
                 if let (Role::Resigned { farewell, .. }, Target::Node(id)) =
                     (&mut self.role, target)
                 {
-                    farewell.told.insert(id);
+                    farewell.reported.insert(id);
                 }
             }
             RoleName::Unattached => self.calls.pause(target, now.plus_ms(LEADERLESS_MS)),
-            RoleName::Follower => self.on_followers_answer(now, target, fault, answer),
+            RoleName::Follower => self.on_followers_response(now, target, fault, response),
         }
     }
 

@@ -11,7 +11,7 @@
 use millrace_io::Mono;
 
 use crate::calls::Target;
-use crate::message::{Answered, Batch, Control, Fault, Fetch, LogEnd, Request, VoterKey};
+use crate::message::{Batch, Control, Fault, Fetch, LogEnd, Request, ResponseBody, VoterKey};
 use crate::role::{Cause, Role};
 use crate::{Action, Epochs, Quorum, is_same_voter};
 
@@ -101,7 +101,7 @@ impl Quorum {
         let servers = (0..self.config.bootstrap_servers.len()).map(Target::Server);
         let all: Vec<Target> = nodes.chain(servers).collect();
         for target in all {
-            self.ask(now, target, self.fetch_request());
+            self.request(now, target, self.fetch_request());
         }
     }
 
@@ -121,7 +121,7 @@ impl Quorum {
             return;
         }
         if introduces_itself && let Some(request) = self.introduction() {
-            self.ask(now, target, request);
+            self.request(now, target, request);
             return;
         }
         let request = reading.map_or_else(
@@ -134,7 +134,7 @@ impl Quorum {
                 bytes_max: PIECE_BYTES,
             },
         );
-        self.ask(now, target, request);
+        self.request(now, target, request);
     }
 
     /// The leader says that it leads.
@@ -179,12 +179,12 @@ impl Quorum {
     }
 
     /// The leader has answered.
-    pub(crate) fn on_followers_answer(
+    pub(crate) fn on_followers_response(
         &mut self,
         now: Mono,
         target: Target,
         fault: Option<Fault>,
-        answer: Answered,
+        response: ResponseBody,
     ) {
         if let Some(fault) = fault {
             self.on_refused(now, fault);
@@ -194,8 +194,8 @@ impl Quorum {
         if let Some(following) = self.following() {
             (following.until, following.hears_leader) = (until, true);
         }
-        match answer {
-            Answered::Records { batches, high_watermark } => {
+        match response {
+            ResponseBody::Records { batches, high_watermark } => {
                 if let Some(following) = self.following() {
                     following.mark = high_watermark;
                 }
@@ -204,20 +204,20 @@ impl Quorum {
                 }
                 self.commit_to(high_watermark.min(self.log.end().offset));
             }
-            Answered::Diverging(end) => self.part(end),
-            Answered::Snapshot(snapshot) => {
+            ResponseBody::Diverging(end) => self.part(end),
+            ResponseBody::Snapshot(snapshot) => {
                 if let Some(following) = self.following() {
                     following.reading = Some((snapshot, 0));
                 }
             }
-            Answered::Piece { size, position, bytes } => self.keep_piece(size, position, bytes),
-            Answered::Nothing => {
+            ResponseBody::Piece { size, position, bytes } => self.keep_piece(size, position, bytes),
+            ResponseBody::Nothing => {
                 let is_voter = self.is_voter();
                 if let Some(following) = self.following() {
                     (following.since, following.has_introduced_itself) = (now, is_voter);
                 }
             }
-            Answered::Vote { .. } | Answered::Versions(_) => self.pause(now, target),
+            ResponseBody::Vote { .. } | ResponseBody::Versions(_) => self.pause(now, target),
         }
     }
 
@@ -269,9 +269,9 @@ impl Quorum {
                  committed"
             )));
         }
-        self.log.cut(to);
-        self.voters.cut(to);
-        self.emit(Action::CutTo(to));
+        self.log.truncation(to);
+        self.voters.truncation(to);
+        self.emit(Action::TruncateTo(to));
     }
 
     fn keep_piece(&mut self, size: u64, position: u64, bytes: bytes::Bytes) {

@@ -12,7 +12,7 @@ use millrace_replication::control::Voter;
 
 use crate::calls::Target;
 use crate::change::Change;
-use crate::message::{Answer, Answered, Control, Fault, Fetch, LogEnd, Request, VoterKey};
+use crate::message::{Control, Fault, Fetch, LogEnd, Request, Response, ResponseBody, VoterKey};
 use crate::role::{Cause, Farewell, Role};
 use crate::voters::key_of;
 use crate::{Action, Quorum};
@@ -45,9 +45,9 @@ pub(crate) struct Progress {
     /// When it last had all that there was.
     pub(crate) caught_up: Option<Mono>,
     /// Where the log ended at its last Fetch, and when that was.
-    asked: Option<(i64, Mono)>,
+    requested: Option<(i64, Mono)>,
     /// When it was last told who leads.
-    told: Option<Mono>,
+    reported: Option<Mono>,
     /// When it began to fetch without knowing a high watermark, as a starting broker does.
     starting_since: Option<Mono>,
 }
@@ -191,17 +191,17 @@ impl Quorum {
     }
 
     /// Where a log that ends like this is another one than ours, or too short for it.
-    fn parts_at(&self, last: LogEnd) -> Option<Answer> {
+    fn parts_at(&self, last: LogEnd) -> Option<Response> {
         let start = self.log.start();
         let is_before_start = last.offset == 0
             || last.offset < start.offset
             || last.offset == start.offset && last.epoch != start.epoch
             || last.epoch < start.epoch;
         if let Some(snapshot) = self.snapshot.filter(|it| it.offset > 0 && is_before_start) {
-            return Some(Answer::Snapshot(snapshot));
+            return Some(Response::Snapshot(snapshot));
         }
         let own = self.log.end_of(last.epoch);
-        (own.epoch != last.epoch || own.offset < last.offset).then_some(Answer::Diverging(own))
+        (own.epoch != last.epoch || own.offset < last.offset).then_some(Response::Diverging(own))
     }
 
     /// A node that copies the log is there.
@@ -220,12 +220,12 @@ impl Quorum {
         progress.end = offset;
         if offset >= log_end {
             progress.caught_up = Some(now);
-        } else if let Some((end, at)) = progress.asked
+        } else if let Some((end, at)) = progress.requested
             && offset >= end
         {
             progress.caught_up = progress.caught_up.max(Some(at));
         }
-        progress.asked = Some((log_end, now));
+        progress.requested = Some((log_end, now));
     }
 
     /// Moves the high watermark to what a majority has on disk.
@@ -267,7 +267,7 @@ impl Quorum {
         };
         let due: Vec<Parked> = leading.parked.extract_if(.., is_due).collect();
         for it in due {
-            let records = Answer::Records { from: it.offset, high_watermark: mark_for(&it) };
+            let records = Response::Records { from: it.offset, high_watermark: mark_for(&it) };
             self.reply(it.ticket, None, records);
         }
     }
@@ -307,7 +307,7 @@ impl Quorum {
         let mut next = waits;
         for key in others {
             let progress = leading.replicas.entry(key).or_default();
-            let heard = progress.contact.max(progress.told);
+            let heard = progress.contact.max(progress.reported);
             match heard.map(|at| at.plus_ms(silence_ms)) {
                 Some(at) if at > now => next = Some(next.map_or(at, |next| next.min(at))),
                 Some(_) | None => silent.push(key),
@@ -323,23 +323,23 @@ impl Quorum {
                 epoch: self.epoch,
                 address: self.address_of(self.me.id),
             };
-            if self.ask(now, Target::Node(key.id), request)
+            if self.request(now, Target::Node(key.id), request)
                 && let Some(leading) = self.leading()
             {
-                leading.replicas.entry(key).or_default().told = Some(now);
+                leading.replicas.entry(key).or_default().reported = Some(now);
             }
         }
     }
 
     /// A node that this leader asked has answered.
-    pub(crate) fn on_leaders_answer(
+    pub(crate) fn on_leaders_response(
         &mut self,
         now: Mono,
         target: Target,
         fault: Option<Fault>,
-        answer: Answered,
+        response: ResponseBody,
     ) {
-        if let Answered::Versions(versions) = answer {
+        if let ResponseBody::Versions(versions) = response {
             self.on_versions(now, target, versions.filter(|_| fault.is_none()));
         }
     }
@@ -370,11 +370,11 @@ impl Quorum {
     pub(crate) fn say_farewell(&mut self, now: Mono) {
         let Role::Resigned { farewell, .. } = &self.role else { return };
         let successors = farewell.successors.clone();
-        let unaware = self.others().filter(|voter| !farewell.told.contains(&voter.id));
+        let unaware = self.others().filter(|voter| !farewell.reported.contains(&voter.id));
         let unaware: Vec<BrokerId> = unaware.map(|voter| voter.id).collect();
         for id in unaware {
             let (leader, epoch, successors) = (self.me.id, self.epoch, successors.clone());
-            self.ask(now, Target::Node(id), Request::EndEpoch { leader, epoch, successors });
+            self.request(now, Target::Node(id), Request::EndEpoch { leader, epoch, successors });
         }
     }
 
@@ -384,7 +384,7 @@ impl Quorum {
         match (&mut self.role, target) {
             // Nobody is there to hear it.
             (Role::Resigned { farewell, .. }, Target::Node(id)) if is_stopping => {
-                farewell.told.insert(id);
+                farewell.reported.insert(id);
             }
             (Role::Leader(_), _) => self.on_unreachable(now, target),
             (

@@ -49,8 +49,8 @@ pub use election::ElectionState;
 pub use epochs::{EpochStart, Epochs};
 use follow::Following;
 pub use message::{
-    Ack, Address, Answer, Answered, Batch, Control, Fault, Fetch, Known, LogEnd, Request, VoteKind,
-    VoterKey,
+    Ack, Address, Batch, Control, Fault, Fetch, Known, LogEnd, Request, Response, ResponseBody,
+    VoteKind, VoterKey,
 };
 pub use role::RoleName;
 use role::{Cause, Farewell, Role, Standing, Votes};
@@ -145,7 +145,7 @@ pub struct Quorum {
     random: Random,
     is_stopping: bool,
     /// What the owner was told last: the epoch, and who leads it.
-    told: (i32, Option<BrokerId>),
+    reported: (i32, Option<BrokerId>),
     wake: Option<Mono>,
 }
 
@@ -172,7 +172,7 @@ impl Quorum {
             outbox: Outbox::default(),
             random: Random::new(seed),
             is_stopping: false,
-            told: (-1, None),
+            reported: (-1, None),
             wake: None,
             config,
         };
@@ -221,11 +221,11 @@ impl Quorum {
         self.settle(now);
     }
 
-    /// The last [`Action::Store`] or [`Action::CutTo`] is done, and on disk.
+    /// The last [`Action::Store`] or [`Action::TruncateTo`] is done, and on disk.
     pub fn on_done(&mut self, now: Mono) {
         let done = self.outbox.pass();
         assert!(
-            matches!(done, Some(Action::Store(_) | Action::CutTo(_))),
+            matches!(done, Some(Action::Store(_) | Action::TruncateTo(_))),
             "something is done that was not asked for: {done:?}"
         );
         self.settle(now);
@@ -257,7 +257,7 @@ impl Quorum {
         let is_quiet = match &self.role {
             Role::Leader(_) => false,
             Role::Resigned { farewell, .. } => {
-                self.others().all(|voter| farewell.told.contains(&voter.id))
+                self.others().all(|voter| farewell.reported.contains(&voter.id))
             }
             Role::Unattached { .. }
             | Role::Prospective { .. }
@@ -395,13 +395,13 @@ impl Quorum {
         self.outbox.push(action);
     }
 
-    fn reply(&mut self, ticket: u64, fault: Option<Fault>, answer: Answer) {
+    fn reply(&mut self, ticket: u64, fault: Option<Fault>, response: Response) {
         let known = self.known(fault);
-        self.emit(Action::Reply { ticket, known, answer });
+        self.emit(Action::Reply { ticket, known, response });
     }
 
     fn refuse(&mut self, ticket: u64, fault: Fault) {
-        self.reply(ticket, Some(fault), Answer::Nothing);
+        self.reply(ticket, Some(fault), Response::Nothing);
     }
 
     /// Somebody is in a higher epoch.
@@ -498,7 +498,7 @@ impl Quorum {
         self.calls.give_up(now, self.config.retry_backoff_ms);
         match self.role.name() {
             RoleName::Unattached => self.look_for_leader(now),
-            RoleName::Prospective | RoleName::Candidate => self.ask_for_votes(now),
+            RoleName::Prospective | RoleName::Candidate => self.request_votes(now),
             RoleName::Leader => self.lead(now),
             RoleName::Resigned => self.say_farewell(now),
             RoleName::Follower => self.follow(now),
@@ -507,8 +507,8 @@ impl Quorum {
             self.wake_at(deadline);
         }
         let leader = self.leader();
-        if self.told != (self.epoch, leader) {
-            self.told = (self.epoch, leader);
+        if self.reported != (self.epoch, leader) {
+            self.reported = (self.epoch, leader);
             let epoch = self.epoch;
             if let Role::Leader(leading) = &self.role {
                 let offset = leading.epoch_start;

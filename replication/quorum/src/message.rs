@@ -184,7 +184,7 @@ pub struct Known {
 
 /// An answer as it leaves.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Answer {
+pub enum Response {
     /// To a Vote.
     Vote {
         /// Whether the asker has the vote.
@@ -216,7 +216,7 @@ pub enum Answer {
 
 /// An answer as it came.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Answered {
+pub enum ResponseBody {
     /// To a Vote.
     Vote {
         /// Whether we have the vote.

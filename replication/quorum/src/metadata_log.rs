@@ -24,8 +24,8 @@ use millrace_io::{Completion, IoError, Mono, Now, Op, Token};
 use millrace_replication::BrokerId;
 
 use crate::election::FILE_NAME;
-use crate::message::{Address, Answer, Answered, Batch, Fault, Known, LogEnd, Request};
-use crate::wire::answers::Content;
+use crate::message::{Address, Batch, Fault, Known, LogEnd, Request, Response, ResponseBody};
+use crate::wire::responses::Content;
 use crate::{Action, Config, Quorum, Voters, records};
 
 pub use start::{Starting, snapshot_id, snapshot_name};
@@ -45,7 +45,7 @@ const SEQ_READS: u32 = 16;
 #[derive(Clone, Debug)]
 pub struct Spec {
     /// Its folder.
-    pub folder: PathBuf,
+    pub directory: PathBuf,
     /// Owner of the log's operations.
     pub log_owner: u32,
     /// Owner of those on the files beside it.
@@ -65,7 +65,7 @@ pub struct Spec {
 pub enum Event {
     /// Ask a node; see [`Action::Send`].
     Send {
-        /// Names the request in [`MetadataLog::on_answer`] and [`MetadataLog::on_lost`].
+        /// Names the request in [`MetadataLog::on_response`] and [`MetadataLog::on_lost`].
         call: u64,
         /// Whom, if that is known.
         to: Option<BrokerId>,
@@ -81,7 +81,7 @@ pub enum Event {
         /// Who leads.
         known: Known,
         /// What was asked for.
-        answer: Answer,
+        response: Response,
         /// The bytes of it.
         content: Content,
     },
@@ -112,7 +112,7 @@ pub enum Event {
 struct Reading {
     ticket: u64,
     known: Known,
-    answer: Answer,
+    response: Response,
 }
 
 /// What is done to the log until it can go on.
@@ -191,13 +191,13 @@ impl MetadataLog {
     }
 
     /// An answer has come.
-    pub fn on_answer<M>(
+    pub fn on_response<M>(
         &mut self,
         now: Now,
         ops: &mut Vec<Op<M>>,
-        (call, known, answer): (u64, Known, Answered),
+        (call, known, response): (u64, Known, ResponseBody),
     ) {
-        self.quorum.on_answer(now.mono, call, known, answer);
+        self.quorum.on_response(now.mono, call, known, response);
         self.carry_out(now, ops);
     }
 
@@ -249,7 +249,7 @@ impl MetadataLog {
     /// Writes the state up to a committed offset down, so that the log before it may go.
     pub fn keep_snapshot<M>(&mut self, ops: &mut Vec<Op<M>>, id: LogEnd, bytes: Bytes) {
         if self.making.is_none() {
-            let path = self.spec.folder.join(snapshot_name(id));
+            let path = self.spec.directory.join(snapshot_name(id));
             ops.push(self.write_whole(SEQ_SNAPSHOT_MADE, path, bytes.clone()));
             self.making = Some((id, bytes));
         }
@@ -269,7 +269,7 @@ impl MetadataLog {
         } else if let Completion::Read { token, result } = &completion
             && token.owner == files
         {
-            self.answer_read(token.seq, result.clone().unwrap_or_default());
+            self.respond_to_read(token.seq, result.clone().unwrap_or_default());
         } else {
             let mut events = Vec::new();
             self.log.on_completion(now, completion, ops, &mut events);
@@ -323,7 +323,7 @@ impl MetadataLog {
     /// Removes a snapshot that a newer one replaces. If that fails, it only takes room.
     fn remove_snapshot<M>(&self, ops: &mut Vec<Op<M>>, id: LogEnd) {
         let token = Token { owner: self.spec.files_owner, seq: SEQ_SNAPSHOT_REMOVED };
-        ops.push(Op::Remove { token, path: self.spec.folder.join(snapshot_name(id)) });
+        ops.push(Op::Remove { token, path: self.spec.directory.join(snapshot_name(id)) });
     }
 
     /// Begins the log anew behind a snapshot. What it has beyond that goes first.
@@ -331,7 +331,7 @@ impl MetadataLog {
         let Some(Change::Restarting(id, _)) = &self.change else { return };
         let offset = Offset(id.offset);
         if self.log.log_end_offset() > offset {
-            self.log.cut_to(offset.max(self.log.log_start_offset()), ops);
+            self.log.truncate_to(offset.max(self.log.log_start_offset()), ops);
         } else {
             self.log.restart_at(offset, ops);
         }
@@ -420,18 +420,18 @@ impl MetadataLog {
         match action {
             Action::Store(election) => {
                 let text = election.to_json(self.quorum.voters());
-                let path = self.spec.folder.join(FILE_NAME);
+                let path = self.spec.directory.join(FILE_NAME);
                 ops.push(self.write_whole(SEQ_ELECTION, path, Bytes::from(text)));
             }
-            Action::CutTo(end) => {
+            Action::TruncateTo(end) => {
                 self.held.retain(|batch| batch.base_offset < end);
                 self.change = Some(Change::Cutting);
-                self.log.cut_to(Offset(end), ops);
+                self.log.truncate_to(Offset(end), ops);
             }
             Action::LoadSnapshot(id) => {
                 let bytes = Bytes::from(std::mem::take(&mut self.receiving));
                 if is_whole(&bytes) {
-                    let path = self.spec.folder.join(snapshot_name(id));
+                    let path = self.spec.directory.join(snapshot_name(id));
                     ops.push(self.write_whole(SEQ_SNAPSHOT_LOADED, path, bytes.clone()));
                     self.change = Some(Change::Writing(id, bytes));
                 } else {
@@ -459,8 +459,8 @@ impl MetadataLog {
             Action::Send { call, to, address, request } => {
                 self.events.push(Event::Send { call, to, address, request });
             }
-            Action::Reply { ticket, known, answer } => {
-                self.reply(now, ops, Reading { ticket, known, answer });
+            Action::Reply { ticket, known, response } => {
+                self.reply(now, ops, Reading { ticket, known, response });
             }
             Action::Committed(offset) => self.commit(offset),
             Action::Lead { epoch, offset } => self.events.push(Event::Lead { epoch, offset }),
@@ -504,13 +504,13 @@ impl MetadataLog {
     /// Answers a request, once the bytes are there that belong to it.
     fn reply<M>(&mut self, now: Now, ops: &mut Vec<Op<M>>, reading: Reading) {
         let mut content = Content::default();
-        let Reading { ticket, mut known, answer } = reading;
-        match answer {
-            Answer::Records { from, .. } if from < self.log.log_end_offset().0 => {
-                self.unwritten.push((from, Reading { ticket, known, answer }));
+        let Reading { ticket, mut known, response } = reading;
+        match response {
+            Response::Records { from, .. } if from < self.log.log_end_offset().0 => {
+                self.unwritten.push((from, Reading { ticket, known, response }));
                 return self.read_written(now, ops);
             }
-            Answer::Piece { snapshot, position, bytes_max } => {
+            Response::Piece { snapshot, position, bytes_max } => {
                 let bytes = self.snapshot.as_ref().filter(|(id, _)| *id == snapshot);
                 let bytes = bytes.map(|(_, bytes)| bytes.clone()).unwrap_or_default();
                 let from = usize::try_from(position).unwrap_or(usize::MAX);
@@ -522,13 +522,13 @@ impl MetadataLog {
                     content = Content { size: bytes.len() as u64, bytes: bytes.slice(from..to) };
                 }
             }
-            Answer::Records { .. }
-            | Answer::Vote { .. }
-            | Answer::Diverging(_)
-            | Answer::Snapshot(_)
-            | Answer::Nothing => {}
+            Response::Records { .. }
+            | Response::Vote { .. }
+            | Response::Diverging(_)
+            | Response::Snapshot(_)
+            | Response::Nothing => {}
         }
-        self.events.push(Event::Reply { ticket, known, answer, content });
+        self.events.push(Event::Reply { ticket, known, response, content });
     }
 
     /// Reads what answers wait for, as far as it is in the file.
@@ -567,15 +567,15 @@ impl MetadataLog {
             }),
             // The log was cut meanwhile: the answer says nothing, and the next question is about what is there.
             ReadOutcome::Empty | ReadOutcome::OutOfRange | ReadOutcome::Failed(_) => {
-                self.answer_read(number, Bytes::new());
+                self.respond_to_read(number, Bytes::new());
             }
         }
     }
 
-    fn answer_read(&mut self, number: u32, bytes: Bytes) {
-        if let Some(Reading { ticket, known, answer }) = self.reading.remove(&number) {
+    fn respond_to_read(&mut self, number: u32, bytes: Bytes) {
+        if let Some(Reading { ticket, known, response }) = self.reading.remove(&number) {
             let content = Content { bytes, size: 0 };
-            self.events.push(Event::Reply { ticket, known, answer, content });
+            self.events.push(Event::Reply { ticket, known, response, content });
         }
     }
 }

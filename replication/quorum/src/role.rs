@@ -100,7 +100,7 @@ pub(crate) struct Votes {
 }
 
 impl Votes {
-    pub(crate) fn has_answered(&self, id: BrokerId) -> bool {
+    pub(crate) fn has_responded(&self, id: BrokerId) -> bool {
         self.granted.contains(&id) || self.refused.contains(&id)
     }
 }
@@ -122,7 +122,7 @@ pub(crate) struct Farewell {
     /// Who should follow it: the voter with the longest log first.
     pub(crate) successors: Vec<VoterKey>,
     /// Voters that have heard it.
-    pub(crate) told: BTreeSet<BrokerId>,
+    pub(crate) reported: BTreeSet<BrokerId>,
 }
 
 impl Role {

@@ -7,20 +7,20 @@ use millrace_io::Mono;
 use millrace_replication::BrokerId;
 
 use crate::calls::Target;
-use crate::message::{Answer, Fault, LogEnd, Request, VoteKind, VoterKey};
+use crate::message::{Fault, LogEnd, Request, Response, VoteKind, VoterKey};
 use crate::role::{Cause, Role, RoleName};
 use crate::{Quorum, is_same_voter};
 
 impl Quorum {
     /// A Vote has come.
-    pub(crate) fn on_vote(&mut self, now: Mono, ticket: u64, vote: VoteAsked) {
+    pub(crate) fn on_vote(&mut self, now: Mono, ticket: u64, vote: VoteRequested) {
         let is_sound = vote.last.offset >= 0
             && vote.last.epoch >= 0
             && match vote.kind {
                 VoteKind::Pre => vote.last.epoch <= vote.epoch,
                 VoteKind::Standard => vote.last.epoch < vote.epoch,
             };
-        let no = Answer::Vote { granted: false };
+        let no = Response::Vote { granted: false };
         if !is_sound {
             return self.reply(ticket, Some(Fault::InvalidRequest), no);
         }
@@ -43,7 +43,7 @@ impl Quorum {
             self.voted = Some(vote.candidate);
             self.turn(now, Cause::Voted);
         }
-        self.reply(ticket, None, Answer::Vote { granted });
+        self.reply(ticket, None, Response::Vote { granted });
     }
 
     /// Whether a new leader would be welcome: not while the one that is there is heard.
@@ -76,7 +76,7 @@ impl Quorum {
     }
 
     /// Asks all voters that have not answered.
-    pub(crate) fn ask_for_votes(&mut self, now: Mono) {
+    pub(crate) fn request_votes(&mut self, now: Mono) {
         let (kind, votes) = match &self.role {
             Role::Prospective { votes, .. } => (VoteKind::Pre, votes),
             Role::Candidate { votes, .. } => (VoteKind::Standard, votes),
@@ -85,7 +85,7 @@ impl Quorum {
             | Role::Resigned { .. }
             | Role::Follower(_) => return,
         };
-        let unasked = self.others().filter(|voter| !votes.has_answered(voter.id));
+        let unasked = self.others().filter(|voter| !votes.has_responded(voter.id));
         let unasked: Vec<VoterKey> = unasked.map(crate::voters::key_of).collect();
         let last = self.log.synced();
         for voter in unasked {
@@ -96,7 +96,7 @@ impl Quorum {
                 last,
                 kind,
             };
-            self.ask(now, Target::Node(voter.id), request);
+            self.request(now, Target::Node(voter.id), request);
         }
     }
 
@@ -132,7 +132,7 @@ impl Quorum {
 
 /// A Vote, as [`Request::Vote`] has it.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct VoteAsked {
+pub(crate) struct VoteRequested {
     pub(crate) receiver: Option<VoterKey>,
     pub(crate) candidate: VoterKey,
     pub(crate) epoch: i32,

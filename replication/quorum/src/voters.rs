@@ -120,7 +120,7 @@ impl History {
         self.versions.is_empty() && self.first_offset == 0
     }
 
-    pub(crate) fn cut(&mut self, end: i64) {
+    pub(crate) fn truncation(&mut self, end: i64) {
         self.versions.retain(|version| version.base_offset < end);
     }
 
@@ -160,9 +160,9 @@ mod tests {
         history.read(3, 5, &[Control::KraftVersion(1), Control::Voters(grown)]);
         assert_eq!((history.latest().all.len(), history.latest().majority()), (2, 2));
         assert_eq!(history.changed_at(), 5);
-        history.cut(5);
+        history.truncation(5);
         assert_eq!(history.latest().kraft_version, 1);
-        history.cut(3);
+        history.truncation(3);
         assert_eq!(history.latest().all, [voter(1, 0)]);
     }
 

@@ -1,9 +1,9 @@
-//! The quorum's requests and answers in Kafka's words, and back: [`requests`] and [`answers`].
+//! The quorum's requests and answers in Kafka's words, and back: [`requests`] and [`responses`].
 //!
 //! There is one partition of one topic, so what is a list in the messages has one item here.
 
-pub mod answers;
 pub mod requests;
+pub mod responses;
 
 use millrace_net::ErrorCode;
 use millrace_replication::BrokerId;

@@ -18,8 +18,8 @@ use millrace_net::ApiKey;
 use millrace_net::api_versions::advertised;
 use millrace_net::header::{begin_response, finish_frame};
 use millrace_quorum::metadata_log::{Event, MetadataLog, Spec, Starting};
-use millrace_quorum::wire::{answers, requests};
-use millrace_quorum::{Answered, Batch, Config, Known, LogEnd, Request, Voters};
+use millrace_quorum::wire::{requests, responses};
+use millrace_quorum::{Batch, Config, Known, LogEnd, Request, ResponseBody, Voters};
 use millrace_replication::BrokerId;
 use millrace_replication::control::{self, ControlRecord, Voter};
 use millrace_wire::Uuid;
@@ -49,12 +49,12 @@ struct Node {
     ops: Vec<Op<()>>,
     state: State,
     leads: Option<i32>,
-    life: u64,
+    incarnation: u64,
 }
 
 enum Message {
     Request { to: usize, from: (usize, u64, u64), request: Request },
-    Answer { to: (usize, u64, u64), known: Known, answer: Answered },
+    Response { to: (usize, u64, u64), known: Known, response: ResponseBody },
     Lost { to: (usize, u64, u64) },
 }
 
@@ -86,7 +86,7 @@ fn spec(id: i32, seed: u64) -> Spec {
     };
     let all = (1..=3).map(voter).collect();
     Spec {
-        folder: "__cluster_metadata-0".into(),
+        directory: "__cluster_metadata-0".into(),
         log_owner: LOG_OWNER,
         files_owner: FILES_OWNER,
         log,
@@ -137,7 +137,7 @@ impl Node {
         let mut ops = Vec::new();
         let starting = Starting::open(spec(id as i32 + 1, seed), &mut ops);
         let process = Process::Starting(Box::new(starting));
-        Self { world, process, ops, state: State::default(), leads: None, life: 0 }
+        Self { world, process, ops, state: State::default(), leads: None, incarnation: 0 }
     }
 
     fn restart(&mut self, id: usize, seed: u64) {
@@ -146,7 +146,7 @@ impl Node {
         let starting = Starting::open(spec(id as i32 + 1, seed), &mut self.ops);
         self.process = Process::Starting(Box::new(starting));
         (self.state, self.leads) = (State::default(), None);
-        self.life += 1;
+        self.incarnation += 1;
     }
 
     /// Lets the machine go on until `time`.
@@ -257,19 +257,19 @@ impl Cluster {
             match event {
                 Event::Send { call, address, request, .. } => {
                     let to: usize = address.host.trim_start_matches('n').parse().unwrap();
-                    let from = (id, self.nodes[id].life, call);
+                    let from = (id, self.nodes[id].incarnation, call);
                     let request = requests::write(CLUSTER, "CONTROLLER", request);
                     let request = requests::read(CLUSTER, request).unwrap();
                     self.send(Message::Request { to: to - 1, from, request });
                 }
-                Event::Reply { ticket, known, answer, content } => {
+                Event::Reply { ticket, known, response, content } => {
                     let Some((to, key)) = self.tickets.remove(&ticket) else { continue };
                     let api = (key, advertised(key).unwrap().max);
                     let mut writer = begin_response(key, api.1, 1);
-                    answers::write(&mut writer, api, (&known, &answer), content);
+                    responses::write(&mut writer, api, (&known, &response), content);
                     let frame = finish_frame(writer);
-                    let (known, answer) = answers::read(&frame[4..], api).unwrap();
-                    self.send(Message::Answer { to, known, answer });
+                    let (known, response) = responses::read(&frame[4..], api).unwrap();
+                    self.send(Message::Response { to, known, response });
                 }
                 Event::Loaded(end, bytes) => self.nodes[id].state.load(end, &bytes),
                 Event::Committed(Batch { base_offset, next_offset, epoch, bytes, .. }) => {
@@ -300,18 +300,20 @@ impl Cluster {
                 self.tickets.insert(self.last_ticket, (from, api(&request).0));
                 log.on_request(world.now(), ops, (self.last_ticket, request));
             }
-            Message::Answer { to: (id, life, call), known, answer } => {
-                let Node { process, world, ops, life: now_life, .. } = &mut self.nodes[id];
+            Message::Response { to: (id, incarnation, call), known, response } => {
+                let Node { process, world, ops, incarnation: current_incarnation, .. } =
+                    &mut self.nodes[id];
                 if let Process::Running(log) = process
-                    && *now_life == life
+                    && *current_incarnation == incarnation
                 {
-                    log.on_answer(world.now(), ops, (call, known, answer));
+                    log.on_response(world.now(), ops, (call, known, response));
                 }
             }
-            Message::Lost { to: (id, life, call) } => {
-                let Node { process, world, ops, life: now_life, .. } = &mut self.nodes[id];
+            Message::Lost { to: (id, incarnation, call) } => {
+                let Node { process, world, ops, incarnation: current_incarnation, .. } =
+                    &mut self.nodes[id];
                 if let Process::Running(log) = process
-                    && *now_life == life
+                    && *current_incarnation == incarnation
                 {
                     log.on_lost(world.now(), ops, call);
                 }

@@ -4,8 +4,8 @@
 use bytes::Bytes;
 use millrace_io::Mono;
 use millrace_quorum::{
-    Action, Answer, Answered, Batch, Config, Control, Epochs, Fetch, Found, History, Joining,
-    Known, LogEnd, Quorum, Request, RoleName, VoteKind, VoterKey, Voters,
+    Action, Batch, Config, Control, Epochs, Fetch, Found, History, Joining, Known, LogEnd, Quorum,
+    Request, Response, ResponseBody, RoleName, VoteKind, VoterKey, Voters,
 };
 use millrace_replication::BrokerId;
 use millrace_replication::control::Voter;
@@ -16,8 +16,8 @@ struct Node {
     quorum: Quorum,
     now: Mono,
     /// What it has asked and was not answered: the call, whom, and what.
-    asked: Vec<(u64, i32, Request)>,
-    replies: Vec<(Known, Answer)>,
+    requested: Vec<(u64, i32, Request)>,
+    replies: Vec<(Known, Response)>,
 }
 
 impl Node {
@@ -32,7 +32,7 @@ impl Node {
         let config =
             Config { joining: Joining::ByItself, introduction_ms: 100, ..Config::new(voter(1)) };
         let quorum = Quorum::start(Mono(0), config, 7, found);
-        let mut node = Self { quorum, now: Mono(0), asked: Vec::new(), replies: Vec::new() };
+        let mut node = Self { quorum, now: Mono(0), requested: Vec::new(), replies: Vec::new() };
         node.act();
         node
     }
@@ -42,7 +42,7 @@ impl Node {
         let mut node = Self::among(3);
         let leader = BrokerId(2);
         node.request(Request::BeginEpoch { receiver: None, leader, epoch: 1, address: None });
-        node.answer(2, (1, Some(2)), records(Vec::new()));
+        node.response(2, (1, Some(2)), records(Vec::new()));
         node
     }
 
@@ -50,8 +50,8 @@ impl Node {
     fn leading() -> Self {
         let mut node = Self::among(3);
         node.until(RoleName::Prospective);
-        node.answer(2, (0, None), Answered::Vote { granted: true });
-        node.answer(2, (1, None), Answered::Vote { granted: true });
+        node.response(2, (0, None), ResponseBody::Vote { granted: true });
+        node.response(2, (1, None), ResponseBody::Vote { granted: true });
         assert_eq!(node.quorum.role(), RoleName::Leader);
         node
     }
@@ -59,11 +59,11 @@ impl Node {
     fn act(&mut self) {
         loop {
             match self.quorum.next_action() {
-                Some(Action::Store(_) | Action::CutTo(_)) => self.quorum.on_done(self.now),
+                Some(Action::Store(_) | Action::TruncateTo(_)) => self.quorum.on_done(self.now),
                 Some(Action::Send { call, to, request, .. }) => {
-                    self.asked.push((call, to.map_or(-1, |id| id.0), request));
+                    self.requested.push((call, to.map_or(-1, |id| id.0), request));
                 }
-                Some(Action::Reply { known, answer, .. }) => self.replies.push((known, answer)),
+                Some(Action::Reply { known, response, .. }) => self.replies.push((known, response)),
                 Some(_) => {}
                 None if self.quorum.log().synced() == self.quorum.log().end() => return,
                 None => self.quorum.on_synced(self.now, self.quorum.log().end().offset),
@@ -85,7 +85,7 @@ impl Node {
     }
 
     /// Returns the reply, if there is one at once.
-    fn request(&mut self, request: Request) -> Option<(Known, Answer)> {
+    fn request(&mut self, request: Request) -> Option<(Known, Response)> {
         self.replies.clear();
         self.quorum.on_request(self.now, 1, request);
         self.act();
@@ -93,17 +93,17 @@ impl Node {
     }
 
     /// Answers the last thing that a node was asked.
-    fn answer(&mut self, from: i32, (epoch, leader): (i32, Option<i32>), answer: Answered) {
-        let at = self.asked.iter().rposition(|(_, to, _)| *to == from).expect("it was asked");
+    fn response(&mut self, from: i32, (epoch, leader): (i32, Option<i32>), response: ResponseBody) {
+        let at = self.requested.iter().rposition(|(_, to, _)| *to == from).expect("it was asked");
         let known = Known { fault: None, epoch, leader: leader.map(BrokerId), address: None };
-        self.quorum.on_answer(self.now, self.asked.remove(at).0, known, answer);
+        self.quorum.on_response(self.now, self.requested.remove(at).0, known, response);
         self.act();
     }
 
     fn would_vote_for_3(&mut self, epoch: i32) -> bool {
         let (last, kind) = (self.quorum.log().end(), VoteKind::Pre);
         let vote = Request::Vote { receiver: None, candidate: key(3), epoch, last, kind };
-        self.request(vote).is_some_and(|(_, it)| it == Answer::Vote { granted: true })
+        self.request(vote).is_some_and(|(_, it)| it == Response::Vote { granted: true })
     }
 }
 
@@ -116,8 +116,8 @@ fn voter(id: i32) -> Voter {
     Voter { id: key(id).id, directory_id: key(id).directory_id, endpoints, kraft_versions: (0, 1) }
 }
 
-fn records(batches: Vec<Batch>) -> Answered {
-    Answered::Records { batches, high_watermark: 0 }
+fn records(batches: Vec<Batch>) -> ResponseBody {
+    ResponseBody::Records { batches, high_watermark: 0 }
 }
 
 fn first_batch(epoch: i32, controls: Vec<Control>) -> Batch {
@@ -129,14 +129,14 @@ fn first_batch(epoch: i32, controls: Vec<Control>) -> Batch {
 fn a_new_leader_tells_no_high_watermark_until_it_has_its_own() {
     let mut node = Node::following();
     let batches = vec![first_batch(1, Vec::new())];
-    node.answer(2, (1, Some(2)), Answered::Records { batches, high_watermark: 1 });
+    node.response(2, (1, Some(2)), ResponseBody::Records { batches, high_watermark: 1 });
     node.until(RoleName::Prospective);
-    node.answer(3, (1, None), Answered::Vote { granted: true });
-    node.answer(3, (2, None), Answered::Vote { granted: true });
+    node.response(3, (1, None), ResponseBody::Vote { granted: true });
+    node.response(3, (2, None), ResponseBody::Vote { granted: true });
     let last = LogEnd { epoch: 1, offset: 1 };
     let fetch = Fetch { replica: key(9), epoch: 2, last, high_watermark: -1, wait_ms: 0 };
-    let (_, answer) = node.request(Request::Fetch(fetch)).expect("there are records");
-    assert_eq!(answer, Answer::Records { from: 1, high_watermark: -1 });
+    let (_, response) = node.request(Request::Fetch(fetch)).expect("there are records");
+    assert_eq!(response, Response::Records { from: 1, high_watermark: -1 });
 }
 
 /// KAFKA-15489.
@@ -160,7 +160,7 @@ fn a_single_voter_leads_without_being_copied() {
 #[test]
 fn a_voter_that_knows_no_leader_asks_for_one() {
     let mut node = Node::among(3);
-    node.answer(3, (4, Some(2)), Answered::Nothing);
+    node.response(3, (4, Some(2)), ResponseBody::Nothing);
     assert_eq!((node.quorum.role(), node.quorum.leader()), (RoleName::Follower, Some(key(2).id)));
 }
 
@@ -179,7 +179,7 @@ fn who_has_resigned_does_not_name_itself() {
 #[test]
 fn a_batch_of_a_newer_epoch_is_not_appended() {
     let mut node = Node::following();
-    node.answer(2, (1, Some(2)), records(vec![first_batch(2, Vec::new())]));
+    node.response(2, (1, Some(2)), records(vec![first_batch(2, Vec::new())]));
     assert_eq!(node.quorum.log().end().offset, 0);
 }
 
@@ -188,11 +188,15 @@ fn a_batch_of_a_newer_epoch_is_not_appended() {
 fn who_was_removed_does_not_ask_for_its_vote_again() {
     let mut node = Node::following();
     let others = Control::Voters(vec![voter(2), voter(3)]);
-    node.answer(2, (1, Some(2)), records(vec![first_batch(1, vec![others])]));
+    node.response(2, (1, Some(2)), records(vec![first_batch(1, vec![others])]));
     assert!(!node.quorum.is_voter());
     node.pass(400);
-    node.answer(2, (1, Some(2)), records(Vec::new()));
-    assert!(matches!(node.asked.last(), Some((_, 2, Request::Fetch(_)))), "{:?}", node.asked);
+    node.response(2, (1, Some(2)), records(Vec::new()));
+    assert!(
+        matches!(node.requested.last(), Some((_, 2, Request::Fetch(_)))),
+        "{:?}",
+        node.requested
+    );
 }
 
 /// KAFKA-20895.

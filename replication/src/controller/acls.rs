@@ -85,7 +85,7 @@ pub fn create_acls(
     known.sort_by_cached_key(key);
     let mut records = Vec::new();
     let mut added = BTreeSet::new();
-    let answers = entries.into_iter().map(|entry| {
+    let responses = entries.into_iter().map(|entry| {
         check(&entry)?;
         let own = key(&entry);
         let is_known = known.binary_search_by_key(&own, key).is_ok();
@@ -94,8 +94,8 @@ pub fn create_acls(
         }
         Ok(())
     });
-    let answers = answers.collect();
-    (records, answers)
+    let responses = responses.collect();
+    (records, responses)
 }
 
 type EntryKey = ([i8; 4], String, String, String);
@@ -140,14 +140,14 @@ pub fn delete_acls(
     filters: &[AclFilter],
 ) -> (Vec<Record>, Vec<Vec<AccessControlEntry>>) {
     let mut gone = BTreeSet::new();
-    let answers = filters.iter().map(|filter| {
+    let responses = filters.iter().map(|filter| {
         let matching: Vec<_> = image.acls().filter(|it| filter.matches(it)).cloned().collect();
         gone.extend(matching.iter().map(|entry| entry.id));
         matching
     });
-    let answers = answers.collect();
+    let responses = responses.collect();
     let remove = |id| Record::RemoveAccessControlEntry(RemoveAccessControlEntryRecord { id });
-    (gone.into_iter().map(remove).collect(), answers)
+    (gone.into_iter().map(remove).collect(), responses)
 }
 
 #[cfg(test)]
@@ -191,8 +191,8 @@ mod tests {
     #[test]
     fn the_same_entry_twice_is_one_record() {
         let entries = vec![entry(1, "User:a", 3, "t"), entry(2, "User:a", 3, "t")];
-        let (records, answers) = create_acls(&Image::empty(), entries.clone());
-        assert_eq!((records.len(), answers), (1, vec![Ok(()), Ok(())]));
+        let (records, responses) = create_acls(&Image::empty(), entries.clone());
+        assert_eq!((records.len(), responses), (1, vec![Ok(()), Ok(())]));
         assert!(create_acls(&image(&records), entries).0.is_empty());
     }
 
@@ -208,8 +208,8 @@ mod tests {
             AccessControlEntry { permission_type: 1, ..right.clone() },
             AccessControlEntry { principal: "a".to_owned(), ..right },
         ];
-        let (records, answers) = create_acls(&Image::empty(), wrong.to_vec());
-        assert!(records.is_empty() && answers.iter().all(Result::is_err), "{answers:?}");
+        let (records, responses) = create_acls(&Image::empty(), wrong.to_vec());
+        assert!(records.is_empty() && responses.iter().all(Result::is_err), "{responses:?}");
     }
 
     #[test]
@@ -221,9 +221,9 @@ mod tests {
         ];
         let image = image(&create_acls(&Image::empty(), entries).0);
         let found = |filter| {
-            let (records, answers) = delete_acls(&image, &[filter]);
-            assert_eq!(records.len(), answers[0].len());
-            answers[0].iter().map(|entry| entry.id.0).collect::<Vec<_>>()
+            let (records, responses) = delete_acls(&image, &[filter]);
+            assert_eq!(records.len(), responses[0].len());
+            responses[0].iter().map(|entry| entry.id.0).collect::<Vec<_>>()
         };
         assert_eq!(found(filter(2, Some("abc"), None)), [1, 2, 3], "match");
         assert_eq!(found(filter(2, Some("b"), None)), [3]);
@@ -236,8 +236,8 @@ mod tests {
     #[test]
     fn what_two_filters_mean_goes_once_and_is_told_to_both() {
         let image = image(&create_acls(&Image::empty(), vec![entry(1, "User:a", 3, "t")]).0);
-        let (records, answers) =
+        let (records, responses) =
             delete_acls(&image, &[filter(1, None, None), filter(3, Some("t"), None)]);
-        assert_eq!((records.len(), answers[0].len(), answers[1].len()), (1, 1, 1));
+        assert_eq!((records.len(), responses[0].len(), responses[1].len()), (1, 1, 1));
     }
 }

@@ -44,15 +44,16 @@ pub fn alter_partitions(
     changes: &[IsrChange],
 ) -> Result<Decision<Partition>, Refusal> {
     check_epoch(state.image(), broker, broker_epoch)?;
-    let mut decision = Decision { records: Vec::new(), answers: Vec::with_capacity(changes.len()) };
+    let mut decision =
+        Decision { records: Vec::new(), responses: Vec::with_capacity(changes.len()) };
     let mut changed = BTreeSet::new();
     for change in changes {
-        let answer = if changed.insert((change.topic, change.partition)) {
+        let response = if changed.insert((change.topic, change.partition)) {
             alter_partition(state, broker, change, &mut decision.records)
         } else {
             refuse(RefusalKind::InvalidRequest, "the partition is named twice")
         };
-        decision.answers.push(answer);
+        decision.responses.push(response);
     }
     Ok(decision)
 }

@@ -112,16 +112,16 @@ fn alter_each(
         *counts.entry(&request.resource).or_default() += 1;
     }
     let mut decision =
-        Decision { records: Vec::new(), answers: Vec::with_capacity(requests.len()) };
+        Decision { records: Vec::new(), responses: Vec::with_capacity(requests.len()) };
     for request in requests {
-        let answer = if counts[&request.resource] > 1 {
+        let response = if counts[&request.resource] > 1 {
             Err(invalid_request("Each resource must appear at most once."))
         } else {
             check_resource(context, &request.resource)
                 .and_then(|()| check_min_isr(context.image, request))
                 .and_then(|()| plan(request))
         };
-        decision.answers.push(answer.map(|records| decision.records.extend(records)));
+        decision.responses.push(response.map(|records| decision.records.extend(records)));
     }
     let forgotten = forget_eligible_leaders(context.image, &decision.records);
     decision.records.extend(forgotten);

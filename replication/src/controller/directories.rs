@@ -60,11 +60,11 @@ pub fn assign_replicas(
     found: &[FoundReplica],
 ) -> Result<Decision<()>, Refusal> {
     let registration = check_epoch(state.image(), broker, broker_epoch)?;
-    let mut decision = Decision { records: Vec::new(), answers: Vec::with_capacity(found.len()) };
+    let mut decision = Decision { records: Vec::new(), responses: Vec::with_capacity(found.len()) };
     let mut assigned = BTreeSet::new();
     for FoundReplica { directory, topic, partition } in found {
-        let answer = find_replica(state.image(), broker, (*topic, *partition));
-        decision.answers.push(answer.map(|(topic, partition)| {
+        let response = find_replica(state.image(), broker, (*topic, *partition));
+        decision.responses.push(response.map(|(topic, partition)| {
             if !assigned.insert((topic.id, partition.index)) {
                 return;
             }

@@ -33,7 +33,7 @@ pub struct ElectionDecision {
     /// To be appended in one atomic batch.
     pub records: Vec<Record>,
     /// Topic, partition, and what became of it.
-    pub answers: Vec<((String, i32), Result<(), Refusal>)>,
+    pub responses: Vec<((String, i32), Result<(), Refusal>)>,
 }
 
 /// Decides ElectLeaders.
@@ -49,24 +49,24 @@ pub fn elect_leaders(
         for (name, index) in partitions {
             let topic = state.image().topic(name);
             let found = topic.and_then(|topic| Some((&**topic, topic.partition(*index)?)));
-            let answer = match found {
+            let response = match found {
                 Some(found) => elect(state, kind, found, &mut decision.records),
                 None => Err(Refusal::new(
                     RefusalKind::UnknownTopicOrPartition,
                     format!("No such partition as {name}-{index}"),
                 )),
             };
-            decision.answers.push(((name.clone(), *index), answer));
+            decision.responses.push(((name.clone(), *index), response));
         }
         return decision;
     }
     for topic in state.image().topics() {
         for partition in topic.partitions() {
-            let answer = elect(state, kind, (topic, partition), &mut decision.records);
-            if answer.as_ref().is_err_and(|it| it.kind == RefusalKind::ElectionNotNeeded) {
+            let response = elect(state, kind, (topic, partition), &mut decision.records);
+            if response.as_ref().is_err_and(|it| it.kind == RefusalKind::ElectionNotNeeded) {
                 continue;
             }
-            decision.answers.push(((topic.name.to_string(), partition.index), answer));
+            decision.responses.push(((topic.name.to_string(), partition.index), response));
         }
     }
     decision

@@ -81,7 +81,7 @@ pub struct HeartbeatRequest {
 
 /// What it is told.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct HeartbeatAnswer {
+pub struct HeartbeatOutcome {
     /// It works by its own registration, at least.
     pub is_caught_up: bool,
     /// Clients are not told of it.
@@ -101,7 +101,7 @@ enum Standing {
 
 /// What decides on the next standing.
 #[derive(Clone, Copy, Debug)]
-struct Wishes {
+struct Wants {
     fence: bool,
     shut_down: bool,
     is_caught_up: bool,
@@ -113,8 +113,8 @@ struct Wishes {
 
 impl Standing {
     /// The transitions of the file's head.
-    const fn next(self, wishes: Wishes) -> Self {
-        let Wishes { fence, shut_down, is_caught_up, leads, is_let_go } = wishes;
+    const fn next(self, actions: Wants) -> Self {
+        let Wants { fence, shut_down, is_caught_up, leads, is_let_go } = actions;
         match self {
             Self::Fenced if shut_down => Self::Stopped,
             Self::Fenced if !fence && is_caught_up => Self::Unfenced,
@@ -256,13 +256,13 @@ pub fn heartbeat(
     request: &HeartbeatRequest,
     next_offset: i64,
     now_ms: u64,
-) -> Result<(HeartbeatAnswer, Vec<Record>), Refusal> {
+) -> Result<(HeartbeatOutcome, Vec<Record>), Refusal> {
     let broker = check_epoch(state.image(), request.broker, request.broker_epoch)?;
     heartbeats.follow(state.image(), now_ms);
     heartbeats.touch(broker.id, request.applied_offset, now_ms);
     let is_caught_up = request.applied_offset >= broker.epoch;
     let before = standing(broker);
-    let answer = |after: Standing| HeartbeatAnswer {
+    let response = |after: Standing| HeartbeatOutcome {
         is_caught_up,
         is_fenced: matches!(after, Standing::Fenced | Standing::Stopped),
         should_shut_down: after == Standing::Stopped,
@@ -270,13 +270,13 @@ pub fn heartbeat(
     // What has failed is taken out of service first; the next heartbeat has the same wishes.
     let remaining = online(broker, &request.offline_log_dirs);
     if !remaining.is_empty() && remaining.len() < broker.log_dirs.len() {
-        return Ok((answer(before), plan_lost_directories(state, broker, remaining)));
+        return Ok((response(before), plan_lost_directories(state, broker, remaining)));
     }
     // All its log directories have failed, or it has only taken its id yet.
     let has_failed = remaining.is_empty() && !broker.log_dirs.is_empty();
     let can_serve = !has_failed && !broker.endpoints.is_empty();
     let left_offset = heartbeats.contacts.get(&broker.id).map_or(-1, |it| it.left_offset);
-    let after = before.next(Wishes {
+    let after = before.next(Wants {
         fence: request.want_fence || !can_serve,
         shut_down: request.want_shut_down,
         is_caught_up,
@@ -306,7 +306,7 @@ pub fn heartbeat(
     if records.is_empty() {
         records.extend(cordon(state.image(), broker, request.cordoned_log_dirs.as_ref()));
     }
-    Ok((answer(after), records))
+    Ok((response(after), records))
 }
 
 const fn standing(broker: &BrokerRegistration) -> Standing {

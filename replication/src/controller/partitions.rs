@@ -36,14 +36,14 @@ pub fn create_partitions(
         *counts.entry(request.topic.as_str()).or_default() += 1;
     }
     let mut decision =
-        Decision { records: Vec::new(), answers: Vec::with_capacity(requests.len()) };
+        Decision { records: Vec::new(), responses: Vec::with_capacity(requests.len()) };
     for request in requests {
-        let answer = if counts[request.topic.as_str()] > 1 {
+        let response = if counts[request.topic.as_str()] > 1 {
             Err(Refusal::new(RefusalKind::InvalidRequest, "Duplicate topic name."))
         } else {
             grow(context.image, request, decision.records.len(), &mut *meter)
         };
-        decision.answers.push(answer.map(|records| {
+        decision.responses.push(response.map(|records| {
             decision.records.extend(records);
             request.total
         }));

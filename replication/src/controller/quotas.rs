@@ -56,15 +56,15 @@ pub fn alter_client_quotas(image: &Image, requests: &[AlterQuota], mode: Mode) -
         *counts.entry(request.entity.iter().cloned().collect()).or_default() += 1;
     }
     let mut decision =
-        Decision { records: Vec::new(), answers: Vec::with_capacity(requests.len()) };
+        Decision { records: Vec::new(), responses: Vec::with_capacity(requests.len()) };
     for request in requests {
         let entity: QuotaEntity = request.entity.iter().cloned().collect();
-        let answer = if counts[&entity] > 1 {
+        let response = if counts[&entity] > 1 {
             Err(refuse("each entity may appear once"))
         } else {
             plan(image, &entity, request)
         };
-        decision.answers.push(answer.map(|records| decision.records.extend(records)));
+        decision.responses.push(response.map(|records| decision.records.extend(records)));
     }
     decision.in_mode(mode)
 }

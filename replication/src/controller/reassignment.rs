@@ -46,10 +46,10 @@ pub fn alter_reassignments(
     factor_change: FactorChange,
 ) -> Decision<()> {
     let mut decision =
-        Decision { records: Vec::new(), answers: Vec::with_capacity(requests.len()) };
+        Decision { records: Vec::new(), responses: Vec::with_capacity(requests.len()) };
     let mut named = BTreeSet::new();
     for request in requests {
-        let answer = if !named.insert((&request.topic, request.partition)) {
+        let response = if !named.insert((&request.topic, request.partition)) {
             Err(Refusal::new(RefusalKind::InvalidRequest, "the partition is named twice"))
         } else if decision.records.len() >= RECORDS_PER_REQUEST_MAX {
             let why = "Excessively large number of reassignments per request.";
@@ -57,7 +57,7 @@ pub fn alter_reassignments(
         } else {
             alter(state, request, factor_change)
         };
-        decision.answers.push(answer.map(|record| {
+        decision.responses.push(response.map(|record| {
             decision.records.extend(record.map(Record::PartitionChange));
         }));
     }

@@ -15,7 +15,7 @@ pub const SCRAM_ITERATIONS: RangeInclusive<i32> = 4096..=16_384;
 const MECHANISMS: RangeInclusive<i8> = 1..=2;
 
 /// What became of the changes of each user, by name.
-pub type UserAnswers = Vec<(String, Result<(), Refusal>)>;
+pub type UserResponses = Vec<(String, Result<(), Refusal>)>;
 
 /// Decides on changes of credentials. One that is refused stops all of the same user.
 ///
@@ -25,27 +25,27 @@ pub fn alter_scram_credentials(
     image: &Image,
     gone: &[(String, i8)],
     set: Vec<UserScramCredentialRecord>,
-) -> (Vec<Record>, UserAnswers) {
+) -> (Vec<Record>, UserResponses) {
     let mut seen = BTreeSet::new();
-    let mut answers: BTreeMap<String, Result<(), Refusal>> = BTreeMap::new();
+    let mut responses: BTreeMap<String, Result<(), Refusal>> = BTreeMap::new();
     let changes = gone
         .iter()
         .map(|(name, mechanism)| (name, *mechanism, None))
         .chain(set.iter().map(|it| (&it.name, it.mechanism, Some(it.iterations))));
     for (name, mechanism, iterations) in changes {
         let is_first = seen.insert((name, mechanism));
-        let answer = answers.entry(name.clone()).or_insert(Ok(()));
-        if answer.is_err() {
+        let response = responses.entry(name.clone()).or_insert(Ok(()));
+        if response.is_err() {
             continue;
         }
-        *answer = if is_first {
+        *response = if is_first {
             check(image, name, mechanism, iterations)
         } else {
             let why = "A user credential cannot be altered twice in the same request";
             Err(Refusal::new(RefusalKind::DuplicateResource, why))
         };
     }
-    let is_granted = |name: &str| answers.get(name).is_some_and(Result::is_ok);
+    let is_granted = |name: &str| responses.get(name).is_some_and(Result::is_ok);
     let gone = gone.iter().filter(|(name, _)| is_granted(name)).map(|(name, mechanism)| {
         let (name, mechanism) = (name.clone(), *mechanism);
         Record::RemoveUserScramCredential(RemoveUserScramCredentialRecord { name, mechanism })
@@ -53,7 +53,7 @@ pub fn alter_scram_credentials(
     let mut records: Vec<Record> = gone.collect();
     records
         .extend(set.into_iter().filter(|it| is_granted(&it.name)).map(Record::UserScramCredential));
-    (records, answers.into_iter().collect())
+    (records, responses.into_iter().collect())
 }
 
 /// - `iterations`: of a credential that is set; none for one that is taken away.

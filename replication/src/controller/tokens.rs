@@ -18,7 +18,7 @@ pub enum TokenChange {
         /// Who may renew it besides its owner.
         renewers: Vec<Principal>,
         /// It never lives longer; 0 or less for as long as the rules let it.
-        life_ms_max: i64,
+        lifetime_ms_max: i64,
     },
     /// It lives on.
     Renew {
@@ -42,9 +42,9 @@ pub enum TokenChange {
 
 /// How long tokens live, ms.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct TokenLives {
+pub struct TokenLifetimes {
     /// In all: `delegation.token.max.lifetime.ms`.
-    pub life_ms_max: i64,
+    pub lifetime_ms_max: i64,
     /// Without being renewed: `delegation.token.expiry.time.ms`.
     pub renewal_ms_max: i64,
 }
@@ -82,11 +82,11 @@ const OVER_MAX: usize = 1000;
 pub fn change_token(
     image: &Image,
     change: TokenChange,
-    lives: TokenLives,
+    lifetimes: TokenLifetimes,
     now_ms: i64,
     new_id: String,
 ) -> (Vec<Record>, Result<DelegationTokenRecord, TokenRefused>) {
-    let changed = decide(image, change, lives, now_ms, new_id);
+    let changed = decide(image, change, lifetimes, now_ms, new_id);
     let own = changed.as_ref().ok().map(|(token, _)| token.token_id.clone());
     let over = image
         .delegation_tokens()
@@ -110,19 +110,20 @@ pub fn change_token(
 fn decide(
     image: &Image,
     change: TokenChange,
-    lives: TokenLives,
+    lifetimes: TokenLifetimes,
     now_ms: i64,
     new_id: String,
 ) -> Result<(DelegationTokenRecord, bool), TokenRefused> {
-    let bounded = |asked: i64, max: i64| if asked > 0 { asked.min(max) } else { max };
+    let bounded = |requested: i64, max: i64| if requested > 0 { requested.min(max) } else { max };
     let known = |id: Option<String>| {
         let token = id.and_then(|id| image.delegation_token(&id).cloned());
         token.ok_or(TokenRefused::NotFound)
     };
     match change {
-        TokenChange::Create { owner, requester, renewers, life_ms_max } => {
-            let max_timestamp = now_ms.saturating_add(bounded(life_ms_max, lives.life_ms_max));
-            let renewed_until = now_ms.saturating_add(lives.renewal_ms_max);
+        TokenChange::Create { owner, requester, renewers, lifetime_ms_max } => {
+            let max_timestamp =
+                now_ms.saturating_add(bounded(lifetime_ms_max, lifetimes.lifetime_ms_max));
+            let renewed_until = now_ms.saturating_add(lifetimes.renewal_ms_max);
             let token = DelegationTokenRecord {
                 owner: owner.as_str().to_owned(),
                 requester: requester.as_str().to_owned(),
@@ -142,7 +143,7 @@ fn decide(
             if !is_token_of(&token, &by) {
                 return Err(TokenRefused::Stranger);
             }
-            let until = now_ms.saturating_add(bounded(period_ms, lives.renewal_ms_max));
+            let until = now_ms.saturating_add(bounded(period_ms, lifetimes.renewal_ms_max));
             token.expiration_timestamp = token.max_timestamp.min(until);
             Ok((token, false))
         }
@@ -169,7 +170,7 @@ mod tests {
     use super::*;
     use crate::image::ImageDraft;
 
-    const LIVES: TokenLives = TokenLives { life_ms_max: 1000, renewal_ms_max: 100 };
+    const LIVES: TokenLifetimes = TokenLifetimes { lifetime_ms_max: 1000, renewal_ms_max: 100 };
 
     /// An image and what becomes of it.
     struct Tokens(std::sync::Arc<Image>);
@@ -181,13 +182,13 @@ mod tests {
             change: TokenChange,
         ) -> Result<DelegationTokenRecord, TokenRefused> {
             let id = format!("t{now_ms}");
-            let (records, answer) = change_token(&self.0, change, LIVES, now_ms, id);
+            let (records, response) = change_token(&self.0, change, LIVES, now_ms, id);
             let mut draft = ImageDraft::new(&self.0);
             for record in &records {
                 draft.replay(1, record).unwrap();
             }
             self.0 = draft.finish().0;
-            answer
+            response
         }
 
         fn ids(&self) -> Vec<&str> {
@@ -195,10 +196,10 @@ mod tests {
         }
     }
 
-    fn create(life_ms_max: i64) -> TokenChange {
+    fn create(lifetime_ms_max: i64) -> TokenChange {
         let renewers = vec![Principal::user("r")];
         let (owner, requester) = (Principal::user("a"), Principal::user("admin"));
-        TokenChange::Create { owner, requester, renewers, life_ms_max }
+        TokenChange::Create { owner, requester, renewers, lifetime_ms_max }
     }
 
     fn renew(id: &str, by: &str, period_ms: i64) -> TokenChange {

@@ -67,14 +67,15 @@ pub fn create_topics(
         .filter(|topic| topic.name.contains(['.', '_']))
         .map(|topic| (collision_key(&topic.name), topic.name.to_string()))
         .collect();
-    let mut decision = Decision { records: Vec::new(), answers: Vec::with_capacity(topics.len()) };
+    let mut decision =
+        Decision { records: Vec::new(), responses: Vec::with_capacity(topics.len()) };
     for topic in topics {
-        let answer = if counts[topic.name.as_str()] > 1 {
+        let response = if counts[topic.name.as_str()] > 1 {
             Err(Refusal::new(RefusalKind::InvalidRequest, "Duplicate topic name."))
         } else {
             create_topic(context, topic, &taken, decision.records.len(), &mut *meter)
         };
-        decision.answers.push(answer.map(|(created, records)| {
+        decision.responses.push(response.map(|(created, records)| {
             taken.insert(collision_key(&created.name), created.name.clone());
             decision.records.extend(records);
             created
@@ -240,14 +241,15 @@ pub fn delete_topics(
     topics: &[TopicRef],
     meter: Meter<'_>,
 ) -> Decision<(String, Uuid)> {
-    let mut decision = Decision { records: Vec::new(), answers: Vec::with_capacity(topics.len()) };
+    let mut decision =
+        Decision { records: Vec::new(), responses: Vec::with_capacity(topics.len()) };
     // A topic asked for twice, by whatever handle, is refused each time, as Kafka does.
     let mut counts: BTreeMap<Uuid, usize> = BTreeMap::new();
     for topic in topics.iter().filter_map(|topic| resolve(image, topic).ok()) {
         *counts.entry(topic.1).or_default() += 1;
     }
     for topic in topics {
-        let answer = resolve(image, topic).and_then(|(name, id)| {
+        let response = resolve(image, topic).and_then(|(name, id)| {
             if counts.get(&id).is_some_and(|count| *count > 1) {
                 return Err(Refusal::new(
                     RefusalKind::InvalidRequest,
@@ -258,11 +260,11 @@ pub fn delete_topics(
             measure(&mut *meter, count)?;
             Ok((name, id))
         });
-        if let Ok((_, id)) = answer {
+        if let Ok((_, id)) = response {
             let record = RemoveTopicRecord { topic_id: id };
             decision.records.push(Record::RemoveTopic(record));
         }
-        decision.answers.push(answer);
+        decision.responses.push(response);
     }
     decision
 }

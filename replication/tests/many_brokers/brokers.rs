@@ -13,11 +13,11 @@ fn a_new_broker_serves_once_it_knows_its_own_registration() {
     let epoch = cluster.register(&request).unwrap();
     assert!(cluster.state.image().broker(BrokerId(2)).unwrap().fenced);
     let behind = HeartbeatRequest { applied_offset: epoch - 1, ..cluster.beat(2) };
-    let answer = cluster.heartbeat(&behind);
-    assert_eq!((answer.is_caught_up, answer.is_fenced), (false, true));
+    let response = cluster.heartbeat(&behind);
+    assert_eq!((response.is_caught_up, response.is_fenced), (false, true));
     let starting = HeartbeatRequest { want_fence: true, ..cluster.beat(2) };
-    let answer = cluster.heartbeat(&starting);
-    assert_eq!((answer.is_caught_up, answer.is_fenced), (true, true));
+    let response = cluster.heartbeat(&starting);
+    assert_eq!((response.is_caught_up, response.is_fenced), (true, true));
     let ready = cluster.beat(2);
     assert!(!cluster.heartbeat(&ready).is_fenced);
     assert_eq!(cluster.state.image().live_brokers().count(), 2);
@@ -192,8 +192,8 @@ fn a_controlled_shutdown_moves_leaderships_and_waits_until_all_know() {
     let mut cluster = Cluster::of(Elr::Off, &[1, 2, 3]);
     cluster.create("t", &[&[1, 2, 3]]);
     let stopping = HeartbeatRequest { want_shut_down: true, ..cluster.beat(1) };
-    let answer = cluster.heartbeat(&stopping);
-    assert_eq!((answer.should_shut_down, answer.is_fenced), (false, false));
+    let response = cluster.heartbeat(&stopping);
+    assert_eq!((response.should_shut_down, response.is_fenced), (false, false));
     assert_eq!(cluster.line("t"), "2 | 2 3 | ");
 
     assert!(!cluster.heartbeat(&stopping).should_shut_down, "2 does not know yet that it leads");
@@ -202,8 +202,8 @@ fn a_controlled_shutdown_moves_leaderships_and_waits_until_all_know() {
     assert!(!cluster.heartbeat(&stopping).should_shut_down, "3 does not know yet whom to follow");
     let beat = cluster.beat(3);
     cluster.heartbeat(&beat);
-    let answer = cluster.heartbeat(&stopping);
-    assert_eq!((answer.should_shut_down, answer.is_fenced), (true, true));
+    let response = cluster.heartbeat(&stopping);
+    assert_eq!((response.should_shut_down, response.is_fenced), (true, true));
 }
 
 #[test]

@@ -37,8 +37,11 @@ fn a_broker_tells_where_its_replicas_are() {
     let found =
         [at(target, topic, 0), at(target, topic, 1), at(target, topic, 9), at(target, Uuid(7), 0)];
     let decision = assign_replicas(&cluster.state, BrokerId(1), cluster.epoch(1), &found).unwrap();
-    let codes: Vec<i16> =
-        decision.answers.iter().map(|it| it.as_ref().map_or_else(Refusal::code, |()| 0)).collect();
+    let codes: Vec<i16> = decision
+        .responses
+        .iter()
+        .map(|it| it.as_ref().map_or_else(Refusal::code, |()| 0))
+        .collect();
     assert_eq!(codes, [0, 6, 3, 100]);
     cluster.apply(&decision.records);
     assert_eq!(cluster.partition("t", 0).directory(BrokerId(1)), target);

@@ -116,8 +116,12 @@ fn elections_that_are_asked_for_are_answered_as_by_kafka() {
     let all = [named("moved"), named("right"), named("stuck"), named("none")];
     let codes = |decision: &ElectionDecision| -> Vec<(String, i16)> {
         let code =
-            |answer: &Result<(), Refusal>| answer.as_ref().map_or_else(Refusal::code, |()| 0);
-        decision.answers.iter().map(|((name, _), answer)| (name.clone(), code(answer))).collect()
+            |response: &Result<(), Refusal>| response.as_ref().map_or_else(Refusal::code, |()| 0);
+        decision
+            .responses
+            .iter()
+            .map(|((name, _), response)| (name.clone(), code(response)))
+            .collect()
     };
     let expect = |codes: &[(&str, i16)]| -> Vec<(String, i16)> {
         codes.iter().map(|(name, code)| ((*name).to_owned(), *code)).collect()

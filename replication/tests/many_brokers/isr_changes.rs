@@ -14,10 +14,13 @@ fn code<T>(result: Result<T, Refusal>) -> i16 {
 fn the_answer_is_the_partition_as_it_is_from_then_on() {
     let mut cluster = Cluster::of(Elr::Off, &[1, 2, 3]);
     cluster.create("t", &[&[1, 2, 3]]);
-    let change = cluster.wish("t", &[1, 3]);
-    let answer = cluster.alter(1, change.clone()).unwrap();
-    assert_eq!(&answer, cluster.partition("t", 0));
-    assert_eq!((answer.isr, answer.partition_epoch, answer.leader_epoch), (ids(&[1, 3]), 1, 0));
+    let change = cluster.action("t", &[1, 3]);
+    let response = cluster.alter(1, change.clone()).unwrap();
+    assert_eq!(&response, cluster.partition("t", 0));
+    assert_eq!(
+        (response.isr, response.partition_epoch, response.leader_epoch),
+        (ids(&[1, 3]), 1, 0)
+    );
     assert_eq!(code(cluster.alter(1, change)), 95, "the partition has changed since");
 }
 
@@ -25,7 +28,7 @@ fn the_answer_is_the_partition_as_it_is_from_then_on() {
 fn an_isr_that_is_there_already_is_no_change() {
     let mut cluster = Cluster::of(Elr::Off, &[1, 2]);
     cluster.create("t", &[&[1, 2]]);
-    let change = cluster.wish("t", &[1, 2]);
+    let change = cluster.action("t", &[1, 2]);
     assert_eq!(cluster.alter(1, change).unwrap().partition_epoch, 0);
 }
 
@@ -35,7 +38,7 @@ fn what_does_not_follow_on_the_partitions_state_is_refused() {
     cluster.create("t", &[&[1, 2, 3]]);
     cluster.fence(1);
     cluster.start(1);
-    let right = cluster.wish("t", &[2, 1]);
+    let right = cluster.action("t", &[2, 1]);
     let (leader_epoch, partition_epoch) = (right.leader_epoch, right.partition_epoch);
     let cases = [
         (IsrChange { topic: Uuid(7), ..right.clone() }, 100),
@@ -59,7 +62,7 @@ fn what_does_not_follow_on_the_partitions_state_is_refused() {
 fn only_who_may_serve_joins() {
     let mut cluster = Cluster::of(Elr::Off, &[1, 2, 3, 4]);
     cluster.create("t", &[&[1, 2, 3]]);
-    let whole = cluster.wish("t", &[1, 2, 3]);
+    let whole = cluster.action("t", &[1, 2, 3]);
     let with = |isr: &[(i32, i64)]| IsrChange {
         isr: isr.iter().map(|(id, epoch)| (BrokerId(*id), *epoch)).collect(),
         ..whole.clone()
@@ -72,10 +75,10 @@ fn only_who_may_serve_joins() {
     assert_eq!(code(cluster.alter(1, with(&[(1, -1), (2, epoch - 1)]))), 107);
 
     cluster.fence(3);
-    let fenced = cluster.wish("t", &[1, 2, 3]);
+    let fenced = cluster.action("t", &[1, 2, 3]);
     assert_eq!(code(cluster.alter(1, fenced)), 107);
     cluster.start(3);
-    let change = cluster.wish("t", &[1, 2, 3]);
+    let change = cluster.action("t", &[1, 2, 3]);
     cluster.create("own", &[&[3]]);
     let stopping = HeartbeatRequest { want_shut_down: true, ..cluster.beat(3) };
     assert!(!cluster.heartbeat(&stopping).should_shut_down);
@@ -91,9 +94,9 @@ fn nobody_joins_a_leader_that_recovers() {
     cluster.fence(1);
     cluster.start(2);
     cluster.start(1);
-    let both = IsrChange { leader_recovery_state: 1, ..cluster.wish("t", &[2, 1]) };
+    let both = IsrChange { leader_recovery_state: 1, ..cluster.action("t", &[2, 1]) };
     assert_eq!(code(cluster.alter(2, both)), 42);
-    let recovered = cluster.wish("t", &[2, 1]);
+    let recovered = cluster.action("t", &[2, 1]);
     assert_eq!(cluster.alter(2, recovered).unwrap().leader_recovery_state, 0);
 }
 
@@ -101,9 +104,9 @@ fn nobody_joins_a_leader_that_recovers() {
 fn a_partition_named_twice_changes_once() {
     let mut cluster = Cluster::of(Elr::Off, &[1, 2, 3]);
     cluster.create("t", &[&[1, 2, 3]]);
-    let changes = [cluster.wish("t", &[1, 2]), cluster.wish("t", &[1, 3])];
+    let changes = [cluster.action("t", &[1, 2]), cluster.action("t", &[1, 3])];
     let decision =
         alter_partitions(&cluster.state, BrokerId(1), cluster.epoch(1), &changes).unwrap();
-    let codes: Vec<i16> = decision.answers.into_iter().map(code).collect();
+    let codes: Vec<i16> = decision.responses.into_iter().map(code).collect();
     assert_eq!((decision.records.len(), codes), (1, vec![0, 42]));
 }

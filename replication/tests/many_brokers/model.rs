@@ -23,7 +23,7 @@ const MIN_ISR: usize = 2;
 const TOPIC: &str = "t";
 
 /// What a leader has asked for and not heard about.
-struct Asked {
+struct Requested {
     leader: BrokerId,
     leader_registration: i64,
     change: IsrChange,
@@ -39,7 +39,7 @@ struct World {
     stopped: BTreeSet<i32>,
     logs: BTreeMap<(i32, BrokerId), Vec<u32>>,
     acknowledged: BTreeMap<i32, Vec<u32>>,
-    asked: BTreeMap<i32, Asked>,
+    requested: BTreeMap<i32, Requested>,
     known: BTreeMap<i32, Partition>,
     records: u32,
     is_led: usize,
@@ -61,7 +61,7 @@ impl World {
             stopped: BTreeSet::new(),
             logs: BTreeMap::new(),
             acknowledged: BTreeMap::new(),
-            asked: BTreeMap::new(),
+            requested: BTreeMap::new(),
             known: BTreeMap::new(),
             records: 0,
             is_led: 0,
@@ -95,8 +95,8 @@ impl World {
         let index = i32::try_from(self.below(4)).unwrap();
         match self.below(20) {
             0..=5 => self.produce(index),
-            6..=9 => self.ask_for_another_isr(index),
-            10..=12 => self.answer(index),
+            6..=9 => self.request_another_isr(index),
+            10..=12 => self.response(index),
             13 => self.crash(),
             14 => self.stop(),
             15..=16 => self.restart(),
@@ -119,8 +119,10 @@ impl World {
         self.logs.entry((index, partition.leader)).or_default().push(self.records);
         let log = self.logs[&(index, partition.leader)].clone();
         let mut needed: BTreeSet<BrokerId> = partition.isr.iter().copied().collect();
-        if let Some(asked) = self.asked.get(&index).filter(|it| it.leader == partition.leader) {
-            needed.extend(asked.change.isr.iter().map(|(id, _)| *id));
+        if let Some(requested) =
+            self.requested.get(&index).filter(|it| it.leader == partition.leader)
+        {
+            needed.extend(requested.change.isr.iter().map(|(id, _)| *id));
         }
         let mut is_everywhere = true;
         for id in needed.into_iter().filter(|id| *id != partition.leader) {
@@ -137,10 +139,10 @@ impl World {
     }
 
     /// The leader takes a follower in that has caught up, or leaves one out that does not fetch.
-    fn ask_for_another_isr(&mut self, index: i32) {
+    fn request_another_isr(&mut self, index: i32) {
         let partition = self.partition(index);
         let leader = partition.leader;
-        if !self.runs(leader) || self.asked.get(&index).is_some_and(|it| it.leader == leader) {
+        if !self.runs(leader) || self.requested.get(&index).is_some_and(|it| it.leader == leader) {
             return;
         }
         let log = self.logs.get(&(index, leader)).cloned().unwrap_or_default();
@@ -163,12 +165,13 @@ impl World {
             leader_recovery_state: 0,
         };
         let leader_registration = registration(leader);
-        self.asked.insert(index, Asked { leader, leader_registration, change });
+        self.requested.insert(index, Requested { leader, leader_registration, change });
     }
 
     /// The controller hears of it, maybe long after.
-    fn answer(&mut self, index: i32) {
-        let Some(Asked { leader, leader_registration, change }) = self.asked.remove(&index) else {
+    fn response(&mut self, index: i32) {
+        let Some(Requested { leader, leader_registration, change }) = self.requested.remove(&index)
+        else {
             return;
         };
         let state = &self.cluster.state;
@@ -277,8 +280,8 @@ impl World {
                 assert!(now.leader_epoch >= before.leader_epoch, "{before:?} {now:?}");
                 let is_changed = now != *before;
                 assert_eq!(now.partition_epoch > before.partition_epoch, is_changed, "{now:?}");
-                let is_led_anew = now.leader_epoch > before.leader_epoch;
-                assert!(now.leader == before.leader || is_led_anew, "{before:?} {now:?}");
+                let has_new_leader = now.leader_epoch > before.leader_epoch;
+                assert!(now.leader == before.leader || has_new_leader, "{before:?} {now:?}");
             }
             if now.leader != BrokerId::NONE {
                 let log = self.logs.entry((index, now.leader)).or_default();

@@ -19,7 +19,7 @@ fn cancel() -> Reassignment {
 fn reassign(cluster: &mut Cluster, request: Reassignment) -> i16 {
     let mut decision = alter_reassignments(&cluster.state, &[request], FactorChange::Allowed);
     cluster.apply(&decision.records);
-    decision.answers.remove(0).map_or_else(|refusal| refusal.code(), |()| 0)
+    decision.responses.remove(0).map_or_else(|refusal| refusal.code(), |()| 0)
 }
 
 /// Replicas, those to come, those to go.
@@ -47,7 +47,7 @@ fn who_goes_stays_until_who_comes_has_everything() {
     cluster.set_isr("t", &[1, 2, 3]);
     assert_eq!(plan(&cluster).1, [3, 4], "4 is missing");
     let epoch = cluster.partition("t", 0).leader_epoch;
-    let change = cluster.wish("t", &[1, 2, 3, 4]);
+    let change = cluster.action("t", &[1, 2, 3, 4]);
     let refusal = cluster.alter(1, change).unwrap_err();
     assert_eq!(refusal.code(), 108, "done, and 1 does not lead any more");
     assert_eq!(plan(&cluster), (vec![3, 4], vec![], vec![]));
@@ -86,7 +86,7 @@ fn fewer_replicas_wait_for_all_that_stay() {
     cluster.set_isr("t", &[1, 2]);
     reassign(&mut cluster, to(&[2, 3]));
     assert_eq!(plan(&cluster), (vec![2, 3, 1], vec![], vec![1]), "3 is not in sync");
-    let change = cluster.wish("t", &[1, 2, 3]);
+    let change = cluster.action("t", &[1, 2, 3]);
     assert_eq!(cluster.alter(1, change).unwrap_err().code(), 108);
     assert_eq!(cluster.line("t"), "2 | 2 3 | ");
 }
@@ -139,7 +139,7 @@ fn wishes_are_refused_as_by_kafka() {
     }
     let request = [to(&[1, 2, 3]), to(&[2, 3])];
     let decision = alter_reassignments(&cluster.state, &request[..1], FactorChange::Refused);
-    assert_eq!(decision.answers[0].as_ref().unwrap_err().code(), 38);
+    assert_eq!(decision.responses[0].as_ref().unwrap_err().code(), 38);
     let decision = alter_reassignments(&cluster.state, &request, FactorChange::Allowed);
-    assert_eq!(decision.answers[1].as_ref().unwrap_err().code(), 42, "named twice");
+    assert_eq!(decision.responses[1].as_ref().unwrap_err().code(), 42, "named twice");
 }

@@ -131,13 +131,13 @@ impl Cluster {
         }
     }
 
-    pub(crate) fn heartbeat(&mut self, request: &HeartbeatRequest) -> HeartbeatAnswer {
+    pub(crate) fn heartbeat(&mut self, request: &HeartbeatRequest) -> HeartbeatOutcome {
         let next_offset = self.next_offset();
-        let (answer, records) =
+        let (response, records) =
             heartbeat(&self.state, &mut self.heartbeats, request, next_offset, self.now_ms)
                 .unwrap();
         self.apply(&records);
-        answer
+        response
     }
 
     /// A new process registers and serves.
@@ -197,7 +197,7 @@ impl Cluster {
     pub(crate) fn create_topic(&mut self, topic: NewTopic) -> Result<CreatedTopic, Refusal> {
         let mut decision = create_topics(&self.context(), &[topic], Mode::Apply, &mut |_| true);
         self.apply(&decision.records);
-        decision.answers.remove(0)
+        decision.responses.remove(0)
     }
 
     fn context(&self) -> Context<'_> {
@@ -216,7 +216,7 @@ impl Cluster {
         let resource = ConfigResource::topic(topic);
         let requests = [AlterResource { resource, changes: vec![change] }];
         let decision = incremental_alter_configs(&self.context(), &requests, Mode::Apply);
-        assert_eq!(decision.answers, [Ok(())]);
+        assert_eq!(decision.responses, [Ok(())]);
         self.apply(&decision.records);
     }
 
@@ -248,7 +248,7 @@ impl Cluster {
     }
 
     /// The ISR that a partition's leader would ask for.
-    pub(crate) fn wish(&self, name: &str, isr: &[i32]) -> IsrChange {
+    pub(crate) fn action(&self, name: &str, isr: &[i32]) -> IsrChange {
         let partition = self.partition(name, 0);
         IsrChange {
             topic: self.state.image().topic(name).unwrap().id,
@@ -266,11 +266,11 @@ impl Cluster {
         let mut decision =
             alter_partitions(&self.state, BrokerId(leader), epoch, &[change]).unwrap();
         self.apply(&decision.records);
-        decision.answers.remove(0)
+        decision.responses.remove(0)
     }
 
     pub(crate) fn set_isr(&mut self, name: &str, isr: &[i32]) {
-        let change = self.wish(name, isr);
+        let change = self.action(name, isr);
         let leader = self.partition(name, 0).leader;
         self.alter(leader.0, change).unwrap();
     }

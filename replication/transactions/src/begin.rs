@@ -11,15 +11,21 @@ use millrace_io::{Mono, Now};
 use millrace_net::ErrorCode;
 
 use crate::state::{Change, EPOCH_LAST, Status, Txn};
-use crate::{Producer, TxnAnswer, TxnAsk, TxnCoordinator};
+use crate::{Producer, TxnCoordinator, TxnRequest, TxnResponse};
 
 /// How long a producer waits to begin, ms; then it is told to come again. Far below what clients wait for an answer.
 pub(crate) const BEGIN_WAIT_MS: u64 = 1_000;
 
 impl TxnCoordinator {
     /// Lets a producer begin, or wait until it can.
-    pub(crate) fn begin(&mut self, ids: &mut Range<i64>, until: Mono, ticket: Ticket, ask: TxnAsk) {
-        let TxnAsk::Init { transactional_id, timeout_ms, producer } = &ask else { return };
+    pub(crate) fn begin(
+        &mut self,
+        ids: &mut Range<i64>,
+        until: Mono,
+        ticket: Ticket,
+        request: TxnRequest,
+    ) {
+        let TxnRequest::Init { transactional_id, timeout_ms, producer } = &request else { return };
         let begun = if self.is_loaded {
             self.init(ids, ticket, transactional_id, *timeout_ms, *producer)
         } else {
@@ -28,26 +34,26 @@ impl TxnCoordinator {
         match begun {
             Ok(()) => {}
             Err(ErrorCode::CoordinatorLoadInProgress) => {
-                self.beginners.push_back((until, ticket, ask));
+                self.beginners.push_back((until, ticket, request));
             }
-            Err(error) => self.reply(ticket, TxnAnswer::Producer(Err(error))),
+            Err(error) => self.reply(ticket, TxnResponse::Producer(Err(error))),
         }
     }
 
     /// There are producer ids: who waits for one begins.
     pub fn on_ids(&mut self, now: Now, ids: &mut Range<i64>) {
         self.now = now;
-        for (until, ticket, ask) in std::mem::take(&mut self.beginners) {
-            self.begin(ids, until, ticket, ask);
+        for (until, ticket, request) in std::mem::take(&mut self.beginners) {
+            self.begin(ids, until, ticket, request);
         }
     }
 
     /// Who has waited for long enough is told to come again.
     pub(crate) fn send_beginners_away(&mut self) {
         while self.beginners.front().is_some_and(|(at, ..)| *at <= self.now.mono)
-            && let Some((_, ticket, ask)) = self.beginners.pop_front()
+            && let Some((_, ticket, request)) = self.beginners.pop_front()
         {
-            self.reply(ticket, ask.refuse(ErrorCode::CoordinatorLoadInProgress));
+            self.reply(ticket, request.refuse(ErrorCode::CoordinatorLoadInProgress));
         }
     }
 
@@ -97,10 +103,10 @@ impl TxnCoordinator {
             return Err(ErrorCode::ConcurrentTransactions);
         }
         // Before transaction version 2 an abort leaves the epoch that nobody may be given.
-        let is_heir = |it: Producer| {
+        let is_successor = |it: Producer| {
             it.epoch == current.epoch || current.epoch > EPOCH_LAST && it.epoch == txn.last_epoch
         };
-        let is_last = current.epoch >= EPOCH_LAST && expected.is_none_or(is_heir);
+        let is_last = current.epoch >= EPOCH_LAST && expected.is_none_or(is_successor);
         let (producer, last_epoch) = if is_last {
             let id = ids.next().ok_or(ErrorCode::CoordinatorLoadInProgress)?;
             let last_epoch = expected.map_or(-1, |it| it.epoch);
@@ -118,7 +124,7 @@ impl TxnCoordinator {
             }
         };
         let value = txn.begun(producer, timeout_ms, self.now.wall);
-        let then = vec![(ticket, TxnAnswer::Producer(Ok(producer)))];
+        let then = vec![(ticket, TxnResponse::Producer(Ok(producer)))];
         self.change(&id, Change { value: Some(value), last_epoch, then });
         Ok(())
     }

@@ -2,7 +2,7 @@
 
 use millrace_net::ErrorCode;
 
-use crate::ask::{Decision, Producer, Protocol};
+use crate::request::{Decision, Producer, Protocol};
 use crate::state::{EPOCH_LAST, Status, Txn};
 
 /// What is to be done.

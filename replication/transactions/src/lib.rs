@@ -22,10 +22,10 @@
 
 #![forbid(unsafe_code)]
 
-mod ask;
 mod begin;
 mod end;
 pub mod records;
+mod request;
 mod state;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -37,11 +37,11 @@ use millrace_io::{Mono, Now, WallMs};
 use millrace_net::ErrorCode;
 use millrace_wire::{Reader, WireError, Writer};
 
-pub use ask::{Decision, Described, Place, Producer, Protocol, TxnAnswer, TxnAsk};
 use begin::BEGIN_WAIT_MS;
 use end::Ending;
 use records::transaction_log_key::TransactionLogKey;
 use records::transaction_log_value::TransactionLogValue;
+pub use request::{Decision, Described, Place, Producer, Protocol, TxnRequest, TxnResponse};
 pub use state::Status;
 use state::{Change, EPOCH_LAST, Known, Txn};
 
@@ -62,7 +62,7 @@ pub struct TxnConfig {
     /// How often such ids are looked for, ms.
     pub expiration_check_ms: u64,
     /// How long who adds partitions waits for the last transaction to end, ms.
-    pub patience_ms: u64,
+    pub timeout_ms: u64,
     /// `transaction.version` of the cluster.
     pub version: i16,
 }
@@ -97,7 +97,7 @@ pub enum Effect {
         /// The ask's.
         ticket: Ticket,
         /// Its answer.
-        answer: TxnAnswer,
+        response: TxnResponse,
     },
     /// Tell the operator that a transaction is aborted because its time is over.
     TimedOut {
@@ -127,9 +127,9 @@ pub struct TxnCoordinator {
     is_loaded: bool,
     now: Now,
     /// When requests that wait are told to come again, soonest first.
-    patience: VecDeque<(Mono, Arc<str>, Ticket)>,
+    timeout: VecDeque<(Mono, Arc<str>, Ticket)>,
     /// Producers that want to begin before they can, with the same, soonest first.
-    beginners: VecDeque<(Mono, Ticket, TxnAsk)>,
+    beginners: VecDeque<(Mono, Ticket, TxnRequest)>,
     check_at: Option<Mono>,
     expire_at: Option<Mono>,
     effects: Vec<Effect>,
@@ -144,7 +144,7 @@ impl TxnCoordinator {
             config,
             is_loaded: false,
             now: Now { mono: Mono(0), wall: WallMs(0) },
-            patience: VecDeque::new(),
+            timeout: VecDeque::new(),
             beginners: VecDeque::new(),
             check_at: None,
             expire_at: None,
@@ -188,7 +188,7 @@ impl TxnCoordinator {
         self.is_loaded = true;
         self.expire_at = Some(now.mono.plus_ms(self.config.expiration_check_ms.max(1)));
         for (id, txn) in self.ids.iter_mut().filter(|(_, txn)| txn.is_open()) {
-            txn.known_open = Some(Known { since: now.mono, is_loaded: true, is_told: false });
+            txn.known_open = Some(Known { since: now.mono, is_loaded: true, is_reported: false });
             self.open.insert(Arc::clone(id));
         }
         for id in self.open.clone() {
@@ -210,9 +210,9 @@ impl TxnCoordinator {
 
     /// When [`Self::on_timer`] wants to be called.
     pub fn next_deadline(&self) -> Option<Mono> {
-        let patience = self.patience.front().map(|(at, ..)| *at);
+        let timeout = self.timeout.front().map(|(at, ..)| *at);
         let beginner = self.beginners.front().map(|(at, ..)| *at);
-        [patience, beginner, self.check_at, self.expire_at].into_iter().flatten().min()
+        [timeout, beginner, self.check_at, self.expire_at].into_iter().flatten().min()
     }
 
     /// Producers with a transaction that is not ended: nobody else may end it.
@@ -225,61 +225,69 @@ impl TxnCoordinator {
         (self.ids.len(), self.open.len())
     }
 
-    fn reply(&mut self, ticket: Ticket, answer: TxnAnswer) {
-        self.effects.push(Effect::Reply { ticket, answer });
+    fn reply(&mut self, ticket: Ticket, response: TxnResponse) {
+        self.effects.push(Effect::Reply { ticket, response });
     }
 
     /// Takes up an ask; the answer comes as an effect, now or later, exactly once.
     ///
     /// - `ids`: producer ids that nobody has; one is taken where one is needed.
-    pub fn on_ask(&mut self, now: Now, ids: &mut Range<i64>, ticket: Ticket, ask: TxnAsk) {
+    pub fn on_request(
+        &mut self,
+        now: Now,
+        ids: &mut Range<i64>,
+        ticket: Ticket,
+        request: TxnRequest,
+    ) {
         self.now = now;
-        if let TxnAsk::Init { .. } = ask {
-            self.begin(ids, now.mono.plus_ms(BEGIN_WAIT_MS), ticket, ask);
+        if let TxnRequest::Init { .. } = request {
+            self.begin(ids, now.mono.plus_ms(BEGIN_WAIT_MS), ticket, request);
             return;
         }
         if !self.is_loaded {
-            self.reply(ticket, ask.refuse(ErrorCode::CoordinatorLoadInProgress));
+            self.reply(ticket, request.refuse(ErrorCode::CoordinatorLoadInProgress));
             return;
         }
-        let is_nameless = ask.transactional_id() == Some("");
-        match ask {
-            TxnAsk::Add { .. } | TxnAsk::Verify { .. } | TxnAsk::End { .. } if is_nameless => {
-                self.reply(ticket, ask.refuse(ErrorCode::InvalidRequest));
+        let is_nameless = request.transactional_id() == Some("");
+        match request {
+            TxnRequest::Add { .. } | TxnRequest::Verify { .. } | TxnRequest::End { .. }
+                if is_nameless =>
+            {
+                self.reply(ticket, request.refuse(ErrorCode::InvalidRequest));
             }
             // It has begun above, or waits.
-            TxnAsk::Init { .. } => {}
-            TxnAsk::Add { ref transactional_id, .. } => {
+            TxnRequest::Init { .. } => {}
+            TxnRequest::Add { ref transactional_id, .. } => {
                 match self.ids.get_key_value(transactional_id.as_str()) {
                     Some((id, _)) => {
                         let id = Arc::clone(id);
-                        self.add(&id, vec![(ticket, ask)]);
+                        self.add(&id, vec![(ticket, request)]);
                         let parked = self.ids.get(&id).map(|txn| txn.parked.as_slice());
                         if parked.is_some_and(|all| all.iter().any(|(it, _)| *it == ticket)) {
-                            let until = self.now.mono.plus_ms(self.config.patience_ms);
-                            self.patience.push_back((until, id, ticket));
+                            let until = self.now.mono.plus_ms(self.config.timeout_ms);
+                            self.timeout.push_back((until, id, ticket));
                         }
                     }
                     None => {
                         let error = ErrorCode::InvalidProducerIdMapping;
-                        self.reply(ticket, TxnAnswer::Added(Err(error)));
+                        self.reply(ticket, TxnResponse::Added(Err(error)));
                     }
                 }
             }
-            TxnAsk::Verify { transactional_id, producer, partitions } => {
+            TxnRequest::Verify { transactional_id, producer, partitions } => {
                 let missing = self.verify_partitions(&transactional_id, producer, &partitions);
-                self.reply(ticket, TxnAnswer::Missing(missing));
+                self.reply(ticket, TxnResponse::Missing(missing));
             }
-            TxnAsk::End { transactional_id, producer, decision, protocol } => {
+            TxnRequest::End { transactional_id, producer, decision, protocol } => {
                 self.end(ids, ticket, &transactional_id, (producer, decision, protocol));
             }
-            TxnAsk::Describe { transactional_id } => {
+            TxnRequest::Describe { transactional_id } => {
                 let known = self.ids.get(transactional_id.as_str());
                 let described = known.map(|txn| Box::new(txn.describe(&transactional_id)));
                 let described = described.ok_or(ErrorCode::TransactionalIdNotFound);
-                self.reply(ticket, TxnAnswer::Described(described));
+                self.reply(ticket, TxnResponse::Described(described));
             }
-            TxnAsk::List { states, producer_ids, open_ms } => {
+            TxnRequest::List { states, producer_ids, open_ms } => {
                 let is_wanted = |txn: &&Described| {
                     let age_ms = self.now.wall.0.saturating_sub(txn.start_ms);
                     (states.is_empty() || states.iter().any(|state| state == txn.status.name()))
@@ -288,39 +296,39 @@ impl TxnCoordinator {
                 };
                 let all = self.ids.iter().map(|(id, txn)| txn.describe(id));
                 let listed = all.filter(|txn| is_wanted(&txn)).collect();
-                self.reply(ticket, TxnAnswer::Listed(Ok(listed)));
+                self.reply(ticket, TxnResponse::Listed(Ok(listed)));
             }
         }
     }
 
     /// Takes up asks to add partitions to an id's transaction. Those that have to wait are parked; what the
     /// others add goes into the log together.
-    fn add(&mut self, id: &Arc<str>, asks: Vec<(Ticket, TxnAsk)>) {
+    fn add(&mut self, id: &Arc<str>, requests: Vec<(Ticket, TxnRequest)>) {
         let Some(txn) = self.ids.get_mut(id) else { return };
         let (mut added, mut then, mut how) = (Vec::new(), Vec::new(), Protocol::V1);
-        let mut answers = Vec::new();
-        for (ticket, ask) in asks {
-            let TxnAsk::Add { producer, partitions, protocol, .. } = &ask else { continue };
+        let mut responses = Vec::new();
+        for (ticket, request) in requests {
+            let TxnRequest::Add { producer, partitions, protocol, .. } = &request else { continue };
             // It was told how it goes on when the end was decided.
             let is_next = txn.status.decision().is_some() && *producer == Txn::after(&txn.value);
             if txn.change.is_some() || is_next {
-                txn.parked.push((ticket, ask));
+                txn.parked.push((ticket, request));
             } else if producer.id != txn.value.producer_id {
-                answers.push((ticket, Err(ErrorCode::InvalidProducerIdMapping)));
+                responses.push((ticket, Err(ErrorCode::InvalidProducerIdMapping)));
             } else if producer.epoch != txn.value.producer_epoch {
-                answers.push((ticket, Err(ErrorCode::ProducerFenced)));
+                responses.push((ticket, Err(ErrorCode::ProducerFenced)));
             } else if txn.has_all(partitions) {
-                answers.push((ticket, Ok(())));
+                responses.push((ticket, Ok(())));
             } else {
                 added.extend(partitions.iter().cloned());
-                then.push((ticket, TxnAnswer::Added(Ok(()))));
+                then.push((ticket, TxnResponse::Added(Ok(()))));
                 how = *protocol;
             }
         }
         let value = (!then.is_empty()).then(|| txn.with(&added, how, self.now.wall));
         let last_epoch = txn.last_epoch;
-        for (ticket, result) in answers {
-            self.reply(ticket, TxnAnswer::Added(result));
+        for (ticket, result) in responses {
+            self.reply(ticket, TxnResponse::Added(result));
         }
         if value.is_some() {
             self.change(id, Change { value, last_epoch, then });
@@ -372,13 +380,13 @@ impl TxnCoordinator {
             },
         };
         match ending {
-            Err(error) => self.reply(ticket, TxnAnswer::Producer(Err(error))),
+            Err(error) => self.reply(ticket, TxnResponse::Producer(Err(error))),
             Ok((id, None)) => {
                 let producer = self.ids.get(&id).map_or(producer, Txn::producer);
-                self.reply(ticket, TxnAnswer::Producer(Ok(producer)));
+                self.reply(ticket, TxnResponse::Producer(Ok(producer)));
             }
             Ok((id, Some(value))) => {
-                let then = vec![(ticket, TxnAnswer::Producer(Ok(Txn::after(&value))))];
+                let then = vec![(ticket, TxnResponse::Producer(Ok(Txn::after(&value))))];
                 self.change(&id, Change { value: Some(value), last_epoch: producer.epoch, then });
             }
         }
@@ -451,7 +459,7 @@ impl TxnCoordinator {
                 txn.status = Status::of_code(value.transaction_status).unwrap_or(before);
                 if txn.status == Status::Ongoing && before != Status::Ongoing {
                     txn.known_open =
-                        Some(Known { since: now.mono, is_loaded: false, is_told: false });
+                        Some(Known { since: now.mono, is_loaded: false, is_reported: false });
                 }
                 (txn.value, txn.last_epoch) = (value, last_epoch);
             }
@@ -461,12 +469,12 @@ impl TxnCoordinator {
             }
             (Err(_), _) => self.check_soon(),
         }
-        for (ticket, answer) in then {
-            let answer = match result {
-                Ok(()) => answer,
-                Err(error) => answer.failed(append_error(error)),
+        for (ticket, response) in then {
+            let response = match result {
+                Ok(()) => response,
+                Err(error) => response.failed(append_error(error)),
             };
-            self.reply(ticket, answer);
+            self.reply(ticket, response);
         }
         if self.ids.get(&id).is_some_and(|txn| txn.value.producer_epoch < 0) {
             // Nothing of it ever was in the log.
@@ -482,8 +490,8 @@ impl TxnCoordinator {
     fn forget(&mut self, id: &Arc<str>) {
         self.open.remove(id);
         let parked = self.ids.remove(id).map(|txn| txn.parked).unwrap_or_default();
-        for (ticket, ask) in parked {
-            self.reply(ticket, ask.refuse(ErrorCode::InvalidProducerIdMapping));
+        for (ticket, request) in parked {
+            self.reply(ticket, request.refuse(ErrorCode::InvalidProducerIdMapping));
         }
     }
 
@@ -518,8 +526,8 @@ impl TxnCoordinator {
         let producer = txn.producer();
         let protocol =
             if txn.value.client_transaction_version >= 2 { Protocol::V2 } else { Protocol::V1 };
-        for (place, is_under_way) in &mut txn.unmarked {
-            if std::mem::replace(is_under_way, true) {
+        for (place, is_in_flight) in &mut txn.unmarked {
+            if std::mem::replace(is_in_flight, true) {
                 continue;
             }
             self.effects.push(Effect::Mark {
@@ -550,8 +558,8 @@ impl TxnCoordinator {
                 }
             }
             Marked::NotYet => {
-                if let Some(is_under_way) = txn.unmarked.get_mut(place) {
-                    *is_under_way = false;
+                if let Some(is_in_flight) = txn.unmarked.get_mut(place) {
+                    *is_in_flight = false;
                     self.check_soon();
                 }
             }
@@ -562,13 +570,13 @@ impl TxnCoordinator {
     /// Does what is due.
     pub fn on_timer(&mut self, now: Now, ids: &mut Range<i64>) {
         self.now = now;
-        while self.patience.front().is_some_and(|(at, ..)| *at <= now.mono)
-            && let Some((_, id, ticket)) = self.patience.pop_front()
+        while self.timeout.front().is_some_and(|(at, ..)| *at <= now.mono)
+            && let Some((_, id, ticket)) = self.timeout.pop_front()
         {
             let Some(txn) = self.ids.get_mut(&id) else { continue };
             if let Some(at) = txn.parked.iter().position(|(parked, _)| *parked == ticket) {
-                let (ticket, ask) = txn.parked.remove(at);
-                self.reply(ticket, ask.refuse(ErrorCode::ConcurrentTransactions));
+                let (ticket, request) = txn.parked.remove(at);
+                self.reply(ticket, request.refuse(ErrorCode::ConcurrentTransactions));
             }
         }
         self.send_beginners_away();
@@ -614,7 +622,7 @@ impl TxnCoordinator {
     /// True once for each transaction, however often its abort has to be tried.
     fn is_news(&mut self, id: &str) -> bool {
         let known = self.ids.get_mut(id).and_then(|txn| txn.known_open.as_mut());
-        known.is_some_and(|known| !std::mem::replace(&mut known.is_told, true))
+        known.is_some_and(|known| !std::mem::replace(&mut known.is_reported, true))
     }
 
     /// Forgets ids that were not used for long.
@@ -631,20 +639,20 @@ impl TxnCoordinator {
     /// The coordinator steps down: who waits is to look for another one.
     pub fn resign(&mut self) {
         for txn in self.ids.values_mut() {
-            let waiting = txn.parked.drain(..).map(|(ticket, ask)| {
-                let answer = ask.refuse(ErrorCode::NotCoordinator);
-                Effect::Reply { ticket, answer }
+            let waiting = txn.parked.drain(..).map(|(ticket, request)| {
+                let response = request.refuse(ErrorCode::NotCoordinator);
+                Effect::Reply { ticket, response }
             });
             self.effects.extend(waiting);
             let then = txn.change.as_mut().map(|change| std::mem::take(&mut change.then));
-            for (ticket, answer) in then.unwrap_or_default() {
-                let answer = answer.failed(ErrorCode::NotCoordinator);
-                self.effects.push(Effect::Reply { ticket, answer });
+            for (ticket, response) in then.unwrap_or_default() {
+                let response = response.failed(ErrorCode::NotCoordinator);
+                self.effects.push(Effect::Reply { ticket, response });
             }
         }
-        self.patience.clear();
-        for (_, ticket, ask) in std::mem::take(&mut self.beginners) {
-            self.reply(ticket, ask.refuse(ErrorCode::NotCoordinator));
+        self.timeout.clear();
+        for (_, ticket, request) in std::mem::take(&mut self.beginners) {
+            self.reply(ticket, request.refuse(ErrorCode::NotCoordinator));
         }
     }
 }

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use millrace_io::ticket::Ticket;
 use millrace_io::{Mono, Now, WallMs};
 
-use crate::ask::{Decision, Described, Place, Producer, Protocol, TxnAnswer, TxnAsk};
 use crate::records::transaction_log_value::{PartitionsSchema, TransactionLogValue};
+use crate::request::{Decision, Described, Place, Producer, Protocol, TxnRequest, TxnResponse};
 
 /// Where a transactional id stands. Kafka's names and numbers; the numbers are in the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -69,7 +69,7 @@ pub(crate) struct Change {
     /// None forgets the id.
     pub(crate) value: Option<TransactionLogValue>,
     pub(crate) last_epoch: i16,
-    pub(crate) then: Vec<(Ticket, TxnAnswer)>,
+    pub(crate) then: Vec<(Ticket, TxnResponse)>,
 }
 
 /// See [`Txn::known_open`].
@@ -79,7 +79,7 @@ pub(crate) struct Known {
     /// It was open when the log was read.
     pub(crate) is_loaded: bool,
     /// The operator was told that its time is over.
-    pub(crate) is_told: bool,
+    pub(crate) is_reported: bool,
 }
 
 /// What is known of one transactional id.
@@ -97,7 +97,7 @@ pub(crate) struct Txn {
     /// Partitions that do not know the decision, and whether a marker is on its way.
     pub(crate) unmarked: BTreeMap<Place, bool>,
     /// Requests that wait until the last transaction has ended.
-    pub(crate) parked: Vec<(Ticket, TxnAsk)>,
+    pub(crate) parked: Vec<(Ticket, TxnRequest)>,
 }
 
 /// The epoch that stands in markers only.

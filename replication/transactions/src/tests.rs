@@ -36,7 +36,7 @@ const CONFIG: TxnConfig = TxnConfig {
     check_ms: 10_000,
     expiration_ms: 604_800_000,
     expiration_check_ms: 3_600_000,
-    patience_ms: 100,
+    timeout_ms: 100,
     version: 2,
 };
 
@@ -52,9 +52,9 @@ struct Bench {
     wall: i64,
     mono_ms: u64,
     ids: Range<i64>,
-    asked: u32,
+    requested: u32,
     timed_out: u32,
-    answers: BTreeMap<u32, TxnAnswer>,
+    responses: BTreeMap<u32, TxnResponse>,
     /// Records and markers that are on their way.
     appends: VecDeque<(Arc<str>, Option<Vec<u8>>)>,
     marks: Vec<(Place, Producer, Decision)>,
@@ -73,9 +73,9 @@ impl Bench {
             wall: STARTED,
             mono_ms: 0,
             ids: 1002..2000,
-            asked: 0,
+            requested: 0,
             timed_out: 0,
-            answers: BTreeMap::new(),
+            responses: BTreeMap::new(),
             appends: VecDeque::new(),
             marks: Vec::new(),
             holds: true,
@@ -98,8 +98,11 @@ impl Bench {
                 Effect::Mark { place, producer, decision, .. } => {
                     self.marks.push((place, producer, decision));
                 }
-                Effect::Reply { ticket, answer } => {
-                    assert!(self.answers.insert(ticket.item, answer).is_none(), "answered twice");
+                Effect::Reply { ticket, response } => {
+                    assert!(
+                        self.responses.insert(ticket.item, response).is_none(),
+                        "answered twice"
+                    );
                 }
                 Effect::TimedOut { .. } => self.timed_out += 1,
             }
@@ -131,31 +134,36 @@ impl Bench {
         [&bytes[..2], &writer.into_vec()].concat()
     }
 
-    fn ask(&mut self, ask: TxnAsk) -> u32 {
-        let item = self.asked;
-        self.asked += 1;
+    fn request(&mut self, query: TxnRequest) -> u32 {
+        let item = self.requested;
+        self.requested += 1;
         let request = Key { slot: 0, generation: 0 };
         let ticket = Ticket { origin: ShardId(0), request, item };
-        self.coordinator.on_ask(self.now(), &mut self.ids, ticket, ask);
+        self.coordinator.on_request(self.now(), &mut self.ids, ticket, query);
         self.pump();
         item
     }
 
-    fn now_asked(&mut self, ask: TxnAsk) -> TxnAnswer {
-        let item = self.ask(ask);
-        self.answers.remove(&item).expect("an answer at once")
+    fn now_requested(&mut self, request: TxnRequest) -> TxnResponse {
+        let item = self.request(request);
+        self.responses.remove(&item).expect("an answer at once")
     }
 
     fn init(&mut self, producer: Option<(i64, i16)>) -> Result<(i64, i16), ErrorCode> {
         let producer = producer.map(|(id, epoch)| Producer { id, epoch });
-        let ask =
-            TxnAsk::Init { transactional_id: "ledger-open".into(), timeout_ms: 8_000, producer };
-        let TxnAnswer::Producer(result) = self.now_asked(ask) else { panic!("another answer") };
+        let request = TxnRequest::Init {
+            transactional_id: "ledger-open".into(),
+            timeout_ms: 8_000,
+            producer,
+        };
+        let TxnResponse::Producer(result) = self.now_requested(request) else {
+            panic!("another answer")
+        };
         result.map(|it| (it.id, it.epoch))
     }
 
     fn add(&mut self, producer: (i64, i16), index: i32, protocol: Protocol) -> u32 {
-        self.ask(TxnAsk::Add {
+        self.request(TxnRequest::Add {
             transactional_id: "ledger-open".into(),
             producer: Producer { id: producer.0, epoch: producer.1 },
             partitions: vec![("ledger".into(), index)],
@@ -170,8 +178,10 @@ impl Bench {
         protocol: Protocol,
     ) -> Result<(i64, i16), ErrorCode> {
         let (transactional_id, producer) = ("ledger-open".into(), Producer { id, epoch });
-        let ask = TxnAsk::End { transactional_id, producer, decision, protocol };
-        let TxnAnswer::Producer(result) = self.now_asked(ask) else { panic!("another answer") };
+        let request = TxnRequest::End { transactional_id, producer, decision, protocol };
+        let TxnResponse::Producer(result) = self.now_requested(request) else {
+            panic!("another answer")
+        };
         result.map(|it| (it.id, it.epoch))
     }
 
@@ -231,7 +241,7 @@ fn used_up_epochs_go_over_to_a_new_producer_id() {
     let mut bench = Bench::new(&[LAST_ONGOING]);
     bench.wall = 0x01a2_86ce_69ce;
     let last = (0xd_bba2, 32_766);
-    let ask = bench.ask(TxnAsk::End {
+    let request = bench.request(TxnRequest::End {
         transactional_id: "ledger-open".into(),
         producer: Producer { id: last.0, epoch: last.1 },
         decision: Decision::Abort,
@@ -239,8 +249,8 @@ fn used_up_epochs_go_over_to_a_new_producer_id() {
     });
     assert_eq!(bench.appended(), bytes(LAST_PREPARE));
     bench.let_go(Ok(()));
-    let told = TxnAnswer::Producer(Ok(Producer { id: 1002, epoch: 0 }));
-    assert_eq!(bench.answers.remove(&ask), Some(told));
+    let reported = TxnResponse::Producer(Ok(Producer { id: 1002, epoch: 0 }));
+    assert_eq!(bench.responses.remove(&request), Some(reported));
     assert_eq!(bench.marks[0].1, Producer { id: last.0, epoch: 32_767 });
     bench.wall = 0x01a2_86ce_69d2;
     bench.let_go(Ok(()));
@@ -263,7 +273,7 @@ fn an_end_meets_every_state_as_in_kafka() {
         if let Some(decision) = ended {
             let producer = Producer { id: 1002, epoch: 0 };
             let transactional_id = "ledger-open".into();
-            bench.ask(TxnAsk::End { transactional_id, producer, decision, protocol });
+            bench.request(TxnRequest::End { transactional_id, producer, decision, protocol });
             if !completes {
                 // It is decided, and the partition does not know.
                 bench.appends.clear();
@@ -295,8 +305,8 @@ fn an_end_meets_every_state_as_in_kafka() {
     ];
     for ((ended, completes), (decision, epoch), expected) in v2 {
         let mut bench = begun(Protocol::V2, ended, completes);
-        let told = bench.end((1002, epoch), decision, Protocol::V2);
-        assert_eq!(told, expected, "{ended:?} {completes}, then {decision:?} in epoch {epoch}");
+        let reported = bench.end((1002, epoch), decision, Protocol::V2);
+        assert_eq!(reported, expected, "{ended:?} {completes}, then {decision:?} in epoch {epoch}");
     }
     let same = Ok((1002, 0));
     let v1 = [
@@ -310,8 +320,11 @@ fn an_end_meets_every_state_as_in_kafka() {
     ];
     for ((ended, completes), (decision, epoch), expected) in v1 {
         let mut bench = begun(Protocol::V1, ended, completes);
-        let told = bench.end((1002, epoch), decision, Protocol::V1);
-        assert_eq!(told, expected, "{ended:?} {completes}, then {decision:?} in epoch {epoch}, v1");
+        let reported = bench.end((1002, epoch), decision, Protocol::V1);
+        assert_eq!(
+            reported, expected,
+            "{ended:?} {completes}, then {decision:?} in epoch {epoch}, v1"
+        );
     }
 }
 
@@ -333,7 +346,7 @@ fn who_begins_anew_fences_the_one_before_and_a_lost_answer_is_given_again() {
 
 #[test]
 fn who_begins_waits_for_the_load_and_for_producer_ids_but_not_for_long() {
-    let begin = || TxnAsk::Init {
+    let begin = || TxnRequest::Init {
         transactional_id: "ledger-open".into(),
         timeout_ms: 8_000,
         producer: None,
@@ -342,20 +355,20 @@ fn who_begins_waits_for_the_load_and_for_producer_ids_but_not_for_long() {
     bench.holds = false;
     bench.coordinator = TxnCoordinator::new(CONFIG);
     let ids = std::mem::replace(&mut bench.ids, 0..0);
-    let first = bench.ask(begin());
-    assert!(bench.answers.is_empty(), "it loads");
+    let first = bench.request(begin());
+    assert!(bench.responses.is_empty(), "it loads");
     bench.coordinator.loaded(bench.now(), &mut bench.ids);
     bench.pump();
-    assert!(bench.answers.is_empty(), "there are no ids");
+    assert!(bench.responses.is_empty(), "there are no ids");
     bench.tick(1_000);
-    let come_again = TxnAnswer::Producer(Err(ErrorCode::CoordinatorLoadInProgress));
-    assert_eq!(bench.answers.remove(&first), Some(come_again));
-    let second = bench.ask(begin());
+    let come_again = TxnResponse::Producer(Err(ErrorCode::CoordinatorLoadInProgress));
+    assert_eq!(bench.responses.remove(&first), Some(come_again));
+    let second = bench.request(begin());
     bench.ids = ids;
     bench.coordinator.on_ids(bench.now(), &mut bench.ids);
     bench.pump();
-    let begun = TxnAnswer::Producer(Ok(Producer { id: 1002, epoch: 0 }));
-    assert_eq!(bench.answers.remove(&second), Some(begun));
+    let begun = TxnResponse::Producer(Ok(Producer { id: 1002, epoch: 0 }));
+    assert_eq!(bench.responses.remove(&second), Some(begun));
 }
 
 #[test]
@@ -380,19 +393,21 @@ fn partitions_wait_for_the_last_transaction_to_end_but_not_for_long() {
     bench.holds = true;
     let (transactional_id, producer) = ("ledger-open".into(), Producer { id: 1002, epoch: 0 });
     let (decision, protocol) = (Decision::Commit, Protocol::V2);
-    bench.ask(TxnAsk::End { transactional_id, producer, decision, protocol });
+    bench.request(TxnRequest::End { transactional_id, producer, decision, protocol });
     bench.let_go(Ok(()));
     let waiting = [bench.add((1002, 1), 1, protocol), bench.add((1002, 1), 2, protocol)];
-    assert!(waiting.iter().all(|item| !bench.answers.contains_key(item)));
+    assert!(waiting.iter().all(|item| !bench.responses.contains_key(item)));
     bench.tick(100);
-    let busy = TxnAnswer::Added(Err(ErrorCode::ConcurrentTransactions));
-    assert!(waiting.iter().all(|item| bench.answers.get(item) == Some(&busy)));
+    let busy = TxnResponse::Added(Err(ErrorCode::ConcurrentTransactions));
+    assert!(waiting.iter().all(|item| bench.responses.get(item) == Some(&busy)));
     let waiting = [bench.add((1002, 1), 1, protocol), bench.add((1002, 1), 2, protocol)];
     bench.let_go(Ok(()));
     bench.let_go(Ok(()));
     assert_eq!(bench.appends.len(), 1, "both in one record");
     bench.let_go(Ok(()));
-    assert!(waiting.iter().all(|item| bench.answers.get(item) == Some(&TxnAnswer::Added(Ok(())))));
+    assert!(
+        waiting.iter().all(|item| bench.responses.get(item) == Some(&TxnResponse::Added(Ok(()))))
+    );
 }
 
 #[test]
@@ -437,12 +452,15 @@ fn what_fails_is_told_or_tried_again() {
     assert_eq!(bench.marks.iter().map(|(place, ..)| place).collect::<Vec<_>>(), [&place]);
 
     let mut bench = Bench::new(&[]);
-    let ask =
-        TxnAsk::Init { transactional_id: "ledger-open".into(), timeout_ms: 8_000, producer: None };
-    let item = bench.ask(ask);
+    let request = TxnRequest::Init {
+        transactional_id: "ledger-open".into(),
+        timeout_ms: 8_000,
+        producer: None,
+    };
+    let item = bench.request(request);
     bench.let_go(Err(ErrorCode::KafkaStorageError));
-    let told = TxnAnswer::Producer(Err(ErrorCode::NotCoordinator));
-    assert_eq!(bench.answers.remove(&item), Some(told));
+    let reported = TxnResponse::Producer(Err(ErrorCode::NotCoordinator));
+    assert_eq!(bench.responses.remove(&item), Some(reported));
     assert_eq!(bench.coordinator.counts(), (0, 0), "it never was");
 }
 

@@ -45,7 +45,7 @@ pub(super) fn show_or_do(
         return Ok(());
     }
     for part in moves.chunks(MOVES_MAX) {
-        ask(cluster, part)?;
+        request(cluster, part)?;
     }
     await_end(common, cluster, moves.len())?;
     // The first replicas lead from now on, not only after the controller's next look.
@@ -54,11 +54,11 @@ pub(super) fn show_or_do(
         timeout_ms: TIMEOUT_MS,
         ..ElectLeadersRequest::default()
     };
-    let answer = cluster.bootstrap.call(&request)?;
-    check("leaders", answer.error_code, None)
+    let response = cluster.bootstrap.call(&request)?;
+    check("leaders", response.error_code, None)
 }
 
-fn ask(cluster: &mut Cluster, moves: &[Move]) -> Result<(), CliError> {
+fn request(cluster: &mut Cluster, moves: &[Move]) -> Result<(), CliError> {
     let mut topics: Vec<ReassignableTopic> = Vec::new();
     for it in moves {
         let partition = ReassignablePartition {
@@ -78,9 +78,9 @@ fn ask(cluster: &mut Cluster, moves: &[Move]) -> Result<(), CliError> {
         allow_replication_factor_change: true,
         topics,
     };
-    let answer = cluster.bootstrap.call(&request)?;
-    check("replicas", answer.error_code, answer.error_message.as_deref())?;
-    for topic in answer.responses {
+    let response = cluster.bootstrap.call(&request)?;
+    check("replicas", response.error_code, response.error_message.as_deref())?;
+    for topic in response.responses {
         for partition in topic.partitions {
             let place = format!("{}-{}", topic.name, partition.partition_index);
             check(place, partition.error_code, partition.error_message.as_deref())?;
@@ -91,14 +91,14 @@ fn ask(cluster: &mut Cluster, moves: &[Move]) -> Result<(), CliError> {
 
 /// Waits until all replicas are where they belong, those of an earlier command, too.
 fn await_end(common: &Common, cluster: &mut Cluster, mut count: usize) -> Result<(), CliError> {
-    let mut told = usize::MAX;
+    let mut reported = usize::MAX;
     loop {
-        let left = under_way(cluster)?.len();
+        let left = in_flight(cluster)?.len();
         count = count.max(left);
-        if count > 0 && left != told && !common.output().is_json() {
+        if count > 0 && left != reported && !common.output().is_json() {
             output::line(&format!("{} of {count} partitions moved", count - left))?;
         }
-        told = left;
+        reported = left;
         if left == 0 {
             return Ok(());
         }
@@ -107,17 +107,17 @@ fn await_end(common: &Common, cluster: &mut Cluster, mut count: usize) -> Result
 }
 
 /// By topic and partition: the replicas that are to go, of each that moves. Waits while no node controls the cluster.
-pub(super) fn under_way(
+pub(super) fn in_flight(
     cluster: &mut Cluster,
 ) -> Result<BTreeMap<(String, i32), Vec<i32>>, CliError> {
     let request = ListPartitionReassignmentsRequest { timeout_ms: TIMEOUT_MS, topics: None };
-    let mut answer = cluster.bootstrap.call(&request)?;
-    while answer.error_code == ErrorCode::NotController.code() {
+    let mut response = cluster.bootstrap.call(&request)?;
+    while response.error_code == ErrorCode::NotController.code() {
         std::thread::sleep(LOOK_PAUSE);
-        answer = cluster.bootstrap.call(&request)?;
+        response = cluster.bootstrap.call(&request)?;
     }
-    check("replicas", answer.error_code, answer.error_message.as_deref())?;
-    let each = answer.topics.into_iter().flat_map(|topic| {
+    check("replicas", response.error_code, response.error_message.as_deref())?;
+    let each = response.topics.into_iter().flat_map(|topic| {
         let all = topic.partitions.into_iter();
         all.map(move |it| ((topic.name.clone(), it.partition_index), it.removing_replicas))
     });

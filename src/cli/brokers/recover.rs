@@ -22,14 +22,14 @@ use millrace_quorum::{ElectionState, LogEnd, RECOVERY_EPOCHS, Voters};
 use millrace_replication::control::{self, Voter};
 use millrace_replication::record::{AbortTransactionRecord, PartitionRecord};
 use millrace_replication::{BrokerId, Image, ImageDraft, Record};
-use millrace_uring::lock_folder;
+use millrace_uring::lock_directory;
 use millrace_wire::Uuid;
 use serde_json::json;
 
 use crate::cli::error::CliError;
 use crate::cli::output::{self, Output};
 use crate::controller::{replay, snapshot};
-use crate::setup::METADATA_FOLDER;
+use crate::setup::METADATA_DIRECTORY;
 
 /// Offsets, leader epochs and producer ids jump by these amounts. The lost voters may have used values that the
 /// survivor never saw, and no value may be used twice.
@@ -60,13 +60,13 @@ impl Recover {
         })?;
         let properties =
             read_meta_properties(&properties).map_err(|error| failed(error.to_string()))?;
-        let lock = lock_folder(&self.data_dir, Duration::ZERO)
+        let lock = lock_directory(&self.data_dir, Duration::ZERO)
             .map_err(|error| failed(error.to_string()))?;
         let _lock =
             lock.ok_or_else(|| CliError::refused("the node is running").hint("stop it first"))?;
-        let directory = self.data_dir.join(METADATA_FOLDER);
+        let directory = self.data_dir.join(METADATA_DIRECTORY);
         let (image, end) = read_metadata(&directory)
-            .map_err(|error| failed(format!("{METADATA_FOLDER}: {error}")))?;
+            .map_err(|error| failed(format!("{METADATA_DIRECTORY}: {error}")))?;
         let me = BrokerId(properties.node_id);
         let own = own_voter(&image, me, properties.directory_id)
             .ok_or_else(|| failed(format!("the metadata does not know node {me}")))?;

@@ -43,7 +43,7 @@ pub(super) fn show_status(common: &Common) -> Result<(), CliError> {
     let metadata = cluster.metadata(None)?;
     let shares = shares(&metadata, &min_isrs(&mut cluster, &metadata)?);
     let brokers = describe(&mut cluster)?.brokers;
-    cluster.bootstrap.set_patience(ELECTION_TIME_MAX)?;
+    cluster.bootstrap.set_timeout(ELECTION_TIME_MAX)?;
     // Whoever may not ask for the quorum is shown the rest.
     let quorum = quorum_of(&mut cluster.bootstrap).ok().flatten();
     let row = |broker: &DescribeClusterBroker| {

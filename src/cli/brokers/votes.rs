@@ -173,13 +173,13 @@ fn retry(
 
 /// The state of the quorum. Fails soon if there is no controller.
 fn quorum(cluster: &mut Cluster) -> Result<Option<ResponsePartitionData>, CliError> {
-    cluster.bootstrap.set_patience(CONTROLLER_TIMEOUT)?;
+    cluster.bootstrap.set_timeout(CONTROLLER_TIMEOUT)?;
     let quorum = quorum_of(&mut cluster.bootstrap);
     if cluster.bootstrap.is_lost() {
         return Err(CliError::refused("the cluster has no active controller").hint(
             "start a majority of the voters; if they are lost for good, see millrace cluster recover --help",
         ));
     }
-    cluster.bootstrap.set_patience(Duration::from_mins(1))?;
+    cluster.bootstrap.set_timeout(Duration::from_mins(1))?;
     quorum
 }

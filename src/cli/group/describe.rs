@@ -168,8 +168,8 @@ fn described(cluster: &mut Cluster, node: i32, name: &str) -> Result<Group, CliE
     }
     let request =
         DescribeGroupsRequest { groups: vec![name.to_owned()], ..DescribeGroupsRequest::default() };
-    let answer = cluster.node(node)?.call(&request)?;
-    let group = answer.groups.into_iter().next().ok_or_else(|| nothing_on(node, name))?;
+    let response = cluster.node(node)?.call(&request)?;
+    let group = response.groups.into_iter().next().ok_or_else(|| nothing_on(node, name))?;
     if group.error_code == ErrorCode::GroupIdNotFound.code() {
         return Err(missing(name));
     }
@@ -195,8 +195,8 @@ fn consumer_group(cluster: &mut Cluster, node: i32, name: &str) -> Result<Group,
         group_ids: vec![name.to_owned()],
         ..ConsumerGroupDescribeRequest::default()
     };
-    let answer = cluster.node(node)?.call(&request)?;
-    let group = answer.groups.into_iter().next().ok_or_else(|| nothing_on(node, name))?;
+    let response = cluster.node(node)?.call(&request)?;
+    let group = response.groups.into_iter().next().ok_or_else(|| nothing_on(node, name))?;
     if group.error_code == ErrorCode::GroupIdNotFound.code() {
         return Err(missing(name));
     }

@@ -329,8 +329,8 @@ fn commit(
         topics: offsets.iter().map(topic).collect(),
         ..OffsetCommitRequest::default()
     };
-    let answer = cluster.node(node)?.call(&request)?;
-    for partition in answer.topics.iter().flat_map(|topic| &topic.partitions) {
+    let response = cluster.node(node)?.call(&request)?;
+    for partition in response.topics.iter().flat_map(|topic| &topic.partitions) {
         let place = format_args!("group {group}, partition {}", partition.partition_index);
         check(place, partition.error_code, None)?;
     }
@@ -417,9 +417,9 @@ fn duration_ms(text: &str) -> Result<i64, String> {
         [(days, &[('D', 86_400_000)][..]), (time, &[('H', 3_600_000), ('M', 60_000), ('S', 1_000)])]
     {
         let mut rest = part;
-        for (letter, factor) in units {
-            if let Some((number, behind)) = rest.split_once(*letter) {
-                let part = scaled(number, *factor, *letter == 'S').ok_or_else(refuse)?;
+        for (message, factor) in units {
+            if let Some((number, behind)) = rest.split_once(*message) {
+                let part = scaled(number, *factor, *message == 'S').ok_or_else(refuse)?;
                 ms = ms.checked_add(part).ok_or_else(refuse)?;
                 rest = behind;
             }

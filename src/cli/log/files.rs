@@ -9,7 +9,7 @@ use crate::cli::error::CliError;
 
 /// A partition's folder.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Folder {
+pub(super) struct Directory {
     pub(super) path: PathBuf,
     /// The topic, as far as the folder's name tells.
     pub(super) topic: String,
@@ -19,7 +19,7 @@ pub(super) struct Folder {
     pub(super) segments: Vec<PathBuf>,
 }
 
-impl Folder {
+impl Directory {
     /// What the name of the folder around a file says.
     pub(super) fn of(file: &Path) -> Self {
         let path = file.parent().unwrap_or(Path::new("."));
@@ -43,20 +43,20 @@ impl Folder {
 }
 
 /// The partitions' folders that a path means: a segment's, its own, or those in it.
-pub(super) fn folders(path: &Path) -> Result<Vec<Folder>, CliError> {
+pub(super) fn directories(path: &Path) -> Result<Vec<Directory>, CliError> {
     if path.is_file() {
-        return Ok(vec![Folder::of(path)]);
+        return Ok(vec![Directory::of(path)]);
     }
     let own = logs_in(path)?;
     if !own.is_empty() {
-        return Ok(vec![Folder::named(path, own)]);
+        return Ok(vec![Directory::named(path, own)]);
     }
     let mut found = Vec::new();
     for child in entries(path)? {
         if child.is_dir() {
             let logs = logs_in(&child)?;
             if !logs.is_empty() {
-                found.push(Folder::named(&child, logs));
+                found.push(Directory::named(&child, logs));
             }
         }
     }
@@ -67,8 +67,8 @@ pub(super) fn folders(path: &Path) -> Result<Vec<Folder>, CliError> {
     Ok(found)
 }
 
-fn logs_in(folder: &Path) -> Result<Vec<PathBuf>, CliError> {
-    let mut logs = entries(folder)?;
+fn logs_in(directory: &Path) -> Result<Vec<PathBuf>, CliError> {
+    let mut logs = entries(directory)?;
     logs.retain(|path| {
         let name = path.file_name().and_then(|name| name.to_str()).and_then(parse_file_name);
         name.is_some_and(|(_, suffix)| suffix == LOG_SUFFIX)
@@ -76,10 +76,10 @@ fn logs_in(folder: &Path) -> Result<Vec<PathBuf>, CliError> {
     Ok(logs)
 }
 
-fn entries(folder: &Path) -> Result<Vec<PathBuf>, CliError> {
+fn entries(directory: &Path) -> Result<Vec<PathBuf>, CliError> {
     let failed =
-        |error: std::io::Error| CliError::refused(format!("{}: {error}", folder.display()));
-    let entries = std::fs::read_dir(folder).map_err(failed)?;
+        |error: std::io::Error| CliError::refused(format!("{}: {error}", directory.display()));
+    let entries = std::fs::read_dir(directory).map_err(failed)?;
     let mut paths = entries
         .map(|entry| entry.map(|entry| entry.path()).map_err(failed))
         .collect::<Result<Vec<_>, _>>()?;

@@ -16,7 +16,7 @@ use millrace_engine::segment::{
 use millrace_engine::{BatchView, OpenBatch, producer_snapshot};
 use serde_json::{Value, json};
 
-use super::files::Folder;
+use super::files::Directory;
 use super::segment::{SegmentReader, Step, base_of};
 use crate::cli::consume::UNPACKED_BYTES_MAX;
 use crate::cli::error::CliError;
@@ -173,10 +173,10 @@ impl Report {
 }
 
 /// Checks one partition's folder.
-pub(super) fn folder(folder: &Folder) -> Result<Report, CliError> {
-    let name = folder.path.display().to_string();
-    let mut report = Report { name, segments: folder.segments.len(), ..Report::default() };
-    for path in &folder.segments {
+pub(super) fn directory(directory: &Directory) -> Result<Report, CliError> {
+    let name = directory.path.display().to_string();
+    let mut report = Report { name, segments: directory.segments.len(), ..Report::default() };
+    for path in &directory.segments {
         let places = segment(&mut report, path)?;
         offset_index(&mut report, path, &places);
         time_index(&mut report, path, &places);
@@ -186,7 +186,7 @@ pub(super) fn folder(folder: &Folder) -> Result<Report, CliError> {
         report.outlook.torn_bytes += tail.bytes;
         report.outlook.torn_records += tail.records;
     }
-    small_files(&mut report, &folder.path);
+    small_files(&mut report, &directory.path);
     Ok(report)
 }
 
@@ -343,8 +343,8 @@ fn time_index(report: &mut Report, log: &Path, places: &BTreeMap<u64, Place>) {
     }
 }
 
-fn small_files(report: &mut Report, folder: &Path) {
-    let Ok(entries) = std::fs::read_dir(folder) else { return };
+fn small_files(report: &mut Report, directory: &Path) {
+    let Ok(entries) = std::fs::read_dir(directory) else { return };
     let mut paths: Vec<_> = entries.filter_map(|entry| Some(entry.ok()?.path())).collect();
     paths.sort();
     for path in paths {

@@ -59,7 +59,7 @@ struct Partition {
     gathering: Option<Gathering>,
     /// To be sent, the oldest in front.
     waiting: VecDeque<Batch>,
-    under_way: usize,
+    in_flight: usize,
     is_acknowledging: bool,
     /// As what the next new batch is sent.
     next: ProducerStamp,
@@ -177,7 +177,7 @@ impl<'a> Sender<'a> {
                     leader,
                     gathering: None,
                     waiting: VecDeque::new(),
-                    under_way: 0,
+                    in_flight: 0,
                     is_acknowledging: false,
                     next: self.id,
                 });
@@ -295,10 +295,10 @@ impl<'a> Sender<'a> {
     fn may_send(&self, place: usize) -> bool {
         let it = &self.partitions[place];
         let is_numbered = it.next.id.is_some();
-        let under_way_max = if is_numbered && it.is_acknowledging { NUMBERED_MAX } else { 1 };
+        let in_flight_max = if is_numbered && it.is_acknowledging { NUMBERED_MAX } else { 1 };
         let at_leader = self.flights.iter().filter(|flight| flight.node == it.leader).count();
         !it.waiting.is_empty()
-            && it.under_way < under_way_max
+            && it.in_flight < in_flight_max
             && at_leader < usize::from(self.options.in_flight)
     }
 
@@ -309,7 +309,7 @@ impl<'a> Sender<'a> {
             batch.stamp = Some(partition.next);
             partition.next = behind(partition.next, &batch);
         }
-        partition.under_way += 1;
+        partition.in_flight += 1;
         let (index, node) = (partition.index, partition.leader);
         let request = ProduceRequest {
             transactional_id: None,
@@ -335,25 +335,25 @@ impl<'a> Sender<'a> {
     fn acknowledge(&mut self, place: usize, batch: &Batch) {
         self.tally.add(batch);
         let partition = &mut self.partitions[place];
-        partition.under_way -= 1;
-        partition.is_acknowledging = partition.under_way > 0 || !partition.waiting.is_empty();
+        partition.in_flight -= 1;
+        partition.is_acknowledging = partition.in_flight > 0 || !partition.waiting.is_empty();
         self.outage.end();
     }
 
     /// Takes the oldest answer.
     fn receive(&mut self) {
         let Some(Flight { place, node, sent, batch }) = self.flights.pop_front() else { return };
-        let answer = sent.and_then(|sent| {
+        let response = sent.and_then(|sent| {
             self.cluster.node(node).and_then(|client| client.receive::<ProduceRequest>(sent))
         });
         let index = self.partitions[place].index;
         let where_ = format!("{} partition {index}", self.options.topic);
-        let (why, named) = match answer.map(|answer| outcome(&where_, &answer)) {
+        let (why, named) = match response.map(|response| outcome(&where_, &response)) {
             Ok(Ok(())) => return self.acknowledge(place, &batch),
             Ok(Err(refusal)) => refusal,
             Err(error) => (error, Vec::new()),
         };
-        self.partitions[place].under_way -= 1;
+        self.partitions[place].in_flight -= 1;
         self.partitions[place].is_acknowledging = false;
         self.returned.entry(place).or_default().push(Returned { batch, why, named });
     }
@@ -397,19 +397,19 @@ fn new_id(cluster: &mut Cluster) -> Result<ProducerStamp, CliError> {
         producer_id: -1,
         producer_epoch: -1,
     };
-    let answer = cluster.bootstrap.call(&request)?;
-    check("a producer's id", answer.error_code, None)?;
+    let response = cluster.bootstrap.call(&request)?;
+    check("a producer's id", response.error_code, None)?;
     Ok(ProducerStamp {
-        id: ProducerId(answer.producer_id),
-        epoch: answer.producer_epoch,
+        id: ProducerId(response.producer_id),
+        epoch: response.producer_epoch,
         base_sequence: 0,
     })
 }
 
 /// What a broker says of the one batch of a request: why it is refused, and the records that are
 /// the reason, if it names them.
-fn outcome(place: &str, answer: &ProduceResponse) -> Result<(), (CliError, Vec<usize>)> {
-    let mut partitions = answer.responses.iter().flat_map(|topic| &topic.partition_responses);
+fn outcome(place: &str, response: &ProduceResponse) -> Result<(), (CliError, Vec<usize>)> {
+    let mut partitions = response.responses.iter().flat_map(|topic| &topic.partition_responses);
     let Some(said) = partitions.next() else {
         return Err((CliError::refused(format!("{place}: the broker said nothing")), Vec::new()));
     };

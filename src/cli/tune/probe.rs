@@ -19,22 +19,22 @@ const ROUND_TRIPS: usize = 100;
 
 /// Measures and tells.
 pub(super) fn run(
-    folder: &Path,
+    directory: &Path,
     seconds: u64,
     peer: Option<&str>,
     output: Output,
 ) -> Result<(), CliError> {
-    let place = folder.display();
-    if !folder.is_dir() {
+    let place = directory.display();
+    if !directory.is_dir() {
         return Err(CliError::refused(format!("{place}: there is no such folder"))
             .hint("--data-dir names the one in which the broker's data lies, or will lie"));
     }
     let way = peer.map(round_trips).transpose()?;
     let bar = ProgressBar::new(PROBE_STEPS);
-    let taken = Probe::take(folder, Duration::from_secs(seconds), || bar.inc(1));
+    let taken = Probe::take(directory, Duration::from_secs(seconds), || bar.inc(1));
     bar.finish_and_clear();
     let probe = taken.map_err(|error| CliError::refused(format!("{place}: {error:#}")))?;
-    let written = probe.write(folder);
+    let written = probe.write(directory);
     written.map_err(|error| CliError::refused(format!("{place}/{PROBE_FILE}: {error}")))?;
     let rows = rows(&probe, way, output.is_json());
     output.rows(&["what", "measured", "unit"], rows, "nothing was measured")?;

@@ -37,23 +37,23 @@ pub struct Effort {
 /// Searches, and writes a piece of `server.properties`.
 ///
 /// - `file`: the workload's, or the name of one of the bench's.
-/// - `folder`: on the disk that counts.
-pub(super) fn run(file: &Path, effort: Effort, folder: &Path) -> Result<(), CliError> {
+/// - `directory`: on the disk that counts.
+pub(super) fn run(file: &Path, effort: Effort, directory: &Path) -> Result<(), CliError> {
     let workload = Workload { written_mib: effort.mebibytes, ..workload_of(file)? };
     let failed = |error: &dyn std::fmt::Display| CliError::refused(format!("{error:#}"));
     let program = std::env::current_exe().map_err(|error| failed(&error))?;
     let bar = ProgressBar::new_spinner();
-    let tell = |settings: &[String]| {
+    let report = |settings: &[String]| {
         bar.inc(1);
         bar.set_message(format!("{}: {}", bar.position(), settings.join(" ")));
     };
     let work = |settings: &[String], workload| {
-        tell(settings);
-        broker_cost(&program, folder, settings, workload)
+        report(settings);
+        broker_cost(&program, directory, settings, workload)
     };
     let compare = |settings: &[String]| {
-        tell(settings);
-        cost_over_defaults(&program, folder, settings, workload, shard_count(None, cpus()))
+        report(settings);
+        cost_over_defaults(&program, directory, settings, workload, shard_count(None, cpus()))
     };
     let found = search(&knobs(), compare).map_err(|error| failed(&error))?;
     let mut batches = Vec::new();

@@ -178,7 +178,7 @@ fn values_are_told_by_type_and_synonyms_as_written() {
         ("cluster", describe_cluster(Some(&cluster), None)),
         ("topic", describe_topic(&view, Some(&topic), None)),
     ];
-    let told = |resource: &str, name: &str| {
+    let reported = |resource: &str, name: &str| {
         let of = &all.iter().find(|(kind, _)| *kind == resource).unwrap().1;
         line(resource, of.iter().find(|config| config.name == name).unwrap()).1
     };
@@ -224,6 +224,6 @@ fn values_are_told_by_type_and_synonyms_as_written() {
             "delete,compact|DYNAMIC_TOPIC_CONFIG|rw|shown|LIST|cleanup.policy=delete,compact@DYNAMIC_TOPIC_CONFIG,log.cleanup.policy= compact , delete @DYNAMIC_DEFAULT_BROKER_CONFIG,log.cleanup.policy=compact , delete@STATIC_BROKER_CONFIG,log.cleanup.policy=delete@DEFAULT_CONFIG",
         ),
     ] {
-        assert_eq!(told(resource, name), expected, "{resource} {name}");
+        assert_eq!(reported(resource, name), expected, "{resource} {name}");
     }
 }

@@ -6,12 +6,12 @@ use std::collections::BTreeMap;
 use millrace_engine::ValidatedBatch;
 use millrace_io::slab::Key;
 use millrace_net::ErrorCode;
-use millrace_transactions::{Producer, Protocol, TxnAnswer, TxnAsk};
+use millrace_transactions::{Producer, Protocol, TxnRequest, TxnResponse};
 
 use super::{Planned, failure};
 use crate::config::topic_config;
 use crate::handlers::transactions::{not_in_transaction, protocol_of};
-use crate::shard::mail::{Answer, Ask, PartitionId, Verified};
+use crate::shard::message_batch::{OwnerRequest, OwnerResponse, PartitionId, Verified};
 use crate::shard::{Pending, Shard, Turn};
 
 /// From this version on the broker adds partitions to the transaction; clients of earlier ones have done so.
@@ -41,7 +41,9 @@ impl InTransaction {
     /// Of a request that names a transaction; none if it has no batch of it.
     pub(super) fn of(transactional_id: &str, planned: &[Planned]) -> Option<Box<Self>> {
         let batches = planned.iter().zip(0..).filter_map(|(planned, item)| {
-            let Ask::AppendInTransaction { batch, .. } = &planned.ask else { return None };
+            let OwnerRequest::AppendInTransaction { batch, .. } = &planned.request else {
+                return None;
+            };
             let (partition, batch) = (planned.partition, batch.clone());
             Some((item, Unverified { partition, batch, guard: -1, tries: 0 }))
         });
@@ -77,16 +79,16 @@ impl Shard {
         };
         let partitions = vec![(topic.name.to_string(), partition.index)];
         let view = topic_config::view(&self.setup, &self.image);
-        let ask = match protocol {
-            Protocol::V2 => TxnAsk::Add { transactional_id, producer, partitions, protocol },
+        let request = match protocol {
+            Protocol::V2 => TxnRequest::Add { transactional_id, producer, partitions, protocol },
             Protocol::V1 if !view.flag("transaction.partition.verification.enable") => {
-                let missing = TxnAnswer::Missing(Ok(Vec::new()));
+                let missing = TxnResponse::Missing(Ok(Vec::new()));
                 return self.on_batch_verified(turn, (key, item), missing);
             }
-            Protocol::V1 => TxnAsk::Verify { transactional_id, producer, partitions },
+            Protocol::V1 => TxnRequest::Verify { transactional_id, producer, partitions },
         };
         let ticket = self.ticket(key, item);
-        self.ask(turn, coordinator, ticket, Ask::Transaction(Box::new(ask)));
+        self.request(turn, coordinator, ticket, OwnerRequest::Transaction(Box::new(request)));
     }
 
     /// The coordinator has answered: the batch goes in, or its client hears why not.
@@ -94,20 +96,20 @@ impl Shard {
         &mut self,
         turn: &mut Turn,
         (key, item): (Key, u32),
-        answer: TxnAnswer,
+        response: TxnResponse,
     ) {
         let Some(Pending::Produce(waiting)) = self.requests.get_mut(key) else { return };
         let version = waiting.to.version;
         let missing = not_in_transaction(version, ABORTABLE_FROM);
-        let result = match answer {
-            TxnAnswer::Added(result) => result,
-            TxnAnswer::Missing(Ok(partitions)) if partitions.is_empty() => Ok(()),
-            TxnAnswer::Missing(Ok(_)) => Err(missing),
-            TxnAnswer::Missing(Err(error)) => Err(error),
-            TxnAnswer::Producer(_) | TxnAnswer::Described(_) | TxnAnswer::Listed(_) => return,
+        let result = match response {
+            TxnResponse::Added(result) => result,
+            TxnResponse::Missing(Ok(partitions)) if partitions.is_empty() => Ok(()),
+            TxnResponse::Missing(Ok(_)) => Err(missing),
+            TxnResponse::Missing(Err(error)) => Err(error),
+            TxnResponse::Producer(_) | TxnResponse::Described(_) | TxnResponse::Listed(_) => return,
         };
         if let Err(error) = result {
-            return self.refuse_batch(turn, (key, item), told(error, version));
+            return self.refuse_batch(turn, (key, item), reported(error, version));
         }
         let Some(transaction) = &waiting.transaction else { return };
         let Some(unverified) = transaction.batches.get(&item) else { return };
@@ -115,18 +117,18 @@ impl Shard {
             Verified { guard: unverified.guard, protocol: protocol_of(version, ADDS_FROM) };
         let (partition, batch) = (unverified.partition, unverified.batch.clone());
         let ticket = self.ticket(key, item);
-        let ask = Ask::AppendInTransaction { batch, verified: Some(verified) };
-        self.ask(turn, partition, ticket, ask);
+        let request = OwnerRequest::AppendInTransaction { batch, verified: Some(verified) };
+        self.request(turn, partition, ticket, request);
     }
 
     fn refuse_batch(&mut self, turn: &mut Turn, (key, item): (Key, u32), error: ErrorCode) {
-        let answer = Answer::Appended(Err(failure(error)));
-        self.on_produce_answer(turn, key, item, answer);
+        let response = OwnerResponse::Appended(Err(failure(error)));
+        self.on_produce_response(turn, key, item, response);
     }
 }
 
 /// A coordinator's error as producers understand it from the leader of a partition. Source: KIP-890.
-const fn told(error: ErrorCode, version: i16) -> ErrorCode {
+const fn reported(error: ErrorCode, version: i16) -> ErrorCode {
     #[expect(clippy::wildcard_enum_match_arm, reason = "the codes are Kafka's, most stand as is")]
     match error {
         // They try again, without looking for another leader.

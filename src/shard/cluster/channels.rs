@@ -6,7 +6,7 @@
 //!     └──── lost: refused, closed, late, or bytes that are no answer ◀─┴──────── Ready ◀──────────┘
 //! ```
 //!
-//! TLS and a login, where the other node wants them, are part of the greeting: `protection.rs` has them.
+//! TLS and a login, where the other node wants them, are part of the greeting: `security.rs` has them.
 //!
 //! A channel has one use (see [`Channel`]); the file of that use is told when it is ready, what was
 //! answered, and that it was lost with all that was asked. Answers come in the order of the requests.
@@ -23,7 +23,7 @@ use millrace_wire::Reader;
 
 use super::super::{Due, PEERS_OWNER, Shard, Turn};
 use super::probes::Route;
-use super::protection::Protection;
+use super::security::PeerSecurity;
 use crate::config::membership::host_and_port;
 
 /// What a connection to another node is for.
@@ -63,7 +63,7 @@ pub(super) const GREETING_MS: u64 = 15_000;
 /// How long a node that joins waits for its first greetings, ms.
 const FIRST_GREETING_MS: u64 = 500;
 /// Bound on an answer, bytes: one partition's largest batch may exceed what was asked for.
-const ANSWER_BYTES_MAX: usize = 512 << 20;
+const RESPONSE_BYTES_MAX: usize = 512 << 20;
 /// The version in which peers are asked for theirs; all that there are have it.
 const API_VERSIONS: i16 = 3;
 /// The number of that question.
@@ -96,7 +96,7 @@ pub(super) struct Link {
     /// Tells the connection under way from earlier ones.
     pub(super) seq: u32,
     pub(super) connection: Option<Connection>,
-    pub(super) protection: Protection,
+    pub(super) security: PeerSecurity,
     /// Where it was dialed last.
     pub(super) route: Route,
     versions: Vec<ApiVersion>,
@@ -166,7 +166,7 @@ impl Shard {
             stage: Stage::Resting,
             seq: 0,
             connection: None,
-            protection: Protection::default(),
+            security: PeerSecurity::default(),
             route: Route::default(),
             versions: Vec::new(),
             correlation_id: 0,
@@ -222,7 +222,7 @@ impl Shard {
                 self.log_failure(channel, "the node accepts connections but does not reply");
                 self.lose_channel(turn, channel);
             }
-            Stage::Ready if link.sent.is_empty() && link.protection.renewed_at.is_none() => {}
+            Stage::Ready if link.sent.is_empty() && link.security.renewed_at.is_none() => {}
             Stage::Ready => self.lose_channel(turn, channel),
         }
     }
@@ -280,13 +280,13 @@ impl Shard {
         };
         let host =
             self.peers.links.get(&channel).map(|link| link.route.host.clone()).unwrap_or_default();
-        let protection = self.protection(turn, channel, (socket, &host));
+        let security = self.security(turn, channel, (socket, &host));
         let Some(link) = self.peers.links.get_mut(&channel) else { return };
-        let connection = Connection::new(socket, ANSWER_BYTES_MAX);
+        let connection = Connection::new(socket, RESPONSE_BYTES_MAX);
         (link.connection, link.stage) = (Some(connection), Stage::Greeting);
         self.peers.sockets.insert(socket, channel);
-        match protection {
-            Ok(protection) => link.protection = protection,
+        match security {
+            Ok(security) => link.security = security,
             Err(why) => {
                 self.log_failure(channel, &why);
                 return self.lose_channel(turn, channel);
@@ -364,7 +364,7 @@ impl Shard {
     /// A secured connection was given something to do.
     fn settle_later(&mut self, channel: Channel) {
         let link = self.peers.links.get(&channel);
-        if link.is_some_and(|link| link.protection.tls.is_some()) {
+        if link.is_some_and(|link| link.security.tls.is_some()) {
             self.peers.secured.push(channel);
         }
     }
@@ -373,7 +373,7 @@ impl Shard {
     fn await_first(&mut self, channel: Channel) {
         let link = self.peers.links.get(&channel);
         let due = link
-            .and_then(|link| link.sent.front().map(|sent| sent.due).or(link.protection.renewed_at));
+            .and_then(|link| link.sent.front().map(|sent| sent.due).or(link.security.renewed_at));
         self.set_channel_deadline(channel, due);
     }
 
@@ -381,7 +381,7 @@ impl Shard {
     pub(super) fn lose_channel(&mut self, turn: &mut Turn, channel: Channel) {
         let Some(link) = self.peers.links.get_mut(&channel) else { return };
         let connection = link.connection.take();
-        link.protection = Protection::default();
+        link.security = PeerSecurity::default();
         let sent = std::mem::take(&mut link.sent);
         let was_ready = link.stage == Stage::Ready;
         link.stage = Stage::Resting;
@@ -404,7 +404,7 @@ impl Shard {
     ) {
         let Some(channel) = self.peers.sockets.get(&socket).copied() else { return };
         let Some(link) = self.peers.links.get_mut(&channel) else { return };
-        if let Some(tls) = &mut link.protection.tls {
+        if let Some(tls) = &mut link.security.tls {
             tls.on_received(&data, &self.pool);
             return self.peers.secured.push(channel);
         }
@@ -419,7 +419,7 @@ impl Shard {
             connection.on_received(data, &self.pool, &mut frames, ops)
         });
         self.settle_later(channel);
-        self.take_answers(turn, channel, frames, result.is_some_and(|result| result.is_ok()));
+        self.take_responses(turn, channel, frames, result.is_some_and(|result| result.is_ok()));
     }
 
     /// The same of a large answer.
@@ -431,7 +431,7 @@ impl Shard {
     ) {
         let Some(channel) = self.peers.sockets.get(&socket).copied() else { return };
         let Some(link) = self.peers.links.get_mut(&channel) else { return };
-        if let Some(tls) = &mut link.protection.tls {
+        if let Some(tls) = &mut link.security.tls {
             tls.on_filled(buffer, &self.pool);
             return self.peers.secured.push(channel);
         }
@@ -451,14 +451,14 @@ impl Shard {
             connection.on_filled(buffer, &self.pool, &mut frames, ops)
         });
         self.settle_later(channel);
-        self.take_answers(turn, channel, frames, result.is_some_and(|result| result.is_ok()));
+        self.take_responses(turn, channel, frames, result.is_some_and(|result| result.is_ok()));
     }
 
     /// What was sent is on its way.
     pub(in crate::shard) fn on_peer_sent(&mut self, turn: &mut Turn, socket: SocketId) {
         let Some(channel) = self.peers.sockets.get(&socket).copied() else { return };
         let Some(link) = self.peers.links.get_mut(&channel) else { return };
-        if let Some(tls) = &mut link.protection.tls {
+        if let Some(tls) = &mut link.security.tls {
             tls.on_sent();
             return self.peers.secured.push(channel);
         }
@@ -482,7 +482,7 @@ impl Shard {
         }
     }
 
-    fn take_answers(
+    fn take_responses(
         &mut self,
         turn: &mut Turn,
         channel: Channel,
@@ -501,9 +501,9 @@ impl Shard {
             if sent.key == ApiKey::ApiVersions && sent.number == GREETING {
                 self.on_greeted(turn, channel, &frame);
             } else if [ApiKey::SaslHandshake, ApiKey::SaslAuthenticate].contains(&sent.key) {
-                self.on_login_answer(turn, channel, sent, &frame);
+                self.on_login_response(turn, channel, sent, &frame);
             } else {
-                self.on_channel_answer(turn, channel, sent, frame);
+                self.on_channel_response(turn, channel, sent, frame);
             }
         }
         if !is_right {
@@ -512,19 +512,20 @@ impl Shard {
     }
 
     fn on_greeted(&mut self, turn: &mut Turn, channel: Channel, frame: &[u8]) {
-        let answer = read_response::<ApiVersionsRequest>(frame, API_VERSIONS);
-        let Some((_, answer)) = answer.ok().filter(|(_, answer)| answer.error_code == 0) else {
+        let response = read_response::<ApiVersionsRequest>(frame, API_VERSIONS);
+        let Some((_, response)) = response.ok().filter(|(_, response)| response.error_code == 0)
+        else {
             return self.lose_channel(turn, channel);
         };
         let Some(link) = self.peers.links.get_mut(&channel) else { return };
-        link.versions = answer.api_keys;
+        link.versions = response.api_keys;
         if !self.log_in_to_peer(turn, channel) {
-            self.on_let_in(turn, channel);
+            self.on_unfenced(turn, channel);
         }
     }
 
     /// The greeting is over, and with it the login, if there was one.
-    pub(super) fn on_let_in(&mut self, turn: &mut Turn, channel: Channel) {
+    pub(super) fn on_unfenced(&mut self, turn: &mut Turn, channel: Channel) {
         let Some(link) = self.peers.links.get_mut(&channel) else { return };
         (link.stage, link.failures) = (Stage::Ready, 0);
         self.peers.logged.remove(&link.route);

@@ -16,11 +16,11 @@ use millrace_replication::controller::{
 use millrace_wire::Uuid;
 
 use super::channels::Channel;
-use super::life::PATIENCE_MS;
+use super::lifecycle::TIMEOUT_MS;
 use super::quorum::QuorumNode;
-use crate::controller::{AdminAnswer, AdminAsk, Wish};
+use crate::controller::{AdminRequest, AdminResponse, ControllerAction};
 use crate::setup::Setup;
-use crate::shard::rights::NodeAccess;
+use crate::shard::authorization::NodeAccess;
 use crate::shard::{Shard, Turn};
 
 impl Shard {
@@ -79,22 +79,22 @@ impl Shard {
             listeners: listeners.collect(),
             features: features.collect(),
         };
-        self.call(turn, Channel::Controller, &request, (0, PATIENCE_MS))
+        self.call(turn, Channel::Controller, &request, (0, TIMEOUT_MS))
     }
 
-    /// Moves the voters into the log if `ask` raises `kraft.version`: that level is the quorum's own. False if
+    /// Moves the voters into the log if `request` raises `kraft.version`: that level is the quorum's own. False if
     /// it cannot be; then the asker is told so.
     pub(in crate::shard) fn maybe_raise_kraft_version(
         &mut self,
         turn: &mut Turn,
         ticket: Ticket,
-        ask: &AdminAsk,
+        request: &AdminRequest,
     ) -> bool {
         let log = self.quorum.as_deref_mut().and_then(QuorumNode::log);
         let Some(log) = log.filter(|log| log.quorum().voters().kraft_version == 0) else {
             return true;
         };
-        if !self.controller.as_ref().is_some_and(|it| it.raises_kraft_version(ask)) {
+        if !self.controller.as_ref().is_some_and(|it| it.raises_kraft_version(request)) {
             return true;
         }
         let is_raised = log.raise_kraft_version(turn.now, turn.ops).is_ok();
@@ -105,7 +105,10 @@ impl Shard {
                            said that they support it; start them all, and try again."
                     .to_owned();
             let refusal = Refusal { kind: RefusalKind::InvalidUpdateVersion, message };
-            self.grant(turn, Wish::Answer(ticket, AdminAnswer::UpdatedFeatures(Err(refusal)), 0));
+            self.grant(
+                turn,
+                ControllerAction::Response(ticket, AdminResponse::UpdatedFeatures(Err(refusal)), 0),
+            );
         }
         is_raised
     }

@@ -8,7 +8,7 @@ use millrace_io::ticket::Ticket;
 use millrace_net::ErrorCode;
 
 use super::leading::Role;
-use crate::shard::mail::{Answer, PartitionId};
+use crate::shard::message_batch::{OwnerResponse, PartitionId};
 use crate::shard::{Shard, Turn};
 
 /// Somebody who deleted records and waits for the replicas.
@@ -37,7 +37,7 @@ impl Shard {
             replica.deletions.push(Deletion { ticket, offset, until });
             self.settle_deletions(turn, id);
         } else {
-            self.answer(ticket, Answer::DeletedRecords(result));
+            self.respond(ticket, OwnerResponse::DeletedRecords(result));
         }
     }
 
@@ -67,7 +67,7 @@ impl Shard {
             }
         }
         for (ticket, result) in settled {
-            self.answer(ticket, Answer::DeletedRecords(result));
+            self.respond(ticket, OwnerResponse::DeletedRecords(result));
         }
     }
 }

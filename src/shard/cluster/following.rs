@@ -17,7 +17,7 @@ use millrace_engine::{
 };
 use millrace_io::Mono;
 use millrace_io::slab::Key;
-use millrace_net::fetch_response::{ReplicaAnswer, ReplicaData, TOPIC_IDS_FROM};
+use millrace_net::fetch_response::{ReplicaData, ReplicaResponse, TOPIC_IDS_FROM};
 use millrace_net::header::read_response;
 use millrace_net::messages::fetch::{FetchPartition, FetchRequest, ReplicaState};
 use millrace_net::messages::list_offsets::{
@@ -32,7 +32,7 @@ use super::reports::Reports;
 use super::session::Session;
 use super::throttles::Side;
 use super::truncation::Divergence;
-use crate::shard::mail::{Answer, PartitionId};
+use crate::shard::message_batch::{OwnerResponse, PartitionId};
 use crate::shard::partitions::{Partition, Partitions};
 use crate::shard::{Due, Pending, Shard, Turn};
 
@@ -63,11 +63,11 @@ enum State {
 struct Fetcher {
     partitions: BTreeMap<PartitionId, State>,
     /// Where the fetch under way begins: an answer for another place would leave a gap.
-    asked: BTreeMap<PartitionId, Offset>,
+    requested: BTreeMap<PartitionId, Offset>,
     /// Batches of the last answer that are on their way into their logs.
     appending: usize,
     /// A request is under way.
-    is_asking: bool,
+    is_requesting: bool,
     /// It lacks a partition whose producers wait for this broker.
     is_outdated: bool,
     /// The pause of partitions that are refused, ms; it grows to `replica.fetch.backoff.ms`.
@@ -99,9 +99,9 @@ impl Shard {
         fetcher.partitions.insert(id, State::Fetching);
         fetcher.rest_ms = SOON_MS;
         let has_moved = self.partitions.get(id).is_some_and(|it| it.log.spec().leader_epoch.0 > 0);
-        fetcher.is_outdated |= fetcher.is_asking && has_moved;
+        fetcher.is_outdated |= fetcher.is_requesting && has_moved;
         // Not at once: the same image may bring thousands more.
-        let at = turn.now.mono.plus_ms(if fetcher.is_asking { SOON_MS } else { 0 });
+        let at = turn.now.mono.plus_ms(if fetcher.is_requesting { SOON_MS } else { 0 });
         self.deadlines.reset(&mut fetcher.wake_at, Some(at), Due::Follow(leader));
         self.open_channel(turn, Channel::Leader(leader));
     }
@@ -113,7 +113,7 @@ impl Shard {
         {
             fetcher.partitions.remove(&id);
             // An answer under way is of an epoch that is over.
-            fetcher.asked.remove(&id);
+            fetcher.requested.remove(&id);
         }
     }
 
@@ -139,7 +139,7 @@ impl Shard {
         }
         let Some(fetcher) = self.followers.fetchers.get_mut(&leader) else { return };
         let channel = Channel::Leader(leader);
-        let is_free = !fetcher.is_asking && fetcher.appending == 0;
+        let is_free = !fetcher.is_requesting && fetcher.appending == 0;
         if !is_free || !self.peers.is_ready(channel) {
             return;
         }
@@ -184,14 +184,14 @@ impl Shard {
         if fetching.extract_if(.., |id| is_unsettled(id)).count() > 0 {
             wake_at = Some(turn.now.mono.plus_ms(SOON_MS));
         }
-        let has_asked = if seeking.is_empty() {
+        let has_requested = if seeking.is_empty() {
             !fetching.is_empty() && self.fetch_from(turn, leader, &fetching, wake_at)
         } else {
             self.seek(turn, leader, &seeking)
         };
         let Some(fetcher) = self.followers.fetchers.get_mut(&leader) else { return };
-        (fetcher.is_asking, fetcher.is_outdated) = (has_asked, false);
-        if !has_asked {
+        (fetcher.is_requesting, fetcher.is_outdated) = (has_requested, false);
+        if !has_requested {
             self.deadlines.reset(&mut fetcher.wake_at, wake_at, Due::Follow(leader));
         }
     }
@@ -200,7 +200,7 @@ impl Shard {
     pub(in crate::shard) fn on_follow_due(&mut self, turn: &mut Turn, leader: BrokerId) {
         if let Some(fetcher) = self.followers.fetchers.get_mut(&leader) {
             fetcher.wake_at = None;
-            if std::mem::take(&mut fetcher.is_outdated) && fetcher.is_asking {
+            if std::mem::take(&mut fetcher.is_outdated) && fetcher.is_requesting {
                 // Nothing else ends a fetch that waits.
                 self.lose_channel(turn, Channel::Leader(leader));
                 self.set_channel_deadline(Channel::Leader(leader), Some(turn.now.mono));
@@ -249,13 +249,13 @@ impl Shard {
             ..FetchRequest::default()
         };
         let Some(fetcher) = self.followers.fetchers.get_mut(&leader) else { return false };
-        fetcher.asked = wanted.iter().map(|(id, it)| (*id, Offset(it.fetch_offset))).collect();
+        fetcher.requested = wanted.iter().map(|(id, it)| (*id, Offset(it.fetch_offset))).collect();
         if wanted.is_empty() {
             return false;
         }
-        fetcher.session.ask(wanted, &mut request);
-        let patience_ms = limits.timeout_ms + u64::try_from(request.max_wait_ms).unwrap_or(0);
-        self.call(turn, Channel::Leader(leader), &request, (0, patience_ms))
+        fetcher.session.request(wanted, &mut request);
+        let timeout_ms = limits.timeout_ms + u64::try_from(request.max_wait_ms).unwrap_or(0);
+        self.call(turn, Channel::Leader(leader), &request, (0, timeout_ms))
     }
 
     /// Asks where partitions start or end.
@@ -283,7 +283,7 @@ impl Shard {
     }
 
     /// A leader has answered.
-    pub(super) fn on_leader_answer(
+    pub(super) fn on_leader_response(
         &mut self,
         turn: &mut Turn,
         leader: BrokerId,
@@ -291,24 +291,25 @@ impl Shard {
         frame: &Bytes,
     ) {
         if let Some(fetcher) = self.followers.fetchers.get_mut(&leader) {
-            fetcher.is_asking = false;
+            fetcher.is_requesting = false;
         }
         if sent.key == ApiKey::ListOffsets {
             self.on_sought(turn, leader, sent, frame);
         } else {
-            let Ok(answer) = ReplicaAnswer::read(frame, sent.version.max(TOPIC_IDS_FROM)) else {
+            let Ok(response) = ReplicaResponse::read(frame, sent.version.max(TOPIC_IDS_FROM))
+            else {
                 return self.lose_channel(turn, Channel::Leader(leader));
             };
             let session = self.followers.fetchers.get_mut(&leader).map(|it| &mut it.session);
-            if session.is_some_and(|it| !it.on_answer(answer.error_code, answer.session_id)) {
+            if session.is_some_and(|it| !it.on_response(response.error_code, response.session_id)) {
                 return self.follow(turn, leader);
             }
-            if answer.error_code != 0 {
+            if response.error_code != 0 {
                 return self.lose_channel(turn, Channel::Leader(leader));
             }
-            let is_refused = answer.partitions.iter().any(|it| it.error_code != 0);
+            let is_refused = response.partitions.iter().any(|it| it.error_code != 0);
             let key = self.requests.insert(Pending::Replicating(leader));
-            for data in answer.partitions {
+            for data in response.partitions {
                 let id = PartitionId { topic: data.topic_id, index: data.index };
                 // The metadata may have said something else of it since it was asked for.
                 if self.followers.by_partition.get(&id) == Some(&leader) {
@@ -337,12 +338,12 @@ impl Shard {
         let ticket = self.ticket(key, 0);
         let Some(partition) = self.partitions.get_mut(id) else { return };
         let end = partition.log.log_end_offset();
-        let asked = self.followers.fetchers.get(&leader).and_then(|it| it.asked.get(&id));
+        let requested = self.followers.fetchers.get(&leader).and_then(|it| it.requested.get(&id));
         let pause_ms =
             self.followers.fetchers.get(&leader).map_or(rest_ms, |it| it.rest_ms.min(rest_ms));
-        let is_answer = asked == Some(&end);
+        let is_response = requested == Some(&end);
         let Some((_, state)) = self.followers.state_mut(id) else { return };
-        if *state != State::Fetching || partition.has_failed || !is_answer {
+        if *state != State::Fetching || partition.has_failed || !is_response {
             return;
         }
         let out_of_range = data.error_code == ErrorCode::OffsetOutOfRange.code();
@@ -353,10 +354,10 @@ impl Shard {
         }
         if let Some((epoch, end)) = data.diverging {
             let own = partition.log.epoch_end(LeaderEpoch(epoch));
-            let cut = own.map_or(end, |own| {
+            let truncation = own.map_or(end, |own| {
                 if own.epoch.0 == epoch { own.end_offset.0.min(end) } else { own.end_offset.0 }
             });
-            let offset = cut.min(partition.log.log_end_offset().0);
+            let offset = truncation.min(partition.log.log_end_offset().0);
             let leader_high_watermark = data.high_watermark;
             return self.truncate(turn, id, Divergence { offset, leader_high_watermark });
         }
@@ -432,8 +433,8 @@ impl Shard {
                 State::Resting(turn.now.mono.plus_ms(self.setup.replicas.backoff_ms.max(SOON_MS)));
         } else if let Some(partition) = self.partitions.touch_id(id) {
             *state = State::Cutting;
-            partition.begin_cut();
-            partition.log.cut_to(Offset(divergence.offset), turn.ops);
+            partition.begin_truncation();
+            partition.log.truncate_to(Offset(divergence.offset), turn.ops);
         }
     }
 
@@ -449,7 +450,12 @@ impl Shard {
     }
 
     /// A batch of a leader's is in its log, or is not.
-    pub(in crate::shard) fn on_replicated(&mut self, turn: &mut Turn, key: Key, _answer: Answer) {
+    pub(in crate::shard) fn on_replicated(
+        &mut self,
+        turn: &mut Turn,
+        key: Key,
+        _response: OwnerResponse,
+    ) {
         let Some(Pending::Replicating(leader)) = self.requests.get(key) else { return };
         let leader = *leader;
         let Some(fetcher) = self.followers.fetchers.get_mut(&leader) else { return };
@@ -462,10 +468,10 @@ impl Shard {
 
     /// The leader has said where partitions start, or end, that were out of its range.
     fn on_sought(&mut self, turn: &mut Turn, leader: BrokerId, sent: Sent, frame: &Bytes) {
-        let Ok((_, answer)) = read_response::<ListOffsetsRequest>(frame, sent.version) else {
+        let Ok((_, response)) = read_response::<ListOffsetsRequest>(frame, sent.version) else {
             return self.lose_channel(turn, Channel::Leader(leader));
         };
-        for topic in answer.topics {
+        for topic in response.topics {
             let Some(topic_id) = self.image.topic(&topic.name).map(|topic| topic.id) else {
                 continue;
             };
@@ -478,21 +484,21 @@ impl Shard {
                 let Some((_, state)) = self.followers.state_mut(id) else { continue };
                 let end = partition.log.log_end_offset();
                 let offset = Offset(found.offset);
-                let State::Seeking(asked) = *state else { continue };
+                let State::Seeking(requested) = *state else { continue };
                 if found.error_code != 0 || found.offset < 0 {
                     *state = State::Resting(turn.now.mono.plus_ms(1_000));
-                } else if asked == EARLIEST && stays_out {
+                } else if requested == EARLIEST && stays_out {
                     // Records that were deleted on the leader free space here, too.
                     *state = State::Resting(
                         turn.now.mono.plus_ms(self.setup.replicas.backoff_ms.max(SOON_MS)),
                     );
                     let log_start = offset.min(partition.log.high_watermark());
                     self.follow_log_start(turn, id, log_start.0);
-                } else if asked == EARLIEST && offset > end {
+                } else if requested == EARLIEST && offset > end {
                     *state = State::Cutting;
-                    partition.begin_cut();
+                    partition.begin_truncation();
                     partition.log.restart_at(offset, turn.ops);
-                } else if asked == EARLIEST {
+                } else if requested == EARLIEST {
                     *state = State::Seeking(LATEST);
                 } else if offset < end {
                     let offset = offset.0;
@@ -506,9 +512,9 @@ impl Shard {
     }
 
     /// A log that was cut may go on.
-    pub(in crate::shard) fn on_cut(&mut self, turn: &mut Turn, id: PartitionId) {
+    pub(in crate::shard) fn on_truncated(&mut self, turn: &mut Turn, id: PartitionId) {
         let Some(partition) = self.partitions.get_mut(id) else { return };
-        if !partition.replica.as_mut().is_some_and(|it| std::mem::take(&mut it.is_cut)) {
+        if !partition.replica.as_mut().is_some_and(|it| std::mem::take(&mut it.is_truncated)) {
             return;
         }
         partition.is_ready = true;
@@ -524,7 +530,7 @@ impl Shard {
     /// A leader cannot be reached: it is asked again when it can.
     pub(super) fn on_leader_lost(&mut self, turn: &mut Turn, leader: BrokerId) {
         let Some(fetcher) = self.followers.fetchers.get_mut(&leader) else { return };
-        (fetcher.is_asking, fetcher.session) = (false, Session::default());
+        (fetcher.is_requesting, fetcher.session) = (false, Session::default());
         if fetcher.partitions.is_empty() && fetcher.appending == 0 {
             self.followers.fetchers.remove(&leader);
             self.close_channel(turn, Channel::Leader(leader));
@@ -534,16 +540,16 @@ impl Shard {
 
 impl Partition {
     /// Whether its log is neither what it was nor what it will be.
-    pub(in crate::shard) fn is_half_cut(&self) -> bool {
-        self.replica.as_ref().is_some_and(|it| it.is_cut)
-            && (self.log.is_being_cut() || self.log.has_failed())
+    pub(in crate::shard) fn is_half_partitioned(&self) -> bool {
+        self.replica.as_ref().is_some_and(|it| it.is_truncated)
+            && (self.log.is_being_truncated() || self.log.has_failed())
     }
 
-    /// It takes no role until [`Shard::on_cut`].
-    fn begin_cut(&mut self) {
+    /// It takes no role until [`Shard::on_truncated`].
+    fn begin_truncation(&mut self) {
         self.is_ready = false;
         if let Some(replica) = &mut self.replica {
-            replica.is_cut = true;
+            replica.is_truncated = true;
         }
     }
 }

@@ -23,8 +23,8 @@ use millrace_replication::controller::{
 use millrace_wire::Writer;
 
 use super::channels::{Channel, Sent};
-use crate::controller::{AdminAnswer, AdminAsk};
-use crate::shard::mail::Letter;
+use crate::controller::{AdminRequest, AdminResponse};
+use crate::shard::message_batch::Message;
 use crate::shard::{Pending, ReplyTo, Request, Shard, Turn};
 
 /// What the controller decides, and is asked by brokers alone.
@@ -53,7 +53,7 @@ pub(crate) const FORWARDED: &[ApiKey] = &[
 ];
 
 /// How long a request is offered to controllers, ms. Kafka's `request.timeout.ms` of brokers.
-const PATIENCE_MS: u64 = 30_000;
+const TIMEOUT_MS: u64 = 30_000;
 /// How long somebody who had a topic created waits for this broker to know it, ms.
 const KNOWN_MS_MAX: u64 = 5_000;
 
@@ -70,7 +70,7 @@ pub(crate) struct Forwarded {
 
 /// Something that the controller is to answer.
 #[derive(Debug)]
-pub(super) struct Ask {
+pub(super) struct ForwardedRequest {
     ticket: Ticket,
     what: What,
     until: Mono,
@@ -94,7 +94,7 @@ impl Shard {
         let key = self.park(&request.to, Pending::Forwarded(Box::new(request.to)));
         let ticket = self.ticket(key, 0);
         let request = Forwarded { frame: request.frame.clone(), principal, peer };
-        self.send(ShardId(0), Letter::Forward { ticket, request });
+        self.send(ShardId(0), Message::Forward { ticket, request });
     }
 
     /// The controller's answer to a client, or none.
@@ -102,15 +102,15 @@ impl Shard {
         &mut self,
         turn: &mut Turn,
         ticket: Ticket,
-        answer: Option<Bytes>,
+        response: Option<Bytes>,
     ) {
         let Some(Pending::Forwarded(_)) = self.requests.get(ticket.request) else { return };
         let Some(Pending::Forwarded(to)) = self.requests.remove(ticket.request) else { return };
         let to: ReplyTo = *to;
-        if let Some(answer) = answer {
-            let length = i32::try_from(answer.len()).unwrap_or(0).to_be_bytes();
+        if let Some(response) = response {
+            let length = i32::try_from(response.len()).unwrap_or(0).to_be_bytes();
             let prefix = Chunk::Bytes(Bytes::copy_from_slice(&length));
-            self.reply_chunks(turn, &to, vec![prefix, Chunk::Bytes(answer)]);
+            self.reply_chunks(turn, &to, vec![prefix, Chunk::Bytes(response)]);
         } else {
             // A client that hears nothing finds out by itself whom to ask next.
             self.close_client_after_replies(to.client);
@@ -125,49 +125,57 @@ impl Shard {
         ticket: Ticket,
         request: Forwarded,
     ) {
-        self.ask_remotely(turn, ticket, What::Client(request));
+        self.request_remotely(turn, ticket, What::Client(request));
     }
 
     /// Shard 0: this broker wants something itself.
-    pub(in crate::shard) fn on_own_ask(&mut self, turn: &mut Turn, ticket: Ticket, ask: AdminAsk) {
+    pub(in crate::shard) fn on_own_request(
+        &mut self,
+        turn: &mut Turn,
+        ticket: Ticket,
+        request: AdminRequest,
+    ) {
         let is_own = |topic: &NewTopic| topic.assignments.is_empty();
-        match ask {
-            AdminAsk::CreateTopics(topics, mode) if topics.iter().all(is_own) => {
-                self.ask_remotely(turn, ticket, What::Topics(topics, mode));
+        match request {
+            AdminRequest::CreateTopics(topics, mode) if topics.iter().all(is_own) => {
+                self.request_remotely(turn, ticket, What::Topics(topics, mode));
             }
-            AdminAsk::ProducerIds => self.ask_remotely(turn, ticket, What::ProducerIds),
+            AdminRequest::ProducerIds => self.request_remotely(turn, ticket, What::ProducerIds),
             // It came for another broker or its client while this node controlled the cluster.
-            AdminAsk::CreateTopics(..)
-            | AdminAsk::DeleteTopics(_)
-            | AdminAsk::CreatePartitions(..)
-            | AdminAsk::IncrementalAlterConfigs(..)
-            | AdminAsk::AlterConfigs(..)
-            | AdminAsk::AlterClientQuotas(..)
-            | AdminAsk::UpdateFeatures(..)
-            | AdminAsk::Brokers(_)
-            | AdminAsk::Security(_) => self.send(ticket.origin, Letter::Elsewhere(ticket)),
+            AdminRequest::CreateTopics(..)
+            | AdminRequest::DeleteTopics(_)
+            | AdminRequest::CreatePartitions(..)
+            | AdminRequest::IncrementalAlterConfigs(..)
+            | AdminRequest::AlterConfigs(..)
+            | AdminRequest::AlterClientQuotas(..)
+            | AdminRequest::UpdateFeatures(..)
+            | AdminRequest::Brokers(_)
+            | AdminRequest::Security(_) => self.send(ticket.origin, Message::Elsewhere(ticket)),
         }
     }
 
-    fn ask_remotely(&mut self, turn: &mut Turn, ticket: Ticket, what: What) {
-        let until = turn.now.mono.plus_ms(PATIENCE_MS);
+    fn request_remotely(&mut self, turn: &mut Turn, ticket: Ticket, what: What) {
+        let until = turn.now.mono.plus_ms(TIMEOUT_MS);
         let Some(member) = &mut self.member else { return };
-        member.asks_begun += 1;
-        member.asks.insert(member.asks_begun, Ask { ticket, what, until, is_sent: false });
+        member.requests_begun += 1;
+        member.requests.insert(
+            member.requests_begun,
+            ForwardedRequest { ticket, what, until, is_sent: false },
+        );
         // Clients retry implicit topic creation for as long as there is no controller.
-        let expired = member.asks.extract_if(.., |_, ask| {
-            matches!(ask.what, What::Topics(..)) && ask.until <= turn.now.mono
+        let expired = member.requests.extract_if(.., |_, request| {
+            matches!(request.what, What::Topics(..)) && request.until <= turn.now.mono
         });
-        for (_, ask) in expired.collect::<Vec<_>>() {
-            self.send(ask.ticket.origin, Letter::Elsewhere(ask.ticket));
+        for (_, request) in expired.collect::<Vec<_>>() {
+            self.send(request.ticket.origin, Message::Elsewhere(request.ticket));
         }
         self.forward_unsent(turn);
     }
 
     /// The controller can be asked again: what it has not answered, too.
     pub(super) fn forward_all(&mut self, turn: &mut Turn) {
-        for ask in self.member.iter_mut().flat_map(|member| member.asks.values_mut()) {
-            ask.is_sent = false;
+        for request in self.member.iter_mut().flat_map(|member| member.requests.values_mut()) {
+            request.is_sent = false;
         }
         self.forward_unsent(turn);
     }
@@ -177,15 +185,21 @@ impl Shard {
             return;
         }
         let Some(mut member) = self.member.take() else { return };
-        for (number, ask) in &mut member.asks {
-            if !std::mem::replace(&mut ask.is_sent, true) {
-                self.send_ask(turn, (*number, PATIENCE_MS), &ask.what, member.epoch);
+        for (number, request) in &mut member.requests {
+            if !std::mem::replace(&mut request.is_sent, true) {
+                self.send_forwarded(turn, (*number, TIMEOUT_MS), &request.what, member.epoch);
             }
         }
         self.member = Some(member);
     }
 
-    fn send_ask(&mut self, turn: &mut Turn, number: (u64, u64), what: &What, broker_epoch: i64) {
+    fn send_forwarded(
+        &mut self,
+        turn: &mut Turn,
+        number: (u64, u64),
+        what: &What,
+        broker_epoch: i64,
+    ) {
         const TO: Channel = Channel::Forwarding;
         match what {
             What::Client(Forwarded { frame, principal, peer }) => {
@@ -203,7 +217,7 @@ impl Shard {
             What::Topics(topics, mode) => {
                 let request = CreateTopicsRequest {
                     topics: topics.iter().map(creatable).collect(),
-                    timeout_ms: i32::try_from(PATIENCE_MS).unwrap_or(i32::MAX),
+                    timeout_ms: i32::try_from(TIMEOUT_MS).unwrap_or(i32::MAX),
                     validate_only: *mode == Mode::Validate,
                 };
                 self.call(turn, TO, &request, number);
@@ -220,72 +234,76 @@ impl Shard {
     /// The controller has answered one of these.
     pub(super) fn on_forwarded(&mut self, turn: &mut Turn, sent: Sent, frame: &Bytes) {
         let Some(member) = &mut self.member else { return };
-        let Some(ask) = member.asks.remove(&sent.number) else { return };
-        let (answer, is_elsewhere) = match &ask.what {
+        let Some(request) = member.requests.remove(&sent.number) else { return };
+        let (response, is_elsewhere) = match &request.what {
             What::Client(_) => {
-                let answer = read_response::<EnvelopeRequest>(frame, sent.version);
-                let answer = answer.map(|(_, answer)| (answer.error_code, answer.response_data));
-                let (error, data) = answer.unwrap_or((-1, None));
+                let response = read_response::<EnvelopeRequest>(frame, sent.version);
+                let response =
+                    response.map(|(_, response)| (response.error_code, response.response_data));
+                let (error, data) = response.unwrap_or((-1, None));
                 (Reply::Client(data.filter(|_| error == 0)), is_elsewhere(error))
             }
             What::Topics(..) => {
-                let answer = read_response::<CreateTopicsRequest>(frame, sent.version);
-                let answer = answer.map(|(_, answer)| answer).unwrap_or_default();
-                let is_elsewhere = answer.topics.iter().any(|it| is_elsewhere(it.error_code));
-                (Reply::Created(created(answer)), is_elsewhere)
+                let response = read_response::<CreateTopicsRequest>(frame, sent.version);
+                let response = response.map(|(_, response)| response).unwrap_or_default();
+                let is_elsewhere = response.topics.iter().any(|it| is_elsewhere(it.error_code));
+                (Reply::Created(created(response)), is_elsewhere)
             }
             What::ProducerIds => {
-                let answer = read_response::<AllocateProducerIdsRequest>(frame, sent.version);
-                let answer = answer.map(|(_, answer)| answer).unwrap_or_default();
+                let response = read_response::<AllocateProducerIdsRequest>(frame, sent.version);
+                let response = response.map(|(_, response)| response).unwrap_or_default();
                 let block = ProducerIdBlock {
-                    first: answer.producer_id_start,
-                    len: answer.producer_id_len.into(),
+                    first: response.producer_id_start,
+                    len: response.producer_id_len.into(),
                 };
-                let refusal = refusal(answer.error_code, String::new());
+                let refusal = refusal(response.error_code, String::new());
                 let result = if block.len > 0 { Ok(block) } else { Err(refusal) };
-                let is_elsewhere = is_elsewhere(answer.error_code);
-                (Reply::Own(AdminAnswer::ProducerIds(result)), is_elsewhere)
+                let is_elsewhere = is_elsewhere(response.error_code);
+                (Reply::Own(AdminResponse::ProducerIds(result)), is_elsewhere)
             }
             What::Created(_) => return,
         };
-        if is_elsewhere && turn.now.mono < ask.until {
-            member.asks.insert(sent.number, Ask { is_sent: false, ..ask });
+        if is_elsewhere && turn.now.mono < request.until {
+            member.requests.insert(sent.number, ForwardedRequest { is_sent: false, ..request });
             self.forget_controller();
             return self.lose_channel(turn, Channel::Forwarding);
         }
-        let ticket = ask.ticket;
-        match answer {
-            Reply::Client(answer) => {
-                self.send(ticket.origin, Letter::Forwarded { ticket, answer });
+        let ticket = request.ticket;
+        match response {
+            Reply::Client(response) => {
+                self.send(ticket.origin, Message::Forwarded { ticket, response });
             }
-            Reply::Own(answer) => {
-                self.send(ticket.origin, Letter::AdminAnswer { ticket, answer, wait_ms: 0 });
+            Reply::Own(response) => {
+                self.send(ticket.origin, Message::AdminResponse { ticket, response, wait_ms: 0 });
             }
-            Reply::Created(answers) => {
+            Reply::Created(responses) => {
                 let until = turn.now.mono.plus_ms(KNOWN_MS_MAX);
-                let ask = Ask { what: What::Created(answers), until, ..ask };
-                member.asks.insert(sent.number, ask);
-                self.settle_controller_asks(turn);
+                let request = ForwardedRequest { what: What::Created(responses), until, ..request };
+                member.requests.insert(sent.number, request);
+                self.settle_controller_requests(turn);
             }
         }
     }
 
     /// Who had topics created is answered once all shards know them, or have had time enough.
-    pub(super) fn settle_controller_asks(&mut self, turn: &Turn) {
+    pub(super) fn settle_controller_requests(&mut self, turn: &Turn) {
         let Some(member) = &mut self.member else { return };
         let image = &self.image;
-        let is_known = |answer: &Result<CreatedTopic, Refusal>| {
-            answer.as_ref().is_ok_and(|topic| image.topic(&topic.name).is_some()) || answer.is_err()
+        let is_known = |response: &Result<CreatedTopic, Refusal>| {
+            response.as_ref().is_ok_and(|topic| image.topic(&topic.name).is_some())
+                || response.is_err()
         };
-        let settled = member.asks.extract_if(.., |_, ask| match &ask.what {
-            What::Created(answers) => answers.iter().all(is_known) || ask.until <= turn.now.mono,
+        let settled = member.requests.extract_if(.., |_, request| match &request.what {
+            What::Created(responses) => {
+                responses.iter().all(is_known) || request.until <= turn.now.mono
+            }
             What::Client(_) | What::Topics(..) | What::ProducerIds => false,
         });
-        for (_, ask) in settled.collect::<Vec<_>>() {
-            if let What::Created(answers) = ask.what {
-                let answer = AdminAnswer::CreatedTopics(answers);
-                let ticket = ask.ticket;
-                self.send(ticket.origin, Letter::AdminAnswer { ticket, answer, wait_ms: 0 });
+        for (_, request) in settled.collect::<Vec<_>>() {
+            if let What::Created(responses) = request.what {
+                let response = AdminResponse::CreatedTopics(responses);
+                let ticket = request.ticket;
+                self.send(ticket.origin, Message::AdminResponse { ticket, response, wait_ms: 0 });
             }
         }
     }
@@ -301,7 +319,7 @@ impl Shard {
 
 enum Reply {
     Client(Option<Bytes>),
-    Own(AdminAnswer),
+    Own(AdminResponse),
     Created(Vec<Result<CreatedTopic, Refusal>>),
 }
 
@@ -324,8 +342,8 @@ fn creatable(topic: &NewTopic) -> CreatableTopic {
     }
 }
 
-fn created(answer: CreateTopicsResponse) -> Vec<Result<CreatedTopic, Refusal>> {
-    let topics = answer.topics.into_iter().map(|topic| {
+fn created(response: CreateTopicsResponse) -> Vec<Result<CreatedTopic, Refusal>> {
+    let topics = response.topics.into_iter().map(|topic| {
         // Somebody else was faster: it is there.
         let exists = topic.error_code == ErrorCode::TopicAlreadyExists.code();
         if topic.error_code != 0 && !exists {

@@ -18,8 +18,8 @@ use millrace_wire::Uuid;
 
 use super::leading::Replica;
 use super::proposals::Decided;
-use crate::controller::{AdminAnswer, AdminAsk, BrokerAnswer, BrokerAsk};
-use crate::shard::mail::{Letter, PartitionId};
+use crate::controller::{AdminRequest, AdminResponse, BrokerRequest, BrokerResponse};
+use crate::shard::message_batch::{Message, PartitionId};
 use crate::shard::{Due, Pending, Shard, Turn};
 
 /// How long a stop waits for others to take over, ms. Kafka's own figure.
@@ -30,7 +30,7 @@ type Proposed = BTreeMap<PartitionId, (ShardId, Proposal)>;
 
 /// What this node waits for from its own controller (shard 0 only).
 #[derive(Debug, Default)]
-pub(in crate::shard) struct Home {
+pub(in crate::shard) struct Location {
     proposed: Proposed,
     is_proposing: bool,
     /// When the controller is told the time next.
@@ -49,7 +49,7 @@ pub(crate) enum Own {
     Nothing,
 }
 
-impl Home {
+impl Location {
     /// Whether this node waits for others to take over.
     pub(super) const fn is_leaving(&self) -> bool {
         self.is_leaving
@@ -130,17 +130,17 @@ impl Shard {
             isr: proposal.isr.clone(),
             leader_recovery_state: 0,
         };
-        let ask = BrokerAsk::AlterPartitions {
+        let request = BrokerRequest::AlterPartitions {
             broker: BrokerId(self.setup.node_id),
             epoch: self.broker_epoch(),
             changes: proposed.iter().map(change).collect(),
         };
-        self.ask_own_controller(ask, Own::Proposals(proposed));
+        self.request_from_local_controller(request, Own::Proposals(proposed));
     }
 
     /// Shard 0: has others lead what is led here, before the process stops. False if that was asked for before:
     /// then it stops at once.
-    pub(super) fn ask_own_to_leave(&mut self, turn: &mut Turn) -> bool {
+    pub(super) fn request_local_shutdown(&mut self, turn: &mut Turn) -> bool {
         if self.home.is_leaving || self.is_leaving {
             return false;
         }
@@ -149,7 +149,7 @@ impl Shard {
         if controller.is_some_and(|controller| controller.begin_leaving(turn.now, turn.ops)) {
             self.home.leave_by = Some(turn.now.mono.plus_ms(LEAVE_MS_MAX));
             self.watch_sessions(turn);
-            self.grant_wishes(turn);
+            self.execute_actions(turn);
         } else {
             self.leave(turn);
         }
@@ -174,7 +174,7 @@ impl Shard {
         }
         let Some(controller) = &mut self.controller else { return };
         let wait_ms = controller.on_time(turn.now, turn.ops);
-        self.grant_wishes(turn);
+        self.execute_actions(turn);
         if self.home.watch_at.is_none() {
             let at = turn.now.mono.plus_ms(wait_ms);
             self.deadlines.reset(&mut self.home.watch_at, Some(at), Due::Sessions);
@@ -182,21 +182,21 @@ impl Shard {
     }
 
     /// The connection is gone by which a broker told that it is alive.
-    pub(in crate::shard) fn tell_lost(&mut self, broker: BrokerId, connection: Key) {
+    pub(in crate::shard) fn report_lost(&mut self, broker: BrokerId, connection: Key) {
         if !self.is_stopping() {
-            let ask = BrokerAsk::Lost(broker, (self.id, connection));
-            self.ask_own_controller(ask, Own::Nothing);
+            let request = BrokerRequest::Lost(broker, (self.id, connection));
+            self.request_from_local_controller(request, Own::Nothing);
         }
     }
 
-    pub(super) fn ask_own_controller(&mut self, ask: BrokerAsk, own: Own) {
+    pub(super) fn request_from_local_controller(&mut self, request: BrokerRequest, own: Own) {
         let key = self.requests.insert(Pending::Own(Box::new(own)));
-        self.ask_controller(key, AdminAsk::Brokers(ask), None);
+        self.request_from_controller(key, AdminRequest::Brokers(request), None);
     }
 
     /// Shard 0: a partition was made in a log dir that the metadata does not name yet.
     pub(super) fn assign_here(&mut self, partition: PartitionId, directory: Uuid) {
-        let ask = BrokerAsk::AssignReplicas {
+        let request = BrokerRequest::AssignReplicas {
             broker: BrokerId(self.setup.node_id),
             epoch: self.broker_epoch(),
             replicas: vec![FoundReplica {
@@ -205,23 +205,25 @@ impl Shard {
                 partition: partition.index,
             }],
         };
-        self.ask_own_controller(ask, Own::Nothing);
+        self.request_from_local_controller(request, Own::Nothing);
     }
 
     /// Shard 0: this node's controller has answered its broker.
-    pub(in crate::shard) fn on_own_answer(&mut self, own: Own, answer: AdminAnswer) {
+    pub(in crate::shard) fn on_own_response(&mut self, own: Own, response: AdminResponse) {
         let Own::Proposals(proposed) = own else { return };
         self.home.is_proposing = false;
         // Otherwise the broker registers anew, or the log takes nothing: the next occasion counts.
-        let answers =
-            if let AdminAnswer::Brokers(BrokerAnswer::AlteredPartitions(Ok(answers))) = answer {
-                answers
+        let responses =
+            if let AdminResponse::Brokers(BrokerResponse::AlteredPartitions(Ok(responses))) =
+                response
+            {
+                responses
             } else {
                 Vec::new()
             };
-        let mut answers = answers.into_iter();
+        let mut responses = responses.into_iter();
         for (partition, (shard, proposal)) in proposed {
-            let decided = match answers.next() {
+            let decided = match responses.next() {
                 Some(Ok(known)) => Decided::taken(&proposal, known),
                 Some(Err(refusal)) => {
                     let error = ErrorCode::from_code(refusal.code());
@@ -229,7 +231,7 @@ impl Shard {
                 }
                 None => Decided::refused(&proposal, ErrorCode::NotController),
             };
-            self.send(shard, Letter::Decided { partition, decided });
+            self.send(shard, Message::Decided { partition, decided });
         }
         self.propose_gathered();
     }

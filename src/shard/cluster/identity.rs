@@ -9,9 +9,9 @@ use millrace_replication::random::Random;
 use millrace_wire::Uuid;
 
 use super::probes::Route;
-use crate::shard::mail::Letter;
-use crate::shard::rights::NodeAccess;
-use crate::shard::{LifeLetter, ReplyTo, Shard, Turn};
+use crate::shard::authorization::NodeAccess;
+use crate::shard::message_batch::Message;
+use crate::shard::{LifecycleMessage, ReplyTo, Shard, Turn};
 
 /// What shard 0 knows and every shard needs to answer a probe.
 #[derive(Debug, PartialEq, Eq)]
@@ -49,7 +49,7 @@ impl Shard {
     }
 
     /// The reply to the `caller` field of an ApiVersions request. It is empty for clients.
-    pub(crate) fn answer_probe(&mut self, to: &ReplyTo, caller: Caller) -> Responder {
+    pub(crate) fn respond_to_probe(&mut self, to: &ReplyTo, caller: Caller) -> Responder {
         let is_authenticated = self.has_logged_in(to.client);
         let own = self.own_route().filter(|_| !caller.host.is_empty() && is_authenticated);
         let Some(own) = own else { return Responder::default() };
@@ -75,7 +75,7 @@ impl Shard {
             is_starting: !self.is_serving(),
         };
         if is_node {
-            self.send(ShardId(0), Letter::Life(LifeLetter::Probed(Box::new(caller))));
+            self.send(ShardId(0), Message::Lifecycle(LifecycleMessage::Probed(Box::new(caller))));
         }
         responder
     }

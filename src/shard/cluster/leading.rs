@@ -17,10 +17,12 @@ use millrace_replication::{BrokerId, Image};
 
 use super::deletions::Deletion;
 use super::throttles::Held;
-use crate::shard::mail::{Answer, AppendFailure, Appended, Ask, Letter, PartitionId};
+use crate::metrics::counters::Stage;
+use crate::shard::message_batch::{
+    AppendFailure, Appended, Message, OwnerRequest, OwnerResponse, PartitionId,
+};
 use crate::shard::offsets_topic::OFFSETS_TOPIC;
 use crate::shard::{Due, Shard, Turn};
-use crate::watched::counters::Stage;
 use millrace_transactions::TRANSACTION_TOPIC;
 
 /// Part of `replica.lag.time.max.ms` after which followers are looked at, and the longest, ms: what is told
@@ -62,7 +64,7 @@ pub(crate) struct Replica {
     pub(in crate::shard) is_settled: bool,
     epoch_start: i64,
     /// From when its log begins to be cut until it may go on.
-    pub(in crate::shard) is_cut: bool,
+    pub(in crate::shard) is_truncated: bool,
     /// Whoever deleted records and waits for the followers.
     pub(super) deletions: Vec<Deletion>,
     pub(super) held_sides: Held,
@@ -85,7 +87,7 @@ impl Replica {
             min_isr,
             is_settled: false,
             epoch_start: 0,
-            is_cut: false,
+            is_truncated: false,
             deletions: Vec::new(),
             held_sides: Held::default(),
         }
@@ -100,29 +102,37 @@ impl Replica {
     }
 
     /// What is answered if something is not done here.
-    pub(in crate::shard) fn instead(&self, image: &Image, ask: &Ask) -> Option<Instead> {
-        if let (Ask::Read(read), Role::Leading(leading)) = (ask, &self.role)
+    pub(in crate::shard) fn instead(
+        &self,
+        image: &Image,
+        request: &OwnerRequest,
+    ) -> Option<Instead> {
+        if let (OwnerRequest::Read(read), Role::Leading(leading)) = (request, &self.role)
             && read.near != BrokerId::NONE
             && let Some(broker) = leading.replica_near(image, read.near, read.offset)
         {
             return Some(Instead::ReadAt(broker));
         }
-        self.refusal(ask).map(Instead::Refusal)
+        self.refusal(request).map(Instead::Refusal)
     }
 
-    fn refusal(&self, ask: &Ask) -> Option<ErrorCode> {
-        let is_all =
-            matches!(ask, Ask::Append { acks: Acks::All, .. } | Ask::AppendInTransaction { .. });
+    fn refusal(&self, request: &OwnerRequest) -> Option<ErrorCode> {
+        let is_all = matches!(
+            request,
+            OwnerRequest::Append { acks: Acks::All, .. } | OwnerRequest::AppendInTransaction { .. }
+        );
         match &self.role {
             Role::Leading(leading) => {
                 let is_thin = is_all && leading.is_under_min_isr(self.min_isr);
                 is_thin.then_some(ErrorCode::NotEnoughReplicas)
             }
             // Consumers may read from a follower, as far as it knows the high watermark.
-            Role::Following { .. } if matches!(ask, Ask::Read(read) if read.fetched.is_none()) => {
+            Role::Following { .. } if matches!(request, OwnerRequest::Read(read) if read.fetched.is_none()) => {
                 None
             }
-            Role::Following { .. } | Role::Waiting if matches!(ask, Ask::Size | Ask::Producers) => {
+            Role::Following { .. } | Role::Waiting
+                if matches!(request, OwnerRequest::Size | OwnerRequest::Producers) =>
+            {
                 None
             }
             Role::Following { .. } | Role::Waiting => Some(ErrorCode::NotLeaderOrFollower),
@@ -195,7 +205,7 @@ impl Shard {
         let min_isr = self.min_isr_of(id).max(implied_min_isr(&image, known));
         let Some(partition) = self.partitions.get_mut(id) else { return };
         let Some(replica) = &mut partition.replica else { return };
-        if !partition.is_ready || partition.log.is_being_cut() {
+        if !partition.is_ready || partition.log.is_being_truncated() {
             // It is asked again once the log is open.
             return;
         }
@@ -310,7 +320,7 @@ impl Shard {
         }
         for (ticket, _, appended, since) in released {
             self.counters.stage(Stage::Replicate).observe(turn.now.mono.since(since));
-            self.answer(ticket, Answer::Appended(Ok(appended)));
+            self.respond(ticket, OwnerResponse::Appended(Ok(appended)));
         }
         if mark > before {
             // After a crash the checkpointed high watermark protects committed records from a stale leader.
@@ -323,7 +333,7 @@ impl Shard {
         }
         if let Some(proposal) = proposal {
             let from = self.id;
-            self.send(ShardId(0), Letter::Propose { from, partition: id, proposal });
+            self.send(ShardId(0), Message::Propose { from, partition: id, proposal });
         }
     }
 
@@ -335,7 +345,7 @@ impl Shard {
         for ticket in held.collect::<Vec<_>>() {
             let failure =
                 AppendFailure { error, message: None, records: Vec::new(), log_start_offset: -1 };
-            self.answer(ticket, Answer::Appended(Err(failure)));
+            self.respond(ticket, OwnerResponse::Appended(Err(failure)));
         }
     }
 

@@ -31,7 +31,7 @@ use millrace_replication::controller::METADATA_VERSION;
 use millrace_replication::{BrokerId, Image, ImageDraft};
 
 use super::channels::{Channel, Sent};
-use super::life::Phase;
+use super::lifecycle::Phase;
 use crate::controller::{replay, snapshot};
 use crate::shard::{Shard, Turn};
 
@@ -42,7 +42,7 @@ const CONTROLLERS: i8 = 2;
 /// How long the controller may hold an answer back, ms.
 const WAIT_MS: i32 = 500;
 /// How long an answer may take, ms.
-const PATIENCE_MS: u64 = 5_000;
+const TIMEOUT_MS: u64 = 5_000;
 /// Bytes of the log, or of a snapshot, in one answer.
 const BYTES_MAX: i32 = 8 << 20;
 /// The largest snapshot that is taken, bytes: some ten million partitions.
@@ -66,7 +66,7 @@ pub(super) struct Observer {
     /// The quorum's epoch.
     epoch: i32,
     /// The address that was asked last.
-    asked: Option<(String, u16)>,
+    requested: Option<(String, u16)>,
     /// Behind the last batch received, and the epoch of that.
     end: (i64, i32),
     /// The same of the last one replayed.
@@ -89,7 +89,7 @@ impl Observer {
             next_server: 0,
             leader: None,
             epoch: 0,
-            asked: None,
+            requested: None,
             end: (0, 0),
             replayed: (0, 0),
             high_watermark: -1,
@@ -213,11 +213,11 @@ impl Shard {
         let servers = &self.setup.membership.as_ref()?.controllers;
         let observer = &mut self.member.as_mut()?.observer;
         let known = observer.leader.as_ref().map(|(_, host, port)| (host.clone(), *port));
-        observer.asked = known.or_else(|| {
+        observer.requested = known.or_else(|| {
             observer.next_server = observer.next_server.wrapping_add(1);
             servers.get(observer.next_server % servers.len().max(1)).cloned()
         });
-        observer.asked.clone()
+        observer.requested.clone()
     }
 
     /// The cluster's id, where the log dirs have it.
@@ -231,13 +231,13 @@ impl Shard {
         if self.formatted_cluster().is_some() && !self.is_joining() {
             return self.fetch_metadata(turn);
         }
-        self.ask_for_cluster(turn, CONTROLLERS);
+        self.request_for_cluster(turn, CONTROLLERS);
     }
 
-    fn ask_for_cluster(&mut self, turn: &mut Turn, endpoint_type: i8) {
+    fn request_for_cluster(&mut self, turn: &mut Turn, endpoint_type: i8) {
         let request = DescribeClusterRequest { endpoint_type, ..Default::default() };
         let number = u64::from(endpoint_type.unsigned_abs());
-        if !self.call(turn, Channel::Metadata, &request, (number, PATIENCE_MS)) {
+        if !self.call(turn, Channel::Metadata, &request, (number, TIMEOUT_MS)) {
             self.lose_channel(turn, Channel::Metadata);
         }
     }
@@ -265,7 +265,7 @@ impl Shard {
                     partitions: vec![partition],
                 }],
             };
-            self.call(turn, Channel::Metadata, &request, (0, PATIENCE_MS));
+            self.call(turn, Channel::Metadata, &request, (0, TIMEOUT_MS));
             return;
         }
         let partition = FetchPartition {
@@ -293,27 +293,29 @@ impl Shard {
             }],
             ..FetchRequest::default()
         };
-        self.call(turn, Channel::Metadata, &request, (0, PATIENCE_MS));
+        self.call(turn, Channel::Metadata, &request, (0, TIMEOUT_MS));
     }
 
     /// A piece of the log or of a snapshot has come.
-    pub(super) fn on_metadata_answer(&mut self, turn: &mut Turn, sent: Sent, frame: &Bytes) {
+    pub(super) fn on_metadata_response(&mut self, turn: &mut Turn, sent: Sent, frame: &Bytes) {
         if sent.key == ApiKey::DescribeCluster {
-            let answer = read_response::<DescribeClusterRequest>(frame, sent.version);
+            let response = read_response::<DescribeClusterRequest>(frame, sent.version);
             // A controller may listen where brokers do.
             let wrong = ErrorCode::MismatchedEndpointType.code();
-            if answer.as_ref().is_ok_and(|(_, answer)| answer.error_code == wrong)
+            if response.as_ref().is_ok_and(|(_, response)| response.error_code == wrong)
                 && sent.number != u64::from(BROKERS.unsigned_abs())
             {
-                return self.ask_for_cluster(turn, BROKERS);
+                return self.request_for_cluster(turn, BROKERS);
             }
-            let Some((_, answer)) = answer.ok().filter(|(_, answer)| answer.error_code == 0) else {
+            let Some((_, response)) =
+                response.ok().filter(|(_, response)| response.error_code == 0)
+            else {
                 return self.lose_channel(turn, Channel::Metadata);
             };
-            if self.formatted_cluster().is_some_and(|id| id != answer.cluster_id) {
+            if self.formatted_cluster().is_some_and(|id| id != response.cluster_id) {
                 return self.fail_start(self.of_another_cluster());
             }
-            self.set_cluster_id(&answer.cluster_id);
+            self.set_cluster_id(&response.cluster_id);
             if self.is_joining() && sent.number == u64::from(BROKERS.unsigned_abs()) {
                 if self.version_for::<VoteRequest>(Channel::Metadata).is_none() {
                     return self.fail_start("the address in --join does not offer the controller APIs to this node. It must be \
@@ -329,18 +331,18 @@ impl Shard {
         }
         let result = if sent.key == ApiKey::FetchSnapshot {
             match read_response::<FetchSnapshotRequest>(frame, sent.version) {
-                Ok((_, mut answer)) => {
-                    let nodes = answer.node_endpoints.iter();
+                Ok((_, mut response)) => {
+                    let nodes = response.node_endpoints.iter();
                     let nodes = nodes.map(|it| (it.node_id, it.host.clone(), it.port)).collect();
-                    let topic = answer.topics.pop();
+                    let topic = response.topics.pop();
                     let part = topic.and_then(|mut topic| topic.partitions.pop());
-                    self.on_snapshot_piece(answer.error_code, part, nodes)
+                    self.on_snapshot_piece(response.error_code, part, nodes)
                 }
                 Err(_) => Next::Elsewhere,
             }
         } else {
             match read_response::<FetchRequest>(frame, sent.version) {
-                Ok((_, answer)) => self.on_metadata_batches(answer),
+                Ok((_, response)) => self.on_metadata_batches(response),
                 Err(_) => Next::Elsewhere,
             }
         };
@@ -386,15 +388,15 @@ impl Shard {
         }
     }
 
-    fn on_metadata_batches(&mut self, mut answer: FetchResponse) -> Next {
-        if answer.error_code == ErrorCode::InconsistentClusterId.code() {
+    fn on_metadata_batches(&mut self, mut response: FetchResponse) -> Next {
+        if response.error_code == ErrorCode::InconsistentClusterId.code() {
             return Next::End(self.of_another_cluster());
         }
-        let nodes = answer.node_endpoints.iter();
+        let nodes = response.node_endpoints.iter();
         let nodes: Nodes = nodes
             .map(|it| (it.node_id, it.host.clone(), u16::try_from(it.port).unwrap_or(0)))
             .collect();
-        let topic = answer.responses.pop();
+        let topic = response.responses.pop();
         let Some(mut data) = topic.and_then(|mut topic| topic.partitions.pop()) else {
             return Next::Elsewhere;
         };
@@ -402,7 +404,7 @@ impl Shard {
         let Some(observer) = self.member.as_mut().map(|member| &mut member.observer) else {
             return Next::Elsewhere;
         };
-        if answer.error_code != 0 || data.error_code != 0 {
+        if response.error_code != 0 || data.error_code != 0 {
             return observer.on_refused(data.error_code, leader, &nodes);
         }
         observer.on_found(leader);
@@ -489,7 +491,7 @@ impl Observer {
     fn on_found(&mut self, (id, epoch): (i32, i32)) {
         self.epoch = self.epoch.max(epoch);
         if self.leader.is_none()
-            && let Some((host, port)) = self.asked.clone()
+            && let Some((host, port)) = self.requested.clone()
         {
             self.leader = Some((BrokerId(id), host, port));
         }

@@ -6,7 +6,7 @@
 //! - **Routes.** A node is dialed at the address and listener that it reports now. The quorum therefore forms
 //!   again after all addresses have changed, and while nodes disagree on `inter.broker.listener.name`.
 //! - **Duplicates.** A starting node takes no part in the quorum while another process runs under its id.
-//! - **Discovery.** A node that starts with an empty disk is contacted at once (`life/founding.rs`).
+//! - **Discovery.** A node that starts with an empty disk is contacted at once (`lifecycle/founding.rs`).
 //!
 //! A node probes the configured addresses, the voters and the nodes that probe it. The active controller also
 //! probes every broker.
@@ -23,8 +23,8 @@ use millrace_wire::Uuid;
 
 use super::channels::{Channel, Sent, greeting};
 use super::identity::Identity;
-use crate::shard::mail::Letter;
-use crate::shard::{Due, LifeLetter, Shard, Turn};
+use crate::shard::message_batch::Message;
+use crate::shard::{Due, LifecycleMessage, Shard, Turn};
 
 /// The interval between the requests of a probe, ms.
 const INTERVAL_MS: u64 = 500;
@@ -266,7 +266,7 @@ impl Shard {
                  without node.id",
                 twin.host, twin.port
             );
-            self.send_all(|| Letter::Life(LifeLetter::Exit));
+            self.send_all(|| Message::Lifecycle(LifecycleMessage::Exit));
             return self.fail_start(reason);
         }
         let witness = self.probes.replies().find(|it| it.has_duplicate).map(|it| it.node_id);
@@ -308,7 +308,7 @@ impl Shard {
         if identity != *self.identity {
             self.identity = Arc::new(identity);
             let identity = Arc::clone(&self.identity);
-            self.send_all(|| Letter::Life(LifeLetter::Identity(Arc::clone(&identity))));
+            self.send_all(|| Message::Lifecycle(LifecycleMessage::Identity(Arc::clone(&identity))));
         }
     }
 }

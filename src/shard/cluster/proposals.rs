@@ -18,24 +18,24 @@ use millrace_replication::isr::Proposal;
 
 use super::channels::{Channel, Sent};
 use super::leading::Role;
-use crate::shard::mail::{Letter, PartitionId};
+use crate::shard::message_batch::{Message, PartitionId};
 use crate::shard::{Shard, Turn};
 
 /// How long the controller may take, ms.
-const PATIENCE_MS: u64 = 30_000;
+const TIMEOUT_MS: u64 = 30_000;
 
 /// Proposals that wait for the controller (shard 0 only).
 #[derive(Debug, Default)]
 pub(super) struct Proposals {
     waiting: BTreeMap<PartitionId, (ShardId, Proposal)>,
-    asked: BTreeMap<PartitionId, (ShardId, Proposal)>,
+    requested: BTreeMap<PartitionId, (ShardId, Proposal)>,
 }
 
 /// What the controller said of a proposal.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Decided {
     /// The partition's epoch that the proposal was made in.
-    asked_epoch: i32,
+    requested_epoch: i32,
     error: Option<ErrorCode>,
     leader_epoch: i32,
     partition_epoch: i32,
@@ -65,12 +65,12 @@ impl Shard {
         let Some(member) = &mut self.member else { return };
         let is_ready = self.peers.is_ready(Channel::Isr) && member.epoch >= 0;
         let proposals = &mut member.proposals;
-        if !is_ready || !proposals.asked.is_empty() || proposals.waiting.is_empty() {
+        if !is_ready || !proposals.requested.is_empty() || proposals.waiting.is_empty() {
             return;
         }
-        proposals.asked = std::mem::take(&mut proposals.waiting);
+        proposals.requested = std::mem::take(&mut proposals.waiting);
         let mut topics: Vec<TopicData> = Vec::new();
-        for (id, (_, proposal)) in &proposals.asked {
+        for (id, (_, proposal)) in &proposals.requested {
             let partition = PartitionData {
                 partition_index: id.index,
                 leader_epoch: proposal.leader_epoch,
@@ -96,7 +96,7 @@ impl Shard {
             broker_epoch: member.epoch,
             topics,
         };
-        if !self.call(turn, Channel::Isr, &request, (0, PATIENCE_MS)) {
+        if !self.call(turn, Channel::Isr, &request, (0, TIMEOUT_MS)) {
             self.propose_again();
         }
     }
@@ -104,26 +104,27 @@ impl Shard {
     /// What was asked was not answered.
     pub(super) fn propose_again(&mut self) {
         let Some(member) = &mut self.member else { return };
-        for (id, asked) in std::mem::take(&mut member.proposals.asked) {
-            member.proposals.waiting.entry(id).or_insert(asked);
+        for (id, requested) in std::mem::take(&mut member.proposals.requested) {
+            member.proposals.waiting.entry(id).or_insert(requested);
         }
     }
 
     /// The controller has decided.
-    pub(super) fn on_proposals_answer(&mut self, turn: &mut Turn, sent: Sent, frame: &Bytes) {
-        let answer = read_response::<AlterPartitionRequest>(frame, sent.version);
-        let Some((_, answer)) = answer.ok().filter(|(_, answer)| answer.error_code == 0) else {
+    pub(super) fn on_proposals_response(&mut self, turn: &mut Turn, sent: Sent, frame: &Bytes) {
+        let response = read_response::<AlterPartitionRequest>(frame, sent.version);
+        let Some((_, response)) = response.ok().filter(|(_, response)| response.error_code == 0)
+        else {
             self.forget_controller();
             return self.lose_channel(turn, Channel::Isr);
         };
         let Some(member) = &mut self.member else { return };
-        let mut asked = std::mem::take(&mut member.proposals.asked);
-        for topic in answer.topics {
+        let mut requested = std::mem::take(&mut member.proposals.requested);
+        for topic in response.topics {
             for partition in topic.partitions {
                 let id = PartitionId { topic: topic.topic_id, index: partition.partition_index };
-                if let Some((shard, proposal)) = asked.remove(&id) {
+                if let Some((shard, proposal)) = requested.remove(&id) {
                     let decided = Decided::new(&proposal, partition);
-                    self.send(shard, Letter::Decided { partition: id, decided });
+                    self.send(shard, Message::Decided { partition: id, decided });
                 }
             }
         }
@@ -144,7 +145,7 @@ impl Shard {
         let Some(Role::Leading(leading)) = partition.replica.as_mut().map(|it| &mut it.role) else {
             return;
         };
-        let asked = decided.asked_epoch;
+        let requested = decided.requested_epoch;
         match decided.error {
             None if decided.leader_epoch == leading.leader_epoch() => {
                 known.isr = decided.isr;
@@ -157,8 +158,8 @@ impl Shard {
                 ErrorCode::IneligibleReplica
                 | ErrorCode::OperationNotAttempted
                 | ErrorCode::NotController,
-            ) => leading.on_refused(asked, false),
-            None | Some(_) => leading.on_refused(asked, true),
+            ) => leading.on_refused(requested, false),
+            None | Some(_) => leading.on_refused(requested, true),
         }
         self.advance_replica(turn, id);
     }
@@ -168,7 +169,7 @@ impl Decided {
     /// This node's controller has taken a proposal: the partition as it is now.
     pub(super) fn taken(proposal: &Proposal, known: Partition) -> Self {
         Self {
-            asked_epoch: proposal.partition_epoch,
+            requested_epoch: proposal.partition_epoch,
             error: None,
             leader_epoch: known.leader_epoch,
             partition_epoch: known.partition_epoch,
@@ -180,7 +181,7 @@ impl Decided {
     /// It has not.
     pub(super) fn refused(proposal: &Proposal, error: ErrorCode) -> Self {
         Self {
-            asked_epoch: proposal.partition_epoch,
+            requested_epoch: proposal.partition_epoch,
             error: Some(error),
             leader_epoch: proposal.leader_epoch,
             partition_epoch: proposal.partition_epoch,
@@ -192,7 +193,7 @@ impl Decided {
     fn new(proposal: &Proposal, data: ResponsePartitionData) -> Self {
         let error = ErrorCode::from_code(data.error_code).unwrap_or(ErrorCode::UnknownServerError);
         Self {
-            asked_epoch: proposal.partition_epoch,
+            requested_epoch: proposal.partition_epoch,
             error: (error != ErrorCode::None).then_some(error),
             leader_epoch: data.leader_epoch,
             partition_epoch: data.partition_epoch,

@@ -20,9 +20,10 @@ use millrace_io::{Completion, Mono};
 use millrace_net::messages::api_versions::ApiVersionsRequest;
 use millrace_net::messages::vote::VoteRequest;
 use millrace_quorum::metadata_log::{Event, MetadataLog, Spec, Starting};
-use millrace_quorum::wire::{PRE_VOTE_FROM, answers, requests};
+use millrace_quorum::wire::{PRE_VOTE_FROM, requests, responses};
 use millrace_quorum::{
-    Address, Answer, Answered, Config, Fault, Joining, Known, LogEnd, Request, VoteKind, Voters,
+    Address, Config, Fault, Joining, Known, LogEnd, Request, Response, ResponseBody, VoteKind,
+    Voters,
 };
 use millrace_replication::control::{Voter, read_kraft_voters};
 use millrace_replication::{BrokerId, Image, Record};
@@ -30,18 +31,18 @@ use millrace_wire::Uuid;
 
 use super::channels::{Channel, Sent};
 use super::controller_role::configured_voters;
-use super::life::NOT_SERVED;
+use super::lifecycle::NOT_SERVED;
 use super::{Control, Member};
 use crate::config::View;
 use crate::controller::{Controller, snapshot};
 use crate::setup::Setup;
-use crate::shard::life::metadata_log_config;
-use crate::shard::mail::{Letter, Mail};
-use crate::shard::observers::{Found, MetadataAnswer, Said};
-use crate::shard::{Due, LifeLetter, METADATA_OWNER, QUORUM_OWNER, Shard, Turn};
+use crate::shard::lifecycle::metadata_log_config;
+use crate::shard::message_batch::{Message, MessageBatch};
+use crate::shard::observers::{Found, MetadataLogResponse, Said};
+use crate::shard::{Due, LifecycleMessage, METADATA_OWNER, QUORUM_OWNER, Shard, Turn};
 
 /// How long a node may take to answer, ms; the quorum itself asks another one sooner.
-const PATIENCE_MS: u64 = 5_000;
+const TIMEOUT_MS: u64 = 5_000;
 /// How long a node that joins follows before it asks for a vote, and before it asks again, ms.
 const INTRODUCTION_MS: u64 = 300;
 /// What Apache Kafka's controllers call the listener where they speak to each other, unless they are told.
@@ -55,7 +56,7 @@ pub(in crate::shard) struct QuorumNode {
     events: VecDeque<Event>,
     is_settling: bool,
     /// What other nodes are asked; one thing each.
-    asked: BTreeMap<Channel, Asked>,
+    requested: BTreeMap<Channel, Requested>,
     servers: Vec<(String, u16)>,
     /// The epoch that it leads, and the offset of its first record there.
     leads: Option<(i32, i64)>,
@@ -65,7 +66,7 @@ pub(in crate::shard) struct QuorumNode {
     /// Bytes committed since the last snapshot.
     bytes: u64,
     /// Who votes, as the log of the process has it.
-    told: Vec<i32>,
+    reported: Vec<i32>,
 }
 
 #[derive(Debug)]
@@ -75,7 +76,7 @@ enum Stage {
 }
 
 #[derive(Debug)]
-struct Asked {
+struct Requested {
     call: u64,
     address: Address,
     /// Until it is sent.
@@ -131,14 +132,14 @@ impl Shard {
         self.note(format!("clients wait until the cluster is found, at {}", servers.join(" or ")));
         // Who may ask what before there is a cluster, the last one says.
         let known = Arc::new(known.clone());
-        self.send_all(|| Letter::Life(LifeLetter::Known(Arc::clone(&known))));
-        self.tell_control(Control::Elsewhere);
+        self.send_all(|| Message::Lifecycle(LifecycleMessage::Known(Arc::clone(&known))));
+        self.report_control(Control::Elsewhere);
         self.start_probes(turn, true);
     }
 
     /// No other process runs as this node: the requests that the quorum wanted to send are sent.
     pub(super) fn release_quorum(&mut self, turn: &mut Turn) {
-        let waiting = self.quorum.iter().flat_map(|quorum| quorum.asked.keys().copied());
+        let waiting = self.quorum.iter().flat_map(|quorum| quorum.requested.keys().copied());
         for channel in waiting.collect::<Vec<_>>() {
             self.open_channel(turn, channel);
         }
@@ -161,12 +162,12 @@ impl Shard {
         let own = own_voter(&self.setup, directory);
         let voters = Voters { kraft_version: 1, all: own.into_iter().collect() };
         self.open_quorum_log(turn, (directory, voters), (Vec::new(), Some(log)));
-        self.tell_control(Control::Elected);
+        self.report_control(Control::Elected);
         self.start_probes(turn, false);
         self.open_channel(turn, Channel::Controller);
         self.open_channel(turn, Channel::Forwarding);
         self.open_channel(turn, Channel::Isr);
-        self.grant_wishes(turn);
+        self.execute_actions(turn);
         true
     }
 
@@ -187,7 +188,7 @@ impl Shard {
             ..quorum_config(&self.setup, own)
         };
         let spec = Spec {
-            folder: self.metadata_folder(),
+            directory: self.metadata_directory(),
             log_owner: METADATA_OWNER,
             files_owner: QUORUM_OWNER,
             log: metadata_log_config(),
@@ -203,28 +204,30 @@ impl Shard {
             stage: Stage::Opening(Box::new(starting)),
             events: VecDeque::new(),
             is_settling: false,
-            asked: BTreeMap::new(),
+            requested: BTreeMap::new(),
             servers,
             leads: None,
             before: None,
             deadline: None,
             bytes: 0,
-            told: Vec::new(),
+            reported: Vec::new(),
         }));
     }
 
     /// All shards are told who decides.
-    fn tell_control(&mut self, control: Control) {
+    fn report_control(&mut self, control: Control) {
         self.counters.active_controller.set(self.controller.is_some().into());
         let cluster_id = self.cluster_id();
-        self.send_all(|| Letter::Life(LifeLetter::Control(control, Arc::clone(&cluster_id))));
+        self.send_all(|| {
+            Message::Lifecycle(LifecycleMessage::Control(control, Arc::clone(&cluster_id)))
+        });
     }
 
     /// Something that the metadata log asked for is done.
     pub(in crate::shard) fn on_quorum_completion(
         &mut self,
         turn: &mut Turn,
-        completion: Completion<Mail>,
+        completion: Completion<MessageBatch>,
     ) {
         let Some(quorum) = &mut self.quorum else { return };
         let opened = match &mut quorum.stage {
@@ -264,7 +267,7 @@ impl Shard {
     }
 
     fn end_by_quorum(&mut self, reason: String) {
-        self.send_all(|| Letter::Life(LifeLetter::Exit));
+        self.send_all(|| Message::Lifecycle(LifecycleMessage::Exit));
         self.fail_start(reason);
     }
 
@@ -285,7 +288,7 @@ impl Shard {
                 break;
             }
         }
-        self.tell_voters();
+        self.report_voters();
         let Some(quorum) = &mut self.quorum else { return };
         quorum.is_settling = false;
         let next = match &quorum.stage {
@@ -298,14 +301,14 @@ impl Shard {
     }
 
     /// Whoever runs the nodes sees here which of them may die.
-    fn tell_voters(&mut self) {
+    fn report_voters(&mut self) {
         let log = self.quorum_log().filter(|log| log.quorum().is_caught_up());
         let voters = log.map(|log| log.quorum().voters().all.iter().map(|voter| voter.id.0));
         let Some(voters) = voters.map(Iterator::collect::<Vec<i32>>) else { return };
         let Some(quorum) = &mut self.quorum else { return };
-        if !voters.is_empty() && quorum.told != voters {
+        if !voters.is_empty() && quorum.reported != voters {
             let names: Vec<String> = voters.iter().map(ToString::to_string).collect();
-            quorum.told = voters;
+            quorum.reported = voters;
             self.count_replicas();
             self.note(format!("nodes that vote who controls the cluster: {}", names.join(", ")));
         }
@@ -327,10 +330,10 @@ impl Shard {
     fn on_quorum_event(&mut self, turn: &mut Turn, event: Event) {
         match event {
             Event::Send { call, to, address, request } => {
-                self.ask_node(turn, (call, to), address, request);
+                self.request_from_node(turn, (call, to), address, request);
             }
-            Event::Reply { ticket, known, answer, content } => {
-                self.answer_node(Ticket::unpack(ticket), Said { known, answer, content });
+            Event::Reply { ticket, known, response, content } => {
+                self.respond_to_node(Ticket::unpack(ticket), Said { known, response, content });
             }
             Event::Loaded(id, bytes) => self.load_snapshot(id, &bytes),
             Event::Committed(batch) => {
@@ -354,7 +357,7 @@ impl Shard {
                         controller.take_quorum_of(member.observer.image());
                     }
                     controller.on_committed(turn.now, turn.ops, batch.base_offset);
-                    self.grant_wishes(turn);
+                    self.execute_actions(turn);
                 }
             }
             Event::Lead { epoch, offset } => {
@@ -409,17 +412,17 @@ impl Shard {
         self.controller = Some(controller);
         self.apply_quotas(turn.now.mono);
         self.note("this node controls the cluster".to_owned());
-        self.tell_control(Control::Elected);
-        self.grant_wishes(turn);
+        self.report_control(Control::Elected);
+        self.execute_actions(turn);
     }
 
     /// Another node leads, or none.
     fn stop_controlling(&mut self, turn: &mut Turn) {
         let Some(mut controller) = self.controller.take() else { return };
         self.note("this node controls the cluster no longer".to_owned());
-        self.tell_control(Control::Elsewhere);
-        for wish in controller.give_up() {
-            self.grant(turn, wish);
+        self.report_control(Control::Elsewhere);
+        for action in controller.give_up() {
+            self.grant(turn, action);
         }
     }
 
@@ -431,7 +434,7 @@ impl Shard {
         let Some(member) = &mut self.member else { return };
         let id = leader.as_ref().map_or(BrokerId::NONE, |(id, ..)| *id);
         if member.observer.follow(leader, epoch) {
-            self.send_all(|| Letter::Life(LifeLetter::ActiveController(id)));
+            self.send_all(|| Message::Lifecycle(LifecycleMessage::ActiveController(id)));
             for channel in [Channel::Controller, Channel::Forwarding, Channel::Isr] {
                 self.lose_channel(turn, channel);
                 self.set_channel_deadline(channel, Some(turn.now.mono));
@@ -488,7 +491,7 @@ impl Shard {
             return false;
         }
         controller.on_applied(turn.now, turn.ops);
-        self.grant_wishes(turn);
+        self.execute_actions(turn);
         true
     }
 
@@ -523,12 +526,15 @@ impl Shard {
 
     pub(in crate::shard) fn refuse_node(&mut self, ticket: Ticket, fault: Fault) {
         let known = Known { fault: Some(fault), epoch: -1, leader: None, address: None };
-        self.answer_node(ticket, Said { known, answer: Answer::Nothing, content: <_>::default() });
+        self.respond_to_node(
+            ticket,
+            Said { known, response: Response::Nothing, content: <_>::default() },
+        );
     }
 
-    fn answer_node(&mut self, ticket: Ticket, said: Said) {
-        let answer = MetadataAnswer::of(Found::Said(Box::new(said)));
-        self.send(ticket.origin, Letter::Metadata { ticket, answer });
+    fn respond_to_node(&mut self, ticket: Ticket, said: Said) {
+        let response = MetadataLogResponse::of(Found::Said(Box::new(said)));
+        self.send(ticket.origin, Message::Metadata { ticket, response });
     }
 
     /// Whether this node is one of several controllers, or is about to be.
@@ -544,7 +550,7 @@ impl Shard {
         }
     }
 
-    fn ask_node(
+    fn request_from_node(
         &mut self,
         turn: &mut Turn,
         (call, to): (u64, Option<BrokerId>),
@@ -558,8 +564,8 @@ impl Shard {
             quorum.servers.iter().position(is_it).unwrap_or(0)
         };
         let channel = to.map_or_else(|| Channel::Server(place()), Channel::Voter);
-        let asked = Asked { call, address, request: Some(request) };
-        let has_given_up = quorum.asked.insert(channel, asked).is_some();
+        let requested = Requested { call, address, request: Some(request) };
+        let has_given_up = quorum.requested.insert(channel, requested).is_some();
         if self.probes.is_checking() {
             return;
         }
@@ -569,27 +575,27 @@ impl Shard {
             self.close_channel(turn, channel);
         }
         self.open_channel(turn, channel);
-        self.send_asked(turn, channel);
+        self.send_requested(turn, channel);
     }
 
     /// Where a node of the quorum is reached.
     pub(super) fn quorum_address(&self, channel: Channel) -> Option<(String, u16)> {
-        let address = &self.quorum.as_ref()?.asked.get(&channel)?.address;
+        let address = &self.quorum.as_ref()?.requested.get(&channel)?.address;
         Some((address.host.clone(), address.port))
     }
 
     /// Asks a node what it is to be asked, if it can be.
-    pub(super) fn send_asked(&mut self, turn: &mut Turn, channel: Channel) {
+    pub(super) fn send_requested(&mut self, turn: &mut Turn, channel: Channel) {
         if !self.peers.is_ready(channel) {
             return;
         }
         let cluster_id = self.cluster_id();
-        let asked = self.quorum.as_mut().and_then(|quorum| quorum.asked.get_mut(&channel));
-        let Some(asked) = asked else { return };
-        let (call, Some(request)) = (asked.call, asked.request.take()) else { return };
+        let requested = self.quorum.as_mut().and_then(|quorum| quorum.requested.get_mut(&channel));
+        let Some(requested) = requested else { return };
+        let (call, Some(request)) = (requested.call, requested.request.take()) else { return };
         let is_pre_vote = matches!(request, Request::Vote { kind: VoteKind::Pre, .. });
         let knows_pre_votes = self.version_for::<VoteRequest>(channel) >= Some(PRE_VOTE_FROM);
-        let with = (call, PATIENCE_MS);
+        let with = (call, TIMEOUT_MS);
         let listener = self.setup.quorum_listener();
         let is_sent = match requests::write(&cluster_id, listener, request) {
             _ if is_pre_vote && !knows_pre_votes => false,
@@ -609,35 +615,35 @@ impl Shard {
             // It is older than what it was to be asked.
             let fault = Some(Fault::UnsupportedVersion);
             let known = Known { fault, epoch: -1, leader: None, address: None };
-            self.take_answer_of(turn, channel, (call, known, Answered::Nothing));
+            self.take_response_of(turn, channel, (call, known, ResponseBody::Nothing));
         }
     }
 
     /// A node of the quorum has answered.
-    pub(super) fn on_node_answer(
+    pub(super) fn on_node_response(
         &mut self,
         turn: &mut Turn,
         channel: Channel,
         (sent, frame): (Sent, &Bytes),
     ) {
-        match answers::read(frame, (sent.key, sent.version)) {
-            Ok((known, answer)) => {
-                self.take_answer_of(turn, channel, (sent.number, known, answer));
+        match responses::read(frame, (sent.key, sent.version)) {
+            Ok((known, response)) => {
+                self.take_response_of(turn, channel, (sent.number, known, response));
             }
             Err(_) => self.lose_channel(turn, channel),
         }
     }
 
-    fn take_answer_of(
+    fn take_response_of(
         &mut self,
         turn: &mut Turn,
         channel: Channel,
-        answer: (u64, Known, Answered),
+        response: (u64, Known, ResponseBody),
     ) {
         let Some(quorum) = &mut self.quorum else { return };
-        quorum.asked.remove(&channel);
+        quorum.requested.remove(&channel);
         if let Some(log) = quorum.log() {
-            log.on_answer(turn.now, turn.ops, answer);
+            log.on_response(turn.now, turn.ops, response);
         }
         self.settle_quorum(turn);
     }
@@ -646,9 +652,9 @@ impl Shard {
     pub(super) fn on_node_lost(&mut self, turn: &mut Turn, channel: Channel) {
         self.close_channel(turn, channel);
         let Some(quorum) = &mut self.quorum else { return };
-        let asked = quorum.asked.remove(&channel);
-        if let (Some(asked), Some(log)) = (asked, quorum.log()) {
-            log.on_lost(turn.now, turn.ops, asked.call);
+        let requested = quorum.requested.remove(&channel);
+        if let (Some(requested), Some(log)) = (requested, quorum.log()) {
+            log.on_lost(turn.now, turn.ops, requested.call);
         }
         self.settle_quorum(turn);
     }

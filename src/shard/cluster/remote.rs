@@ -17,22 +17,22 @@ use millrace_net::messages::write_txn_markers::{
 };
 use millrace_net::{ApiKey, ErrorCode};
 use millrace_replication::BrokerId;
-use millrace_transactions::{Decision, Protocol, TxnAnswer, TxnAsk};
+use millrace_transactions::{Decision, Protocol, TxnRequest, TxnResponse};
 
 use super::channels::{Channel, Sent};
-use crate::shard::mail::{Answer, Appended, Ask, PartitionId};
+use crate::shard::message_batch::{Appended, OwnerRequest, OwnerResponse, PartitionId};
 use crate::shard::partitions::refuse;
 use crate::shard::{Shard, Turn};
 
 /// How long another broker may take, ms.
-const PATIENCE_MS: u64 = 10_000;
+const TIMEOUT_MS: u64 = 10_000;
 
 /// What was asked of another broker, and of which partition.
 #[derive(Debug)]
 struct Remote {
     ticket: Ticket,
     partition: PartitionId,
-    ask: Ask,
+    request: OwnerRequest,
     is_sent: bool,
 }
 
@@ -46,62 +46,64 @@ pub(in crate::shard) struct Remotes {
 impl Shard {
     /// Asks another broker, if it leads the partition and this is something that brokers ask each other.
     /// Otherwise the ask comes back.
-    pub(in crate::shard) fn ask_elsewhere(
+    pub(in crate::shard) fn request_elsewhere(
         &mut self,
         turn: &mut Turn,
         partition: PartitionId,
         ticket: Ticket,
-        ask: Ask,
-    ) -> Option<Ask> {
-        let is_asked = match &ask {
-            Ask::EndTransaction(_) => true,
-            Ask::Transaction(ask) => matches!(**ask, TxnAsk::Add { .. } | TxnAsk::Verify { .. }),
-            Ask::Append { .. }
-            | Ask::AppendInTransaction { .. }
-            | Ask::Read(_)
-            | Ask::Offset { .. }
-            | Ask::EpochEnd { .. }
-            | Ask::DeleteRecords { .. }
-            | Ask::Producers
-            | Ask::Size
-            | Ask::Group(_)
-            | Ask::GroupInTransaction { .. } => false,
+        request: OwnerRequest,
+    ) -> Option<OwnerRequest> {
+        let is_requested = match &request {
+            OwnerRequest::EndTransaction(_) => true,
+            OwnerRequest::Transaction(request) => {
+                matches!(**request, TxnRequest::Add { .. } | TxnRequest::Verify { .. })
+            }
+            OwnerRequest::Append { .. }
+            | OwnerRequest::AppendInTransaction { .. }
+            | OwnerRequest::Read(_)
+            | OwnerRequest::Offset { .. }
+            | OwnerRequest::EpochEnd { .. }
+            | OwnerRequest::DeleteRecords { .. }
+            | OwnerRequest::Producers
+            | OwnerRequest::Size
+            | OwnerRequest::Group(_)
+            | OwnerRequest::GroupInTransaction { .. } => false,
         };
         let topic = self.image.topic_by_id(partition.topic);
         let leader = topic.and_then(|it| it.partition(partition.index)).map(|it| it.leader);
         let me = BrokerId(self.setup.node_id);
-        let Some(leader) = leader.filter(|id| is_asked && *id != me && *id != BrokerId::NONE)
+        let Some(leader) = leader.filter(|id| is_requested && *id != me && *id != BrokerId::NONE)
         else {
-            return Some(ask);
+            return Some(request);
         };
         self.remotes.begun += 1;
-        let remote = Remote { ticket, partition, ask, is_sent: false };
-        let asks = self.remotes.by_broker.entry(leader).or_default();
-        asks.insert(self.remotes.begun, remote);
+        let remote = Remote { ticket, partition, request, is_sent: false };
+        let requests = self.remotes.by_broker.entry(leader).or_default();
+        requests.insert(self.remotes.begun, remote);
         self.open_channel(turn, Channel::Transactions(leader));
-        self.ask_broker(turn, leader);
+        self.request_from_broker(turn, leader);
         None
     }
 
     /// Asks a broker all that waits for it.
-    pub(super) fn ask_broker(&mut self, turn: &mut Turn, broker: BrokerId) {
+    pub(super) fn request_from_broker(&mut self, turn: &mut Turn, broker: BrokerId) {
         if !self.peers.is_ready(Channel::Transactions(broker)) {
             return;
         }
-        let Some(mut asks) = self.remotes.by_broker.remove(&broker) else { return };
-        for (number, remote) in &mut asks {
+        let Some(mut requests) = self.remotes.by_broker.remove(&broker) else { return };
+        for (number, remote) in &mut requests {
             if !std::mem::replace(&mut remote.is_sent, true) {
                 self.send_remote(turn, (broker, *number), remote);
             }
         }
-        self.remotes.by_broker.insert(broker, asks);
+        self.remotes.by_broker.insert(broker, requests);
     }
 
     fn send_remote(&mut self, turn: &mut Turn, (broker, number): (BrokerId, u64), remote: &Remote) {
         let Some(topic) = self.image.topic_by_id(remote.partition.topic) else { return };
         let channel = Channel::Transactions(broker);
-        let number = (number, PATIENCE_MS);
-        if let Ask::EndTransaction(end) = &remote.ask {
+        let number = (number, TIMEOUT_MS);
+        if let OwnerRequest::EndTransaction(end) = &remote.request {
             let topics = vec![WritableTxnMarkerTopic {
                 name: topic.name.to_string(),
                 partition_indexes: vec![remote.partition.index],
@@ -115,18 +117,18 @@ impl Shard {
                 transaction_version: if end.protocol == Protocol::V2 { 2 } else { 1 },
             };
             self.call(turn, channel, &WriteTxnMarkersRequest { markers: vec![marker] }, number);
-        } else if let Ask::Transaction(ask) = &remote.ask {
-            let (transactional_id, producer, partitions, verify_only) = match &**ask {
-                TxnAsk::Add { transactional_id, producer, partitions, .. } => {
+        } else if let OwnerRequest::Transaction(query) = &remote.request {
+            let (transactional_id, producer, partitions, verify_only) = match &**query {
+                TxnRequest::Add { transactional_id, producer, partitions, .. } => {
                     (transactional_id, producer, partitions, false)
                 }
-                TxnAsk::Verify { transactional_id, producer, partitions } => {
+                TxnRequest::Verify { transactional_id, producer, partitions } => {
                     (transactional_id, producer, partitions, true)
                 }
-                TxnAsk::Init { .. }
-                | TxnAsk::End { .. }
-                | TxnAsk::Describe { .. }
-                | TxnAsk::List { .. } => return,
+                TxnRequest::Init { .. }
+                | TxnRequest::End { .. }
+                | TxnRequest::Describe { .. }
+                | TxnRequest::List { .. } => return,
             };
             let topics = partitions.iter().map(|(name, index)| AddPartitionsToTxnTopic {
                 name: name.clone(),
@@ -148,60 +150,63 @@ impl Shard {
     }
 
     /// A broker has answered.
-    pub(super) fn on_broker_answer(&mut self, broker: BrokerId, sent: Sent, frame: &Bytes) {
-        let asks = self.remotes.by_broker.get_mut(&broker);
-        let Some(remote) = asks.and_then(|asks| asks.remove(&sent.number)) else { return };
-        let answer = if sent.key == ApiKey::WriteTxnMarkers {
-            marker_answer(&remote, sent, frame)
-        } else {
-            membership_answer(&remote, sent, frame)
+    pub(super) fn on_broker_response(&mut self, broker: BrokerId, sent: Sent, frame: &Bytes) {
+        let requests = self.remotes.by_broker.get_mut(&broker);
+        let Some(remote) = requests.and_then(|requests| requests.remove(&sent.number)) else {
+            return;
         };
-        let answer = answer.unwrap_or_else(|| refuse(&remote.ask, ErrorCode::NotLeaderOrFollower));
-        self.answer(remote.ticket, answer);
+        let response = if sent.key == ApiKey::WriteTxnMarkers {
+            marker_response(&remote, sent, frame)
+        } else {
+            membership_response(&remote, sent, frame)
+        };
+        let response =
+            response.unwrap_or_else(|| refuse(&remote.request, ErrorCode::NotLeaderOrFollower));
+        self.respond(remote.ticket, response);
     }
 
     /// A broker cannot be reached: what it was asked is not known.
     pub(super) fn on_broker_lost(&mut self, turn: &mut Turn, broker: BrokerId) {
         for (_, remote) in self.remotes.by_broker.remove(&broker).unwrap_or_default() {
-            self.answer(remote.ticket, refuse(&remote.ask, ErrorCode::NotLeaderOrFollower));
+            self.respond(remote.ticket, refuse(&remote.request, ErrorCode::NotLeaderOrFollower));
         }
         self.close_channel(turn, Channel::Transactions(broker));
     }
 }
 
-fn marker_answer(remote: &Remote, sent: Sent, frame: &Bytes) -> Option<Answer> {
-    let (_, answer) = read_response::<WriteTxnMarkersRequest>(frame, sent.version).ok()?;
-    let code = answer.markers.first()?.topics.first()?.partitions.first()?.error_code;
+fn marker_response(remote: &Remote, sent: Sent, frame: &Bytes) -> Option<OwnerResponse> {
+    let (_, response) = read_response::<WriteTxnMarkersRequest>(frame, sent.version).ok()?;
+    let code = response.markers.first()?.topics.first()?.partitions.first()?.error_code;
     let error = ErrorCode::from_code(code)?;
     if error != ErrorCode::None {
-        return Some(refuse(&remote.ask, error));
+        return Some(refuse(&remote.request, error));
     }
     let unknown = Appended { base_offset: -1, log_append_time_ms: -1, log_start_offset: -1 };
-    Some(Answer::Appended(Ok(unknown)))
+    Some(OwnerResponse::Appended(Ok(unknown)))
 }
 
-fn membership_answer(remote: &Remote, sent: Sent, frame: &Bytes) -> Option<Answer> {
-    let (_, answer) = read_response::<AddPartitionsToTxnRequest>(frame, sent.version).ok()?;
-    let Ask::Transaction(ask) = &remote.ask else { return None };
+fn membership_response(remote: &Remote, sent: Sent, frame: &Bytes) -> Option<OwnerResponse> {
+    let (_, response) = read_response::<AddPartitionsToTxnRequest>(frame, sent.version).ok()?;
+    let OwnerRequest::Transaction(request) = &remote.request else { return None };
     let codes =
-        answer.results_by_transaction.iter().flat_map(|it| &it.topic_results).flat_map(|it| {
+        response.results_by_transaction.iter().flat_map(|it| &it.topic_results).flat_map(|it| {
             it.results_by_partition.iter().map(|one| (it.name.clone(), one.partition_index, one))
         });
     let failed: Vec<_> = codes.filter(|(.., one)| one.partition_error_code != 0).collect();
-    let error = ErrorCode::from_code(answer.error_code).filter(|error| *error != ErrorCode::None);
+    let error = ErrorCode::from_code(response.error_code).filter(|error| *error != ErrorCode::None);
     let first = failed.first().and_then(|(.., one)| ErrorCode::from_code(one.partition_error_code));
-    let answer = match (&**ask, error.or(first)) {
-        (TxnAsk::Add { .. }, None) => TxnAnswer::Added(Ok(())),
-        (TxnAsk::Add { .. }, Some(error)) => TxnAnswer::Added(Err(error)),
+    let response = match (&**request, error.or(first)) {
+        (TxnRequest::Add { .. }, None) => TxnResponse::Added(Ok(())),
+        (TxnRequest::Add { .. }, Some(error)) => TxnResponse::Added(Err(error)),
         // That a partition is not in the transaction is an answer, and no failure.
-        (_, None) => TxnAnswer::Missing(Ok(Vec::new())),
+        (_, None) => TxnResponse::Missing(Ok(Vec::new())),
         (_, Some(ErrorCode::InvalidTxnState | ErrorCode::TransactionAbortable)) => {
-            TxnAnswer::Missing(Ok(failed
+            TxnResponse::Missing(Ok(failed
                 .into_iter()
                 .map(|(name, index, _)| (name, index))
                 .collect()))
         }
-        (_, Some(error)) => TxnAnswer::Missing(Err(error)),
+        (_, Some(error)) => TxnResponse::Missing(Err(error)),
     };
-    Some(Answer::Transaction(Box::new(answer)))
+    Some(OwnerResponse::Transaction(Box::new(response)))
 }

@@ -4,7 +4,7 @@
 //! With an authorizer, the brokers' principal needs `Read` on the topic. The connection lasts for one request.
 
 use bytes::Bytes;
-use millrace_net::fetch_response::ReplicaAnswer;
+use millrace_net::fetch_response::ReplicaResponse;
 use millrace_net::messages::fetch::{FetchPartition, FetchRequest, FetchTopic};
 use millrace_replication::BrokerId;
 
@@ -53,7 +53,7 @@ impl Shard {
         frame: &Bytes,
     ) {
         let data =
-            ReplicaAnswer::read(frame, sent.version).ok().and_then(|mut it| it.partitions.pop());
+            ReplicaResponse::read(frame, sent.version).ok().and_then(|mut it| it.partitions.pop());
         let fetched = data.filter(|it| it.error_code == 0).map(|it| it.records);
         self.on_repair_fetched(turn, source, fetched.unwrap_or_default());
     }

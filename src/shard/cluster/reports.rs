@@ -14,8 +14,8 @@ use millrace_replication::report::{Condition, EPOCHS_MAX, LogSummary, ReplicaRep
 
 use super::Own;
 use super::leading::Role;
-use crate::controller::BrokerAsk;
-use crate::shard::mail::Letter;
+use crate::controller::BrokerRequest;
+use crate::shard::message_batch::Message;
 use crate::shard::partitions::Partition;
 use crate::shard::{Shard, Turn};
 
@@ -85,7 +85,7 @@ impl Shard {
         let reports: Vec<_> = self.partitions.iter().filter_map(|it| self.report_of(it)).collect();
         let had_reported = std::mem::replace(&mut self.reports.has_reported, !reports.is_empty());
         if had_reported || !reports.is_empty() {
-            self.send(ShardId(0), Letter::Reports(reports));
+            self.send(ShardId(0), Message::Reports(reports));
         }
     }
 
@@ -106,7 +106,9 @@ impl Shard {
             } else {
                 "is writable again: its replicas catch up and rejoin the ISR"
             };
-            self.life.notes.push(format!("{} {what}", self.setup.log_dirs[*dir].path.display()));
+            self.lifecycle
+                .notes
+                .push(format!("{} {what}", self.setup.log_dirs[*dir].path.display()));
         }
     }
 
@@ -157,7 +159,10 @@ impl Shard {
         if self.member.is_none() {
             let (broker, epoch) = (BrokerId(self.setup.node_id), self.broker_epoch());
             let reports = self.reports.all().cloned().collect();
-            self.ask_own_controller(BrokerAsk::Report { broker, epoch, reports }, Own::Nothing);
+            self.request_from_local_controller(
+                BrokerRequest::Report { broker, epoch, reports },
+                Own::Nothing,
+            );
         } else if is_new {
             self.reports.is_unsent = true;
             self.next_heartbeat(turn, 0);

@@ -17,7 +17,7 @@ use millrace_replication::{BrokerId, Image};
 use super::leading::{Replica, Role};
 use crate::config::topic_config;
 use crate::setup::Setup;
-use crate::shard::mail::{PartitionId, ReadAsk};
+use crate::shard::message_batch::{PartitionId, PartitionRead};
 use crate::shard::{Shard, Turn};
 
 /// What throttled replicas took of late, by all shards of a process.
@@ -153,14 +153,14 @@ impl Shard {
         &mut self,
         turn: &mut Turn,
         (key, id): (Key, PartitionId),
-        (ticket, ask): (Ticket, ReadAsk),
+        (ticket, query): (Ticket, PartitionRead),
         fetched: Fetched,
     ) {
         let held_ms = self.held_ms(turn.now.mono, Side::Leader);
         let Some(partition) = self.partitions.get_mut(id) else { return };
         let is_held = held_ms > 0
             && partition.replica.as_ref().is_some_and(|replica| replica.holds(fetched.broker));
-        let request = partition.request(&ask, ticket.pack());
+        let request = partition.request(&query, ticket.pack());
         let log = &partition.log;
         let is_there = request.offset >= log.log_start_offset() && request.offset <= request.limit;
         let outcome = if is_held && is_there {
@@ -171,7 +171,7 @@ impl Shard {
         if !matches!(outcome, ReadOutcome::OutOfRange) {
             self.note_fetched(turn, id, fetched);
         }
-        self.end_read((key, id), ticket, ask, outcome);
+        self.end_read((key, id), ticket, query, outcome);
     }
 }
 

@@ -9,7 +9,7 @@
 //!   to `…-stray` for the operator and replicates the partition again.
 
 use super::leading::Role;
-use crate::shard::mail::PartitionId;
+use crate::shard::message_batch::PartitionId;
 use crate::shard::{Shard, Turn};
 
 /// A place where a follower's log differs from its leader's.

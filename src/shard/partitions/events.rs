@@ -6,17 +6,17 @@ use millrace_io::ticket::Ticket;
 use millrace_net::ErrorCode;
 
 use super::append_failure;
-use crate::shard::mail::{Answer, AppendFailure, Appended, Mail};
+use crate::metrics::counters::Stage;
+use crate::shard::message_batch::{AppendFailure, Appended, MessageBatch, OwnerResponse};
 use crate::shard::wal::Batches;
 use crate::shard::{Due, Shard, Turn};
-use crate::watched::counters::Stage;
 
 impl Shard {
     pub(in crate::shard) fn on_log_completion(
         &mut self,
         turn: &mut Turn,
         slot: u32,
-        completion: Completion<Mail>,
+        completion: Completion<MessageBatch>,
     ) {
         let mut events = std::mem::take(&mut self.partitions.events);
         if let Some(partition) = self.partitions.slab.at_mut(slot) {
@@ -83,8 +83,8 @@ impl Shard {
                 let ticket = Ticket::unpack(ticket);
                 let found = partition.reads.iter().position(|(read, _)| *read == ticket);
                 if let Some(index) = found {
-                    let (ticket, ask) = partition.reads.swap_remove(index);
-                    self.answer_read(slot, ticket, ask, outcome);
+                    let (ticket, request) = partition.reads.swap_remove(index);
+                    self.respond_to_read(slot, ticket, request, outcome);
                 }
             }
             LogEvent::TimestampReady { ticket, outcome } => {
@@ -92,8 +92,9 @@ impl Shard {
                 let searches = &mut partition.committed_searches;
                 let found = searches.iter().position(|search| *search == ticket);
                 let read_committed = found.map(|index| searches.swap_remove(index)).is_some();
-                let answer = Answer::Offset(partition.found_offset(outcome, read_committed));
-                self.answer(ticket, answer);
+                let response =
+                    OwnerResponse::Offset(partition.found_offset(outcome, read_committed));
+                self.respond(ticket, response);
             }
             LogEvent::Wrote { place, chunks, end } => {
                 self.write_ahead(turn, slot, (place, end), Batches::Written(&chunks));
@@ -136,8 +137,8 @@ impl Shard {
     /// A log is open: at the start, when it was made, or after it was cut.
     fn on_log_ready(&mut self, turn: &mut Turn, slot: u32, report: &RecoveryReport) {
         let Some(partition) = self.partitions.slab.at_mut(slot) else { return };
-        let was_cut = partition.replica.as_ref().is_some_and(|it| it.is_cut);
-        partition.is_ready = !was_cut;
+        let was_truncated = partition.replica.as_ref().is_some_and(|it| it.is_truncated);
+        partition.is_ready = !was_truncated;
         if partition.opening.take().is_some_and(|opening| !opening.is_clean) {
             self.partitions.recovered.add(report);
         }
@@ -152,7 +153,7 @@ impl Shard {
         if let Some(offset) = report.damaged_from {
             self.suspect_segment(id, offset);
         }
-        if was_cut {
+        if was_truncated {
             self.await_checkpoint(id);
         } else if is_replicated {
             self.take_role(turn, id);
@@ -173,7 +174,7 @@ impl Shard {
         let Some(partition) = self.partitions.slab.at_mut(slot) else { return };
         let id = partition.id;
         let Some(replica) = &mut partition.replica else {
-            return self.answer(ticket, Answer::Appended(result));
+            return self.respond(ticket, OwnerResponse::Appended(result));
         };
         let is_held = match &result {
             Ok(appended) => replica.hold(turn.now.mono, ticket, *appended),
@@ -184,7 +185,7 @@ impl Shard {
         };
         let is_leading = replica.is_leading();
         if !is_held {
-            self.answer(ticket, Answer::Appended(result));
+            self.respond(ticket, OwnerResponse::Appended(result));
         } else if !is_leading {
             // It went into the log while another broker took over, which may not have it.
             self.release_held(id, ErrorCode::NotLeaderOrFollower);

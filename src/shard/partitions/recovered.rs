@@ -19,8 +19,8 @@ impl Recovered {
         self.logs += 1;
         self.batches += report.scanned_batches;
         self.bytes += report.scanned_bytes;
-        self.truncated_logs += u64::from(report.cut.is_some());
-        self.truncated_bytes += report.cut.map_or(0, |cut| cut.bytes);
+        self.truncated_logs += u64::from(report.truncation.is_some());
+        self.truncated_bytes += report.truncation.map_or(0, |truncation| truncation.bytes);
     }
 }
 

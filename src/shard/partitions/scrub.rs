@@ -22,7 +22,7 @@ use millrace_io::{Completion, Computed, FileRef, IoErrorKind, Mono, Op, OpenMode
 use millrace_replication::BrokerId;
 
 use crate::config::topic_config;
-use crate::shard::mail::{Mail, PartitionId};
+use crate::shard::message_batch::{MessageBatch, PartitionId};
 use crate::shard::{Due, SCRUB_OWNER, Shard, Turn};
 
 /// The longest time before the first pass, between looks at the settings, and between repair attempts, ms.
@@ -270,7 +270,7 @@ impl Shard {
     pub(in crate::shard) fn on_scrub_completion(
         &mut self,
         turn: &mut Turn,
-        done: Completion<Mail>,
+        done: Completion<MessageBatch>,
     ) {
         let Some(mut job) = self.partitions.scrubber.job.take().filter(|_| !self.is_stopping())
         else {
@@ -397,7 +397,7 @@ impl Shard {
         turn: &mut Turn,
         mut job: Job,
         step: Step,
-        done: Completion<Mail>,
+        done: Completion<MessageBatch>,
     ) {
         let (segment, from) = (job.scrub.segment(), job.scrub.boundary());
         let (token, position) = (TOKEN, from.position);

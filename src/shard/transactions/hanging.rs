@@ -12,7 +12,7 @@ use millrace_io::{Now, ShardId};
 use millrace_transactions::{Decision, Producer, Protocol, TxnCoordinator};
 
 use super::TxnPending;
-use crate::shard::mail::{Ask, EndTransaction, Letter, PartitionId};
+use crate::shard::message_batch::{EndTransaction, Message, OwnerRequest, PartitionId};
 use crate::shard::{Due, Shard, Turn};
 
 /// An open transaction, by where its last batch lies.
@@ -61,7 +61,7 @@ impl Shard {
             std::mem::replace(&mut self.transactions.inquiry, next);
         // In a cluster others may coordinate them.
         if !late.is_empty() && !self.has_peers {
-            self.send_all(|| Letter::WhoseTransactions(round));
+            self.send_all(|| Message::WhoseTransactions(round));
         }
         late.retain(|suspect, _| suspects.contains(suspect));
         self.counters.transactions_late.set(late.len() as u64);
@@ -117,15 +117,20 @@ impl Shard {
             end.producer.id, id.index
         ));
         self.counters.transactions_hanging.add(1);
-        self.ask_for_transaction(turn, id, TxnPending::Stray, Ask::EndTransaction(end));
+        self.request_for_transaction(
+            turn,
+            id,
+            TxnPending::Stray,
+            OwnerRequest::EndTransaction(end),
+        );
     }
 
     /// Another shard asks whose transactions are coordinated here; it is told once all are known.
-    pub(in crate::shard) fn tell_transactions(&mut self, to: ShardId, round: u64) {
+    pub(in crate::shard) fn report_transactions(&mut self, to: ShardId, round: u64) {
         let hosted = self.transactions.hosted.values().map(|hosted| &hosted.coordinator);
         if hosted.clone().all(TxnCoordinator::is_loaded) {
             let known = hosted.flat_map(TxnCoordinator::open_producers).collect();
-            self.send(to, Letter::TransactionsOf(round, known));
+            self.send(to, Message::TransactionsOf(round, known));
         }
     }
 

@@ -132,7 +132,7 @@ fn run((name, body): Target, seeds: &[Vec<u8>], time: Duration, seed: u64) {
 fn measure(name: &str, body: fn(&[u8]), input: &[u8], case: (u64, u64)) -> usize {
     let before = HELD.load(Ordering::Relaxed);
     HELD_MAX.store(before, Ordering::Relaxed);
-    let told = std::panic::catch_unwind(|| body(input));
+    let reported = std::panic::catch_unwind(|| body(input));
     let held = HELD_MAX.load(Ordering::Relaxed).saturating_sub(before);
     let always = match name {
         "batch" | "unpack" | "group_record" => HELD_UNPACKING,
@@ -142,7 +142,7 @@ fn measure(name: &str, body: fn(&[u8]), input: &[u8], case: (u64, u64)) -> usize
         _ => HELD_ALWAYS,
     };
     let allowed = always + HELD_PER_BYTE * input.len();
-    if told.is_err() || held > allowed {
+    if reported.is_err() || held > allowed {
         let hex: String = input.iter().map(|byte| format!("{byte:02x}")).collect();
         eprintln!("{name}: seed {} case {}: {held} bytes held, input {hex}", case.0, case.1);
         std::process::exit(1);

@@ -17,7 +17,7 @@ const AS_RECORDED: [&str; 4] =
 /// A running broker.
 pub struct Broker {
     child: Child,
-    folder: PathBuf,
+    directory: PathBuf,
     /// `HOST:PORT` of its listener.
     pub bootstrap: String,
 }
@@ -29,10 +29,10 @@ impl Broker {
     pub fn start(binary: &Path, arguments: &[&str]) -> Result<Self> {
         let port = free_port()?;
         let admin = free_port()?;
-        let folder =
+        let directory =
             std::env::temp_dir().join(format!("millrace-oracle-{}-{port}", std::process::id()));
-        std::fs::create_dir_all(&folder)?;
-        let log = folder.join("broker.log");
+        std::fs::create_dir_all(&directory)?;
+        let log = directory.join("broker.log");
         let bootstrap = format!("127.0.0.1:{port}");
         let errors = std::fs::File::create(&log)?;
         let child = Command::new(binary)
@@ -40,7 +40,7 @@ impl Broker {
             .args(["--listen", &bootstrap])
             .args(["--admin", &format!("127.0.0.1:{admin}")])
             .arg("--data-dir")
-            .arg(folder.join("data"))
+            .arg(directory.join("data"))
             .args(AS_RECORDED)
             .args(arguments)
             .stdin(Stdio::null())
@@ -48,7 +48,7 @@ impl Broker {
             .stderr(errors)
             .spawn()
             .with_context(|| binary.display().to_string())?;
-        let mut broker = Self { child, folder, bootstrap };
+        let mut broker = Self { child, directory, bootstrap };
         let start = Instant::now();
         while TcpStream::connect(&broker.bootstrap).is_err() {
             let ended = broker.child.try_wait()?;
@@ -63,7 +63,7 @@ impl Broker {
 
     /// What the broker has written to its standard output and error.
     pub fn log(&self) -> String {
-        std::fs::read_to_string(self.folder.join("broker.log")).unwrap_or_default()
+        std::fs::read_to_string(self.directory.join("broker.log")).unwrap_or_default()
     }
 
     /// True while the process lives.
@@ -76,7 +76,7 @@ impl Drop for Broker {
     fn drop(&mut self) {
         let _ = self.child.kill();
         let _ = self.child.wait();
-        let _ = std::fs::remove_dir_all(&self.folder);
+        let _ = std::fs::remove_dir_all(&self.directory);
     }
 }
 

@@ -8,7 +8,7 @@ use anyhow::{Context as _, Result};
 
 use crate::cases;
 use crate::compare::{self, Allowed, Difference};
-use crate::corpus::{Answer, Corpus, Recorded};
+use crate::corpus::{Corpus, Recorded, Response};
 use crate::layout::Layouts;
 use crate::mask::{Wanted, masked};
 use crate::script::{Player, Script};
@@ -63,7 +63,7 @@ impl Report {
 }
 
 /// The folder of the recordings in this repository.
-pub fn corpus_folder() -> PathBuf {
+pub fn corpus_directory() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("corpus")
 }
 
@@ -118,13 +118,13 @@ fn play(player: &mut Player<'_>, script: &Script) -> Result<Recorded> {
     let wanted = Wanted {
         prefix: player.prefix(),
         only_own: script.only_own,
-        tells_waits: script.tells_waits,
+        reports_waits: script.reports_waits,
     };
     Ok(exchanges
         .into_iter()
         .map(|exchange| {
             let reply = masked(&exchange.api, &exchange.reply, wanted);
-            Answer { request: exchange.request, reply, older: Vec::new() }
+            Response { request: exchange.request, reply, older: Vec::new() }
         })
         .collect())
 }
@@ -134,28 +134,28 @@ fn play(player: &mut Player<'_>, script: &Script) -> Result<Recorded> {
 /// What older versions said otherwise stays where the answer does.
 pub fn record(bootstrap: &str, filter: &str) -> Result<usize> {
     let layouts = Layouts::built_in()?;
-    let folder = corpus_folder();
-    let before = Corpus::load(&folder)?;
+    let directory = corpus_directory();
+    let before = Corpus::load(&directory)?;
     let mut corpus = if filter.is_empty() { Corpus::default() } else { before.clone() };
     let mut player = Player::new(&layouts, bootstrap, &run_name());
     let scripts = chosen(filter);
     let mut recorded = 0;
     for script in &scripts {
         match play(&mut player, script) {
-            Ok(mut answers) => {
+            Ok(mut responses) => {
                 let before = before.cases.get(&script.name).into_iter().flatten();
-                for (answer, before) in answers.iter_mut().zip(before) {
-                    if (&answer.request, &answer.reply) == (&before.request, &before.reply) {
-                        answer.older.clone_from(&before.older);
+                for (response, before) in responses.iter_mut().zip(before) {
+                    if (&response.request, &response.reply) == (&before.request, &before.reply) {
+                        response.older.clone_from(&before.older);
                     }
                 }
-                corpus.cases.insert(script.name.clone(), answers);
+                corpus.cases.insert(script.name.clone(), responses);
                 recorded += 1;
             }
             Err(error) => println!("FAILED {}: {error:#}", script.name),
         }
     }
-    corpus.save(&folder)?;
+    corpus.save(&directory)?;
     anyhow::ensure!(recorded == scripts.len(), "{recorded} of {} cases recorded", scripts.len());
     Ok(recorded)
 }
@@ -168,8 +168,8 @@ const OLDER_RUNS: usize = 3;
 /// which fields it answers otherwise than the newest.
 pub fn record_older(version: &str, bootstrap: &str, filter: &str) -> Result<usize> {
     let layouts = Layouts::built_in()?;
-    let folder = corpus_folder();
-    let mut corpus = Corpus::load(&folder)?;
+    let directory = corpus_directory();
+    let mut corpus = Corpus::load(&directory)?;
     let mut recorded = 0;
     for script in &chosen(filter) {
         let newest = corpus.cases.get_mut(&script.name);
@@ -195,20 +195,20 @@ pub fn record_older(version: &str, bootstrap: &str, filter: &str) -> Result<usiz
                 break;
             }
         }
-        for (answer, found) in newest.iter_mut().zip(fewest.unwrap_or_default()) {
-            answer.older.retain(|(of, _)| of != version);
-            answer.older.extend(found.into_iter().map(|found| (version.to_owned(), found)));
+        for (response, found) in newest.iter_mut().zip(fewest.unwrap_or_default()) {
+            response.older.retain(|(of, _)| of != version);
+            response.older.extend(found.into_iter().map(|found| (version.to_owned(), found)));
         }
         recorded += 1;
     }
-    corpus.save(&folder)?;
+    corpus.save(&directory)?;
     Ok(recorded)
 }
 
 /// The fields in which each of the answers differs, or none when they answer other requests.
 fn otherwise(newest: &Recorded, older: &Recorded) -> Option<Vec<Vec<Difference>>> {
-    let same = newest.iter().map(|answer| &answer.request);
-    let same = same.eq(older.iter().map(|answer| &answer.request));
+    let same = newest.iter().map(|response| &response.request);
+    let same = same.eq(older.iter().map(|response| &response.request));
     let pairs = newest.iter().zip(older);
     same.then(|| pairs.map(|(new, old)| compare::differences(&new.reply, &old.reply)).collect())
 }
@@ -217,10 +217,10 @@ fn otherwise(newest: &Recorded, older: &Recorded) -> Option<Vec<Vec<Difference>>
 pub fn check(
     bootstrap: &str,
     filter: &str,
-    tell: &mut dyn FnMut(&str, &Outcome),
+    notify: &mut dyn FnMut(&str, &Outcome),
 ) -> Result<Report> {
     let layouts = Layouts::built_in()?;
-    let corpus = Corpus::load(&corpus_folder())?;
+    let corpus = Corpus::load(&corpus_directory())?;
     let allow = allow_list()?;
     let mut used = vec![BTreeSet::new(); allow.len()];
     let mut report = Report::default();
@@ -237,7 +237,7 @@ pub fn check(
                 judge(&script.name, kafka, &other, (&allow, &pending), &mut used)
             }
         };
-        tell(&script.name, &outcome);
+        notify(&script.name, &outcome);
         report.cases.push((script.name, outcome));
     }
     if filter.is_empty() {
@@ -252,18 +252,18 @@ fn unused(
     used: &[BTreeSet<String>],
     cases: &[(String, Outcome)],
 ) -> Vec<String> {
-    let mut told = Vec::new();
+    let mut reported = Vec::new();
     for (entry, used) in allow.iter().zip(used) {
         if used.is_empty() {
-            told.push(format!("nothing differs so: {entry}"));
+            reported.push(format!("nothing differs so: {entry}"));
         }
         let mut named = cases.iter().map(|(name, _)| name).filter(|name| entry.names_case(name));
         let not_so = named.find(|name| !used.contains(*name));
         if let Some(name) = not_so.filter(|_| !entry.is_of_a_whole_group()) {
-            told.push(format!("{name} does not differ so: {entry}"));
+            reported.push(format!("{name} does not differ so: {entry}"));
         }
     }
-    told
+    reported
 }
 
 fn judge(
@@ -275,17 +275,17 @@ fn judge(
 ) -> Outcome {
     let mut found = Vec::new();
     let mut allowed = 0;
-    for (index, Answer { request, reply, older }) in kafka.iter().enumerate() {
-        let Some(answer) = other.get(index) else {
+    for (index, Response { request, reply, older }) in kafka.iter().enumerate() {
+        let Some(response) = other.get(index) else {
             return Outcome::Stale(format!("{} answers recorded", kafka.len()));
         };
-        if answer.request != *request {
-            return Outcome::Stale(format!("recorded: {request}\n  sent: {}", answer.request));
+        if response.request != *request {
+            return Outcome::Stale(format!("recorded: {request}\n  sent: {}", response.request));
         }
         if pending.holds_request(request) {
             continue;
         }
-        for difference in compare::differences(reply, &answer.reply) {
+        for difference in compare::differences(reply, &response.reply) {
             match compare::allowed(allow, case, &difference) {
                 Some(entry) => {
                     used[entry].insert(case.to_owned());

@@ -24,7 +24,7 @@ pub const NEWEST: &str = "4.4.0";
 
 /// A request and its masked reply.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Answer {
+pub struct Response {
     /// API, version and fields as sent.
     pub request: String,
     /// What came back.
@@ -34,7 +34,7 @@ pub struct Answer {
 }
 
 /// What one case was answered, in the order of the script.
-pub type Recorded = Vec<Answer>;
+pub type Recorded = Vec<Response>;
 
 /// Cases by name.
 #[derive(Clone, Debug, Default)]
@@ -44,13 +44,13 @@ pub struct Corpus {
 }
 
 impl Corpus {
-    /// Reads every `*.txt` of `folder`; a folder that does not exist is an empty corpus.
-    pub fn load(folder: &Path) -> Result<Self> {
+    /// Reads every `*.txt` of `directory`; a folder that does not exist is an empty corpus.
+    pub fn load(directory: &Path) -> Result<Self> {
         let mut corpus = Self::default();
-        if !folder.exists() {
+        if !directory.exists() {
             return Ok(corpus);
         }
-        for entry in std::fs::read_dir(folder)? {
+        for entry in std::fs::read_dir(directory)? {
             let path = entry?.path();
             if path.extension().is_some_and(|extension| extension == "txt") {
                 let text = std::fs::read_to_string(&path)?;
@@ -71,13 +71,13 @@ impl Corpus {
                 Some((">", sent)) => sent.clone_into(&mut request),
                 Some(("<", reply)) => {
                     let reply = serde_json::from_str(reply).context(request.clone())?;
-                    let answer = Answer { request: request.clone(), reply, older: Vec::new() };
-                    case.as_mut().context("an answer before the first case")?.push(answer);
+                    let response = Response { request: request.clone(), reply, older: Vec::new() };
+                    case.as_mut().context("an answer before the first case")?.push(response);
                 }
                 Some(("~", otherwise)) => {
-                    let answer = case.as_mut().and_then(|case| case.last_mut());
-                    let answer = answer.context("a difference before the first answer")?;
-                    answer.older.push(older(otherwise)?);
+                    let response = case.as_mut().and_then(|case| case.last_mut());
+                    let response = response.context("a difference before the first answer")?;
+                    response.older.push(older(otherwise)?);
                 }
                 _ if line.is_empty() || line.starts_with('#') => {}
                 _ => bail!("not a line of a corpus: {line}"),
@@ -87,8 +87,8 @@ impl Corpus {
     }
 
     /// Writes one file per group; files of groups that are gone are left alone.
-    pub fn save(&self, folder: &Path) -> Result<()> {
-        std::fs::create_dir_all(folder)?;
+    pub fn save(&self, directory: &Path) -> Result<()> {
+        std::fs::create_dir_all(directory)?;
         let mut groups: BTreeMap<&str, String> = BTreeMap::new();
         for (name, exchanges) in &self.cases {
             let group = name.split('/').next().unwrap_or(name);
@@ -99,7 +99,7 @@ impl Corpus {
                 )
             });
             writeln!(text, "\n== {name}")?;
-            for Answer { request, reply, older } in exchanges {
+            for Response { request, reply, older } in exchanges {
                 writeln!(text, "> {request}\n< {reply}")?;
                 for (version, Difference { path, kafka, other }) in older {
                     writeln!(text, "~ {version} | {path} | {kafka} > {other}")?;
@@ -107,7 +107,7 @@ impl Corpus {
             }
         }
         for (group, text) in groups {
-            std::fs::write(folder.join(format!("{group}.txt")), text)?;
+            std::fs::write(directory.join(format!("{group}.txt")), text)?;
         }
         Ok(())
     }

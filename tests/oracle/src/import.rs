@@ -12,11 +12,11 @@ use serde_json::Value;
 use crate::corpus::NEWEST;
 use crate::layout::Kind;
 
-/// The text of `layouts.txt` for all request and response descriptions in `folder` that a broker
+/// The text of `layouts.txt` for all request and response descriptions in `directory` that a broker
 /// listener accepts.
-pub fn layouts(folder: &Path) -> Result<String> {
+pub fn layouts(directory: &Path) -> Result<String> {
     let mut names: Vec<String> = Vec::new();
-    for entry in std::fs::read_dir(folder).with_context(|| folder.display().to_string())? {
+    for entry in std::fs::read_dir(directory).with_context(|| directory.display().to_string())? {
         let name = entry?.file_name().to_string_lossy().into_owned();
         if let Some(api) = name.strip_suffix("Request.json") {
             names.push(api.to_owned());
@@ -29,14 +29,14 @@ pub fn layouts(folder: &Path) -> Result<String> {
     );
     writeln!(text, "{NEWEST}. The notation is described in src/layout.rs.")?;
     for api in names {
-        let request = read(&folder.join(format!("{api}Request.json")))?;
+        let request = read(&directory.join(format!("{api}Request.json")))?;
         let on_broker = request["listeners"]
             .as_array()
             .is_some_and(|listeners| listeners.iter().any(|listener| listener == "broker"));
         if !on_broker {
             continue;
         }
-        let response = read(&folder.join(format!("{api}Response.json")))?;
+        let response = read(&directory.join(format!("{api}Response.json")))?;
         message(&mut text, &api, "request", &request)?;
         message(&mut text, &api, "response", &response)?;
     }

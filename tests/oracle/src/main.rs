@@ -33,8 +33,8 @@ fn run() -> Result<bool> {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     let words: Vec<&str> = arguments.iter().map(String::as_str).collect();
     match words[..] {
-        ["layouts", folder] => {
-            let text = import::layouts(Path::new(folder))?;
+        ["layouts", directory] => {
+            let text = import::layouts(Path::new(directory))?;
             let target = Path::new(env!("CARGO_MANIFEST_DIR")).join("layouts.txt");
             std::fs::write(&target, text).context("write layouts.txt")?;
             Ok(true)

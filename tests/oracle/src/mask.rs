@@ -120,7 +120,7 @@ pub struct Wanted<'a> {
     /// Entries of other cases' topics are taken out.
     pub only_own: bool,
     /// Whether there is a time to wait stays to be seen.
-    pub tells_waits: bool,
+    pub reports_waits: bool,
 }
 
 /// `reply` of `api` with the rules applied.
@@ -131,7 +131,7 @@ pub fn masked(api: &str, reply: &Value, wanted: Wanted<'_>) -> Value {
 }
 
 fn mask(api: &str, value: &mut Value, wanted: Wanted<'_>) {
-    let Wanted { prefix, only_own, tells_waits } = wanted;
+    let Wanted { prefix, only_own, reports_waits } = wanted;
     match value {
         Value::String(text) if text.contains(prefix) => *text = text.replace(prefix, "%T"),
         Value::String(text) if text.contains(&in_hex(prefix)) => {
@@ -164,7 +164,7 @@ fn mask(api: &str, value: &mut Value, wanted: Wanted<'_>) {
                     *item = json!("<any>");
                     continue;
                 }
-                if tells_waits && name == WAIT {
+                if reports_waits && name == WAIT {
                     apply(&Rule::Sign, item);
                     continue;
                 }

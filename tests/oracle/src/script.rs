@@ -88,7 +88,7 @@ pub struct Script {
     /// Answers that list every topic of the broker are cut down to this case's topics.
     pub only_own: bool,
     /// Whether a client has to wait is recorded, too.
-    pub tells_waits: bool,
+    pub reports_waits: bool,
     topics: Vec<String>,
 }
 
@@ -99,7 +99,7 @@ impl Script {
             name: name.into(),
             steps: Vec::new(),
             only_own: false,
-            tells_waits: false,
+            reports_waits: false,
             topics: Vec::new(),
         }
     }
@@ -111,8 +111,8 @@ impl Script {
     }
 
     /// Records whether there is a time to wait in an answer; how long it is belongs to the run.
-    pub fn tells_waits(mut self) -> Self {
-        self.tells_waits = true;
+    pub fn reports_waits(mut self) -> Self {
+        self.reports_waits = true;
         self
     }
 

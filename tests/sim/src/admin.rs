@@ -175,7 +175,7 @@ impl Admin {
         {
             self.wake = world.time() + self.rng.between(1_000, 50_000_000);
             match self.on_response(oracle, &frame) {
-                Ok(told) => news = told,
+                Ok(reported) => news = reported,
                 Err(wrong) => oracle.fail(format!("admin: {wrong}")),
             }
         }
@@ -219,7 +219,7 @@ impl Admin {
                 link.send(world, &request, 5);
             }
             Task::DeleteRecords(place, offset) => {
-                oracle.on_delete_asked(*place, *offset);
+                oracle.on_delete_requested(*place, *offset);
                 link.send(world, &delete_records_request(oracle, *place, *offset), 2);
                 // Others may write more while the answer is on its way.
                 return vec![(*place, oracle.partition(*place).acked_end())];

@@ -62,10 +62,10 @@ struct Cluster {
 
 /// Plays a seed.
 ///
-/// - `tell`: is told what happens, machine by machine, once it is over.
-pub fn play(terms: Terms, tell: Option<&mut dyn FnMut(&str)>) -> Outcome {
+/// - `report`: is told what happens, machine by machine, once it is over.
+pub fn play(terms: Terms, report: Option<&mut dyn FnMut(&str)>) -> Outcome {
     let mut rng = Rng::new(terms.seed ^ 0x636C_7573_7465_7221);
-    let node = |index| Node::new(index, terms, rng.word(), tell.is_some());
+    let node = |index| Node::new(index, terms, rng.word(), report.is_some());
     let mut cluster = Cluster {
         nodes: (0..terms.nodes).map(node).collect(),
         terms,
@@ -80,10 +80,10 @@ pub fn play(terms: Terms, tell: Option<&mut dyn FnMut(&str)>) -> Outcome {
     };
     let violation = cluster.play().err();
     let violation = violation.map(|what| format!("{what}; at {} ns of {terms:?}", cluster.now));
-    if let Some(tell) = tell {
+    if let Some(report) = report {
         for (node, number) in cluster.nodes.iter_mut().zip(1..) {
             for line in node.world.trace_mut().take_story() {
-                tell(&format!("{number}: {line}"));
+                report(&format!("{number}: {line}"));
             }
         }
     }
@@ -204,7 +204,7 @@ impl Cluster {
         if self.terms.control == Control::Played {
             self.controller.on_time(self.now);
             self.rules.on_image(self.controller.image())?;
-            self.send_controllers_answers();
+            self.send_controllers_responses();
         }
         if self.client.wake() <= self.now {
             self.send_clients_requests();

@@ -66,7 +66,7 @@ struct Lane {
     place: Place,
     position: i64,
     /// The position the session knows.
-    told: Option<i64>,
+    reported: Option<i64>,
     /// What the broker must have when the fetch that is under way is answered.
     acked_end: i64,
     /// Where to go on is to be asked.
@@ -89,7 +89,7 @@ impl Consumer {
         let lane = |&place: &Place| Lane {
             place,
             position: 0,
-            told: None,
+            reported: None,
             acked_end: 0,
             is_lost: false,
             high_watermark: 0,
@@ -159,7 +159,7 @@ impl Consumer {
             lane.is_over |= oracle.topics[lane.place.topic].is_doomed;
         }
         match self.lanes.iter().position(|lane| lane.is_lost && !lane.is_over) {
-            Some(index) => self.ask_earliest(world, oracle, index),
+            Some(index) => self.request_earliest(world, oracle, index),
             None => self.fetch(world, oracle),
         }
     }
@@ -193,10 +193,10 @@ impl Consumer {
         };
         for lane in self.lanes.iter_mut().filter(|lane| !lane.is_over) {
             lane.acked_end = oracle.partition(lane.place).acked_end();
-            if session.is_some() && lane.told == Some(lane.position) {
+            if session.is_some() && lane.reported == Some(lane.position) {
                 continue;
             }
-            lane.told = Some(lane.position);
+            lane.reported = Some(lane.position);
             let topic = &oracle.topics[lane.place.topic];
             let part = FetchPartition {
                 partition: i32::try_from(lane.place.partition).expect("few partitions"),
@@ -218,7 +218,7 @@ impl Consumer {
         self.in_flight = Some(InFlight::Fetch);
     }
 
-    fn ask_earliest<M>(&mut self, world: &mut World<M>, oracle: &Oracle, index: usize) {
+    fn request_earliest<M>(&mut self, world: &mut World<M>, oracle: &Oracle, index: usize) {
         let request = list_offsets(oracle, &[self.lanes[index].place], EARLIEST);
         let Some(link) = &mut self.link else { return };
         link.send(world, &request, 5);
@@ -317,7 +317,7 @@ impl Consumer {
     fn forget_session(&mut self) {
         self.session = None;
         for lane in &mut self.lanes {
-            lane.told = None;
+            lane.reported = None;
         }
     }
 }

@@ -29,11 +29,11 @@ type Records = BTreeMap<Vec<u8>, Vec<u8>>;
 /// its files, or if a record cannot be read.
 ///
 /// - `held`: batches at its end that the files may not have yet.
-fn told(disk: &Disk, folder: &Path, held: &[u8], until: i64) -> Option<(Records, i64)> {
+fn reported(disk: &Disk, directory: &Path, held: &[u8], until: i64) -> Option<(Records, i64)> {
     let mut batches: BTreeMap<_, _> =
         BatchIter::new(held).map(|batch| (batch.header.base_offset, batch.bytes)).collect();
-    for entry in disk.list(folder).unwrap_or_default() {
-        let path = &folder.join(entry.name);
+    for entry in disk.list(directory).unwrap_or_default() {
+        let path = &directory.join(entry.name);
         match path.extension().and_then(|it| it.to_str()) {
             Some("cleaned" | "swap") => return None,
             Some("log") => {
@@ -84,19 +84,19 @@ fn told(disk: &Disk, folder: &Path, held: &[u8], until: i64) -> Option<(Records,
 /// Compares what a coordinator knows with what its whole log tells. False if that could not be done
 /// now; an error says what differs.
 pub fn compare(disk: &Disk, held: &[u8], state: &GroupState) -> Result<bool, String> {
-    let Some((told, _)) = told(disk, &state.folder, held, state.next_offset) else {
+    let Some((reported, _)) = reported(disk, &state.directory, held, state.next_offset) else {
         return Ok(false);
     };
-    let folder = state.folder.display();
+    let directory = state.directory.display();
     let text = |bytes: &[u8]| bytes.escape_ascii().to_string();
-    for key in told.keys().chain(state.records.keys()) {
-        let (log, known) = (told.get(key), state.records.get(key));
+    for key in reported.keys().chain(state.records.keys()) {
+        let (log, known) = (reported.get(key), state.records.get(key));
         if log != known {
             let [log, known] = [log, known].map(|it| it.map(|it| text(it)));
             let key = text(key);
             let end = state.next_offset;
             return Err(format!(
-                "{folder} below {end}: of {key} the log tells {log:?}, its coordinator {known:?}"
+                "{directory} below {end}: of {key} the log tells {log:?}, its coordinator {known:?}"
             ));
         }
     }
@@ -163,16 +163,16 @@ fn ended_by(batch: &BatchView<'_>) -> Option<End> {
 pub fn snapshots<M>(world: &World<M>) -> Vec<(PathBuf, Vec<u8>)> {
     let disk = world.disk();
     let files = disk.files().into_iter();
-    let folders: std::collections::BTreeSet<PathBuf> = files
+    let directories: std::collections::BTreeSet<PathBuf> = files
         .filter_map(|(name, _)| Path::new(&name).parent().map(Path::to_path_buf))
-        .filter(|folder| folder.to_string_lossy().contains("__consumer_offsets-"))
+        .filter(|directory| directory.to_string_lossy().contains("__consumer_offsets-"))
         .collect();
     let at_ms = world.wall_beyond_ms() + i64::try_from(world.time() / 1_000_000).unwrap_or(0);
-    let snapshot = |folder: PathBuf| {
-        let (records, start) = told(disk, &folder, &[], i64::MAX)?;
-        Some((folder.join("coordinator.state"), encode(&records, start, at_ms)?))
+    let snapshot = |directory: PathBuf| {
+        let (records, start) = reported(disk, &directory, &[], i64::MAX)?;
+        Some((directory.join("coordinator.state"), encode(&records, start, at_ms)?))
     };
-    folders.into_iter().filter_map(snapshot).collect()
+    directories.into_iter().filter_map(snapshot).collect()
 }
 
 /// A snapshot as docs/FORMAT.md has it, of a log that goes on at its start.

@@ -109,7 +109,7 @@ pub struct Groups {
     /// The page cache has lost something of the offsets topic, which the next process will see.
     has_lost: bool,
     /// The machine's processes and boots so far.
-    lives: (u32, u128),
+    incarnations: (u32, u128),
     /// Since when it is calm, ns.
     calm_since: Option<u64>,
     violation: Option<String>,
@@ -117,7 +117,7 @@ pub struct Groups {
 
 impl Groups {
     /// Groups that have not begun, on a machine with so many lives and boots.
-    pub fn new(habits: Habits, lives: (u32, u128), plant: Plant, mut rng: Rng) -> Self {
+    pub fn new(habits: Habits, incarnations: (u32, u128), plant: Plant, mut rng: Rng) -> Self {
         let Habits { topics, tasks, terms, members, erases, partitions, pause_max, .. } = habits;
         let topic = |name| Topic { name, id: Uuid::ZERO, ends: Vec::new(), is_gone: false };
         let topics = topics.into_iter().map(topic).collect();
@@ -145,7 +145,7 @@ impl Groups {
                 seen: 0,
             },
             eraser: erases.then(|| Eraser::new(rng.fork())),
-            lives,
+            incarnations,
             offsets_partitions: partitions,
             has_lost: false,
             calm_since: None,
@@ -178,7 +178,7 @@ impl Groups {
     }
 
     /// The folders of their topics' partitions, and of the partitions of the offsets topic.
-    pub fn folders(&self) -> Vec<String> {
+    pub fn directories(&self) -> Vec<String> {
         let topics = &self.board.topics;
         let spots = self.board.spots().into_iter();
         let own = spots.map(|spot| format!("{}-{}", topics[spot.topic].name, spot.partition));
@@ -188,8 +188,9 @@ impl Groups {
     }
 
     /// A sync failed in a folder: what stood on the page cache there may be gone.
-    pub fn on_sync_failed(&mut self, folder: &str) {
-        self.has_lost |= folder.strip_prefix(OFFSETS_TOPIC).is_some_and(|it| it.starts_with('-'));
+    pub fn on_sync_failed(&mut self, directory: &str) {
+        self.has_lost |=
+            directory.strip_prefix(OFFSETS_TOPIC).is_some_and(|it| it.starts_with('-'));
     }
 
     /// Whether a connection is one of theirs.
@@ -218,15 +219,15 @@ impl Groups {
     }
 
     /// Looks whether the broker's process, or the machine, is another one.
-    pub fn see_lives<M>(&mut self, world: &mut World<M>, lives: (u32, u128)) {
-        if lives == self.lives {
+    pub fn observe_incarnations<M>(&mut self, world: &mut World<M>, incarnations: (u32, u128)) {
+        if incarnations == self.incarnations {
             return;
         }
-        let has_lost_power = lives.1 != self.lives.1;
-        self.lives = lives;
+        let has_lost_power = incarnations.1 != self.incarnations.1;
+        self.incarnations = incarnations;
         let has_lost = std::mem::take(&mut self.has_lost) || has_lost_power;
         for ledger in &mut self.board.ledgers {
-            ledger.on_new_life(has_lost, world.time());
+            ledger.on_new_incarnation(has_lost, world.time());
         }
         self.observer.seen = 0;
         if has_lost_power {
@@ -262,7 +263,7 @@ impl Groups {
             let done = self.members[at].on_news(world, &mut self.board);
             self.note_of(at, done);
         }
-        self.tell(world);
+        self.report(world);
     }
 
     /// Time has come for some of them.
@@ -285,7 +286,7 @@ impl Groups {
         {
             eraser.on_wake(world, &mut self.board);
         }
-        self.tell(world);
+        self.report(world);
         let is_right = self.calm_since.is_some() && self.is_right();
         if !is_right {
             self.observer.seen = 0;
@@ -303,8 +304,8 @@ impl Groups {
     }
 
     /// Tells the run's story what the ledgers heard, if somebody reads it.
-    fn tell<M>(&mut self, world: &mut World<M>) {
-        if !world.trace().tells() {
+    fn report<M>(&mut self, world: &mut World<M>) {
+        if !world.trace().reports() {
             return;
         }
         let time = world.time();
@@ -415,12 +416,13 @@ pub fn offsets_removed(disk: &Disk) -> u64 {
     let mut ends: BTreeMap<String, i64> = BTreeMap::new();
     let mut left = 0;
     for (path, _) in disk.files() {
-        let Some((folder, name)) = path.rsplit_once('/') else { continue };
-        if !folder.contains(OFFSETS_TOPIC) || Path::new(name).extension() != Some("log".as_ref()) {
+        let Some((directory, name)) = path.rsplit_once('/') else { continue };
+        if !directory.contains(OFFSETS_TOPIC) || Path::new(name).extension() != Some("log".as_ref())
+        {
             continue;
         }
         for batch in BatchIter::new(disk.content(&path).unwrap_or_default()) {
-            let end = ends.entry(folder.to_owned()).or_default();
+            let end = ends.entry(directory.to_owned()).or_default();
             *end = (*end).max(batch.header.next_offset().0);
             left += i64::from(batch.header.record_count);
         }

@@ -101,7 +101,7 @@ pub struct Keyed {
     habits: Habits,
     rng: Rng,
     link: Option<Link>,
-    in_flight: Option<Ask>,
+    in_flight: Option<Call>,
     /// When it next does something, ns of the world's time.
     wake: u64,
     has_topic: bool,
@@ -135,7 +135,7 @@ struct Reading {
 }
 
 #[derive(Clone, Copy, Debug)]
-enum Ask {
+enum Call {
     Create,
     Identity,
     Produce,
@@ -213,11 +213,11 @@ impl Keyed {
             return;
         }
         let mut link = self.link.take().unwrap_or_else(|| Link::connect(world));
-        self.in_flight = Some(self.ask(world, &mut link));
+        self.in_flight = Some(self.request(world, &mut link));
         self.link = Some(link);
     }
 
-    fn ask<M>(&mut self, world: &mut World<M>, link: &mut Link) -> Ask {
+    fn request<M>(&mut self, world: &mut World<M>, link: &mut Link) -> Call {
         if !self.has_topic {
             let config = |(name, value): &(String, String)| CreatableTopicConfig {
                 name: name.clone(),
@@ -233,7 +233,7 @@ impl Keyed {
             let topics = vec![topic];
             let request = CreateTopicsRequest { topics, timeout_ms: 10_000, validate_only: false };
             link.send(world, &request, 5);
-            return Ask::Create;
+            return Call::Create;
         }
         if self.identity.is_none() {
             let request = InitProducerIdRequest {
@@ -242,7 +242,7 @@ impl Keyed {
                 ..InitProducerIdRequest::default()
             };
             link.send(world, &request, 4);
-            return Ask::Identity;
+            return Call::Identity;
         }
         let wants_reading = self.current.is_none() && (self.is_draining || self.rng.chance(60));
         if self.reading.is_some() || wants_reading {
@@ -262,7 +262,7 @@ impl Keyed {
                 ..FetchRequest::default()
             };
             link.send(world, &request, 11);
-            return Ask::Fetch;
+            return Call::Fetch;
         }
         let bytes = self.batch();
         let partition_data = vec![PartitionProduceData { index: 0, records: Some(bytes) }];
@@ -275,7 +275,7 @@ impl Keyed {
             ..ProduceRequest::default()
         };
         link.send(world, &request, 9);
-        Ask::Produce
+        Call::Produce
     }
 
     /// The batch that was not acknowledged, or a new one.
@@ -339,7 +339,7 @@ impl Keyed {
         let Some(link) = &mut self.link else { return Ok(()) };
         match self.in_flight.take() {
             None => Err("a response that nobody asked for".to_owned()),
-            Some(Ask::Create) => {
+            Some(Call::Create) => {
                 let response = link.take::<CreateTopicsRequest>(frame)?;
                 let result = response.topics.first().ok_or("no topic in the answer")?;
                 let error = error_of(result.error_code)?;
@@ -350,7 +350,7 @@ impl Keyed {
                 }
                 Ok(())
             }
-            Some(Ask::Identity) => {
+            Some(Call::Identity) => {
                 let response = link.take::<InitProducerIdRequest>(frame)?;
                 if response.error_code == 0 {
                     let id = ProducerId(response.producer_id);
@@ -360,13 +360,13 @@ impl Keyed {
                 }
                 Ok(())
             }
-            Some(Ask::Produce) => {
+            Some(Call::Produce) => {
                 let response = link.take::<ProduceRequest>(frame)?;
                 let topic = response.responses.first().ok_or("no topic in the answer")?;
                 let part = topic.partition_responses.first().ok_or("no partition")?;
                 self.on_produced(world, part)
             }
-            Some(Ask::Fetch) => {
+            Some(Call::Fetch) => {
                 let response = link.take::<FetchRequest>(frame)?;
                 let topic = response.responses.first().ok_or("no topic in the answer")?;
                 let part = topic.partitions.first().ok_or("no partition in the answer")?;

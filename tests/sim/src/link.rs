@@ -22,7 +22,7 @@ pub struct Link {
     arrived: BytesMut,
     next_correlation: i32,
     /// Answers to its login that have yet to come, before all others.
-    login_answers: u8,
+    login_responses: u8,
     /// Requests that wait for a response, oldest first.
     waiting: VecDeque<Waiting>,
 }
@@ -61,7 +61,7 @@ impl Link {
             tls,
             arrived: BytesMut::new(),
             next_correlation: 1,
-            login_answers: 0,
+            login_responses: 0,
             waiting: VecDeque::new(),
         };
         if let Some(tls) = &mut link.tls {
@@ -76,7 +76,7 @@ impl Link {
         self.send_only(world, &handshake, 1);
         let token = Bytes::from_static(b"\0sim\0sim");
         self.send_only(world, &SaslAuthenticateRequest { auth_bytes: token }, 1);
-        self.login_answers = 2;
+        self.login_responses = 2;
     }
 
     /// The world's name for it.
@@ -135,10 +135,10 @@ impl Link {
         }
         self.arrived.advance(4);
         let frame = self.arrived.split_to(length).freeze();
-        if self.login_answers == 0 {
+        if self.login_responses == 0 {
             return Some(frame);
         }
-        self.login_answers -= 1;
+        self.login_responses -= 1;
         assert_eq!(frame.get(4..6), Some(&[0, 0][..]), "a login is refused: {frame:?}");
         self.receive(world)
     }

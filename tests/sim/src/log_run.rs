@@ -86,11 +86,11 @@ struct LogRun {
 
 /// Plays one seed.
 ///
-/// - `tell`: told the story, line by line, if it is wanted.
-pub fn run_seed(seed: u64, plant: Plant, mut tell: Option<&mut dyn FnMut(&str)>) -> Outcome {
+/// - `report`: told the story, line by line, if it is wanted.
+pub fn run_seed(seed: u64, plant: Plant, mut report: Option<&mut dyn FnMut(&str)>) -> Outcome {
     let mut run = LogRun::new(seed, plant);
-    if tell.is_some() {
-        run.world.trace_mut().tell();
+    if report.is_some() {
+        run.world.trace_mut().report();
     }
     let steps = run.rng.between(20, 600);
     for _ in 0..steps {
@@ -99,13 +99,13 @@ pub fn run_seed(seed: u64, plant: Plant, mut tell: Option<&mut dyn FnMut(&str)>)
         }
         run.act();
         run.turn();
-        if let Some(tell) = &mut tell {
-            run.world.trace_mut().take_story().iter().for_each(|line| tell(line));
+        if let Some(report) = &mut report {
+            run.world.trace_mut().take_story().iter().for_each(|line| report(line));
         }
     }
     run.audit();
-    if let Some(tell) = &mut tell {
-        run.world.trace_mut().take_story().iter().for_each(|line| tell(line));
+    if let Some(report) = &mut report {
+        run.world.trace_mut().take_story().iter().for_each(|line| report(line));
     }
     Outcome {
         violation: run.oracle.violation().map(|what| format!("log: {what}")),
@@ -300,10 +300,10 @@ impl LogRun {
         let (start, high) = (self.log.log_start_offset().0, self.log.high_watermark().0);
         let offset = self.rng.between(start.unsigned_abs(), high.unsigned_abs()).cast_signed();
         let bytes_max = [1, 200, 3000, 1 << 20][self.rng.index(4)];
-        self.ask_read(offset, bytes_max);
+        self.request_read(offset, bytes_max);
     }
 
-    fn ask_read(&mut self, offset: i64, bytes_max: u32) {
+    fn request_read(&mut self, offset: i64, bytes_max: u32) {
         self.next_read += 1;
         let limit = self.log.high_watermark();
         self.reads.insert(self.next_read, (offset, limit.0));
@@ -391,7 +391,7 @@ impl LogRun {
         }
         let high = self.log.high_watermark().0.unsigned_abs();
         let offset = self.rng.between(0, high).cast_signed();
-        self.oracle.on_delete_asked(PLACE, offset);
+        self.oracle.on_delete_requested(PLACE, offset);
         let now = self.world.now();
         if let Ok(start) = self.log.advance_log_start(now, Offset(offset), &mut self.ops) {
             self.oracle.on_deleted(PLACE, start.0, self.oracle.crashes);
@@ -418,7 +418,7 @@ impl LogRun {
         let has_sync_failed = self.has_sync_failed();
         self.ops.clear();
         self.world.kill();
-        plant::spoil(self.plant, &mut self.world, &mut self.rng);
+        plant::corrupt(self.plant, &mut self.world, &mut self.rng);
         self.open(false);
         if has_sync_failed {
             self.on_loss();
@@ -434,7 +434,7 @@ impl LogRun {
     fn lose_power(&mut self) {
         self.ops.clear();
         self.world.lose_power();
-        plant::spoil(self.plant, &mut self.world, &mut self.rng);
+        plant::corrupt(self.plant, &mut self.world, &mut self.rng);
         self.boot += 1;
         self.open(false);
         self.on_loss();
@@ -631,14 +631,14 @@ impl LogRun {
         {
             self.oracle.on_loss(PLACE, end);
             // The front may be lost and what follows not: then the log starts there.
-            self.oracle.on_delete_asked(PLACE, self.log.log_start_offset().0);
+            self.oracle.on_delete_requested(PLACE, self.log.log_start_offset().0);
         }
         self.oracle.on_end(PLACE, end);
         let start = self.log.log_start_offset().0;
         if start == end {
             // An empty log may start anywhere from the acknowledged end on: the records before it
             // were on their way to a segment of which only the name is left.
-            self.oracle.on_delete_asked(PLACE, start);
+            self.oracle.on_delete_requested(PLACE, start);
         }
         self.oracle.on_bounds(PLACE, start, end, end);
         // What recovery cut off must not stay in checkpoints once something else takes its offsets:
@@ -668,7 +668,7 @@ impl LogRun {
         let mut next = self.log.log_start_offset().0;
         while next < end && self.oracle.violation().is_none() {
             let before = self.oracle.read_count;
-            self.ask_read(next, 3000);
+            self.request_read(next, 3000);
             for _ in 0..CALM_TURNS_MAX {
                 if self.reads.is_empty() {
                     break;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use millrace::setup::{LogDir, Setup};
 use millrace::shard::Shard;
-use millrace::shard::mail::Mail;
+use millrace::shard::message_batch::MessageBatch;
 use millrace_io::{Completion, Mono, Op, ShardId};
 use millrace_world::{Next, Rng, World, WorldConfig};
 
@@ -24,7 +24,7 @@ const COMPARED_EVERY: u64 = 16;
 /// A world and the broker's shards in it.
 pub struct Machine {
     /// Disk, network, clocks.
-    pub world: World<Mail>,
+    pub world: World<MessageBatch>,
     /// What was appended for transactions, in a run that has any.
     pub history: Option<History>,
     shards: Vec<Shard>,
@@ -55,12 +55,12 @@ pub struct Machine {
     pub compared: u64,
     /// Those of them that had loaded a snapshot.
     pub compared_snapshots: u64,
-    completions: Vec<Completion<Mail>>,
-    ops: Vec<Op<Mail>>,
+    completions: Vec<Completion<MessageBatch>>,
+    ops: Vec<Op<MessageBatch>>,
     /// Shards' turns so far.
     pub turns: u64,
     /// The broker's processes so far.
-    pub lives: u32,
+    pub incarnations: u32,
     /// Syncs that had failed when this process began.
     sync_failures_before: u64,
 }
@@ -97,7 +97,7 @@ impl Machine {
             completions: Vec::new(),
             ops: Vec::new(),
             turns: 0,
-            lives: 0,
+            incarnations: 0,
             sync_failures_before: 0,
         };
         setup::prepare_disk(machine.world.disk_mut());
@@ -106,19 +106,19 @@ impl Machine {
     }
 
     fn boot(&mut self) {
-        self.lives += 1;
+        self.incarnations += 1;
         self.sync_failures_before = self.world.sync_failures();
         let mut setup =
             setup::setup(self.shard_count, self.boot_id, &self.settings, self.snapshot_bytes);
         // So that logs that hold writes and logs that never do start on each other's files.
-        let keeps_reservations = !self.lives.is_multiple_of(4);
+        let keeps_reservations = !self.incarnations.is_multiple_of(4);
         let dir = |path| LogDir { keeps_reservations, ..LogDir::at(path, self.boot_id) };
         setup.log_dirs = self.log_dirs.iter().map(dir).collect();
         self.in_flight = InFlight::default();
         setup.wal_bytes = self.wal_bytes;
         if self.world.is_veiled() {
             setup::secure(&mut setup);
-            setup.kernel_tls_bytes = (self.lives % 2 == 1).then_some(200);
+            setup.kernel_tls_bytes = (self.incarnations % 2 == 1).then_some(200);
         }
         let setup: Arc<Setup> = Arc::new(setup);
         let seed = self.rng.word();
@@ -192,7 +192,7 @@ impl Machine {
         let states = shard.group_states();
         let is_all = states.len() == shard.loaded_groups();
         for state in states {
-            let log = shard.logs().find(|(_, _, log)| log.spec().dir == state.folder);
+            let log = shard.logs().find(|(_, _, log)| log.spec().dir == state.directory);
             let held = log.and_then(|(_, _, log)| log.held()).map_or(&[][..], |held| held.written);
             match group_log::compare(self.world.disk(), held, &state) {
                 Ok(was_compared) => {
@@ -231,7 +231,7 @@ impl Machine {
     pub fn kill(&mut self) {
         self.shards.clear();
         self.world.kill();
-        plant::spoil(self.plant, &mut self.world, &mut self.rng);
+        plant::corrupt(self.plant, &mut self.world, &mut self.rng);
         self.boot();
     }
 
@@ -252,7 +252,7 @@ impl Machine {
             Vec::new()
         };
         self.world.lose_power();
-        plant::spoil(self.plant, &mut self.world, &mut self.rng);
+        plant::corrupt(self.plant, &mut self.world, &mut self.rng);
         for (path, snapshot) in known {
             self.world.disk_mut().put(&path, snapshot);
         }

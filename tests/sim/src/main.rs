@@ -41,7 +41,7 @@ struct Options {
     start: Option<u64>,
     seconds: Option<u64>,
     kind: Kind,
-    tells: bool,
+    reports: bool,
     plays_all: bool,
     plant: Plant,
     cluster_plant: cluster::Plant,
@@ -111,7 +111,7 @@ fn options(mut args: impl Iterator<Item = String>) -> Result<Options, String> {
             "--quorum" => options.kind = Kind::Quorum,
             "--power" => options.kind = Kind::Power,
             "--transactions" => options.kind = Kind::Transactions,
-            "--tell" => options.tells = true,
+            "--tell" => options.reports = true,
             "--all" => options.plays_all = true,
             other => {
                 let known = "--seeds --start --time --broker --log --cluster --quorum --power \
@@ -157,7 +157,8 @@ fn play_all(options: &Options) -> u64 {
         let seed = first.wrapping_add(done);
         SEED.store(seed, Ordering::Relaxed);
         let mut outcome = play(options, seed);
-        let plays_twice = !options.tells && outcome.violation.is_none() && done % TWICE_EVERY == 0;
+        let plays_twice =
+            !options.reports && outcome.violation.is_none() && done % TWICE_EVERY == 0;
         if plays_twice && play(options, seed).trace != outcome.trace {
             outcome.violation = Some("the same seed gave another trace".to_owned());
         }
@@ -180,15 +181,18 @@ fn play_all(options: &Options) -> u64 {
 
 fn play(options: &Options, seed: u64) -> Outcome {
     let mut print = |line: &str| println!("{line}");
-    let tell: Option<&mut dyn FnMut(&str)> = if options.tells { Some(&mut print) } else { None };
+    let report: Option<&mut dyn FnMut(&str)> =
+        if options.reports { Some(&mut print) } else { None };
     let plant = options.plant;
     match options.kind {
-        Kind::Log => log_run::run_seed(seed, plant, tell),
-        Kind::Cluster => cluster::play(Terms::of_brokers(seed, options.cluster_plant), tell),
-        Kind::Quorum => cluster::play(Terms::of_quorum(seed, options.cluster_plant), tell),
-        Kind::Broker => run::run_telling(Plan { plant, ..Plan::of_seed(seed) }, tell),
-        Kind::Transactions => run::run_telling(Plan { plant, ..Plan::of_transactions(seed) }, tell),
-        Kind::Power => run::run_telling(Plan { plant, ..Plan::of_power_losses(seed) }, tell),
+        Kind::Log => log_run::run_seed(seed, plant, report),
+        Kind::Cluster => cluster::play(Terms::of_brokers(seed, options.cluster_plant), report),
+        Kind::Quorum => cluster::play(Terms::of_quorum(seed, options.cluster_plant), report),
+        Kind::Broker => run::run_telling(Plan { plant, ..Plan::of_seed(seed) }, report),
+        Kind::Transactions => {
+            run::run_telling(Plan { plant, ..Plan::of_transactions(seed) }, report)
+        }
+        Kind::Power => run::run_telling(Plan { plant, ..Plan::of_power_losses(seed) }, report),
     }
 }
 

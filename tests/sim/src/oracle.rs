@@ -185,7 +185,7 @@ impl Oracle {
     }
 
     /// A client is about to ask for the records below `offset` to be deleted.
-    pub fn on_delete_asked(&mut self, place: Place, offset: i64) {
+    pub fn on_delete_requested(&mut self, place: Place, offset: i64) {
         let partition = self.partition_mut(place);
         partition.deletable_end = partition.deletable_end.max(offset);
     }
@@ -193,9 +193,9 @@ impl Oracle {
     /// The broker said that the log starts at `log_start`, in the life after so many `crashes`. An
     /// answer may arrive when who gave it is dead, see [`Self::on_crash`].
     pub fn on_deleted(&mut self, place: Place, log_start: i64, crashes: u32) {
-        let is_of_this_life = crashes == self.crashes;
+        let is_of_this_incarnation = crashes == self.crashes;
         let partition = self.partition_mut(place);
-        if is_of_this_life {
+        if is_of_this_incarnation {
             partition.log_start = partition.log_start.max(log_start);
         }
         if log_start > partition.deletable_end {
@@ -227,8 +227,8 @@ impl Oracle {
     }
 
     /// A sync of something in the folder of this name failed.
-    pub fn on_sync_failed(&mut self, folder: &str) {
-        let Some((name, index)) = folder.rsplit_once('-') else { return };
+    pub fn on_sync_failed(&mut self, directory: &str) {
+        let Some((name, index)) = directory.rsplit_once('-') else { return };
         if let (Some(topic), Ok(partition)) = (self.find(name, Uuid::ZERO), index.parse()) {
             self.suspects.insert(Place { topic, partition });
         }
@@ -389,7 +389,7 @@ mod tests {
     fn a_log_that_starts_higher_than_anybody_asked_is_a_violation() {
         let mut oracle = oracle();
         oracle.on_acked(PLACE, 0, &ids(0, 0..10));
-        oracle.on_delete_asked(PLACE, 4);
+        oracle.on_delete_requested(PLACE, 4);
         oracle.on_bounds(PLACE, 4, 10, 10);
         assert_eq!(oracle.violation(), None);
         oracle.on_bounds(PLACE, 5, 10, 10);

@@ -21,7 +21,7 @@ pub enum Plant {
     /// Syncs are said to be done and are not.
     LazySync,
     /// What a killed process left is spoiled where nobody looks without checksums.
-    SpoiledByte,
+    CorruptedByte,
     /// A restart finds segments shorter than they were.
     ShortRecovery,
     /// The CRC of what is produced is not checked.
@@ -67,7 +67,7 @@ impl Plant {
         Self::None,
         Self::AckBeforeWrite,
         Self::LazySync,
-        Self::SpoiledByte,
+        Self::CorruptedByte,
         Self::ShortRecovery,
         Self::SkippedCrc,
         Self::SkippedCrcUnminded,

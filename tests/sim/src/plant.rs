@@ -23,7 +23,7 @@ pub fn pervert<M>(plant: Plant, world: &mut World<M>, shard: ShardId, ops: &mut 
         Plant::AckBeforeWalSync => matches!(op, Op::Sync { token, .. } if token.owner == WAL_OWNER),
         // These are not at this place.
         Plant::None
-        | Plant::SpoiledByte
+        | Plant::CorruptedByte
         | Plant::ShortRecovery
         | Plant::SkippedCrc
         | Plant::SkippedCrcUnminded
@@ -170,11 +170,11 @@ fn has_commit(chunks: &[Bytes]) -> bool {
 }
 
 /// Perverts what the next process finds.
-pub fn spoil<M>(plant: Plant, world: &mut World<M>, rng: &mut Rng) {
+pub fn corrupt<M>(plant: Plant, world: &mut World<M>, rng: &mut Rng) {
     if plant == Plant::DroppedBatch {
         drop_batches(world);
     }
-    if !matches!(plant, Plant::SpoiledByte | Plant::ShortRecovery) {
+    if !matches!(plant, Plant::CorruptedByte | Plant::ShortRecovery) {
         return;
     }
     let logs = world.disk().files().into_iter().filter(|(path, length)| {
@@ -192,7 +192,7 @@ pub fn spoil<M>(plant: Plant, world: &mut World<M>, rng: &mut Rng) {
     if end < 100 {
         return;
     }
-    if plant == Plant::SpoiledByte {
+    if plant == Plant::CorruptedByte {
         content[end - 1] ^= 0x20;
     } else {
         content.truncate(end - 1);

@@ -215,7 +215,7 @@ impl Producer {
         }
         if self.habits.guarantee == Guarantee::OnceInOrder && self.identity.is_none() {
             if self.in_flight.is_empty() {
-                self.ask_for_identity(world);
+                self.request_identity(world);
             }
             return;
         }
@@ -239,7 +239,7 @@ impl Producer {
         }
     }
 
-    fn ask_for_identity<M>(&mut self, world: &mut World<M>) {
+    fn request_identity<M>(&mut self, world: &mut World<M>) {
         let Some(link) = &mut self.link else { return };
         let request = InitProducerIdRequest {
             transactional_id: None,
@@ -409,14 +409,14 @@ impl Producer {
         for &index in lanes {
             let place = self.lanes[index].place;
             let topic = &oracle.topics[place.topic];
-            let answers = response.responses.iter().filter(|data| {
+            let responses = response.responses.iter().filter(|data| {
                 if self.habits.version >= 13 {
                     data.topic_id == topic.id
                 } else {
                     data.name == topic.name
                 }
             });
-            let mut parts = answers.flat_map(|data| &data.partition_responses);
+            let mut parts = responses.flat_map(|data| &data.partition_responses);
             let part = parts.find(|part| usize::try_from(part.index) == Ok(place.partition));
             let part = part.ok_or_else(|| format!("no answer for {place:?}"))?;
             self.on_part(world, oracle, index, part)?;

@@ -118,9 +118,9 @@ mod tests {
             let records = read(&batch).expect("readable");
             let expected: Vec<_> = (0..).map(Offset).zip(ids).collect();
             assert_eq!(records, expected);
-            let mut spoiled = batch.to_vec();
-            spoiled[80] ^= 1;
-            assert!(read(&spoiled).is_err());
+            let mut corrupted = batch.to_vec();
+            corrupted[80] ^= 1;
+            assert!(read(&corrupted).is_err());
         }
         let mut value = ids[1].value(50);
         assert_eq!(RecordId::of_value(&value), Ok(ids[1]));

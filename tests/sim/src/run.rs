@@ -56,7 +56,7 @@ struct Run {
     /// The disk was full when it was asked to; there may be room before it ends.
     stops_on_full_disk: bool,
     /// When settling or auditing must be over, or have got on since the last look.
-    patience_until: u64,
+    timeout_until: u64,
     /// What was left to do at the last look.
     left: String,
     steps: u64,
@@ -78,16 +78,16 @@ pub fn run(plan: Plan) -> Outcome {
     run_telling(plan, None)
 }
 
-/// Plays the plan and hands the story, line by line, to `tell`, if it is wanted.
-pub fn run_telling(plan: Plan, mut tell: Option<&mut dyn FnMut(&str)>) -> Outcome {
+/// Plays the plan and hands the story, line by line, to `report`, if it is wanted.
+pub fn run_telling(plan: Plan, mut report: Option<&mut dyn FnMut(&str)>) -> Outcome {
     let mut run = Run::new(plan);
-    if tell.is_some() {
-        run.machine.world.trace_mut().tell();
+    if report.is_some() {
+        run.machine.world.trace_mut().report();
     }
     while run.phase != Phase::Over && run.oracle.violation().is_none() {
         run.step();
-        if let Some(tell) = &mut tell {
-            run.machine.world.trace_mut().take_story().iter().for_each(|line| tell(line));
+        if let Some(report) = &mut report {
+            run.machine.world.trace_mut().take_story().iter().for_each(|line| report(line));
         }
     }
     let (commit_count, fenced_count) = run.groups.as_ref().map_or((0, 0), Groups::commits);
@@ -127,9 +127,9 @@ impl Run {
                 })
                 .map(|habits| Keyed::new(habits, Rng::new(plan.seed ^ 0x6B65_7965_6432)));
         let machine = Machine::new(&plan);
-        let lives = (machine.lives, machine.boot_id());
+        let incarnations = (machine.incarnations, machine.boot_id());
         let groups = GroupHabits::of_seed(plan.seed).filter(|_| !plan.is_plain).map(|habits| {
-            Groups::new(habits, lives, plan.plant, Rng::new(plan.seed ^ 0x6772_6F75_7032))
+            Groups::new(habits, incarnations, plan.plant, Rng::new(plan.seed ^ 0x6772_6F75_7032))
         });
         Self {
             machine,
@@ -149,7 +149,7 @@ impl Run {
             next_event: 0,
             stopping_since: None,
             stops_on_full_disk: false,
-            patience_until: u64::MAX,
+            timeout_until: u64::MAX,
             left: String::new(),
             steps: 0,
             is_inspecting: false,
@@ -193,8 +193,8 @@ impl Run {
         self.maybe_restart();
         self.maybe_go_on();
         if let Some(groups) = &mut self.groups {
-            let lives = (self.machine.lives, self.machine.boot_id());
-            groups.see_lives(&mut self.machine.world, lives);
+            let incarnations = (self.machine.incarnations, self.machine.boot_id());
+            groups.observe_incarnations(&mut self.machine.world, incarnations);
         }
         if self.steps > STEPS_MAX {
             self.oracle.fail(format!("no end after {STEPS_MAX} steps"));
@@ -214,8 +214,8 @@ impl Run {
         let transactional = self.transactional.as_ref().filter(|it| !it.is_done());
         let transactional = transactional.map(Transactional::wake);
         let clients = clients.chain(keyed).chain(groups).chain(transactional).min();
-        let patience = Some(self.patience_until);
-        let all = [event, storm_end, clients, Some(self.admin.wake()), patience, self.repair_at];
+        let timeout = Some(self.timeout_until);
+        let all = [event, storm_end, clients, Some(self.admin.wake()), timeout, self.repair_at];
         let time = self.machine.world.time();
         all.into_iter().flatten().min().unwrap_or(u64::MAX).max(time)
     }
@@ -405,11 +405,11 @@ impl Run {
     /// all other logs are to be served.
     fn see_broken(&mut self) {
         for (what, path) in self.machine.world.take_broken() {
-            let folder = path.parent().and_then(std::path::Path::file_name);
-            if let (Broken::Sync, Some(folder)) = (what, folder) {
-                self.oracle.on_sync_failed(&folder.to_string_lossy());
+            let directory = path.parent().and_then(std::path::Path::file_name);
+            if let (Broken::Sync, Some(directory)) = (what, directory) {
+                self.oracle.on_sync_failed(&directory.to_string_lossy());
                 if let Some(groups) = &mut self.groups {
-                    groups.on_sync_failed(&folder.to_string_lossy());
+                    groups.on_sync_failed(&directory.to_string_lossy());
                 }
             }
             self.has_broken = true;
@@ -421,13 +421,13 @@ impl Run {
     /// Something on the disk will fail: in a log, mostly.
     fn break_something(&mut self, what: Broken) {
         let places = self.oracle.places();
-        let of_groups = self.groups.as_ref().map(Groups::folders).unwrap_or_default();
-        let folder = match self.rng.below(10) {
+        let of_groups = self.groups.as_ref().map(Groups::directories).unwrap_or_default();
+        let directory = match self.rng.below(10) {
             0 => "/data/__cluster_metadata-0".to_owned(),
             1 => "/data".to_owned(),
             2..=5 if !of_groups.is_empty() => {
-                let folder = &of_groups[self.rng.index(of_groups.len())];
-                format!("/data/{folder}")
+                let directory = &of_groups[self.rng.index(of_groups.len())];
+                format!("/data/{directory}")
             }
             _ if places.is_empty() => return,
             _ => {
@@ -435,7 +435,7 @@ impl Run {
                 format!("/data/{}-{}", self.oracle.topics[place.topic].name, place.partition)
             }
         };
-        self.machine.world.break_once(what, folder);
+        self.machine.world.break_once(what, directory);
     }
 
     /// The process was killed and started again.
@@ -621,14 +621,14 @@ impl Run {
                 }
                 self.phase = Phase::Over;
             }
-            Phase::Settling | Phase::Audit if time >= self.patience_until => {
+            Phase::Settling | Phase::Audit if time >= self.timeout_until => {
                 // A consumer of small pieces that pauses between them takes its time.
                 let what = self.unfinished();
                 if what == self.left {
                     self.oracle.fail(format!("no progress once it was calm: {what}"));
                 }
                 self.left = what;
-                self.patience_until = time + SETTLE_MS_MAX * MS;
+                self.timeout_until = time + SETTLE_MS_MAX * MS;
             }
             Phase::Storm | Phase::Settling | Phase::Audit | Phase::Over => {}
         }
@@ -639,7 +639,7 @@ impl Run {
         self.next_event = self.plan.events.len();
         let torn_page = self.plan.faults.torn_page;
         self.machine.world.set_faults(Faults { torn_page, ..Faults::none() });
-        self.machine.world.mend();
+        self.machine.world.repair();
         self.see_broken();
         if self.has_broken {
             self.machine.kill();
@@ -652,7 +652,7 @@ impl Run {
         for task in [Task::ListEnds, Task::ListStarts, Task::ListTopics] {
             self.admin.add(&self.oracle, task);
         }
-        self.patience_until = self.machine.world.time() + SETTLE_MS_MAX * MS;
+        self.timeout_until = self.machine.world.time() + SETTLE_MS_MAX * MS;
     }
 
     /// The client of the compacted topic finishes, and reads all of it once more; groups settle.
@@ -671,7 +671,7 @@ impl Run {
     /// Most audits read what another process left.
     fn begin_audit(&mut self) {
         self.phase = Phase::Audit;
-        self.patience_until = self.machine.world.time() + SETTLE_MS_MAX * MS;
+        self.timeout_until = self.machine.world.time() + SETTLE_MS_MAX * MS;
         match self.rng.below(4) {
             0 => {}
             1 => {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use millrace::config::View;
 use millrace::config::{ListenerSecurity, PeerConfig, Replicas, Statics, TABLES};
-use millrace::secured::{Files, Secured};
+use millrace::secured::{Files, ListenerTls};
 use millrace::setup::{BoundListener, LogDir, Setup};
 use millrace_io::ShardId;
 use millrace_replication::SecurityProtocol;
@@ -52,7 +52,7 @@ pub fn secure(setup: &mut Setup) {
     let security = ListenerSecurity::resolve(&View::of(&statics), "PLAINTEXT", protocol);
     let security = security.expect("settings as they should be");
     let tls = security.tls.clone().expect("the protocol has it");
-    let secured = Arc::new(Secured::new(tls, Files::default()).expect("a good keystore"));
+    let secured = Arc::new(ListenerTls::new(tls, Files::default()).expect("a good keystore"));
     for listener in &mut setup.listeners {
         listener.security = security.clone();
         setup.secured.push(Some(Arc::clone(&secured)));
@@ -78,7 +78,7 @@ pub fn setup(
         cluster_id: None,
         log_dirs: vec![LogDir::at(LOG_DIR, boot_id)],
         metadata_dir: None,
-        metadata_home: None,
+        metadata_dir_index: None,
         endpoints: Vec::new(),
         controller_endpoints: Vec::new(),
         secured: Vec::new(),

@@ -15,7 +15,7 @@ fn run(machine: &mut Machine, ms: u64) {
     }
 }
 
-fn folders(machine: &Machine) -> Vec<String> {
+fn directories(machine: &Machine) -> Vec<String> {
     let entries = machine.world.disk().list("/data").expect("the log dir");
     entries.into_iter().filter(|entry| entry.is_dir).map(|entry| entry.name).collect()
 }
@@ -45,16 +45,16 @@ fn a_start_on_a_full_disk_serves_and_does_later_what_needs_room() {
         machine.kill();
         run(&mut machine, 20_000);
         assert!(machine.is_serving(), "seed {seed}: {:?}", machine.failure());
-        assert!(folders(&machine).contains(&"ghost-0".to_owned()), "seed {seed}");
+        assert!(directories(&machine).contains(&"ghost-0".to_owned()), "seed {seed}");
         assert!(!properties(&machine).contains("directory.id"), "seed {seed}");
         machine.world.set_faults(Faults::none());
         run(&mut machine, 20_000);
         assert!(machine.is_serving(), "seed {seed}");
         assert!(properties(&machine).contains("directory.id"), "seed {seed}");
-        let folders = folders(&machine);
+        let directories = directories(&machine);
         let is_stray = |name: &String| name.starts_with("ghost-0.") && name.ends_with("-stray");
-        assert!(folders.iter().any(is_stray), "seed {seed}: {folders:?}");
-        assert!(!folders.contains(&"ghost-0".to_owned()), "seed {seed}");
+        assert!(directories.iter().any(is_stray), "seed {seed}: {directories:?}");
+        assert!(!directories.contains(&"ghost-0".to_owned()), "seed {seed}");
     }
 }
 

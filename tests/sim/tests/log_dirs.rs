@@ -33,7 +33,7 @@ fn run(machine: &mut Machine, until: u64) {
     }
 }
 
-fn ask<R: Request>(machine: &mut Machine, request: &R, version: i16) -> R::Response {
+fn call<R: Request>(machine: &mut Machine, request: &R, version: i16) -> R::Response {
     let mut link = Link::connect(&mut machine.world);
     link.send(&mut machine.world, request, version);
     let end = machine.world.time() + 30_000 * MS;
@@ -58,7 +58,7 @@ fn create(machine: &mut Machine, name: &str) {
         ..CreatableTopic::default()
     };
     let request = CreateTopicsRequest { topics: vec![topic], ..CreateTopicsRequest::default() };
-    assert_eq!(ask(machine, &request, 5).topics[0].error_code, 0);
+    assert_eq!(call(machine, &request, 5).topics[0].error_code, 0);
 }
 
 /// The error code of producing one record.
@@ -74,7 +74,7 @@ fn produce(machine: &mut Machine, topic: &str, index: i32) -> i16 {
     let topic_data = vec![topic];
     let request =
         ProduceRequest { acks: -1, timeout_ms: 10_000, topic_data, ..ProduceRequest::default() };
-    ask(machine, &request, 9).responses[0].partition_responses[0].error_code
+    call(machine, &request, 9).responses[0].partition_responses[0].error_code
 }
 
 /// Where a partition ends, or why that is not told.
@@ -92,7 +92,7 @@ fn end(machine: &mut Machine, topic: &str, partition: i32) -> Result<i64, i16> {
         topics: vec![topic],
         ..FetchRequest::default()
     };
-    let found = ask(machine, &request, 11).responses.remove(0).partitions.remove(0);
+    let found = call(machine, &request, 11).responses.remove(0).partitions.remove(0);
     if found.error_code == 0 { Ok(found.high_watermark) } else { Err(found.error_code) }
 }
 
@@ -124,8 +124,8 @@ fn what_was_acknowledged_outlives_any_order_and_any_absence_of_log_dirs() {
         // By topic: how many records each partition has.
         let count = usize::try_from(PARTITIONS).expect("small");
         let mut topics: Vec<(String, Vec<i64>)> = vec![("first".to_owned(), vec![1; count])];
-        for life in 0..=LIVES {
-            let dirs = if life == LIVES { DIRS.to_vec() } else { choose(&mut rng) };
+        for incarnation in 0..=LIVES {
+            let dirs = if incarnation == LIVES { DIRS.to_vec() } else { choose(&mut rng) };
             machine.set_log_dirs(&dirs);
             match rng.index(3) {
                 0 => machine.kill(),
@@ -145,11 +145,12 @@ fn what_was_acknowledged_outlives_any_order_and_any_absence_of_log_dirs() {
                 continue;
             }
             let failure = machine.failure();
-            assert!(machine.is_serving(), "seed {seed}, life {life}, {dirs:?}: {failure:?}");
+            assert!(machine.is_serving(), "seed {seed}, life {incarnation}, {dirs:?}: {failure:?}");
             for (topic, counts) in &mut topics {
                 for (index, count) in (0..).zip(counts) {
                     let found = end(&mut machine, topic, index);
-                    let place = format!("seed {seed}, life {life}, {dirs:?}: {topic}-{index}");
+                    let place =
+                        format!("seed {seed}, life {incarnation}, {dirs:?}: {topic}-{index}");
                     if found == Err(STORAGE_ERROR) {
                         assert!(dirs.len() < DIRS.len(), "{place} is offline");
                         assert_eq!(produce(&mut machine, topic, index), STORAGE_ERROR);
@@ -162,14 +163,14 @@ fn what_was_acknowledged_outlives_any_order_and_any_absence_of_log_dirs() {
                     }
                 }
             }
-            let topic = format!("topic{life}");
+            let topic = format!("topic{incarnation}");
             create(&mut machine, &topic);
             topics.push((topic, vec![0; count]));
         }
         let names = machine.world.disk().files();
-        let folders: BTreeSet<&str> =
+        let directories: BTreeSet<&str> =
             names.iter().filter_map(|(path, _)| path.rsplit('/').nth(1)).collect();
-        assert!(folders.iter().all(|folder| !folder.ends_with("-stray")), "seed {seed}");
+        assert!(directories.iter().all(|directory| !directory.ends_with("-stray")), "seed {seed}");
     }
     println!(
         "{refused_starts} starts refused; partitions {offline} times offline, {served} served"
@@ -211,7 +212,7 @@ fn a_clean_start_serves_before_all_logs_are_open_and_whatever_comes_then_loses_n
                 let topic_names = vec![topics[0].clone()];
                 let request =
                     DeleteTopicsRequest { topic_names, timeout_ms: 30_000, ..Default::default() };
-                assert_eq!(ask(&mut machine, &request, 5).responses[0].error_code, 0);
+                assert_eq!(call(&mut machine, &request, 5).responses[0].error_code, 0);
                 machine.world.set_faults(Faults::none());
                 let until = machine.world.time() + 5_000 * MS;
                 run(&mut machine, until);

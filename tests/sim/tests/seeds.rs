@@ -10,7 +10,7 @@ const SEEDS: u64 = 60;
 const LOG_SEEDS: u64 = 300;
 /// Seeds that found something once; what a seed means changes with the simulator, so that most of
 /// them tell another story now.
-const LOG_SEEDS_MENDED: &[u64] = &[
+const LOG_SEEDS_FIXED: &[u64] = &[
     708,
     1198,
     1428,
@@ -27,9 +27,9 @@ const LOG_SEEDS_MENDED: &[u64] = &[
     146_858_915_506_412,
 ];
 /// The same of transactions: compaction took the marker by which a producer was fenced.
-const TRANSACTION_SEED_MENDED: u64 = 35_859;
+const TRANSACTION_SEED_FIXED: u64 = 35_859;
 /// The same of the whole broker.
-const SEEDS_MENDED: &[u64] = &[
+const SEEDS_FIXED: &[u64] = &[
     50,
     1100,
     1251,
@@ -51,7 +51,7 @@ fn seeds_of_the_whole_broker_find_nothing() {
     let (mut commit_count, mut fenced_count, mut offsets_removed) = (0, 0, 0);
     let mut transaction_count = 0;
     let (mut forgotten_count, mut states_compared, mut snapshots_compared) = (0, 0, 0);
-    for seed in (0..SEEDS).chain(SEEDS_MENDED.iter().copied()) {
+    for seed in (0..SEEDS).chain(SEEDS_FIXED.iter().copied()) {
         let outcome = run_seed(seed);
         let replay = format!("cargo run -p millrace-sim --release -- --seeds 1 --start {seed}");
         assert_eq!(outcome.violation, None, "{replay}");
@@ -86,7 +86,7 @@ fn the_same_seed_gives_the_same_trace_twice() {
 
 #[test]
 fn seeds_of_a_log_alone_find_nothing() {
-    for seed in (0..LOG_SEEDS).chain(LOG_SEEDS_MENDED.iter().copied()) {
+    for seed in (0..LOG_SEEDS).chain(LOG_SEEDS_FIXED.iter().copied()) {
         let outcome = log_run::run_seed(seed, Plant::None, None);
         let replay =
             format!("cargo run -p millrace-sim --release -- --log --seeds 1 --start {seed}");
@@ -137,7 +137,7 @@ fn a_sync_that_does_nothing_is_found() {
 
 #[test]
 fn a_spoiled_byte_under_acknowledged_records_is_found() {
-    assert_found(Plant::SpoiledByte);
+    assert_found(Plant::CorruptedByte);
 }
 
 #[test]
@@ -234,7 +234,7 @@ fn power_losses_find_nothing_but_the_bugs_that_are_planted_in_write_ahead_logs()
 #[test]
 fn short_runs_with_transactions_find_nothing() {
     let mut committed = 0;
-    for seed in (0..PLANT_SEEDS).chain([TRANSACTION_SEED_MENDED]) {
+    for seed in (0..PLANT_SEEDS).chain([TRANSACTION_SEED_FIXED]) {
         let outcome = run(Plan::of_transactions(seed));
         let replay = "cargo run -p millrace-sim --release -- --transactions --seeds 1 --start";
         assert_eq!(outcome.violation, None, "{replay} {seed}");

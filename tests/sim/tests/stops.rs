@@ -63,22 +63,22 @@ struct Committer {
     group: String,
     link: Link,
     sent: i64,
-    answered: i64,
+    responded: i64,
     acknowledged: i64,
 }
 
 impl Committer {
     fn new(machine: &mut Machine, group: String) -> Self {
         let link = Link::connect(&mut machine.world);
-        Self { group, link, sent: 0, answered: 0, acknowledged: 0 }
+        Self { group, link, sent: 0, responded: 0, acknowledged: 0 }
     }
 
     fn advance(&mut self, machine: &mut Machine) {
         while let Some(frame) = self.link.receive(&mut machine.world) {
             let response = self.link.take::<OffsetCommitRequest>(&frame).expect("readable");
-            self.answered += 1;
+            self.responded += 1;
             if response.topics[0].partitions[0].error_code == 0 {
-                self.acknowledged = self.answered;
+                self.acknowledged = self.responded;
             }
         }
         while self.link.waiting() < COMMITS_AHEAD && !self.link.has_ended(&machine.world) {
@@ -109,14 +109,14 @@ impl Committer {
             topics: Some(vec![topic]),
             ..OffsetFetchRequest::default()
         };
-        let frame = ask(machine, &mut self.link, &request, 7);
+        let frame = call(machine, &mut self.link, &request, 7);
         let response = self.link.take::<OffsetFetchRequest>(&frame).expect("readable");
         (response.error_code == 0).then(|| response.topics[0].partitions[0].committed_offset)
     }
 }
 
 /// Sends a request and lets the machine run until the response is there.
-fn ask<R: Request>(machine: &mut Machine, link: &mut Link, request: &R, version: i16) -> Bytes {
+fn call<R: Request>(machine: &mut Machine, link: &mut Link, request: &R, version: i16) -> Bytes {
     link.send(&mut machine.world, request, version);
     let end = machine.world.time() + 10_000 * MS;
     loop {
@@ -148,7 +148,7 @@ fn what_a_group_commits_while_its_topic_is_made_and_the_broker_stops_is_there_af
             ..CreatableTopic::default()
         };
         let request = CreateTopicsRequest { topics: vec![topic], ..CreateTopicsRequest::default() };
-        ask(&mut machine, &mut link, &request, 5);
+        call(&mut machine, &mut link, &request, 5);
         let mut committers: Vec<Committer> =
             (0..6).map(|at| Committer::new(&mut machine, format!("group-{at}"))).collect();
         // This has the offsets topic made.
@@ -200,10 +200,10 @@ impl Payer {
             transaction_timeout_ms: 60_000,
             ..InitProducerIdRequest::default()
         };
-        let frame = ask(machine, &mut self.link, &request, 4);
-        let answer = self.link.take::<InitProducerIdRequest>(&frame).expect("readable");
-        self.producer = (answer.producer_id, answer.producer_epoch);
-        answer.error_code
+        let frame = call(machine, &mut self.link, &request, 4);
+        let response = self.link.take::<InitProducerIdRequest>(&frame).expect("readable");
+        self.producer = (response.producer_id, response.producer_epoch);
+        response.error_code
     }
 
     fn add(&mut self, machine: &mut Machine) -> i16 {
@@ -215,9 +215,9 @@ impl Payer {
             v3_and_below_topics: vec![topic],
             ..AddPartitionsToTxnRequest::default()
         };
-        let frame = ask(machine, &mut self.link, &request, 3);
-        let answer = self.link.take::<AddPartitionsToTxnRequest>(&frame).expect("readable");
-        answer.results_by_topic_v3_and_below[0].results_by_partition[0].partition_error_code
+        let frame = call(machine, &mut self.link, &request, 3);
+        let response = self.link.take::<AddPartitionsToTxnRequest>(&frame).expect("readable");
+        response.results_by_topic_v3_and_below[0].results_by_partition[0].partition_error_code
     }
 
     fn commit(&mut self, machine: &mut Machine) -> i16 {
@@ -227,16 +227,16 @@ impl Payer {
             producer_epoch: self.producer.1,
             committed: true,
         };
-        let frame = ask(machine, &mut self.link, &request, 3);
+        let frame = call(machine, &mut self.link, &request, 3);
         self.link.take::<EndTxnRequest>(&frame).expect("readable").error_code
     }
 }
 
 /// Asks until the answer is no error.
-fn ask_again(machine: &mut Machine, mut ask: impl FnMut(&mut Machine) -> i16) {
+fn request_again(machine: &mut Machine, mut request: impl FnMut(&mut Machine) -> i16) {
     let end = machine.world.time() + 30_000 * MS;
     loop {
-        let error = ask(machine);
+        let error = request(machine);
         if error == 0 {
             return;
         }
@@ -251,7 +251,7 @@ fn ask_again(machine: &mut Machine, mut ask: impl FnMut(&mut Machine) -> i16) {
 /// done, and the transaction that they have open goes on.
 #[test]
 fn clients_of_a_coordinator_that_loads_are_told_so_and_go_on_when_it_has() {
-    let mut told = 0;
+    let mut reported = 0;
     for seed in 0..50 {
         let plan = Plan { faults: Faults::none(), shards: 2, ..Plan::of_seed(seed) };
         let mut machine = Machine::new(&plan);
@@ -265,7 +265,7 @@ fn clients_of_a_coordinator_that_loads_are_told_so_and_go_on_when_it_has() {
             ..CreatableTopic::default()
         };
         let request = CreateTopicsRequest { topics: vec![topic], ..CreateTopicsRequest::default() };
-        let frame = ask(&mut machine, &mut payer.link, &request, 5);
+        let frame = call(&mut machine, &mut payer.link, &request, 5);
         payer.link.take::<CreateTopicsRequest>(&frame).expect("readable");
         // This has the coordinators' topic made; no address of this machine is a broker's.
         let request = FindCoordinatorRequest {
@@ -273,10 +273,10 @@ fn clients_of_a_coordinator_that_loads_are_told_so_and_go_on_when_it_has() {
             key: Payer::ID.to_owned(),
             ..FindCoordinatorRequest::default()
         };
-        let frame = ask(&mut machine, &mut payer.link, &request, 3);
+        let frame = call(&mut machine, &mut payer.link, &request, 3);
         payer.link.take::<FindCoordinatorRequest>(&frame).expect("readable");
-        ask_again(&mut machine, |machine| payer.begin(machine));
-        ask_again(&mut machine, |machine| payer.add(machine));
+        request_again(&mut machine, |machine| payer.begin(machine));
+        request_again(&mut machine, |machine| payer.add(machine));
 
         machine.world.set_faults(Faults { spike: 1000, spike_ms_max: 1_000, ..Faults::none() });
         machine.kill();
@@ -286,13 +286,13 @@ fn clients_of_a_coordinator_that_loads_are_told_so_and_go_on_when_it_has() {
         payer.link = Link::connect(&mut machine.world);
         let first = payer.commit(&mut machine);
         assert!([0, LOADING].contains(&first), "seed {seed}: {first}");
-        told += u64::from(first == LOADING);
+        reported += u64::from(first == LOADING);
         machine.world.set_faults(Faults::none());
-        ask_again(&mut machine, |machine| payer.commit(machine));
-        ask_again(&mut machine, |machine| payer.add(machine));
-        ask_again(&mut machine, |machine| payer.commit(machine));
+        request_again(&mut machine, |machine| payer.commit(machine));
+        request_again(&mut machine, |machine| payer.add(machine));
+        request_again(&mut machine, |machine| payer.commit(machine));
     }
-    assert!(told > 10, "only {told} of 50 came before the coordinator");
+    assert!(reported > 10, "only {reported} of 50 came before the coordinator");
 }
 
 /// Whoever connects to a listener with logins and never ends its own would hold a place for ten minutes.

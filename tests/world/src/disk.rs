@@ -117,7 +117,7 @@ impl Disk {
         &mut self,
         path: &Path,
         mode: OpenMode,
-        life: u64,
+        incarnation: u64,
     ) -> Result<(FileRef, u64), IoError> {
         let ino = match (self.tree.resolve(path), mode) {
             (Some(ino), _) => ino,
@@ -126,7 +126,7 @@ impl Disk {
         };
         let length = self.tree.file(ino).ok_or(IS_DIR)?.content().len() as u64;
         let writable = mode != OpenMode::Read;
-        let handle = Arc::new(Handle { ino, writable, life });
+        let handle = Arc::new(Handle { ino, writable, incarnation });
         self.tree.add_handle(ino, &handle);
         let id = self.next_file_id;
         self.next_file_id += 1;

@@ -74,7 +74,7 @@ pub(crate) struct Socket {
     /// Bytes in completions that the shard has not seen yet.
     pub(crate) taken_bytes: usize,
     /// The shard was told, or is about to be told, that the connection ended.
-    pub(crate) told_closed: bool,
+    pub(crate) reported_closed: bool,
     /// The end that the shard learns of when it next uses the socket.
     pub(crate) broken: Option<CloseReason>,
 }

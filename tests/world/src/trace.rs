@@ -18,17 +18,17 @@ impl Trace {
     }
 
     /// Starts to keep the story in words too; costs time and memory, so only for a replay.
-    pub fn tell(&mut self) {
+    pub fn report(&mut self) {
         self.story.get_or_insert_default();
     }
 
-    /// The lines since the last call. Empty unless [`Trace::tell`] was called.
+    /// The lines since the last call. Empty unless [`Trace::report`] was called.
     pub fn take_story(&mut self) -> Vec<String> {
         self.story.as_mut().map(std::mem::take).unwrap_or_default()
     }
 
     /// Whether the story is kept.
-    pub const fn tells(&self) -> bool {
+    pub const fn reports(&self) -> bool {
         self.story.is_some()
     }
 

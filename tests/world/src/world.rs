@@ -66,7 +66,7 @@ pub struct World<M> {
     /// The process's monotonic clock at time zero, ns; may be "before" it.
     mono_offset: u64,
     /// Counts processes.
-    pub(crate) life: u64,
+    pub(crate) incarnation: u64,
     listening: u16,
     pub(crate) is_veiled: bool,
     /// Syncs that failed, whether or not anybody was told.
@@ -89,7 +89,7 @@ struct Shard<M> {
     /// Not scheduled before this time.
     busy_until: u64,
     /// When the last mail to this shard arrives, by sender.
-    mail_until: Vec<u64>,
+    messages_until: Vec<u64>,
 }
 
 /// What is about to happen.
@@ -130,7 +130,7 @@ impl<M> World<M> {
         let shard = || Shard {
             ready: VecDeque::new(),
             busy_until: 0,
-            mail_until: vec![0; config.shards.into()],
+            messages_until: vec![0; config.shards.into()],
         };
         Self {
             mono_offset: rng.below(1 << 50),
@@ -142,7 +142,7 @@ impl<M> World<M> {
             faults: config.faults,
             time: 0,
             wall_offset_ms: config.wall.0,
-            life: 0,
+            incarnation: 0,
             listening: config.listening,
             is_veiled: config.is_veiled,
             sync_failures: 0,
@@ -379,13 +379,13 @@ impl<M> World<M> {
     }
 
     /// The next operation of a kind on a file of a folder, or on the folder's own entry in its parent
-    /// where that is `folder`, fails with EIO.
-    pub fn break_once(&mut self, what: Broken, folder: impl Into<PathBuf>) {
-        self.breaks.push((what, folder.into()));
+    /// where that is `directory`, fails with EIO.
+    pub fn break_once(&mut self, what: Broken, directory: impl Into<PathBuf>) {
+        self.breaks.push((what, directory.into()));
     }
 
     /// Nothing fails any more that was to.
-    pub fn mend(&mut self) {
+    pub fn repair(&mut self) {
         self.breaks.clear();
     }
 
@@ -441,7 +441,7 @@ impl<M> World<M> {
         let op = op.in_front();
         self.note_op(shard, &op);
         if let Op::Sync { token, file } = &op {
-            let ino = handle(file, self.life).ino;
+            let ino = handle(file, self.incarnation).ino;
             let is_alone = self.syncs.iter().all(|(_, _, other)| *other != ino);
             assert!(is_alone, "two syncs of one file are under way: {file:?}");
             self.syncs.push((shard, *token, ino));
@@ -449,17 +449,17 @@ impl<M> World<M> {
         let Err(op) = self.socket_op(shard, op) else {
             return;
         };
-        let Op::Mail { to, mail } = op else {
+        let Op::MessageBatch { to, message_batch } = op else {
             let at = self.time + self.delay();
             self.schedule(at, Event::Apply(shard, op, 0));
             return;
         };
         let delay = self.rng.between(200, 20_000);
-        let until = &mut self.shards[index(to)].mail_until[index(shard)];
+        let until = &mut self.shards[index(to)].messages_until[index(shard)];
         let at = (self.time + delay).max(*until);
         *until = at;
-        let mail = Completion::Mail { from: shard, mail };
-        self.schedule(at, Event::Deliver(to, mail));
+        let message_batch = Completion::MessageBatch { from: shard, message_batch };
+        self.schedule(at, Event::Deliver(to, message_batch));
     }
 
     /// How long an operation on the disk takes, ns.
@@ -488,14 +488,14 @@ impl<M> World<M> {
         for shard in &mut self.shards {
             shard.ready.clear();
             shard.busy_until = self.time;
-            shard.mail_until.fill(self.time);
+            shard.messages_until.fill(self.time);
         }
         self.end_connections(on_the_way);
-        self.life += 1;
+        self.incarnation += 1;
         self.mono_offset = self.rng.below(1 << 50);
         // Its descriptors are closed when the caller drops them; they no longer count from here.
         self.disk.collect();
-        self.trace.number(self.life);
+        self.trace.number(self.incarnation);
     }
 }
 
@@ -668,23 +668,25 @@ mod tests {
         for seed in 0..50 {
             let config = WorldConfig { shards: 2, ..WorldConfig::new(seed) };
             let mut world: World<u32> = World::new(config);
-            let mut ops = (0..20).map(|mail| Op::Mail { to: ShardId(1), mail }).collect();
+            let mut ops = (0..20)
+                .map(|message_batch| Op::MessageBatch { to: ShardId(1), message_batch })
+                .collect();
             world.submit(SHARD, &mut ops);
             let mut completions = Vec::new();
             while let Next::Shard(shard) = world.advance(&[None, None], u64::MAX) {
                 assert_eq!(shard, ShardId(1));
                 world.deliver(shard, &mut completions);
             }
-            let mails: Vec<_> = completions
+            let batches: Vec<_> = completions
                 .iter()
                 .map(|completion| {
-                    let Completion::Mail { mail, .. } = completion else {
+                    let Completion::MessageBatch { message_batch, .. } = completion else {
                         panic!("{completion:?}");
                     };
-                    *mail
+                    *message_batch
                 })
                 .collect();
-            assert_eq!(mails, (0..20).collect::<Vec<_>>());
+            assert_eq!(batches, (0..20).collect::<Vec<_>>());
         }
     }
 }

@@ -1,7 +1,7 @@
 //! What a control group allows: the least of all groups around the process. Source: the kernel's cgroup-v2, and
 //! cgroup-v1, where each controller has groups of its own.
 
-use crate::finding::{Finding, Grade, Who, Wish, bytes_text};
+use crate::finding::{Finding, Grade, Recommendation, Who, bytes_text};
 use crate::host::Host;
 
 /// Less than this leaves no page cache beside the broker.
@@ -10,19 +10,19 @@ const MEMORY_MIN: u64 = 2 << 30;
 const MEMORY_NONE: u64 = 1 << 60;
 
 pub(super) fn look(host: &Host, findings: &mut Vec<Finding>) {
-    const CPU: Wish = Wish {
+    const CPU: Recommendation = Recommendation {
         name: "CPU quota",
         wanted: "none: whole processors (cpuset) instead",
         why: "when the quota is used up, all shards stand still for the rest of each period",
         who: Who::Container,
     };
-    const MEMORY: Wish = Wish {
+    const MEMORY: Recommendation = Recommendation {
         name: "memory limit",
         wanted: "none, or 2 GiB and more",
         why: "the page cache counts, and readers go to the disk for what does not fit",
         who: Who::Container,
     };
-    const DISK: Wish = Wish {
+    const DISK: Recommendation = Recommendation {
         name: "disk limit",
         wanted: "none",
         why: "appends go on to memory until that is full, and then wait for a slow disk",

@@ -1,7 +1,7 @@
 //! Clocks, power saving, and which processors are near the disk.
 
 use crate::disk::Disk;
-use crate::finding::{Change, Finding, Grade, Who, Wish};
+use crate::finding::{Change, Finding, Grade, Recommendation, Who};
 use crate::host::Host;
 
 const CLOCKS: &str = "/sys/devices/system/clocksource/clocksource0";
@@ -10,13 +10,13 @@ const CLOCKS_GOOD: [&str; 5] =
     ["tsc", "kvm-clock", "arch_sys_counter", "hyperv_clocksource_tsc_page", "riscv_clocksource"];
 
 pub(super) fn look(host: &Host, disk: Option<&Disk>, findings: &mut Vec<Finding>) {
-    const CLOCK: Wish = Wish {
+    const CLOCK: Recommendation = Recommendation {
         name: "clock source",
         wanted: "tsc, or the hypervisor's own",
         why: "the broker reads the clock at every turn, and others cost a system call each time",
         who: Who::Root,
     };
-    const GOVERNOR: Wish = Wish {
+    const GOVERNOR: Recommendation = Recommendation {
         name: "CPU governor",
         wanted: "performance",
         why: "a core that saves power between requests is slow when one comes",
@@ -51,7 +51,7 @@ pub(super) fn look(host: &Host, disk: Option<&Disk>, findings: &mut Vec<Finding>
 
 /// Memory of one node, and the disk and the network at others.
 fn look_at_nodes(host: &Host, disk: Option<&Disk>, findings: &mut Vec<Finding>) {
-    const NODES: Wish = Wish {
+    const NODES: Recommendation = Recommendation {
         name: "NUMA",
         wanted: "disk and network card at one node",
         why: "every byte crosses between the nodes otherwise; shards belong where the card is",

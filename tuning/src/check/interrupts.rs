@@ -5,14 +5,14 @@
 use std::collections::BTreeSet;
 
 use super::network::SPREAD_FROM;
-use crate::finding::{Change, Finding, Grade, Who, Wish};
+use crate::finding::{Change, Finding, Grade, Recommendation, Who};
 use crate::host::Host;
 
 /// One queue in each direction, and a line of its own for the card itself.
 const QUEUED_FROM: usize = 3;
 
 pub(super) fn look(host: &Host, findings: &mut Vec<Finding>) {
-    const SPREAD: Wish = Wish {
+    const SPREAD: Recommendation = Recommendation {
         name: "interrupts",
         wanted: "a card's queues at several processors",
         why: "one processor takes in what all shards wait for",
@@ -24,9 +24,9 @@ pub(super) fn look(host: &Host, findings: &mut Vec<Finding>) {
     }
     for card in host.names("/sys/class/net") {
         // Of a virtual card they belong to the device below it.
-        let folders = ["msi_irqs", "../msi_irqs"];
+        let directories = ["msi_irqs", "../msi_irqs"];
         let mut lines =
-            folders.iter().map(|it| host.names(&format!("/sys/class/net/{card}/device/{it}")));
+            directories.iter().map(|it| host.names(&format!("/sys/class/net/{card}/device/{it}")));
         let Some(lines) = lines.find(|lines| !lines.is_empty()) else { continue };
         let at = lines.iter().filter_map(|line| {
             let cpu = host.text(&format!("/proc/irq/{line}/effective_affinity_list"))?;

@@ -1,6 +1,6 @@
 //! The kernel's age, io_uring, and what a process may open.
 
-use crate::finding::{Change, Finding, Grade, Who, Wish, bytes_text};
+use crate::finding::{Change, Finding, Grade, Recommendation, Who, bytes_text};
 use crate::host::Host;
 
 /// What only trying can tell of a kernel.
@@ -31,13 +31,13 @@ const FILES_WANTED: u64 = 1_048_576;
 const LOCKED_BYTES_MIN: u64 = 8 << 20;
 
 pub(super) fn look(host: &Host, kernel: &Kernel, findings: &mut Vec<Finding>) {
-    const RELEASE: Wish = Wish {
+    const RELEASE: Recommendation = Recommendation {
         name: "kernel",
         wanted: "6.1 or newer",
         why: "newer kernels complete I/O when the broker asks and not in the middle of its work",
         who: Who::Root,
     };
-    const URING: Wish = Wish {
+    const URING: Recommendation = Recommendation {
         name: "io_uring",
         wanted: "allowed",
         why: "without it the broker asks by epoll, and pays a system call for each operation",
@@ -60,27 +60,27 @@ pub(super) fn look(host: &Host, kernel: &Kernel, findings: &mut Vec<Finding>) {
     });
     let mut found = kernel.why.clone();
     let mut changes = Vec::new();
-    let mut wish = URING;
+    let mut recommendation = URING;
     if !kernel.has_uring && disabled > 0 {
         found = format!("kernel.io_uring_disabled is {disabled}");
         changes.push(Change::sysctl("kernel.io_uring_disabled", 0));
-        wish.who = Who::Root;
+        recommendation.who = Who::Root;
     } else if !kernel.has_uring && is_filtered {
         found = format!("{found}; a seccomp filter is at work");
     }
     let grade = if kernel.has_uring { Grade::Good } else { Grade::Warning };
-    findings.push(wish.found(found, grade, changes));
+    findings.push(recommendation.found(found, grade, changes));
     look_at_limits(host, findings);
 }
 
 fn look_at_limits(host: &Host, findings: &mut Vec<Finding>) {
-    const FILES: Wish = Wish {
+    const FILES: Recommendation = Recommendation {
         name: "open files",
         wanted: "65536 or more",
         why: "connections and log segments are open files; at the limit clients are turned away",
         who: Who::Root,
     };
-    const LOCKED: Wish = Wish {
+    const LOCKED: Recommendation = Recommendation {
         name: "locked memory",
         wanted: "8 MiB or more",
         why: "rings count against it on many kernels: shards fall back to epoll, and `tune probe` cannot run",

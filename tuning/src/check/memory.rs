@@ -1,6 +1,6 @@
 //! The page cache: what waits to be written, and where new pages come from.
 
-use crate::finding::{Change, Finding, Grade, Who, Wish, bytes_text};
+use crate::finding::{Change, Finding, Grade, Recommendation, Who, bytes_text};
 use crate::host::Host;
 
 /// Unwritten bytes at which writers are made to wait: less holds every burst up.
@@ -19,7 +19,7 @@ pub(super) fn look(host: &Host, findings: &mut Vec<Finding>) {
     let total = meminfo(host, "MemTotal:").unwrap_or(0);
     dirty(host, total, findings);
     supply(host, total, findings);
-    const SWAP: Wish = Wish {
+    const SWAP: Recommendation = Recommendation {
         name: "swap",
         wanted: "none, or vm.swappiness at most 10",
         why: "a broker that waits for its own memory stops all its clients",
@@ -54,7 +54,7 @@ fn dirty_bytes(host: &Host, name: &str) -> Option<u64> {
 ///
 /// - `speed`: of its writes as measured, bytes a second.
 pub(super) fn look_at_backlog(host: &Host, speed: f64, findings: &mut Vec<Finding>) {
-    const BACKLOG: Wish = Wish {
+    const BACKLOG: Recommendation = Recommendation {
         name: "unwritten backlog",
         wanted: "what the disk writes in 10 s, or less",
         why: "a sync, a new segment and a stop wait until the disk has worked it off",
@@ -70,13 +70,13 @@ pub(super) fn look_at_backlog(host: &Host, speed: f64, findings: &mut Vec<Findin
 }
 
 fn dirty(host: &Host, total: u64, findings: &mut Vec<Finding>) {
-    const LIMIT: Wish = Wish {
+    const LIMIT: Recommendation = Recommendation {
         name: "dirty limit",
         wanted: "256 MiB or more",
         why: "above it whoever appends waits for the disk",
         who: Who::Root,
     };
-    const BACKGROUND: Wish = Wish {
+    const BACKGROUND: Recommendation = Recommendation {
         name: "background writing",
         wanted: "begins below 8 GiB, and is on",
         why: "what is written late is written all at once, and syncs wait behind it",
@@ -110,19 +110,19 @@ fn dirty(host: &Host, total: u64, findings: &mut Vec<Finding>) {
 
 /// Where new pages come from: a log needs them all the time.
 fn supply(host: &Host, total: u64, findings: &mut Vec<Finding>) {
-    const RESERVE: Wish = Wish {
+    const RESERVE: Recommendation = Recommendation {
         name: "free pages",
         wanted: "16 MiB kept free, or more",
         why: "an append that finds no free page has to make room first",
         who: Who::Root,
     };
-    const HUGE: Wish = Wish {
+    const HUGE: Recommendation = Recommendation {
         name: "huge pages",
         wanted: "madvise or never",
         why: "the broker takes twice the memory with them, and is no faster",
         who: Who::Root,
     };
-    const REPORTING: Wish = Wish {
+    const REPORTING: Recommendation = Recommendation {
         name: "memory balloon",
         wanted: "no free page reporting",
         why: "memory that was free for a moment is gone, and its first touch costs several times as much",

@@ -1,6 +1,6 @@
 //! Connections: how they are paced, how many may wait, how much is under way.
 
-use crate::finding::{Change, Finding, Grade, Who, Wish, bytes_text};
+use crate::finding::{Change, Finding, Grade, Recommendation, Who, bytes_text};
 use crate::host::Host;
 
 /// Connections that may wait to be accepted.
@@ -14,25 +14,25 @@ const SEND_MIN: u64 = 1 << 20;
 pub(super) const SPREAD_FROM: usize = 4;
 
 pub(super) fn look(host: &Host, findings: &mut Vec<Finding>) {
-    const CONGESTION: Wish = Wish {
+    const CONGESTION: Recommendation = Recommendation {
         name: "congestion control",
         wanted: "cubic",
         why: "bbr paces with timers, on loopback as well: several times the CPU time for the same bytes",
         who: Who::Root,
     };
-    const BACKLOG: Wish = Wish {
+    const BACKLOG: Recommendation = Recommendation {
         name: "connection backlog",
         wanted: "1024 or more",
         why: "when a broker starts, all its clients come at once",
         who: Who::Root,
     };
-    const BUFFERS: Wish = Wish {
+    const BUFFERS: Recommendation = Recommendation {
         name: "socket buffers",
         wanted: "may grow to 4 MiB",
         why: "a distant client gets no more than one buffer for each round trip",
         who: Who::Root,
     };
-    const SEND: Wish = Wish {
+    const SEND: Recommendation = Recommendation {
         name: "send buffers",
         wanted: "1 MiB or more may be asked for",
         why: "a large fetch goes to its reader in one piece, and not in several turns",
@@ -78,7 +78,7 @@ pub(super) fn look(host: &Host, findings: &mut Vec<Finding>) {
 }
 
 fn look_at_windows(host: &Host, findings: &mut Vec<Finding>) {
-    const SCALING: Wish = Wish {
+    const SCALING: Recommendation = Recommendation {
         name: "window scaling",
         wanted: "on",
         why: "without it no client gets more than 64 KiB for each round trip, whatever the buffers",
@@ -97,7 +97,7 @@ fn look_at_windows(host: &Host, findings: &mut Vec<Finding>) {
 
 /// A card with one queue interrupts one processor for all.
 fn look_at_queues(host: &Host, findings: &mut Vec<Finding>) {
-    const QUEUES: Wish = Wish {
+    const QUEUES: Recommendation = Recommendation {
         name: "receive queues",
         wanted: "several, or their work spread (RPS)",
         why: "one processor takes in what all shards wait for",

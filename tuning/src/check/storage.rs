@@ -1,7 +1,7 @@
 //! The filesystem and the disk of the data folder.
 
 use crate::disk::{Disk, lowest_queues};
-use crate::finding::{Change, Finding, Grade, Who, Wish, bytes_text};
+use crate::finding::{Change, Finding, Grade, Recommendation, Who, bytes_text};
 use crate::host::Host;
 use crate::probe::Probe;
 
@@ -24,13 +24,13 @@ const FILES_FREE_MIN: u64 = 50_000;
 const READ_AHEAD_KIB: std::ops::RangeInclusive<u64> = 128..=4096;
 
 pub(super) fn look(host: &Host, disk: &Disk, findings: &mut Vec<Finding>) {
-    const FILESYSTEM: Wish = Wish {
+    const FILESYSTEM: Recommendation = Recommendation {
         name: "filesystem",
         wanted: "xfs or ext4 on a disk of its own",
         why: "logs are appended to and synced; copies, networks and memory below them cost speed or records",
         who: Who::User,
     };
-    const OPTIONS: Wish = Wish {
+    const OPTIONS: Recommendation = Recommendation {
         name: "mount options",
         wanted: "nothing that undoes a sync or syncs everything",
         why: "an acknowledgement stands on what a sync means, and speed on not syncing each write",
@@ -58,13 +58,13 @@ pub(super) fn look(host: &Host, disk: &Disk, findings: &mut Vec<Finding>) {
 }
 
 fn look_at_queue(host: &Host, queue: &str, findings: &mut Vec<Finding>) {
-    const SCHEDULER: Wish = Wish {
+    const SCHEDULER: Recommendation = Recommendation {
         name: "I/O scheduler",
         wanted: "none, or mq-deadline",
         why: "one that shares a disk fairly among processes holds a log's syncs up",
         who: Who::Root,
     };
-    const READ_AHEAD: Wish = Wish {
+    const READ_AHEAD: Recommendation = Recommendation {
         name: "read-ahead",
         wanted: "128 to 4096 KiB",
         why: "too little makes catching up slow, too much lets a few cold readers fill memory and disk",
@@ -91,7 +91,7 @@ fn look_at_queue(host: &Host, queue: &str, findings: &mut Vec<Finding>) {
 
 /// Whether the kernel empties the disk's own cache when a file is synced.
 fn look_at_cache(host: &Host, queue: &str, findings: &mut Vec<Finding>) {
-    const CACHE: Wish = Wish {
+    const CACHE: Recommendation = Recommendation {
         name: "write cache",
         wanted: "what the disk says of itself",
         why: "a cache that the kernel takes for none is not emptied by a sync, and lost with the power",
@@ -101,13 +101,13 @@ fn look_at_cache(host: &Host, queue: &str, findings: &mut Vec<Finding>) {
     let Some(taken_for) = host.text(&path) else { return };
     // A SCSI or SATA disk tells whether it has one; others are asked by the kernel alone.
     let disks = format!("{queue}/../device/scsi_disk");
-    let mut told = host.names(&disks).into_iter();
-    let told = told.find_map(|disk| host.text(&format!("{disks}/{disk}/cache_type")));
+    let mut reported = host.names(&disks).into_iter();
+    let reported = reported.find_map(|disk| host.text(&format!("{disks}/{disk}/cache_type")));
     let is_hidden = taken_for == "write through"
-        && told.as_ref().is_some_and(|told| told.starts_with("write back"));
-    let (found, grade) = match told {
-        Some(told) if is_hidden => {
-            (format!("the kernel takes it for {taken_for}, the disk says {told}"), Grade::Fault)
+        && reported.as_ref().is_some_and(|reported| reported.starts_with("write back"));
+    let (found, grade) = match reported {
+        Some(reported) if is_hidden => {
+            (format!("the kernel takes it for {taken_for}, the disk says {reported}"), Grade::Fault)
         }
         _ => (taken_for, Grade::Good),
     };
@@ -116,7 +116,7 @@ fn look_at_cache(host: &Host, queue: &str, findings: &mut Vec<Finding>) {
 
 /// Whether a sync can have done what it said, by the time that it took.
 pub(super) fn look_at_syncs(host: &Host, disk: &Disk, probe: &Probe, findings: &mut Vec<Finding>) {
-    const SYNCS: Wish = Wish {
+    const SYNCS: Recommendation = Recommendation {
         name: "syncs",
         wanted: "as long as the disk needs",
         why: "a disk or a hypervisor that says done at once loses what was acknowledged with the power",
@@ -129,7 +129,7 @@ pub(super) fn look_at_syncs(host: &Host, disk: &Disk, probe: &Probe, findings: &
 }
 
 pub(super) fn look_at_space(space: Space, findings: &mut Vec<Finding>) {
-    const SPACE: Wish = Wish {
+    const SPACE: Recommendation = Recommendation {
         name: "free space",
         wanted: "1 GiB and a tenth of the disk",
         why: "on a full disk producers are refused until somebody makes room",
@@ -142,7 +142,7 @@ pub(super) fn look_at_space(space: Space, findings: &mut Vec<Finding>) {
     };
     let found = format!("{} of {}", bytes_text(space.free), bytes_text(space.total));
     findings.push(SPACE.found(found, grade, Vec::new()));
-    const INODES: Wish = Wish {
+    const INODES: Recommendation = Recommendation {
         name: "free inodes",
         wanted: "50000 or more",
         why: "without them no segment can be begun, however much room the disk has",

@@ -42,14 +42,18 @@ pub struct DiskSpeed {
 }
 
 /// Measures in a file that goes again.
-pub(super) fn measure(folder: &Path, time: Duration, told: &mut dyn FnMut()) -> Result<DiskSpeed> {
-    let free = millrace_uring::sys::fs_info_at(folder)?.bytes_free;
+pub(super) fn measure(
+    directory: &Path,
+    time: Duration,
+    reported: &mut dyn FnMut(),
+) -> Result<DiskSpeed> {
+    let free = millrace_uring::sys::fs_info_at(directory)?.bytes_free;
     ensure!(free / 4 >= FILE_BYTES_MIN, "the disk is too full: {free} bytes are free");
     // In a short time a slow disk cannot write a large one.
     let wanted = u64::try_from(time.as_millis())? * FILE_BYTES_MAX / 5_000;
     let bytes = wanted.clamp(FILE_BYTES_MIN, (free / 4).min(FILE_BYTES_MAX));
     let bytes = bytes / PIECE_BYTES * PIECE_BYTES;
-    let dir = tempfile::Builder::new().prefix(".millrace-probe-").tempdir_in(folder)?;
+    let dir = tempfile::Builder::new().prefix(".millrace-probe-").tempdir_in(directory)?;
     let path = dir.path().join("file");
     // glommio finds out whether a disk can be polled by reading a file's first block. Of an empty file that works
     // on any disk, and newer kernels then refuse the first write.
@@ -57,7 +61,7 @@ pub(super) fn measure(folder: &Path, time: Duration, told: &mut dyn FnMut()) -> 
     let time = time / u32::try_from(STEPS)?;
     let mut step = |work: Work| {
         let speed = on_executor(&path, bytes, time, work);
-        told();
+        reported();
         speed
     };
     let write = step(Work::Write)?;
@@ -193,11 +197,11 @@ where
         next.set(number + 1);
         spawn_local(step(number))
     };
-    let mut under_way: std::collections::VecDeque<_> = (0..depth).map(|_| start()).collect();
-    while let Some(first) = under_way.pop_front() {
+    let mut in_flight: std::collections::VecDeque<_> = (0..depth).map(|_| start()).collect();
+    while let Some(first) = in_flight.pop_front() {
         first.await?;
         if begun.elapsed() < time {
-            under_way.push_back(start());
+            in_flight.push_back(start());
         }
     }
     Ok(next.get())

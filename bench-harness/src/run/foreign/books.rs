@@ -12,7 +12,7 @@ use crate::run::stamp::Stamp;
 use crate::run::tape::{SECOND_NS, Tape};
 
 /// Once the load is over, a run ends when nothing has come for so long, ns.
-const PATIENCE_NS: u64 = 10 * SECOND_NS;
+const TIMEOUT_NS: u64 = 10 * SECOND_NS;
 
 /// What the two threads of a run share.
 pub(super) struct Books {
@@ -36,7 +36,7 @@ struct Pages {
     writings: Writings,
     readings: Vec<Readings>,
     sent: u64,
-    answered: u64,
+    responded: u64,
     acknowledged: u64,
     /// By all groups together.
     received: u64,
@@ -75,9 +75,9 @@ impl Books {
         let (is_made, now) = (self.is_made.load(Ordering::Acquire), sys::mono().0);
         let mut pages = self.pages();
         pages.tape.iter_mut().for_each(|tape| tape.turn(now));
-        let has_all = pages.answered == pages.sent
+        let has_all = pages.responded == pages.sent
             && pages.received >= pages.acknowledged * pages.readings.len() as u64;
-        is_made && (has_all || now > pages.heard_ns + PATIENCE_NS)
+        is_made && (has_all || now > pages.heard_ns + TIMEOUT_NS)
     }
 
     /// Ends the load and the measuring.
@@ -85,8 +85,8 @@ impl Books {
         self.stop.store(true, Ordering::Relaxed);
         let mut pages = self.pages();
         let Some(mut tape) = pages.tape.take() else { return };
-        if pages.answered < pages.sent {
-            tape.sheet.errors.insert("never answered".to_owned(), pages.sent - pages.answered);
+        if pages.responded < pages.sent {
+            tape.sheet.errors.insert("never answered".to_owned(), pages.sent - pages.responded);
         }
         tape.finish();
     }
@@ -105,7 +105,7 @@ pub(super) struct Receipt {
     first_number: u64,
     /// When each record was due, ns, and its bytes.
     records: Vec<(u64, usize)>,
-    answered: AtomicUsize,
+    responded: AtomicUsize,
     sent_ns: u64,
 }
 
@@ -123,21 +123,21 @@ impl Receipt {
             lane,
             first_number,
             records,
-            answered: AtomicUsize::new(0),
+            responded: AtomicUsize::new(0),
             sent_ns: sys::mono().0,
         }
     }
 
     /// The next record is acknowledged, or refused for a reason.
-    pub(super) fn answer(&self, result: Result<(), String>) {
-        let (index, now) = (self.answered.fetch_add(1, Ordering::Relaxed), sys::mono().0);
+    pub(super) fn response(&self, result: Result<(), String>) {
+        let (index, now) = (self.responded.fetch_add(1, Ordering::Relaxed), sys::mono().0);
         let pages = &mut *self.books.pages();
         let (Some(tape), Some(&(due, bytes))) = (&mut pages.tape, self.records.get(index)) else {
             return;
         };
         let number = self.first_number + index as u64;
         pages.writings.sent(self.lane, number + 1);
-        (pages.answered, pages.heard_ns) = (pages.answered + 1, now);
+        (pages.responded, pages.heard_ns) = (pages.responded + 1, now);
         tape.turn(now);
         tape.moved(now);
         let sheet = &mut tape.sheet;

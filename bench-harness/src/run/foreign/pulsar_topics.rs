@@ -42,11 +42,11 @@ impl Client for Topics {
         values: Vec<Vec<u8>>,
         receipt: Receipt,
     ) -> Result<()> {
-        let answers = Box::pin(writer.send_all(values)).await?;
+        let responses = Box::pin(writer.send_all(values)).await?;
         writer.send_batch().await?;
         tokio::task::spawn_local(async move {
-            for answer in answers {
-                receipt.answer(answer.await.map(drop).map_err(|error| error.to_string()));
+            for response in responses {
+                receipt.response(response.await.map(drop).map_err(|error| error.to_string()));
             }
         });
         Ok(())

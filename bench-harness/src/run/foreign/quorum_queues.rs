@@ -108,10 +108,10 @@ impl Unconfirmed {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn answer(&self, (tag, is_multiple): (u64, bool), result: &Result<(), String>) {
+    fn response(&self, (tag, is_multiple): (u64, bool), result: &Result<(), String>) {
         let first = if is_multiple { 0 } else { tag };
         for (_, receipt) in self.lock().extract_if(first..=tag, |_, _| true) {
-            receipt.answer(result.clone());
+            receipt.response(result.clone());
         }
     }
 }
@@ -119,7 +119,7 @@ impl Unconfirmed {
 #[async_trait::async_trait]
 impl ChannelCallback for Unconfirmed {
     async fn close(&mut self, _: &Channel, close: CloseChannel) -> Result<(), Error> {
-        self.answer((u64::MAX, true), &Err(close.to_string()));
+        self.response((u64::MAX, true), &Err(close.to_string()));
         Ok(())
     }
 
@@ -132,11 +132,11 @@ impl ChannelCallback for Unconfirmed {
     }
 
     async fn publish_ack(&mut self, _: &Channel, ack: Ack) {
-        self.answer((ack.delivery_tag(), ack.mutiple()), &Ok(()));
+        self.response((ack.delivery_tag(), ack.mutiple()), &Ok(()));
     }
 
     async fn publish_nack(&mut self, _: &Channel, nack: Nack) {
-        self.answer((nack.delivery_tag(), nack.multiple()), &Err("basic.nack".to_owned()));
+        self.response((nack.delivery_tag(), nack.multiple()), &Err("basic.nack".to_owned()));
     }
 
     async fn publish_return(&mut self, _: &Channel, _: Return, _: BasicProperties, _: Vec<u8>) {}

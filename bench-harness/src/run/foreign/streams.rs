@@ -49,10 +49,10 @@ impl Client for Streams {
         while messages.len() > 0 {
             let receipt = Arc::clone(&receipt);
             let frame = messages.by_ref().take(FRAME_BYTES_MAX / longest).collect();
-            let sent = writer.batch_send(frame, move |answer| {
-                receipt.answer(match answer {
-                    Ok(answer) if answer.confirmed() => Ok(()),
-                    Ok(answer) => Err(format!("{:?}", answer.status())),
+            let sent = writer.batch_send(frame, move |response| {
+                receipt.response(match response {
+                    Ok(response) if response.confirmed() => Ok(()),
+                    Ok(response) => Err(format!("{:?}", response.status())),
                     Err(error) => Err(error.to_string()),
                 });
                 std::future::ready(())

@@ -31,7 +31,7 @@ use crate::run::setup::Shared;
 pub(super) const PRODUCE_VERSION: i16 = 12;
 const END_VERSION: i16 = 5;
 /// How long a coordinator may take to be there.
-const PATIENCE: Duration = Duration::from_mins(1);
+const TIMEOUT: Duration = Duration::from_mins(1);
 /// Kafka: `transaction.timeout.ms`.
 const TIMEOUT_MS: i32 = 60_000;
 
@@ -63,7 +63,7 @@ pub(super) struct Transaction {
     /// Batches that are in the log, and count once they are committed.
     written: Vec<Sent>,
     /// Whether a batch was refused, so that it has to be aborted.
-    is_spoiled: bool,
+    is_corrupted: bool,
 }
 
 /// How a transaction ended.
@@ -96,8 +96,8 @@ impl Transaction {
             let found = found.coordinators.first().filter(|one| one.error_code == 0);
             if let Some(found) = found {
                 let address = format!("{}:{}", found.host, found.port);
-                let answer = Broker::connect(&address, &shared.security)?.call(&init, 4)?;
-                if answer.error_code == 0 {
+                let response = Broker::connect(&address, &shared.security)?.call(&init, 4)?;
+                if response.error_code == 0 {
                     let link = Link::open(&address, &shared.security)?;
                     let has_both = link.versions.of::<ProduceRequest>(PRODUCE_VERSION)?
                         == PRODUCE_VERSION
@@ -108,8 +108,8 @@ impl Transaction {
                     );
                     return Ok(Self {
                         id,
-                        producer_id: answer.producer_id,
-                        epoch: answer.producer_epoch,
+                        producer_id: response.producer_id,
+                        epoch: response.producer_epoch,
                         sequences: vec![0; shared.from.len()],
                         link,
                         state: State::Taking,
@@ -118,16 +118,16 @@ impl Transaction {
                         begun_ns: 0,
                         pending: 0,
                         written: Vec::new(),
-                        is_spoiled: false,
+                        is_corrupted: false,
                     });
                 }
                 ensure!(
-                    begun.elapsed() < PATIENCE,
+                    begun.elapsed() < TIMEOUT,
                     "no producer id: {}",
-                    name_of(answer.error_code)
+                    name_of(response.error_code)
                 );
             }
-            ensure!(begun.elapsed() < PATIENCE, "no coordinator of transactions");
+            ensure!(begun.elapsed() < TIMEOUT, "no coordinator of transactions");
             std::thread::sleep(Duration::from_millis(20));
         }
     }
@@ -191,26 +191,26 @@ impl Transaction {
     }
 
     /// A batch was refused.
-    pub(super) fn spoil(&mut self) {
+    pub(super) fn corrupt(&mut self) {
         self.pending -= 1;
-        self.is_spoiled = true;
+        self.is_corrupted = true;
     }
 
     /// Asks the coordinator to end it, once all batches are answered.
     pub(super) fn maybe_end(&mut self, poller: &Poller, data: u64) -> Result<()> {
         if self.state == State::Flushing && self.pending == 0 {
             self.state = State::Ending;
-            self.ask(poller, data)?;
+            self.request(poller, data)?;
         }
         Ok(())
     }
 
-    fn ask(&mut self, poller: &Poller, data: u64) -> Result<()> {
+    fn request(&mut self, poller: &Poller, data: u64) -> Result<()> {
         let request = EndTxnRequest {
             transactional_id: self.id.clone(),
             producer_id: self.producer_id,
             producer_epoch: self.epoch,
-            committed: !self.is_spoiled,
+            committed: !self.is_corrupted,
         };
         self.link.queue(request_frame(&request, END_VERSION, 0, Some(CLIENT_ID)));
         Ok(self.link.flush(poller, data)?)
@@ -221,34 +221,34 @@ impl Transaction {
         self.link.flush(poller, data)?;
         loop {
             if let Some(frame) = self.link.frame()? {
-                let (_, answer) = read_response::<EndTxnRequest>(frame, END_VERSION)
+                let (_, response) = read_response::<EndTxnRequest>(frame, END_VERSION)
                     .map_err(|error| anyhow::anyhow!("an answer that cannot be read: {error}"))?;
-                return self.take_answer(&answer, poller, data);
+                return self.take_response(&response, poller, data);
             } else if !self.link.receive()? {
                 return Ok(None);
             }
         }
     }
 
-    fn take_answer(
+    fn take_response(
         &mut self,
-        answer: &EndTxnResponse,
+        response: &EndTxnResponse,
         poller: &Poller,
         data: u64,
     ) -> Result<Option<Ended>> {
-        match ErrorCode::from_code(answer.error_code) {
+        match ErrorCode::from_code(response.error_code) {
             Some(ErrorCode::None) => {}
             Some(ErrorCode::ConcurrentTransactions | ErrorCode::CoordinatorLoadInProgress) => {
-                self.ask(poller, data)?;
+                self.request(poller, data)?;
                 return Ok(None);
             }
-            Some(_) | None => bail!("ending a transaction: {}", name_of(answer.error_code)),
+            Some(_) | None => bail!("ending a transaction: {}", name_of(response.error_code)),
         }
-        if (self.producer_id, self.epoch) != (answer.producer_id, answer.producer_epoch) {
-            (self.producer_id, self.epoch) = (answer.producer_id, answer.producer_epoch);
+        if (self.producer_id, self.epoch) != (response.producer_id, response.producer_epoch) {
+            (self.producer_id, self.epoch) = (response.producer_id, response.producer_epoch);
             self.sequences.fill(0);
         }
-        let is_committed = !std::mem::take(&mut self.is_spoiled);
+        let is_committed = !std::mem::take(&mut self.is_corrupted);
         (self.state, self.records) = (State::Taking, 0);
         Ok(Some(Ended { batches: std::mem::take(&mut self.written), is_committed }))
     }

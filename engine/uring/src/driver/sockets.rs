@@ -7,7 +7,6 @@ use std::sync::Arc;
 use millrace_io::{BufferPool, Chunk, FileRef, Mono, SocketId};
 
 use crate::append::AppendWay;
-use crate::bell::Inbox;
 use crate::config::{Backend, DriverConfig};
 use crate::counters::Counters;
 use crate::epoll::{Epoll, Target};
@@ -15,6 +14,7 @@ use crate::files::handle;
 use crate::mesh::Connection;
 use crate::sys;
 use crate::uring::Uring;
+use crate::waker::Inbox;
 
 #[derive(Debug)]
 pub(super) enum Sockets {
@@ -29,13 +29,13 @@ impl Sockets {
         config: &DriverConfig,
         pool: &BufferPool,
         inbox: &Arc<Inbox>,
-        bells: &Arc<[Arc<Inbox>]>,
+        wakers: &Arc<[Arc<Inbox>]>,
         counters: &Arc<Counters>,
     ) -> io::Result<Self> {
-        let epoll = || Epoll::new(config, pool.clone(), inbox.bell.event.as_fd());
+        let epoll = || Epoll::new(config, pool.clone(), inbox.waker.event.as_fd());
         let uring = || {
-            let (inbox, bells) = (Arc::clone(inbox), Arc::clone(bells));
-            Uring::new(config, pool.clone(), inbox, bells, Arc::clone(counters))
+            let (inbox, wakers) = (Arc::clone(inbox), Arc::clone(wakers));
+            Uring::new(config, pool.clone(), inbox, wakers, Arc::clone(counters))
         };
         match config.backend {
             Backend::Epoll => epoll().map(|epoll| Self::Epoll(Box::new(epoll))),
@@ -77,7 +77,7 @@ impl Sockets {
         match self {
             Self::Epoll(_) => {
                 counters.other_calls.bump();
-                sys::event_ring(inbox.bell.event.as_fd());
+                sys::event_ring(inbox.waker.event.as_fd());
             }
             Self::Uring(uring) => uring.wake(inbox),
         }

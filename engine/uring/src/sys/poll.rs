@@ -63,7 +63,7 @@ impl Poller {
         let room = libc::c_int::try_from(self.events.capacity()).unwrap_or(libc::c_int::MAX);
         // SAFETY: the spare capacity is writable for `room` events and `timeout` valid for the length of the
         // call; a null signal mask changes none.
-        let answer = unsafe {
+        let response = unsafe {
             libc::syscall(
                 libc::SYS_epoll_pwait2,
                 self.epoll.as_raw_fd(),
@@ -74,7 +74,7 @@ impl Poller {
                 0_usize,
             )
         };
-        match usize::try_from(answer).map_err(|_| io::Error::last_os_error()) {
+        match usize::try_from(response).map_err(|_| io::Error::last_os_error()) {
             // SAFETY: the kernel filled the first `count` of at most `room` events.
             Ok(count) => unsafe { self.events.set_len(count) },
             Err(error) if error.raw_os_error() == Some(libc::EINTR) => {}

@@ -21,8 +21,8 @@ pub fn confine_thread(cpus: &[usize]) -> io::Result<()> {
         unsafe { libc::CPU_SET(*cpu, &mut set) };
     }
     // SAFETY: `set` outlives the call and its size is the one passed; 0 is the calling thread.
-    let answer = unsafe { libc::sched_setaffinity(0, size_of_val(&set), &raw const set) };
-    check_int(answer).map(drop)
+    let response = unsafe { libc::sched_setaffinity(0, size_of_val(&set), &raw const set) };
+    check_int(response).map(drop)
 }
 
 /// The CPUs that the calling thread may run on, ascending; empty if the kernel does not say.
@@ -30,8 +30,8 @@ pub fn allowed_cpus() -> Vec<usize> {
     // SAFETY: an all-zero cpu_set_t is the empty set.
     let mut set = unsafe { std::mem::zeroed::<libc::cpu_set_t>() };
     // SAFETY: `set` is valid for a write of the size that is passed; 0 is the calling thread.
-    let answer = unsafe { libc::sched_getaffinity(0, size_of_val(&set), &raw mut set) };
-    if answer < 0 {
+    let response = unsafe { libc::sched_getaffinity(0, size_of_val(&set), &raw mut set) };
+    if response < 0 {
         return Vec::new();
     }
     // SAFETY: every `cpu` lies below the set's size.
@@ -74,8 +74,8 @@ pub(crate) fn be_patient(niceness: i32) -> io::Result<()> {
         sched_period: 0,
     };
     // SAFETY: `attributes` is valid for the length of the call and says how long it is; 0 is the calling thread.
-    let answer = unsafe { libc::syscall(libc::SYS_sched_setattr, 0, &raw const attributes, 0) };
-    if answer == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
+    let response = unsafe { libc::syscall(libc::SYS_sched_setattr, 0, &raw const attributes, 0) };
+    if response == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
 }
 
 /// Lets the calling thread run before all ordinary ones (`SCHED_FIFO`), which takes privileges. What it starts is
@@ -132,8 +132,8 @@ pub fn usage() -> Usage {
     // SAFETY: an all-zero rusage is a valid value of its plain integers.
     let mut raw = unsafe { std::mem::zeroed::<libc::rusage>() };
     // SAFETY: `raw` is valid for a write of one rusage for the length of the call.
-    let answer = unsafe { libc::getrusage(libc::RUSAGE_SELF, &raw mut raw) };
-    assert_eq!(answer, 0, "RUSAGE_SELF is always known");
+    let response = unsafe { libc::getrusage(libc::RUSAGE_SELF, &raw mut raw) };
+    assert_eq!(response, 0, "RUSAGE_SELF is always known");
     let ns = |time: libc::timeval| time.tv_sec as u64 * 1_000_000_000 + time.tv_usec as u64 * 1000;
     Usage {
         user_ns: ns(raw.ru_utime),
@@ -218,8 +218,8 @@ pub fn unblock_stop_signals() -> io::Result<()> {
 fn mask_stop_signals(how: libc::c_int) -> io::Result<()> {
     let set = stop_signals();
     // SAFETY: `set` is valid for the length of the call; the old mask is not asked for.
-    let answer = unsafe { libc::pthread_sigmask(how, &raw const set, std::ptr::null_mut()) };
-    if answer == 0 { Ok(()) } else { Err(errno(answer)) }
+    let response = unsafe { libc::pthread_sigmask(how, &raw const set, std::ptr::null_mut()) };
+    if response == 0 { Ok(()) } else { Err(errno(response)) }
 }
 
 /// Waits for SIGTERM or SIGINT and returns its number.
@@ -227,8 +227,8 @@ pub fn wait_stop_signal() -> io::Result<i32> {
     let set = stop_signals();
     let mut signal = 0;
     // SAFETY: both pointers are valid for the length of the call.
-    let answer = unsafe { libc::sigwait(&raw const set, &raw mut signal) };
-    if answer == 0 { Ok(signal) } else { Err(errno(answer)) }
+    let response = unsafe { libc::sigwait(&raw const set, &raw mut signal) };
+    if response == 0 { Ok(signal) } else { Err(errno(response)) }
 }
 
 /// Lets writes to a closed socket fail with EPIPE instead of ending the process. `sendfile` has no

@@ -68,8 +68,9 @@ pub fn accept(listener: BorrowedFd<'_>) -> io::Result<OwnedFd> {
     let flags = libc::SOCK_NONBLOCK | libc::SOCK_CLOEXEC;
     let none = std::ptr::null_mut();
     // SAFETY: null address and length ask for no address.
-    let answer = unsafe { libc::accept4(listener.as_raw_fd(), none, std::ptr::null_mut(), flags) };
-    check_int(answer).map(owned)
+    let response =
+        unsafe { libc::accept4(listener.as_raw_fd(), none, std::ptr::null_mut(), flags) };
+    check_int(response).map(owned)
 }
 
 /// The peer's and our own address of a connection; that of an IPv4 peer is one, also where an IPv6
@@ -99,8 +100,8 @@ pub fn receive_append(
     let length = length.min(room.len());
     let flags = libc::MSG_DONTWAIT;
     // SAFETY: `room` is writable for `length` bytes and borrowed for the length of the call.
-    let answer = unsafe { libc::recv(fd.as_raw_fd(), room.as_mut_ptr().cast(), length, flags) };
-    let count = check(answer)?;
+    let response = unsafe { libc::recv(fd.as_raw_fd(), room.as_mut_ptr().cast(), length, flags) };
+    let count = check(response)?;
     grow(buffer, count);
     Ok(count)
 }
@@ -130,8 +131,9 @@ pub fn send_vectored(fd: BorrowedFd<'_>, parts: &[IoSlice<'_>], more: More) -> i
     }
     if let [only] = parts {
         // SAFETY: the slice is readable for its length for the length of the call.
-        let answer = unsafe { libc::send(fd.as_raw_fd(), only.as_ptr().cast(), only.len(), flags) };
-        return check(answer);
+        let response =
+            unsafe { libc::send(fd.as_raw_fd(), only.as_ptr().cast(), only.len(), flags) };
+        return check(response);
     }
     // SAFETY: an all-zero msghdr is a valid one that names no address, vectors or control data.
     let mut message = unsafe { std::mem::zeroed::<libc::msghdr>() };

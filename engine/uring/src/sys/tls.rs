@@ -54,7 +54,7 @@ pub(crate) fn send_tls_record(fd: BorrowedFd<'_>, kind: u8, body: &[u8]) -> io::
 fn set_option(fd: BorrowedFd<'_>, level: i32, name: i32, value: &[u8]) -> io::Result<()> {
     let length = libc::socklen_t::try_from(value.len()).expect("a few bytes");
     // SAFETY: the kernel reads `length` bytes of `value`, which outlives the call.
-    let answer =
+    let response =
         unsafe { libc::setsockopt(fd.as_raw_fd(), level, name, value.as_ptr().cast(), length) };
-    check_int(answer).map(drop)
+    check_int(response).map(drop)
 }

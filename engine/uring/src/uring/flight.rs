@@ -18,7 +18,7 @@ use crate::table::Key;
 #[derive(Debug)]
 pub(crate) enum Flight {
     /// The shard's eventfd, watched until the end.
-    Bell { fd: i32 },
+    Waker { fd: i32 },
     /// A listener, accepting until told otherwise.
     Accept { listener: u16, fd: Rc<OwnedFd> },
     /// A connection, receiving into provided buffers until told otherwise.
@@ -69,7 +69,7 @@ impl Flight {
     /// Whether the kernel may need several completions, and so tells when it is done.
     pub(crate) fn entry(&mut self) -> squeue::Entry {
         match self {
-            Self::Bell { fd } => {
+            Self::Waker { fd } => {
                 opcode::PollAdd::new(types::Fd(*fd), libc::POLLIN as u32).multi(true).build()
             }
             Self::Accept { fd, .. } => opcode::AcceptMulti::new(types::Fd(fd.as_raw_fd()))

@@ -54,9 +54,9 @@ pub(crate) fn enter(
     if wait.want == 0 {
         let none = std::ptr::null::<GetEvents>();
         // SAFETY: without an argument the call touches only the ring's own memory.
-        let answer =
+        let response =
             unsafe { libc::syscall(libc::SYS_io_uring_enter, number, entries, 0, flags, none, 0) };
-        return check(isize::try_from(answer).unwrap_or(-1));
+        return check(isize::try_from(response).unwrap_or(-1));
     }
     let ns = wait.timeout_ns.unwrap_or(0);
     let timespec = libc::timespec {
@@ -72,7 +72,7 @@ pub(crate) fn enter(
     };
     // SAFETY: the argument and the timespec it points to have the kernel's layout and outlive the
     // call; nothing else is passed by address.
-    let answer = unsafe {
+    let response = unsafe {
         libc::syscall(
             libc::SYS_io_uring_enter,
             number,
@@ -83,7 +83,7 @@ pub(crate) fn enter(
             size_of::<GetEvents>(),
         )
     };
-    check(isize::try_from(answer).unwrap_or(-1))
+    check(isize::try_from(response).unwrap_or(-1))
 }
 
 /// Registers a ring with the calling thread; `None` where the kernel cannot. It is forgotten with
@@ -93,7 +93,7 @@ pub(crate) fn register_ring(fd: RawFd) -> Option<u32> {
         ResourceUpdate { offset: u32::MAX, reserved: 0, data: u64::try_from(fd).ok()? };
     // SAFETY: `update` has the kernel's layout, is one element as the count says, and outlives the
     // call, which writes the index to it.
-    let answer = unsafe {
+    let response = unsafe {
         libc::syscall(
             libc::SYS_io_uring_register,
             i64::from(fd),
@@ -102,14 +102,14 @@ pub(crate) fn register_ring(fd: RawFd) -> Option<u32> {
             1,
         )
     };
-    (answer == 1).then_some(update.offset)
+    (response == 1).then_some(update.offset)
 }
 
 /// Takes a registration back.
 pub(crate) fn unregister_ring(fd: RawFd, index: u32) {
     let update = ResourceUpdate { offset: index, reserved: 0, data: 0 };
     // SAFETY: as in `register_ring`; the call only reads.
-    let answer = unsafe {
+    let response = unsafe {
         libc::syscall(
             libc::SYS_io_uring_register,
             i64::from(fd),
@@ -118,7 +118,7 @@ pub(crate) fn unregister_ring(fd: RawFd, index: u32) {
             1,
         )
     };
-    debug_assert_eq!(answer, 1, "what was registered can be unregistered");
+    debug_assert_eq!(response, 1, "what was registered can be unregistered");
 }
 
 const UNREGISTER_RING_FDS: libc::c_long = 21;

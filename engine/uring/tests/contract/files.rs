@@ -12,12 +12,12 @@ use millrace_uring::{Backend, handle, sys};
 
 use super::rig::{Rig, pattern};
 
-fn folder() -> tempfile::TempDir {
+fn directory() -> tempfile::TempDir {
     tempfile::tempdir().expect("a temporary folder")
 }
 
 pub(crate) fn a_missing_file_is_not_found(backend: Backend) {
-    let (dir, mut rig) = (folder(), Rig::new(backend));
+    let (dir, mut rig) = (directory(), Rig::new(backend));
     for mode in [OpenMode::Read, OpenMode::ReadWrite] {
         let token = rig.token();
         let path = dir.path().join("none");
@@ -36,7 +36,7 @@ pub(crate) fn a_missing_file_is_not_found(backend: Backend) {
 }
 
 pub(crate) fn what_was_written_is_read(backend: Backend) {
-    let (dir, mut rig) = (folder(), Rig::new(backend));
+    let (dir, mut rig) = (directory(), Rig::new(backend));
     let path = dir.path().join("log");
     let (file, length) = rig.open(path.clone(), OpenMode::Create);
     assert_eq!(length, 0);
@@ -65,7 +65,7 @@ pub(crate) fn what_was_written_is_read(backend: Backend) {
 }
 
 pub(crate) fn a_write_of_thousands_of_chunks_is_whole(backend: Backend) {
-    let (dir, mut rig) = (folder(), Rig::new(backend));
+    let (dir, mut rig) = (directory(), Rig::new(backend));
     let (file, _) = rig.open(dir.path().join("log"), OpenMode::Create);
     // Past IOV_MAX, small in sum (inline) and large in sum (ring).
     for (chunk_bytes, position) in [(7, 0), (1000, 50_000)] {
@@ -78,8 +78,8 @@ pub(crate) fn a_write_of_thousands_of_chunks_is_whole(backend: Backend) {
     }
 }
 
-pub(crate) fn a_thousand_opens_all_answer(backend: Backend) {
-    let (dir, mut rig) = (folder(), Rig::new(backend));
+pub(crate) fn a_thousand_opens_all_response(backend: Backend) {
+    let (dir, mut rig) = (directory(), Rig::new(backend));
     let mut tokens = std::collections::BTreeSet::new();
     for index in 0..1000 {
         let token = rig.token();
@@ -97,8 +97,8 @@ pub(crate) fn a_thousand_opens_all_answer(backend: Backend) {
     }
 }
 
-pub(crate) fn lengths_and_blocks_do_as_told(backend: Backend) {
-    let (dir, mut rig) = (folder(), Rig::new(backend));
+pub(crate) fn lengths_and_blocks_do_as_reported(backend: Backend) {
+    let (dir, mut rig) = (directory(), Rig::new(backend));
     let path = dir.path().join("log");
     let (file, _) = rig.open(path.clone(), OpenMode::Create);
     let token = rig.token();
@@ -116,8 +116,8 @@ pub(crate) fn lengths_and_blocks_do_as_told(backend: Backend) {
     assert_eq!(rig.read(&file, 0, 100), Ok(Bytes::from_static(b"0123")));
 }
 
-pub(crate) fn folders_do_as_told(backend: Backend) {
-    let (dir, mut rig) = (folder(), Rig::new(backend));
+pub(crate) fn directories_do_as_reported(backend: Backend) {
+    let (dir, mut rig) = (directory(), Rig::new(backend));
     let deep = dir.path().join("a/b/c");
     let token = rig.token();
     rig.ops.push(Op::MakeDir { token, path: deep.clone(), is_new: true });
@@ -167,7 +167,7 @@ fn list(rig: &mut Rig, path: &Path, details: Details) -> Result<Vec<DirEntry>, I
 }
 
 pub(crate) fn small_files_are_read_and_replaced_whole(backend: Backend) {
-    let (dir, mut rig) = (folder(), Rig::new(backend));
+    let (dir, mut rig) = (directory(), Rig::new(backend));
     let path = dir.path().join("checkpoint");
     for content in [&b"first"[..], b"the second, longer", b""] {
         let token = rig.token();
@@ -194,7 +194,7 @@ struct TinyDisk(tempfile::TempDir);
 
 impl TinyDisk {
     fn mount() -> Option<Self> {
-        let dir = folder();
+        let dir = directory();
         let mount = Command::new("mount")
             .args(["-t", "tmpfs", "-o", "size=1m", "millrace-test"])
             .arg(dir.path())
@@ -233,7 +233,7 @@ pub(crate) fn a_full_disk_is_no_space(backend: Backend) {
 }
 
 pub(crate) fn cold_ranges_are_fetched(backend: Backend) {
-    let (dir, mut rig) = (folder(), Rig::new(backend));
+    let (dir, mut rig) = (directory(), Rig::new(backend));
     let (file, _) = rig.open(dir.path().join("log"), OpenMode::Create);
     let content = Bytes::from(pattern(2_000_000, 3));
     assert_eq!(rig.write(&file, 0, vec![content.clone()]), Ok(()));
@@ -251,7 +251,7 @@ pub(crate) fn cold_ranges_are_fetched(backend: Backend) {
 }
 
 pub(crate) fn a_file_outlives_its_name(backend: Backend) {
-    let (dir, mut rig) = (folder(), Rig::new(backend));
+    let (dir, mut rig) = (directory(), Rig::new(backend));
     let path = dir.path().join("log");
     let (file, _) = rig.open(path.clone(), OpenMode::Create);
     let clone = file.clone();
@@ -276,7 +276,7 @@ fn pass_background(rig: &mut Rig) {
 
 pub(crate) fn what_is_read_behind_leaves_the_page_cache_as_it_was(backend: Backend) {
     const LENGTH: u32 = 2_000_000;
-    let (dir, mut rig) = (folder(), Rig::new(backend));
+    let (dir, mut rig) = (directory(), Rig::new(backend));
     let path = dir.path().join("log");
     let content = Bytes::from(pattern(LENGTH as usize, 5));
     let (written, _) = rig.open(path.clone(), OpenMode::Create);
@@ -312,7 +312,7 @@ pub(crate) fn what_is_read_behind_leaves_the_page_cache_as_it_was(backend: Backe
 }
 
 pub(crate) fn what_is_written_behind_is_read(backend: Backend) {
-    let (dir, mut rig) = (folder(), Rig::new(backend));
+    let (dir, mut rig) = (directory(), Rig::new(backend));
     let (file, _) = rig.open(dir.path().join("log"), OpenMode::Create);
     let content = Bytes::from(pattern(700_000, 6));
     let chunks = vec![content.slice(..300_000), Bytes::new(), content.slice(300_000..)];

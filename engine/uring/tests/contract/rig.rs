@@ -9,7 +9,7 @@ use millrace_io::{Completion, FileRef, Op, OpenMode, SocketId, Token};
 use millrace_uring::{Backend, Driver, DriverConfig, Mesh, sys};
 
 /// A claim that takes longer has failed.
-pub(crate) const PATIENCE_MS: u64 = 20_000;
+pub(crate) const TIMEOUT_MS: u64 = 20_000;
 
 pub(crate) struct Rig {
     pub(crate) driver: Driver<u64>,
@@ -58,7 +58,7 @@ impl Rig {
         what: &str,
         mut pick: impl FnMut(&Completion<u64>) -> Option<T>,
     ) -> T {
-        let end = sys::mono().plus_ms(PATIENCE_MS);
+        let end = sys::mono().plus_ms(TIMEOUT_MS);
         loop {
             for index in 0..self.inbox.len() {
                 if let Some(found) = pick(&self.inbox[index]) {
@@ -67,7 +67,7 @@ impl Rig {
                 }
             }
             assert!(sys::mono() < end, "no {what}; there is {:?}", self.inbox);
-            self.turn(PATIENCE_MS);
+            self.turn(TIMEOUT_MS);
         }
     }
 
@@ -75,9 +75,9 @@ impl Rig {
     pub(crate) fn next(&mut self) -> Completion<u64> {
         while self.inbox.is_empty() {
             let start = sys::mono();
-            self.turn(PATIENCE_MS);
+            self.turn(TIMEOUT_MS);
             assert!(
-                !self.inbox.is_empty() || sys::mono() < start.plus_ms(PATIENCE_MS),
+                !self.inbox.is_empty() || sys::mono() < start.plus_ms(TIMEOUT_MS),
                 "nothing happens"
             );
         }
@@ -149,9 +149,9 @@ impl Rig {
     pub(crate) fn connect(&mut self, addr: SocketAddr) -> (TcpStream, SocketId) {
         let client = TcpStream::connect(addr).expect("connects");
         client.set_nodelay(true).expect("a TCP socket");
-        let patience = Some(Duration::from_millis(PATIENCE_MS));
-        client.set_read_timeout(patience).expect("not zero");
-        client.set_write_timeout(patience).expect("not zero");
+        let timeout = Some(Duration::from_millis(TIMEOUT_MS));
+        client.set_read_timeout(timeout).expect("not zero");
+        client.set_write_timeout(timeout).expect("not zero");
         let own = client.local_addr().expect("bound");
         let socket = self.until("Accepted", |completion| match completion {
             Completion::Accepted { socket, peer, local, .. } if *peer == own => {

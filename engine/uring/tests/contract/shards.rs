@@ -8,7 +8,7 @@ use bytes::Bytes;
 use millrace_io::{Chunk, Completion, Op, ShardId};
 use millrace_uring::{Backend, Driver, DriverConfig, Shards, start_shards, sys};
 
-use super::rig::{PATIENCE_MS, Rig, config};
+use super::rig::{Rig, TIMEOUT_MS, config};
 
 /// Starts shards that run `step` on each completion until it answers `Some`.
 #[allow(clippy::type_complexity, reason = "a step is what it is")]
@@ -22,7 +22,7 @@ fn run<S: Send + 'static, R: Send + 'static>(
             let mut ops = Vec::new();
             let mut completions = Vec::new();
             let mut state = begin(&mut driver, &mut ops);
-            let end = sys::mono().plus_ms(PATIENCE_MS);
+            let end = sys::mono().plus_ms(TIMEOUT_MS);
             loop {
                 let now = driver.turn(&mut ops, Some(end), &mut completions);
                 for completion in completions.drain(..) {
@@ -39,9 +39,9 @@ fn run<S: Send + 'static, R: Send + 'static>(
     .expect("starts")
 }
 
-pub(crate) fn mail_keeps_its_order(backend: Backend) {
+pub(crate) fn messages_keeps_its_order(backend: Backend) {
     for shards in 2..=4_u16 {
-        let config = DriverConfig { shards, mail_capacity: 64, ..config(backend) };
+        let config = DriverConfig { shards, ring_capacity: 64, ..config(backend) };
         exchange(&config, 20_000);
     }
 }
@@ -56,25 +56,32 @@ fn exchange(config: &DriverConfig, count: u64) {
             let mut next = vec![0; usize::from(shards)];
             let mut posted = 0;
             let (mut ops, mut completions) = (Vec::new(), Vec::new());
-            let end = sys::mono().plus_ms(PATIENCE_MS);
+            let end = sys::mono().plus_ms(TIMEOUT_MS);
             while posted < count || peers.iter().any(|peer| next[usize::from(peer.0)] < count) {
                 for _ in 0..(count - posted).min(37) {
-                    ops.extend(peers.iter().map(|&to| Op::Mail { to, mail: posted }));
+                    ops.extend(
+                        peers.iter().map(|&to| Op::MessageBatch { to, message_batch: posted }),
+                    );
                     posted += 1;
                 }
                 let deadline = if posted < count { sys::mono() } else { end };
                 let now = driver.turn(&mut ops, Some(deadline), &mut completions);
                 assert!(now.mono < end, "shard {} has {next:?}", own.0);
                 for completion in completions.drain(..) {
-                    let Completion::Mail { from, mail } = completion else {
+                    let Completion::MessageBatch { from, message_batch } = completion else {
                         panic!("unexpected {completion:?}");
                     };
-                    assert_eq!(mail, next[usize::from(from.0)], "out of order from {}", from.0);
+                    assert_eq!(
+                        message_batch,
+                        next[usize::from(from.0)],
+                        "out of order from {}",
+                        from.0
+                    );
                     next[usize::from(from.0)] += 1;
                 }
             }
             // Peers may still wait for what found their ring full.
-            while driver.has_unsent_mail() {
+            while driver.has_unsent_messages() {
                 driver.turn(&mut ops, Some(sys::mono().plus_ms(1)), &mut completions);
                 assert!(completions.is_empty(), "all was received");
                 assert!(sys::mono() < end, "shard {} cannot send", own.0);
@@ -88,34 +95,36 @@ fn exchange(config: &DriverConfig, count: u64) {
     assert_eq!(received, count * u64::from(shards) * u64::from(shards - 1));
 }
 
-pub(crate) fn mail_to_oneself_arrives(backend: Backend) {
+pub(crate) fn messages_to_oneself_arrives(backend: Backend) {
     let mut rig = Rig::new(backend);
-    rig.ops.push(Op::Mail { to: ShardId(0), mail: 1 });
-    rig.ops.push(Op::Mail { to: ShardId(0), mail: 2 });
+    rig.ops.push(Op::MessageBatch { to: ShardId(0), message_batch: 1 });
+    rig.ops.push(Op::MessageBatch { to: ShardId(0), message_batch: 2 });
     for expected in [1, 2] {
-        let Completion::Mail { from, mail } = rig.next() else {
+        let Completion::MessageBatch { from, message_batch } = rig.next() else {
             panic!("something else");
         };
-        assert_eq!((from, mail), (ShardId(0), expected));
+        assert_eq!((from, message_batch), (ShardId(0), expected));
     }
 }
 
-pub(crate) fn mail_beyond_the_ring_arrives(backend: Backend) {
-    let config = DriverConfig { shards: 2, mail_capacity: 2, ..config(backend) };
+pub(crate) fn messages_beyond_the_ring_arrives(backend: Backend) {
+    let config = DriverConfig { shards: 2, ring_capacity: 2, ..config(backend) };
     exchange(&config, 5_000);
 }
 
-pub(crate) fn mail_to_an_ended_shard_is_let_go(backend: Backend) {
-    let config = DriverConfig { shards: 2, mail_capacity: 2, ..config(backend) };
+pub(crate) fn messages_to_an_ended_shard_is_let_go(backend: Backend) {
+    let config = DriverConfig { shards: 2, ring_capacity: 2, ..config(backend) };
     let running = start_shards(&config, |shard| {
         move |mut driver: Driver<u64>| {
             if shard == ShardId(1) {
                 return;
             }
-            let mut ops: Vec<_> = (0..10).map(|mail| Op::Mail { to: ShardId(1), mail }).collect();
-            let end = sys::mono().plus_ms(PATIENCE_MS);
+            let mut ops: Vec<_> = (0..10)
+                .map(|message_batch| Op::MessageBatch { to: ShardId(1), message_batch })
+                .collect();
+            let end = sys::mono().plus_ms(TIMEOUT_MS);
             driver.turn(&mut ops, Some(sys::mono()), &mut Vec::new());
-            while driver.has_unsent_mail() {
+            while driver.has_unsent_messages() {
                 assert!(sys::mono() < end, "a shard that ended holds up another");
                 driver.turn(&mut ops, Some(sys::mono()), &mut Vec::new());
             }
@@ -124,7 +133,7 @@ pub(crate) fn mail_to_an_ended_shard_is_let_go(backend: Backend) {
     running.expect("starts").join().expect("both end");
 }
 
-pub(crate) fn a_sleeping_shard_is_woken_by_mail(backend: Backend) {
+pub(crate) fn a_sleeping_shard_is_woken_by_messages(backend: Backend) {
     // Ping-pong: each side sleeps while the other works, so each of the thousands of messages that
     // got no wake-up would hang it.
     let config = DriverConfig { shards: 2, ..config(backend) };
@@ -132,34 +141,34 @@ pub(crate) fn a_sleeping_shard_is_woken_by_mail(backend: Backend) {
         &config,
         |driver, ops| {
             if driver.shard() == ShardId(0) {
-                ops.push(Op::Mail { to: ShardId(1), mail: 0 });
+                ops.push(Op::MessageBatch { to: ShardId(1), message_batch: 0 });
             }
             0
         },
         |count, own, completion, ops| {
-            let Completion::Mail { from, mail } = completion else {
+            let Completion::MessageBatch { from, message_batch } = completion else {
                 panic!("unexpected {completion:?}");
             };
             assert_eq!(from.0, 1 - own.0);
             *count += 1;
-            ops.push(Op::Mail { to: from, mail: mail + 1 });
-            (mail >= 9_998).then_some(*count)
+            ops.push(Op::MessageBatch { to: from, message_batch: message_batch + 1 });
+            (message_batch >= 9_998).then_some(*count)
         },
     );
     assert_eq!(running.join().expect("both end"), [5_000, 5_000]);
 }
 
 pub(crate) fn connections_are_handed_over(backend: Backend) {
-    let (tell, addr) = mpsc::channel::<SocketAddr>();
+    let (report, addr) = mpsc::channel::<SocketAddr>();
     let config = DriverConfig { shards: 2, ..config(backend) };
     let running = start_shards(&config, |shard| {
-        let tell = tell.clone();
+        let report = report.clone();
         move |mut driver: Driver<u64>| {
             let (mut ops, mut completions) = (Vec::new(), Vec::new());
             if shard == ShardId(0) {
                 let any = SocketAddr::from(([127, 0, 0, 1], 0));
                 let (_, addr) = driver.listen(any).expect("listens");
-                tell.send(addr).expect("the test listens");
+                report.send(addr).expect("the test listens");
             }
             let mut served = 0;
             let mut accepted = 0;

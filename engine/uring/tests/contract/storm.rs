@@ -12,7 +12,7 @@ use bytes::Bytes;
 use millrace_io::{Chunk, Completion, FileRef, Op, OpenMode, SocketId};
 use millrace_uring::{Backend, DriverConfig};
 
-use super::rig::{PATIENCE_MS, Rig, config, pattern};
+use super::rig::{Rig, TIMEOUT_MS, config, pattern};
 use super::sockets::{Framer, framed};
 
 const CLIENTS: u64 = 24;
@@ -41,12 +41,12 @@ fn request(dice: &mut Dice) -> (Vec<u8>, Vec<u8>) {
     if dice.roll(3) == 0 {
         let position = u32::try_from(dice.roll(200_000)).expect("small");
         let length = u32::try_from(length * 3).expect("small");
-        let mut ask = vec![1];
-        ask.extend_from_slice(&position.to_be_bytes());
-        ask.extend_from_slice(&length.to_be_bytes());
+        let mut request = vec![1];
+        request.extend_from_slice(&position.to_be_bytes());
+        request.extend_from_slice(&length.to_be_bytes());
         let range = position as usize..(position + length) as usize;
-        let answer = content()[range].to_vec();
-        return (ask, answer);
+        let response = content()[range].to_vec();
+        return (request, response);
     }
     let mut echo = pattern(length, dice.roll(1000) + 1);
     echo.insert(0, 0);
@@ -59,21 +59,21 @@ fn client(addr: SocketAddr, seed: u64) -> bool {
     let leaves = dice.roll(3) == 0;
     let mut stream = TcpStream::connect(addr).expect("connects");
     stream.set_nodelay(true).expect("a TCP socket");
-    stream.set_read_timeout(Some(Duration::from_millis(PATIENCE_MS))).expect("not zero");
+    stream.set_read_timeout(Some(Duration::from_millis(TIMEOUT_MS))).expect("not zero");
     let rounds = 4 + dice.roll(12);
     for round in 0..rounds {
         let requests: Vec<_> = (0..=dice.roll(4)).map(|_| request(&mut dice)).collect();
-        let wire = framed(&requests.iter().map(|(ask, _)| ask.clone()).collect::<Vec<_>>());
+        let wire = framed(&requests.iter().map(|(query, _)| query.clone()).collect::<Vec<_>>());
         let mut rest = &wire[..];
         let mut reader = stream.try_clone().expect("clones");
-        let answers: Vec<_> = requests.into_iter().map(|(_, answer)| answer).collect();
+        let responses: Vec<_> = requests.into_iter().map(|(_, response)| response).collect();
         let read = thread::spawn(move || {
-            for answer in framed(&answers).chunks(50_000) {
-                let mut got = vec![0; answer.len()];
+            for response in framed(&responses).chunks(50_000) {
+                let mut got = vec![0; response.len()];
                 if reader.read_exact(&mut got).is_err() {
                     return false;
                 }
-                assert!(got == answer, "wrong bytes");
+                assert!(got == response, "wrong bytes");
             }
             true
         });
@@ -109,7 +109,7 @@ struct Conn {
 }
 
 impl Conn {
-    fn answer(&mut self, file: &FileRef) {
+    fn response(&mut self, file: &FileRef) {
         for frame in std::mem::take(&mut self.framer.frames) {
             self.frames_max = self.frames_max.saturating_sub(1);
             if frame.first() == Some(&1) {
@@ -181,7 +181,7 @@ fn storm(backend: Backend, seed: u64) {
                     paused.push(socket);
                 }
                 rig.ops.extend(op);
-                conn.answer(&file);
+                conn.response(&file);
                 if conn.frames_max == 0 {
                     conns.remove(&socket);
                     rig.ops.push(Op::Close { socket });

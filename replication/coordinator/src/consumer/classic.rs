@@ -22,8 +22,8 @@ use millrace_wire::Uuid;
 use super::heartbeat::{Change, Entering, Planner, replacing};
 use super::record::{ClassicMemberMetadata, ClassicProtocol};
 use super::{ConsumerGroup, ConsumerMember, Held, MemberState, MemberTimer, TimerChange};
-use crate::ask::{Requester, refuse_join};
 use crate::join::MEMBER_ID_REQUIRED_FROM;
+use crate::request::{Requester, refuse_join};
 use crate::subscription::{self, CONSUMER, Named, Subscription};
 
 /// What becomes of timers when a request is answered.
@@ -121,12 +121,12 @@ impl Planner<'_> {
         let member = match found.and_then(|member| check_protocol(member, request)) {
             Ok(member) => member,
             Err(error) => {
-                return (crate::ask::refuse_sync(error), Timers::new());
+                return (crate::request::refuse_sync(error), Timers::new());
             }
         };
         // The group epoch runs ahead while the next assignment is delayed; a rejoin would not change anything.
         if self.group.target_epoch > member.epoch && member.state != MemberState::Unrevoked {
-            let refused = crate::ask::refuse_sync(ErrorCode::RebalanceInProgress);
+            let refused = crate::request::refuse_sync(ErrorCode::RebalanceInProgress);
             return (refused, vec![join_timer(member)]);
         }
         let response = SyncGroupResponse {
@@ -142,17 +142,17 @@ impl Planner<'_> {
     /// Answers a Heartbeat.
     pub(crate) fn beat(&self, request: &HeartbeatRequest) -> (HeartbeatResponse, Timers) {
         let instance = request.group_instance_id.as_deref();
-        let answer = |error: ErrorCode| HeartbeatResponse {
+        let response = |error: ErrorCode| HeartbeatResponse {
             error_code: error.code(),
             ..HeartbeatResponse::default()
         };
         match self.classic_member(&request.member_id, instance, request.generation_id) {
-            Err(error) => (answer(error), Timers::new()),
+            Err(error) => (response(error), Timers::new()),
             Ok(member) if self.must_join_again(member) => (
-                answer(ErrorCode::RebalanceInProgress),
+                response(ErrorCode::RebalanceInProgress),
                 vec![session_timer(member), join_timer(member)],
             ),
-            Ok(member) => (answer(ErrorCode::None), vec![session_timer(member)]),
+            Ok(member) => (response(ErrorCode::None), vec![session_timer(member)]),
         }
     }
 

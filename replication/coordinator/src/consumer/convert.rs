@@ -44,16 +44,16 @@ pub(crate) fn upgraded(
     for classic in group.members.values() {
         let protocol = group.protocol_name.as_deref().filter(|it| !it.is_empty());
         let protocol = protocol.or_else(|| classic.protocols.first().map(|(it, _)| it.as_str()))?;
-        let told = subscription::parse(&classic.metadata(protocol))?;
+        let reported = subscription::parse(&classic.metadata(protocol))?;
         let named = subscription::assigned(&classic.assignment)?;
         let mut member = ConsumerMember::new(Arc::clone(&classic.id));
         member.epoch = generation;
         member.previous_epoch = generation;
         member.instance = classic.instance.as_deref().map(str::to_owned);
-        member.rack = told.rack;
+        member.rack = reported.rack;
         member.client_id.clone_from(&classic.client_id);
         member.client_host.clone_from(&classic.client_host);
-        member.topics = told.topics.into_iter().collect();
+        member.topics = reported.topics.into_iter().collect();
         member.rebalance_timeout_ms = classic.rebalance_timeout_ms;
         member.assigned = held(&upgraded, &named, generation, image);
         let protocols = classic.protocols.iter().map(|(name, metadata)| ClassicProtocol {

@@ -26,8 +26,8 @@ use super::{
     ConsumerGroup, ConsumerMember, EPOCH_AWAY, Held, MemberState, MemberTimer, Target, TimerChange,
     pattern,
 };
-use crate::ask::Requester;
 use crate::config::GroupConfig;
+use crate::request::Requester;
 
 /// Least time between two resolutions of a group's expressions, ms: each looks at every topic of
 /// the cluster. Kafka's constant.
@@ -484,13 +484,14 @@ impl Planner<'_> {
             && (request.subscribed_topic_names.is_some()
                 || request.subscribed_topic_regex.is_some());
         let is_changed = !same_partitions(before, &member.assigned);
-        let tells = request.member_epoch == 0 || is_full || is_changed;
+        let reports = request.member_epoch == 0 || is_full || is_changed;
         ConsumerGroupHeartbeatResponse {
             member_id: Some(member.id.to_string()),
             member_epoch: member.epoch,
             heartbeat_interval_ms: i32::try_from(self.settings.heartbeat_interval_ms)
                 .unwrap_or(i32::MAX),
-            assignment: tells.then(|| Assignment { topic_partitions: told(&member.assigned) }),
+            assignment: reports
+                .then(|| Assignment { topic_partitions: reported(&member.assigned) }),
             ..ConsumerGroupHeartbeatResponse::default()
         }
     }
@@ -569,8 +570,8 @@ fn check_epoch(
 ) -> Result<(), Refusal> {
     let said = request.member_epoch;
     let owned = request.topic_partitions.as_deref();
-    let is_lost_answer = said == member.previous_epoch && is_subset(owned, &member.assigned);
-    if said == 0 || said == member.epoch || (said < member.epoch && is_lost_answer) {
+    let is_lost_response = said == member.previous_epoch && is_subset(owned, &member.assigned);
+    if said == 0 || said == member.epoch || (said < member.epoch && is_lost_response) {
         return Ok(());
     }
     let than = if said > member.epoch { "greater" } else { "smaller" };
@@ -613,7 +614,7 @@ fn same_partitions(one: &Held, other: &Held) -> bool {
 }
 
 /// What a member holds, as it is told.
-pub(crate) fn told(held: &Held) -> Vec<TopicPartitions> {
+pub(crate) fn reported(held: &Held) -> Vec<TopicPartitions> {
     let topics = held.iter().map(|(topic_id, partitions)| TopicPartitions {
         topic_id: *topic_id,
         partitions: partitions.keys().copied().collect(),

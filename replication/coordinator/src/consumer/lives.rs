@@ -25,10 +25,10 @@ use super::leave::Leaving;
 use super::pattern::{Resolved, Resolving};
 use super::record::ConsumerRecord;
 use super::{ConsumerGroup, MemberState, MemberTimer, convert};
-use crate::ask::{GroupAnswer, GroupAsk, Requester, refuse_consumer_heartbeat};
 use crate::context::{Output, Timer};
 use crate::group::{Group, GroupState};
 use crate::record::GroupRecord;
+use crate::request::{GroupRequest, GroupResponse, Requester, refuse_consumer_heartbeat};
 use crate::then::Then;
 use crate::{GroupCoordinator, describe};
 
@@ -50,7 +50,7 @@ pub(crate) enum TimerChange {
 #[derive(Debug)]
 pub(crate) enum Work {
     /// A request.
-    Ask(Ticket, GroupAsk),
+    Request(Ticket, GroupRequest),
     /// A timer that fired.
     Timer(Timer),
     /// What an earlier one left to do.
@@ -63,7 +63,7 @@ pub(crate) enum After {
     /// Find out what the group's expressions stand for.
     Resolve,
     /// Take the request up again: the group is of another kind now.
-    Again(Ticket, GroupAsk),
+    Again(Ticket, GroupRequest),
     /// A consumer group has turned classic.
     BecameClassic,
     /// A classic member took the place of what may have been the last of the new protocol.
@@ -89,7 +89,7 @@ impl Line {
 #[derive(Debug, Default)]
 pub(crate) struct Outcome {
     pub records: Vec<GroupRecord>,
-    pub reply: Option<(Ticket, GroupAnswer)>,
+    pub reply: Option<(Ticket, GroupResponse)>,
     pub timers: super::classic::Timers,
     /// The topics of this image are known not to ask for another epoch.
     pub image_checked: Option<i64>,
@@ -100,13 +100,13 @@ pub(crate) struct Outcome {
 
 impl GroupCoordinator {
     /// Takes up a request, or lets it wait.
-    pub(crate) fn in_line(&mut self, ticket: Ticket, ask: GroupAsk) {
-        let group = ask.group_id().and_then(|name| self.groups.get_mut(name));
+    pub(crate) fn in_line(&mut self, ticket: Ticket, request: GroupRequest) {
+        let group = request.group_id().and_then(|name| self.groups.get_mut(name));
         match group {
             Some(group) if !group.line.is_idle() => {
-                group.line.waiting.push_back(Work::Ask(ticket, ask));
+                group.line.waiting.push_back(Work::Request(ticket, request));
             }
-            Some(_) | None => self.run_ask(ticket, ask),
+            Some(_) | None => self.run_request(ticket, request),
         }
     }
 
@@ -128,8 +128,8 @@ impl GroupCoordinator {
             && let Some(work) = group.line.waiting.pop_front()
         {
             match work {
-                Work::Ask(ticket, ask) | Work::After(After::Again(ticket, ask)) => {
-                    self.run_ask(ticket, ask);
+                Work::Request(ticket, request) | Work::After(After::Again(ticket, request)) => {
+                    self.run_request(ticket, request);
                 }
                 Work::Timer(timer) => self.run_timer(name, &timer),
                 Work::After(After::Resolve) => self.resolve_regexes(name),
@@ -207,8 +207,8 @@ impl GroupCoordinator {
                 group.line.waiting.push_front(Work::After(after));
             }
         }
-        if let Some((ticket, answer)) = outcome.reply {
-            cx.reply(ticket, answer);
+        if let Some((ticket, response)) = outcome.reply {
+            cx.reply(ticket, response);
         }
     }
 
@@ -239,13 +239,13 @@ impl GroupCoordinator {
         outcome: Outcome,
         error: ErrorCode,
     ) {
-        if let Some((ticket, answer)) = outcome.reply {
-            self.cx.reply(ticket, answer.failed(error));
+        if let Some((ticket, response)) = outcome.reply {
+            self.cx.reply(ticket, response.failed(error));
         }
         match outcome.after {
-            Some(After::Again(ticket, ask)) => {
-                let answer = ask.refuse(error);
-                self.cx.reply(ticket, answer);
+            Some(After::Again(ticket, request)) => {
+                let response = request.refuse(error);
+                self.cx.reply(ticket, response);
             }
             Some(After::Resolve | After::BecameClassic | After::MaybeDowngrade) | None => {}
         }
@@ -289,7 +289,7 @@ impl GroupCoordinator {
             }
             Err(Refusal { error, words }) => {
                 let response = refuse_consumer_heartbeat(error, Some(words));
-                self.cx.reply(ticket, GroupAnswer::ConsumerHeartbeat(response));
+                self.cx.reply(ticket, GroupResponse::ConsumerHeartbeat(response));
             }
         }
     }
@@ -351,7 +351,7 @@ impl GroupCoordinator {
         }
         Ok(Outcome {
             records,
-            reply: Some((ticket, GroupAnswer::ConsumerHeartbeat(response))),
+            reply: Some((ticket, GroupResponse::ConsumerHeartbeat(response))),
             timers,
             image_checked: Some(self.cx.image.offset()),
             after: change.resolves.then_some(After::Resolve),
@@ -367,18 +367,18 @@ impl GroupCoordinator {
     ) -> Result<Outcome, Refusal> {
         let planned = self.plan(name, |planner| {
             let (leaving, response) = planner.leave(request)?;
-            let answer = (ticket, GroupAnswer::ConsumerHeartbeat(response));
+            let reply = (ticket, GroupResponse::ConsumerHeartbeat(response));
             Ok(match leaving {
                 Leaving::Away(record) => {
                     let id = Arc::from(request.member_id.as_str());
                     Outcome {
                         records: vec![named(name, *record)],
-                        reply: Some(answer),
+                        reply: Some(reply),
                         timers: vec![(id, MemberTimer::Rebalance, TimerChange::Cancel)],
                         ..Outcome::default()
                     }
                 }
-                Leaving::Gone(gone) => Outcome { reply: Some(answer), ..removal(planner, &gone) },
+                Leaving::Gone(gone) => Outcome { reply: Some(reply), ..removal(planner, &gone) },
             })
         });
         planned.unwrap_or_else(|| {
@@ -401,7 +401,7 @@ impl GroupCoordinator {
         if group.members.is_empty() {
             // Nobody is left of the group; it begins anew as a classic one.
             let records = group.tombstones().into_iter().map(|it| named(&name, it)).collect();
-            let after = Some(After::Again(ticket, GroupAsk::Join(request, requester)));
+            let after = Some(After::Again(ticket, GroupRequest::Join(request, requester)));
             self.finish(&name, Outcome { records, after, ..Outcome::default() });
             return;
         }
@@ -410,14 +410,14 @@ impl GroupCoordinator {
         let outcome = match planned {
             Some(Ok((change, response))) => Outcome {
                 records: change.records.into_iter().map(|it| named(&name, it)).collect(),
-                reply: Some((ticket, GroupAnswer::Joined(response))),
+                reply: Some((ticket, GroupResponse::Joined(response))),
                 timers: change.timers,
                 image_checked: Some(self.cx.image.offset()),
                 after: Some(After::MaybeDowngrade),
                 of_timer: None,
             },
             Some(Err(response)) => {
-                let reply = Some((ticket, GroupAnswer::Joined(*response)));
+                let reply = Some((ticket, GroupResponse::Joined(*response)));
                 Outcome { reply, ..Outcome::default() }
             }
             None => return,
@@ -427,30 +427,35 @@ impl GroupCoordinator {
     }
 
     /// SyncGroup, Heartbeat or LeaveGroup to a consumer group.
-    pub(crate) fn ask_consumer(&mut self, name: &Arc<str>, ticket: Ticket, ask: &GroupAsk) {
-        let outcome = self.plan(name, |planner| match ask {
-            GroupAsk::Sync(request) => {
+    pub(crate) fn request_consumer(
+        &mut self,
+        name: &Arc<str>,
+        ticket: Ticket,
+        query: &GroupRequest,
+    ) {
+        let outcome = self.plan(name, |planner| match query {
+            GroupRequest::Sync(request) => {
                 let (response, timers) = planner.sync(request);
-                let reply = Some((ticket, GroupAnswer::Synced(response)));
+                let reply = Some((ticket, GroupResponse::Synced(response)));
                 Outcome { reply, timers, ..Outcome::default() }
             }
-            GroupAsk::Heartbeat(request) => {
+            GroupRequest::Heartbeat(request) => {
                 let (response, timers) = planner.beat(request);
-                let reply = Some((ticket, GroupAnswer::Heartbeat(response)));
+                let reply = Some((ticket, GroupResponse::Heartbeat(response)));
                 Outcome { reply, timers, ..Outcome::default() }
             }
-            GroupAsk::Leave(request) => leave_of_classic(planner, ticket, request),
-            GroupAsk::Join(..)
-            | GroupAsk::Describe { .. }
-            | GroupAsk::List { .. }
-            | GroupAsk::Delete { .. }
-            | GroupAsk::Commit(..)
-            | GroupAsk::CommitInTransaction { .. }
-            | GroupAsk::Fetch(_)
-            | GroupAsk::FetchStable(_)
-            | GroupAsk::DeleteOffsets(_)
-            | GroupAsk::ConsumerHeartbeat(..)
-            | GroupAsk::ConsumerDescribe { .. } => Outcome::default(),
+            GroupRequest::Leave(request) => leave_of_classic(planner, ticket, request),
+            GroupRequest::Join(..)
+            | GroupRequest::Describe { .. }
+            | GroupRequest::List { .. }
+            | GroupRequest::Delete { .. }
+            | GroupRequest::Commit(..)
+            | GroupRequest::CommitInTransaction { .. }
+            | GroupRequest::Fetch(_)
+            | GroupRequest::FetchStable(_)
+            | GroupRequest::DeleteOffsets(_)
+            | GroupRequest::ConsumerHeartbeat(..)
+            | GroupRequest::ConsumerDescribe { .. } => Outcome::default(),
         });
         if let Some(outcome) = outcome {
             self.finish(name, outcome);
@@ -459,7 +464,7 @@ impl GroupCoordinator {
     }
 
     /// ConsumerGroupDescribe, of one group.
-    pub(crate) fn describe_consumer(&self, group_id: &str) -> GroupAnswer {
+    pub(crate) fn describe_consumer(&self, group_id: &str) -> GroupResponse {
         let group = self.groups.get(group_id);
         let described = match group {
             Some(Group { name, consumer: Some(consumer), .. }) => {
@@ -467,14 +472,14 @@ impl GroupCoordinator {
             }
             Some(_) | None => describe::describe_no_consumer(group_id),
         };
-        GroupAnswer::ConsumerDescribed(described)
+        GroupResponse::ConsumerDescribed(described)
     }
 
     /// DeleteGroups, or expiry, of a consumer group without members.
     pub(crate) fn delete_consumer(&mut self, name: &Arc<str>, ticket: Option<Ticket>) {
         let Some(group) = self.groups.get(name) else { return };
         let Some(consumer) = &group.consumer else { return };
-        let reply = |error| ticket.map(|ticket| (ticket, GroupAnswer::Deleted(error)));
+        let reply = |error| ticket.map(|ticket| (ticket, GroupResponse::Deleted(error)));
         let outcome = if consumer.members.is_empty() {
             let records = group.offset_tombstones().into_iter();
             let own = consumer.tombstones().into_iter().map(|it| named(name, it));
@@ -536,8 +541,8 @@ impl GroupCoordinator {
         if let Some(group) = self.groups.get_mut(name) {
             group.line.is_busy = true;
         }
-        let asked = Resolving { expressions, image: Arc::clone(&self.cx.image) };
-        self.cx.outputs.push(Output::Resolve { group: Arc::clone(name), asked });
+        let requested = Resolving { expressions, image: Arc::clone(&self.cx.image) };
+        self.cx.outputs.push(Output::Resolve { group: Arc::clone(name), requested });
     }
 
     /// It is found out what a group's expressions stand for; none if that could not be done.
@@ -620,6 +625,6 @@ fn removal(planner: &Planner<'_>, gone: &BTreeSet<Arc<str>>) -> Outcome {
 
 fn leave_of_classic(planner: &Planner<'_>, ticket: Ticket, request: &LeaveGroupRequest) -> Outcome {
     let (response, gone) = planner.leave_classic(request);
-    let reply = Some((ticket, GroupAnswer::Left(response)));
+    let reply = Some((ticket, GroupResponse::Left(response)));
     Outcome { reply, ..removal(planner, &gone) }
 }

@@ -43,8 +43,8 @@ impl PartialEq for Resolving {
 }
 
 /// Does it.
-pub fn resolve(asked: Resolving) -> Resolved {
-    let Resolving { expressions, image } = asked;
+pub fn resolve(requested: Resolving) -> Resolved {
+    let Resolving { expressions, image } = requested;
     let each = expressions.into_iter().map(|expression| {
         let topics = topics(&expression, &image);
         (expression, topics)
@@ -182,9 +182,9 @@ fn escape<'t>(text: &'t str, out: &mut String) -> Option<&'t str> {
 
 /// A set that a letter behind a backslash stands for, as it is written within brackets.
 fn escaped_set(text: &str) -> Option<(String, &str)> {
-    let letter = text.strip_prefix('\\')?.chars().next()?;
-    let rest = &text[1 + letter.len_utf8()..];
-    let inner = match letter.to_ascii_lowercase() {
+    let message = text.strip_prefix('\\')?.chars().next()?;
+    let rest = &text[1 + message.len_utf8()..];
+    let inner = match message.to_ascii_lowercase() {
         'd' => "0-9",
         's' => "\\t\\n\\x0C\\r ",
         'w' => "0-9A-Za-z_",
@@ -195,12 +195,12 @@ fn escaped_set(text: &str) -> Option<(String, &str)> {
             };
             // `\P{^…}` is turned round twice.
             let (name, is_inverted) = name.strip_prefix('^').map_or((name, false), |it| (it, true));
-            let letter = if is_inverted == (letter == 'p') { 'P' } else { 'p' };
-            return Some((format!("\\{letter}{{{name}}}"), rest));
+            let message = if is_inverted == (message == 'p') { 'P' } else { 'p' };
+            return Some((format!("\\{message}{{{name}}}"), rest));
         }
         _ => return None,
     };
-    let inverted = if letter.is_ascii_uppercase() { "^" } else { "" };
+    let inverted = if message.is_ascii_uppercase() { "^" } else { "" };
     Some((format!("[{inverted}{inner}]"), rest))
 }
 

@@ -104,7 +104,8 @@ impl Run {
             client.regex = regex.then_some("[tu]");
         }
         let request = self.request(index);
-        let ticket = self.bench.ask(GroupAsk::ConsumerHeartbeat(Box::new(request), requester(1)));
+        let ticket =
+            self.bench.request(GroupRequest::ConsumerHeartbeat(Box::new(request), requester(1)));
         if self.bench.is_open(ticket) || self.below(6) == 0 {
             self.clients[index].lost = true;
             return;
@@ -168,7 +169,7 @@ impl Run {
         request.instance_id.clone_from(&client.instance);
         client.epoch = 0;
         client.holds.clear();
-        self.bench.ask(GroupAsk::ConsumerHeartbeat(Box::new(request), requester(1)));
+        self.bench.request(GroupRequest::ConsumerHeartbeat(Box::new(request), requester(1)));
     }
 
     fn step(&mut self) {
@@ -225,7 +226,7 @@ impl Run {
         }
         other.set_image(Arc::clone(&self.bench.image));
         other.loaded(self.bench.now());
-        let GroupAnswer::ConsumerDescribed(after) = other.describe_consumer("g") else {
+        let GroupResponse::ConsumerDescribed(after) = other.describe_consumer("g") else {
             panic!("a description")
         };
         assert_eq!(after, before);

@@ -21,8 +21,8 @@ fn a_dynamic_member_gets_its_id_before_it_joins() {
 #[test]
 fn before_version_4_a_member_joins_in_one_step() {
     let mut bench = Bench::without_delay();
-    let ask = GroupAsk::Join(Box::new(join_request("", None)), requester(3));
-    let ticket = bench.ask(ask);
+    let request = GroupRequest::Join(Box::new(join_request("", None)), requester(3));
+    let ticket = bench.request(request);
     bench.pass(1);
     assert_eq!(bench.joined(ticket).error_code, 0);
 }
@@ -114,7 +114,7 @@ fn assignments_of_a_group_that_was_deleted_are_not_those_of_the_next_one() {
         syncs.push((bench.sync(&id, 1, std::slice::from_ref(&id)), id.clone()));
         if syncs.len() == 1 {
             bench.leave(&id, None);
-            bench.ask(GroupAsk::Delete { group_id: "g".to_owned() });
+            bench.request(GroupRequest::Delete { group_id: "g".to_owned() });
         }
     }
     let (sync, id) = &syncs[1];
@@ -279,7 +279,7 @@ fn a_cooperative_member_that_gives_partitions_up_makes_a_second_rebalance() {
     let generation = bench.generation();
     let mut request = join_request(&members[1], None);
     request.protocols = vec![protocol("range", b"\0\x01owned changed")];
-    let ticket = bench.ask(GroupAsk::Join(Box::new(request), requester(9)));
+    let ticket = bench.request(GroupRequest::Join(Box::new(request), requester(9)));
     assert!(bench.is_open(ticket));
     bench.join(&members[0]);
     assert_eq!(bench.joined(ticket).generation_id, generation + 1);
@@ -292,7 +292,7 @@ fn protocols_must_have_one_in_common_and_the_most_wanted_wins() {
         let mut request = join_request("", None);
         request.protocol_type = protocol_type.to_owned();
         request.protocols = names.iter().map(|name| protocol(name, b"m")).collect();
-        bench.ask(GroupAsk::Join(Box::new(request), requester(3)))
+        bench.request(GroupRequest::Join(Box::new(request), requester(3)))
     };
     let none = join(&[], "consumer");
     let first = join(&["a", "b"], "consumer");
@@ -329,10 +329,10 @@ fn what_is_wrong_with_a_request_is_told_by_kafkas_codes() {
     let mut bench = Bench::without_delay();
     let mut request = join_request("", None);
     request.session_timeout_ms = 5_999;
-    let ticket = bench.ask(GroupAsk::Join(Box::new(request.clone()), requester(9)));
+    let ticket = bench.request(GroupRequest::Join(Box::new(request.clone()), requester(9)));
     assert_eq!(code(bench.joined(ticket).error_code), ErrorCode::InvalidSessionTimeout);
     request.group_id = String::new();
-    let ticket = bench.ask(GroupAsk::Join(Box::new(request), requester(9)));
+    let ticket = bench.request(GroupRequest::Join(Box::new(request), requester(9)));
     assert_eq!(code(bench.joined(ticket).error_code), ErrorCode::InvalidGroupId);
     let ticket = bench.join("nobody");
     assert_eq!(code(bench.joined(ticket).error_code), ErrorCode::UnknownMemberId);
@@ -345,7 +345,7 @@ fn what_is_wrong_with_a_request_is_told_by_kafkas_codes() {
     let generation = bench.generation();
     let ticket = bench.sync(&members[0], generation + 1, &[]);
     assert_eq!(code(bench.synced(ticket).error_code), ErrorCode::IllegalGeneration);
-    let ticket = bench.ask(GroupAsk::Sync(SyncGroupRequest {
+    let ticket = bench.request(GroupRequest::Sync(SyncGroupRequest {
         group_id: "g".to_owned(),
         generation_id: generation,
         member_id: members[0].clone(),
@@ -386,21 +386,24 @@ fn members_survive_a_restart_and_have_their_session_to_show_themselves() {
 fn a_group_is_described_and_listed() {
     let mut bench = Bench::without_delay();
     bench.stable(1);
-    let ticket = bench.ask(GroupAsk::Describe { group_id: "g".to_owned(), version: 6 });
-    let Some(GroupAnswer::Described(described)) = bench.answers.get(&ticket) else { panic!() };
+    let ticket = bench.request(GroupRequest::Describe { group_id: "g".to_owned(), version: 6 });
+    let Some(GroupResponse::Described(described)) = bench.responses.get(&ticket) else { panic!() };
     assert_eq!(described.protocol_type, "consumer");
     assert_eq!(described.protocol_data, "range");
     assert_eq!(described.members[0].client_host, "/127.0.0.1");
     assert!(described.members[0].member_assignment.starts_with(b"for c-"));
-    let ticket = bench.ask(GroupAsk::Describe { group_id: "x".to_owned(), version: 6 });
-    let Some(GroupAnswer::Described(described)) = bench.answers.get(&ticket) else { panic!() };
+    let ticket = bench.request(GroupRequest::Describe { group_id: "x".to_owned(), version: 6 });
+    let Some(GroupResponse::Described(described)) = bench.responses.get(&ticket) else { panic!() };
     assert_eq!(code(described.error_code), ErrorCode::GroupIdNotFound);
     for (states, types, count) in
         [("", "", 1), ("stable", "", 1), ("Empty", "", 0), ("", "Classic", 1), ("", "consumer", 0)]
     {
         let filter = |it: &str| if it.is_empty() { Vec::new() } else { vec![it.to_owned()] };
-        let ticket = bench.ask(GroupAsk::List { states: filter(states), types: filter(types) });
-        let Some(GroupAnswer::Listed(Ok(listed))) = bench.answers.get(&ticket) else { panic!() };
+        let ticket =
+            bench.request(GroupRequest::List { states: filter(states), types: filter(types) });
+        let Some(GroupResponse::Listed(Ok(listed))) = bench.responses.get(&ticket) else {
+            panic!()
+        };
         assert_eq!(listed.len(), count, "{states} {types}");
     }
 }

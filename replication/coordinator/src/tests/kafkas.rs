@@ -42,8 +42,9 @@ fn loaded(text: &str, config: GroupConfig) -> Bench {
 fn live_members_of_the_consumer_protocol_are_taken_over() {
     for text in VERSIONS {
         let mut bench = loaded(text, GroupConfig::default());
-        let ticket = bench.ask(GroupAsk::ConsumerDescribe { group_id: "g-modern".to_owned() });
-        let GroupAnswer::ConsumerDescribed(group) = &bench.answers[&ticket] else { panic!() };
+        let ticket =
+            bench.request(GroupRequest::ConsumerDescribe { group_id: "g-modern".to_owned() });
+        let GroupResponse::ConsumerDescribed(group) = &bench.responses[&ticket] else { panic!() };
         assert_eq!((group.error_code, group.members.len()), (0, 3), "{group:?}");
         let mut clients: Vec<&str> = group.members.iter().map(|it| it.client_id.as_str()).collect();
         clients.sort_unstable();
@@ -57,10 +58,12 @@ fn live_members_of_the_consumer_protocol_are_taken_over() {
             member_epoch: by_expression.member_epoch,
             ..ConsumerGroupHeartbeatRequest::default()
         };
-        let ask = GroupAsk::ConsumerHeartbeat(Box::new(heartbeat), Requester::default());
-        let ticket = bench.ask(ask);
-        let GroupAnswer::ConsumerHeartbeat(answer) = &bench.answers[&ticket] else { panic!() };
-        assert_eq!(answer.error_code, 0, "{answer:?}");
+        let request = GroupRequest::ConsumerHeartbeat(Box::new(heartbeat), Requester::default());
+        let ticket = bench.request(request);
+        let GroupResponse::ConsumerHeartbeat(response) = &bench.responses[&ticket] else {
+            panic!()
+        };
+        assert_eq!(response.error_code, 0, "{response:?}");
     }
 }
 
@@ -71,8 +74,8 @@ fn groups_of_other_protocols_are_kept_to_the_byte_and_nobody_takes_their_names()
         let mut bench = loaded(text, config);
         let names: Vec<&str> = bench.coordinator.foreign_groups().map(|it| &**it).collect();
         assert_eq!(names, ["g-share", "g-streams"]);
-        let ticket = bench.ask(GroupAsk::List { states: Vec::new(), types: Vec::new() });
-        let GroupAnswer::Listed(Ok(listed)) = &bench.answers[&ticket] else { panic!() };
+        let ticket = bench.request(GroupRequest::List { states: Vec::new(), types: Vec::new() });
+        let GroupResponse::Listed(Ok(listed)) = &bench.responses[&ticket] else { panic!() };
         let mut types: Vec<_> =
             listed.iter().map(|it| (it.group_id.as_str(), it.group_type.as_str())).collect();
         types.sort_unstable();
@@ -89,12 +92,12 @@ fn groups_of_other_protocols_are_kept_to_the_byte_and_nobody_takes_their_names()
                 session_timeout_ms: 45_000,
                 ..JoinGroupRequest::default()
             };
-            let ask = GroupAsk::Join(Box::new(join), Requester::default());
-            let ticket = bench.ask(ask);
+            let request = GroupRequest::Join(Box::new(join), Requester::default());
+            let ticket = bench.request(request);
             let refused = ErrorCode::InconsistentGroupProtocol.code();
             assert_eq!(bench.joined(ticket).error_code, refused, "{name}");
-            let ticket = bench.ask(GroupAsk::Delete { group_id: name.to_owned() });
-            assert_eq!(bench.answers[&ticket], GroupAnswer::Deleted(ErrorCode::NonEmptyGroup));
+            let ticket = bench.request(GroupRequest::Delete { group_id: name.to_owned() });
+            assert_eq!(bench.responses[&ticket], GroupResponse::Deleted(ErrorCode::NonEmptyGroup));
         }
         // Long after all members are gone: whatever else expires, nothing of these does.
         bench.pass(30 * 24 * 3_600_000);
@@ -112,13 +115,13 @@ fn groups_of_other_protocols_are_kept_to_the_byte_and_nobody_takes_their_names()
             .filter(|(key, _)| is_theirs(key))
             .collect();
         assert!(wanted.len() > 10, "{} records", wanted.len());
-        let mut told = BTreeMap::new();
+        let mut reported = BTreeMap::new();
         let mut walk = SnapshotWalk::default();
         while bench.coordinator.snapshot_piece(&mut walk, 2, |key, value| {
             if is_theirs(key) {
-                told.insert(key.to_vec(), value.to_vec());
+                reported.insert(key.to_vec(), value.to_vec());
             }
         }) {}
-        assert_eq!(told, wanted);
+        assert_eq!(reported, wanted);
     }
 }

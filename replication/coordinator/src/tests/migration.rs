@@ -2,7 +2,7 @@
 
 use millrace_net::messages::heartbeat::HeartbeatRequest;
 
-use super::consumers::{beat, joining, owning, told};
+use super::consumers::{beat, joining, owning, reported};
 use super::*;
 use crate::subscription;
 
@@ -15,12 +15,12 @@ impl Bench {
     fn join_as(&mut self, member: &str, metadata: &'static [u8]) -> JoinGroupResponse {
         let mut request = join_request(member, None);
         request.protocols = vec![protocol("cooperative-sticky", metadata)];
-        let ticket = self.ask(GroupAsk::Join(Box::new(request), requester(9)));
+        let ticket = self.request(GroupRequest::Join(Box::new(request), requester(9)));
         self.joined(ticket).clone()
     }
 
     fn sync_as(&mut self, member: &str, generation: i32) -> (ErrorCode, Vec<i32>) {
-        let ticket = self.ask(GroupAsk::Sync(SyncGroupRequest {
+        let ticket = self.request(GroupRequest::Sync(SyncGroupRequest {
             group_id: "g".to_owned(),
             generation_id: generation,
             member_id: member.to_owned(),
@@ -47,10 +47,10 @@ impl Bench {
         let id = bench.join_as("", OWNS_NONE).member_id;
         let mut request = join_request(&id, None);
         request.protocols = vec![protocol("cooperative-sticky", OWNS_NONE)];
-        let ticket = bench.ask(GroupAsk::Join(Box::new(request), requester(9)));
+        let ticket = bench.request(GroupRequest::Join(Box::new(request), requester(9)));
         bench.pass(1);
         assert_eq!(bench.joined(ticket).generation_id, 1);
-        bench.ask(GroupAsk::Sync(SyncGroupRequest {
+        bench.request(GroupRequest::Sync(SyncGroupRequest {
             group_id: "g".to_owned(),
             generation_id: 1,
             member_id: id.clone(),
@@ -67,7 +67,7 @@ fn a_classic_member_shares_with_a_consumer_that_joins_and_gets_all_back_when_it_
     let (mut bench, old) = Bench::classic(Migration::Bidirectional);
     let response = bench.beats(joining("new", &["t"]));
     assert_eq!((response.error_code, response.member_epoch), (0, 2));
-    assert_eq!(told(&response), Some(vec![]));
+    assert_eq!(reported(&response), Some(vec![]));
     assert_eq!(bench.described().members.len(), 2);
     // The classic member hears of it, joins with what it has, gives one up, joins again.
     assert_eq!(bench.heartbeat(&old, 1), ErrorCode::RebalanceInProgress);
@@ -82,7 +82,7 @@ fn a_classic_member_shares_with_a_consumer_that_joins_and_gets_all_back_when_it_
     assert_eq!(bench.sync_as(&old, 2), (ErrorCode::None, kept.clone()));
     assert_eq!(bench.heartbeat(&old, 2), ErrorCode::None);
     let other: Vec<i32> = (0..2).filter(|it| !kept.contains(it)).collect();
-    assert_eq!(told(&bench.beats(beat("new", 2))), Some(other));
+    assert_eq!(reported(&bench.beats(beat("new", 2))), Some(other));
     bench.restart();
     assert_eq!(bench.heartbeat(&old, 2), ErrorCode::None, "it survives a restart");
     // The last member of the new protocol leaves: the group is classic again and rebalances.
@@ -161,7 +161,7 @@ fn empty_groups_go_over_either_way() {
     assert_eq!(bench.committed(ticket), ErrorCode::None);
     bench.leave(&members[0], None);
     let response = bench.beats(joining("new", &["t"]));
-    assert_eq!(told(&response), Some(vec![0, 1]));
+    assert_eq!(reported(&response), Some(vec![0, 1]));
     assert_eq!(bench.fetch(), 7, "what was committed stays");
     bench.restart();
     assert_eq!(bench.described().members.len(), 1);
@@ -184,20 +184,20 @@ fn classic_members_are_judged_by_epoch_session_and_protocol() {
     assert_eq!((joined.error_code, joined.generation_id), (0, 3));
     assert_eq!(bench.sync_as(&id, 2).0, ErrorCode::IllegalGeneration);
     assert_eq!(bench.sync_as(&id, 3), (ErrorCode::None, vec![]));
-    let ask = HeartbeatRequest {
+    let request = HeartbeatRequest {
         group_id: "g".to_owned(),
         generation_id: 2,
         member_id: "new".to_owned(),
         group_instance_id: None,
     };
-    let ticket = bench.ask(GroupAsk::Heartbeat(ask));
-    let Some(GroupAnswer::Heartbeat(response)) = bench.answers.get(&ticket) else {
+    let ticket = bench.request(GroupRequest::Heartbeat(request));
+    let Some(GroupResponse::Heartbeat(response)) = bench.responses.get(&ticket) else {
         panic!("answered at once")
     };
     assert_eq!(code(response.error_code), ErrorCode::UnknownMemberId, "it is not classic");
     let mut connect = join_request("", None);
     connect.protocol_type = "connect".to_owned();
-    let ticket = bench.ask(GroupAsk::Join(Box::new(connect), requester(9)));
+    let ticket = bench.request(GroupRequest::Join(Box::new(connect), requester(9)));
     let error = code(bench.joined(ticket).error_code);
     assert_eq!(error, ErrorCode::InconsistentGroupProtocol);
     bench.beats(beat("new", 2));
@@ -228,6 +228,6 @@ impl Bench {
         let id = self.join_as("", OWNS_NONE).member_id;
         let mut request = join_request(&id, None);
         request.protocols = vec![protocol("cooperative-sticky", OWNS_NONE)];
-        (self.ask(GroupAsk::Join(Box::new(request), requester(9))), id)
+        (self.request(GroupRequest::Join(Box::new(request), requester(9))), id)
     }
 }

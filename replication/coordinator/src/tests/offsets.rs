@@ -10,7 +10,7 @@ const DAY_MS: u64 = 24 * 3_600_000;
 
 impl Bench {
     fn begin_delete_offset(&mut self) -> u32 {
-        self.ask(GroupAsk::DeleteOffsets(OffsetDeleteRequest {
+        self.request(GroupRequest::DeleteOffsets(OffsetDeleteRequest {
             group_id: "g".to_owned(),
             topics: vec![OffsetDeleteRequestTopic {
                 name: "t".to_owned(),
@@ -25,7 +25,7 @@ impl Bench {
     }
 
     fn offset_deleted(&self, ticket: u32) -> (ErrorCode, ErrorCode) {
-        let Some(GroupAnswer::DeletedOffsets(response)) = self.answers.get(&ticket) else {
+        let Some(GroupResponse::DeletedOffsets(response)) = self.responses.get(&ticket) else {
             panic!("no deletion was answered")
         };
         let partition = response.topics.first().map_or(0, |it| it.partitions[0].error_code);
@@ -89,8 +89,8 @@ fn a_generation_of_a_group_that_does_not_exist_is_refused() {
     let mut bench = Bench::without_delay();
     let ticket = bench.commit("m", 1, 5);
     assert_eq!(bench.committed(ticket), ErrorCode::GroupIdNotFound);
-    let ask = GroupAsk::Commit(commit_request("m", 1, 5), requester(8));
-    let ticket = bench.ask(ask);
+    let request = GroupRequest::Commit(commit_request("m", 1, 5), requester(8));
+    let ticket = bench.request(request);
     assert_eq!(bench.committed(ticket), ErrorCode::IllegalGeneration);
     assert_eq!(bench.coordinator.group_count(), 0);
 }
@@ -104,8 +104,8 @@ fn long_metadata_is_refused_partition_by_partition() {
     long.committed_metadata = Some("é".repeat(4_097));
     request.topics[0].partitions[0].committed_metadata = Some("é".repeat(4_096));
     request.topics[0].partitions.push(long);
-    let ticket = bench.ask(GroupAsk::Commit(request, requester(9)));
-    let Some(GroupAnswer::Committed(response)) = bench.answers.get(&ticket) else { panic!() };
+    let ticket = bench.request(GroupRequest::Commit(request, requester(9)));
+    let Some(GroupResponse::Committed(response)) = bench.responses.get(&ticket) else { panic!() };
     let codes: Vec<_> =
         response.topics[0].partitions.iter().map(|it| code(it.error_code)).collect();
     assert_eq!(codes, [ErrorCode::None, ErrorCode::OffsetMetadataTooLarge]);
@@ -123,11 +123,11 @@ fn a_deleted_group_is_gone_with_its_offsets_those_under_way_included() {
     bench.leave(&members[0], None);
     bench.holds = true;
     let late = bench.commit("", -1, 6);
-    let delete = bench.ask(GroupAsk::Delete { group_id: "g".to_owned() });
+    let delete = bench.request(GroupRequest::Delete { group_id: "g".to_owned() });
     bench.commit_held();
     bench.pump();
     assert_eq!(bench.committed(late), ErrorCode::None);
-    assert_eq!(bench.answers[&delete], GroupAnswer::Deleted(ErrorCode::None));
+    assert_eq!(bench.responses[&delete], GroupResponse::Deleted(ErrorCode::None));
     assert_eq!(bench.fetch(), -1);
     assert_eq!(bench.coordinator.group_count(), 0);
     bench.restart();
@@ -141,34 +141,34 @@ fn a_group_that_is_being_deleted_has_its_offsets_until_the_log_knows() {
     bench.commit("", -1, 5);
     bench.holds = true;
     let late = bench.commit("", -1, 6);
-    let delete = bench.ask(GroupAsk::Delete { group_id: "g".to_owned() });
+    let delete = bench.request(GroupRequest::Delete { group_id: "g".to_owned() });
     assert_eq!(bench.fetch(), 5);
     bench.commit_first_held();
     assert_eq!(bench.committed(late), ErrorCode::None);
     assert_eq!(bench.fetch(), 6);
     bench.commit_held();
     bench.pump();
-    assert_eq!(bench.answers[&delete], GroupAnswer::Deleted(ErrorCode::None));
+    assert_eq!(bench.responses[&delete], GroupResponse::Deleted(ErrorCode::None));
     assert_eq!(bench.fetch(), -1);
 }
 
 /// That an offset is gone must not be told while look-ups find it, and a crash brings it back.
 #[test]
 fn a_deletion_behind_that_of_its_group_waits_for_it() {
-    for begins_anew in [false, true] {
+    for restarts in [false, true] {
         let mut bench = Bench::without_delay();
         bench.commit("", -1, 5);
         bench.holds = true;
-        bench.ask(GroupAsk::Delete { group_id: "g".to_owned() });
-        if begins_anew {
+        bench.request(GroupRequest::Delete { group_id: "g".to_owned() });
+        if restarts {
             bench.commit("", -1, 6);
         }
         let offset = bench.begin_delete_offset();
-        assert!(!bench.answers.contains_key(&offset));
+        assert!(!bench.responses.contains_key(&offset));
         assert_eq!(bench.fetch(), 5);
         bench.commit_first_held();
         assert_eq!(bench.fetch(), -1);
-        let expected = if begins_anew { ErrorCode::None } else { ErrorCode::GroupIdNotFound };
+        let expected = if restarts { ErrorCode::None } else { ErrorCode::GroupIdNotFound };
         assert_eq!(bench.offset_deleted(offset).0, expected);
     }
 }
@@ -178,16 +178,16 @@ fn a_deletion_behind_one_of_its_group_that_fails_is_done() {
     let mut bench = Bench::without_delay();
     bench.commit("", -1, 5);
     bench.holds = true;
-    bench.ask(GroupAsk::Delete { group_id: "g".to_owned() });
+    bench.request(GroupRequest::Delete { group_id: "g".to_owned() });
     let offset = bench.begin_delete_offset();
-    let group = bench.ask(GroupAsk::Delete { group_id: "g".to_owned() });
+    let group = bench.request(GroupRequest::Delete { group_id: "g".to_owned() });
     bench.fail_held(ErrorCode::NotEnoughReplicas);
     assert_eq!(bench.fetch(), 5);
-    assert!(!bench.answers.contains_key(&offset));
+    assert!(!bench.responses.contains_key(&offset));
     bench.commit_held();
     bench.pump();
     assert_eq!(bench.offset_deleted(offset), (ErrorCode::None, ErrorCode::None));
-    assert_eq!(bench.answers[&group], GroupAnswer::Deleted(ErrorCode::None));
+    assert_eq!(bench.responses[&group], GroupResponse::Deleted(ErrorCode::None));
     assert_eq!(bench.fetch(), -1);
 }
 
@@ -196,10 +196,10 @@ fn a_group_whose_deletion_fails_is_still_there() {
     let mut bench = Bench::without_delay();
     bench.commit("", -1, 5);
     bench.holds = true;
-    let delete = bench.ask(GroupAsk::Delete { group_id: "g".to_owned() });
+    let delete = bench.request(GroupRequest::Delete { group_id: "g".to_owned() });
     bench.fail_held(ErrorCode::NotEnoughReplicas);
-    let expected = GroupAnswer::Deleted(ErrorCode::CoordinatorNotAvailable);
-    assert_eq!(bench.answers[&delete], expected);
+    let expected = GroupResponse::Deleted(ErrorCode::CoordinatorNotAvailable);
+    assert_eq!(bench.responses[&delete], expected);
     assert_eq!(bench.fetch(), 5);
 }
 
@@ -260,27 +260,27 @@ fn an_offset_is_that_of_one_topic_and_not_of_the_next_of_its_name() {
             topic_id: Uuid(id),
             partition_indexes: vec![0],
         };
-        let ticket = bench.ask(GroupAsk::Fetch(OffsetFetchRequestGroup {
+        let ticket = bench.request(GroupRequest::Fetch(OffsetFetchRequestGroup {
             group_id: "g".to_owned(),
             topics: Some(vec![topic]),
             ..OffsetFetchRequestGroup::default()
         }));
-        let Some(GroupAnswer::Fetched(response)) = bench.answers.get(&ticket) else { panic!() };
+        let Some(GroupResponse::Fetched(response)) = bench.responses.get(&ticket) else { panic!() };
         response.topics[0].partitions[0].committed_offset
     };
     let mut request = commit_request("", -1, 5);
     request.topics[0].topic_id = Uuid(1);
-    bench.ask(GroupAsk::Commit(request.clone(), requester(10)));
+    bench.request(GroupRequest::Commit(request.clone(), requester(10)));
     assert_eq!([0, 1, 2].map(|id| fetched(&mut bench, id)), [5, 5, -1]);
     request.topics[0].topic_id = Uuid(2);
-    bench.ask(GroupAsk::Commit(request.clone(), requester(10)));
+    bench.request(GroupRequest::Commit(request.clone(), requester(10)));
     bench.coordinator.on_topics_deleted(bench.now(), &[("t", Uuid(1))]);
     bench.pump();
     assert_eq!([1, 2].map(|id| fetched(&mut bench, id)), [-1, 5]);
     // The commit for a third one is on its way when the coordinator hears that the second is gone.
     bench.holds = true;
     request.topics[0].topic_id = Uuid(3);
-    bench.ask(GroupAsk::Commit(request, requester(10)));
+    bench.request(GroupRequest::Commit(request, requester(10)));
     bench.coordinator.on_topics_deleted(bench.now(), &[("t", Uuid(2))]);
     bench.commit_held();
     bench.pump();
@@ -325,7 +325,7 @@ fn a_client_can_choose_when_its_offset_expires() {
     let mut bench = Bench::without_delay();
     let mut request = commit_request("", -1, 5);
     request.retention_time_ms = 1_000;
-    bench.ask(GroupAsk::Commit(request, requester(2)));
+    bench.request(GroupRequest::Commit(request, requester(2)));
     bench.restart();
     assert_eq!(bench.fetch(), 5);
     bench.pass(600_001);
@@ -336,12 +336,12 @@ fn a_client_can_choose_when_its_offset_expires() {
 fn all_offsets_of_a_group_are_fetched_without_naming_them() {
     let mut bench = Bench::without_delay();
     bench.commit("", -1, 5);
-    let ticket = bench.ask(GroupAsk::Fetch(OffsetFetchRequestGroup {
+    let ticket = bench.request(GroupRequest::Fetch(OffsetFetchRequestGroup {
         group_id: "g".to_owned(),
         topics: None,
         ..OffsetFetchRequestGroup::default()
     }));
-    let Some(GroupAnswer::Fetched(response)) = bench.answers.get(&ticket) else { panic!() };
+    let Some(GroupResponse::Fetched(response)) = bench.responses.get(&ticket) else { panic!() };
     assert_eq!(response.topics.len(), 1);
     assert_eq!(response.topics[0].name, "t");
     assert_eq!(response.topics[0].partitions[0].committed_offset, 5);

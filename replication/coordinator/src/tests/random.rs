@@ -73,7 +73,7 @@ impl Run {
             return;
         }
         let request = join_request(&client.member_id, client.instance.as_deref());
-        let ticket = self.bench.ask(GroupAsk::Join(Box::new(request), requester(9)));
+        let ticket = self.bench.request(GroupRequest::Join(Box::new(request), requester(9)));
         self.clients[index].waiting = Some(ticket);
     }
 
@@ -121,15 +121,15 @@ impl Run {
     fn collect(&mut self) {
         for index in 0..self.clients.len() {
             let Some(ticket) = self.clients[index].waiting else { continue };
-            match self.bench.answers.get(&ticket).cloned() {
+            match self.bench.responses.get(&ticket).cloned() {
                 None => {}
-                Some(GroupAnswer::Joined(response)) => self.on_joined(index, &response),
-                Some(GroupAnswer::Synced(response)) => self.on_synced(index, &response),
+                Some(GroupResponse::Joined(response)) => self.on_joined(index, &response),
+                Some(GroupResponse::Synced(response)) => self.on_synced(index, &response),
                 Some(other) => panic!("{other:?}"),
             }
         }
-        let answers = &self.bench.answers;
-        self.commits.retain(|(ticket, _)| !answers.contains_key(ticket));
+        let responses = &self.bench.responses;
+        self.commits.retain(|(ticket, _)| !responses.contains_key(ticket));
     }
 
     fn on_joined(&mut self, index: usize, response: &JoinGroupResponse) {

@@ -121,11 +121,11 @@ fn commit(bench: &mut Bench, group: &str, topic: &str, partition: i32, offset: i
     group.clone_into(&mut request.group_id);
     topic.clone_into(&mut request.topics[0].name);
     request.topics[0].partitions[0].partition_index = partition;
-    bench.ask(GroupAsk::Commit(request, requester(9)));
+    bench.request(GroupRequest::Commit(request, requester(9)));
 }
 
 fn delete_offset(bench: &mut Bench, group: &str, topic: &str, partition_index: i32) {
-    bench.ask(GroupAsk::DeleteOffsets(OffsetDeleteRequest {
+    bench.request(GroupRequest::DeleteOffsets(OffsetDeleteRequest {
         group_id: group.to_owned(),
         topics: vec![OffsetDeleteRequestTopic {
             name: topic.to_owned(),
@@ -153,22 +153,22 @@ fn run(seed: u64) -> u64 {
             0..=9 => commit(&mut bench, group, topic, partition, step),
             10 | 11 => delete_offset(&mut bench, group, topic, partition),
             12 => {
-                bench.ask(GroupAsk::Delete { group_id: group.to_owned() });
+                bench.request(GroupRequest::Delete { group_id: group.to_owned() });
             }
             13 => {
                 let mut request = join_request("", None);
                 group.clone_into(&mut request.group_id);
-                let ticket = bench.ask(GroupAsk::Join(Box::new(request), requester(9)));
+                let ticket = bench.request(GroupRequest::Join(Box::new(request), requester(9)));
                 if !bench.is_open(ticket) {
                     let mut request = join_request(&bench.joined(ticket).member_id.clone(), None);
                     group.clone_into(&mut request.group_id);
-                    bench.ask(GroupAsk::Join(Box::new(request), requester(9)));
+                    bench.request(GroupRequest::Join(Box::new(request), requester(9)));
                 }
             }
             14 => {
                 let mut request = consumers::joining(&format!("m{step}"), &["t"]);
                 group.clone_into(&mut request.group_id);
-                bench.ask(GroupAsk::ConsumerHeartbeat(Box::new(request), requester(1)));
+                bench.request(GroupRequest::ConsumerHeartbeat(Box::new(request), requester(1)));
             }
             15 => {
                 let now = bench.now();

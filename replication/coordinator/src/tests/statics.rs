@@ -5,7 +5,7 @@ use super::*;
 impl Bench {
     fn join_static(&mut self, member_id: &str, instance: &str, version: i16) -> u32 {
         let request = join_request(member_id, Some(instance));
-        self.ask(GroupAsk::Join(Box::new(request), requester(version)))
+        self.request(GroupRequest::Join(Box::new(request), requester(version)))
     }
 
     /// A stable group of the static members `x` (it leads) and `y`.
@@ -77,18 +77,18 @@ fn the_older_holder_of_an_instance_id_is_fenced() {
     let new = bench.joined(ticket).member_id.clone();
     let ticket = bench.join_static(&ids[1], "y", 9);
     assert_eq!(code(bench.joined(ticket).error_code), ErrorCode::FencedInstanceId);
-    let ticket = bench.ask(GroupAsk::Heartbeat(HeartbeatRequest {
+    let ticket = bench.request(GroupRequest::Heartbeat(HeartbeatRequest {
         group_id: "g".to_owned(),
         generation_id: 1,
         member_id: ids[1].clone(),
         group_instance_id: Some("y".to_owned()),
     }));
-    let Some(GroupAnswer::Heartbeat(response)) = bench.answers.get(&ticket) else { panic!() };
+    let Some(GroupResponse::Heartbeat(response)) = bench.responses.get(&ticket) else { panic!() };
     assert_eq!(code(response.error_code), ErrorCode::FencedInstanceId);
     assert_eq!(bench.heartbeat(&new, 1), ErrorCode::None);
     let mut commit = commit_request(&ids[1], 1, 5);
     commit.group_instance_id = Some("y".to_owned());
-    let ticket = bench.ask(GroupAsk::Commit(commit, requester(9)));
+    let ticket = bench.request(GroupRequest::Commit(commit, requester(9)));
     assert_eq!(bench.committed(ticket), ErrorCode::FencedInstanceId);
 }
 
@@ -112,7 +112,7 @@ fn static_members_stay_through_a_rebalance_they_miss() {
     // The other one is silent for the rebalance's 60 s, but its session lasts: heartbeats.
     for _ in 0..12 {
         bench.pass(4_999);
-        bench.ask(GroupAsk::Heartbeat(HeartbeatRequest {
+        bench.request(GroupRequest::Heartbeat(HeartbeatRequest {
             group_id: "g".to_owned(),
             generation_id: 1,
             member_id: ids[1].clone(),
@@ -144,7 +144,7 @@ fn a_returning_static_member_that_changes_the_protocol_makes_a_rebalance() {
     bench.sync(&id, 1, std::slice::from_ref(&id));
     let mut request = join_request("", Some("x"));
     request.protocols = vec![protocol("sticky", b""), protocol("range", b"")];
-    let ticket = bench.ask(GroupAsk::Join(Box::new(request), requester(9)));
+    let ticket = bench.request(GroupRequest::Join(Box::new(request), requester(9)));
     assert_eq!(bench.joined(ticket).generation_id, 2);
     assert_eq!(bench.joined(ticket).protocol_name.as_deref(), Some("sticky"));
 }

@@ -10,7 +10,7 @@ impl Bench {
         offset: i64,
     ) -> u32 {
         let request = commit_request(member, generation, offset);
-        self.ask(GroupAsk::CommitInTransaction { producer: (producer_id, 0), request })
+        self.request(GroupRequest::CommitInTransaction { producer: (producer_id, 0), request })
     }
 
     fn end(&mut self, producer_id: i64, is_committed: bool) {
@@ -25,12 +25,12 @@ impl Bench {
             partition_indexes: vec![0],
             ..OffsetFetchRequestTopics::default()
         }];
-        let ticket = self.ask(GroupAsk::FetchStable(OffsetFetchRequestGroup {
+        let ticket = self.request(GroupRequest::FetchStable(OffsetFetchRequestGroup {
             group_id: "g".to_owned(),
             topics: Some(topics),
             ..OffsetFetchRequestGroup::default()
         }));
-        let Some(GroupAnswer::Fetched(response)) = self.answers.get(&ticket) else {
+        let Some(GroupResponse::Fetched(response)) = self.responses.get(&ticket) else {
             panic!("fetched at once")
         };
         let partition = &response.topics[0].partitions[0];

@@ -72,12 +72,12 @@ impl Starting {
         let token = |seq| Token { owner: spec.files_owner, seq };
         ops.push(Op::ReadWhole {
             token: token(SEQ_ELECTION),
-            path: spec.folder.join(FILE_NAME),
+            path: spec.directory.join(FILE_NAME),
             length_max: ELECTION_BYTES_MAX,
         });
         ops.push(Op::List {
             token: token(SEQ_NAMES),
-            path: spec.folder.clone(),
+            path: spec.directory.clone(),
             details: Details::None,
         });
         Self {
@@ -164,7 +164,7 @@ impl Starting {
 
     fn read_snapshot<M>(&mut self, ops: &mut Vec<Op<M>>) {
         if let Some(id) = self.snapshot {
-            let path = self.spec.folder.join(snapshot_name(id));
+            let path = self.spec.directory.join(snapshot_name(id));
             let token = Token { owner: self.spec.files_owner, seq: SEQ_SNAPSHOT };
             ops.push(Op::ReadWhole { token, path, length_max: SNAPSHOT_BYTES_MAX });
             self.pending += 1;
@@ -265,7 +265,9 @@ impl Starting {
             return Ok(None);
         };
         self.next_offset = self.next_offset.max(start);
-        if !log.is_running() || log.is_being_cut() || log.committed_offset() < log.written_offset()
+        if !log.is_running()
+            || log.is_being_truncated()
+            || log.committed_offset() < log.written_offset()
         {
             log.end_turn(now, ops);
             return Ok(None);
@@ -277,7 +279,7 @@ impl Starting {
             && last_epoch.zip(fetched).is_some_and(|(last, id)| last.0 < id.epoch)
         {
             // A leader's snapshot was to take the place of a log that had parted from the leader's.
-            log.cut_to(Offset(start), ops);
+            log.truncate_to(Offset(start), ops);
             return Ok(None);
         }
         if log.written_offset().0 < start {
@@ -305,7 +307,7 @@ impl Starting {
     fn open_log<M>(&mut self, now: Now, ops: &mut Vec<Op<M>>, start: i64) {
         let spec = LogSpec {
             owner: self.spec.log_owner,
-            dir: self.spec.folder.clone(),
+            dir: self.spec.directory.clone(),
             topic_id: TOPIC.1,
             config: Arc::new(self.spec.log.clone()),
             leader_epoch: LeaderEpoch(self.election.map_or(0, |election| election.epoch)),

@@ -7,10 +7,10 @@ use millrace_net::header::{begin_response, finish_frame};
 use millrace_replication::control::Voter;
 use millrace_wire::{Reader, Writer};
 
-use super::answers::{self, Content};
 use super::requests::{self, Message};
+use super::responses::{self, Content};
 use super::*;
-use crate::message::{Ack, Answer, Answered, Control, Fetch, LogEnd, Request, VoteKind};
+use crate::message::{Ack, Control, Fetch, LogEnd, Request, Response, ResponseBody, VoteKind};
 use crate::records;
 
 const CLUSTER: &str = "a-cluster";
@@ -99,16 +99,16 @@ fn requests_of_others_are_told_apart() {
     assert_eq!(requests::read(CLUSTER, Message::Vote(vote)), Err(ErrorCode::InvalidRequest));
 }
 
-fn answered(
+fn responded(
     (key, version): (ApiKey, i16),
     known: &Known,
-    answer: &Answer,
+    response: &Response,
     content: Content,
-) -> (Known, Answered) {
+) -> (Known, ResponseBody) {
     let mut writer = begin_response(key, version, 9);
-    answers::write(&mut writer, (key, version), (known, answer), content);
+    responses::write(&mut writer, (key, version), (known, response), content);
     let frame = finish_frame(writer);
-    answers::read(&frame[4..], (key, version)).unwrap()
+    responses::read(&frame[4..], (key, version)).unwrap()
 }
 
 #[test]
@@ -119,30 +119,30 @@ fn answers_arrive_as_what_they_were() {
     let batch = records::write(WallMs(1), &controls).bytes;
     let piece = Bytes::from_static(b"a piece");
     let cases = [
-        (ApiKey::Vote, Answer::Vote { granted: true }, Answered::Vote { granted: true }),
-        (ApiKey::BeginQuorumEpoch, Answer::Nothing, Answered::Nothing),
-        (ApiKey::EndQuorumEpoch, Answer::Nothing, Answered::Nothing),
-        (ApiKey::Fetch, Answer::Diverging(end), Answered::Diverging(end)),
-        (ApiKey::Fetch, Answer::Snapshot(end), Answered::Snapshot(end)),
+        (ApiKey::Vote, Response::Vote { granted: true }, ResponseBody::Vote { granted: true }),
+        (ApiKey::BeginQuorumEpoch, Response::Nothing, ResponseBody::Nothing),
+        (ApiKey::EndQuorumEpoch, Response::Nothing, ResponseBody::Nothing),
+        (ApiKey::Fetch, Response::Diverging(end), ResponseBody::Diverging(end)),
+        (ApiKey::Fetch, Response::Snapshot(end), ResponseBody::Snapshot(end)),
         (
             ApiKey::Fetch,
-            Answer::Records { from: 0, high_watermark: 7 },
-            Answered::Records { batches: records::read(&batch), high_watermark: 7 },
+            Response::Records { from: 0, high_watermark: 7 },
+            ResponseBody::Records { batches: records::read(&batch), high_watermark: 7 },
         ),
         (
             ApiKey::FetchSnapshot,
-            Answer::Piece { snapshot: end, position: 3, bytes_max: 9 },
-            Answered::Piece { size: 10, position: 3, bytes: piece.clone() },
+            Response::Piece { snapshot: end, position: 3, bytes_max: 9 },
+            ResponseBody::Piece { size: 10, position: 3, bytes: piece.clone() },
         ),
     ];
-    for (key, answer, expected) in cases {
+    for (key, response, expected) in cases {
         let bytes = if key == ApiKey::Fetch { batch.clone() } else { piece.clone() };
-        let found = answered((key, version(key)), &known, &answer, Content { bytes, size: 10 });
+        let found = responded((key, version(key)), &known, &response, Content { bytes, size: 10 });
         assert_eq!(found, (known.clone(), expected), "{key:?}");
     }
     let found =
-        answered((ApiKey::UpdateRaftVoter, 0), &known, &Answer::Nothing, Content::default());
-    assert_eq!(found, (known, Answered::Nothing));
+        responded((ApiKey::UpdateRaftVoter, 0), &known, &Response::Nothing, Content::default());
+    assert_eq!(found, (known, ResponseBody::Nothing));
 }
 
 fn version(key: ApiKey) -> i16 {
@@ -162,11 +162,11 @@ fn refusals_say_who_leads_where_they_can() {
         ApiKey::UpdateRaftVoter,
     ];
     for key in named {
-        let found = answered((key, version(key)), &known, &Answer::Nothing, Content::default());
+        let found = responded((key, version(key)), &known, &Response::Nothing, Content::default());
         assert_eq!(found.0, known, "{key:?}");
     }
     for key in [ApiKey::AddRaftVoter, ApiKey::RemoveRaftVoter] {
-        let found = answered((key, version(key)), &known, &Answer::Nothing, Content::default());
+        let found = responded((key, version(key)), &known, &Response::Nothing, Content::default());
         assert_eq!((found.0.fault, found.0.epoch), (fault, -1), "{key:?}");
     }
 }

@@ -43,7 +43,7 @@ pub(crate) struct Disk {
     /// The last high watermark that the node has heard of.
     pub high_watermark: i64,
     /// How often the log was cut or begun anew.
-    pub life: u64,
+    pub incarnation: u64,
 }
 
 pub(crate) fn hash(before: u64, batch: &Batch) -> u64 {
@@ -90,7 +90,7 @@ impl Disk {
     pub(crate) fn cut(&mut self, end: i64) {
         self.entries.retain(|entry| entry.batch.next_offset <= end);
         self.synced = self.synced.min(self.entries.len());
-        self.life += 1;
+        self.incarnation += 1;
     }
 
     pub(crate) fn begin_at(&mut self, snapshot: Snapshot) {
@@ -98,7 +98,7 @@ impl Disk {
         self.synced = 0;
         self.first = snapshot.clone();
         self.snapshot = Some(snapshot);
-        self.life += 1;
+        self.incarnation += 1;
     }
 
     /// The log's beginning goes, up to the newest snapshot's end.

@@ -36,15 +36,15 @@ impl World {
                     self.kill(node, Death::Power, long);
                 }
             }
-            6 | 7 => self.cut_link(node, other, long),
+            6 | 7 => self.partition_link(node, other, long),
             8 => {
-                self.cut_link(node, other, long);
-                self.cut_link(other, node, long);
+                self.partition_link(node, other, long);
+                self.partition_link(other, node, long);
             }
             9 | 10 => {
                 for other in 0..count {
-                    self.cut_link(node, other, long);
-                    self.cut_link(other, node, long);
+                    self.partition_link(node, other, long);
+                    self.partition_link(other, node, long);
                 }
             }
             11 => self.nodes[node].paused_until = self.now + long,
@@ -58,7 +58,7 @@ impl World {
         Ok(())
     }
 
-    fn cut_link(&mut self, from: usize, to: usize, long: u64) {
+    fn partition_link(&mut self, from: usize, to: usize, long: u64) {
         let until = self.now + long;
         let cut = self.links.entry((from, to)).or_default();
         *cut = until.max(*cut);
@@ -69,7 +69,7 @@ impl World {
         if self.nodes[node].quorum.take().is_none() {
             return;
         }
-        self.tell(|| format!("{node} dies ({death:?}) for {} ms", long / MS));
+        self.report(|| format!("{node} dies ({death:?}) for {} ms", long / MS));
         if death == Death::Power {
             self.outcome.power += 1;
             let disk = &self.nodes[node].disk;
@@ -77,13 +77,13 @@ impl World {
             let kept = synced + self.pick(all - synced + 1);
             self.nodes[node].disk.entries.truncate(kept);
         }
-        self.nodes[node].life += 1;
+        self.nodes[node].incarnation += 1;
         if death == Death::Kill {
             // The kernel closes its connections.
             let all: Vec<_> = self.calls.iter().filter(|(_, to)| **to == node).collect();
             let broken: Vec<_> = all.into_iter().map(|(call, _)| *call).collect();
-            for (from, life, call) in broken {
-                self.lose(node, (from, life, call));
+            for (from, incarnation, call) in broken {
+                self.lose(node, (from, incarnation, call));
             }
         }
         self.schedule(long, Event::Start { node });
@@ -94,9 +94,9 @@ impl World {
         if let Some(quorum) = &mut self.nodes[node].quorum {
             quorum.stop(now);
             self.nodes[node].is_stopping = true;
-            self.tell(|| format!("{node} stops"));
-            let life = self.nodes[node].life;
-            self.schedule(2000 * MS, Event::Stopped { node, life });
+            self.report(|| format!("{node} stops"));
+            let incarnation = self.nodes[node].incarnation;
+            self.schedule(2000 * MS, Event::Stopped { node, incarnation });
         }
         self.carry_out(node)
     }
@@ -159,11 +159,11 @@ impl World {
         } else {
             return Ok(());
         };
-        self.tell(|| format!("asks {leader}: {request:?}"));
-        self.ask_as_client(leader, request)
+        self.report(|| format!("asks {leader}: {request:?}"));
+        self.request_as_client(leader, request)
     }
 
-    fn ask_as_client(&mut self, node: usize, request: Request) -> Result<(), Broken> {
+    fn request_as_client(&mut self, node: usize, request: Request) -> Result<(), Broken> {
         let now = self.nodes[node].local(self.now);
         self.last_ticket += 1;
         if let Some(quorum) = &mut self.nodes[node].quorum {
@@ -184,11 +184,11 @@ impl World {
         let long = self.below(3000) * MS;
         self.kill(node, Death::Kill, long);
         self.outcome.disks_lost += 1;
-        self.tell(|| format!("{node} loses its disk"));
+        self.report(|| format!("{node} loses its disk"));
         let directories = self.outcome.disks_lost;
         let node = &mut self.nodes[node];
-        let life = node.disk.life + 1;
-        node.disk = Disk { life, ..Disk::default() };
+        let incarnation = node.disk.incarnation + 1;
+        node.disk = Disk { incarnation, ..Disk::default() };
         if self.plant != crate::plant::Plant::SameDirectory {
             node.key.directory_id = Uuid(1000 + u128::from(directories));
         }
@@ -213,7 +213,7 @@ impl World {
             && quorum.raise_kraft_version(now).is_ok()
         {
             self.outcome.raised += 1;
-            self.tell(|| format!("{leader} raises kraft.version"));
+            self.report(|| format!("{leader} raises kraft.version"));
         }
         self.carry_out(leader)
     }

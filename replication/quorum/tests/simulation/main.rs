@@ -23,22 +23,22 @@ const SEEDS: std::ops::Range<u64> = 0..150;
 const PLANT_SEEDS: u64 = 400;
 
 #[expect(clippy::disallowed_methods, reason = "which seeds to play is asked for from outside")]
-fn asked(name: &str) -> Option<String> {
+fn requested(name: &str) -> Option<String> {
     std::env::var(name).ok()
 }
 
 fn seeds() -> std::ops::Range<u64> {
-    let asked = asked("QUORUM_SEEDS");
-    let range = asked.as_deref().and_then(|text| text.split_once(".."));
+    let requested = requested("QUORUM_SEEDS");
+    let range = requested.as_deref().and_then(|text| text.split_once(".."));
     range.map_or(SEEDS, |(first, end)| first.parse().unwrap()..end.parse().unwrap())
 }
 
 #[test]
 fn the_rules_hold_whatever_happens() {
-    let tells = asked("QUORUM_TELL").is_some();
+    let reports = requested("QUORUM_TELL").is_some();
     let mut total = Outcome::default();
     for seed in seeds() {
-        let outcome = World::new(seed, Plant::None, tells).play();
+        let outcome = World::new(seed, Plant::None, reports).play();
         let outcome = outcome.unwrap_or_else(|broken| {
             panic!("seed {seed}: {broken}\nreplay: QUORUM_TELL=1 QUORUM_SEEDS={seed}..{}", seed + 1)
         });

@@ -21,7 +21,7 @@ pub(crate) struct Node {
     /// `None` while the process is dead.
     pub quorum: Option<Quorum>,
     /// Counts processes: what belongs to another one is not delivered.
-    pub life: u64,
+    pub incarnation: u64,
     /// When its next timer rings, by the world's time.
     pub wake: u64,
     /// Its clock: so many nanoseconds for a thousand of the world's, and how far it is ahead.
@@ -58,7 +58,7 @@ impl Node {
 
     /// A process starts from what is on the disk.
     pub(crate) fn start(&mut self, now: u64, seed: u64, plant: Plant, servers: &[i32]) {
-        if plant == Plant::CutToMark {
+        if plant == Plant::TruncatedToMark {
             self.disk.cut(self.disk.high_watermark.max(self.disk.first.id.offset));
         }
         self.disk.synced = self.disk.entries.len();
@@ -75,7 +75,7 @@ impl Node {
         }
         let snapshot = self.disk.snapshot.as_ref().map(|snapshot| snapshot.id);
         let found = Found { election, log, snapshot, voters };
-        self.life += 1;
+        self.incarnation += 1;
         (self.leads, self.is_stopping) = (None, false);
         self.quorum = Some(Quorum::start(self.local(now), config, seed, found));
     }

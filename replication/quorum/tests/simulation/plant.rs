@@ -11,7 +11,7 @@ pub(crate) enum Plant {
     /// count themselves.
     EarlySync,
     /// A log is cut to the high watermark at a start (KIP-101).
-    CutToMark,
+    TruncatedToMark,
     /// What a majority has counts though no record of the leader's own epoch is behind it (Raft, 5.4.2).
     OldEpochCounted,
     /// A Fetch counts though the follower's log is another one (KAFKA-13141).
@@ -29,7 +29,7 @@ impl Plant {
     pub(crate) const ALL: [Self; 8] = [
         Self::LostVote,
         Self::EarlySync,
-        Self::CutToMark,
+        Self::TruncatedToMark,
         Self::OldEpochCounted,
         Self::DivergingCounted,
         Self::SameDirectory,

@@ -5,8 +5,8 @@ use std::ops::ControlFlow;
 
 use bytes::Bytes;
 use millrace_quorum::{
-    Action, Answer, Answered, Batch, Control, ElectionState, Fault, Fetch, Joining, Known, LogEnd,
-    Quorum, Request, RoleName, VoteKind, VoterKey, Voters,
+    Action, Batch, Control, ElectionState, Fault, Fetch, Joining, Known, LogEnd, Quorum, Request,
+    Response, ResponseBody, RoleName, VoteKind, VoterKey, Voters,
 };
 use millrace_replication::BrokerId;
 use millrace_replication::random::Random;
@@ -42,12 +42,12 @@ pub(crate) enum Event {
     },
     Stopped {
         node: usize,
-        life: u64,
+        incarnation: u64,
     },
     /// A process ends at once, and the next one starts after that time.
     Die {
         node: usize,
-        life: u64,
+        incarnation: u64,
         long: u64,
     },
     Request {
@@ -55,23 +55,23 @@ pub(crate) enum Event {
         ticket: u64,
         request: Request,
     },
-    Answer {
+    Response {
         call: Call,
         known: Known,
-        answer: Answered,
+        response: ResponseBody,
     },
     Lost {
         call: Call,
     },
     Done {
         node: usize,
-        life: u64,
+        incarnation: u64,
         done: Done,
     },
     Synced {
         node: usize,
-        life: u64,
-        log_life: u64,
+        incarnation: u64,
+        log_incarnation: u64,
         count: usize,
     },
     Propose,
@@ -116,7 +116,7 @@ impl Outcome {
 
 /// Who waits for an answer, and what a vote was asked for.
 #[derive(Clone, Copy, Debug)]
-struct Asked {
+struct Outstanding {
     call: Call,
     vote: Option<(VoterKey, i32)>,
     /// The answer does not say who leads.
@@ -139,7 +139,7 @@ pub(crate) struct World {
     pub links: BTreeMap<(usize, usize), u64>,
     /// Requests under way, and to whom.
     pub calls: BTreeMap<Call, usize>,
-    asked: BTreeMap<u64, Asked>,
+    requested: BTreeMap<u64, Outstanding>,
     pub last_ticket: u64,
     /// Content of snapshots, which travel as numbers.
     pub snapshots: BTreeMap<LogEnd, Snapshot>,
@@ -147,11 +147,11 @@ pub(crate) struct World {
     claims: BTreeMap<VoterKey, i64>,
     delay_ms_max: u64,
     is_calm: bool,
-    tells: bool,
+    reports: bool,
 }
 
 impl World {
-    pub(crate) fn new(seed: u64, plant: Plant, tells: bool) -> Self {
+    pub(crate) fn new(seed: u64, plant: Plant, reports: bool) -> Self {
         let mut random = Random::new(seed.wrapping_mul(0x5851_f42d_4c95_7f2d).wrapping_add(1));
         let mut below = |limit: u64| random.u64() % limit;
         let voter_count = match below(5) {
@@ -182,7 +182,7 @@ impl World {
                 disk: Disk { first, ..Disk::default() },
                 configured: if kraft_version == 0 { voters.clone() } else { Voters::default() },
                 quorum: None,
-                life: 0,
+                incarnation: 0,
                 wake: 0,
                 clock: (950 + below(100), below(1 << 40)),
                 paused_until: 0,
@@ -202,13 +202,13 @@ impl World {
             event_count: 0,
             links: BTreeMap::new(),
             calls: BTreeMap::new(),
-            asked: BTreeMap::new(),
+            requested: BTreeMap::new(),
             last_ticket: 0,
             snapshots: BTreeMap::new(),
             claims: BTreeMap::new(),
             delay_ms_max,
             is_calm: false,
-            tells,
+            reports,
         }
     }
 
@@ -220,8 +220,8 @@ impl World {
         usize::try_from(self.below(count as u64)).expect("it is below a usize")
     }
 
-    pub(crate) fn tell(&self, what: impl FnOnce() -> String) {
-        if self.tells {
+    pub(crate) fn report(&self, what: impl FnOnce() -> String) {
+        if self.reports {
             println!("{:>6} ms {}", self.now / MS, what());
         }
     }
@@ -251,7 +251,7 @@ impl World {
         for node in &mut self.nodes {
             node.paused_until = 0;
         }
-        self.tell(|| "all is well again".to_owned());
+        self.report(|| "all is well again".to_owned());
         self.play_until((TROUBLE_MS + CALM_MS) * MS)?;
         self.judge_end()?;
         self.outcome.elections = self.rules.leaders.len() as u64;
@@ -284,7 +284,7 @@ impl World {
         let node = match event {
             Event::Time { node } | Event::Done { node, .. } | Event::Synced { node, .. } => *node,
             Event::Request { to, .. } => *to,
-            Event::Answer { call, .. } | Event::Lost { call } => call.0,
+            Event::Response { call, .. } | Event::Lost { call } => call.0,
             Event::Start { .. }
             | Event::Stopped { .. }
             | Event::Die { .. }
@@ -322,44 +322,48 @@ impl World {
                 let (seed, now, plant) = (self.random.u64(), self.now, self.plant);
                 let servers = [1, 2, 3];
                 self.nodes[node].start(now, seed, plant, &servers);
-                self.tell(|| format!("{node} starts"));
+                self.report(|| format!("{node} starts"));
                 self.carry_out(node)
             }
-            Event::Stopped { node, life } => {
-                if self.nodes[node].life == life {
+            Event::Stopped { node, incarnation } => {
+                if self.nodes[node].incarnation == incarnation {
                     self.kill(node, crate::faults::Death::Kill, 500 * MS);
                 }
                 Ok(())
             }
-            Event::Die { node, life, long } => {
-                if self.nodes[node].life == life {
+            Event::Die { node, incarnation, long } => {
+                if self.nodes[node].incarnation == incarnation {
                     self.kill(node, crate::faults::Death::Kill, long);
                 }
                 Ok(())
             }
             Event::Request { to, ticket, request } => self.deliver(to, ticket, request),
-            Event::Answer { call, known, answer } => {
+            Event::Response { call, known, response } => {
                 self.calls.remove(&call);
-                let (node, life, number) = call;
+                let (node, incarnation, number) = call;
                 let now = self.nodes[node].local(self.now);
                 let node_ = &mut self.nodes[node];
-                if let Some(quorum) = node_.quorum.as_mut().filter(|_| node_.life == life) {
-                    quorum.on_answer(now, number, known, answer);
+                if let Some(quorum) =
+                    node_.quorum.as_mut().filter(|_| node_.incarnation == incarnation)
+                {
+                    quorum.on_response(now, number, known, response);
                 }
                 self.carry_out(node)
             }
             Event::Lost { call } => {
-                let (node, life, number) = call;
+                let (node, incarnation, number) = call;
                 let now = self.nodes[node].local(self.now);
                 let node_ = &mut self.nodes[node];
-                if let Some(quorum) = node_.quorum.as_mut().filter(|_| node_.life == life) {
+                if let Some(quorum) =
+                    node_.quorum.as_mut().filter(|_| node_.incarnation == incarnation)
+                {
                     quorum.on_lost(now, number);
                 }
                 self.carry_out(node)
             }
-            Event::Done { node, life, done } => self.finish(node, life, done),
-            Event::Synced { node, life, log_life, count } => {
-                self.sync(node, (life, log_life), count);
+            Event::Done { node, incarnation, done } => self.finish(node, incarnation, done),
+            Event::Synced { node, incarnation, log_incarnation, count } => {
+                self.sync(node, (incarnation, log_incarnation), count);
                 self.carry_out(node)
             }
             Event::Propose => self.propose(),
@@ -371,8 +375,8 @@ impl World {
     fn deliver(&mut self, to: usize, ticket: u64, request: Request) -> Result<(), Broken> {
         let now = self.nodes[to].local(self.now);
         let Some(quorum) = &mut self.nodes[to].quorum else {
-            if let Some(asked) = self.asked.remove(&ticket) {
-                self.lose(to, asked.call);
+            if let Some(requested) = self.requested.remove(&ticket) {
+                self.lose(to, requested.call);
             }
             return Ok(());
         };
@@ -396,10 +400,10 @@ impl World {
         from != to && self.links.get(&(from, to)).is_some_and(|until| *until > self.now)
     }
 
-    fn sync(&mut self, node: usize, (life, log_life): (u64, u64), count: usize) {
+    fn sync(&mut self, node: usize, (incarnation, log_incarnation): (u64, u64), count: usize) {
         let now = self.nodes[node].local(self.now);
         let node = &mut self.nodes[node];
-        if node.life != life || node.disk.life != log_life {
+        if node.incarnation != incarnation || node.disk.incarnation != log_incarnation {
             return;
         }
         node.disk.synced = node.disk.synced.max(count.min(node.disk.entries.len()));
@@ -409,8 +413,8 @@ impl World {
         }
     }
 
-    fn finish(&mut self, node: usize, life: u64, done: Done) -> Result<(), Broken> {
-        if self.nodes[node].life != life {
+    fn finish(&mut self, node: usize, incarnation: u64, done: Done) -> Result<(), Broken> {
+        if self.nodes[node].incarnation != incarnation {
             return Ok(());
         }
         self.persist(node, &done);
@@ -454,16 +458,17 @@ impl World {
         if self.below(2) == 0 {
             self.persist(node, &done);
         }
-        let life = self.nodes[node].life;
+        let incarnation = self.nodes[node].incarnation;
         let after = self.delay();
-        self.schedule(after, Event::Done { node, life, done });
+        self.schedule(after, Event::Done { node, incarnation, done });
     }
 
     fn begin_sync(&mut self, node: usize) {
-        let Node { disk, life, .. } = &self.nodes[node];
-        let (life, log_life, count) = (*life, disk.life, disk.entries.len());
+        let Node { disk, incarnation, .. } = &self.nodes[node];
+        let (incarnation, log_incarnation, count) =
+            (*incarnation, disk.incarnation, disk.entries.len());
         let after = self.delay();
-        self.schedule(after, Event::Synced { node, life, log_life, count });
+        self.schedule(after, Event::Synced { node, incarnation, log_incarnation, count });
     }
 
     /// Does what a node wants done, and sets its timer.
@@ -492,13 +497,13 @@ impl World {
                 let voters = quorum.map(|quorum| quorum.voters().clone()).unwrap_or_default();
                 self.begin(node, Done::Stored(election, voters));
             }
-            Action::CutTo(end) => {
+            Action::TruncateTo(end) => {
                 self.outcome.cuts += 1;
-                self.tell(|| format!("{node} cuts its log to {end}"));
+                self.report(|| format!("{node} cuts its log to {end}"));
                 self.begin(node, Done::Cut(end));
             }
             Action::LoadSnapshot(id) => {
-                self.tell(|| format!("{node} loads snapshot {id:?}"));
+                self.report(|| format!("{node} loads snapshot {id:?}"));
                 let is_whole = self.below(10) > 0;
                 let snapshot = self.snapshots.get(&id).cloned().filter(|_| is_whole);
                 self.begin(node, Done::Loaded(snapshot));
@@ -515,16 +520,18 @@ impl World {
             Action::Send { call, address, request, .. } => {
                 self.send(node, call, &address.host, request)?;
             }
-            Action::Reply { ticket, known, answer } => self.reply(node, ticket, known, answer)?,
+            Action::Reply { ticket, known, response } => {
+                self.reply(node, ticket, known, response)?;
+            }
             Action::Committed(offset) => self.commit(node, offset)?,
             Action::Lead { epoch, .. } => {
-                self.tell(|| format!("{node} leads epoch {epoch}"));
+                self.report(|| format!("{node} leads epoch {epoch}"));
                 let node = &mut self.nodes[node];
                 node.leads = Some(epoch);
                 self.rules.on_leader(epoch, node.key.id.0, &node.disk)?;
             }
             Action::Follow { epoch, leader } => {
-                self.tell(|| format!("{node} is in epoch {epoch} of {leader:?}"));
+                self.report(|| format!("{node} is in epoch {epoch} of {leader:?}"));
                 self.nodes[node].leads = None;
             }
             Action::End(reason) => return Ok(ControlFlow::Break(format!("{node} ends: {reason}"))),
@@ -540,8 +547,9 @@ impl World {
         }
         self.rules.on_batch(disk)?;
         if self.plant == Plant::EarlySync {
-            let Node { disk, life, .. } = &self.nodes[node];
-            let (life, log_life, count) = (*life, disk.life, disk.entries.len());
+            let Node { disk, incarnation, .. } = &self.nodes[node];
+            let (incarnation, log_incarnation, count) =
+                (*incarnation, disk.incarnation, disk.entries.len());
             let (synced, end) = (disk.synced, disk.end());
             let now = self.nodes[node].local(self.now);
             if let Some(quorum) = &mut self.nodes[node].quorum {
@@ -549,7 +557,7 @@ impl World {
             }
             self.nodes[node].disk.synced = synced;
             let after = self.delay();
-            self.schedule(after, Event::Synced { node, life, log_life, count });
+            self.schedule(after, Event::Synced { node, incarnation, log_incarnation, count });
         } else {
             self.begin_sync(node);
         }
@@ -561,7 +569,7 @@ impl World {
         let to = to.expect("nodes have such names") - 1;
         let mut request = request;
         let node = &self.nodes[from];
-        let call = (from, node.life, call);
+        let call = (from, node.incarnation, call);
         let mut vote = None;
         match &mut request {
             Request::Vote { candidate, epoch, last, kind, .. } => {
@@ -590,14 +598,14 @@ impl World {
         let after = self.delay();
         if request == Request::Versions {
             let known = Known { fault: None, epoch: -1, leader: None, address: None };
-            let answer = Answered::Versions(Some((0, 1)));
-            self.schedule(after, Event::Answer { call, known, answer });
+            let response = ResponseBody::Versions(Some((0, 1)));
+            self.schedule(after, Event::Response { call, known, response });
             return Ok(());
         }
         self.last_ticket += 1;
         let ticket = self.last_ticket;
         let is_terse = matches!(request, Request::AddVoter { .. } | Request::RemoveVoter(_));
-        self.asked.insert(ticket, Asked { call, vote, is_terse });
+        self.requested.insert(ticket, Outstanding { call, vote, is_terse });
         self.schedule(after, Event::Request { to, ticket, request });
         Ok(())
     }
@@ -607,13 +615,13 @@ impl World {
         node: usize,
         ticket: u64,
         mut known: Known,
-        answer: Answer,
+        response: Response,
     ) -> Result<(), Broken> {
         let key = self.nodes[node].key;
         self.rules.on_epoch(key, known.epoch)?;
         // Nobody waits for what a client was answered.
-        let asked = self.asked.remove(&ticket);
-        let Some(Asked { call, vote, is_terse }) = asked else { return Ok(()) };
+        let requested = self.requested.remove(&ticket);
+        let Some(Outstanding { call, vote, is_terse }) = requested else { return Ok(()) };
         if is_terse {
             known = Known { epoch: -1, leader: None, address: None, ..known };
         }
@@ -622,36 +630,36 @@ impl World {
         // Somebody else may still ask for the vote that was given.
         let mut dies = false;
         let disk = &self.nodes[node].disk;
-        let answer = match answer {
-            Answer::Vote { granted } => {
+        let response = match response {
+            Response::Vote { granted } => {
                 if let Some((candidate, epoch)) = vote.filter(|_| granted) {
                     self.rules.on_vote(key, epoch, candidate)?;
                     dies = !self.is_calm && random.is_multiple_of(4);
                 }
-                Answered::Vote { granted }
+                ResponseBody::Vote { granted }
             }
-            Answer::Diverging(end) => Answered::Diverging(end),
-            Answer::Snapshot(id) => Answered::Snapshot(id),
-            Answer::Records { from, high_watermark } => {
-                Answered::Records { batches: disk.read(from, count), high_watermark }
+            Response::Diverging(end) => ResponseBody::Diverging(end),
+            Response::Snapshot(id) => ResponseBody::Snapshot(id),
+            Response::Records { from, high_watermark } => {
+                ResponseBody::Records { batches: disk.read(from, count), high_watermark }
             }
-            Answer::Piece { snapshot, position, .. } => {
+            Response::Piece { snapshot, position, .. } => {
                 if disk.snapshot.as_ref().is_none_or(|it| it.id != snapshot) {
                     known.fault = Some(Fault::SnapshotNotFound);
-                    Answered::Nothing
+                    ResponseBody::Nothing
                 } else {
-                    Answered::Piece { size: PIECES, position, bytes: Bytes::from_static(b"x") }
+                    ResponseBody::Piece { size: PIECES, position, bytes: Bytes::from_static(b"x") }
                 }
             }
-            Answer::Nothing => Answered::Nothing,
+            Response::Nothing => ResponseBody::Nothing,
         };
         if !self.is_cut(node, call.0) {
             let after = self.delay();
-            self.schedule(after, Event::Answer { call, known, answer });
+            self.schedule(after, Event::Response { call, known, response });
         }
         if dies {
-            let (long, life) = (self.below(100) * MS, self.nodes[node].life);
-            self.schedule(0, Event::Die { node, life, long });
+            let (long, incarnation) = (self.below(100) * MS, self.nodes[node].incarnation);
+            self.schedule(0, Event::Die { node, incarnation, long });
         }
         Ok(())
     }
@@ -723,7 +731,7 @@ impl World {
     /// Everything has been well for a while: there is a leader, and whoever copies its log has all of it.
     fn judge_end(&mut self) -> Result<(), Broken> {
         let Some(leader) = self.leader() else {
-            self.tell(|| format!("{:?}", self.nodes));
+            self.report(|| format!("{:?}", self.nodes));
             return Err("nobody leads in the end".to_owned());
         };
         let Some(quorum) = &self.nodes[leader].quorum else {
@@ -737,7 +745,7 @@ impl World {
             let Some(quorum) = &node.quorum else { return Err(format!("{index} is dead")) };
             let behind = committed - quorum.high_watermark().unwrap_or(0);
             if behind > 30 {
-                self.tell(|| format!("{quorum:?}"));
+                self.report(|| format!("{quorum:?}"));
                 return Err(format!(
                     "{index}, {:?} of epoch {}, is {behind} offsets behind {leader}",
                     quorum.role(),

@@ -17,7 +17,7 @@ use crate::cli::output::{grouped, warn};
 /// default of message.max.bytes.
 const LARGE_BYTES: usize = 1 << 20;
 /// Refused lines that are named one by one.
-const REFUSALS_TOLD_MAX: u64 = 10;
+const REFUSALS_REPORTED_MAX: u64 = 10;
 
 /// Refusals that are about what is in a batch: another batch may pass.
 const ABOUT_RECORDS: [ErrorCode; 6] = [
@@ -104,9 +104,9 @@ impl Sender<'_> {
     pub(in crate::cli::produce) fn refuse(&mut self, line: u64, bytes: u64, why: &str) {
         let text = format!("line {} of {} bytes is refused: {why}", grouped(line), grouped(bytes));
         self.tally.refused += 1;
-        if self.tally.refused <= REFUSALS_TOLD_MAX {
+        if self.tally.refused <= REFUSALS_REPORTED_MAX {
             warn(&text);
-        } else if self.tally.refused == REFUSALS_TOLD_MAX + 1 {
+        } else if self.tally.refused == REFUSALS_REPORTED_MAX + 1 {
             warn("more lines are refused; the end tells how many");
         }
         self.tally.first_refusal.get_or_insert(text);
@@ -118,7 +118,7 @@ impl Sender<'_> {
     fn renumber(&mut self, place: usize) -> Result<(), CliError> {
         let stored = match self.last_number(place) {
             Err(error) if error.is_passing() => return Err(error),
-            told => told.unwrap_or(None),
+            reported => reported.unwrap_or(None),
         };
         let partition = &mut self.partitions[place];
         let is_last = |batch: &Batch| {
@@ -146,9 +146,9 @@ impl Sender<'_> {
         let topic =
             TopicRequest { name: self.options.topic.clone(), partition_indexes: vec![index] };
         let request = DescribeProducersRequest { topics: vec![topic] };
-        let answer = self.cluster.node(leader)?.call(&request)?;
+        let response = self.cluster.node(leader)?.call(&request)?;
         let mut own = None;
-        for partition in answer.topics.iter().flat_map(|topic| &topic.partitions) {
+        for partition in response.topics.iter().flat_map(|topic| &topic.partitions) {
             check("producers", partition.error_code, partition.error_message.as_deref())?;
             own = partition.active_producers.iter().find(|it| {
                 ProducerId(it.producer_id) == stamp.id
@@ -160,11 +160,11 @@ impl Sender<'_> {
 
     /// Waits until it is known who leads, or a batch has waited for too long.
     fn find_leaders(&mut self, place: usize, mut why: CliError) -> Result<(), CliError> {
-        let patience = Duration::from_millis(self.options.delivery_timeout);
+        let timeout = Duration::from_millis(self.options.delivery_timeout);
         let oldest = self.partitions.iter().filter_map(|it| Some(it.waiting.front()?.since)).min();
         let is_lost = why.code.is_none();
         loop {
-            if oldest.is_some_and(|since| since.elapsed() >= patience) {
+            if oldest.is_some_and(|since| since.elapsed() >= timeout) {
                 return Err(why);
             }
             self.outage.pause(&why);
@@ -188,8 +188,8 @@ impl Sender<'_> {
         };
         let name = "max.message.bytes";
         let resource = Resource::topic(&self.options.topic);
-        let told = config::describe(&mut self.cluster, &resource, Some(vec![name.to_owned()]));
-        let value = told.ok().and_then(|told| told.into_iter().next()?.value);
+        let reported = config::describe(&mut self.cluster, &resource, Some(vec![name.to_owned()]));
+        let value = reported.ok().and_then(|reported| reported.into_iter().next()?.value);
         match value.and_then(|value| value.parse::<usize>().ok()) {
             Some(limit) if batch.bytes() > limit => {
                 let words = format!("{name} is {limit}");

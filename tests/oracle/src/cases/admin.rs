@@ -158,15 +158,15 @@ fn elect(version: i16) -> Script {
 }
 
 fn quorum(version: i16) -> Script {
-    let ask = |topic: &str, partitions: &[i32]| {
+    let request = |topic: &str, partitions: &[i32]| {
         let partitions: Vec<Value> =
             partitions.iter().map(|index| json!({ "PartitionIndex": index })).collect();
         json!({ "Topics": [{ "TopicName": topic, "Partitions": partitions }] })
     };
     Script::new(format!("admin/quorum-v{version}"))
-        .call("DescribeQuorum", version, ask("__cluster_metadata", &[0]))
-        .call("DescribeQuorum", version, ask("__cluster_metadata", &[1]))
-        .call("DescribeQuorum", version, ask("%T-none", &[0]))
+        .call("DescribeQuorum", version, request("__cluster_metadata", &[0]))
+        .call("DescribeQuorum", version, request("__cluster_metadata", &[1]))
+        .call("DescribeQuorum", version, request("%T-none", &[0]))
 }
 
 fn resources(version: i16) -> Script {
@@ -181,10 +181,10 @@ fn resources(version: i16) -> Script {
 }
 
 fn list_transactions(version: i16) -> Script {
-    let ask = |states: Value| json!({ "StateFilters": states, "ProducerIdFilters": [987_654] });
+    let request = |states: Value| json!({ "StateFilters": states, "ProducerIdFilters": [987_654] });
     let script = Script::new(format!("admin/list-transactions-v{version}"))
-        .call("ListTransactions", version, ask(json!([])))
-        .call("ListTransactions", version, ask(json!(["Ongoing", "Nonsense", "ongoing"])));
+        .call("ListTransactions", version, request(json!([])))
+        .call("ListTransactions", version, request(json!(["Ongoing", "Nonsense", "ongoing"])));
     if version < 2 {
         return script;
     }
@@ -196,14 +196,14 @@ fn list_transactions(version: i16) -> Script {
 }
 
 fn patterns_of_transactions() -> Script {
-    let ask = |pattern: Value| {
+    let request = |pattern: Value| {
         json!({ "StateFilters": ["Nonsense"], "ProducerIdFilters": [987_654],
             "TransactionalIdPattern": pattern })
     };
     let patterns =
         [json!(""), json!("%T-.*"), json!("["), json!("(?=a)"), json!("a**"), Value::Null];
     patterns.into_iter().fold(Script::new("admin/list-transactions-by-pattern-v2"), |script, it| {
-        script.call("ListTransactions", 2, ask(it))
+        script.call("ListTransactions", 2, request(it))
     })
 }
 

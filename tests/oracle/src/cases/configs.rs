@@ -24,49 +24,55 @@ fn resource(kind: i8, name: &str, keys: &Value) -> Value {
 fn describe(scripts: &mut Vec<Script>) {
     let api = "DescribeConfigs";
     for version in 1..=4 {
-        let ask = |resources: Value| json!({ "Resources": resources, "IncludeSynonyms": false });
-        let mut synonyms = ask(json!([resource(TOPIC, "%T-a", &Value::Null)]));
+        let request =
+            |resources: Value| json!({ "Resources": resources, "IncludeSynonyms": false });
+        let mut synonyms = request(json!([resource(TOPIC, "%T-a", &Value::Null)]));
         synonyms["IncludeSynonyms"] = json!(true);
         let mut script = Script::new(format!("configs/describe-v{version}"))
             .topic("a", 1, &[("retention.ms", "1234"), ("cleanup.policy", "compact")])
-            .call(api, version, ask(json!([resource(TOPIC, "%T-a", &Value::Null)])))
+            .call(api, version, request(json!([resource(TOPIC, "%T-a", &Value::Null)])))
             .call(api, version, synonyms)
-            .call(api, version, ask(json!([resource(TOPIC, "%T-a", &json!([]))])))
+            .call(api, version, request(json!([resource(TOPIC, "%T-a", &json!([]))])))
             .call(
                 api,
                 version,
-                ask(json!([resource(TOPIC, "%T-a", &json!(["retention.ms", "no.such.key"]))])),
+                request(json!([resource(TOPIC, "%T-a", &json!(["retention.ms", "no.such.key"]))])),
             )
-            .call(api, version, ask(json!([resource(TOPIC, "%T-none", &Value::Null)])))
-            .call(api, version, ask(json!([resource(TOPIC, "bad name", &Value::Null)])))
-            .call(api, version, ask(json!([resource(TOPIC, "", &Value::Null)])))
-            .call(api, version, ask(json!([])))
+            .call(api, version, request(json!([resource(TOPIC, "%T-none", &Value::Null)])))
+            .call(api, version, request(json!([resource(TOPIC, "bad name", &Value::Null)])))
+            .call(api, version, request(json!([resource(TOPIC, "", &Value::Null)])))
+            .call(api, version, request(json!([])))
             .call(
                 api,
                 version,
-                ask(json!([resource(BROKER, "1", &json!(["log.retention.ms", "num.partitions"]))])),
+                request(json!([resource(
+                    BROKER,
+                    "1",
+                    &json!(["log.retention.ms", "num.partitions"])
+                )])),
             )
-            .call(api, version, ask(json!([resource(BROKER, "", &Value::Null)])))
-            .call(api, version, ask(json!([resource(BROKER, "77", &Value::Null)])))
-            .call(api, version, ask(json!([resource(BROKER, "x", &Value::Null)])))
-            .call(api, version, ask(json!([resource(0, "x", &Value::Null)])))
-            .call(api, version, ask(json!([resource(3, "x", &Value::Null)])))
-            .call(api, version, ask(json!([resource(99, "x", &Value::Null)])))
+            .call(api, version, request(json!([resource(BROKER, "", &Value::Null)])))
+            .call(api, version, request(json!([resource(BROKER, "77", &Value::Null)])))
+            .call(api, version, request(json!([resource(BROKER, "x", &Value::Null)])))
+            .call(api, version, request(json!([resource(0, "x", &Value::Null)])))
+            .call(api, version, request(json!([resource(3, "x", &Value::Null)])))
+            .call(api, version, request(json!([resource(99, "x", &Value::Null)])))
             .call(
                 api,
                 version,
-                ask(json!([resource(8, "1", &json!(["kafka.server.KafkaServer"]))])),
+                request(json!([resource(8, "1", &json!(["kafka.server.KafkaServer"]))])),
             )
             .call(
                 api,
                 version,
-                ask(json!([
+                request(json!([
                     resource(TOPIC, "%T-a", &json!(["retention.ms"])),
                     resource(TOPIC, "%T-none", &Value::Null)
                 ])),
             );
         if version >= 3 {
-            let mut documented = ask(json!([resource(TOPIC, "%T-a", &json!(["retention.ms"]))]));
+            let mut documented =
+                request(json!([resource(TOPIC, "%T-a", &json!(["retention.ms"]))]));
             documented["IncludeDocumentation"] = json!(true);
             script = script.call(api, version, documented);
         }
@@ -92,7 +98,7 @@ fn setting(name: &str, value: &Value) -> Value {
 fn alter(scripts: &mut Vec<Script>) {
     let api = "AlterConfigs";
     for version in 0..=2 {
-        let ask = |kind: i8, name: &str, configs: Value, validate: Value| {
+        let request = |kind: i8, name: &str, configs: Value, validate: Value| {
             json!({ "Resources": [{ "ResourceType": kind, "ResourceName": name, "Configs": configs }],
                 "ValidateOnly": validate })
         };
@@ -101,38 +107,43 @@ fn alter(scripts: &mut Vec<Script>) {
         scripts.push(
             Script::new(format!("configs/alter-v{version}"))
                 .topic("a", 1, &[("cleanup.policy", "compact")])
-                .call(api, version, ask(TOPIC, "%T-a", one.clone(), json!(true)))
+                .call(api, version, request(TOPIC, "%T-a", one.clone(), json!(true)))
                 .call("DescribeConfigs", 4, shown.clone())
                 // The old call replaces everything: cleanup.policy falls back to its default.
-                .call(api, version, ask(TOPIC, "%T-a", one.clone(), json!(false)))
+                .call(api, version, request(TOPIC, "%T-a", one.clone(), json!(false)))
                 .call("DescribeConfigs", 4, shown.clone())
-                .call(api, version, ask(TOPIC, "%T-a", json!([]), json!(false)))
+                .call(api, version, request(TOPIC, "%T-a", json!([]), json!(false)))
                 .call("DescribeConfigs", 4, shown)
-                .call(api, version, ask(TOPIC, "%T-none", one.clone(), json!(false)))
-                .call(api, version, ask(TOPIC, "bad name", one.clone(), json!(false)))
+                .call(api, version, request(TOPIC, "%T-none", one.clone(), json!(false)))
+                .call(api, version, request(TOPIC, "bad name", one.clone(), json!(false)))
                 .call(
                     api,
                     version,
-                    ask(TOPIC, "%T-a", json!([setting("no.such", &json!("1"))]), json!(false)),
+                    request(TOPIC, "%T-a", json!([setting("no.such", &json!("1"))]), json!(false)),
                 )
                 .call(
                     api,
                     version,
-                    ask(TOPIC, "%T-a", json!([setting("retention.ms", &json!("x"))]), json!(false)),
+                    request(
+                        TOPIC,
+                        "%T-a",
+                        json!([setting("retention.ms", &json!("x"))]),
+                        json!(false),
+                    ),
                 )
                 .call(
                     api,
                     version,
-                    ask(
+                    request(
                         TOPIC,
                         "%T-a",
                         json!([setting("retention.ms", &Value::Null)]),
                         json!(false),
                     ),
                 )
-                .call(api, version, ask(99, "%T-a", one.clone(), json!(false)))
-                .call(api, version, ask(BROKER, "77", one.clone(), json!(true)))
-                .call(api, version, ask(BROKER, "x", one, json!(true)))
+                .call(api, version, request(99, "%T-a", one.clone(), json!(false)))
+                .call(api, version, request(BROKER, "77", one.clone(), json!(true)))
+                .call(api, version, request(BROKER, "x", one, json!(true)))
                 .call(api, version, json!({ "Resources": [] })),
         );
     }
@@ -143,8 +154,8 @@ fn incremental(scripts: &mut Vec<Script>) {
     let change = |name: &str, operation: i8, value: Value| json!({ "Name": name, "ConfigOperation": operation, "Value": value });
     let (set, delete, append, subtract) = (0, 1, 2, 3);
     for version in 0..=1 {
-        let ask = |name: &str, changes: Value| json!({ "Resources": [{ "ResourceType": TOPIC, "ResourceName": name, "Configs": changes }] });
-        let mut validate = ask("%T-a", json!([change("segment.ms", set, json!("777"))]));
+        let request = |name: &str, changes: Value| json!({ "Resources": [{ "ResourceType": TOPIC, "ResourceName": name, "Configs": changes }] });
+        let mut validate = request("%T-a", json!([change("segment.ms", set, json!("777"))]));
         validate["ValidateOnly"] = json!(true);
         let shown = json!({ "Resources": [resource(TOPIC, "%T-a",
             &json!(["retention.ms", "segment.ms", "cleanup.policy"]))] });
@@ -183,7 +194,7 @@ fn incremental(scripts: &mut Vec<Script>) {
             .call(api, version, validate)
             .call("DescribeConfigs", 4, shown.clone());
         for change in changes {
-            script = script.call(api, version, ask("%T-a", change)).call(
+            script = script.call(api, version, request("%T-a", change)).call(
                 "DescribeConfigs",
                 4,
                 shown.clone(),
@@ -191,8 +202,8 @@ fn incremental(scripts: &mut Vec<Script>) {
         }
         scripts.push(
             script
-                .call(api, version, ask("%T-none", json!([change("retention.ms", set, json!("5"))])))
-                .call(api, version, ask("bad name", json!([change("retention.ms", set, json!("5"))])))
+                .call(api, version, request("%T-none", json!([change("retention.ms", set, json!("5"))])))
+                .call(api, version, request("bad name", json!([change("retention.ms", set, json!("5"))])))
                 .call(api, version, json!({ "Resources": [
                     { "ResourceType": TOPIC, "ResourceName": "%T-a", "Configs": [change("retention.ms", set, json!("5"))] },
                     { "ResourceType": TOPIC, "ResourceName": "%T-a", "Configs": [change("retention.ms", set, json!("6"))] }] }))
@@ -208,17 +219,17 @@ fn incremental(scripts: &mut Vec<Script>) {
 fn log_dirs(scripts: &mut Vec<Script>) {
     let api = "DescribeLogDirs";
     for version in 1..=5 {
-        let ask = |topics: Value| json!({ "Topics": topics });
+        let request = |topics: Value| json!({ "Topics": topics });
         scripts.push(
             Script::new(format!("logdirs/v{version}"))
                 .only_own()
                 .topic("a", 2, &[])
                 .quiet("Produce", 9, produce(9, 0, 1, &json!([batch(&["a", "b"])])))
-                .call(api, version, ask(json!([{ "Topic": "%T-a", "Partitions": [0, 1] }])))
-                .call(api, version, ask(json!([{ "Topic": "%T-a", "Partitions": [0, 9] }])))
-                .call(api, version, ask(json!([{ "Topic": "%T-none", "Partitions": [0] }])))
-                .call(api, version, ask(json!([])))
-                .call(api, version, ask(Value::Null)),
+                .call(api, version, request(json!([{ "Topic": "%T-a", "Partitions": [0, 1] }])))
+                .call(api, version, request(json!([{ "Topic": "%T-a", "Partitions": [0, 9] }])))
+                .call(api, version, request(json!([{ "Topic": "%T-none", "Partitions": [0] }])))
+                .call(api, version, request(json!([])))
+                .call(api, version, request(Value::Null)),
         );
     }
 }

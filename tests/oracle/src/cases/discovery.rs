@@ -211,7 +211,7 @@ fn connections(scripts: &mut Vec<Script>) {
 }
 
 fn topic_partitions(scripts: &mut Vec<Script>) {
-    let ask = |names: &[&str], limit: i32, cursor: Value| {
+    let request = |names: &[&str], limit: i32, cursor: Value| {
         let topics: Vec<Value> = names.iter().map(|name| json!({ "Name": name })).collect();
         let mut body = json!({ "Topics": topics, "ResponsePartitionLimit": limit });
         if !cursor.is_null() {
@@ -227,20 +227,20 @@ fn topic_partitions(scripts: &mut Vec<Script>) {
             .only_own()
             .topic("a", 4, &[])
             .topic("b", 2, &[])
-            .call(api, 0, ask(&["%T-a"], 2000, Value::Null))
-            .call(api, 0, ask(&["%T-b", "%T-a"], 2000, Value::Null))
-            .call(api, 0, ask(&["%T-a", "%T-b"], 3, Value::Null))
-            .call(api, 0, ask(&["%T-a", "%T-b"], 3, cursor("%T-a", 3)))
-            .call(api, 0, ask(&["%T-a", "%T-b"], 3, cursor("%T-b", 1)))
-            .call(api, 0, ask(&["%T-a", "%T-b"], 4, Value::Null))
-            .call(api, 0, ask(&["%T-none"], 2000, Value::Null))
-            .call(api, 0, ask(&["%T-none", "%T-a"], 2000, Value::Null))
-            .call(api, 0, ask(&["%T-a"], 0, Value::Null))
-            .call(api, 0, ask(&["%T-a"], -1, Value::Null))
-            .call(api, 0, ask(&["%T-a"], 10, cursor("%T-a", -1)))
-            .call(api, 0, ask(&["%T-a"], 10, cursor("%T-a", 99)))
-            .call(api, 0, ask(&["%T-a"], 10, cursor("%T-zzz", 0)))
-            .call(api, 0, ask(&["bad name"], 10, Value::Null)),
+            .call(api, 0, request(&["%T-a"], 2000, Value::Null))
+            .call(api, 0, request(&["%T-b", "%T-a"], 2000, Value::Null))
+            .call(api, 0, request(&["%T-a", "%T-b"], 3, Value::Null))
+            .call(api, 0, request(&["%T-a", "%T-b"], 3, cursor("%T-a", 3)))
+            .call(api, 0, request(&["%T-a", "%T-b"], 3, cursor("%T-b", 1)))
+            .call(api, 0, request(&["%T-a", "%T-b"], 4, Value::Null))
+            .call(api, 0, request(&["%T-none"], 2000, Value::Null))
+            .call(api, 0, request(&["%T-none", "%T-a"], 2000, Value::Null))
+            .call(api, 0, request(&["%T-a"], 0, Value::Null))
+            .call(api, 0, request(&["%T-a"], -1, Value::Null))
+            .call(api, 0, request(&["%T-a"], 10, cursor("%T-a", -1)))
+            .call(api, 0, request(&["%T-a"], 10, cursor("%T-a", 99)))
+            .call(api, 0, request(&["%T-a"], 10, cursor("%T-zzz", 0)))
+            .call(api, 0, request(&["bad name"], 10, Value::Null)),
     );
 }
 
@@ -259,8 +259,8 @@ fn frames(scripts: &mut Vec<Script>) {
         bytes.extend_from_slice(payload);
         bytes
     };
-    let mut metadata_cut = header(3, 9);
-    metadata_cut.extend_from_slice(&[0, 200]);
+    let mut metadata_truncation = header(3, 9);
+    metadata_truncation.extend_from_slice(&[0, 200]);
     let mut metadata_more = header(3, 1);
     metadata_more.extend_from_slice(&[0, 0, 0, 0, 9, 9, 9]);
     let mut huge_count = header(3, 1);
@@ -275,7 +275,7 @@ fn frames(scripts: &mut Vec<Script>) {
         ("negative-api", framed(&header(-1, 0))),
         ("metadata-version-too-new", framed(&header(3, 99))),
         ("fetch-version-too-old", framed(&header(1, 3))),
-        ("metadata-cut-short", framed(&metadata_cut)),
+        ("metadata-cut-short", framed(&metadata_truncation)),
         ("metadata-bytes-left-over", framed(&metadata_more)),
         ("metadata-count-too-large", framed(&huge_count)),
         ("metadata-count-negative", framed(&negative_count)),

@@ -50,20 +50,20 @@ pub(super) fn cases(scripts: &mut Vec<Script>) {
 
 fn coordinators(version: i16) -> Script {
     let script = super::groups::with_coordinator(format!("coordinators/edges-v{version}"));
-    let ask = |key: Value, kind: i8| match version {
+    let request = |key: Value, kind: i8| match version {
         0 => json!({ "Key": key }),
         1..=3 => json!({ "Key": key, "KeyType": kind }),
         _ => json!({ "CoordinatorKeys": [key, key], "KeyType": kind }),
     };
-    let script = script.call("FindCoordinator", version, ask(json!("%T-g"), 0));
+    let script = script.call("FindCoordinator", version, request(json!("%T-g"), 0));
     if version == 0 {
         return script;
     }
     // Share groups' keys are group:topic id:partition.
     ["%T-g:", "::", "%T-g:AAAAAAAAAAAAAAAAAAAAAQ:x", "%T-g:AAAAAAAAAAAAAAAAAAAAAQ:-1"]
         .into_iter()
-        .fold(script, |script, key| script.call("FindCoordinator", version, ask(json!(key), 2)))
-        .call("FindCoordinator", version, ask(json!("%T-g"), 127))
+        .fold(script, |script, key| script.call("FindCoordinator", version, request(json!(key), 2)))
+        .call("FindCoordinator", version, request(json!("%T-g"), 127))
 }
 
 fn deletions(version: i16) -> Script {
@@ -97,7 +97,7 @@ fn resource(kind: i8, name: &str, keys: Value) -> Value {
 fn described_twice(version: i16) -> Script {
     let one = resource(TOPIC, "%T-a", json!(["retention.ms"]));
     let other = resource(TOPIC, "%T-a", json!(["segment.ms"]));
-    let ask = |resources: Value| json!({ "Resources": resources, "IncludeSynonyms": true });
+    let request = |resources: Value| json!({ "Resources": resources, "IncludeSynonyms": true });
     let mut script =
         Script::new(format!("configs/repeated-v{version}")).topic("a", 1, &[("retention.ms", "5")]);
     for resources in [
@@ -114,7 +114,7 @@ fn described_twice(version: i16) -> Script {
         json!([resource(CLIENT_METRICS, "", json!([]))]),
         json!([resource(8, "", json!([])), resource(8, "77", json!([]))]),
     ] {
-        script = script.call("DescribeConfigs", version, ask(resources));
+        script = script.call("DescribeConfigs", version, request(resources));
     }
     script
 }
@@ -125,7 +125,7 @@ fn replaced(version: i16) -> Script {
         json!({ "ResourceType": kind, "ResourceName": name,
             "Configs": [{ "Name": key, "Value": value }] })
     };
-    let ask =
+    let request =
         |resources: Value, only: bool| json!({ "Resources": resources, "ValidateOnly": only });
     let one = resource(TOPIC, "%T-a", "retention.ms", "5");
     let twice = json!([{ "ResourceType": TOPIC, "ResourceName": "%T-a", "Configs": [
@@ -134,8 +134,8 @@ fn replaced(version: i16) -> Script {
         "ConfigurationKeys": ["retention.ms"] }] });
     let mut script = Script::new(format!("configs/replaced-v{version}"))
         .topic("a", 1, &[])
-        .call(api, version, ask(json!([one, one]), false))
-        .call(api, version, ask(twice, false))
+        .call(api, version, request(json!([one, one]), false))
+        .call(api, version, request(twice, false))
         .call("DescribeConfigs", 4, shown.clone());
     for (kind, name, key, value) in [
         (TOPIC, "%T-a", "", "1"),
@@ -148,15 +148,16 @@ fn replaced(version: i16) -> Script {
         (8, "1", "kafka", "INFO"),
         (0, "x", "retention.ms", "1"),
     ] {
-        script = script.call(api, version, ask(json!([resource(kind, name, key, value)]), true));
+        script =
+            script.call(api, version, request(json!([resource(kind, name, key, value)]), true));
     }
     let some = json!([resource(TOPIC, "%T-none", "retention.ms", "1"), one]);
-    script.call(api, version, ask(some, false)).call("DescribeConfigs", 4, shown)
+    script.call(api, version, request(some, false)).call("DescribeConfigs", 4, shown)
 }
 
 fn elections(version: i16) -> Script {
     let api = "ElectLeaders";
-    let ask = |topics: Value| {
+    let request = |topics: Value| {
         let mut body = json!({ "TopicPartitions": topics, "TimeoutMs": 10_000 });
         if version > 0 {
             body["ElectionType"] = json!(0);
@@ -175,7 +176,7 @@ fn elections(version: i16) -> Script {
         json!([topic("bad name", json!([0]))]),
         json!([topic("", json!([-1]))]),
     ] {
-        script = script.call(api, version, ask(topics));
+        script = script.call(api, version, request(topics));
     }
     script
 }
@@ -201,7 +202,7 @@ fn group_configs(version: i16) -> Script {
     let api = "IncrementalAlterConfigs";
     let change = |name: &str, op: i8, value: Value| json!({ "Name": name, "ConfigOperation": op, "Value": value });
     let resource = |kind: i8, name: &str, configs: Value| json!({ "ResourceType": kind, "ResourceName": name, "Configs": configs });
-    let ask =
+    let request =
         |resources: Value, only: bool| json!({ "Resources": resources, "ValidateOnly": only });
     let timeout = change("consumer.session.timeout.ms", 0, json!("50000"));
     let mut script = Script::new(format!("resources/validated-v{version}"));
@@ -230,7 +231,7 @@ fn group_configs(version: i16) -> Script {
         json!([resource(8, "77", json!([change("root", 0, json!("INFO"))]))]),
         json!([resource(0, "x", json!([timeout]))]),
     ] {
-        script = script.call(api, version, ask(resources, true));
+        script = script.call(api, version, request(resources, true));
     }
     let shown = json!({ "Resources": [{ "ResourceType": GROUP, "ResourceName": "%T-g",
         "ConfigurationKeys": ["consumer.session.timeout.ms"] }] });
@@ -243,21 +244,21 @@ fn quota_filters(version: i16) -> Script {
     let mut script = Script::new(format!("quotas/all-filters-v{version}"));
     let kinds = ["user", "client-id", "ip"];
     for strict in [false, true] {
-        let ask = |parts: Value| json!({ "Components": parts, "Strict": strict });
+        let request = |parts: Value| json!({ "Components": parts, "Strict": strict });
         for kind in kinds {
             for (matches, name) in [(0, Some("%T-none")), (0, Some("")), (1, None), (2, None)] {
                 let parts = json!([part(kind, matches, name)]);
-                script = script.call(api, version, ask(parts));
+                script = script.call(api, version, request(parts));
             }
         }
         for (one, other) in
             [("user", "client-id"), ("user", "ip"), ("client-id", "ip"), ("ip", "ip")]
         {
             let parts = json!([part(one, 2, None), part(other, 2, None)]);
-            script = script.call(api, version, ask(parts));
+            script = script.call(api, version, request(parts));
         }
         let parts = json!([part("user", 2, None), part("client-id", 2, None), part("ip", 2, None)]);
-        script = script.call(api, version, ask(parts)).call(api, version, ask(json!([])));
+        script = script.call(api, version, request(parts)).call(api, version, request(json!([])));
     }
     // Every kind of entity with the default beside the named, and each key that it takes.
     let (rate, gone) = (
@@ -329,19 +330,20 @@ fn config_resources(version: i16) -> Script {
 }
 
 fn consumer_groups(version: i16) -> Script {
-    let ask = |groups: Value| json!({ "GroupIds": groups, "IncludeAuthorizedOperations": true });
+    let request =
+        |groups: Value| json!({ "GroupIds": groups, "IncludeAuthorizedOperations": true });
     let script = super::groups::with_coordinator(format!("consumergroups/describe-v{version}"));
     let api = "ConsumerGroupDescribe";
     let script = super::groups::joined(script, 3);
     let script = [json!([]), json!(["%T-g", "%T-g"]), json!(["%T-g", "%T-none", ""])]
         .into_iter()
-        .fold(script, |script, groups| script.call(api, version, ask(groups)));
+        .fold(script, |script, groups| script.call(api, version, request(groups)));
     script.call("LeaveGroup", 3, super::groups::leave(3, "$m"))
 }
 
 fn features(version: i16) -> Script {
     let update = |name: &str, level: i16, kind: i8| json!({ "Feature": name, "MaxVersionLevel": level, "UpgradeType": kind });
-    let ask = |updates: Value, only: bool| json!({ "timeoutMs": 10_000, "FeatureUpdates": updates, "ValidateOnly": only });
+    let request = |updates: Value, only: bool| json!({ "timeoutMs": 10_000, "FeatureUpdates": updates, "ValidateOnly": only });
     let mut script = Script::new(format!("admin/features-validated-v{version}"));
     for (name, level, kind) in [
         ("group.version", 1, 1),
@@ -357,14 +359,17 @@ fn features(version: i16) -> Script {
         ("nope", 1, 2),
         ("nope", 0, 2),
     ] {
-        script =
-            script.call("UpdateFeatures", version, ask(json!([update(name, level, kind)]), true));
+        script = script.call(
+            "UpdateFeatures",
+            version,
+            request(json!([update(name, level, kind)]), true),
+        );
     }
     let same = update("group.version", 1, 1);
-    script.call("UpdateFeatures", version, ask(json!([same, same]), true)).call(
+    script.call("UpdateFeatures", version, request(json!([same, same]), true)).call(
         "UpdateFeatures",
         version,
-        ask(json!([same, update("group.version", 0, 2)]), true),
+        request(json!([same, update("group.version", 0, 2)]), true),
     )
 }
 
@@ -430,7 +435,7 @@ fn producers() -> Script {
 
 fn topic_partitions() -> Script {
     let api = "DescribeTopicPartitions";
-    let ask = |names: &[&str], limit: i32, cursor: Value| {
+    let request = |names: &[&str], limit: i32, cursor: Value| {
         let topics: Vec<Value> = names.iter().map(|name| json!({ "Name": name })).collect();
         let mut body = json!({ "Topics": topics, "ResponsePartitionLimit": limit });
         if !cursor.is_null() {
@@ -443,14 +448,14 @@ fn topic_partitions() -> Script {
     Script::new("topicpartitions/edges-v0")
         .only_own()
         .topic("a", 2, &[])
-        .call(api, 0, ask(&["%T-a", "%T-a"], 2000, Value::Null))
-        .call(api, 0, ask(&["", "%T-a"], 2000, Value::Null))
-        .call(api, 0, ask(&["%T-none", "%T-a", "%T-zzz"], 1, Value::Null))
-        .call(api, 0, ask(&["%T-a"], 1, at("", 0)))
-        .call(api, 0, ask(&["%T-a"], 1, at("%T-a", 2)))
-        .call(api, 0, ask(&["%T-a"], 1, at("%T-a", 1)))
-        .call(api, 0, ask(&["%T-a"], i32::MAX, Value::Null))
-        .call(api, 0, ask(&["%T-a"], i32::MIN, Value::Null))
+        .call(api, 0, request(&["%T-a", "%T-a"], 2000, Value::Null))
+        .call(api, 0, request(&["", "%T-a"], 2000, Value::Null))
+        .call(api, 0, request(&["%T-none", "%T-a", "%T-zzz"], 1, Value::Null))
+        .call(api, 0, request(&["%T-a"], 1, at("", 0)))
+        .call(api, 0, request(&["%T-a"], 1, at("%T-a", 2)))
+        .call(api, 0, request(&["%T-a"], 1, at("%T-a", 1)))
+        .call(api, 0, request(&["%T-a"], i32::MAX, Value::Null))
+        .call(api, 0, request(&["%T-a"], i32::MIN, Value::Null))
 }
 
 fn scram() -> Script {

@@ -34,14 +34,14 @@ pub(super) fn cases(scripts: &mut Vec<Script>) {
     }
     scripts.push(refused_besides());
     scripts.push(within());
-    scripts.push(by_asking());
+    scripts.push(by_requesting());
     scripts.push(others());
     scripts.push(lifted());
 }
 
 /// A script whose client is held to `rate`.
 fn held(name: String, rate: f64) -> Script {
-    let script = Script::new(name).tells_waits();
+    let script = Script::new(name).reports_waits();
     alter(script, 1, ENTITY, &json!([set(KEY, rate)])).pause(HEARD)
 }
 
@@ -51,7 +51,7 @@ fn freed(script: Script) -> Script {
 }
 
 /// A request of the client that is held to a rate, over a connection that nobody is waiting on.
-fn asked(script: Script, api: &str, version: i16, body: Value) -> Script {
+fn requested(script: Script, api: &str, version: i16, body: Value) -> Script {
     script.step(Step::Reconnect).call(api, version, body).by(CLIENT).step(Step::Reconnect)
 }
 
@@ -70,7 +70,7 @@ fn listed(script: Script, names: &[&str]) -> Script {
 
 /// Puts the client into debt.
 fn overdrawn(script: Script) -> Script {
-    asked(script, "CreateTopics", 7, new_topics(&[("%T-many", MANY)], true))
+    requested(script, "CreateTopics", 7, new_topics(&[("%T-many", MANY)], true))
 }
 
 fn stored() -> Script {
@@ -98,11 +98,11 @@ fn creations(version: i16) -> Script {
         .owns("third")
         .owns("fourth");
     // What is only looked at counts as well.
-    let script = asked(script, api, version, body(&[("%T-none", MANY)], true));
-    let script = asked(script, api, version, body(&[("%T-first", 1), ("%T-second", 2)], false));
-    let script = asked(script, api, version, body(&[("%T-third", 1)], true));
+    let script = requested(script, api, version, body(&[("%T-none", MANY)], true));
+    let script = requested(script, api, version, body(&[("%T-first", 1), ("%T-second", 2)], false));
+    let script = requested(script, api, version, body(&[("%T-third", 1)], true));
     let script = freed(script).pause(HEARD);
-    let script = asked(script, api, version, body(&[("%T-fourth", 1)], false));
+    let script = requested(script, api, version, body(&[("%T-fourth", 1)], false));
     listed(script, &["%T-first", "%T-second", "%T-third", "%T-fourth"])
 }
 
@@ -114,20 +114,20 @@ fn deletions(version: i16) -> Script {
         _ => json!({ "TopicNames": [name], "TimeoutMs": 30_000 }),
     };
     let script = Script::new(format!("mutations/delete-v{version}"))
-        .tells_waits()
+        .reports_waits()
         .topic("large", 40, &[])
         .topic("small", 1, &[]);
     let script = alter(script, 1, ENTITY, &json!([set(KEY, 0.2)])).pause(HEARD);
-    let script = asked(script, api, version, body("%T-large"));
+    let script = requested(script, api, version, body("%T-large"));
     let script = if version == 6 {
         let by_id =
             json!({ "Topics": [{ "Name": null, "TopicId": "$small" }], "TimeoutMs": 30_000 });
-        asked(script, api, version, by_id)
+        requested(script, api, version, by_id)
     } else {
         script
     };
-    let script = asked(script, api, version, body("%T-small"));
-    let script = asked(script, api, version, body("%T-none"));
+    let script = requested(script, api, version, body("%T-small"));
+    let script = requested(script, api, version, body("%T-none"));
     let script = freed(script);
     listed(script, &["%T-large", "%T-small"])
 }
@@ -140,14 +140,14 @@ fn more_partitions(version: i16) -> Script {
             "ValidateOnly": only })
     };
     let script = Script::new(format!("mutations/partitions-v{version}"))
-        .tells_waits()
+        .reports_waits()
         .topic("a", 1, &[])
         .topic("b", 1, &[]);
     let script = alter(script, 1, ENTITY, &json!([set(KEY, 0.2)])).pause(HEARD);
-    let script = asked(script, api, version, body(&[("%T-a", 41)], true));
-    let script = asked(script, api, version, body(&[("%T-a", 2), ("%T-b", 3)], false));
-    let script = asked(script, api, version, body(&[("%T-a", 0)], false));
-    let script = asked(script, api, version, body(&[("%T-none", 2)], false));
+    let script = requested(script, api, version, body(&[("%T-a", 41)], true));
+    let script = requested(script, api, version, body(&[("%T-a", 2), ("%T-b", 3)], false));
+    let script = requested(script, api, version, body(&[("%T-a", 0)], false));
+    let script = requested(script, api, version, body(&[("%T-none", 2)], false));
     let script = freed(script);
     // Three are one more than two, and no more than three.
     script.call("CreatePartitions", 3, body(&[("%T-a", 3)], true)).call(
@@ -173,24 +173,24 @@ fn refused_besides() -> Script {
             "timeoutMs": 30_000, "validateOnly": false }),
         json!({ "Topics": [], "timeoutMs": 30_000, "validateOnly": false }),
     ];
-    freed(wrong.into_iter().fold(script, |script, body| asked(script, api, 7, body)))
+    freed(wrong.into_iter().fold(script, |script, body| requested(script, api, 7, body)))
 }
 
 /// Within its rate nobody waits; what comes behind the request that overdraws does.
 fn within() -> Script {
     let api = "CreateTopics";
     let script = held("mutations/within".to_owned(), 1.0).owns("a").owns("b");
-    let script = asked(script, api, 7, new_topics(&[("%T-a", 3)], false));
+    let script = requested(script, api, 7, new_topics(&[("%T-a", 3)], false));
     let both = [("%T-b", 100), ("%T-x", 1), ("%T-y", 1)];
-    let script = freed(asked(script, api, 7, new_topics(&both, false)));
+    let script = freed(requested(script, api, 7, new_topics(&both, false)));
     listed(script, &["%T-a", "%T-x", "%T-y"])
 }
 
 /// Topics that come up by being asked for.
-fn by_asking() -> Script {
+fn by_requesting() -> Script {
     let body = json!({ "Topics": [{ "Name": "%T-auto" }], "AllowAutoTopicCreation": true });
     let script = overdrawn(held("mutations/by-asking".to_owned(), 1.0)).owns("auto");
-    let script = asked(script, "Metadata", 12, body);
+    let script = requested(script, "Metadata", 12, body);
     freed(listed(script, &["%T-auto"]))
 }
 
@@ -199,7 +199,7 @@ fn others() -> Script {
     let api = "CreateTopics";
     let script = overdrawn(held("mutations/others".to_owned(), 1.0)).owns("a").owns("b");
     let script = script.call(api, 7, new_topics(&[("%T-a", 1)], false));
-    let script = asked(
+    let script = requested(
         script,
         "IncrementalAlterConfigs",
         1,
@@ -207,7 +207,7 @@ fn others() -> Script {
             "ValidateOnly": true }),
     );
     let find = json!({ "Components": [component("client-id", 0, Some(CLIENT))], "Strict": true });
-    let script = asked(script, "DescribeClientQuotas", 1, find);
+    let script = requested(script, "DescribeClientQuotas", 1, find);
     let script = script.call(api, 7, new_topics(&[("%T-b", 1)], false)).by("%T-d");
     freed(script)
 }
@@ -216,7 +216,7 @@ fn others() -> Script {
 fn lifted() -> Script {
     let api = "CreateTopics";
     let script = overdrawn(held("mutations/lifted".to_owned(), 1.0)).owns("a").owns("b");
-    let script = asked(script, api, 7, new_topics(&[("%T-a", 1)], false));
+    let script = requested(script, api, 7, new_topics(&[("%T-a", 1)], false));
     let script = alter(script, 1, ENTITY, &json!([set(KEY, 100_000.0)])).pause(HEARD);
-    freed(asked(script, api, 7, new_topics(&[("%T-b", 1)], false)))
+    freed(requested(script, api, 7, new_topics(&[("%T-b", 1)], false)))
 }

@@ -13,7 +13,7 @@ pub(super) fn cases(scripts: &mut Vec<Script>) {
     delete(scripts);
 }
 
-fn ask(version: i16, topic: &str, partitions: &Value) -> Value {
+fn request(version: i16, topic: &str, partitions: &Value) -> Value {
     let mut body =
         json!({ "ReplicaId": -1, "Topics": [{ "Name": topic, "Partitions": partitions }] });
     if version >= 2 {
@@ -62,24 +62,26 @@ fn list(scripts: &mut Vec<Script>) {
             TIMESTAMP + 111,
             i64::MAX,
         ] {
-            script = script.call(api, version, ask(version, "%T-a", &json!([at(0, timestamp)])));
+            script =
+                script.call(api, version, request(version, "%T-a", &json!([at(0, timestamp)])));
         }
         for timestamp in [-1, -2, -3, 5] {
-            script = script.call(api, version, ask(version, "%T-a", &json!([at(1, timestamp)])));
+            script =
+                script.call(api, version, request(version, "%T-a", &json!([at(1, timestamp)])));
         }
         script = script
             .call(
                 api,
                 version,
-                ask(version, "%T-a", &json!([at(0, -1), at(1, -1), at(2, -1), at(-1, -1)])),
+                request(version, "%T-a", &json!([at(0, -1), at(1, -1), at(2, -1), at(-1, -1)])),
             )
-            .call(api, version, ask(version, "%T-a", &json!([at(0, -1), at(0, -2)])))
-            .call(api, version, ask(version, "%T-a", &json!([at(0, -1), at(0, -1)])))
-            .call(api, version, ask(version, "%T-none", &json!([at(0, -1)])))
-            .call(api, version, ask(version, "bad name", &json!([at(0, -1)])))
-            .call(api, version, ask(version, "%T-a", &json!([])));
+            .call(api, version, request(version, "%T-a", &json!([at(0, -1), at(0, -2)])))
+            .call(api, version, request(version, "%T-a", &json!([at(0, -1), at(0, -1)])))
+            .call(api, version, request(version, "%T-none", &json!([at(0, -1)])))
+            .call(api, version, request(version, "bad name", &json!([at(0, -1)])))
+            .call(api, version, request(version, "%T-a", &json!([])));
         if version >= 2 {
-            let mut body = ask(version, "%T-a", &json!([at(0, -1)]));
+            let mut body = request(version, "%T-a", &json!([at(0, -1)]));
             body["IsolationLevel"] = json!(1);
             script = script.call(api, version, body.clone());
             body["IsolationLevel"] = json!(7);
@@ -88,10 +90,10 @@ fn list(scripts: &mut Vec<Script>) {
         if version >= 4 {
             for epoch in [-1, 0, 1, 5, -3] {
                 let part = with(at(0, -1), &json!({ "CurrentLeaderEpoch": epoch }));
-                script = script.call(api, version, ask(version, "%T-a", &json!([part])));
+                script = script.call(api, version, request(version, "%T-a", &json!([part])));
             }
         }
-        let mut replica = ask(version, "%T-a", &json!([at(0, -1)]));
+        let mut replica = request(version, "%T-a", &json!([at(0, -1)]));
         replica["ReplicaId"] = json!(7);
         script = script.call(api, version, replica);
         scripts.push(script);
@@ -104,8 +106,8 @@ fn by_time(scripts: &mut Vec<Script>) {
         Script::new("listoffsets/log-append-time")
             .topic("a", 1, &[("message.timestamp.type", "LogAppendTime")])
             .quiet("Produce", 9, produce(9, 0, 1, &json!([batch(&["a", "b"])])))
-            .call(api, 7, ask(7, "%T-a", &json!([at(0, TIMESTAMP)])).clone())
-            .call(api, 7, ask(7, "%T-a", &json!([at(0, 9_000_000_000_000)]))),
+            .call(api, 7, request(7, "%T-a", &json!([at(0, TIMESTAMP)])).clone())
+            .call(api, 7, request(7, "%T-a", &json!([at(0, 9_000_000_000_000)]))),
     );
     let mut script = filled("listoffsets/after-delete-records".to_owned()).quiet(
         "DeleteRecords",
@@ -114,7 +116,7 @@ fn by_time(scripts: &mut Vec<Script>) {
             "TimeoutMs": 10_000 }),
     );
     for timestamp in [-2, -1, -3, TIMESTAMP, TIMESTAMP + 105] {
-        script = script.call(api, 8, ask(8, "%T-a", &json!([at(0, timestamp)])));
+        script = script.call(api, 8, request(8, "%T-a", &json!([at(0, timestamp)])));
     }
     scripts.push(script);
     let mut script =
@@ -124,7 +126,7 @@ fn by_time(scripts: &mut Vec<Script>) {
             produce(9, 0, 1, &json!([with(batch(&["a"]), &json!({ "base_timestamp": -1 }))])),
         );
     for timestamp in [-3, -1, 0, 5] {
-        script = script.call(api, 7, ask(7, "%T-a", &json!([at(0, timestamp)])));
+        script = script.call(api, 7, request(7, "%T-a", &json!([at(0, timestamp)])));
     }
     scripts.push(script);
 }
@@ -141,7 +143,7 @@ fn twice(body: &Value, what: &str) -> Value {
 fn leader_epochs(scripts: &mut Vec<Script>) {
     let api = "OffsetForLeaderEpoch";
     for version in 2..=4 {
-        let ask = |topic: &str, partition: i32, current: i32, epoch: i32| {
+        let request = |topic: &str, partition: i32, current: i32, epoch: i32| {
             let mut body = json!({ "Topics": [{ "Topic": topic, "Partitions": [
                 { "Partition": partition, "CurrentLeaderEpoch": current, "LeaderEpoch": epoch }] }] });
             if version >= 3 {
@@ -153,18 +155,18 @@ fn leader_epochs(scripts: &mut Vec<Script>) {
         for (current, epoch) in
             [(-1, 0), (0, 0), (0, 1), (0, 5), (1, 0), (7, 0), (0, -1), (-1, -1), (-1, -2)]
         {
-            script = script.call(api, version, ask("%T-a", 0, current, epoch));
+            script = script.call(api, version, request("%T-a", 0, current, epoch));
         }
         scripts.push(
             script
-                .call(api, version, ask("%T-a", 1, -1, 0))
-                .call(api, version, ask("%T-a", 9, -1, 0))
-                .call(api, version, ask("%T-none", 0, -1, 0))
-                .call(api, version, ask("bad name", 0, -1, 0))
+                .call(api, version, request("%T-a", 1, -1, 0))
+                .call(api, version, request("%T-a", 9, -1, 0))
+                .call(api, version, request("%T-none", 0, -1, 0))
+                .call(api, version, request("bad name", 0, -1, 0))
                 .call(api, version, json!({ "Topics": [] }))
                 .call(api, version, json!({ "Topics": [{ "Topic": "%T-a", "Partitions": [] }] }))
-                .call(api, version, twice(&ask("%T-a", 0, -1, 0), "Partitions"))
-                .call(api, version, twice(&ask("%T-a", 0, -1, 0), "Topics")),
+                .call(api, version, twice(&request("%T-a", 0, -1, 0), "Partitions"))
+                .call(api, version, twice(&request("%T-a", 0, -1, 0), "Topics")),
         );
     }
 }
@@ -172,7 +174,7 @@ fn leader_epochs(scripts: &mut Vec<Script>) {
 fn delete(scripts: &mut Vec<Script>) {
     let api = "DeleteRecords";
     for version in 0..=2 {
-        let ask = |topic: &str, partition: i32, offset: i64| {
+        let request = |topic: &str, partition: i32, offset: i64| {
             json!({ "Topics": [{ "Name": topic, "Partitions": [
                 { "PartitionIndex": partition, "Offset": offset }] }], "TimeoutMs": 10_000 })
         };
@@ -182,21 +184,21 @@ fn delete(scripts: &mut Vec<Script>) {
             &[("cleanup.policy", "compact")],
         );
         for offset in [0, 2, 1, 3, 7, -2, -1] {
-            script = script.call(api, version, ask("%T-a", 0, offset));
+            script = script.call(api, version, request("%T-a", 0, offset));
         }
         scripts.push(
             script
-                .call(api, version, ask("%T-a", 1, -1))
-                .call(api, version, ask("%T-a", 1, 1))
-                .call(api, version, ask("%T-a", 5, 0))
-                .call(api, version, ask("%T-none", 0, 0))
-                .call(api, version, ask("%T-c", 0, -1))
-                .call(api, version, ask("bad name", 0, -1))
-                .call(api, version, twice(&ask("%T-a", 0, 3), "Partitions"))
-                .call(api, version, twice(&ask("%T-a", 0, 3), "Topics"))
+                .call(api, version, request("%T-a", 1, -1))
+                .call(api, version, request("%T-a", 1, 1))
+                .call(api, version, request("%T-a", 5, 0))
+                .call(api, version, request("%T-none", 0, 0))
+                .call(api, version, request("%T-c", 0, -1))
+                .call(api, version, request("bad name", 0, -1))
+                .call(api, version, twice(&request("%T-a", 0, 3), "Partitions"))
+                .call(api, version, twice(&request("%T-a", 0, 3), "Topics"))
                 .call(api, version, json!({ "Topics": [{ "Name": "%T-a", "Partitions": [] }], "TimeoutMs": 10_000 }))
                 .call(api, version, json!({ "Topics": [], "TimeoutMs": 10_000 }))
-                .call("ListOffsets", 7, super::offsets::ask(7, "%T-a", &json!([at(0, -2)]))),
+                .call("ListOffsets", 7, super::offsets::request(7, "%T-a", &json!([at(0, -2)]))),
         );
     }
 }

@@ -47,7 +47,7 @@ fn joins(version: i16, member: &str) -> Value {
 }
 
 /// What may be asked of the group in any state, as the member `$m` of this generation.
-fn asked(script: Script, version: i16, generation: i32) -> Script {
+fn requested(script: Script, version: i16, generation: i32) -> Script {
     let one = json!([{ "PartitionIndex": 0, "CommittedOffset": generation + 10, "CommittedMetadata": "" }]);
     let commits = version.min(9);
     let put =
@@ -104,14 +104,14 @@ fn life(version: i16) -> Script {
         .call("DescribeGroups", 6, describe(6))
         .call("JoinGroup", version, joins(version, "$m"));
     // CompletingRebalance: the leader has not said yet who gets what.
-    let script = asked(script, version, 1);
+    let script = requested(script, version, 1);
     // PreparingRebalance: another one joins, and the first is waited for.
     let script = script
         .send(2, "JoinGroup", version, joins(version, ""))
         .receive(2, &[("n", "/MemberId")])
         .send(2, "JoinGroup", version, joins(version, "$n"))
         .until("Heartbeat", 4, heartbeat(1, "$m"), "/ErrorCode", json!(27));
-    let script = asked(script, version, 1);
+    let script = requested(script, version, 1);
     let script = script
         .call("JoinGroup", version, joins(version, "$m"))
         .receive(2, &[])
@@ -125,16 +125,16 @@ fn life(version: i16) -> Script {
         5,
         sync(5, 1, "$n", &json!([])),
     );
-    let script = asked(script, version, 2);
+    let script = requested(script, version, 2);
     // A follower that joins again as it is changes nothing, and learns no members.
     let script = script
         .call("JoinGroup", version, joins(version, "$n"))
         .call("Heartbeat", 4, heartbeat(2, "$n"))
         .call("LeaveGroup", 3, leave(3, "$n"))
         .call("LeaveGroup", 3, leave(3, "$m"));
-    // Empty, with a stale member still asking; `asked` ends with the group's deletion.
-    let script = asked(script, version, 3);
-    let script = asked(script, version, 3);
+    // Empty, with a stale member still asking; `requested` ends with the group's deletion.
+    let script = requested(script, version, 3);
+    let script = requested(script, version, 3);
     script.call("JoinGroup", version, joins(version, "$m"))
 }
 
@@ -333,7 +333,7 @@ fn fetches(version: i16) -> Script {
         }
     };
     let a = |partitions: Value| topic("%T-a", "$a", partitions);
-    let ask = |groups: Value| json!({ "Groups": groups });
+    let request = |groups: Value| json!({ "Groups": groups });
     let group = |topics: Value| json!({ "GroupId": "%T-g", "Topics": topics });
     let api = "OffsetFetch";
     with_coordinator(format!("commits/fetched-v{version}"))
@@ -341,24 +341,24 @@ fn fetches(version: i16) -> Script {
         .topic("b", 1, &[])
         .quiet("OffsetCommit", 8, commit(8, "%T-a", "", -1, "", &one))
         .quiet("OffsetCommit", 8, commit(8, "%T-b", "", -1, "", &one))
-        .call(api, version, ask(json!([group(json!([a(json!([0])), a(json!([1]))]))])))
-        .call(api, version, ask(json!([group(json!([a(json!([0, 0]))]))])))
+        .call(api, version, request(json!([group(json!([a(json!([0])), a(json!([1]))]))])))
+        .call(api, version, request(json!([group(json!([a(json!([0, 0]))]))])))
         .call(
             api,
             version,
-            ask(json!([group(json!([a(json!([0]))])), group(json!([a(json!([1]))]))])),
+            request(json!([group(json!([a(json!([0]))])), group(json!([a(json!([1]))]))])),
         )
-        .call(api, version, ask(json!([group(Value::Null), group(json!([]))])))
-        .call(api, version, ask(json!([{ "GroupId": "", "Topics": null }])))
+        .call(api, version, request(json!([group(Value::Null), group(json!([]))])))
+        .call(api, version, request(json!([{ "GroupId": "", "Topics": null }])))
         .call(
             api,
             version,
-            ask(json!([group(json!([
+            request(json!([group(json!([
                 topic("%T-none", "00112233445566778899aabbccddeeff", json!([0])),
                 a(json!([-1]))
             ]))])),
         )
-        .call(api, version, ask(json!([group(Value::Null)])))
+        .call(api, version, request(json!([group(Value::Null)])))
         .quiet("DeleteTopics", 5, json!({ "TopicNames": ["%T-b"], "TimeoutMs": 30_000 }))
         .until(
             api,
@@ -368,11 +368,12 @@ fn fetches(version: i16) -> Script {
             "/Groups/0/Topics/0/Partitions/0/CommittedOffset",
             json!(-1),
         )
-        .call(api, version, ask(json!([group(Value::Null)])))
+        .call(api, version, request(json!([group(Value::Null)])))
 }
 
 fn listed() -> Script {
-    let ask = |states: Value, kinds: Value| json!({ "StatesFilter": states, "TypesFilter": kinds });
+    let request =
+        |states: Value, kinds: Value| json!({ "StatesFilter": states, "TypesFilter": kinds });
     let one = json!([{ "PartitionIndex": 0, "CommittedOffset": 5, "CommittedMetadata": "" }]);
     let mut script = with_coordinator("groups/listed".to_owned())
         .only_own()
@@ -389,7 +390,7 @@ fn listed() -> Script {
         (json!([]), json!(["Share", "Streams"])),
         (json!([]), json!(["Consumer"])),
     ] {
-        script = script.call("ListGroups", 5, ask(states, kinds));
+        script = script.call("ListGroups", 5, request(states, kinds));
     }
     script
 }

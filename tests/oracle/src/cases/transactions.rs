@@ -251,11 +251,11 @@ fn ends(scripts: &mut Vec<Script>, protocol: Protocol) {
             .call("EndTxn", version, end("$pid", 0, committed))
             .settled(state);
         // What is asked once more, and what comes too late or too early.
-        let asked = done
+        let requested = done
             .call("EndTxn", version, end("$pid", 0, committed))
             .call("EndTxn", version, end("$pid", 0, !committed))
             .call("EndTxn", version, end("$pid", protocol.after(0, 2), committed));
-        scripts.push(all(asked, &[protocol.after(0, 1)]).call(
+        scripts.push(all(requested, &[protocol.after(0, 1)]).call(
             "DescribeTransactions",
             0,
             describe(ID),
@@ -420,7 +420,7 @@ fn offsets(scripts: &mut Vec<Script>, protocol: Protocol) {
 /// InitProducerId in all the ways in which a producer can go on.
 fn beginnings(scripts: &mut Vec<Script>) {
     for version in [4, 5] {
-        let asked = |timeout: i32| json!({ "TransactionalId": "%T-other", "TransactionTimeoutMs": timeout });
+        let requested = |timeout: i32| json!({ "TransactionalId": "%T-other", "TransactionTimeoutMs": timeout });
         scripts.push(
             begun(&format!("begin-{version}"), Protocol::V1)
                 .call("InitProducerId", version, init(ID, &json!("$pid"), 0))
@@ -433,9 +433,9 @@ fn beginnings(scripts: &mut Vec<Script>) {
                 .call("InitProducerId", version, init(ID, &json!(-1), 2))
                 .call("InitProducerId", version, init(ID, &json!(-1), -1))
                 .call("InitProducerId", version, init("", &json!(-1), -1))
-                .call("InitProducerId", version, asked(0))
-                .call("InitProducerId", version, asked(-5))
-                .call("InitProducerId", version, asked(900_001))
+                .call("InitProducerId", version, requested(0))
+                .call("InitProducerId", version, requested(-5))
+                .call("InitProducerId", version, requested(900_001))
                 .call("DescribeTransactions", 0, describe("%T-other"))
                 .call("DescribeTransactions", 0, describe(ID)),
         );
@@ -480,24 +480,24 @@ fn added(scripts: &mut Vec<Script>) {
 
 /// What partition leaders ask: many transactions in one request, to add or only to look.
 fn verified(scripts: &mut Vec<Script>) {
-    let ask = |id: &str, epoch: i32, is_look: bool, indexes: &[i32]| {
+    let request = |id: &str, epoch: i32, is_look: bool, indexes: &[i32]| {
         json!({ "TransactionalId": id, "ProducerId": "$pid", "ProducerEpoch": epoch,
             "VerifyOnly": is_look, "Topics": partitions(indexes) })
     };
     for version in [4, 5] {
-        let call = |script: Script, asks: Value| {
-            script.call("AddPartitionsToTxn", version, json!({ "Transactions": asks }))
+        let call = |script: Script, requests: Value| {
+            script.call("AddPartitionsToTxn", version, json!({ "Transactions": requests }))
         };
         let mut script = begun(&format!("verify-{version}"), Protocol::V1);
-        for asks in [
-            json!([ask(ID, 0, true, &[0])]),
-            json!([ask(ID, 0, false, &[0])]),
-            json!([ask(ID, 0, true, &[0])]),
-            json!([ask(ID, 0, true, &[0, 1])]),
-            json!([ask(ID, 3, true, &[0])]),
-            json!([ask("%T-none", 0, true, &[0])]),
+        for requests in [
+            json!([request(ID, 0, true, &[0])]),
+            json!([request(ID, 0, false, &[0])]),
+            json!([request(ID, 0, true, &[0])]),
+            json!([request(ID, 0, true, &[0, 1])]),
+            json!([request(ID, 3, true, &[0])]),
+            json!([request("%T-none", 0, true, &[0])]),
         ] {
-            script = call(script, asks);
+            script = call(script, requests);
         }
         scripts.push(script.call("EndTxn", 3, end("$pid", 0, false)));
     }

@@ -6,7 +6,7 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 use millrace_engine::{BatchBuilder, BatchIter, BatchSpec, ProducerId, ProducerStamp, RecordIter};
-use millrace_net::fetch_response::ReplicaAnswer;
+use millrace_net::fetch_response::ReplicaResponse;
 use millrace_net::header::{read_response, request_frame};
 use millrace_net::messages::fetch::{FetchPartition, FetchRequest, FetchTopic};
 use millrace_net::messages::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
@@ -16,7 +16,7 @@ use millrace_wire::Uuid;
 use millrace_world::Rng;
 
 use super::controller::{PARTITIONS, TOPIC};
-use super::operator::{Operator, Wish};
+use super::operator::{Operation, Operator};
 use super::terms::{Control, Terms};
 use super::{MS, Plant, SECOND};
 
@@ -26,13 +26,13 @@ const PAUSE_NS: u64 = 800 * MS;
 /// Records are stamped half a day early: clocks that are set back refuse none, and no producer expires.
 const EARLIER_MS: i64 = 1_767_182_400_000;
 /// After this the node is taken for dead, ns.
-const PATIENCE_NS: u64 = SECOND;
+const TIMEOUT_NS: u64 = SECOND;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Asked {
+enum Outstanding {
     Write(usize),
     Read(usize),
-    Operator(Wish),
+    Operator(Operation),
 }
 
 /// One partition as its clients see it.
@@ -55,7 +55,7 @@ struct Stream {
 pub(super) struct Client {
     streams: Vec<Stream>,
     /// What was asked of each node, oldest first, and when.
-    asked: Vec<VecDeque<(Asked, u64)>>,
+    requested: Vec<VecDeque<(Outstanding, u64)>>,
     rng: Rng,
     is_over: bool,
     /// Writers make no pauses until then.
@@ -69,7 +69,7 @@ impl Client {
     pub(super) fn new(rng: &mut Rng, terms: Terms) -> Self {
         Self {
             streams: (0..PARTITIONS).map(|_| Stream::default()).collect(),
-            asked: (0..terms.nodes).map(|_| VecDeque::new()).collect(),
+            requested: (0..terms.nodes).map(|_| VecDeque::new()).collect(),
             rng: rng.fork(),
             is_over: true,
             hurried_until: 0,
@@ -94,7 +94,8 @@ impl Client {
     /// When there is something to ask, or to give up.
     pub(super) fn wake(&self) -> u64 {
         let streams = self.streams.iter().map(|it| it.write_at.min(it.read_at));
-        let late = self.asked.iter().filter_map(|asked| Some(asked.front()?.1 + PATIENCE_NS));
+        let late =
+            self.requested.iter().filter_map(|requested| Some(requested.front()?.1 + TIMEOUT_NS));
         streams.chain(late).fold(self.operator_at, u64::min)
     }
 
@@ -120,9 +121,9 @@ impl Client {
                 now + self.rng.below(if topic.is_some() { 2 * SECOND } else { PAUSE_NS / 4 });
             let brokers = self.terms.brokers();
             if topic.map_or(image.live_brokers().count() == brokers, |_| !self.is_over) {
-                let (wish, frame) = Operator::request(image, self.terms, &mut self.rng);
+                let (action, frame) = Operator::request(image, self.terms, &mut self.rng);
                 let node = self.rng.index(brokers);
-                self.asked[node].push_back((Asked::Operator(wish), now));
+                self.requested[node].push_back((Outstanding::Operator(action), now));
                 requests.push((node, frame));
             }
         }
@@ -139,7 +140,7 @@ impl Client {
                 if let (Some((bytes, _)), Some((id, node))) = (&stream.batch, leader) {
                     let node = *stream.leader.get_or_insert(node);
                     stream.write_at = u64::MAX;
-                    self.asked[node].push_back((Asked::Write(at), now));
+                    self.requested[node].push_back((Outstanding::Write(at), now));
                     let acks = if self.terms.plant == Plant::HastyAck { 1 } else { -1 };
                     requests.push((node, frame(&produce((id, index), acks, bytes.clone()))));
                 }
@@ -150,7 +151,7 @@ impl Client {
                     leader.filter(|_| !self.is_over || stream.read < stream.written)
                 {
                     stream.read_at = u64::MAX;
-                    self.asked[node].push_back((Asked::Read(at), now));
+                    self.requested[node].push_back((Outstanding::Read(at), now));
                     requests.push((node, frame(&fetch((id, index), stream.offset))));
                 }
             }
@@ -161,43 +162,43 @@ impl Client {
     /// Nodes that have not answered for too long.
     pub(super) fn silent(&self, now: u64) -> Vec<usize> {
         let is_late = |node: &usize| {
-            self.asked[*node].front().is_some_and(|(_, since)| since + PATIENCE_NS <= now)
+            self.requested[*node].front().is_some_and(|(_, since)| since + TIMEOUT_NS <= now)
         };
-        (0..self.asked.len()).filter(is_late).collect()
+        (0..self.requested.len()).filter(is_late).collect()
     }
 
     /// A node answers nothing that it was asked.
     pub(super) fn on_lost(&mut self, now: u64, node: usize) {
-        for (asked, _) in std::mem::take(&mut self.asked[node]) {
-            match asked {
-                Asked::Write(at) => {
+        for (requested, _) in std::mem::take(&mut self.requested[node]) {
+            match requested {
+                Outstanding::Write(at) => {
                     (self.streams[at].write_at, self.streams[at].leader) =
                         (now + PAUSE_NS / 4, None);
                 }
-                Asked::Read(at) => self.streams[at].read_at = now + PAUSE_NS,
-                Asked::Operator(_) => {}
+                Outstanding::Read(at) => self.streams[at].read_at = now + PAUSE_NS,
+                Outstanding::Operator(_) => {}
             }
         }
     }
 
     /// - `is_stale`: the node may lead with an old log until a follower has objected.
-    pub(super) fn on_answer(
+    pub(super) fn on_response(
         &mut self,
         now: u64,
         (node, is_stale): (usize, bool),
         frame: &Bytes,
     ) -> Result<(), String> {
-        let Some((asked, _)) = self.asked[node].pop_front() else {
+        let Some((requested, _)) = self.requested[node].pop_front() else {
             return Err("an answer that nobody asked for".to_owned());
         };
         let next = now + self.rng.below(if self.is_over { PAUSE_NS / 4 } else { PAUSE_NS });
-        match asked {
-            Asked::Write(at) => {
+        match requested {
+            Outstanding::Write(at) => {
                 let stream = &mut self.streams[at];
                 stream.write_at = if now < self.hurried_until { now } else { next };
-                let (_, answer) = read_response::<ProduceRequest>(frame, VERSION)
+                let (_, response) = read_response::<ProduceRequest>(frame, VERSION)
                     .map_err(|error| format!("produce: {error}"))?;
-                let data = &answer.responses[0].partition_responses[0];
+                let data = &response.responses[0].partition_responses[0];
                 match ErrorCode::from_code(data.error_code) {
                     Some(ErrorCode::None) => {
                         let count = stream.batch.take().map_or(0, |(_, count)| count);
@@ -216,8 +217,8 @@ impl Client {
                 }
                 Ok(())
             }
-            Asked::Read(at) => self.on_read(at, next, is_stale, frame),
-            Asked::Operator(wish) => self.operator.on_answer(wish, frame),
+            Outstanding::Read(at) => self.on_read(at, next, is_stale, frame),
+            Outstanding::Operator(action) => self.operator.on_response(action, frame),
         }
     }
 
@@ -230,9 +231,9 @@ impl Client {
     ) -> Result<(), String> {
         let stream = &mut self.streams[at];
         stream.read_at = next;
-        let answer =
-            ReplicaAnswer::read(frame, VERSION).map_err(|error| format!("fetch: {error}"))?;
-        let Some(data) = answer.partitions.first() else { return Ok(()) };
+        let response =
+            ReplicaResponse::read(frame, VERSION).map_err(|error| format!("fetch: {error}"))?;
+        let Some(data) = response.partitions.first() else { return Ok(()) };
         if data.error_code == ErrorCode::OffsetOutOfRange.code() && !is_stale {
             return Err(format!("partition {at}: offset {} is out of range", stream.offset));
         }

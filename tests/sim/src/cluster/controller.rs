@@ -86,7 +86,7 @@ pub(super) struct Controller {
     end: i64,
     heard: BTreeMap<BrokerId, u64>,
     parked: Vec<Parked>,
-    answers: Vec<(Link, Vec<u8>)>,
+    responses: Vec<(Link, Vec<u8>)>,
     next_producer_id: i64,
     terms: Terms,
     /// How long changes of ISRs take to be decided, ns, and those that wait.
@@ -103,7 +103,7 @@ impl Controller {
             end: 0,
             heard: BTreeMap::new(),
             parked: Vec::new(),
-            answers: Vec::new(),
+            responses: Vec::new(),
             next_producer_id: 0,
             terms,
             isr_delay: 0,
@@ -153,14 +153,14 @@ impl Controller {
         for (_, link, to, request) in
             self.delayed.extract_if(.., |it| it.0 <= now).collect::<Vec<_>>()
         {
-            let answer = self.alter(&request);
-            self.answer(link, &answer, to);
+            let response = self.alter(&request);
+            self.response(link, &response, to);
         }
         self.wake = now + 50 * MS;
         let end = self.end;
         let is_due = |it: &mut Parked| it.offset < end || it.since + WAIT_NS < now;
         for parked in self.parked.extract_if(.., is_due).collect::<Vec<_>>() {
-            self.answer_fetch(&parked);
+            self.respond_to_fetch(&parked);
         }
     }
 
@@ -169,8 +169,8 @@ impl Controller {
         self.wake
     }
 
-    pub(super) fn take_answers(&mut self) -> Vec<(Link, Vec<u8>)> {
-        std::mem::take(&mut self.answers)
+    pub(super) fn take_responses(&mut self) -> Vec<(Link, Vec<u8>)> {
+        std::mem::take(&mut self.responses)
     }
 
     pub(super) fn on_lost(&mut self, link: Link) {
@@ -213,8 +213,8 @@ impl Controller {
         self.image().live_brokers().any(|broker| broker.id == id)
     }
 
-    fn answer<M: Message>(&mut self, link: Link, message: &M, (version, id): (i16, i32)) {
-        self.answers.push((link, response_frame(message, version, id)));
+    fn response<M: Message>(&mut self, link: Link, message: &M, (version, id): (i16, i32)) {
+        self.responses.push((link, response_frame(message, version, id)));
     }
 
     pub(super) fn on_request(&mut self, link: Link, frame: &Bytes, now: u64) {
@@ -226,13 +226,13 @@ impl Controller {
         match header.key {
             ApiKey::ApiVersions => {
                 let api_keys: Vec<ApiVersion> = api_versions::list(|_| true);
-                let answer = ApiVersionsResponse { api_keys, ..ApiVersionsResponse::default() };
-                self.answer(link, &answer, to);
+                let response = ApiVersionsResponse { api_keys, ..ApiVersionsResponse::default() };
+                self.response(link, &response, to);
             }
             ApiKey::DescribeCluster => {
                 let cluster_id = "simulated".to_owned();
-                let answer = DescribeClusterResponse { cluster_id, ..Default::default() };
-                self.answer(link, &answer, to);
+                let response = DescribeClusterResponse { cluster_id, ..Default::default() };
+                self.response(link, &response, to);
             }
             ApiKey::Fetch => {
                 let Ok(request) = FetchRequest::decode(reader, version) else { return };
@@ -240,7 +240,7 @@ impl Controller {
                 let correlation_id = header.correlation_id;
                 let parked = Parked { link, correlation_id, version, offset, since: now };
                 if offset < self.end {
-                    self.answer_fetch(&parked);
+                    self.respond_to_fetch(&parked);
                 } else {
                     self.parked.push(parked);
                 }
@@ -249,36 +249,36 @@ impl Controller {
                 let Ok(request) = BrokerRegistrationRequest::decode(reader, version) else {
                     return;
                 };
-                let answer = self.register(&request, now);
-                self.answer(link, &answer, to);
+                let response = self.register(&request, now);
+                self.response(link, &response, to);
             }
             ApiKey::BrokerHeartbeat => {
                 let Ok(request) = BrokerHeartbeatRequest::decode(reader, version) else { return };
-                let answer = self.hear(&request, now);
-                self.answer(link, &answer, to);
+                let response = self.hear(&request, now);
+                self.response(link, &response, to);
             }
             ApiKey::AlterPartition => {
                 let Ok(request) = AlterPartitionRequest::decode(reader, version) else { return };
                 self.delayed.push((now + self.isr_delay, link, to, request));
             }
             ApiKey::AssignReplicasToDirs => {
-                self.answer(link, &AssignReplicasToDirsResponse::default(), to);
+                self.response(link, &AssignReplicasToDirsResponse::default(), to);
             }
             ApiKey::AllocateProducerIds => {
                 let producer_id_start = self.next_producer_id;
                 self.next_producer_id += 1_000;
-                let answer = AllocateProducerIdsResponse {
+                let response = AllocateProducerIdsResponse {
                     producer_id_start,
                     producer_id_len: 1_000,
                     ..Default::default()
                 };
-                self.answer(link, &answer, to);
+                self.response(link, &response, to);
             }
             other => panic!("a broker asks the controller for {other:?}"),
         }
     }
 
-    fn answer_fetch(&mut self, parked: &Parked) {
+    fn respond_to_fetch(&mut self, parked: &Parked) {
         let behind = self.log.iter().filter(|(end, _)| *end > parked.offset);
         let records: Vec<u8> = behind.flat_map(|(_, batch)| batch.to_vec()).collect();
         let data = PartitionData {
@@ -292,8 +292,8 @@ impl Controller {
             topic_id: Uuid(1),
             partitions: vec![data],
         };
-        let answer = FetchResponse { responses: vec![topic], ..FetchResponse::default() };
-        self.answer(parked.link, &answer, (parked.version, parked.correlation_id));
+        let response = FetchResponse { responses: vec![topic], ..FetchResponse::default() };
+        self.response(parked.link, &response, (parked.version, parked.correlation_id));
     }
 
     fn register(
@@ -379,7 +379,7 @@ impl Controller {
         }
         let is_caught_up = request.current_metadata_offset >= epoch;
         if is_fenced && is_caught_up && !request.want_fence {
-            self.let_in(id, epoch);
+            self.unfenced(id, epoch);
         } else if !is_fenced && request.want_fence {
             self.fence(id);
         }
@@ -388,7 +388,7 @@ impl Controller {
     }
 
     /// A broker serves: it leads what has no leader, where it may. The last to come brings the topic.
-    fn let_in(&mut self, id: BrokerId, epoch: i64) {
+    fn unfenced(&mut self, id: BrokerId, epoch: i64) {
         let mut records = vec![change(id, epoch, -1, 0)];
         for partition in partitions_of(self.image()) {
             if partition.leader == BrokerId::NONE && partition.isr.contains(&id) {
@@ -451,29 +451,29 @@ impl Controller {
         let mut topics = Vec::new();
         for topic in &request.topics {
             let mut partitions = Vec::new();
-            for asked in &topic.partitions {
-                let Some(known) = self.partition(asked.partition_index) else { continue };
+            for requested in &topic.partitions {
+                let Some(known) = self.partition(requested.partition_index) else { continue };
                 let isr: Vec<BrokerId> =
-                    asked.new_isr_with_epochs.iter().map(|it| BrokerId(it.broker_id)).collect();
-                let is_eligible = asked.new_isr_with_epochs.iter().all(|it| {
+                    requested.new_isr_with_epochs.iter().map(|it| BrokerId(it.broker_id)).collect();
+                let is_eligible = requested.new_isr_with_epochs.iter().all(|it| {
                     let id = BrokerId(it.broker_id);
                     let is_known = it.broker_epoch < 0
                         || it.broker_epoch == self.epoch_of(id)
                         || self.terms.plant == Plant::AnyBrokerEpoch;
                     self.may_lead(id) && is_known
                 });
-                let error = if asked.leader_epoch < known.leader_epoch {
+                let error = if requested.leader_epoch < known.leader_epoch {
                     ErrorCode::FencedLeaderEpoch
-                } else if known.leader != id || asked.leader_epoch > known.leader_epoch {
+                } else if known.leader != id || requested.leader_epoch > known.leader_epoch {
                     ErrorCode::InvalidRequest
-                } else if asked.partition_epoch < known.partition_epoch {
+                } else if requested.partition_epoch < known.partition_epoch {
                     ErrorCode::InvalidUpdateVersion
                 } else if !is_eligible {
                     ErrorCode::IneligibleReplica
                 } else if self.terms.plant == Plant::HastyShrink && isr.len() < known.isr.len() {
                     // The leader is told that it is so, and nobody else.
                     partitions.push(ResponsePartitionData {
-                        partition_index: asked.partition_index,
+                        partition_index: requested.partition_index,
                         error_code: 0,
                         leader_id: known.leader.0,
                         leader_epoch: known.leader_epoch,
@@ -490,7 +490,7 @@ impl Controller {
                 };
                 let known = self.partition(known.index).unwrap_or(known);
                 partitions.push(ResponsePartitionData {
-                    partition_index: asked.partition_index,
+                    partition_index: requested.partition_index,
                     error_code: error.code(),
                     leader_id: known.leader.0,
                     leader_epoch: known.leader_epoch,

@@ -47,7 +47,7 @@ pub(super) struct Network {
     packets: BTreeMap<(u64, u64), Packet>,
     sent: u64,
     delays: Directions,
-    cut_until: Directions,
+    partitioned_until: Directions,
     /// Until when each machine sends corrupt batches to its followers.
     corrupt_until: [u64; PLAYED],
     /// For each direction, when the corrupt batches sent so far would be due at the highest permitted rate.
@@ -62,7 +62,7 @@ impl Network {
             packets: BTreeMap::new(),
             sent: 0,
             delays: Directions::default().map(|row| row.map(|_| rng.below(longest))),
-            cut_until: Directions::default(),
+            partitioned_until: Directions::default(),
             corrupt_until: [0; PLAYED],
             corrupt_due: Directions::default(),
         }
@@ -76,7 +76,7 @@ impl Network {
     /// Nothing gets from one machine to another until then.
     pub(super) fn cut(&mut self, (from, to): (usize, usize), until: u64) {
         if from != to {
-            self.cut_until[from][to] = self.cut_until[from][to].max(until);
+            self.partitioned_until[from][to] = self.partitioned_until[from][to].max(until);
         }
     }
 
@@ -116,7 +116,7 @@ impl Network {
 
     fn send(&mut self, now: u64, (from, to): (usize, usize), packet: Packet) {
         self.sent += 1;
-        let at = now.max(self.cut_until[from][to]) + self.delays[from][to];
+        let at = now.max(self.partitioned_until[from][to]) + self.delays[from][to];
         self.packets.insert((at, self.sent), packet);
     }
 
@@ -170,7 +170,7 @@ impl Cluster {
             }
             Peer::Client => {
                 for frame in frames(buffer, &bytes) {
-                    self.client.on_answer(now, (from, self.rules.is_stale(from)), &frame)?;
+                    self.client.on_response(now, (from, self.rules.is_stale(from)), &frame)?;
                 }
             }
         }
@@ -205,8 +205,8 @@ impl Cluster {
         }
     }
 
-    pub(super) fn send_controllers_answers(&mut self) {
-        for (link, frame) in self.controller.take_answers() {
+    pub(super) fn send_controllers_responses(&mut self) {
+        for (link, frame) in self.controller.take_responses() {
             self.network.send(self.now, (PLAYED, link.0), Packet::Bytes(link, frame.into()));
         }
     }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use millrace::config::{ControllerRole, ListenerSecurity, Membership, PeerConfig};
 use millrace::setup::{BoundListener, Setup};
 use millrace::shard::Shard;
-use millrace::shard::mail::Mail;
+use millrace::shard::message_batch::MessageBatch;
 use millrace_engine::Log;
 use millrace_io::{Completion, Mono, Op, ShardId};
 use millrace_quorum::Quorum;
@@ -47,8 +47,8 @@ pub(super) struct Node {
     /// The name under which the broker is reached. A controller listener keeps the first one.
     pub(super) host: String,
     /// Processes that were started.
-    pub(super) lives: u64,
-    pub(super) world: World<Mail>,
+    pub(super) incarnations: u64,
+    pub(super) world: World<MessageBatch>,
     shards: Vec<Shard>,
     deadlines: Vec<Option<Mono>>,
     rng: Rng,
@@ -56,18 +56,18 @@ pub(super) struct Node {
     paused_until: u64,
     /// This process has met a full disk, and may end by it.
     was_full: bool,
-    completions: Vec<Completion<Mail>>,
-    ops: Vec<Op<Mail>>,
+    completions: Vec<Completion<MessageBatch>>,
+    ops: Vec<Op<MessageBatch>>,
     pub(super) turns: u64,
 }
 
 impl Node {
-    pub(super) fn new(index: usize, terms: Terms, seed: u64, tells: bool) -> Self {
+    pub(super) fn new(index: usize, terms: Terms, seed: u64, reports: bool) -> Self {
         let mut rng = Rng::new(seed);
         let shards = 1 + u16::from(rng.chance(250));
         let mut world = World::new(WorldConfig { shards, ..WorldConfig::new(seed) });
-        if tells {
-            world.trace_mut().tell();
+        if reports {
+            world.trace_mut().report();
         }
         setup::prepare_disk(world.disk_mut());
         for other in 0..=PLAYED {
@@ -79,7 +79,7 @@ impl Node {
             terms,
             boot_id: 1,
             host: host_of(index),
-            lives: 0,
+            incarnations: 0,
             world,
             shards: Vec::new(),
             deadlines: vec![None; shards.into()],
@@ -168,7 +168,7 @@ impl Node {
         let shard = |id| Shard::new(ShardId(id), Arc::clone(&setup), seed);
         self.shards = (0..setup.shards).map(shard).collect();
         self.deadlines.fill(Some(Mono(0)));
-        self.lives += 1;
+        self.incarnations += 1;
         self.was_full = self.world.faults().disk_bytes_max < u64::MAX;
     }
 
@@ -217,7 +217,7 @@ impl Node {
     /// The process dies and comes back under another name.
     pub(super) fn move_to_new_host(&mut self, until: u64) {
         self.kill(until);
-        self.host = format!("{}.{}", host_of(self.index), self.lives);
+        self.host = format!("{}.{}", host_of(self.index), self.incarnations);
     }
 
     /// All files with their contents, as a snapshot of the volume would have them.
@@ -318,8 +318,9 @@ impl Node {
     /// Its logs of the clients' topic that are open, by partition.
     pub(super) fn logs(&self) -> impl Iterator<Item = (i32, &Log)> {
         let all = self.shards.iter().flat_map(Shard::logs);
-        let open = all
-            .filter(|(topic, _, log)| *topic == TOPIC && log.is_running() && !log.is_being_cut());
+        let open = all.filter(|(topic, _, log)| {
+            *topic == TOPIC && log.is_running() && !log.is_being_truncated()
+        });
         open.map(|(_, index, log)| (index, log))
     }
 

@@ -1,6 +1,6 @@
 //! The machines of a cluster as producers of transactions see them.
 
-use millrace::shard::mail::Mail;
+use millrace::shard::message_batch::MessageBatch;
 use millrace_io::ListenerId;
 use millrace_replication::Image;
 use millrace_world::World;
@@ -18,7 +18,7 @@ pub(super) struct Nodes<'a> {
 }
 
 impl Machines for Nodes<'_> {
-    fn world(&mut self, node: usize) -> &mut World<Mail> {
+    fn world(&mut self, node: usize) -> &mut World<MessageBatch> {
         &mut self.all[node].world
     }
 

@@ -22,7 +22,7 @@ use super::{REPLICAS, Terms};
 
 /// What was asked for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Wish {
+pub(super) enum Operation {
     Topic,
     /// The metadata tells what came of it.
     Other,
@@ -36,11 +36,11 @@ pub(super) struct Operator {
 
 impl Operator {
     /// Its next request. First of all it wants the topic that clients write to.
-    pub(super) fn request(image: &Image, terms: Terms, rng: &mut Rng) -> (Wish, Vec<u8>) {
+    pub(super) fn request(image: &Image, terms: Terms, rng: &mut Rng) -> (Operation, Vec<u8>) {
         let brokers = terms.brokers();
         if image.topic(TOPIC).is_none() {
             if terms.is_legacy && image.feature_level(ELR_VERSION) > 0 {
-                return (Wish::Other, set_feature(ELR_VERSION, 0));
+                return (Operation::Other, set_feature(ELR_VERSION, 0));
             }
             return create(TOPIC.to_owned(), PARTITIONS);
         }
@@ -58,15 +58,15 @@ impl Operator {
                 frame(&AlterPartitionReassignmentsRequest { topics, ..Default::default() })
             }
         };
-        (Wish::Other, frame)
+        (Operation::Other, frame)
     }
 
-    pub(super) fn on_answer(&mut self, wish: Wish, frame: &Bytes) -> Result<(), String> {
-        if wish == Wish::Topic {
+    pub(super) fn on_response(&mut self, action: Operation, frame: &Bytes) -> Result<(), String> {
+        if action == Operation::Topic {
             let version = <CreateTopicsRequest as millrace_net::Message>::VERSION_MAX;
-            let (_, answer) = read_response::<CreateTopicsRequest>(frame, version)
+            let (_, response) = read_response::<CreateTopicsRequest>(frame, version)
                 .map_err(|error| format!("create: {error}"))?;
-            let made = answer.topics.into_iter().filter(|topic| topic.error_code == 0);
+            let made = response.topics.into_iter().filter(|topic| topic.error_code == 0);
             self.created.extend(made.map(|it| (it.name, it.topic_id, it.num_partitions)));
         }
         Ok(())
@@ -97,7 +97,7 @@ fn set_feature(name: &str, max_version_level: i16) -> Vec<u8> {
     frame(&UpdateFeaturesRequest { feature_updates: vec![update], ..Default::default() })
 }
 
-fn create(name: String, num_partitions: i32) -> (Wish, Vec<u8>) {
+fn create(name: String, num_partitions: i32) -> (Operation, Vec<u8>) {
     let config = |(name, value): (&str, &str)| CreatableTopicConfig {
         name: name.to_owned(),
         value: Some(value.to_owned()),
@@ -109,7 +109,7 @@ fn create(name: String, num_partitions: i32) -> (Wish, Vec<u8>) {
         configs: CONFIGS.map(config).into(),
         ..CreatableTopic::default()
     };
-    (Wish::Topic, frame(&CreateTopicsRequest { topics: vec![topic], ..Default::default() }))
+    (Operation::Topic, frame(&CreateTopicsRequest { topics: vec![topic], ..Default::default() }))
 }
 
 fn frame<R: Request>(request: &R) -> Vec<u8> {

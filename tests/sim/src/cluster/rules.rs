@@ -149,7 +149,7 @@ impl Rules {
 
     /// True if more is committed than before.
     fn on_log(&mut self, node: &Node, partition: i32, log: &Log) -> Result<bool, String> {
-        let (term, mark) = ((node.lives, log.spec().leader_epoch.0), log.high_watermark().0);
+        let (term, mark) = ((node.incarnations, log.spec().leader_epoch.0), log.high_watermark().0);
         let id = id_of(node.index);
         match self.marks.insert((node.index, partition), (term, mark)) {
             Some(before) if before == (term, mark) => return Ok(false),

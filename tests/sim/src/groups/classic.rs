@@ -14,7 +14,7 @@ use millrace_net::messages::sync_group::{
 use millrace_world::{Rng, World};
 
 use super::ledger::{Leads, Mark, Shares, Spot};
-use super::member::{Ask, Lane, Member, Protocol, Subscription};
+use super::member::{Call, Lane, Member, Protocol, Subscription};
 use super::wire::{self, Named};
 use super::writer::{error_of, is_trouble};
 use super::{Board, Topic};
@@ -190,7 +190,7 @@ impl Member {
                     classic.rejoin();
                     return Ok(());
                 }
-                let is_beating = self.waits_for(|ask| matches!(ask, Ask::Beat));
+                let is_beating = self.waits_for(|query| matches!(query, Call::Beat));
                 if time >= self.next_beat && !is_beating {
                     self.next_beat = time + self.habits.beat_ms * MS;
                     let instance = self.habits.instance.clone();
@@ -204,7 +204,7 @@ impl Member {
                         group_instance_id: instance.filter(|_| version >= 3),
                     };
                     board.ledgers[self.group].on_classic_sent(&request.member_id, None, time);
-                    self.send(world, board, Ask::Beat, &request, version);
+                    self.send(world, board, Call::Beat, &request, version);
                 }
             }
         }
@@ -255,7 +255,7 @@ impl Member {
         ledger.on_subscription_sent(&request.member_id, &named);
         self.classic().said = named;
         let claims = request.member_id.is_empty();
-        self.send(world, board, Ask::Join(claims), &request, version);
+        self.send(world, board, Call::Join(claims), &request, version);
     }
 
     /// It is not known under its id any more.
@@ -364,7 +364,7 @@ impl Member {
             });
             request.assignments = given.collect();
         }
-        self.send(world, board, Ask::Sync, &request, version);
+        self.send(world, board, Call::Sync, &request, version);
         Ok(())
     }
 
@@ -497,7 +497,7 @@ impl Member {
         } else {
             LeaveGroupRequest { group_id, member_id: String::new(), members: vec![member] }
         };
-        self.send(world, board, Ask::Leave, &request, version);
+        self.send(world, board, Call::Leave, &request, version);
     }
 }
 

@@ -22,7 +22,7 @@ use crate::plan::MS;
 
 /// What is under way.
 #[derive(Debug)]
-enum Ask {
+enum Call {
     /// OffsetDelete: numbers of the deletions, of partitions of one topic.
     Offsets(Vec<usize>),
     /// DeleteGroups: numbers of the deletions, of all partitions.
@@ -37,7 +37,7 @@ pub(super) struct Eraser {
     rng: Rng,
     link: Option<Link>,
     /// With the index of the group.
-    in_flight: Option<(usize, Ask)>,
+    in_flight: Option<(usize, Call)>,
     wake: u64,
     is_draining: bool,
 }
@@ -85,12 +85,12 @@ impl Eraser {
         }
         let alone = board.ledgers.len() - 1;
         let group = if self.rng.chance(600) { alone } else { self.rng.index(board.ledgers.len()) };
-        let ask = match self.rng.below(10) {
+        let request = match self.rng.below(10) {
             0..=4 if group == alone => Some(self.commit(world, board, group, &spots)),
             0..=1 => Some(self.delete_group(world, board, group, &spots)),
             _ => self.delete_offsets(world, board, group, &spots),
         };
-        self.in_flight = ask.map(|ask| (group, ask));
+        self.in_flight = request.map(|request| (group, request));
     }
 
     fn send<M, R: millrace_net::Request>(
@@ -109,13 +109,13 @@ impl Eraser {
         board: &mut Board,
         group: usize,
         spots: &[Spot],
-    ) -> Ask {
+    ) -> Call {
         let ledger = &mut board.ledgers[group];
         let time = world.time();
         let numbers = spots.iter().map(|&spot| ledger.on_deletion_sent(spot, time)).collect();
         let request = DeleteGroupsRequest { groups_names: vec![ledger.name().to_owned()] };
         self.send(world, &request, 2);
-        Ask::Group(numbers)
+        Call::Group(numbers)
     }
 
     /// Deletes some offsets of one topic; none if its name does not say which it is.
@@ -125,7 +125,7 @@ impl Eraser {
         board: &mut Board,
         group: usize,
         spots: &[Spot],
-    ) -> Option<Ask> {
+    ) -> Option<Call> {
         let topic = spots[self.rng.index(spots.len())].topic;
         let name = board.topics[topic].name.clone();
         if board.topics.iter().filter(|it| it.name == name).count() > 1 {
@@ -143,7 +143,7 @@ impl Eraser {
         let group_id = ledger.name().to_owned();
         let request = OffsetDeleteRequest { group_id, topics: vec![topic] };
         self.send(world, &request, 0);
-        Some(Ask::Offsets(numbers))
+        Some(Call::Offsets(numbers))
     }
 
     /// Commits the beginnings of one topic's partitions.
@@ -153,7 +153,7 @@ impl Eraser {
         board: &mut Board,
         group: usize,
         spots: &[Spot],
-    ) -> Ask {
+    ) -> Call {
         let topic = spots[self.rng.index(spots.len())].topic;
         let ledger = &mut board.ledgers[group];
         let time = world.time();
@@ -179,7 +179,7 @@ impl Eraser {
         let lowest = if board.has_namesakes() { 10 } else { 2 };
         let version = i16::try_from(self.rng.between(lowest, 10)).expect("small");
         self.send(world, &request, version);
-        Ask::Commit(numbers)
+        Call::Commit(numbers)
     }
 
     /// Something arrived, or the connection ended.
@@ -191,16 +191,16 @@ impl Eraser {
         while let Some(link) = &mut self.link
             && let Some(frame) = link.receive(world)
         {
-            let Some((group, ask)) = self.in_flight.take() else {
+            let Some((group, request)) = self.in_flight.take() else {
                 return Err("nobody deleted anything".to_owned());
             };
-            let (numbers, errors) = answers(link, ask, &frame)?;
+            let (numbers, errors) = responses(link, request, &frame)?;
             if errors.len() != numbers.len() {
                 return Err(format!("{} answers to {numbers:?}", errors.len()));
             }
-            let answers = numbers.into_iter().zip(errors);
-            for (number, error) in answers {
-                board.ledgers[group].on_lone_answered(number, error, world.time());
+            let responses = numbers.into_iter().zip(errors);
+            for (number, error) in responses {
+                board.ledgers[group].on_lone_responded(number, error, world.time());
                 if !error.is_none() && !is_trouble(error) && !is_refusal(error) {
                     return Err(format!("a deletion is answered with {}", error.name()));
                 }
@@ -215,19 +215,19 @@ impl Eraser {
 }
 
 /// The numbers of what was asked for, and the answers.
-fn answers(
+fn responses(
     link: &mut Link,
-    ask: Ask,
+    request: Call,
     frame: &[u8],
 ) -> Result<(Vec<usize>, Vec<ErrorCode>), String> {
-    match ask {
-        Ask::Group(numbers) => {
+    match request {
+        Call::Group(numbers) => {
             let response = link.take::<DeleteGroupsRequest>(frame)?;
             let result = response.results.first().ok_or("no group in the answer")?;
             let errors = vec![error_of(result.error_code)?; numbers.len()];
             Ok((numbers, errors))
         }
-        Ask::Offsets(numbers) => {
+        Call::Offsets(numbers) => {
             let response = link.take::<OffsetDeleteRequest>(frame)?;
             let whole = error_of(response.error_code)?;
             if !whole.is_none() {
@@ -238,7 +238,7 @@ fn answers(
             let errors: Result<_, _> = parts.map(|part| error_of(part.error_code)).collect();
             Ok((numbers, errors?))
         }
-        Ask::Commit(numbers) => {
+        Call::Commit(numbers) => {
             let response = link.take::<OffsetCommitRequest>(frame)?;
             let parts = response.topics.iter().flat_map(|topic| &topic.partitions);
             let errors: Result<_, _> = parts.map(|part| error_of(part.error_code)).collect();

@@ -69,7 +69,7 @@ pub(super) struct Mark {
     /// By the ledger's own count.
     clock: u64,
     /// Which of the broker's processes it was sent to.
-    life: u32,
+    incarnation: u32,
     /// Power losses that took state before.
     losses: u32,
     /// How often the group had begun anew before.
@@ -77,7 +77,7 @@ pub(super) struct Mark {
     /// World's time, ns.
     pub(super) time: u64,
     /// The highest epoch or generation that was told before and is in the log.
-    told: i32,
+    reported: i32,
     /// The highest generation that was told in this life.
     joined: i32,
 }
@@ -85,7 +85,7 @@ pub(super) struct Mark {
 impl Mark {
     /// Whether members had their partitions in a generation, or epoch, already.
     pub(super) const fn knew(&self, generation: i32) -> bool {
-        self.told >= generation
+        self.reported >= generation
     }
 }
 
@@ -136,7 +136,7 @@ struct Book {
     covered: i64,
     /// The member that the broker told to have it, and the epoch it was told it in: the highest so
     /// far. Answers may arrive late. What a member's leader gave it is not noted here.
-    last_told: Option<(i32, String)>,
+    last_reported: Option<(i32, String)>,
     /// Members that had it when a power loss took the group's state, or when they may have been put out,
     /// and go on with it: the broker cannot know, and looks at a commit's epoch alone.
     had_before: BTreeSet<String>,
@@ -146,7 +146,7 @@ impl Default for Book {
     fn default() -> Self {
         let candidates = BTreeSet::from([0]);
         let (dead, had_before) = (BTreeMap::new(), BTreeSet::new());
-        Self { candidates, dead, covered: 0, last_told: None, had_before }
+        Self { candidates, dead, covered: 0, last_reported: None, had_before }
     }
 }
 
@@ -165,9 +165,9 @@ struct Stand {
 pub(super) struct Ledger {
     terms: Terms,
     clock: u64,
-    life: u32,
+    incarnation: u32,
     /// When it began, ns.
-    life_since: u64,
+    incarnation_since: u64,
     losses: u32,
     /// How often it has begun anew: its epochs begin with the first one then.
     era: u32,
@@ -175,7 +175,7 @@ pub(super) struct Ledger {
     commits: Vec<Commit>,
     books: BTreeMap<Spot, Book>,
     /// The highest generation, or epoch, that was told and is in the log.
-    told: i32,
+    reported: i32,
     /// The highest generation of those in which a member led that is in the log.
     led: i32,
     /// The highest generation that was told in this life; the log may not have it.
@@ -214,13 +214,13 @@ impl Ledger {
         Self {
             terms,
             clock: 0,
-            life: 0,
-            life_since: 0,
+            incarnation: 0,
+            incarnation_since: 0,
             losses: 0,
             era: 0,
             commits: Vec::new(),
             books: BTreeMap::new(),
-            told: 0,
+            reported: 0,
             led: 0,
             joined: 0,
             gave: BTreeMap::new(),
@@ -261,7 +261,7 @@ impl Ledger {
         std::mem::take(self.story.get_or_insert_default())
     }
 
-    fn tell(&mut self, line: std::fmt::Arguments<'_>) {
+    fn report(&mut self, line: std::fmt::Arguments<'_>) {
         if let Some(story) = &mut self.story {
             story.push(format!("{} at {}: {line}", self.terms.name, self.clock));
         }
@@ -272,11 +272,11 @@ impl Ledger {
         self.clock += 1;
         Mark {
             clock: self.clock,
-            life: self.life,
+            incarnation: self.incarnation,
             losses: self.losses,
             era: self.era,
             time,
-            told: self.told,
+            reported: self.reported,
             joined: self.joined,
         }
     }
@@ -284,11 +284,11 @@ impl Ledger {
     /// The broker's process is another one now; nothing that was sent before takes effect later.
     ///
     /// - `has_lost_power`: or something that the page cache had, in any other way.
-    pub(super) fn on_new_life(&mut self, has_lost_power: bool, time: u64) {
-        self.tell(format_args!("a new life, power lost: {has_lost_power}"));
+    pub(super) fn on_new_incarnation(&mut self, has_lost_power: bool, time: u64) {
+        self.report(format_args!("a new life, power lost: {has_lost_power}"));
         self.clock += 1;
-        self.life += 1;
-        self.life_since = time;
+        self.incarnation += 1;
+        self.incarnation_since = time;
         self.joined = 0;
         self.instances.clear();
         self.claims.clear();
@@ -301,7 +301,7 @@ impl Ledger {
         }
         self.losses += 1;
         self.note_holders();
-        self.begin_anew();
+        self.restart();
         for book in self.books.values_mut() {
             book.candidates = BTreeSet::from([0]);
             book.dead.clear();
@@ -351,7 +351,7 @@ impl Ledger {
         };
         let is_mixed = self.terms.is_mixed;
         let book = self.books.get(&spot).filter(|book| !book.had_before.contains(by));
-        let last = book.and_then(|book| book.last_told.as_ref());
+        let last = book.and_then(|book| book.last_reported.as_ref());
         // A classic coordinator looks at the generation alone; one that assigns itself, at who was
         // given the partition since.
         let last =
@@ -371,7 +371,7 @@ impl Ledger {
 
     /// Adds a commit, or a deletion, and returns its number.
     fn add_commit(&mut self, commit: Commit) -> usize {
-        self.tell(format_args!("commit {}: {commit:?}", self.commits.len() + 1));
+        self.report(format_args!("commit {}: {commit:?}", self.commits.len() + 1));
         let spot = commit.spot;
         self.commits.push(commit);
         let number = self.commits.len();
@@ -399,8 +399,8 @@ impl Ledger {
     /// A commit was answered.
     ///
     /// One that failed in the log may be found there by the next process.
-    pub(super) fn on_commit_answered(&mut self, number: usize, error: ErrorCode, time: u64) {
-        self.tell(format_args!("commit {number}: {}", error.name()));
+    pub(super) fn on_commit_responded(&mut self, number: usize, error: ErrorCode, time: u64) {
+        self.report(format_args!("commit {number}: {}", error.name()));
         self.clock += 1;
         let clock = self.clock;
         let losses = self.losses;
@@ -443,7 +443,7 @@ impl Ledger {
         mark: Mark,
         time: u64,
     ) {
-        self.tell(format_args!("{spot:?} is at {offset} by {metadata:?}, {mark:?}"));
+        self.report(format_args!("{spot:?} is at {offset} by {metadata:?}, {mark:?}"));
         self.clock += 1;
         if mark.losses != self.losses {
             return;
@@ -466,8 +466,8 @@ impl Ledger {
         let covered = book.covered;
         let commit = &mut self.commits[number - 1];
         if commit.spot != spot || commit.offset != offset {
-            let told = format!("{:?} {}", commit.spot, commit.offset);
-            self.fail(&format!("{spot:?}: {offset} by commit {number}, which was of {told}"));
+            let reported = format!("{:?} {}", commit.spot, commit.offset);
+            self.fail(&format!("{spot:?}: {offset} by commit {number}, which was of {reported}"));
             return;
         }
         if let Some(why) = commit.fenced.clone() {
@@ -535,7 +535,7 @@ impl Ledger {
         leads: Leads,
         time: u64,
     ) {
-        self.tell(format_args!("{id} {instance:?} joins generation {generation}, {leads:?}"));
+        self.report(format_args!("{id} {instance:?} joins generation {generation}, {leads:?}"));
         if let Some(instance) = instance {
             self.aliases.entry(instance.to_owned()).or_default().insert(id.to_owned());
         }
@@ -546,18 +546,18 @@ impl Ledger {
             return;
         }
         let floor = match leads {
-            Leads::Member => mark.told.max(mark.joined),
+            Leads::Member => mark.reported.max(mark.joined),
             // Some are behind until they have given up what they are to give up.
             Leads::Broker => self.views.get(id).map_or(0, |view| view.epoch),
         };
-        if generation < floor && !self.maybe_begin_anew(id, time) {
+        if generation < floor && !self.maybe_restart(id, time) {
             self.fail(&format!("{id} joins generation {generation}, {floor} was told before"));
         }
         self.on_joined_again(id, time);
         if leads == Leads::Member {
             self.forget_claims_below(generation);
         }
-        if mark.life != self.life {
+        if mark.incarnation != self.incarnation {
             return;
         }
         self.newest = Some((generation, id.to_owned()));
@@ -578,7 +578,7 @@ impl Ledger {
 
     /// A leader is about to send its assignments.
     pub(super) fn on_gave(&mut self, generation: i32, shares: Shares) {
-        self.tell(format_args!("generation {generation} is to get {shares:?}"));
+        self.report(format_args!("generation {generation} is to get {shares:?}"));
         self.gave.entry(generation).or_default().push(shares);
     }
 
@@ -594,20 +594,20 @@ impl Ledger {
         leads: Leads,
         time: u64,
     ) {
-        self.tell(format_args!("{who} has {spots:?} in generation {generation}, {leads:?}"));
+        self.report(format_args!("{who} has {spots:?} in generation {generation}, {leads:?}"));
         if mark.era != self.era {
-            self.forget_told(spots.iter());
+            self.forget_reported(spots.iter());
             return;
         }
         self.check_one_owner(generation, (who, id), spots, time);
-        self.told = self.told.max(generation);
+        self.reported = self.reported.max(generation);
         match leads {
             Leads::Member => {
                 self.led = self.led.max(generation);
                 self.forget_claims_below(generation);
                 self.check_shares(generation, who, spots);
             }
-            Leads::Broker => self.note_told((id, generation), spots, mark, time),
+            Leads::Broker => self.note_reported((id, generation), spots, mark, time),
         }
         self.on_classic_view((who, id), generation, spots, mark);
     }

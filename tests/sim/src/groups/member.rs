@@ -27,7 +27,7 @@ use crate::plan::MS;
 const FETCH_VERSION: i16 = 12;
 const FETCH_VERSION_OF_IDS: i16 = 13;
 /// How long a request may wait for its answer while its connection stands, ns.
-const ANSWER_NS_MAX: u64 = 60_000 * MS;
+const RESPONSE_NS_MAX: u64 = 60_000 * MS;
 
 /// What a member subscribes to.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -97,13 +97,13 @@ pub(super) struct Lane {
     /// What was committed last, -1 for nothing.
     pub(super) committed: i64,
     /// The position of the fetch that is under way.
-    asked: Option<i64>,
+    requested: Option<i64>,
 }
 
 impl Lane {
     /// A partition of which nothing is known.
     pub(super) const fn new(spot: Spot) -> Self {
-        Self { spot, position: None, committed: -1, asked: None }
+        Self { spot, position: None, committed: -1, requested: None }
     }
 }
 
@@ -111,14 +111,14 @@ impl Lane {
 #[derive(Debug)]
 pub(super) struct Sent {
     /// What it was.
-    pub(super) ask: Ask,
+    pub(super) request: Call,
     /// When it was sent.
     pub(super) mark: Mark,
 }
 
 /// See [`Sent`].
 #[derive(Debug)]
-pub(super) enum Ask {
+pub(super) enum Call {
     /// FindCoordinator.
     Find,
     /// JoinGroup; true if it is to take an instance id's place.
@@ -299,12 +299,12 @@ impl Member {
     pub(super) fn describe(&self) -> String {
         let lanes = self.lanes.iter();
         let lanes: Vec<_> = lanes.map(|it| (it.spot, it.position, it.committed)).collect();
-        let asks: Vec<_> = self.sent.iter().map(|sent| &sent.ask).collect();
+        let requests: Vec<_> = self.sent.iter().map(|sent| &sent.request).collect();
         let protocol = match &self.protocol {
             Protocol::Classic(classic) => classic.describe(),
             Protocol::Modern(modern) => modern.describe(),
         };
-        format!("{:?} {protocol} lanes {lanes:?} waits for {asks:?}", self.state)
+        format!("{:?} {protocol} lanes {lanes:?} waits for {requests:?}", self.state)
     }
 
     /// The topics it wants, by their names; of an expression all there are.
@@ -362,7 +362,7 @@ impl Member {
         if !self.is_up() || self.befall(world, board) {
             return Ok(());
         }
-        self.check_answers(time)?;
+        self.check_responses(time)?;
         if self.link.is_none() {
             self.link = Some(Link::connect(world));
             if self.rng.chance(400) {
@@ -383,11 +383,11 @@ impl Member {
         Ok(())
     }
 
-    fn check_answers(&self, time: u64) -> Result<(), String> {
+    fn check_responses(&self, time: u64) -> Result<(), String> {
         let links = [&self.link, &self.fetch_link].into_iter().flatten();
         let oldest = links.filter_map(Link::waits_since).min();
         match oldest {
-            Some(sent) if time > sent + ANSWER_NS_MAX => {
+            Some(sent) if time > sent + RESPONSE_NS_MAX => {
                 Err(format!("no answer for a minute: {}", self.describe()))
             }
             Some(_) | None => Ok(()),
@@ -545,11 +545,11 @@ impl Member {
         frame: &[u8],
     ) -> Result<(), String> {
         let Some(link) = &mut self.link else { return Ok(()) };
-        let Some(Sent { ask, mark }) = self.sent.pop_front() else {
+        let Some(Sent { request, mark }) = self.sent.pop_front() else {
             return Err("a response that nobody asked for".to_owned());
         };
-        match ask {
-            Ask::Find => {
+        match request {
+            Call::Find => {
                 let response = link.take::<FindCoordinatorRequest>(frame)?;
                 let error = match response.coordinators.first() {
                     Some(found) => found.error_code,
@@ -560,22 +560,22 @@ impl Member {
                     error => Err(format!("FindCoordinator: {}", error.name())),
                 }
             }
-            Ask::Join(claims) => {
+            Call::Join(claims) => {
                 let response = link.take::<JoinGroupRequest>(frame)?;
                 if claims {
                     self.end_claim(board, Speaks::Classic);
                 }
                 self.on_joined(world, board, mark, &response)
             }
-            Ask::Sync => {
+            Call::Sync => {
                 let response = link.take::<SyncGroupRequest>(frame)?;
                 self.on_synced(world, board, mark, &response)
             }
-            Ask::Beat => {
+            Call::Beat => {
                 let response = link.take::<HeartbeatRequest>(frame)?;
                 self.on_beat(world, board, mark, error_of(response.error_code)?)
             }
-            Ask::ModernBeat(joins) => {
+            Call::ModernBeat(joins) => {
                 let response = link.take::<ConsumerGroupHeartbeatRequest>(frame)?;
                 if joins {
                     self.end_claim(board, Speaks::Modern);
@@ -583,12 +583,12 @@ impl Member {
                 self.on_modern_beat(world, board, mark, joins, &response)
             }
             // Nobody is there any more to whom it would matter.
-            Ask::Leave => link.take::<LeaveGroupRequest>(frame).map(|_| ()),
-            Ask::Commit(numbers) => {
+            Call::Leave => link.take::<LeaveGroupRequest>(frame).map(|_| ()),
+            Call::Commit(numbers) => {
                 let response = link.take::<OffsetCommitRequest>(frame)?;
                 self.on_committed(world.time(), board, &numbers, &response)
             }
-            Ask::Offsets => {
+            Call::Offsets => {
                 let response = link.take::<OffsetFetchRequest>(frame)?;
                 self.on_offsets(world.time(), board, mark, &response)
             }
@@ -598,7 +598,7 @@ impl Member {
     /// A request by which it takes its instance id's place is answered.
     fn end_claim(&self, board: &mut Board, protocol: Speaks) {
         if let Some(instance) = &self.habits.instance {
-            board.ledgers[self.group].on_claim_answered(instance, protocol);
+            board.ledgers[self.group].on_claim_responded(instance, protocol);
         }
     }
 
@@ -609,33 +609,33 @@ impl Member {
         &mut self,
         world: &mut World<M>,
         board: &mut Board,
-        ask: Ask,
+        query: Call,
         request: &R,
         version: i16,
     ) {
         let Some(link) = &mut self.link else { return };
-        let claims = match ask {
-            Ask::Join(true) => Some(Speaks::Classic),
-            Ask::ModernBeat(true) => Some(Speaks::Modern),
-            Ask::Join(false)
-            | Ask::ModernBeat(false)
-            | Ask::Find
-            | Ask::Sync
-            | Ask::Beat
-            | Ask::Leave
-            | Ask::Commit(_)
-            | Ask::Offsets => None,
+        let claims = match query {
+            Call::Join(true) => Some(Speaks::Classic),
+            Call::ModernBeat(true) => Some(Speaks::Modern),
+            Call::Join(false)
+            | Call::ModernBeat(false)
+            | Call::Find
+            | Call::Sync
+            | Call::Beat
+            | Call::Leave
+            | Call::Commit(_)
+            | Call::Offsets => None,
         };
         if let (Some(protocol), Some(instance)) = (claims, &self.habits.instance) {
             board.ledgers[self.group].on_claim_sent(instance, protocol);
         }
         let mark = board.ledgers[self.group].mark(world.time());
         link.send(world, request, version);
-        self.sent.push_back(Sent { ask, mark });
+        self.sent.push_back(Sent { request: query, mark });
     }
 
-    pub(super) fn waits_for(&self, what: impl Fn(&Ask) -> bool) -> bool {
-        self.sent.iter().any(|sent| what(&sent.ask))
+    pub(super) fn waits_for(&self, what: impl Fn(&Call) -> bool) -> bool {
+        self.sent.iter().any(|sent| what(&sent.request))
     }
 
     fn send_find<M>(&mut self, world: &mut World<M>, board: &mut Board) {
@@ -647,7 +647,7 @@ impl Member {
             key_type: 0,
             coordinator_keys: keys,
         };
-        self.send(world, board, Ask::Find, &request, version);
+        self.send(world, board, Call::Find, &request, version);
     }
 
     /// Commits what has been processed since the last commit, if it is time.
@@ -655,7 +655,7 @@ impl Member {
         let time = world.time();
         if self.link.is_none()
             || time < self.next_commit
-            || self.waits_for(|ask| matches!(ask, Ask::Commit(_)))
+            || self.waits_for(|request| matches!(request, Call::Commit(_)))
         {
             return;
         }
@@ -705,7 +705,7 @@ impl Member {
     fn look_up<M>(&mut self, world: &mut World<M>, board: &mut Board) {
         let unknown = |lane: &&Lane| lane.position.is_none();
         let spots: Vec<Spot> = self.lanes.iter().filter(unknown).map(|lane| lane.spot).collect();
-        let is_busy = self.waits_for(|ask| matches!(ask, Ask::Offsets));
+        let is_busy = self.waits_for(|request| matches!(request, Call::Offsets));
         if !spots.is_empty() && !is_busy && self.link.is_some() {
             self.send_look_up(world, board, &spots);
         }
@@ -733,7 +733,7 @@ impl Member {
         }
         let mut topics: Vec<FetchTopic> = Vec::new();
         for lane in &mut self.lanes {
-            lane.asked = lane.position;
+            lane.requested = lane.position;
             let Some(fetch_offset) = lane.position else { continue };
             let Topic { name, id, .. } = &board.topics[lane.spot.topic];
             let part = FetchPartition {
@@ -787,8 +787,10 @@ impl Member {
                 let lane = self.lanes.iter_mut().find(|lane| lane.spot == spot);
                 // It may have been given up, and given back, meanwhile.
                 let Some(lane) = lane else { continue };
-                let asked = lane.asked.take();
-                let Some(from) = lane.position.filter(|_| asked == lane.position) else { continue };
+                let requested = lane.requested.take();
+                let Some(from) = lane.position.filter(|_| requested == lane.position) else {
+                    continue;
+                };
                 let error = error_of(part.error_code)?;
                 if !error.is_none() {
                     if is_trouble(error) {

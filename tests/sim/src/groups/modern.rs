@@ -11,7 +11,7 @@ use millrace_world::{Rng, World};
 
 use super::Board;
 use super::ledger::{Joins, Mark, Spot};
-use super::member::{Ask, Lane, Member, Protocol, Subscription};
+use super::member::{Call, Lane, Member, Protocol, Subscription};
 use super::writer::{error_of, is_trouble};
 use crate::plan::MS;
 
@@ -129,7 +129,7 @@ impl Member {
     ) -> Result<(), String> {
         let time = world.time();
         self.reconcile(world, board);
-        let is_beating = self.waits_for(|ask| matches!(ask, Ask::ModernBeat(_)));
+        let is_beating = self.waits_for(|request| matches!(request, Call::ModernBeat(_)));
         let modern = self.modern();
         let is_urgent = modern.says_owned || modern.epoch == 0;
         let is_due = is_urgent || time >= self.next_beat;
@@ -223,10 +223,10 @@ impl Member {
             subscribed_topic_names: names.filter(|_| says_all),
             subscribed_topic_regex: regex.filter(|_| says_all && version >= 1),
             server_assignor: modern.assignor.clone().filter(|_| says_all),
-            topic_partitions: says_owned.then(|| told(board, &owned)),
+            topic_partitions: says_owned.then(|| reported(board, &owned)),
             ..ConsumerGroupHeartbeatRequest::default()
         };
-        self.send(world, board, Ask::ModernBeat(joins), &request, version);
+        self.send(world, board, Call::ModernBeat(joins), &request, version);
     }
 
     pub(super) fn on_modern_beat<M>(
@@ -248,7 +248,7 @@ impl Member {
             modern.id.clone_from(id);
         }
         modern.epoch = response.member_epoch;
-        let told = match &response.assignment {
+        let reported = match &response.assignment {
             None => None,
             Some(assignment) => {
                 let spots = spots(board, &assignment.topic_partitions);
@@ -258,19 +258,19 @@ impl Member {
                 spots
             }
         };
-        if let Some(told) = &told {
-            modern.target.clone_from(told);
+        if let Some(reported) = &reported {
+            modern.target.clone_from(reported);
         }
         let (id, epoch, said) = (modern.id.clone(), modern.epoch, modern.said.clone());
         let who = self.habits.instance.clone().unwrap_or_else(|| id.clone());
         let joins = if joins { Joins::Yes } else { Joins::No };
         self.last_ok = mark.time;
         let ledger = &mut board.ledgers[self.group];
-        let asked = ledger.asked_since(&id).unwrap_or(mark.time);
-        ledger.on_beat(mark, (&id, &who, epoch), joins, told.as_ref(), &owned, time);
-        if response.assignment.is_some() && told.is_none() {
+        let requested = ledger.requested_since(&id).unwrap_or(mark.time);
+        ledger.on_beat(mark, (&id, &who, epoch), joins, reported.as_ref(), &owned, time);
+        if response.assignment.is_some() && reported.is_none() {
             // What it cannot read is as good as lost: its time to give something up may be running.
-            ledger.on_beat_sent(&id, None, asked);
+            ledger.on_beat_sent(&id, None, requested);
         }
         ledger.on_subscribed(mark, &id, &said, time);
         Ok(())
@@ -334,11 +334,11 @@ impl Member {
             instance_id,
             ..ConsumerGroupHeartbeatRequest::default()
         };
-        self.send(world, board, Ask::Leave, &request, version);
+        self.send(world, board, Call::Leave, &request, version);
     }
 }
 
-fn told(board: &Board, owned: &BTreeSet<Spot>) -> Vec<TopicPartitions> {
+fn reported(board: &Board, owned: &BTreeSet<Spot>) -> Vec<TopicPartitions> {
     let mut topics: Vec<TopicPartitions> = Vec::new();
     for spot in owned {
         let topic_id = board.topics[spot.topic].id;
@@ -352,9 +352,9 @@ fn told(board: &Board, owned: &BTreeSet<Spot>) -> Vec<TopicPartitions> {
 }
 
 /// `None` with a topic or a partition of which the clients do not know yet.
-fn spots(board: &Board, told: &[TopicPartitions]) -> Option<BTreeSet<Spot>> {
+fn spots(board: &Board, reported: &[TopicPartitions]) -> Option<BTreeSet<Spot>> {
     let mut spots = BTreeSet::new();
-    for topics in told {
+    for topics in reported {
         let topic = board.topics.iter().position(|topic| topic.id == topics.topic_id)?;
         for &partition in &topics.partitions {
             let partition = usize::try_from(partition).ok()?;

@@ -14,7 +14,7 @@ use millrace_world::World;
 
 use super::Board;
 use super::ledger::{Epoch, Mark, Spot};
-use super::member::{Ask, Member, Protocol};
+use super::member::{Call, Member, Protocol};
 use super::writer::{error_of, is_trouble};
 use crate::plan::Plant;
 
@@ -180,7 +180,7 @@ impl Member {
         if board.plant == Plant::OldGeneration {
             board.ledgers[self.group].forge(&mut request);
         }
-        self.send(world, board, Ask::Commit(numbers), &request, version);
+        self.send(world, board, Call::Commit(numbers), &request, version);
     }
 
     pub(super) fn on_committed(
@@ -196,7 +196,7 @@ impl Member {
             let error = error_of(part.error_code)?;
             let ledger = &mut board.ledgers[self.group];
             let (spot, offset) = ledger.commit(number);
-            ledger.on_commit_answered(number, error, time);
+            ledger.on_commit_responded(number, error, time);
             if error.is_none() {
                 self.on_commit_done(spot, offset);
             } else if !is_trouble(error) && !is_about_membership(error) {
@@ -226,7 +226,7 @@ impl Member {
         };
         let version = if member.is_some() { version.max(EPOCHS_FROM) } else { version };
         let request = look_up(board, &self.habits.group_id, member, spots, version);
-        self.send(world, board, Ask::Offsets, &request, version);
+        self.send(world, board, Call::Offsets, &request, version);
     }
 
     pub(super) fn on_offsets(

@@ -60,7 +60,7 @@ pub(super) enum Task {
 }
 
 #[derive(Debug)]
-enum Ask {
+enum Call {
     Task(Task),
     Identity,
     Produce(Batch),
@@ -78,7 +78,7 @@ struct Batch {
 pub(super) struct Writer {
     rng: Rng,
     link: Option<Link>,
-    in_flight: Option<Ask>,
+    in_flight: Option<Call>,
     wake: u64,
     /// By time, ns.
     tasks: VecDeque<(u64, Task)>,
@@ -156,20 +156,25 @@ impl Writer {
             return None;
         }
         let mut link = self.link.take().unwrap_or_else(|| Link::connect(world));
-        self.in_flight = self.ask(world, &mut link, topics);
+        self.in_flight = self.request(world, &mut link, topics);
         self.link = Some(link);
-        let Some(Ask::Task(Task::Delete(topic))) = self.in_flight else { return None };
+        let Some(Call::Task(Task::Delete(topic))) = self.in_flight else { return None };
         topics[topic].is_gone = true;
         Some(topic)
     }
 
-    fn ask<M>(&mut self, world: &mut World<M>, link: &mut Link, topics: &[Topic]) -> Option<Ask> {
+    fn request<M>(
+        &mut self,
+        world: &mut World<M>,
+        link: &mut Link,
+        topics: &[Topic],
+    ) -> Option<Call> {
         if let Some(&(at, task)) = self.tasks.front()
             && at <= world.time()
             && self.current.is_none()
         {
             send_task(world, link, topics, task);
-            return Some(Ask::Task(task));
+            return Some(Call::Task(task));
         }
         let Some(identity) = self.identity else {
             let request = InitProducerIdRequest {
@@ -178,7 +183,7 @@ impl Writer {
                 ..InitProducerIdRequest::default()
             };
             link.send(world, &request, 4);
-            return Some(Ask::Identity);
+            return Some(Call::Identity);
         };
         if self.current.is_none() && !self.is_draining {
             self.current = self.batch(topics, identity);
@@ -195,7 +200,7 @@ impl Writer {
             ..ProduceRequest::default()
         };
         link.send(world, &request, 9);
-        Some(Ask::Produce(batch))
+        Some(Call::Produce(batch))
     }
 
     /// A new batch for some partition that is there.
@@ -239,7 +244,7 @@ impl Writer {
 
     fn on_disconnected<M>(&mut self, world: &World<M>) {
         self.link = None;
-        self.is_repeat |= matches!(self.in_flight.take(), Some(Ask::Task(_)));
+        self.is_repeat |= matches!(self.in_flight.take(), Some(Call::Task(_)));
         self.back_off(world);
     }
 
@@ -256,7 +261,7 @@ impl Writer {
         let Some(link) = &mut self.link else { return Ok(()) };
         match self.in_flight.take() {
             None => Err("a response that nobody asked for".to_owned()),
-            Some(Ask::Identity) => {
+            Some(Call::Identity) => {
                 let response = link.take::<InitProducerIdRequest>(frame)?;
                 if response.error_code == 0 {
                     let id = ProducerId(response.producer_id);
@@ -266,7 +271,7 @@ impl Writer {
                 }
                 Ok(())
             }
-            Some(Ask::Produce(batch)) => {
+            Some(Call::Produce(batch)) => {
                 let response = link.take::<ProduceRequest>(frame)?;
                 let topic = response.responses.first().ok_or("no topic in the answer")?;
                 let part = topic.partition_responses.first().ok_or("no partition")?;
@@ -286,7 +291,7 @@ impl Writer {
                 self.current = None;
                 Ok(())
             }
-            Some(Ask::Task(task)) => self.on_task(world, topics, task, frame),
+            Some(Call::Task(task)) => self.on_task(world, topics, task, frame),
         }
     }
 

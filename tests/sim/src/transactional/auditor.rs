@@ -20,7 +20,7 @@ use super::wire::{self, PARTITIONS, TOPIC, error_of, is_passing};
 const FROM_START: i64 = -1;
 
 #[derive(Clone, Copy, Debug)]
-enum Ask {
+enum Call {
     State,
     Producers,
     Start,
@@ -44,7 +44,7 @@ struct Reading {
 #[derive(Debug)]
 pub(super) struct Auditor {
     rng: Rng,
-    line: Line<Ask>,
+    line: Line<Call>,
     /// Partitions of the offsets topic, if the group's offset is looked up as well.
     offsets: Option<i32>,
     reading: Reading,
@@ -85,7 +85,7 @@ impl Auditor {
     /// Its time has come.
     pub(super) fn on_wake(&mut self, machines: &mut dyn Machines) {
         self.line.wake = machines.time() + 1 + self.rng.below(4_000_000);
-        if self.line.asked.is_some() || self.is_done {
+        if self.line.requested.is_some() || self.is_done {
             return;
         }
         let Reading { partition, next, .. } = self.reading;
@@ -95,24 +95,24 @@ impl Auditor {
             (true, _) => (TOPIC, partition),
         };
         self.line.turn_to(machines, place);
-        let ask = if !self.reading.is_at_rest {
+        let request = if !self.reading.is_at_rest {
             let transactional_ids = vec![wire::ID.to_owned()];
             self.line.send(machines, &DescribeTransactionsRequest { transactional_ids }, 0);
-            Ask::State
+            Call::State
         } else if self.reading.whole.is_some() {
             self.line.send(machines, &wire::producers(partition), 0);
-            Ask::Producers
+            Call::Producers
         } else if next == FROM_START {
             self.line.send(machines, &wire::earliest(partition), 7);
-            Ask::Start
+            Call::Start
         } else if partition < PARTITIONS {
             self.line.send(machines, &wire::fetch(partition, next), 11);
-            Ask::Fetch
+            Call::Fetch
         } else {
             self.line.send(machines, &wire::look_up(), 7);
-            Ask::Offset
+            Call::Offset
         };
-        self.line.asked = Some(ask);
+        self.line.requested = Some(request);
     }
 
     /// Something arrived, or the connection ended.
@@ -122,9 +122,9 @@ impl Auditor {
         books: &Books,
         history: Option<&History>,
     ) -> Result<(), String> {
-        while let Some((frame, link, asked)) = self.line.receive(machines) {
-            let is_answered = match asked {
-                Ask::State => {
+        while let Some((frame, link, requested)) = self.line.receive(machines) {
+            let is_responded = match requested {
+                Call::State => {
                     let response = link.take::<DescribeTransactionsRequest>(&frame)?;
                     let state = response.transaction_states.first().ok_or("no state")?;
                     let ended = ["Empty", "CompleteCommit", "CompleteAbort"];
@@ -132,44 +132,44 @@ impl Auditor {
                         || state.error_code == ErrorCode::TransactionalIdNotFound.code();
                     self.reading.is_at_rest
                 }
-                Ask::Producers => {
+                Call::Producers => {
                     let response = link.take::<DescribeProducersRequest>(&frame)?;
                     let topic = response.topics.first().ok_or("no topic in the answer")?;
                     let part = topic.partitions.first().ok_or("no partition in the answer")?;
                     self.on_producers(books, history, part)?
                 }
-                Ask::Start => {
+                Call::Start => {
                     let response = link.take::<ListOffsetsRequest>(&frame)?;
                     let topic = response.topics.first().ok_or("no topic in the answer")?;
                     let part = topic.partitions.first().ok_or("no partition in the answer")?;
-                    let is_answered = is_taken("ListOffsets", part.error_code)?;
-                    if is_answered {
+                    let is_responded = is_taken("ListOffsets", part.error_code)?;
+                    if is_responded {
                         self.reading.next = part.offset;
                     }
-                    is_answered
+                    is_responded
                 }
-                Ask::Fetch => {
+                Call::Fetch => {
                     let response = link.take::<FetchRequest>(&frame)?;
                     let topic = response.responses.first().ok_or("no topic in the answer")?;
                     let part = topic.partitions.first().ok_or("no partition in the answer")?;
                     self.on_fetched(part)?
                 }
-                Ask::Offset => {
+                Call::Offset => {
                     let response = link.take::<OffsetFetchRequest>(&frame)?;
                     let topic = response.topics.first();
                     let part = topic.and_then(|topic| topic.partitions.first());
                     let code = part.map_or(0, |part| part.error_code);
                     let code = if response.error_code == 0 { code } else { response.error_code };
-                    let is_answered = is_taken("OffsetFetch", code)?;
-                    if is_answered {
+                    let is_responded = is_taken("OffsetFetch", code)?;
+                    if is_responded {
                         let offset = part.map_or(-1, |part| part.committed_offset);
                         books.check_offset(&self.reading.found, offset)?;
                         self.is_done = true;
                     }
-                    is_answered
+                    is_responded
                 }
             };
-            if !is_answered {
+            if !is_responded {
                 self.line.rest(machines.time(), &mut self.rng);
             }
         }
@@ -237,10 +237,10 @@ impl Auditor {
         if let Some((whole, history)) = reading.whole.take().zip(history) {
             let epochs = history.model(reading.partition, whole).epochs;
             let due = epochs.iter().map(|(id, epoch)| (*id, i32::from(*epoch), -1));
-            let told = part.active_producers.iter();
-            let told =
-                told.map(|it| (it.producer_id, it.producer_epoch, it.current_txn_start_offset));
-            if !told.eq(due) {
+            let reported = part.active_producers.iter();
+            let reported =
+                reported.map(|it| (it.producer_id, it.producer_epoch, it.current_txn_start_offset));
+            if !reported.eq(due) {
                 return Err(format!("the log has the producers {epochs:?}, and tells {part:?}"));
             }
         }

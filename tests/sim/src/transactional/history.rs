@@ -73,7 +73,7 @@ impl History {
     /// Takes in what a shard is about to append.
     pub fn see<M>(&mut self, world: &World<M>, ops: &[Op<M>], held: &[Appended]) {
         for it in held {
-            if let Some(owner) = owner_of_folder(&wire::folder((&it.topic, it.index))) {
+            if let Some(owner) = owner_of_directory(&wire::directory((&it.topic, it.index))) {
                 BatchIter::new(&it.bytes).for_each(|batch| self.add(owner, &batch));
             }
         }
@@ -122,9 +122,9 @@ impl History {
         (topic, index, log): (&str, i32, &Log),
     ) -> Result<(), String> {
         if log.held().is_some() {
-            self.held_ends.insert(wire::folder((topic, index)), log.written_offset().0);
+            self.held_ends.insert(wire::directory((topic, index)), log.written_offset().0);
         } else if !self.held_ends.is_empty() {
-            self.held_ends.remove(&wire::folder((topic, index)));
+            self.held_ends.remove(&wire::directory((topic, index)));
         }
         if topic != TOPIC {
             return Ok(());
@@ -191,7 +191,7 @@ impl History {
         }
         let lasted = |partition| {
             let on_disk = lasted(disk, partition);
-            on_disk.start..*self.held_ends.get(&wire::folder(partition)).unwrap_or(&on_disk.end)
+            on_disk.start..*self.held_ends.get(&wire::directory(partition)).unwrap_or(&on_disk.end)
         };
         let states = self.states.range(lasted(wire::coordinator()));
         let states: Vec<_> = states.map(|(_, state)| state).collect();
@@ -232,8 +232,9 @@ fn is_index_right(disk: &Disk, index: i32, model: &Model, known: &[AbortedTxn]) 
 
 /// Whether a partition's files have records of a producer within some offsets.
 fn has_records(disk: &Disk, index: i32, producer: i64, range: &Range<i64>) -> bool {
-    let folder = wire::folder((TOPIC, index));
-    let paths = disk.list(&folder).unwrap_or_default().into_iter().map(|it| folder.join(it.name));
+    let directory = wire::directory((TOPIC, index));
+    let paths =
+        disk.list(&directory).unwrap_or_default().into_iter().map(|it| directory.join(it.name));
     let logs = paths.filter(|path| path.extension().is_some_and(|it| it == "log"));
     let batches = logs.flat_map(|path| BatchIter::new(disk.content(path).unwrap_or_default()));
     batches.map(|it| it.header).any(|it| {
@@ -281,14 +282,14 @@ fn allows(state: &TransactionLogValue, index: i32, written: &Written) -> bool {
 
 fn owner_of<M>(world: &World<M>, file: &FileRef) -> Option<Owner> {
     let path = world.path_of(file).filter(|it| it.extension().is_some_and(|end| end == "log"))?;
-    owner_of_folder(path.parent()?)
+    owner_of_directory(path.parent()?)
 }
 
-fn owner_of_folder(folder: &Path) -> Option<Owner> {
-    if folder == wire::folder(wire::coordinator()) {
+fn owner_of_directory(directory: &Path) -> Option<Owner> {
+    if directory == wire::directory(wire::coordinator()) {
         return Some(Owner::Coordinator);
     }
-    (0..PARTITIONS).find(|index| folder == wire::folder((TOPIC, *index))).map(Owner::Ledger)
+    (0..PARTITIONS).find(|index| directory == wire::directory((TOPIC, *index))).map(Owner::Ledger)
 }
 
 fn state_of(batch: &BatchView<'_>) -> Option<TransactionLogValue> {
@@ -300,11 +301,11 @@ fn state_of(batch: &BatchView<'_>) -> Option<TransactionLogValue> {
 
 /// The offsets of a log as it lies on the disk.
 fn lasted(disk: &Disk, partition: (&str, i32)) -> Range<i64> {
-    let folder = wire::folder(partition);
-    let names = disk.list(&folder).unwrap_or_default();
+    let directory = wire::directory(partition);
+    let names = disk.list(&directory).unwrap_or_default();
     let bases = names.iter().filter_map(|it| it.name.strip_suffix(".log")?.parse::<i64>().ok());
     let last = bases.clone().max().unwrap_or(0);
-    let content = disk.content(folder.join(format!("{last:020}.log"))).unwrap_or_default();
+    let content = disk.content(directory.join(format!("{last:020}.log"))).unwrap_or_default();
     let end = BatchIter::new(content).last().map_or(last, |it| it.header.next_offset().0);
     bases.min().unwrap_or(0)..end
 }

@@ -1,7 +1,7 @@
 //! A client's way to the brokers: one request at a time, to whoever leads what it is about, and pauses.
 
 use bytes::Bytes;
-use millrace::shard::mail::Mail;
+use millrace::shard::message_batch::MessageBatch;
 use millrace_net::Request;
 use millrace_world::{ClientId, Rng, World};
 
@@ -10,7 +10,7 @@ use crate::link::Link;
 /// Where the brokers run: one machine, or those of a cluster.
 pub trait Machines {
     /// One of them.
-    fn world(&mut self, node: usize) -> &mut World<Mail>;
+    fn world(&mut self, node: usize) -> &mut World<MessageBatch>;
     /// The clients' time, ns.
     fn time(&self) -> u64;
     /// The one that is said to lead a partition.
@@ -19,7 +19,7 @@ pub trait Machines {
     fn link(&mut self, node: usize) -> Link;
 }
 
-impl Machines for World<Mail> {
+impl Machines for World<MessageBatch> {
     fn world(&mut self, _: usize) -> &mut Self {
         self
     }
@@ -44,7 +44,7 @@ pub(super) struct Line<A> {
     link: Option<Link>,
     node: usize,
     /// What was asked for and not answered.
-    pub(super) asked: Option<A>,
+    pub(super) requested: Option<A>,
     /// When the client wants to move by itself.
     pub(super) wake: u64,
 }
@@ -52,7 +52,7 @@ pub(super) struct Line<A> {
 impl<A> Line<A> {
     /// Without a connection.
     pub(super) const fn new() -> Self {
-        Self { link: None, node: 0, asked: None, wake: 0 }
+        Self { link: None, node: 0, requested: None, wake: 0 }
     }
 
     /// Whether a connection is this one.
@@ -84,13 +84,13 @@ impl<A> Line<A> {
     pub(super) fn receive(&mut self, machines: &mut dyn Machines) -> Option<(Bytes, &mut Link, A)> {
         let link = self.link.as_mut()?;
         let frame = link.receive(machines.world(self.node))?;
-        Some((frame, link, self.asked.take()?))
+        Some((frame, link, self.requested.take()?))
     }
 
     /// The client is gone, and its connection is left as it is: what is under way on it may arrive.
     pub(super) fn abandon(&mut self) {
         self.link = None;
-        self.asked = None;
+        self.requested = None;
     }
 
     /// The power went.

@@ -16,7 +16,7 @@ use super::wire::{self, PARTITIONS, TOPIC, error_of, is_passing};
 use crate::plan::{MS, Plant};
 
 #[derive(Debug)]
-enum Ask {
+enum Call {
     Create,
     Begin,
     /// Another `transaction.version`.
@@ -48,7 +48,7 @@ pub(super) struct Process {
     dialect: Dialect,
     plant: Plant,
     rng: Rng,
-    line: Line<Ask>,
+    line: Line<Call>,
     /// Id and epoch, once it has begun.
     producer: Option<(i64, i16)>,
     /// What it was before, if it goes on as that.
@@ -96,12 +96,12 @@ impl Process {
 
     /// Whether nothing is left to be done.
     pub(super) const fn is_done(&self) -> bool {
-        self.is_draining && self.line.asked.is_none() && self.open.is_none()
+        self.is_draining && self.line.requested.is_none() && self.open.is_none()
     }
 
     /// What is left to be done, in words.
     pub(super) fn unfinished(&self) -> String {
-        format!("{:?}, asked {:?}, refused {:?}", self.open, self.line.asked, self.refused)
+        format!("{:?}, asked {:?}, refused {:?}", self.open, self.line.requested, self.refused)
     }
 
     /// The power went.
@@ -112,21 +112,22 @@ impl Process {
     /// Its time has come.
     pub(super) fn on_wake(&mut self, machines: &mut dyn Machines, books: &mut Books) {
         self.line.wake = machines.time() + 1 + self.rng.below(self.habits.pause_max.max(1));
-        if !self.is_draining && self.rng.chance(if self.line.asked.is_some() { 3 } else { 15 }) {
+        if !self.is_draining && self.rng.chance(if self.line.requested.is_some() { 3 } else { 15 })
+        {
             // If it dies while it waits, what it sent may arrive behind what its successor does.
-            if self.line.asked.is_some() {
+            if self.line.requested.is_some() {
                 self.line.abandon();
             }
             self.forget(books);
         }
-        self.line.asked = match self.line.asked.take() {
+        self.line.requested = match self.line.requested.take() {
             None if self.is_done() => None,
-            None => Some(self.ask(machines, books)),
-            Some(Ask::Steps(mut sent)) if self.is_followed(sent.len()) => {
+            None => Some(self.request(machines, books)),
+            Some(Call::Steps(mut sent)) if self.is_followed(sent.len()) => {
                 sent.push_back(self.send_step(machines, books, sent.len()));
-                Some(Ask::Steps(sent))
+                Some(Call::Steps(sent))
             }
-            Some(asked) => Some(asked),
+            Some(requested) => Some(requested),
         };
     }
 
@@ -146,31 +147,31 @@ impl Process {
         }
     }
 
-    fn ask(&mut self, machines: &mut dyn Machines, books: &mut Books) -> Ask {
+    fn request(&mut self, machines: &mut dyn Machines, books: &mut Books) -> Call {
         if !books.has_topics {
             self.line.send(machines, &wire::topics(&self.habits), 5);
-            return Ask::Create;
+            return Call::Create;
         }
         if let Some(late) = self.late.take_if(|_| self.rng.chance(400)) {
             self.turn_to(machines, &late.step);
             late.send(machines, &mut self.line);
-            return Ask::Unheeded(VecDeque::from([late]));
+            return Call::Unheeded(VecDeque::from([late]));
         }
         let levels = if books.newest.is_none() { 600 } else { 20 };
         if self.habits.dialect != Some(Dialect::V2) && self.rng.chance(levels) {
             self.line.send(machines, &wire::level([1, 2][self.rng.index(2)]), 1);
-            return Ask::Level;
+            return Call::Level;
         }
         if self.producer.is_none() {
             self.unheard += u32::from(self.before.is_none());
             self.line.turn_to(machines, wire::coordinator());
             self.line.send(machines, &wire::begin(self.before, self.habits.timeout_ms), 4);
-            return Ask::Begin;
+            return Call::Begin;
         }
         if self.open.is_none() {
             self.open = Some(self.plan(books.begin()));
         }
-        Ask::Steps(VecDeque::from([self.send_step(machines, books, 0)]))
+        Call::Steps(VecDeque::from([self.send_step(machines, books, 0)]))
     }
 
     fn turn_to(&mut self, machines: &mut dyn Machines, step: &Step) {
@@ -241,40 +242,40 @@ impl Process {
         books: &mut Books,
     ) -> Result<(), String> {
         let time = machines.time();
-        while let Some((frame, link, asked)) = self.line.receive(machines) {
-            match asked {
-                Ask::Create => {
+        while let Some((frame, link, requested)) = self.line.receive(machines) {
+            match requested {
+                Call::Create => {
                     let topics = link.take::<CreateTopicsRequest>(&frame)?.topics;
                     let there = [0, ErrorCode::TopicAlreadyExists.code()];
                     books.has_topics |= topics.iter().all(|it| there.contains(&it.error_code));
                     self.line.rest(time, &mut self.rng);
                 }
-                Ask::Level => {
-                    let answer = link.take::<UpdateFeaturesRequest>(&frame)?;
-                    let codes = answer.results.iter().map(|it| it.error_code);
+                Call::Level => {
+                    let reply = link.take::<UpdateFeaturesRequest>(&frame)?;
+                    let codes = reply.results.iter().map(|it| it.error_code);
                     let refusal = ErrorCode::InvalidUpdateVersion.code();
-                    if codes.chain([answer.error_code]).any(|code| code == refusal) {
-                        return Err(format!("transaction.version does not change: {answer:?}"));
+                    if codes.chain([reply.error_code]).any(|code| code == refusal) {
+                        return Err(format!("transaction.version does not change: {reply:?}"));
                     }
                 }
-                Ask::Begin => {
+                Call::Begin => {
                     let response = link.take::<InitProducerIdRequest>(&frame)?;
                     let given = (response.producer_id, response.producer_epoch);
                     self.on_begun(time, books, error_of(response.error_code)?, given)?;
                 }
-                Ask::Unheeded(mut sent) => {
+                Call::Unheeded(mut sent) => {
                     sent.pop_front().ok_or("nothing was sent")?.reply(link, &frame)?;
-                    self.line.asked = (!sent.is_empty()).then_some(Ask::Unheeded(sent));
+                    self.line.requested = (!sent.is_empty()).then_some(Call::Unheeded(sent));
                 }
-                Ask::Steps(mut sent) => {
+                Call::Steps(mut sent) => {
                     let first = sent.pop_front().ok_or("nothing was sent")?;
                     let Reply { error, given } = first.reply(link, &frame)?;
                     let rest = (!sent.is_empty()).then_some(sent);
                     if error.is_none() || error == ErrorCode::DuplicateSequenceNumber {
-                        self.line.asked = rest.map(Ask::Steps);
+                        self.line.requested = rest.map(Call::Steps);
                         self.on_done(books, first, given)?;
                     } else {
-                        self.line.asked = rest.map(Ask::Unheeded);
+                        self.line.requested = rest.map(Call::Unheeded);
                         self.on_refused(time, books, &first.step, error)?;
                     }
                 }

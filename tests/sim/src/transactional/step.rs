@@ -149,8 +149,8 @@ impl Sent {
             }
             Step::End(_) => {
                 let response = link.take::<EndTxnRequest>(frame)?;
-                let is_told = response.error_code == 0 && self.dialect == Dialect::V2;
-                given = is_told.then_some((response.producer_id, response.producer_epoch));
+                let is_reported = response.error_code == 0 && self.dialect == Dialect::V2;
+                given = is_reported.then_some((response.producer_id, response.producer_epoch));
                 response.error_code
             }
         };

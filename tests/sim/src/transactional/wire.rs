@@ -60,7 +60,7 @@ pub(super) fn group_coordinator(partitions: Option<i32>) -> (&'static str, i32) 
 }
 
 /// Where a partition lies.
-pub(super) fn folder((topic, index): (&str, i32)) -> PathBuf {
+pub(super) fn directory((topic, index): (&str, i32)) -> PathBuf {
     format!("{LOG_DIR}/{topic}-{index}").into()
 }
 
@@ -104,7 +104,7 @@ pub(super) fn heritage(producer_epoch: i16) -> (PathBuf, Vec<u8>) {
     state.encode(&mut value, 1);
     let mut builder = BatchBuilder::new(BatchSpec::default());
     builder.append(TIMESTAMP_MS, Some(&key.into_vec()), Some(&value.into_vec()), &[]);
-    let path = folder(coordinator()).join(format!("{:020}.log", 0));
+    let path = directory(coordinator()).join(format!("{:020}.log", 0));
     (path, builder.build().expect("no codec").to_vec())
 }
 

@@ -39,7 +39,7 @@ impl Witness {
     /// Its time has come.
     pub(super) fn on_wake(&mut self, machines: &mut dyn Machines) {
         self.line.wake = machines.time() + self.rng.between(MS, 30 * MS);
-        if self.line.asked.is_some() {
+        if self.line.requested.is_some() {
             return;
         }
         let partition = self.rng.index(self.stable.len());
@@ -49,7 +49,7 @@ impl Witness {
         request.isolation_level = i8::from(is_committed);
         request.topics[0].partitions[0].partition_max_bytes = [1, 500, 1 << 20][self.rng.index(3)];
         self.line.send(machines, &request, 11);
-        self.line.asked = Some(Read { partition, is_committed });
+        self.line.requested = Some(Read { partition, is_committed });
     }
 
     /// Something arrived, or the connection ended.
@@ -77,11 +77,11 @@ impl Witness {
 
 /// The last stable offset and the aborted transactions of an answer are those that its log tells.
 fn check(history: &History, part: &PartitionData, is_committed: bool) -> Result<(), String> {
-    let (index, told) = (part.partition_index, part.last_stable_offset);
+    let (index, reported) = (part.partition_index, part.last_stable_offset);
     let model = history.model(index, part.log_start_offset..part.high_watermark);
     let stable = model.open.values().copied().min().unwrap_or(part.high_watermark);
-    if told != stable {
-        return Err(format!("partition {index} is stable up to {stable}, and says {told}"));
+    if reported != stable {
+        return Err(format!("partition {index} is stable up to {stable}, and says {reported}"));
     }
     let listed = part.aborted_transactions.as_deref().unwrap_or_default();
     if !is_committed {

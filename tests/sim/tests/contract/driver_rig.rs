@@ -15,7 +15,7 @@ pub(crate) struct DriverRig {
     listener: SocketAddr,
     clients: Vec<Client>,
     pool: BufferPool,
-    folder: tempfile::TempDir,
+    directory: tempfile::TempDir,
     /// Keeps what the shards share.
     _mesh: Mesh<u32>,
 }
@@ -39,7 +39,7 @@ impl DriverRig {
             listener,
             clients: Vec::new(),
             pool: BufferPool::new(1 << 20),
-            folder: tempfile::tempdir().expect("a folder"),
+            directory: tempfile::tempdir().expect("a folder"),
             _mesh: mesh,
         }
     }
@@ -62,7 +62,7 @@ impl Rig for DriverRig {
     }
 
     fn root(&self) -> PathBuf {
-        self.folder.path().to_owned()
+        self.directory.path().to_owned()
     }
 
     fn pool(&self) -> BufferPool {

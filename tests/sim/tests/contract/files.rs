@@ -135,7 +135,7 @@ pub(crate) fn whole_files_are_replaced_and_bounded(rig: &mut dyn Rig) {
     }
 }
 
-pub(crate) fn folders_are_made_listed_renamed_and_removed(rig: &mut dyn Rig) {
+pub(crate) fn directories_are_made_listed_renamed_and_removed(rig: &mut dyn Rig) {
     let root = rig.root();
     let make = |is_new| Op::MakeDir { token: token(1), path: root.join("a/b/c"), is_new };
     done(rig, make(true)).expect("made");

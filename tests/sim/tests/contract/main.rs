@@ -28,7 +28,7 @@ const ONE_SHARD: &[(&str, Scenario)] = &[
     ("files::blocks_are_reserved", files::blocks_are_reserved_without_length_and_a_length_is_set),
     ("files::what_is_not_there_is_not_found", files::what_is_not_there_is_not_found),
     ("files::whole_files", files::whole_files_are_replaced_and_bounded),
-    ("files::folders", files::folders_are_made_listed_renamed_and_removed),
+    ("files::folders", files::directories_are_made_listed_renamed_and_removed),
     ("sockets::nothing_before_wanted", sockets::nothing_is_received_before_it_is_wanted),
     ("sockets::order_both_ways", sockets::bytes_keep_their_order_both_ways),
     ("sockets::receive_into", sockets::a_buffer_is_filled_in_place_and_then_the_socket_stops),
@@ -39,19 +39,19 @@ const ONE_SHARD: &[(&str, Scenario)] = &[
     ("sockets::receive_stop", sockets::stopping_stops_and_loses_nothing),
     ("sockets::end_after_last_byte", sockets::the_end_comes_after_the_last_byte),
     ("sockets::end_while_buffer_waits", sockets::the_end_comes_while_a_buffer_waits),
-    ("sockets::reset", sockets::a_reset_is_told_once),
+    ("sockets::reset", sockets::a_reset_is_reported_once),
     ("sockets::file_ranges", sockets::file_ranges_go_out_between_bytes),
     ("sockets::short_file", sockets::a_file_that_is_too_short_closes_the_connection),
     ("sockets::back_pressure", sockets::a_client_that_does_not_read_holds_its_sender_up),
     ("sockets::order_of_sends", sockets::sends_keep_their_order),
     ("sockets::close", sockets::nothing_comes_after_close),
-    ("shards::mail_to_oneself", shards::mail_to_oneself_arrives_in_order),
+    ("shards::mail_to_oneself", shards::messages_to_oneself_arrives_in_order),
     ("shards::deadline", shards::a_turn_ends_at_its_deadline_and_time_goes_on),
 ];
 
 /// Every scenario that needs two.
 const TWO_SHARDS: &[(&str, Scenario)] = &[
-    ("shards::mail_between_shards", shards::mail_between_shards_keeps_its_order),
+    ("shards::mail_between_shards", shards::messages_between_shards_keeps_its_order),
     ("shards::hand_over", shards::a_connection_is_handed_over_with_all_its_bytes),
 ];
 

@@ -4,10 +4,10 @@ use millrace_io::{Completion, Op, ShardId};
 
 use crate::rig::{Completions, Rig, SHARD, received, turns_until};
 
-pub(crate) fn mail_to_oneself_arrives_in_order(rig: &mut dyn Rig) {
-    let ops = (0..300).map(|mail| Op::Mail { to: SHARD, mail }).collect();
+pub(crate) fn messages_to_oneself_arrives_in_order(rig: &mut dyn Rig) {
+    let ops = (0..300).map(|message_batch| Op::MessageBatch { to: SHARD, message_batch }).collect();
     let completions = turns_until(rig, ops, |completions| completions.len() == 300);
-    assert_eq!(mails(&completions, SHARD), (0..300).collect::<Vec<_>>());
+    assert_eq!(batches(&completions, SHARD), (0..300).collect::<Vec<_>>());
 }
 
 pub(crate) fn a_turn_ends_at_its_deadline_and_time_goes_on(rig: &mut dyn Rig) {
@@ -20,8 +20,9 @@ pub(crate) fn a_turn_ends_at_its_deadline_and_time_goes_on(rig: &mut dyn Rig) {
 }
 
 /// For a rig of two shards.
-pub(crate) fn mail_between_shards_keeps_its_order(rig: &mut dyn Rig) {
-    let mut ops: Vec<_> = (0..1000).map(|mail| Op::Mail { to: ShardId(1), mail }).collect();
+pub(crate) fn messages_between_shards_keeps_its_order(rig: &mut dyn Rig) {
+    let mut ops: Vec<_> =
+        (0..1000).map(|message_batch| Op::MessageBatch { to: ShardId(1), message_batch }).collect();
     let (mut here, mut there) = (Completions::new(), Completions::new());
     for _ in 0..2000 {
         // A part in each turn: what is posted later arrives later.
@@ -33,7 +34,7 @@ pub(crate) fn mail_between_shards_keeps_its_order(rig: &mut dyn Rig) {
         }
     }
     assert!(here.is_empty(), "{here:?}");
-    assert_eq!(mails(&there, SHARD), (0..1000).collect::<Vec<_>>());
+    assert_eq!(batches(&there, SHARD), (0..1000).collect::<Vec<_>>());
 }
 
 /// For a rig of two shards.
@@ -74,13 +75,13 @@ pub(crate) fn a_connection_is_handed_over_with_all_its_bytes(rig: &mut dyn Rig) 
     }
 }
 
-fn mails(completions: &[Completion<u32>], sender: ShardId) -> Vec<u32> {
-    let mail = |completion: &Completion<u32>| match completion {
-        Completion::Mail { from, mail } => {
+fn batches(completions: &[Completion<u32>], sender: ShardId) -> Vec<u32> {
+    let message_batch = |completion: &Completion<u32>| match completion {
+        Completion::MessageBatch { from, message_batch } => {
             assert_eq!(*from, sender);
-            *mail
+            *message_batch
         }
         other => panic!("{other:?}"),
     };
-    completions.iter().map(mail).collect()
+    completions.iter().map(message_batch).collect()
 }

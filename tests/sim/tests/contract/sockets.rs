@@ -171,7 +171,7 @@ pub(crate) fn the_end_comes_while_a_buffer_waits(rig: &mut dyn Rig) {
     assert!(matches!(&got[..], [Completion::Closed { .. }]), "{got:?}");
 }
 
-pub(crate) fn a_reset_is_told_once(rig: &mut dyn Rig) {
+pub(crate) fn a_reset_is_reported_once(rig: &mut dyn Rig) {
     let (client, socket) = connect(rig);
     rig.turn(SHARD, &mut vec![Op::Receive { socket }], 1, &mut Vec::new());
     rig.client_reset(client);

@@ -21,7 +21,7 @@ pub(crate) struct Handle {
     pub(crate) ino: Ino,
     pub(super) writable: bool,
     /// The life of the process that opened it; a later one must not use it.
-    pub(crate) life: u64,
+    pub(crate) incarnation: u64,
 }
 
 #[derive(Debug)]

@@ -66,13 +66,13 @@ impl<M> World<M> {
         // The kernel fills page by page, and nothing of a page goes to the disk meanwhile.
         let over = (position + part as u64) % SECTOR_BYTES;
         let part = part.saturating_sub(usize::try_from(over).unwrap_or(0));
-        self.disk.write(handle(file, self.life), *position, &data[..part]).ok()?;
+        self.disk.write(handle(file, self.incarnation), *position, &data[..part]).ok()?;
         (part > 0).then_some(part)
     }
 
     /// Operations on open files; the others are passed on.
     fn apply_to_file(&mut self, op: Op<M>, done: usize) -> Option<Completion<M>> {
-        let life = self.life;
+        let incarnation = self.incarnation;
         Some(match op {
             Op::Read { token, file, position, length } => {
                 let result = self.read(&file, position, length);
@@ -85,7 +85,7 @@ impl<M> World<M> {
             Op::Sync { token, file } => Completion::Done { token, result: self.sync(&file) },
             Op::Writeback { .. } => return None,
             Op::DropCache { file, .. } => {
-                self.disk.evict(handle(&file, life));
+                self.disk.evict(handle(&file, incarnation));
                 return None;
             }
             Op::Prefetch { token, .. } => Completion::Done { token, result: Ok(()) },
@@ -95,11 +95,11 @@ impl<M> World<M> {
                 Completion::Done { token, result: Err(EIO) }
             }
             Op::Allocate { token, file, position, length } => {
-                let result = self.disk.allocate(handle(&file, life), position + length);
+                let result = self.disk.allocate(handle(&file, incarnation), position + length);
                 Completion::Done { token, result }
             }
             Op::Truncate { token, file, length } => {
-                let result = self.disk.truncate(handle(&file, life), length);
+                let result = self.disk.truncate(handle(&file, incarnation), length);
                 Completion::Done { token, result }
             }
             Op::Compute { token, work } | Op::ComputeAside { token, work } => {
@@ -125,14 +125,14 @@ impl<M> World<M> {
             | Op::Close { .. }
             | Op::HandOver { .. }
             | Op::Connect { .. }
-            | Op::Mail { .. } => return Some(self.apply_to_name(op)),
+            | Op::MessageBatch { .. } => return Some(self.apply_to_name(op)),
         })
     }
 
     /// Whether an operation on a path is one that is to fail once. Then it is noted.
     pub(super) fn breaks(&mut self, what: Broken, path: &Path) -> bool {
-        let is_it = |(kind, folder): &(Broken, PathBuf)| {
-            *kind == what && path.parent().is_some_and(|parent| parent == folder)
+        let is_it = |(kind, directory): &(Broken, PathBuf)| {
+            *kind == what && path.parent().is_some_and(|parent| parent == directory)
         };
         let Some(at) = self.breaks.iter().position(is_it) else { return false };
         self.breaks.swap_remove(at);
@@ -151,7 +151,7 @@ impl<M> World<M> {
 
     /// The name that an open file has now, if it has one.
     pub fn path_of(&self, file: &FileRef) -> Option<PathBuf> {
-        self.disk.path_of(handle(file, self.life))
+        self.disk.path_of(handle(file, self.incarnation))
     }
 
     /// Operations on names that are to fail once, and do.
@@ -200,7 +200,7 @@ impl<M> World<M> {
             | Op::Close { .. }
             | Op::HandOver { .. }
             | Op::Connect { .. }
-            | Op::Mail { .. } => None,
+            | Op::MessageBatch { .. } => None,
         }
     }
 
@@ -214,7 +214,7 @@ impl<M> World<M> {
                 let result = if self.rng.chance(self.faults.open_exhausted) {
                     Err(TOO_MANY_OPEN)
                 } else {
-                    self.disk.open(&path, mode, self.life)
+                    self.disk.open(&path, mode, self.incarnation)
                 };
                 return Completion::Opened { token, result };
             }
@@ -232,7 +232,7 @@ impl<M> World<M> {
                 let result = if self.rng.chance(self.faults.open_exhausted) {
                     Err(TOO_MANY_OPEN)
                 } else {
-                    self.disk.list(&path).ok_or(NOT_FOUND).map(|entries| told(entries, details))
+                    self.disk.list(&path).ok_or(NOT_FOUND).map(|entries| reported(entries, details))
                 };
                 return Completion::Listed { token, result };
             }
@@ -250,7 +250,7 @@ impl<M> World<M> {
             Op::Rename { token, from, to } => (token, self.disk.rename(&from, &to)),
             Op::Remove { token, path } => (token, self.disk.remove(&path, usize::MAX)),
             Op::Touch { token, path } => {
-                (token, self.disk.open(&path, OpenMode::Create, self.life).map(drop))
+                (token, self.disk.open(&path, OpenMode::Create, self.incarnation).map(drop))
             }
             Op::MakeDir { token, path, is_new } => (token, self.disk.make_dir(&path, is_new)),
             Op::SyncDir { token, path } => (token, self.disk.sync_dir(&path)),
@@ -273,7 +273,7 @@ impl<M> World<M> {
             | Op::Close { .. }
             | Op::HandOver { .. }
             | Op::Connect { .. }
-            | Op::Mail { .. } => panic!("not an operation on names"),
+            | Op::MessageBatch { .. } => panic!("not an operation on names"),
         };
         Completion::Done { token, result }
     }
@@ -281,7 +281,7 @@ impl<M> World<M> {
     /// The process was killed while the operation was in flight: it takes effect wholly, partly or
     /// not at all, and nobody is told.
     pub(super) fn apply_partly(&mut self, op: Op<M>, done: usize) {
-        let life = self.life;
+        let incarnation = self.incarnation;
         let wholly = self.rng.chance(500);
         if let Op::Write { file, position, chunks, .. } = op {
             let data = chunks.concat();
@@ -289,7 +289,7 @@ impl<M> World<M> {
             let end = done + if wholly { rest } else { self.rng.index(rest + 1) };
             // Full or not, nobody is told.
             let at = position + done as u64;
-            let _ = self.disk.write(handle(&file, life), at, &data[done..end]);
+            let _ = self.disk.write(handle(&file, incarnation), at, &data[done..end]);
         } else if let Op::Remove { path, .. } = op {
             let count = self.disk.entry_count(&path);
             let count = if wholly { count } else { self.rng.index(count + 1) };
@@ -297,15 +297,15 @@ impl<M> World<M> {
         } else if let (Op::Sync { file, .. }, true) = (&op, wholly) {
             // It works: that a device fails in the moment in which the process is killed, so that
             // nobody is told, is not played.
-            self.disk.sync(handle(file, life));
+            self.disk.sync(handle(file, incarnation));
         } else if wholly {
             self.apply_to_file(op, 0);
         } else if let Op::WriteWhole { path, content, .. } = op {
             // The old file stands, and beside it what was written so far.
             let aside = path.with_added_extension("tmp");
             let end = self.rng.index(content.len() + 1);
-            if let Ok((file, _)) = self.disk.open(&aside, OpenMode::Create, life) {
-                let _ = self.disk.write(handle(&file, life), 0, &content[..end]);
+            if let Ok((file, _)) = self.disk.open(&aside, OpenMode::Create, incarnation) {
+                let _ = self.disk.write(handle(&file, incarnation), 0, &content[..end]);
             }
         }
     }
@@ -314,7 +314,7 @@ impl<M> World<M> {
         if self.breaks_file(Broken::Read, file) || self.rng.chance(self.faults.read_error) {
             return Err(EIO);
         }
-        let bytes = self.disk.read(handle(file, self.life), position, u64::from(length));
+        let bytes = self.disk.read(handle(file, self.incarnation), position, u64::from(length));
         Ok(Bytes::copy_from_slice(bytes))
     }
 
@@ -334,13 +334,13 @@ impl<M> World<M> {
         let rest = &data[done..];
         let length = if fail { self.rng.index(rest.len() + 1) } else { rest.len() };
         let at = position + done as u64;
-        self.disk.write(handle(file, self.life), at, &rest[..length])?;
+        self.disk.write(handle(file, self.incarnation), at, &rest[..length])?;
         if fail { Err(EIO) } else { Ok(()) }
     }
 
     fn sync(&mut self, file: &FileRef) -> Result<(), IoError> {
         let fails = self.breaks_file(Broken::Sync, file);
-        let handle = handle(file, self.life);
+        let handle = handle(file, self.incarnation);
         if fails || self.rng.chance(self.faults.sync_error) {
             self.sync_failures += 1;
             let mut rng = self.rng.fork();
@@ -353,14 +353,14 @@ impl<M> World<M> {
 }
 
 /// The world's handle of a file, which must be open in this life of the process.
-pub(crate) fn handle(file: &FileRef, life: u64) -> &Handle {
+pub(crate) fn handle(file: &FileRef, incarnation: u64) -> &Handle {
     let handle: &Handle = file.handle().expect("a file of this world");
-    assert_eq!(handle.life, life, "{file:?} was opened by a process that is dead");
+    assert_eq!(handle.incarnation, incarnation, "{file:?} was opened by a process that is dead");
     handle
 }
 
 /// Entries of a folder as a listing tells them that was not asked for more.
-fn told(mut entries: Vec<DirEntry>, details: Details) -> Vec<DirEntry> {
+fn reported(mut entries: Vec<DirEntry>, details: Details) -> Vec<DirEntry> {
     for entry in entries.iter_mut().filter(|entry| !details.cover(&entry.name)) {
         (entry.length, entry.modified_ms) = (0, 0);
     }

@@ -60,9 +60,9 @@ impl<M> World<M> {
             | Op::Close { .. }
             | Op::HandOver { .. }
             | Op::Connect { .. }
-            | Op::Mail { .. } => trace.bytes(describe_op(op).as_bytes()),
+            | Op::MessageBatch { .. } => trace.bytes(describe_op(op).as_bytes()),
         }
-        if trace.tells() {
+        if trace.reports() {
             trace.line(format_args!("{} {} > {}", self.time, shard.0, describe_op(op)));
         }
     }
@@ -87,10 +87,10 @@ impl<M> World<M> {
             | Completion::Accepted { .. }
             | Completion::Sent { .. }
             | Completion::Closed { .. }
-            | Completion::Mail { .. }
+            | Completion::MessageBatch { .. }
             | Completion::Stop => trace.bytes(describe_completion(completion).as_bytes()),
         }
-        if trace.tells() {
+        if trace.reports() {
             let what = describe_completion(completion);
             trace.line(format_args!("{} {} < {what}", self.time, shard.0));
         }
@@ -146,7 +146,7 @@ fn describe_op<M>(op: &Op<M>) -> String {
         Op::Close { socket } => format!("close {}", name(*socket)),
         Op::HandOver { socket, to } => format!("hand over {} to {}", name(*socket), to.0),
         Op::Connect { host, port, .. } => format!("connect {host}:{port}"),
-        Op::Mail { to, .. } => format!("mail to {}", to.0),
+        Op::MessageBatch { to, .. } => format!("mail to {}", to.0),
     }
 }
 
@@ -178,7 +178,7 @@ fn describe_completion<M>(completion: &Completion<M>) -> String {
         }
         Completion::Sent { socket } => format!("sent {}", name(*socket)),
         Completion::Closed { socket, reason } => format!("closed {} {reason:?}", name(*socket)),
-        Completion::Mail { from, .. } => format!("mail from {}", from.0),
+        Completion::MessageBatch { from, .. } => format!("mail from {}", from.0),
         Completion::Stop => "stop".to_owned(),
     }
 }

@@ -89,7 +89,7 @@ impl<M> World<M> {
             | Op::Compute { .. }
             | Op::ComputeAside { .. }
             | Op::List { .. }
-            | Op::Mail { .. } => return Err(op),
+            | Op::MessageBatch { .. } => return Err(op),
         }
         Ok(())
     }
@@ -141,7 +141,7 @@ impl<M> World<M> {
         let Some(link) = self.net.links.get_mut(&client) else { return };
         let arrived = &mut link.to_server.arrived;
         let Server::Open(socket) = &mut link.server else { return };
-        if socket.told_closed {
+        if socket.reported_closed {
             return;
         }
         let ready = &mut self.shards[index(socket.shard)].ready;
@@ -182,7 +182,7 @@ impl<M> World<M> {
         }
         let wants_more = !matches!(socket.mode, Mode::Stopped) && socket.taken_bytes == 0;
         if wants_more && arrived.is_empty() && link.to_server.fin == Fin::Arrived {
-            socket.told_closed = true;
+            socket.reported_closed = true;
             socket.mode = Mode::Stopped;
             ready.push_back(Completion::Closed { socket: id, reason: CloseReason::Eof });
         }
@@ -268,7 +268,8 @@ impl<M> World<M> {
                         self.end_client(client, RESET);
                         return;
                     }
-                    let bytes = self.disk.read(handle(file, self.life), *position, length as u64);
+                    let bytes =
+                        self.disk.read(handle(file, self.incarnation), *position, length as u64);
                     if bytes.len() < length {
                         self.break_server(client, SHORT_FILE);
                         self.end_client(client, RESET);
@@ -348,22 +349,22 @@ impl<M> World<M> {
         let Server::Open(socket) = &mut link.server else { return };
         // Who waits for something is told at once.
         let waits = socket.sending.take().is_some() || !matches!(socket.mode, Mode::Stopped);
-        if socket.told_closed || socket.broken.is_some() {
+        if socket.reported_closed || socket.broken.is_some() {
             return;
         }
         socket.broken = Some(reason);
         if waits || !later {
-            self.tell_broken(client);
+            self.report_broken(client);
         }
     }
 
-    fn tell_broken(&mut self, client: ClientId) {
+    fn report_broken(&mut self, client: ClientId) {
         let Some(socket) = self.net.links.get_mut(&client).and_then(|link| link.socket_mut())
         else {
             return;
         };
-        let Some(reason) = socket.broken.filter(|_| !socket.told_closed) else { return };
-        socket.told_closed = true;
+        let Some(reason) = socket.broken.filter(|_| !socket.reported_closed) else { return };
+        socket.reported_closed = true;
         socket.mode = Mode::Stopped;
         let (shard, id) = (socket.shard, socket.id);
         self.shards[index(shard)].ready.push_back(Completion::Closed { socket: id, reason });
@@ -393,7 +394,7 @@ impl<M> World<M> {
                 sealer: Box::default(),
                 sending: None,
                 taken_bytes: 0,
-                told_closed: false,
+                reported_closed: false,
                 broken: None,
             });
         }
@@ -421,10 +422,10 @@ impl<M> World<M> {
         else {
             return;
         };
-        if !socket.told_closed {
+        if !socket.reported_closed {
             socket.mode = mode;
         }
-        self.tell_broken(client);
+        self.report_broken(client);
         self.feed(client);
     }
 
@@ -450,7 +451,7 @@ impl<M> World<M> {
             | Completion::Filled { .. }
             | Completion::Sent { .. }
             | Completion::Closed { .. }
-            | Completion::Mail { .. }
+            | Completion::MessageBatch { .. }
             | Completion::Stop => true,
         });
         if taken.is_empty() {
@@ -458,12 +459,12 @@ impl<M> World<M> {
         }
         taken.extend_from_slice(&link.to_server.arrived);
         link.to_server.arrived = taken;
-        let told_closed = link.socket_mut().is_some_and(|socket| {
+        let reported_closed = link.socket_mut().is_some_and(|socket| {
             socket.taken_bytes = 0;
-            socket.told_closed
+            socket.reported_closed
         });
         // An end that the shard has not seen either comes after those bytes.
-        if told_closed {
+        if reported_closed {
             self.untell_closed(client);
         }
     }
@@ -480,7 +481,7 @@ impl<M> World<M> {
         };
         if let Some(at) = ready.iter().position(is_end) {
             ready.remove(at);
-            socket.told_closed = false;
+            socket.reported_closed = false;
         }
     }
 
@@ -492,7 +493,7 @@ impl<M> World<M> {
         };
         assert!(socket.sending.is_none(), "{:?}: one send at a time", socket.id);
         if socket.broken.is_some() {
-            self.tell_broken(client);
+            self.report_broken(client);
             return;
         }
         socket.sending = Some(VecDeque::from(chunks));
@@ -578,7 +579,7 @@ fn socket_of<M>(completion: &Completion<M>) -> Option<SocketId> {
         | Completion::Done { .. }
         | Completion::Listed { .. }
         | Completion::Computed { .. }
-        | Completion::Mail { .. }
+        | Completion::MessageBatch { .. }
         | Completion::Stop => None,
     }
 }

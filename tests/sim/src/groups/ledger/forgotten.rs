@@ -113,7 +113,7 @@ impl Ledger {
     }
 
     /// One of the two was answered.
-    pub(in super::super) fn on_lone_answered(
+    pub(in super::super) fn on_lone_responded(
         &mut self,
         number: usize,
         error: ErrorCode,
@@ -121,7 +121,7 @@ impl Ledger {
     ) {
         let is_deletion = self.commits[number - 1].forgets();
         self.forgotten_count += u64::from(error.is_none() && is_deletion);
-        self.on_commit_answered(number, error, time);
+        self.on_commit_responded(number, error, time);
         if error == ErrorCode::GroupIdNotFound && is_deletion {
             // Of a group that there is not, nothing is known.
             let Commit { spot, sent, .. } = self.commits[number - 1];

@@ -55,7 +55,7 @@ pub(super) struct View {
     revoking_since: Option<u64>,
     /// When the first request was sent that was not answered yet, ns: the answer that is lost may
     /// have told it to give something up.
-    asked_since: Option<u64>,
+    requested_since: Option<u64>,
     /// The topics that its group knows it to subscribe to by their names, and since when at the latest,
     /// ns.
     subscribed: BTreeMap<usize, u64>,
@@ -78,7 +78,7 @@ impl View {
         self.last_ok >= self.doubted_at
             && time < self.last_ok + session
             && in_time(self.revoking_since)
-            && in_time(self.asked_since)
+            && in_time(self.requested_since)
     }
 
     /// Since when its group knows it to subscribe to a topic.
@@ -98,10 +98,10 @@ impl Ledger {
     }
 
     /// The group was empty and begins with its first epoch.
-    pub(super) fn begin_anew(&mut self) {
-        self.tell(format_args!("it begins anew"));
+    pub(super) fn restart(&mut self) {
+        self.report(format_args!("it begins anew"));
         self.era += 1;
-        self.told = 0;
+        self.reported = 0;
         self.led = 0;
         self.joined = 0;
         self.refuted.clear();
@@ -110,7 +110,7 @@ impl Ledger {
         self.owners.clear();
         self.newest = None;
         for book in self.books.values_mut() {
-            book.last_told = None;
+            book.last_reported = None;
         }
     }
 
@@ -124,7 +124,7 @@ impl Ledger {
         let is_in = |(_, view): &(&String, &View)| view.is_safe(&self.terms, &self.claims, time);
         let left = self.views.iter().find(is_in);
         match left.map(|(id, _)| id.clone()) {
-            None => self.begin_anew(),
+            None => self.restart(),
             Some(id) if was_consumer => self.fail(&format!("it ends, and {id} is in it")),
             Some(_) => {}
         }
@@ -132,14 +132,14 @@ impl Ledger {
 
     /// A member that enters is told of an earlier epoch than others were. True if nobody may have been
     /// left in the group: then it has begun anew.
-    pub(super) fn maybe_begin_anew(&mut self, id: &str, time: u64) -> bool {
+    pub(super) fn maybe_restart(&mut self, id: &str, time: u64) -> bool {
         let Self { terms, claims, .. } = &*self;
         let is_in =
             |(other, view): (&String, &View)| other != id && view.is_safe(terms, claims, time);
         if self.views.iter().any(is_in) {
             return false;
         }
-        self.begin_anew();
+        self.restart();
         true
     }
 
@@ -149,8 +149,9 @@ impl Ledger {
         for view in self.views.values_mut().filter(|view| view.epoch < generation) {
             view.holds.clear();
             // It may have been put out for not giving up in time, which a late answer must not undo.
-            if let Some(asked) = view.asked_since.filter(|_| view.revoking_since.is_some()) {
-                view.doubted_at = view.doubted_at.max(asked + 1);
+            if let Some(requested) = view.requested_since.filter(|_| view.revoking_since.is_some())
+            {
+                view.doubted_at = view.doubted_at.max(requested + 1);
             }
         }
     }
@@ -167,7 +168,7 @@ impl Ledger {
         let other = |spot: &Spot| self.owners.get(&(epoch, *spot)).filter(|other| *other != who);
         let other = spots.iter().find_map(|spot| Some((*spot, other(spot)?.clone())));
         if let Some((spot, other)) = other
-            && !self.maybe_begin_anew(id, time)
+            && !self.maybe_restart(id, time)
         {
             self.fail(&format!("{spot:?} is told to {who} and to {other} in epoch {epoch}"));
         }
@@ -175,7 +176,7 @@ impl Ledger {
     }
 
     /// The broker has given a member partitions.
-    pub(super) fn note_told(
+    pub(super) fn note_reported(
         &mut self,
         (id, epoch): (&str, i32),
         spots: &BTreeSet<Spot>,
@@ -190,17 +191,17 @@ impl Ledger {
             }
             let book = self.books.entry(spot).or_default();
             book.had_before.remove(id);
-            if book.last_told.as_ref().is_none_or(|last| last.0 <= epoch) {
-                book.last_told = Some((epoch, id.to_owned()));
+            if book.last_reported.as_ref().is_none_or(|last| last.0 <= epoch) {
+                book.last_reported = Some((epoch, id.to_owned()));
             }
         }
     }
 
     /// What was asked before the group began anew is answered: in which of its lives these partitions were
     /// given away cannot be told, and so nobody knows who had them last.
-    pub(super) fn forget_told<'a>(&mut self, spots: impl Iterator<Item = &'a Spot>) {
+    pub(super) fn forget_reported<'a>(&mut self, spots: impl Iterator<Item = &'a Spot>) {
         for spot in spots {
-            self.books.entry(*spot).or_default().last_told = None;
+            self.books.entry(*spot).or_default().last_reported = None;
         }
     }
 
@@ -215,7 +216,7 @@ impl Ledger {
     }
 
     /// It was answered.
-    pub(in super::super) fn on_claim_answered(&mut self, instance: &str, protocol: Speaks) {
+    pub(in super::super) fn on_claim_responded(&mut self, instance: &str, protocol: Speaks) {
         if let Some(counts) = self.claims.get_mut(instance) {
             let count = protocol.of(counts);
             *count = count.saturating_sub(1);
@@ -278,9 +279,9 @@ impl Ledger {
         time: u64,
     ) {
         let Some(view) = self.views.get_mut(id) else { return };
-        view.asked_since.get_or_insert(time);
+        view.requested_since.get_or_insert(time);
         if let Some(owned) = owned {
-            self.tell(format_args!("{id} joins and says {owned:?}"));
+            self.report(format_args!("{id} joins and says {owned:?}"));
             if let Some(view) = self.views.get_mut(id) {
                 view.holds.retain(|spot| owned.contains(spot));
             }
@@ -303,7 +304,7 @@ impl Ledger {
         view.holds = if is_newest { spots.clone() } else { BTreeSet::new() };
         view.last_ok = view.last_ok.max(mark.time);
         view.revoking_since = None;
-        view.asked_since = None;
+        view.requested_since = None;
     }
 
     /// A Heartbeat was answered: well, or with the wish that the member joins again.
@@ -312,7 +313,7 @@ impl Ledger {
             return;
         }
         let Some(view) = self.views.get_mut(id) else { return };
-        let since = view.asked_since.take().unwrap_or(mark.time);
+        let since = view.requested_since.take().unwrap_or(mark.time);
         if error.is_none() {
             view.last_ok = view.last_ok.max(mark.time);
         } else {
@@ -330,14 +331,14 @@ impl Ledger {
         owned: Option<&BTreeSet<Spot>>,
         time: u64,
     ) {
-        self.tell(format_args!("{id} says {owned:?}"));
+        self.report(format_args!("{id} says {owned:?}"));
         for (spot, book) in &mut self.books {
             if owned.is_some_and(|owned| !owned.contains(spot)) {
                 book.had_before.remove(id);
             }
         }
         let Some(view) = self.views.get_mut(id) else { return };
-        view.asked_since.get_or_insert(time);
+        view.requested_since.get_or_insert(time);
         if let Some(owned) = owned {
             view.holds.retain(|spot| owned.contains(spot));
         }
@@ -346,39 +347,39 @@ impl Ledger {
     /// A heartbeat was answered well.
     ///
     /// - `who`: its instance id, or else its member id, which is `id`.
-    /// - `told`: what the member is told to have, if anything was said.
+    /// - `reported`: what the member is told to have, if anything was said.
     /// - `owned`: what it has at this time.
     pub(in super::super) fn on_beat(
         &mut self,
         mark: Mark,
         (id, who, epoch): (&str, &str, i32),
         joins: Joins,
-        told: Option<&BTreeSet<Spot>>,
+        reported: Option<&BTreeSet<Spot>>,
         owned: &BTreeSet<Spot>,
         time: u64,
     ) {
-        self.tell(format_args!("{id} in epoch {epoch} is told {told:?}, has {owned:?}"));
+        self.report(format_args!("{id} in epoch {epoch} is told {reported:?}, has {owned:?}"));
         if mark.era != self.era {
-            self.forget_told(told.into_iter().flatten());
+            self.forget_reported(reported.into_iter().flatten());
             return;
         }
         let floor = match joins {
             // A generation that is not in the log counts as well while its process lives.
-            Joins::Yes => mark.told.max(mark.joined),
+            Joins::Yes => mark.reported.max(mark.joined),
             Joins::No => 0,
         };
         let floor = floor.max(self.views.get(id).map_or(0, |view| view.epoch));
-        if epoch < floor && !(joins == Joins::Yes && self.maybe_begin_anew(id, time)) {
+        if epoch < floor && !(joins == Joins::Yes && self.maybe_restart(id, time)) {
             self.fail(&format!("{id} is told epoch {epoch}, {floor} was told before"));
             return;
         }
-        if let Some(told) = told {
-            self.check_one_owner(epoch, (who, id), told, time);
+        if let Some(reported) = reported {
+            self.check_one_owner(epoch, (who, id), reported, time);
         }
         // Of one that goes on although a power loss may have taken the group's state, the log may yet
         // tell that it has something to give up: its time for that began when the log was loaded.
         let goes_on = joins == Joins::No && !self.views.contains_key(id);
-        let asked_max = if goes_on { self.life_since } else { u64::MAX };
+        let requested_max = if goes_on { self.incarnation_since } else { u64::MAX };
         let view = self.views.entry(id.to_owned()).or_default();
         view.instance = (who != id).then(|| who.to_owned());
         view.is_classic = false;
@@ -387,23 +388,23 @@ impl Ledger {
         }
         view.epoch = epoch;
         view.last_ok = view.last_ok.max(mark.time);
-        let since = view.asked_since.take().unwrap_or(mark.time).min(asked_max);
-        if let Some(told) = told {
-            view.holds.extend(told.iter().chain(owned).copied());
-            view.target.clone_from(told);
+        let since = view.requested_since.take().unwrap_or(mark.time).min(requested_max);
+        if let Some(reported) = reported {
+            view.holds.extend(reported.iter().chain(owned).copied());
+            view.target.clone_from(reported);
         }
         // What it has given up since it asked, the coordinator hears with its next heartbeat.
         let has_to_give_up = !view.holds.is_subset(&view.target);
         view.revoking_since = has_to_give_up.then(|| view.revoking_since.unwrap_or(since));
-        self.told = self.told.max(epoch);
-        if let Some(told) = told {
-            self.note_told((id, epoch), told, mark, time);
+        self.reported = self.reported.max(epoch);
+        if let Some(reported) = reported {
+            self.note_reported((id, epoch), reported, mark, time);
         }
     }
 
     /// When the oldest request of a member was sent of whose answer it knows nothing, ns.
-    pub(in super::super) fn asked_since(&self, id: &str) -> Option<u64> {
-        self.views.get(id)?.asked_since
+    pub(in super::super) fn requested_since(&self, id: &str) -> Option<u64> {
+        self.views.get(id)?.requested_since
     }
 
     /// Nobody else may have a partition that a member is told to have.
@@ -429,7 +430,7 @@ impl Ledger {
 
     /// A member does not know of any partition any more: it leaves, or it is fenced.
     pub(in super::super) fn on_gone(&mut self, id: &str) {
-        self.tell(format_args!("{id} is gone"));
+        self.report(format_args!("{id} is gone"));
         self.views.remove(id);
         for book in self.books.values_mut() {
             book.had_before.remove(id);
@@ -444,7 +445,7 @@ impl Ledger {
         error: ErrorCode,
         time: u64,
     ) {
-        self.tell(format_args!("{id} gets {}", error.name()));
+        self.report(format_args!("{id} gets {}", error.name()));
         let Some(view) = self.views.get(id) else { return };
         let is_safe = view.is_safe(&self.terms, &self.claims, time);
         let is_forgotten = matches!(error, ErrorCode::UnknownMemberId | ErrorCode::GroupIdNotFound);

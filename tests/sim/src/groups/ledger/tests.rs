@@ -25,15 +25,15 @@ fn ledger(may_be_classic: bool) -> Ledger {
 
 /// A member's first heartbeat is answered: it has the partition.
 fn join(ledger: &mut Ledger, mark: Mark, id: &str, epoch: i32, at_ms: u64) {
-    let told = BTreeSet::from([SPOT]);
+    let reported = BTreeSet::from([SPOT]);
     let none = BTreeSet::new();
-    ledger.on_beat(mark, (id, id, epoch), Joins::Yes, Some(&told), &none, at_ms * MS);
+    ledger.on_beat(mark, (id, id, epoch), Joins::Yes, Some(&reported), &none, at_ms * MS);
 }
 
 /// The member commits offset 0, which is taken.
 fn commit(ledger: &mut Ledger, id: &str, epoch: Epoch, at_ms: u64) {
     let number = ledger.on_commit_sent((SPOT, 0), (id, None), epoch, at_ms * MS);
-    ledger.on_commit_answered(number, ErrorCode::None, at_ms * MS);
+    ledger.on_commit_responded(number, ErrorCode::None, at_ms * MS);
 }
 
 /// A look-up finds nothing.
@@ -111,7 +111,7 @@ fn an_offset_may_have_expired_although_a_deletion_is_under_way_that_is_refused()
     let mark = ledger.mark(3 * MS);
     let deletion = ledger.on_deletion_sent(SPOT, 4 * MS);
     ledger.on_offset(SPOT, (-1, ""), mark, 5 * MS);
-    ledger.on_lone_answered(deletion, ErrorCode::GroupSubscribedToTopic, 6 * MS);
+    ledger.on_lone_responded(deletion, ErrorCode::GroupSubscribedToTopic, 6 * MS);
     look_up(&mut ledger, 7);
     assert_eq!(ledger.violation(), None);
 }
@@ -179,7 +179,7 @@ fn who_had_a_partition_when_the_state_was_lost_may_commit_until_it_gives_it_up()
         ledger.terms.is_durable = !is_lost;
         let mark = ledger.mark(0);
         join(&mut ledger, mark, "m", 4, 1);
-        ledger.on_new_life(true, 2 * MS);
+        ledger.on_new_incarnation(true, 2 * MS);
         if gives_up {
             ledger.on_beat_sent("m", Some(&BTreeSet::new()), 3 * MS);
         }
@@ -216,11 +216,11 @@ fn who_goes_on_behind_a_loss_has_had_its_time_to_give_up_since_the_process_began
         ledger.terms.is_durable = !is_lost;
         let mark = ledger.mark(0);
         join(&mut ledger, mark, "m", 4, 1);
-        ledger.on_new_life(true, 100 * MS);
+        ledger.on_new_incarnation(true, 100 * MS);
         let (none, owned) = (BTreeSet::new(), BTreeSet::from([SPOT]));
-        for (at_ms, told) in [(200, Some(&none)), (550, None)] {
+        for (at_ms, reported) in [(200, Some(&none)), (550, None)] {
             let mark = ledger.mark(at_ms * MS);
-            ledger.on_beat(mark, ("m", "m", 4), Joins::No, told, &owned, at_ms * MS);
+            ledger.on_beat(mark, ("m", "m", 4), Joins::No, reported, &owned, at_ms * MS);
         }
         let mark = ledger.mark(600 * MS);
         ledger.on_beat_refused(mark, "m", ErrorCode::UnknownMemberId, 610 * MS);
@@ -231,25 +231,26 @@ fn who_goes_on_behind_a_loss_has_had_its_time_to_give_up_since_the_process_began
 /// Seed 700000000000203: it has given the partition up when the answer comes, and has not said so yet.
 #[test]
 fn the_time_to_give_something_up_ends_when_the_coordinator_is_told() {
-    for told_ms in [300, 700] {
+    for reported_ms in [300, 700] {
         let mut ledger = ledger(false);
         let (spot, none) = (BTreeSet::from([SPOT]), BTreeSet::new());
         let mark = ledger.mark(0);
         join(&mut ledger, mark, "m", 2, 1);
-        let mut beat = |at_ms: u64, says: Option<&BTreeSet<Spot>>, told, has: &BTreeSet<Spot>| {
-            let mark = ledger.mark(at_ms * MS);
-            ledger.on_beat_sent("m", says, at_ms * MS);
-            ledger.on_beat(mark, ("m", "m", 2), Joins::No, told, has, (at_ms + 1) * MS);
-        };
+        let mut beat =
+            |at_ms: u64, says: Option<&BTreeSet<Spot>>, reported, has: &BTreeSet<Spot>| {
+                let mark = ledger.mark(at_ms * MS);
+                ledger.on_beat_sent("m", says, at_ms * MS);
+                ledger.on_beat(mark, ("m", "m", 2), Joins::No, reported, has, (at_ms + 1) * MS);
+            };
         beat(100, None, Some(&none), &spot);
         beat(250, Some(&spot), Some(&none), &none);
-        if told_ms == 300 {
-            beat(told_ms, Some(&none), None, &none);
+        if reported_ms == 300 {
+            beat(reported_ms, Some(&none), None, &none);
         }
         let mark = ledger.mark(590 * MS);
         ledger.on_beat_sent("m", Some(&none), 690 * MS);
         ledger.on_beat_refused(mark, "m", ErrorCode::UnknownMemberId, 700 * MS);
-        let is_too_early = told_ms == 300;
+        let is_too_early = reported_ms == 300;
         assert_eq!(ledger.violation().is_some(), is_too_early, "{:?}", ledger.violation());
     }
 }

@@ -1,0 +1,124 @@
+//! Who decides what clients may do: `authorizer.class.name`, `super.users` and
+//! `allow.everyone.if.no.acl.found`.
+//!
+//! Without an authorizer everybody may do everything, as in Kafka. One class is known, Kafka's own; with
+//! any other, or with rules that nobody would keep, the broker does not start.
+
+use std::collections::BTreeSet;
+
+use millrace_authorizer::AuthorizerConfig;
+use millrace_replication::config_key::parse_bool;
+use millrace_replication::{Principal, SecurityProtocol};
+
+use super::layers::ConfigError;
+use super::listeners::Listeners;
+use super::view::View;
+
+const CLASS: &str = "authorizer.class.name";
+const STANDARD: &str = "org.apache.kafka.metadata.authorizer.StandardAuthorizer";
+const SUPER_USERS: &str = "super.users";
+const ALLOWS: &str = "allow.everyone.if.no.acl.found";
+
+/// The authorizer that a configuration asks for, if it does.
+pub(super) fn authorizer(view: &View<'_>) -> Result<Option<AuthorizerConfig>, ConfigError> {
+    let text = |name| view.statics.get(name).map(str::trim).unwrap_or_default();
+    let allows_if_no_entry = parse_bool(text(ALLOWS));
+    principals(view, "millrace.node.principals")?;
+    match view.text_not_empty(CLASS).as_deref() {
+        None => {
+            let only = format!("set together with {CLASS}={STANDARD}: nobody would keep it");
+            if !text(SUPER_USERS).is_empty() {
+                return Err(view.statics.refuse(SUPER_USERS, &only));
+            }
+            if allows_if_no_entry == Some(false) {
+                return Err(view.statics.refuse(ALLOWS, &only));
+            }
+            return Ok(None);
+        }
+        Some(STANDARD) => {}
+        Some(_) => {
+            let right = format!(
+                "{STANDARD}, which is the one that is served: another class would decide who may read, \
+                 write and manage topics by rules that nobody here knows"
+            );
+            return Err(view.statics.refuse(CLASS, &right));
+        }
+    }
+    Ok(Some(AuthorizerConfig {
+        super_users: principals(view, SUPER_USERS)?,
+        allows_if_no_entry: allows_if_no_entry.unwrap_or(false),
+    }))
+}
+
+/// Parses a setting that lists principals between semicolons.
+fn principals(view: &View<'_>, name: &str) -> Result<BTreeSet<String>, ConfigError> {
+    let users = view.statics.get(name).unwrap_or_default().split(';').map(str::trim);
+    let parse = |user: &str| {
+        Principal::parse(user).map(|it| it.as_str().to_owned()).ok_or_else(|| {
+            view.statics.refuse(name, &format!("User:NAME, with ; between several; not '{user}'"))
+        })
+    };
+    users.filter(|user| !user.is_empty()).map(parse).collect()
+}
+
+/// What is allowed, and may not be meant: a line each for the log.
+pub(super) fn open_listeners(
+    authorizer: Option<&AuthorizerConfig>,
+    listeners: &Listeners,
+) -> Vec<String> {
+    let anonymous = Principal::anonymous();
+    let Some(config) = authorizer else { return Vec::new() };
+    let open = listeners.bound.iter().filter(|it| it.protocol == SecurityProtocol::Plaintext);
+    let names: Vec<&str> = open.map(|listener| listener.name.as_str()).collect();
+    if !config.super_users.contains(anonymous.as_str()) || names.is_empty() {
+        return Vec::new();
+    }
+    vec![format!(
+        "{SUPER_USERS} has {anonymous}: every client of listener {} may do everything. Apache Kafka \
+         needs that entry for a controller's listener without a login; this broker does not",
+        names.join(" and ")
+    )]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::Statics;
+
+    fn resolve(settings: &[(&str, &str)]) -> Result<Option<AuthorizerConfig>, String> {
+        let statics = Statics::of(settings.iter().copied());
+        authorizer(&View::of(&statics)).map_err(|error| error.to_string())
+    }
+
+    #[test]
+    fn super_users_are_whole_principals() {
+        let config = resolve(&[(CLASS, STANDARD), (SUPER_USERS, " User:a; User:CN=b,O=c ;")]);
+        let config = config.unwrap().unwrap();
+        assert_eq!(config.super_users.iter().collect::<Vec<_>>(), ["User:CN=b,O=c", "User:a"]);
+        assert!(!config.allows_if_no_entry);
+        assert!(resolve(&[(CLASS, STANDARD), (SUPER_USERS, "admin")]).is_err());
+    }
+
+    #[test]
+    fn rules_without_somebody_who_keeps_them_stop_the_start() {
+        assert_eq!(resolve(&[]), Ok(None));
+        assert_eq!(resolve(&[(ALLOWS, "true")]), Ok(None));
+        assert!(resolve(&[(SUPER_USERS, "User:a")]).unwrap_err().contains(CLASS));
+        assert!(resolve(&[(ALLOWS, "false")]).unwrap_err().contains(CLASS));
+        let other = resolve(&[(CLASS, "com.example.Own")]).unwrap_err();
+        assert!(other.contains(STANDARD), "{other}");
+    }
+
+    #[test]
+    fn a_door_that_stands_open_is_told() {
+        let statics = Statics::default();
+        let listeners = Listeners::resolve(&View::of(&statics)).unwrap();
+        let config = |user: &str| AuthorizerConfig {
+            super_users: BTreeSet::from([user.to_owned()]),
+            ..AuthorizerConfig::default()
+        };
+        assert_eq!(open_listeners(Some(&config("User:ANONYMOUS")), &listeners).len(), 1);
+        assert!(open_listeners(Some(&config("User:a")), &listeners).is_empty());
+        assert!(open_listeners(None, &listeners).is_empty());
+    }
+}

@@ -1,0 +1,156 @@
+//! The node's folders before its first turn: made where they are missing, locked, known for what they are.
+//!
+//! One that cannot be had does not keep the others from being served, as in Kafka; what lies in them, and
+//! whether that fits together, the shards find out.
+
+use std::fs::Metadata;
+use std::io::ErrorKind;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use millrace_engine::partition_metadata::META_PROPERTIES_FILE;
+use millrace_tuning::{PROBE_FILE, Probe};
+use millrace_uring::{
+    DirectoryLock, LOCK_FILE, keeps_reservations, lock_directory, probe_append, set_append_way,
+};
+
+use super::{LogLine, Machine};
+use crate::config::Loaded;
+use crate::setup::LogDir;
+use crate::shard::failure_text;
+
+/// How long a start waits for a process that was killed to let go of its log dirs.
+const LOCK_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The log dirs, and the one for the metadata log.
+#[derive(Clone, Debug)]
+pub(super) struct Directories {
+    /// See [`crate::setup::Setup`], as for the others.
+    pub log_dirs: Vec<LogDir>,
+    pub metadata_dir: Option<LogDir>,
+    pub metadata_dir_index: Option<usize>,
+}
+
+impl Directories {
+    /// Makes the folders where they are missing and locks each, as Kafka does.
+    ///
+    /// The error says which cannot be had, and why.
+    pub(super) fn lock(
+        loaded: &Loaded,
+        machine: &Machine,
+        log: LogLine,
+    ) -> Result<(Self, Vec<DirectoryLock>), String> {
+        let config = &loaded.config;
+        let mut directories =
+            Self { log_dirs: Vec::new(), metadata_dir: None, metadata_dir_index: None };
+        let mut locks = Vec::new();
+        // By device and inode: two paths may lead to one folder.
+        let mut seen: Vec<((u64, u64), String)> = Vec::new();
+        let wanted = loaded.statics.get("metadata.log.dir").and(Some(&config.metadata_log_dir));
+        let dirs = config.log_dirs.iter().map(|name| ("log.dirs", name));
+        for (setting, name) in dirs.chain(wanted.map(|name| ("metadata.log.dir", name))) {
+            let is_metadata = setting == "metadata.log.dir";
+            let mut dir = log_dir(name);
+            let identity = std::fs::create_dir_all(&dir.path).and_then(|()| identity(&dir.path));
+            let same = seen.iter().position(|(other, _)| identity.as_ref().ok() == Some(other));
+            if let Some(same) = same {
+                if is_metadata {
+                    directories.metadata_dir_index = Some(same);
+                    break;
+                }
+                let other = &seen[same].1;
+                return Err(format!("log.dirs: {name} and {other} are one folder; name it once"));
+            }
+            dir.identity = identity.as_ref().ok().copied();
+            seen.push((dir.identity.unwrap_or_default(), name.clone()));
+            let locked = identity.and_then(|_| lock_directory(&dir.path, LOCK_TIMEOUT));
+            match locked {
+                Ok(Some(lock)) => {
+                    dir.keeps_reservations = keeps_reservations(&dir.path);
+                    dir.cache_id = settle(&dir.path, &lock, machine, log);
+                    locks.push(lock);
+                }
+                Ok(None) => {
+                    return Err(format!(
+                        "{setting}: {name}: another broker has it locked ({LOCK_FILE}); stop that \
+                         one, or give this one a folder of its own with --data-dir"
+                    ));
+                }
+                // These pass, and the next start finds all.
+                Err(error) if is_passing(error.kind()) || config.log_dirs.len() == 1 => {
+                    return Err(format!("{setting}: {name}: {}", failure_text(&error)));
+                }
+                Err(error) => dir.failure = Some(failure_text(&error)),
+            }
+            if is_metadata {
+                directories.metadata_dir_index = Some(directories.log_dirs.len());
+                directories.metadata_dir = Some(dir);
+            } else {
+                directories.log_dirs.push(dir);
+            }
+        }
+        Ok((directories, locks))
+    }
+
+    /// Finds out, for each log dir, which way of appending its filesystem does well: as `millrace tune probe` has
+    /// measured it there, else by a short look. One that cannot be probed (it is full) is taken for what it is
+    /// known as.
+    pub(super) fn probe(&self, log: LogLine) {
+        for dir in self.log_dirs.iter().filter(|dir| dir.failure.is_none()) {
+            let probe = Probe::read(&dir.path).unwrap_or_else(|error| {
+                log(&format!("{}: {PROBE_FILE} cannot be used: {error}", dir.name));
+                None
+            });
+            if let Some(way) = probe.and_then(|probe| probe.append_way())
+                && set_append_way(&dir.path, way).is_ok()
+            {
+                let way = way.name();
+                log(&format!("{}: appends go the way `{way}`, as {PROBE_FILE} says", dir.name));
+                continue;
+            }
+            match probe_append(&dir.path) {
+                Ok(report) => log(&format!("{}: {report}", dir.name)),
+                Err(error) => log(&format!("{}: appends could not be probed: {error}", dir.name)),
+            }
+        }
+    }
+}
+
+/// Whether a log dir's path leads elsewhere than at the start: its disk was unmounted.
+pub(super) fn has_gone(dir: &LogDir) -> bool {
+    dir.identity.is_some() && identity(&dir.path).ok() != dir.identity
+}
+
+fn identity(path: &Path) -> std::io::Result<(u64, u64)> {
+    std::fs::metadata(path).map(|info| (info.dev(), info.ino()))
+}
+
+fn is_passing(kind: ErrorKind) -> bool {
+    matches!(kind, ErrorKind::StorageFull | ErrorKind::QuotaExceeded | ErrorKind::OutOfMemory)
+}
+
+/// What identifies the folder. One that was copied or restored is synced as a whole first.
+fn settle(path: &Path, lock: &DirectoryLock, machine: &Machine, log: LogLine) -> u128 {
+    let id = lock.cache_id(machine.boot_id).unwrap_or(machine.boot_id);
+    if !path.join(META_PROPERTIES_FILE).exists() {
+        // A full disk has it synced at the next start, without need.
+        let _ = lock.begin(id);
+    } else if let Err(error) = lock.settle(id) {
+        log(&format!(
+            "{}: it cannot be synced ({error}); if it was copied here, run sync(1) before relying on it \
+             after a power loss",
+            path.display()
+        ));
+    }
+    id
+}
+
+fn log_dir(name: &str) -> LogDir {
+    let path = Path::new(name);
+    let path: PathBuf = std::path::absolute(path).unwrap_or_else(|_| path.to_path_buf());
+    let device = |path: &Path| std::fs::metadata(path).map(|info: Metadata| info.dev()).ok();
+    let parent = path.parent().and_then(device);
+    let is_mount = device(&path).zip(parent).is_some_and(|(own, parent)| own != parent);
+    LogDir { is_mount, ..LogDir::at(path, 0) }
+}

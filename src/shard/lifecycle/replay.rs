@@ -1,0 +1,214 @@
+//! The stage of a start at which write-ahead logs are replayed, one after the other, and removed.
+//!
+//! A log that cannot be brought up to what was acknowledged has failed for this life. Its writes stay in the
+//! file for the next start, and nobody else's do: those logs go on, and may be cut or compacted.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+use bytes::Bytes;
+use millrace_engine::wal::format::{self, LogId, Tails, Write};
+use millrace_engine::wal::is_wal_name;
+use millrace_engine::wal::replay::{Replay, Replayed};
+use millrace_io::{Completion, IoError, IoErrorKind, Op, Token};
+
+use super::start::advice_for;
+use super::{Location, Shard, Turn};
+use crate::shard::REPLAY_OWNER;
+use crate::shard::message_batch::MessageBatch;
+
+/// Logs that are replayed at the same time; each holds a descriptor.
+const LOGS_MAX: usize = 16;
+/// Replays in a row that may find no descriptor before the start gives up. Files are closed in the background.
+const SHORTAGES_MAX: u32 = 1_000;
+/// Token numbers: of the ops on a write-ahead log itself; those above are logs'.
+const SEQ_READ: u32 = 0;
+const SEQ_REPLACE: u32 = 1;
+const SEQ_SYNC_DIR: u32 = 2;
+
+/// How far the stage is.
+#[derive(Debug, Default)]
+pub(super) struct Replays {
+    /// Write-ahead logs that are left; the last one is at hand.
+    files: Vec<PathBuf>,
+    waiting: Tails,
+    running: BTreeMap<u32, (LogId, Vec<Write>, Replay)>,
+    kept: Tails,
+    begun: u32,
+    shortages: u32,
+    /// Batches of the file at hand that their logs did not have.
+    restored: u64,
+}
+
+impl Shard {
+    pub(super) fn begin_replays(&mut self, turn: &mut Turn) {
+        let start = &mut self.lifecycle.start;
+        for dir in start.known.used_dirs() {
+            let names = start.known.names[dir].iter().filter(|name| is_wal_name(name));
+            let path = &self.setup.log_dirs[dir].path;
+            start.replays.files.extend(names.map(|name| path.join(name)));
+        }
+        self.read_next_wal(turn);
+    }
+
+    fn read_next_wal(&mut self, turn: &mut Turn) {
+        let Some(path) = self.lifecycle.start.replays.files.last().cloned() else {
+            return self.next_stage(turn);
+        };
+        turn.ops.push(Op::ReadWhole { token: token(SEQ_READ), path, length_max: u32::MAX / 2 });
+    }
+
+    pub(in crate::shard) fn on_replay_completion(
+        &mut self,
+        turn: &mut Turn,
+        done: Token,
+        completion: Completion<MessageBatch>,
+    ) {
+        let file = self.lifecycle.start.replays.files.last().filter(|_| !self.is_stopping());
+        let Some(path) = file.cloned() else { return };
+        let result = match (done.seq, completion) {
+            (SEQ_READ, Completion::Read { result, .. }) => {
+                result.map_err(with_advice).and_then(|bytes| self.on_wal_read(turn, &path, &bytes))
+            }
+            (SEQ_REPLACE, Completion::Done { result, .. }) => {
+                result.map_err(with_advice).map(|()| {
+                    let path = path.parent().map(PathBuf::from).unwrap_or_default();
+                    turn.ops.push(Op::SyncDir { token: token(SEQ_SYNC_DIR), path });
+                })
+            }
+            (SEQ_SYNC_DIR, Completion::Done { result, .. }) => {
+                result.map_err(with_advice).map(|()| {
+                    self.lifecycle.start.replays.files.pop();
+                    self.read_next_wal(turn);
+                })
+            }
+            (seq, completion) => self.on_log_replayed(turn, seq, completion).map_err(with_advice),
+        };
+        if let Err(reason) = result {
+            let path = path.display();
+            self.fail_start(format!("{path}: this write-ahead log cannot be replayed: {reason}"));
+        }
+    }
+
+    fn on_wal_read(&mut self, turn: &mut Turn, path: &Path, bytes: &Bytes) -> Result<(), String> {
+        let content = format::decode(bytes).map_err(|error| {
+            format!(
+                "{error}. Move it away to start without it: the last records of synced topics may be missing \
+                 then"
+            )
+        })?;
+        if content.damaged_groups > 0 {
+            self.counters.corruptions.add(u64::from(content.damaged_groups));
+            self.note(format!(
+                "{}: it is damaged in {} places; acknowledged records may be missing",
+                path.display(),
+                content.damaged_groups
+            ));
+        }
+        self.lifecycle.start.replays.waiting = content.tails;
+        self.replay_more(turn);
+        Ok(())
+    }
+
+    /// Begins the next logs; once all are done, lets the file go.
+    fn replay_more(&mut self, turn: &mut Turn) {
+        while self.lifecycle.start.replays.running.len() < LOGS_MAX
+            && let Some((log, writes)) = self.lifecycle.start.replays.waiting.pop_first()
+        {
+            let directory = self.directory_of(log);
+            let start = &mut self.lifecycle.start;
+            match start.known.home(log.into()) {
+                Some(Location::Found(dir)) => {
+                    start.replays.begun += 1;
+                    let seq = SEQ_SYNC_DIR + start.replays.begun;
+                    let dir = self.setup.log_dirs[dir].path.join(directory);
+                    let replay = Replay::begin(token(seq), dir, &writes, turn.ops);
+                    start.replays.running.insert(seq, (log, writes, replay));
+                }
+                Some(Location::Offline) => drop(start.replays.kept.insert(log, writes)),
+                // The partition was deleted, or its folder was.
+                Some(Location::New(_)) | None => {}
+            }
+        }
+        let replays = &mut self.lifecycle.start.replays;
+        let Some(path) = replays.files.last().filter(|_| replays.running.is_empty()).cloned()
+        else {
+            return;
+        };
+        let (kept, restored) =
+            (std::mem::take(&mut replays.kept), std::mem::take(&mut replays.restored));
+        if restored > 0 {
+            let path = path.display();
+            self.note(format!(
+                "{path}: {restored} batches that their logs did not have are restored"
+            ));
+        }
+        let token = token(SEQ_REPLACE);
+        turn.ops.push(if kept.is_empty() {
+            Op::Remove { token, path }
+        } else {
+            Op::WriteWhole { token, path, content: format::encode(&kept) }
+        });
+    }
+
+    fn on_log_replayed(
+        &mut self,
+        turn: &mut Turn,
+        seq: u32,
+        completion: Completion<MessageBatch>,
+    ) -> Result<(), IoError> {
+        let replays = &mut self.lifecycle.start.replays;
+        let Some((log, writes, mut replay)) = replays.running.remove(&seq) else { return Ok(()) };
+        match replay.on_completion(completion, turn.ops) {
+            Ok(None) => drop(replays.running.insert(seq, (log, writes, replay))),
+            Ok(Some(Replayed { restored, foreign_from, is_segment_gone })) => {
+                replays.shortages = 0;
+                replays.restored += restored;
+                if is_segment_gone {
+                    self.note(format!(
+                        "{}: its last segment is missing; acknowledged records from offset {} on are lost",
+                        self.directory_of(log),
+                        writes[0].segment
+                    ));
+                }
+                if let Some(offset) = foreign_from {
+                    self.note(format!(
+                        "{}: from offset {offset} on it has other records than a write-ahead log, and keeps \
+                         them; did another program serve it since the crash?",
+                        self.directory_of(log)
+                    ));
+                }
+            }
+            Err(error)
+                if error.kind == IoErrorKind::Exhausted && replays.shortages < SHORTAGES_MAX =>
+            {
+                replays.shortages += 1;
+                replays.waiting.insert(log, writes);
+                if !replays.running.is_empty() {
+                    return Ok(());
+                }
+            }
+            Err(error) if advice_for(error).is_some() => return Err(error),
+            Err(error) => {
+                replays.kept.insert(log, writes);
+                self.lifecycle.start.known.replay_errors.insert(log.into(), error);
+            }
+        }
+        self.replay_more(turn);
+        Ok(())
+    }
+
+    fn directory_of(&self, log: LogId) -> String {
+        let topic =
+            self.lifecycle.start.image.as_ref().and_then(|image| image.topic_by_id(log.topic));
+        format!("{}-{}", topic.map_or("", |topic| &topic.name), log.index)
+    }
+}
+
+fn with_advice(error: IoError) -> String {
+    format!("{error}{}", advice_for(error).unwrap_or_default())
+}
+
+const fn token(seq: u32) -> Token {
+    Token { owner: REPLAY_OWNER, seq }
+}

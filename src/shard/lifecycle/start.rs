@@ -1,0 +1,628 @@
+//! The start, on shard 0: from what the log dirs hold to a cluster image and open partitions.
+//!
+//! One stage after the other; a stage emits its file operations and ends when all have completed.
+//! Anything that makes it unsafe to go on ends the process with a message that says what to do, and until
+//! all is known nothing is changed in a log dir: whoever mends what was wrong finds it as it was.
+//!
+//! A log dir that cannot be read is left out; what lies in it is offline. Which folders belong together is
+//! decided in `dirs.rs`, where partitions lie in `locations.rs`, what is done with it in `placing.rs`.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use millrace_engine::checkpoint_file::{
+    CLEANER_FILE, HIGH_WATERMARK_FILE, LOG_START_FILE, RECOVERY_POINT_FILE,
+};
+use millrace_engine::partition_metadata::{
+    CLEAN_SHUTDOWN_FILE, META_PROPERTIES_FILE, read_clean_shutdown, read_meta_properties,
+};
+use millrace_engine::{LeaderEpoch, Log, ShardCheckpoint};
+use millrace_io::{Completion, Details, IoError, IoErrorKind, Op, Token};
+use millrace_quorum::election::{ElectionState, FILE_NAME};
+use millrace_replication::{Image, ImageDraft, Record};
+use millrace_wire::Uuid;
+
+use super::super::{Shard, Turn};
+use super::dirs::{self, Found};
+use super::known::{Known, note_offsets};
+use super::postponed::Job;
+use super::replay::Replays;
+use super::strays::{self, Suspect};
+use super::{LifecycleMessage, Phase, token};
+use crate::controller::snapshot as metadata_snapshot;
+use crate::setup::METADATA_DIRECTORY;
+use crate::shard::cluster::has_quorum;
+use crate::shard::message_batch::{Message, MessageBatch, PartitionId};
+
+/// Bound on a text file that is read whole, bytes: offsets of some hundred thousand partitions.
+pub(super) const TEXT_BYTES_MAX: u32 = 64 << 20;
+/// Bound on a shard checkpoint or a metadata snapshot, bytes.
+const ARCHIVE_BYTES_MAX: u32 = 1 << 30;
+
+/// The stage that the start is in.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+enum Stage {
+    /// Folders are made where they are missing.
+    #[default]
+    Make,
+    /// What lies in them.
+    Look,
+    /// Which of them has a metadata log.
+    FindMetadata,
+    /// None has: whether there are partitions.
+    FindPartitions,
+    /// Checkpoints.
+    Read,
+    /// The metadata log is opened and replayed.
+    Metadata,
+    /// What folders there are of partitions that the cluster does not have.
+    Strays,
+    /// Log dirs that are new are marked as this node's.
+    Place,
+    Rename,
+    SyncDirs,
+    /// The markers of the last stop go.
+    Unmark,
+    /// What write-ahead logs have goes into its logs.
+    Replay,
+    Done,
+}
+
+/// What an op of the start was for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum What {
+    Properties,
+    Directory,
+    Entries,
+    Marker,
+    RecoveryPoints,
+    LogStarts,
+    HighWatermarks,
+    Cleaned,
+    Checkpoint,
+    MetadataEntries,
+    Snapshot,
+    Bootstrap,
+    Election,
+    PartitionMetadata,
+    PartitionEntries,
+    Removed,
+}
+
+/// The start of shard 0.
+#[derive(Debug, Default)]
+pub(super) struct Start {
+    stage: Stage,
+    /// Ops under way: what, and of which folder.
+    pending: BTreeMap<u32, (What, usize)>,
+    seq: u32,
+    /// The node's folders, as [`crate::setup::Setup::dirs`] counts them.
+    pub(super) found: Vec<Found>,
+    /// Which of them has the metadata log.
+    pub(super) metadata: usize,
+    pub(super) known: Known,
+    /// Folders in the log dirs.
+    pub(super) directories: Vec<(usize, String)>,
+    /// Folders that are looked into, by the number of the op.
+    pub(super) suspects: BTreeMap<u32, Suspect>,
+    /// What may follow later if the disk is full, by the number of the op.
+    pub(super) deferrable: BTreeMap<u32, Job>,
+    /// Which log dirs have a folder of a partition.
+    pub(super) places: BTreeMap<PartitionId, Vec<usize>>,
+    /// Folders of no partition, and the log dirs in which such were renamed.
+    pub(super) strays: Vec<(usize, String)>,
+    pub(super) renamed_in: BTreeSet<usize>,
+    /// Newest metadata snapshot of each folder: end offset and file name.
+    snapshots: BTreeMap<usize, (i64, String)>,
+    pub(super) log: Option<Log>,
+    pub(super) draft: Option<ImageDraft>,
+    /// The cluster as the log leaves it.
+    pub(super) image: Option<Arc<Image>>,
+    /// Offset of the next batch of the metadata log to replay.
+    pub(super) replay_at: i64,
+    /// This node has followed another one that led controllers like it.
+    pub(super) is_led: bool,
+    /// The id that the folder with the metadata log gets, if it had to be known before it is given.
+    pub(super) planned_id: Option<Uuid>,
+    /// What `kafka-storage format` left for a new cluster of several controllers.
+    pub(super) formatted: Option<Vec<Record>>,
+    /// The nodes that it was told to join are found, and vote among themselves.
+    has_joined: bool,
+    pub(super) replays: Replays,
+}
+
+impl Start {
+    /// - `names`: what a folder's metadata log consists of: name, whether it is a folder, bytes.
+    fn note_metadata_entries(&mut self, dir: usize, names: Vec<(String, bool, u64)>) {
+        let is_log = |(name, _, length): &(String, bool, u64)| {
+            *length > 0 && matches!(name.rsplit_once('.'), Some((_, "log" | "checkpoint")))
+        };
+        self.found[dir].has_metadata_log = names.iter().any(is_log);
+        let parse = |(name, ..): (String, bool, u64)| {
+            metadata_snapshot::parse_name(&name).map(|at| (at, name))
+        };
+        if let Some(newest) = names.into_iter().filter_map(parse).max() {
+            self.snapshots.insert(dir, newest);
+        }
+    }
+
+    /// True while the metadata log is opened and read here.
+    pub(super) const fn is_reading_metadata(&self) -> bool {
+        self.log.is_some()
+    }
+
+    /// The folders that can be used, by index.
+    fn usable(&self) -> Vec<usize> {
+        (0..self.found.len()).filter(|dir| self.found[*dir].failure.is_none()).collect()
+    }
+}
+
+impl Shard {
+    pub(super) fn begin_start(&mut self, turn: &mut Turn) {
+        let log_dirs = self.setup.log_dirs.len();
+        let start = &mut self.lifecycle.start;
+        let found =
+            |failure: &Option<String>| Found { failure: failure.clone(), ..Found::default() };
+        start.found = self.setup.dirs().map(|dir| found(&dir.failure)).collect();
+        start.known.names = vec![BTreeSet::new(); log_dirs];
+        start.known.clean = vec![None; log_dirs];
+        for dir in start.usable() {
+            let path = self.setup.dir(dir).path.clone();
+            let make = |token| Op::MakeDir { token, path, is_new: false };
+            self.start_op(turn, What::Directory, dir, make);
+        }
+        if self.lifecycle.start.pending.is_empty() {
+            self.next_stage(turn);
+        }
+    }
+
+    pub(super) fn start_op(
+        &mut self,
+        turn: &mut Turn,
+        what: What,
+        dir: usize,
+        op: impl FnOnce(Token) -> Op<MessageBatch>,
+    ) -> u32 {
+        let start = &mut self.lifecycle.start;
+        start.seq += 1;
+        start.pending.insert(start.seq, (what, dir));
+        let seq = start.seq;
+        turn.ops.push(op(token(seq)));
+        seq
+    }
+
+    /// Ends the process, at its start or later: going on would lose or invent data.
+    pub(in crate::shard) fn fail_start(&mut self, reason: String) {
+        self.failure.get_or_insert(reason);
+        self.lifecycle.phase = Phase::Finished;
+    }
+
+    pub(super) fn on_start_completion(
+        &mut self,
+        turn: &mut Turn,
+        completion: Completion<MessageBatch>,
+    ) {
+        let (token, outcome) = match completion {
+            Completion::Read { token, result } => (token, Outcome::Read(result)),
+            Completion::Done { token, result } => (token, Outcome::Done(result)),
+            Completion::Listed { token, result } => (
+                token,
+                Outcome::Listed(result.map(|entries| {
+                    let entry = |it: millrace_io::DirEntry| (it.name, it.is_dir, it.length);
+                    entries.into_iter().map(entry).collect()
+                })),
+            ),
+            Completion::Opened { .. }
+            | Completion::Wrote { .. }
+            | Completion::Computed { .. }
+            | Completion::Connected { .. }
+            | Completion::Accepted { .. }
+            | Completion::Received { .. }
+            | Completion::Filled { .. }
+            | Completion::Sent { .. }
+            | Completion::Closed { .. }
+            | Completion::MessageBatch { .. }
+            | Completion::Stop => return,
+        };
+        let Some((what, dir)) = self.lifecycle.start.pending.remove(&token.seq) else { return };
+        let job = self.lifecycle.start.deferrable.remove(&token.seq);
+        if let Some(job) = job
+            && let Outcome::Done(Err(error)) = &outcome
+            && error.kind == IoErrorKind::NoSpace
+        {
+            self.postponed(job);
+        } else if let Some(suspect) = self.lifecycle.start.suspects.remove(&token.seq) {
+            self.on_suspect(suspect, outcome);
+        } else if let Err(reason) = self.on_start_outcome(what, dir, outcome) {
+            self.fail_start(reason);
+            return;
+        }
+        if self.lifecycle.start.pending.is_empty() && self.failure.is_none() {
+            self.next_stage(turn);
+        }
+    }
+
+    fn on_start_outcome(&mut self, what: What, dir: usize, outcome: Outcome) -> Result<(), String> {
+        let path = self.setup.dir(dir).path.display().to_string();
+        if let Some(error) = outcome.error() {
+            return self.on_start_error(what, dir, error);
+        }
+        let start = &mut self.lifecycle.start;
+        let known = &mut start.known;
+        match (what, outcome) {
+            (What::Properties, Outcome::Read(Ok(bytes))) => {
+                let properties = read_meta_properties(&bytes)
+                    .map_err(|error| format!("{path}/{META_PROPERTIES_FILE}: {error}"))?;
+                start.found[dir].properties = Some(properties);
+            }
+            (What::Entries, Outcome::Listed(Ok(names))) => {
+                if let Some(known) = known.names.get_mut(dir) {
+                    let directories = names.iter().filter(|(_, is_dir, _)| *is_dir);
+                    start.directories.extend(directories.map(|(name, ..)| (dir, name.clone())));
+                    *known = names.iter().map(|(name, ..)| name.clone()).collect();
+                }
+                start.found[dir].names = names.into_iter().map(|(name, ..)| name).collect();
+            }
+            (What::Marker, Outcome::Read(Ok(bytes))) => {
+                known.clean[dir] = Some(read_clean_shutdown(&bytes).unwrap_or(-1));
+            }
+            (What::RecoveryPoints, Outcome::Read(Ok(bytes))) => {
+                note_offsets(&mut known.recovery_points, dir, &bytes);
+            }
+            (What::LogStarts, Outcome::Read(Ok(bytes))) => {
+                note_offsets(&mut known.log_starts, dir, &bytes);
+            }
+            (What::HighWatermarks, Outcome::Read(Ok(bytes))) => {
+                note_offsets(&mut known.high_watermarks, dir, &bytes);
+            }
+            (What::Cleaned, Outcome::Read(Ok(bytes))) => {
+                note_offsets(&mut known.cleaned, dir, &bytes);
+            }
+            (What::Checkpoint, Outcome::Read(Ok(bytes))) => {
+                // A damaged one is no error: partitions are then recovered from their folders.
+                if let Ok(checkpoint) = ShardCheckpoint::decode(&bytes) {
+                    let paths =
+                        self.setup.log_dirs.iter().map(|dir| dir.path.display().to_string());
+                    let boot = (self.setup.boot_id, &paths.collect::<Vec<_>>()[..]);
+                    known.add_checkpoint((dir, self.setup.dir(dir).cache_id), boot, checkpoint);
+                }
+            }
+            (What::MetadataEntries, Outcome::Listed(Ok(names))) => {
+                start.note_metadata_entries(dir, names);
+            }
+            (What::Snapshot, Outcome::Read(Ok(bytes))) => {
+                let (end, name) = start.snapshots.get(&dir).cloned().unwrap_or_default();
+                let image = metadata_snapshot::read(end, &bytes)
+                    .map_err(|error| format!("{path}/{METADATA_DIRECTORY}/{name}: {error}"))?;
+                start.draft = Some(ImageDraft::new(&image));
+                start.replay_at = end;
+            }
+            (What::Bootstrap, Outcome::Read(Ok(bytes))) => {
+                let read = metadata_snapshot::read_bootstrap(&bytes)
+                    .map_err(|why| format!("{path}: what it was formatted with: {why}"))?;
+                start.formatted = start.formatted.take().or(read);
+            }
+            (What::Election, Outcome::Read(Ok(bytes))) => {
+                // A damaged one is told of where it is needed.
+                let text = String::from_utf8_lossy(&bytes);
+                let leader = ElectionState::from_json(&text).ok().and_then(|it| it.leader);
+                // Where voters are configured, as they were in Apache Kafka, the file knows no directories.
+                start.is_led = leader.is_some_and(|leader| leader.0 != self.setup.node_id)
+                    && text.contains("votedDirectoryId");
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    /// Until it is known what lies where, a folder that fails is left out.
+    fn on_start_error(&mut self, what: What, dir: usize, error: IoError) -> Result<(), String> {
+        let text = match error.errno {
+            0 => error.to_string(),
+            errno => failure_text(&std::io::Error::from_raw_os_error(errno)),
+        };
+        // Files that may be there or not; a folder that is not there after it was made is none.
+        if error.kind == IoErrorKind::NotFound && !matches!(what, What::Entries | What::Directory) {
+            return Ok(());
+        }
+        let advice = advice_for(error).unwrap_or_default();
+        if advice.is_empty() && self.lifecycle.start.stage <= Stage::Look {
+            self.lifecycle.start.found[dir].failure.get_or_insert(text);
+            return Ok(());
+        }
+        let path = self.setup.dir(dir).path.display();
+        Err(format!("{path}: {what:?} failed: {text}{advice}"))
+    }
+
+    pub(super) fn next_stage(&mut self, turn: &mut Turn) {
+        let start = &mut self.lifecycle.start;
+        start.stage = match start.stage {
+            Stage::Make => Stage::Look,
+            Stage::Look => Stage::FindMetadata,
+            Stage::FindMetadata => Stage::FindPartitions,
+            Stage::FindPartitions => Stage::Read,
+            Stage::Read => Stage::Metadata,
+            Stage::Metadata => Stage::Strays,
+            Stage::Strays => Stage::Place,
+            Stage::Place => Stage::Rename,
+            Stage::Rename => Stage::SyncDirs,
+            Stage::SyncDirs => Stage::Unmark,
+            Stage::Unmark => Stage::Replay,
+            Stage::Replay | Stage::Done => Stage::Done,
+        };
+        let stage = start.stage;
+        match stage {
+            Stage::Make => {}
+            Stage::Look => self.look(turn),
+            Stage::FindMetadata => self.find_metadata(turn),
+            Stage::FindPartitions => self.find_partitions(turn),
+            Stage::Read => self.read_checkpoints(turn),
+            Stage::Metadata
+                if self.votes() && self.directory_id(self.lifecycle.start.metadata).is_none() =>
+            {
+                // This stage comes again once that is done.
+                self.lifecycle.start.stage = Stage::Read;
+                self.mark_metadata_dir(turn);
+            }
+            // Their ends are told by the last record that was replayed.
+            Stage::Metadata if !self.votes() && !self.has_own_log() => return self.learn(turn),
+            Stage::Metadata if self.votes() || self.has_snapshot_of_quorum() => {
+                let draft = self.lifecycle.start.draft.take();
+                let known = draft.map_or_else(Image::empty, |draft| draft.image().clone());
+                return self.start_in_quorum(turn, &known, None);
+            }
+            Stage::Metadata => {
+                let start = &self.lifecycle.start;
+                let is_empty = !start.found[start.metadata].has_metadata_log;
+                if !(is_empty && self.wait_before_founding(turn)) {
+                    self.open_metadata(turn);
+                }
+                return;
+            }
+            Stage::Strays => self.look_for_strays(turn),
+            Stage::Place => self.place_partitions(turn),
+            Stage::Rename => self.put_strays_aside(turn),
+            Stage::SyncDirs => self.sync_stray_dirs(turn),
+            Stage::Unmark => self.remove_markers(turn),
+            Stage::Replay => return self.begin_replays(turn),
+            Stage::Done => return self.end_start(),
+        }
+        if self.lifecycle.start.pending.is_empty() && self.failure.is_none() {
+            self.next_stage(turn);
+        }
+    }
+
+    /// Whether the metadata log is to be read here: not where all of it is the controllers' matter. A node that
+    /// was told to join others has one from its first start on.
+    fn has_own_log(&self) -> bool {
+        let start = &self.lifecycle.start;
+        let has_log = start.found[start.metadata].has_metadata_log;
+        let membership = self.setup.membership.as_ref();
+        membership.is_none_or(|it| it.controller_role.is_some() || it.is_joining && has_log)
+    }
+
+    /// Whether it is known that this node keeps a copy of a quorum's log, whatever is in it.
+    fn votes(&self) -> bool {
+        self.lifecycle.start.has_joined || self.setup.controller_role().is_some()
+    }
+
+    /// The nodes that this one is to join have said which cluster they are.
+    pub(in crate::shard) fn join_quorum(&mut self, turn: &mut Turn) {
+        (self.lifecycle.start.has_joined, self.lifecycle.start.stage) = (true, Stage::Read);
+        self.next_stage(turn);
+    }
+
+    /// Whether the snapshot that a start begins with is one of nodes that vote.
+    fn has_snapshot_of_quorum(&self) -> bool {
+        let draft = self.lifecycle.start.draft.as_ref();
+        draft.is_some_and(|draft| has_quorum(&self.setup, draft.image()))
+    }
+
+    /// Asks the controllers for their metadata.
+    pub(super) fn learn(&mut self, turn: &Turn) {
+        let directory = self.directory_id(self.lifecycle.start.metadata);
+        self.learn_cluster(turn, directory);
+    }
+
+    /// The id of the folder with the metadata log: the one that it has, or is to get.
+    pub(in crate::shard) fn plan_directory_id(&mut self) -> Uuid {
+        let known =
+            self.directory_id(self.lifecycle.start.metadata).or(self.lifecycle.start.planned_id);
+        let id = known.unwrap_or_else(|| self.random.uuid());
+        self.lifecycle.start.planned_id = Some(id);
+        id
+    }
+
+    fn look(&mut self, turn: &mut Turn) {
+        for dir in self.lifecycle.start.usable() {
+            let path = self.setup.dir(dir).path.clone();
+            let mut files = vec![(What::Properties, META_PROPERTIES_FILE)];
+            if dir < self.setup.log_dirs.len() {
+                files.extend([
+                    (What::Marker, CLEAN_SHUTDOWN_FILE),
+                    (What::RecoveryPoints, RECOVERY_POINT_FILE),
+                    (What::LogStarts, LOG_START_FILE),
+                    (What::HighWatermarks, HIGH_WATERMARK_FILE),
+                    (What::Cleaned, CLEANER_FILE),
+                ]);
+            }
+            for (what, file) in files {
+                let path = path.join(file);
+                self.start_op(turn, what, dir, |token| Op::ReadWhole {
+                    token,
+                    path,
+                    length_max: TEXT_BYTES_MAX,
+                });
+            }
+            let details = Details::None;
+            self.start_op(turn, What::Entries, dir, |token| Op::List { token, path, details });
+        }
+    }
+
+    fn find_metadata(&mut self, turn: &mut Turn) {
+        let usable = self.lifecycle.start.usable();
+        self.lifecycle.start.directories.retain(|(dir, _)| usable.contains(dir));
+        for dir in usable {
+            if self.lifecycle.start.found[dir].names.contains(METADATA_DIRECTORY) {
+                let path = self.setup.dir(dir).path.join(METADATA_DIRECTORY);
+                let list = |token| Op::List { token, path, details: Details::All };
+                self.start_op(turn, What::MetadataEntries, dir, list);
+            }
+        }
+    }
+
+    /// Without a metadata log it matters whether there are partitions; see `dirs.rs`.
+    fn find_partitions(&mut self, turn: &mut Turn) {
+        let is_member = self.setup.membership.is_some();
+        if is_member || self.lifecycle.start.found.iter().any(|dir| dir.has_metadata_log) {
+            return;
+        }
+        for (dir, directory) in self.lifecycle.start.directories.clone() {
+            if strays::partition_of(&directory).is_some() {
+                self.look_into(turn, Suspect { dir, directory, partition: None });
+            }
+        }
+    }
+
+    /// It is known which folders there are: the checkpoints in them are read.
+    fn read_checkpoints(&mut self, turn: &mut Turn) {
+        let belonging = match dirs::judge(&self.setup, &self.lifecycle.start.found) {
+            Ok(belonging) => belonging,
+            Err(reason) => return self.fail_start(reason),
+        };
+        let is_member = self.setup.membership.is_some();
+        // A member is told it by the controllers.
+        let cluster_id = belonging.cluster_id.unwrap_or_else(|| {
+            if is_member { String::new() } else { self.random.uuid().to_string() }
+        });
+        self.lifecycle.cluster_id = Arc::from(cluster_id);
+        let metadata = belonging.metadata;
+        self.lifecycle.start.metadata = metadata;
+        if !is_member && self.setup.metadata_dir_index.is_some_and(|home| home != metadata) {
+            self.note(format!(
+                "the metadata log is in {} and stays there, though metadata.log.dir names another folder; \
+                 Apache Kafka would not start like this",
+                self.setup.dir(metadata).path.display()
+            ));
+        }
+        self.lifecycle.start.known.note_checkpoints();
+        for dir in self.lifecycle.start.usable() {
+            let path = self.setup.dir(dir).path.clone();
+            let Some(names) = self.lifecycle.start.known.names.get(dir) else { continue };
+            let is_one = |name: &&String| super::files::checkpointed_shard(name).is_some();
+            for name in names.iter().filter(is_one).cloned().collect::<Vec<_>>() {
+                let path = path.join(name);
+                self.start_op(turn, What::Checkpoint, dir, |token| Op::ReadWhole {
+                    token,
+                    path,
+                    length_max: ARCHIVE_BYTES_MAX,
+                });
+            }
+        }
+        if !self.has_own_log() {
+            return;
+        }
+        self.read_formatted(turn);
+        if self.lifecycle.start.found[metadata].has_metadata_log {
+            let path = self.metadata_directory().join(FILE_NAME);
+            self.start_op(turn, What::Election, metadata, |token| Op::ReadWhole {
+                token,
+                path,
+                length_max: TEXT_BYTES_MAX,
+            });
+        }
+        if let Some((_, name)) = self.lifecycle.start.snapshots.get(&metadata) {
+            let path = self.metadata_directory().join(name);
+            self.start_op(turn, What::Snapshot, metadata, |token| Op::ReadWhole {
+                token,
+                path,
+                length_max: ARCHIVE_BYTES_MAX,
+            });
+        }
+    }
+
+    /// From here on a stop is unclean unless it says otherwise.
+    fn remove_markers(&mut self, turn: &mut Turn) {
+        for dir in self.lifecycle.start.known.used_dirs().collect::<Vec<_>>() {
+            if self.lifecycle.start.known.clean[dir].is_some() {
+                let path = self.setup.log_dirs[dir].path.join(CLEAN_SHUTDOWN_FILE);
+                self.start_op(turn, What::Removed, dir, |token| Op::Remove { token, path });
+            }
+        }
+    }
+
+    /// The controllers' metadata is read as far as it went: what the log dirs hold is compared with it.
+    pub(in crate::shard) fn end_learning(&mut self, turn: &mut Turn, image: Arc<Image>) {
+        self.lifecycle.start.image = Some(image);
+        self.next_stage(turn);
+    }
+
+    /// The controllers have said of which cluster they are.
+    pub(in crate::shard) fn set_cluster_id(&mut self, id: &str) {
+        self.lifecycle.cluster_id = Arc::from(id);
+    }
+
+    /// All shards open their partitions by the image.
+    fn end_start(&mut self) {
+        let start = &mut self.lifecycle.start;
+        let (log, Some(image)) = (start.log.take(), start.image.take()) else { return };
+        let known = Arc::new(std::mem::take(&mut start.known));
+        let metadata_epoch = log.as_ref().map_or(LeaderEpoch(0), |log| log.spec().leader_epoch);
+        if let (Some(controller), Some(log)) = (&mut self.controller, log) {
+            controller.begin(log, Arc::clone(&image));
+        }
+        let cluster_id = self.cluster_id();
+        self.send_all(|| {
+            Message::Lifecycle(LifecycleMessage::Open {
+                image: Arc::clone(&image),
+                known: Arc::clone(&known),
+                cluster_id: Arc::clone(&cluster_id),
+                metadata_epoch,
+            })
+        });
+    }
+}
+
+/// What to do about an error that passes once somebody frees something, as the end of a message.
+pub(super) const fn advice_for(error: IoError) -> Option<&'static str> {
+    match error.kind {
+        IoErrorKind::NoSpace => Some("; make room on its disk and start again"),
+        IoErrorKind::Exhausted => Some("; raise LimitNOFILE (ulimit -n) and start again"),
+        IoErrorKind::NotFound
+        | IoErrorKind::Exists
+        | IoErrorKind::Device
+        | IoErrorKind::Disconnected
+        | IoErrorKind::Other => None,
+    }
+}
+
+/// Why a folder cannot be had, and what to do where that is known.
+pub(crate) fn failure_text(error: &std::io::Error) -> String {
+    let advice = if error.kind() == std::io::ErrorKind::PermissionDenied {
+        ": it belongs to another user than the broker's, or something in it does (chown -R USER: \
+         FOLDER)"
+    } else {
+        ""
+    };
+    format!("{error}{advice}")
+}
+
+/// What came of an op of the start.
+pub(super) enum Outcome {
+    Read(Result<Bytes, IoError>),
+    Done(Result<(), IoError>),
+    /// Names, whether they are folders, and the files' lengths.
+    Listed(Result<Vec<(String, bool, u64)>, IoError>),
+}
+
+impl Outcome {
+    const fn error(&self) -> Option<IoError> {
+        match self {
+            Self::Read(Err(error)) | Self::Done(Err(error)) | Self::Listed(Err(error)) => {
+                Some(*error)
+            }
+            Self::Read(Ok(_)) | Self::Done(Ok(())) | Self::Listed(Ok(_)) => None,
+        }
+    }
+}

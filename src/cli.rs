@@ -133,7 +133,7 @@ pub struct Serve {
     /// Where /metrics, /healthz and /readyz are served.
     #[arg(long, value_name = "HOST:PORT")]
     pub admin: Option<String>,
-    /// Threads that serve; one per CPU unless given.
+    /// Number of shards, one thread each; by default the number of CPUs minus one, at least one.
     #[arg(long, value_name = "N")]
     pub shards: Option<String>,
     /// How the kernel is asked for input and output.

@@ -2,7 +2,7 @@
 //! large groups and many groups get stable.
 //!
 //! Small here; `MILLRACE_MEMBERS=500 MILLRACE_GROUPS=300 cargo test --test groups --
-//! --nocapture` for the figures of docs/TESTING.md.
+//! --nocapture` for the full size.
 
 #![allow(
     clippy::disallowed_types,

@@ -2,7 +2,7 @@
 //! cost no CPU until something comes. And what a broker keeps while nothing comes.
 //!
 //! A few here; `ulimit -n 40000; MILLRACE_POLLS=10000 cargo test --release --test idle_polls --
-//! --nocapture` for the figures of docs/TESTING.md.
+//! --nocapture` for the full size.
 
 #![allow(
     clippy::disallowed_types,

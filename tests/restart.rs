@@ -2,7 +2,7 @@
 //! and after a kill with many partitions.
 //!
 //! Small here; `MILLRACE_RESTART_MIB=10240 cargo test --release --test restart -- --nocapture` for
-//! the figures of docs/TESTING.md. Times count from before the process is made until a client
+//! the full size. Times count from before the process is made until a client
 //! has its answer; the bounds are far above what is seen, for machines that are busy.
 
 #![allow(

@@ -37,7 +37,7 @@ tree() {
     "$work/millrace" completion bash >"$share/bash-completion/completions/millrace"
     "$work/millrace" completion zsh >"$share/zsh/site-functions/_millrace"
     "$work/millrace" completion fish >"$share/fish/vendor_completions.d/millrace.fish"
-    install -D -m 644 -t "$share/doc/millrace" docs/{ACCESS,CONFIG,METRICS,OPERATIONS,PROTOCOL,RUNBOOKS}.md docs/seccomp.json
+    install -D -m 644 -t "$share/doc/millrace" docs/*.md docs/seccomp.json
     install -D -m 644 -t "$share/doc/millrace/monitoring" docs/monitoring/{alerts.yml,grafana.json}
     mkdir -p "$1/lib/systemd/system"
     sed "s|/usr/|$2/|g" docs/deploy/millrace.service >"$1/lib/systemd/system/millrace.service"

@@ -5,7 +5,7 @@ use std::time::Instant;
 
 use crate::broker::{Broker, TIMEOUT, run, spawn, text};
 
-/// The broker of docs/OPERATIONS.md, section "Security", on a port of its own.
+/// The broker of docs/SECURITY.md, section "Authentication with SASL", on a port of its own.
 fn secured() -> Broker {
     Broker::start_with(&[
         "--shards",

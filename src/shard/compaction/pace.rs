@@ -3,7 +3,7 @@
 //! A compaction that has a CPU and the memory to itself reads more than a gigabyte a second, and the
 //! slowest hundredth of produce requests beside it take twice as long. So where nobody set
 //! `log.cleaner.io.max.bytes.per.second`, a shard with clients at work holds its compactions to
-//! [`BESIDE_CLIENTS`]; one without lets them go. docs/BENCHMARKS.md has the figures.
+//! [`BESIDE_CLIENTS`]; one without lets them go. docs/PERFORMANCE.md has the figures.
 //!
 //! Held back so, compaction might fall behind what is produced: each time that there is more to do
 //! than there was when the last one began, twice as much is allowed, and half of it otherwise.

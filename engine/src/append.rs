@@ -1,18 +1,21 @@
-//! Appending: batches get their offsets at once, gather, and go down in one vectored write.
+//! The append path: batches get offsets immediately, are queued, and are written with one vectored
+//! write.
 //!
 //! ```text
 //!  append ─▶ queue ─▶ one Write in flight ─▶ written ─▶ (sync pass) ─▶ durable
 //!     │       │ the next group gathers          │                        │
-//!     └ ack ──┴─────────────────────────────────┴──── told when committed ┘
+//!     └ ack ──┴─────────────────────────────────┴─── acked when committed ┘
 //! ```
 //!
-//! - One write per partition at a time: what the file holds is always a prefix of what was
-//!   assigned, and a failure leaves nothing behind it that could be acknowledged.
-//! - Frames are never changed: each batch is its stamped front out of one small arena per group,
-//!   then the rest of the frame's slice. The work does not depend on the number of records.
-//! - A full disk, or too many open files: everything assigned and not written fails, offsets go back to the written end,
-//!   the file is cut there, and a probe finds out when space is back. Anything else is fatal.
-//! - A failed sync is fatal and never retried: the kernel may have dropped the pages.
+//! - Each partition has at most one write in flight. The file therefore always holds a prefix of
+//!   the assigned offsets, and no batch after a failed write can be acknowledged.
+//! - Request frames are never modified. Each batch is written as a stamped header from a small
+//!   per-write arena, followed by the rest of the frame's slice. The cost does not depend on the
+//!   number of records.
+//! - If the disk is full or too many files are open, all unwritten batches fail, the log end offset
+//!   returns to the written end, the file is truncated there, and a probe detects when space is
+//!   available again. Any other error is fatal.
+//! - A failed fsync is fatal and is never retried, because the kernel may have dropped the pages.
 
 pub(crate) mod queue;
 pub(crate) mod space;
@@ -31,23 +34,24 @@ use crate::sync::pass::Holding;
 use crate::validate::ValidatedBatch;
 use crate::wires::{Outcome, Pending};
 
-/// Batches that may wait for their write; behind it appends are refused.
+/// The maximum number of queued batches. Further appends are rejected.
 pub const QUEUE_BATCHES_MAX: usize = 16_384;
-/// Batches in one vectored write: two pieces each, and the kernel takes 1024 pieces (IOV_MAX).
+/// The maximum number of batches per write. Each needs two iovecs, and `IOV_MAX` is 1024.
 pub const GROUP_BATCHES_MAX: usize = 512;
-/// Bytes after which one vectored write takes no further batch.
+/// A vectored write takes no further batch once it has reached this many bytes.
 pub const GROUP_BYTES_MAX: u64 = 16 << 20;
 
 impl Log {
-    /// A batch was sent away before it came here. If it is its producer's first, no later one is taken for that.
+    /// Records that a batch was rejected before it reached the log. If it was its producer's first
+    /// batch, a later one will not be accepted as the first.
     pub fn note_refused(&mut self, header: &crate::BatchHeader) {
         self.producers.note_refused(header);
     }
 
-    /// Assigns offsets to a batch and queues it; [`Self::end_turn`] writes.
+    /// Assigns offsets to a batch and queues it. [`Self::end_turn`] starts the write.
     ///
-    /// - `batch`: validated; its CRC was checked.
-    /// - `ticket`: names the append in the event that follows [`AppendOutcome::Queued`].
+    /// - `batch` has been validated, including its CRC.
+    /// - `ticket` identifies the append in the event that follows [`AppendOutcome::Queued`].
     pub fn append(
         &mut self,
         now: Now,
@@ -83,11 +87,11 @@ impl Log {
         Ok(AppendOutcome::Queued { base_offset, last_offset: header.last_offset() })
     }
 
-    /// A batch that is in the log already, or on its way there.
+    /// Handles a retry of a batch that is already written or queued.
     fn respond_to_duplicate(&mut self, original: BatchMetadata, ticket: u64) -> AppendOutcome {
         let base_offset = original.base_offset();
         let end = original.last_offset.next();
-        // Kafka tells a duplicate's stored time whatever kind of time it is.
+        // Kafka returns a duplicate's stored timestamp regardless of the timestamp type.
         let log_append_time_ms = original.timestamp;
         if end <= self.committed_offset() {
             return AppendOutcome::Duplicate { base_offset, log_append_time_ms };
@@ -97,7 +101,7 @@ impl Log {
         AppendOutcome::Queued { base_offset, last_offset: original.last_offset }
     }
 
-    /// Whether a batch may be queued at all.
+    /// Checks whether the log can accept the batch in its current state.
     pub(crate) fn admit(&self, batch: &ValidatedBatch) -> Result<(), AppendError> {
         match self.phase {
             Phase::Running => {}
@@ -177,7 +181,8 @@ impl Log {
         ops.push(Op::Write { token, file, position, chunks });
     }
 
-    /// Whether the index has the aborted transactions whose markers the next write may bring.
+    /// Stores the aborted transactions whose markers the next write may contain. Returns whether
+    /// the transaction index already has them.
     fn store_next_aborted<M>(&mut self, ops: &mut Vec<Op<M>>) -> bool {
         let starts = |queued: &&Queued| queued.rolls;
         let base_of = |queued: &Queued| queued.stamped.header.base_offset;
@@ -187,7 +192,7 @@ impl Log {
         self.appender.is_directory_missing || self.store_aborted(range, ops)
     }
 
-    /// Moves the next group from the queue into flight and makes the pieces of its write.
+    /// Moves the next group of batches from the queue into flight and returns the chunks to write.
     fn gather(&mut self) -> Vec<Bytes> {
         let appender = &mut self.appender;
         let count_max = match appender.contract {
@@ -245,7 +250,7 @@ impl Log {
         self.note_busy(now);
     }
 
-    /// The batches in flight are written, up to `end`. Returns their length, bytes.
+    /// Marks the in-flight batches up to `end` as written. Returns their length in bytes.
     pub(crate) fn take_in_flight(&mut self, now: Now, end: Offset) -> usize {
         let interval = self.spec.config.index_interval_bytes;
         let in_flight = &mut self.appender.in_flight;
@@ -262,7 +267,7 @@ impl Log {
         bytes
     }
 
-    /// Tells everybody whose batch is committed now. `before`: where the committed offset was.
+    /// Acknowledges every batch that is now committed. `before` is the previous committed offset.
     pub(crate) fn settle_acks(&mut self, before: Offset) {
         let committed = self.committed_offset();
         while let Some(ack) = self.appender.acks.front() {
@@ -283,7 +288,7 @@ impl Log {
         }
     }
 
-    /// See [`Self::verify`].
+    /// Checks the append invariants for [`Self::verify`].
     pub(crate) fn verify_appends(&self) {
         let ends = self.appender.acks.iter().map(|ack| ack.end);
         assert!(
@@ -295,7 +300,7 @@ impl Log {
         let headers = self.appender.in_flight.iter().map(|(header, _)| header);
         let queued = self.appender.queue.iter().map(|queued| &queued.stamped.header);
         for header in headers.chain(queued) {
-            // A leader's log may have gaps, and an empty one begin with a batch that its start lies in.
+            // The leader's log may have gaps, and an empty log's first batch may span its start.
             let is_first = end == self.log_start && header.next_offset() > end;
             assert!(header.base_offset >= end || is_first, "what waits follows what is written");
             end = header.next_offset();

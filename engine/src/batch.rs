@@ -1,22 +1,23 @@
-//! The record batch, version 2: its 61-byte header, walking batches in a slice, and stamping.
+//! The version 2 record batch: parsing its 61-byte header, iterating over batches, and stamping
+//! offsets and timestamps.
 //!
 //! ```text
 //!  0            8         12        16 17     21   23        27       35       43    51   53    57    61
 //!  ┌────────────┬─────────┬─────────┬──┬──────┬────┬─────────┬────────┬────────┬─────┬────┬─────┬─────┬────
 //!  │ base       │ batch   │ leader  │ma│ crc  │attr│ last    │ base   │ max    │prod.│pro.│base │rec. │ records,
 //!  │ offset     │ length  │ epoch   │gi│      │    │ offset  │ time-  │ time-  │ id  │epo.│seq. │count│ one blob
-//!  │            │         │         │c │      │    │ delta   │ stamp  │ stamp  │     │    │     │     │ if packed
+//!  │            │         │         │c │      │    │ delta   │ stamp  │ stamp  │     │    │     │     │ if compressed
 //!  └────────────┴─────────┴─────────┴──┴──────┴────┴─────────┴────────┴────────┴─────┴────┴─────┴─────┴────
 //!   ◀──── stamped by the leader ───▶           ◀──────────────── under the CRC-32C ──────────────────────▶
 //! ```
 //!
-//! `batch_length` counts from byte 12. The leader's stamp lies outside the CRC, so appending costs
-//! the same for one record and for a million; only LogAppendTime changes bytes under it, and then
-//! the CRC is moved, not computed again ([`crate::crc::replaced_prefix`]).
+//! `batch_length` counts from byte 12. The fields that the leader stamps are outside the CRC, so an
+//! append costs the same for any number of records. Only LogAppendTime changes bytes under the CRC,
+//! which is then updated incrementally ([`crate::crc::replaced_prefix`]).
 //!
-//! This file knows headers. What is inside is [`crate::record`]'s, whether a leader may accept it
-//! is [`crate::validate`]'s. Nothing here panics on any bytes, and nothing allocates.
-//! Source: Kafka's "Record Batch" documentation; KIP-98, KIP-534.
+//! This module handles headers only. [`crate::record`] reads the records, and [`crate::validate`]
+//! decides whether a leader accepts a batch. Nothing here allocates or panics on any input. Source:
+//! Kafka's "Record Batch" documentation; KIP-98, KIP-534.
 
 pub(crate) mod walk;
 
@@ -26,7 +27,7 @@ use crate::compression::Codec;
 use crate::crc;
 use crate::ids::{LeaderEpoch, Offset, ProducerId};
 
-/// Position of `base_offset`, bytes from the start of the batch.
+/// The position of `base_offset`, in bytes from the start of the batch.
 pub const BASE_OFFSET_AT: usize = 0;
 /// Position of `batch_length`.
 pub const BATCH_LENGTH_AT: usize = 8;
@@ -54,14 +55,15 @@ pub const BASE_SEQUENCE_AT: usize = 53;
 pub const RECORD_COUNT_AT: usize = 57;
 /// Length of the header; the records start here.
 pub const HEADER_BYTES: usize = 61;
-/// What `batch_length` does not count: base offset and itself. Kafka: `LOG_OVERHEAD`.
+/// The bytes that `batch_length` excludes: the base offset and itself. Kafka: `LOG_OVERHEAD`.
 pub const LOG_OVERHEAD_BYTES: usize = 12;
-/// What the leader stamps without touching the CRC: offset, length (unchanged), epoch.
+/// The length of the prefix that the leader stamps outside the CRC: offset, unchanged length and
+/// epoch.
 pub const STAMP_BYTES: usize = 16;
 /// The version of the format, and the only one that is read or written.
 pub const MAGIC: i8 = 2;
 
-/// The smallest `batch_length`: a header without a record.
+/// The smallest `batch_length`, which is that of a header without records.
 const BATCH_LENGTH_MIN: i32 = 49;
 const _: () = assert!(HEADER_BYTES - LOG_OVERHEAD_BYTES == 49);
 
@@ -71,32 +73,33 @@ const ATTRIBUTE_TRANSACTIONAL: i16 = 0b0001_0000;
 const ATTRIBUTE_CONTROL: i16 = 0b0010_0000;
 const ATTRIBUTE_DELETE_HORIZON: i16 = 0b0100_0000;
 
-/// Who set the timestamps of a batch's records: attributes, bit 3.
+/// The source of a batch's timestamps, stored in bit 3 of the attributes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum TimestampType {
-    /// The producer, each record its own.
+    /// The producer set each record's timestamp.
     #[default]
     CreateTime,
-    /// The leader: every record carries `max_timestamp`.
+    /// The leader set the timestamp, and `max_timestamp` applies to every record.
     LogAppendTime,
 }
 
-/// Why bytes are not the start of a batch.
+/// The reason that a batch header cannot be parsed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BatchError {
-    /// Fewer bytes than a header takes.
+    /// The input is shorter than a header.
     Short {
-        /// Bytes there are.
+        /// The number of bytes available.
         bytes: usize,
     },
     /// `batch_length` is smaller than a header. Kafka: 2 CORRUPT_MESSAGE.
     Length {
-        /// As read.
+        /// The length found in the header.
         batch_length: i32,
     },
-    /// Not version 2. Kafka: 87 INVALID_RECORD for 0 and 1 from Produce 3 on, else 2.
+    /// The format version is not 2. Kafka returns 87 INVALID_RECORD for versions 0 and 1 from
+    /// Produce v3 on, and otherwise 2 CORRUPT_MESSAGE.
     Magic {
-        /// As read.
+        /// The format version found in the header.
         magic: i8,
     },
 }
@@ -117,39 +120,39 @@ impl std::fmt::Display for BatchError {
 
 impl std::error::Error for BatchError {}
 
-/// A batch's header, decoded. Plain numbers: what they say is believed by nobody yet.
+/// A decoded batch header. Its values have not been validated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BatchHeader {
     /// Offset of the first record, even if compaction removed it.
     pub base_offset: Offset,
-    /// Bytes from byte 12 to the end; at least 49 in a parsed header.
+    /// The length from byte 12 to the end of the batch. It is at least 49 in a parsed header.
     pub batch_length: i32,
     /// Epoch of the leader that appended the batch.
     pub leader_epoch: LeaderEpoch,
     /// CRC-32C over byte 21 to the end.
     pub crc: u32,
-    /// The flag bits; read them with the methods.
+    /// The attribute bits, which the accessor methods decode.
     pub attributes: i16,
-    /// Last record's offset minus `base_offset`, and the same for sequences.
+    /// The last record's offset minus `base_offset`. The same delta applies to sequence numbers.
     pub last_offset_delta: i32,
-    /// First record's timestamp, ms; the delete horizon if that flag is set.
+    /// The first record's timestamp in milliseconds, or the delete horizon if that flag is set.
     pub base_timestamp: i64,
-    /// Largest timestamp of the records, ms; -1 if they have none.
+    /// The largest record timestamp in milliseconds, or -1 if the records have none.
     pub max_timestamp: i64,
-    /// The idempotent producer, or none.
+    /// The ID of the idempotent producer, if any.
     pub producer_id: ProducerId,
-    /// Its epoch, or -1.
+    /// The producer epoch, or -1.
     pub producer_epoch: i16,
     /// The first record's sequence, or -1.
     pub base_sequence: i32,
-    /// Records in the batch; after compaction fewer than `last_offset_delta + 1`.
+    /// The number of records. After compaction it can be less than `last_offset_delta + 1`.
     pub record_count: i32,
 }
 
 impl BatchHeader {
-    /// Decodes the header at the front of `bytes`, which may hold less or more than the batch.
+    /// Decodes the header at the start of `bytes`, which may be shorter or longer than the batch.
     ///
-    /// Checked: the length of `bytes`, the magic, `batch_length >= 49`. Nothing else is.
+    /// It checks only the length of `bytes`, the magic byte and that `batch_length >= 49`.
     pub fn parse(bytes: &[u8]) -> Result<Self, BatchError> {
         let Some(header) = bytes.first_chunk::<HEADER_BYTES>() else {
             return Err(BatchError::Short { bytes: bytes.len() });
@@ -178,7 +181,7 @@ impl BatchHeader {
         })
     }
 
-    /// The 61 bytes of the header.
+    /// Encodes the header in its 61-byte format.
     pub fn encode(&self) -> [u8; HEADER_BYTES] {
         let mut bytes = [0; HEADER_BYTES];
         put(&mut bytes, BASE_OFFSET_AT, self.base_offset.0.to_be_bytes());
@@ -197,12 +200,12 @@ impl BatchHeader {
         bytes
     }
 
-    /// Length of the whole batch, header and records, bytes.
+    /// Returns the length of the whole batch in bytes, including the header.
     pub fn bytes_total(&self) -> usize {
         LOG_OVERHEAD_BYTES + usize::try_from(self.batch_length).unwrap_or(0)
     }
 
-    /// Length of the records as they lie there (packed or not), bytes.
+    /// Returns the stored length of the records in bytes, which may be compressed.
     pub fn records_bytes(&self) -> usize {
         self.bytes_total().saturating_sub(HEADER_BYTES)
     }
@@ -212,12 +215,13 @@ impl BatchHeader {
         self.base_offset.plus(self.last_offset_delta as i64)
     }
 
-    /// Offset of the batch behind this one.
+    /// Returns the offset that follows this batch.
     pub const fn next_offset(&self) -> Offset {
         self.last_offset().next()
     }
 
-    /// Sequence of the last record; sequences wrap from 2^31 - 1 to 0. -1 without a sequence.
+    /// Returns the last record's sequence number, or -1 if it has none. Sequence numbers wrap from
+    /// 2^31 - 1 to 0.
     pub const fn last_sequence(&self) -> i32 {
         if self.base_sequence < 0 {
             return -1;
@@ -226,7 +230,7 @@ impl BatchHeader {
         self.base_sequence.wrapping_add(self.last_offset_delta) & i32::MAX
     }
 
-    /// The codec, or its number if no codec has it. Kafka: 76 or 2.
+    /// Returns the compression codec, or its ID if it is unknown. Kafka's error code is 76 or 2.
     pub const fn codec(&self) -> Result<Codec, i16> {
         let id = self.attributes & ATTRIBUTE_CODEC;
         match Codec::from_id(id) {
@@ -235,7 +239,7 @@ impl BatchHeader {
         }
     }
 
-    /// Who set the timestamps.
+    /// Returns whether the producer or the leader set the timestamps.
     pub const fn timestamp_type(&self) -> TimestampType {
         if self.attributes & ATTRIBUTE_LOG_APPEND_TIME == 0 {
             TimestampType::CreateTime
@@ -249,17 +253,18 @@ impl BatchHeader {
         self.attributes & ATTRIBUTE_TRANSACTIONAL != 0
     }
 
-    /// True if the records are markers for the log itself, not for consumers.
+    /// True if the batch holds control records, which consumers do not return to applications.
     pub const fn is_control(&self) -> bool {
         self.attributes & ATTRIBUTE_CONTROL != 0
     }
 
-    /// True if `base_timestamp` is the time from which tombstones and markers may go (KIP-534).
+    /// True if `base_timestamp` is the time after which compaction may remove tombstones and
+    /// markers (KIP-534).
     pub const fn has_delete_horizon(&self) -> bool {
         self.attributes & ATTRIBUTE_DELETE_HORIZON != 0
     }
 
-    /// The attributes that these facts make.
+    /// Encodes a codec, a timestamp type and flags as attribute bits.
     pub const fn attributes_of(codec: Codec, timestamps: TimestampType, flags: BatchFlags) -> i16 {
         let mut attributes = codec.id();
         if matches!(timestamps, TimestampType::LogAppendTime) {
@@ -278,46 +283,48 @@ impl BatchHeader {
     }
 }
 
-/// The flags among a batch's attributes.
+/// The boolean flags in a batch's attributes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct BatchFlags {
-    /// Belongs to a transaction.
+    /// Whether the batch belongs to a transaction.
     pub transactional: bool,
-    /// Holds markers.
+    /// Whether the batch holds control records.
     pub control: bool,
-    /// `base_timestamp` is a delete horizon.
+    /// Whether `base_timestamp` is a delete horizon.
     pub delete_horizon: bool,
 }
 
-/// Who timed a batch, and its largest timestamp.
+/// A batch's timestamp type and largest timestamp.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Timestamps {
-    /// Attributes, bit 3.
+    /// The timestamp type, stored in bit 3 of the attributes.
     pub kind: TimestampType,
-    /// `max_timestamp`.
+    /// The value of the header's `max_timestamp` field.
     pub max: WallMs,
 }
 
-/// The new front of a batch: write it, then the batch's own bytes from [`Self::resume_at`] on.
+/// The stamped prefix of a batch. It is written first, followed by the original batch from
+/// [`Self::resume_at`] on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct StampedHeader {
     bytes: [u8; HEADER_BYTES],
     length: usize,
-    /// The header as it will stand in the log.
+    /// The header as it will be stored in the log.
     pub header: BatchHeader,
 }
 
 impl StampedHeader {
-    /// Stamps offset and epoch and keeps the timestamps: 16 bytes, none of them under the CRC.
+    /// Stamps the offset and epoch and keeps the timestamps. This replaces 16 bytes outside the
+    /// CRC.
     pub fn create_time(header: &BatchHeader, base_offset: Offset, epoch: LeaderEpoch) -> Self {
         let header = BatchHeader { base_offset, leader_epoch: epoch, ..*header };
         Self { bytes: header.encode(), length: STAMP_BYTES, header }
     }
 
-    /// Stamps offset, epoch and append time: 61 bytes, with the CRC moved along.
+    /// Stamps the offset, epoch and append time. This replaces 61 bytes and updates the CRC.
     ///
-    /// - `header`: of the batch as it came; its CRC must have been found right.
-    /// - The records are not read: their share of the CRC is the same before and after.
+    /// `header` is the header as received, and its CRC must have been verified. The records are not
+    /// read, because their contribution to the CRC does not change.
     pub fn log_append_time(
         header: &BatchHeader,
         base_offset: Offset,
@@ -328,8 +335,8 @@ impl StampedHeader {
         Self::with_timestamps(header, base_offset, epoch, times)
     }
 
-    /// Stamps offset and epoch and sets who timed the batch and its largest timestamp: 61 bytes,
-    /// with the CRC moved along. Conditions as for [`Self::log_append_time`].
+    /// Stamps the offset, epoch, timestamp type and largest timestamp. This replaces 61 bytes and
+    /// updates the CRC, under the same conditions as [`Self::log_append_time`].
     pub fn with_timestamps(
         header: &BatchHeader,
         base_offset: Offset,
@@ -356,14 +363,14 @@ impl StampedHeader {
         self.bytes.get(..self.length).unwrap_or_default()
     }
 
-    /// Where the batch's own bytes go on, bytes from its start: 16 or 61.
+    /// Returns the position from which the original batch is written unchanged: 16 or 61.
     pub const fn resume_at(&self) -> usize {
         self.length
     }
 }
 
 impl BatchHeader {
-    /// Sets the CRC to what it is after this header replaced `old` in front of the same records.
+    /// Updates the CRC for this header replacing `old` in front of the same records.
     fn move_crc_from(&mut self, old: &Self) {
         let before = old.encode();
         let after = self.encode();
@@ -376,7 +383,7 @@ impl BatchHeader {
     }
 }
 
-/// The `N` bytes at `AT`; both are constants, so that the bounds are checked when compiling.
+/// Returns the `N` bytes at `AT`. Both are constants, so the bounds are checked at compile time.
 fn field<const AT: usize, const N: usize>(header: &[u8; HEADER_BYTES]) -> [u8; N] {
     const { assert!(AT + N <= HEADER_BYTES) };
     let mut bytes = [0; N];

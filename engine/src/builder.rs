@@ -1,7 +1,7 @@
-//! Building a batch from records: internal topics, the tools, compaction, recompression, tests.
+//! Builds batches from records, for internal topics, tools, compaction, recompression and tests.
 //!
-//! The hot path never comes here: producers build their batches themselves and the leader stamps
-//! headers. Building twice from the same input gives the same bytes.
+//! The hot path does not use this module, because producers build their own batches and the leader
+//! only stamps headers. The output is deterministic.
 
 use bytes::Bytes;
 use millrace_wire::Writer;
@@ -14,15 +14,15 @@ use crate::crc;
 use crate::ids::{LeaderEpoch, Offset, ProducerId};
 use crate::record::{self, Header, RecordPlace};
 
-/// Timestamp of a record or batch that has none, ms. Kafka: `NO_TIMESTAMP`.
+/// The timestamp of a record or batch that has none. Kafka: `NO_TIMESTAMP`.
 pub const NO_TIMESTAMP: i64 = -1;
 
-/// Whose batch it is, and where its sequence starts.
+/// The producer fields of a batch header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ProducerStamp {
-    /// The producer, or none.
+    /// The producer ID, if any.
     pub id: ProducerId,
-    /// Its epoch, or -1.
+    /// The producer epoch, or -1.
     pub epoch: i16,
     /// The first record's sequence, or -1.
     pub base_sequence: i32,
@@ -34,24 +34,25 @@ impl Default for ProducerStamp {
     }
 }
 
-/// What a batch is to say besides its records. The default is a plain batch at offset 0.
+/// The header fields of a batch to build. The default is an uncompressed batch at offset 0.
 #[derive(Clone, Copy, Debug)]
 pub struct BatchSpec {
     /// Offset of the first record.
     pub base_offset: Offset,
     /// Epoch of the leader, or [`LeaderEpoch::NONE`] in a client's batch.
     pub leader_epoch: LeaderEpoch,
-    /// Codec of the body.
+    /// The codec that compresses the records.
     pub codec: Codec,
-    /// How hard the codec works.
+    /// The compression level, or `None` for the codec's default.
     pub level: Level,
-    /// Who sets timestamps; with `LogAppendTime` all records have the largest one appended.
+    /// The timestamp type. With `LogAppendTime`, all records get the largest appended timestamp.
     pub timestamp_type: TimestampType,
-    /// Transactional, control, delete horizon.
+    /// The transactional, control and delete horizon flags.
     pub flags: BatchFlags,
-    /// The producer.
+    /// The producer ID, epoch and base sequence.
     pub producer: ProducerStamp,
-    /// `base_timestamp` if it is not the first record's: a delete horizon, or a kept base.
+    /// Overrides the first record's timestamp as the base, with a delete horizon or an earlier
+    /// base.
     pub base_timestamp: Option<i64>,
 }
 
@@ -70,7 +71,7 @@ impl Default for BatchSpec {
     }
 }
 
-/// Gathers records and makes one batch of them.
+/// Collects records and encodes them as one batch.
 #[derive(Clone, Debug)]
 pub struct BatchBuilder {
     spec: BatchSpec,
@@ -82,7 +83,7 @@ pub struct BatchBuilder {
 }
 
 impl BatchBuilder {
-    /// An empty batch.
+    /// Creates a builder without records.
     pub const fn new(spec: BatchSpec) -> Self {
         Self {
             spec,
@@ -94,9 +95,7 @@ impl BatchBuilder {
         }
     }
 
-    /// Appends a record at the next offset.
-    ///
-    /// - `timestamp`: ms, or [`NO_TIMESTAMP`].
+    /// Appends a record at the next offset. `timestamp` is in milliseconds, or [`NO_TIMESTAMP`].
     pub fn append(
         &mut self,
         timestamp: i64,
@@ -108,9 +107,8 @@ impl BatchBuilder {
         self.append_at(offset_delta, timestamp, (key, value), headers.iter().copied());
     }
 
-    /// Appends a record with its own place: compaction leaves gaps between offsets.
-    ///
-    /// - `offset_delta`: larger than the one before it; anything else is our own fault.
+    /// Appends a record at an explicit offset delta, because compaction leaves gaps between
+    /// offsets. It panics unless `offset_delta` exceeds the previous one.
     pub fn append_at<'a>(
         &mut self,
         offset_delta: i32,
@@ -124,7 +122,7 @@ impl BatchBuilder {
             self.last_offset_delta
         );
         let base = *self.base_timestamp.get_or_insert(timestamp);
-        // Wrapping on both sides: reading adds the delta to the base in the same way.
+        // The subtraction wraps, as does the addition with which readers restore the timestamp.
         let place = RecordPlace { timestamp_delta: timestamp.wrapping_sub(base), offset_delta };
         record::write_record(&mut self.body, place, key, value, headers);
         self.max_timestamp = self.max_timestamp.max(timestamp);
@@ -132,30 +130,31 @@ impl BatchBuilder {
         self.record_count += 1;
     }
 
-    /// Makes the batch end at this delta although its last record lies before it: compaction
-    /// keeps a batch's last offset, and its last sequence with it.
+    /// Extends the batch to this offset delta, even if its last record is earlier. Compaction
+    /// preserves a batch's last offset, and with it the last sequence number.
     pub fn keep_last_offset_delta(&mut self, last_offset_delta: i32) {
         self.last_offset_delta = self.last_offset_delta.max(last_offset_delta);
     }
 
-    /// Sets `max_timestamp` to at least this, ms; with `LogAppendTime` it is every record's.
+    /// Raises `max_timestamp` to at least this value. With `LogAppendTime` it applies to all
+    /// records.
     pub fn keep_max_timestamp(&mut self, max_timestamp: i64) {
         self.max_timestamp = self.max_timestamp.max(max_timestamp);
     }
 
-    /// Records appended so far.
+    /// Returns the number of records appended so far.
     pub const fn record_count(&self) -> i32 {
         self.record_count
     }
 
-    /// Bytes of the batch so far if its body is not packed.
+    /// Returns the current uncompressed size of the batch in bytes.
     pub const fn bytes_plain(&self) -> usize {
         HEADER_BYTES + self.body.len()
     }
 
-    /// The whole batch, header and body, CRC right.
+    /// Encodes the complete batch, including its CRC.
     ///
-    /// Fails if the codec is not in this build. A batch beyond 2^31 - 1 bytes is our own fault.
+    /// It fails if this build lacks the codec, and panics if the batch exceeds 2^31 - 1 bytes.
     pub fn build(self) -> Result<Bytes, CompressionError> {
         let spec = self.spec;
         let packed = match spec.codec {

@@ -1,5 +1,5 @@
-//! What lets a log open without reading it, and the archive that holds it for one shard's logs in one
-//! log dir.
+//! Shard checkpoints, which let logs open without being read. One file holds the state of one
+//! shard's logs in one log directory.
 //!
 //! ```text
 //!  0        8         12        16               24      28
@@ -9,114 +9,116 @@
 //!  └────────┴─────────┴─────────┴────────────────┴───────┴──────────────────────────────┘
 //! ```
 //!
-//! Numbers of the front are little endian; the CRC-32C covers the archive. An archive is not
-//! self-describing, so a change of a type below is a new version; an unknown version, a wrong length
-//! or CRC, or bytes that fail the checked access mean "no checkpoint": partitions are then recovered
-//! from their folders. Nothing here is needed to read a log, it only saves the reading.
+//! The header fields are little endian, and the CRC-32C covers the archive. The archive is not
+//! self-describing, so changing any type in this module requires a new version. A file with an
+//! unknown version, a wrong length or CRC, or an invalid archive is ignored, and the partitions are
+//! recovered from their directories. A checkpoint only speeds up startup and is never required.
 //!
-//! Version 1 lay in the first log dir only, for the logs of all of them, and named them by their paths.
+//! Version 1 was stored only in the first log directory, covered the logs of all directories, and
+//! identified them by path.
 
 use rkyv::{Archive, Deserialize, Serialize, rancor};
 
 use crate::segment::{IndexBytes, MaxTimestamp, Segment};
 use crate::{Offset, crc};
 
-/// First bytes of a shard checkpoint.
+/// The magic bytes at the start of a shard checkpoint.
 pub const SHARD_CHECKPOINT_MAGIC: [u8; 8] = *b"MILLRCKP";
-/// Version of the types below.
+/// The current version of the checkpoint format.
 pub const SHARD_CHECKPOINT_VERSION: u32 = 2;
-/// The version before, which is still read.
+/// The previous format version, which can still be read.
 const VERSION_BY_PATH: u32 = 1;
-/// Bytes before the archive.
+/// The length of the header that precedes the archive.
 pub const SHARD_CHECKPOINT_FRONT_BYTES: usize = 28;
 
-/// One segment, as a checkpoint has it. Offsets are plain numbers: they go into an archive.
+/// The checkpointed state of one segment. Offsets are plain integers so that they can be archived.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub struct SegmentCheckpoint {
-    /// Base offset.
+    /// The base offset, after which the segment's files are named.
     pub base_offset: i64,
-    /// Whole batches, bytes.
+    /// The length of the segment's complete batches in bytes.
     pub bytes: u64,
-    /// Bytes known to be durable.
+    /// The number of bytes known to be durable.
     pub synced_bytes: u64,
-    /// Length of `.index`, bytes.
+    /// The length of the `.index` file in bytes.
     pub offset_index_bytes: u32,
-    /// Length of `.timeindex`, bytes.
+    /// The length of the `.timeindex` file in bytes.
     pub time_index_bytes: u32,
-    /// Largest timestamp, ms; -1 if no record has one, `i64::MIN` if it is not known.
+    /// The largest timestamp in milliseconds: -1 if no record has one, `i64::MIN` if unknown.
     pub max_timestamp: i64,
-    /// Last offset of the batch that has it, or -1.
+    /// The last offset of the batch with the largest timestamp, or -1.
     pub max_timestamp_offset: i64,
-    /// Largest timestamp of the first batch, ms; `i64::MIN` if it is not known.
+    /// The first batch's largest timestamp in milliseconds, or `i64::MIN` if unknown.
     pub first_timestamp: i64,
-    /// Last change, ms since 1970.
+    /// The modification time in Unix milliseconds.
     pub touched_ms: i64,
 }
 
-/// One partition's log at some moment.
+/// The checkpointed state of one partition's log.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub struct PartitionCheckpoint {
-    /// Ascending; the last one is active. None if the log has no folder yet: then it is opened by
-    /// looking for one.
+    /// The segments in ascending order, ending with the active one. The list is empty if the log
+    /// has no directory yet, and opening the log then looks for one.
     pub segments: Vec<SegmentCheckpoint>,
-    /// Where the log starts.
+    /// The log start offset, below which records are deleted.
     pub log_start: i64,
-    /// What consumers may read.
+    /// The high watermark, below which consumers may read.
     pub high_watermark: i64,
-    /// End of what the kernel has; the log end after a clean stop.
+    /// The end offset of the data written to the kernel. After a clean shutdown it is the log end.
     pub written: i64,
-    /// End of what was synced.
+    /// The end offset of the data that was synced.
     pub recovery_point: i64,
-    /// Leader epochs and where each starts.
+    /// The leader epochs and their start offsets.
     pub epochs: Vec<(i32, i64)>,
-    /// The end up to which `producers` counts; -1 if they are not in here.
+    /// The offset up to which `producers` is current, or -1 if producer state is not included.
     pub producers_offset: i64,
-    /// The producers, as in a `.snapshot` file.
+    /// The producer state, in the format of a `.snapshot` file.
     pub producers: Vec<u8>,
 }
 
-/// The partitions that one shard has in one log dir.
+/// The checkpoint of one shard's partitions in one log directory.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
 pub struct ShardCheckpoint {
-    /// Identifies the log dir on this boot of the machine: as long as it is the same, the page cache
-    /// has not lost what was written. A copy has another one.
+    /// Identifies the log directory during this boot of the machine. While it is unchanged, the
+    /// page cache has not lost any writes. A copy of the directory has a different ID.
     pub cache_id: u128,
-    /// Epoch of the broker's registration when it was written: the marker of a clean stop has the same
-    /// if it is of the same process. None in version 1.
+    /// The broker epoch when the checkpoint was written. A clean shutdown marker from the same
+    /// process has the same epoch. It is `None` in version 1.
     pub broker_epoch: Option<i64>,
-    /// Folder (`<topic>-<partition>`; in version 1 with its path), topic id, state.
+    /// Each partition's directory name (`<topic>-<partition>`, a path in version 1), topic ID and
+    /// state.
     pub partitions: Vec<(String, u128, PartitionCheckpoint)>,
 }
 
-/// What version 1 has.
+/// The content of a version 1 checkpoint.
 #[derive(Archive, Serialize, Deserialize)]
 struct CheckpointByPath {
     boot_id: u128,
     partitions: Vec<(String, u128, PartitionCheckpoint)>,
 }
 
-/// Why there is no checkpoint.
+/// The reason that a checkpoint file cannot be used.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CheckpointError {
-    /// Not a shard checkpoint, or cut.
+    /// The file is not a shard checkpoint or is truncated.
     Front,
-    /// Of another version.
+    /// The file has an unsupported version.
     Version(u32),
-    /// The CRC is not that of the archive.
+    /// The CRC does not match the archive.
     Crc,
-    /// The archive is not one.
+    /// The archive failed validation.
     Archive,
 }
 
 impl ShardCheckpoint {
-    /// The file's bytes.
+    /// Encodes the checkpoint as file content.
     pub fn encode(&self) -> Vec<u8> {
         let archive =
             rkyv::to_bytes::<rancor::Error>(self).expect("plain values in memory always archive");
         with_front(SHARD_CHECKPOINT_VERSION, &archive)
     }
 
-    /// Reads a file's bytes, checking front, CRC and the archive, in this order.
+    /// Decodes file content. It checks the header, the CRC and the archive, in that order.
     pub fn decode(bytes: &[u8]) -> Result<Self, CheckpointError> {
         let (front, archive) = bytes
             .split_first_chunk::<SHARD_CHECKPOINT_FRONT_BYTES>()
@@ -166,7 +168,7 @@ fn u32_at(front: &[u8; SHARD_CHECKPOINT_FRONT_BYTES], at: usize) -> u32 {
     u32::from_le_bytes([front[at], front[at + 1], front[at + 2], front[at + 3]])
 }
 
-/// Stands for a timestamp that is not known.
+/// The placeholder for an unknown timestamp.
 const UNKNOWN: i64 = i64::MIN;
 
 impl SegmentCheckpoint {
@@ -185,7 +187,7 @@ impl SegmentCheckpoint {
         }
     }
 
-    /// What is known about the largest timestamp.
+    /// Returns the largest timestamp, if it is known.
     pub(crate) fn max(&self) -> Option<MaxTimestamp> {
         (self.max_timestamp != UNKNOWN).then_some(MaxTimestamp {
             timestamp: self.max_timestamp,
@@ -193,12 +195,12 @@ impl SegmentCheckpoint {
         })
     }
 
-    /// What is known about the first batch's timestamp.
+    /// Returns the first batch's timestamp, if it is known.
     pub(crate) fn first(&self) -> Option<i64> {
         (self.first_timestamp != UNKNOWN).then_some(self.first_timestamp)
     }
 
-    /// The segment, trusted as it stands here.
+    /// Creates the segment's in-memory state from the checkpoint, without verifying it.
     pub(crate) fn to_segment(&self) -> Segment {
         let indexes = IndexBytes { offsets: self.offset_index_bytes, times: self.time_index_bytes };
         let base = Offset(self.base_offset);
@@ -206,7 +208,7 @@ impl SegmentCheckpoint {
         segment.synced_bytes = self.synced_bytes.min(self.bytes);
         segment.max_timestamp = self.max();
         segment.first_timestamp = self.first();
-        // A clean stop put the largest timestamp into the index; see `Log::close`.
+        // A clean shutdown wrote the largest timestamp to the index. See `Log::close`.
         segment.time_indexed = segment.max_timestamp.map_or(-1, |max| max.timestamp);
         segment
     }

@@ -1,4 +1,4 @@
-//! Kafka's text checkpoints: a version, a count, and one entry per line.
+//! Kafka's text checkpoint files: a version, a count, and one entry per line.
 //!
 //! ```text
 //!  0                 0
@@ -7,35 +7,36 @@
 //!  3 120             logs 1 1733        the others: topic, partition, offset
 //! ```
 //!
-//! Written with `\n`, read with `\r\n` too and with blank lines at the end. Anything else that is
-//! not exactly the format is refused with the line it stands on: a checkpoint that is believed
-//! half is worse than none. The files are replaced whole; that is the caller's business.
+//! Lines are written with `\n`. The reader also accepts `\r\n` and trailing blank lines. It rejects
+//! any other deviation and reports the line number, because a partly trusted checkpoint is worse
+//! than none. The caller is responsible for replacing the files atomically.
 
 use std::fmt::Write as _;
 
 use crate::ids::{LeaderEpoch, Offset};
 use crate::leader_epoch::{EpochChange, EpochEntry, LeaderEpochs};
 
-/// The epochs of a partition, in its folder.
+/// The file in a partition directory that lists the leader epochs.
 pub const LEADER_EPOCH_FILE: &str = "leader-epoch-checkpoint";
-/// Per log folder: everything below is on the device.
+/// The file in a log directory that lists the offsets below which data is synced.
 pub const RECOVERY_POINT_FILE: &str = "recovery-point-offset-checkpoint";
-/// Per log folder: the first readable offset, where it is not the first segment's.
+/// The file in a log directory that lists log start offsets that differ from the first segment's
+/// base offset.
 pub const LOG_START_FILE: &str = "log-start-offset-checkpoint";
-/// Per log folder: the high watermarks.
+/// The file in a log directory that lists the high watermarks.
 pub const HIGH_WATERMARK_FILE: &str = "replication-offset-checkpoint";
-/// Per log folder: up to where logs are compacted.
+/// The file in a log directory that lists the offsets up to which logs are compacted.
 pub const CLEANER_FILE: &str = "cleaner-offset-checkpoint";
 
-/// The only version.
+/// The only version of the format.
 const VERSION: &str = "0";
 
-/// Why a text file of ours or Kafka's is refused.
+/// An error in a text file written by Millrace or Kafka.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TextError {
-    /// 1-based line; one past the last if something is missing at the end.
+    /// The one-based line number. It is one past the last line if the file ends too early.
     pub line: usize,
-    /// What is wrong there.
+    /// A description of the error.
     pub reason: &'static str,
 }
 
@@ -47,18 +48,18 @@ impl std::fmt::Display for TextError {
 
 impl std::error::Error for TextError {}
 
-/// One partition's line of a checkpoint per log folder.
+/// One partition's entry in a log directory's checkpoint file.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct OffsetEntry {
     /// The topic's name.
     pub topic: String,
-    /// The partition.
+    /// The partition's index within the topic.
     pub partition: i32,
-    /// What the file is about.
+    /// The checkpointed offset, whose meaning depends on the file.
     pub offset: Offset,
 }
 
-/// The text of a checkpoint of offsets. Entries are written in the order given.
+/// Formats an offset checkpoint, with the entries in the order given.
 pub fn write_offsets<'a>(entries: impl ExactSizeIterator<Item = &'a OffsetEntry>) -> String {
     let mut text = front(entries.len());
     for entry in entries {
@@ -68,7 +69,7 @@ pub fn write_offsets<'a>(entries: impl ExactSizeIterator<Item = &'a OffsetEntry>
     text
 }
 
-/// Reads a checkpoint of offsets. A partition that is named twice is refused.
+/// Parses an offset checkpoint. A duplicate partition is an error.
 pub fn read_offsets(bytes: &[u8]) -> Result<Vec<OffsetEntry>, TextError> {
     let mut entries = Vec::new();
     let mut seen = std::collections::BTreeSet::new();
@@ -87,7 +88,7 @@ pub fn read_offsets(bytes: &[u8]) -> Result<Vec<OffsetEntry>, TextError> {
     Ok(entries)
 }
 
-/// The text of a `leader-epoch-checkpoint`.
+/// Formats a `leader-epoch-checkpoint` file.
 pub fn write_epochs(epochs: &LeaderEpochs) -> String {
     let mut text = front(epochs.entries().len());
     for entry in epochs.entries() {
@@ -122,7 +123,7 @@ fn front(count: usize) -> String {
     format!("{VERSION}\n{count}\n")
 }
 
-/// The lines behind version and count, with their numbers; their count is checked.
+/// Returns the entry lines with their line numbers, after checking the version and the count.
 fn body(bytes: &[u8]) -> Result<Vec<(usize, &str)>, TextError> {
     let text = utf8(bytes)?;
     let mut lines = (1..).zip(text.lines());
@@ -147,7 +148,7 @@ fn body(bytes: &[u8]) -> Result<Vec<(usize, &str)>, TextError> {
         let line = count + 3;
         return Err(TextError { line, reason: "there are more entries than the count says" });
     }
-    // The last line of a file that was cut is a line all the same, with a shorter number in it.
+    // A truncated last line would still parse, but with a shorter number.
     if count > 0 && !text.ends_with('\n') {
         return Err(TextError { line: count + 2, reason: "the last line does not end" });
     }
@@ -164,7 +165,7 @@ fn fields<const N: usize>(line: usize, text: &str) -> Result<[&str; N], TextErro
     parts.next().map_or(Ok(fields), |_| Err(TextError { line, reason }))
 }
 
-/// The text of a file, or the line where it stops being text.
+/// Decodes a file as UTF-8, or reports the line with the first invalid byte.
 pub(crate) fn utf8(bytes: &[u8]) -> Result<&str, TextError> {
     std::str::from_utf8(bytes).map_err(|error| {
         let good = bytes.get(..error.valid_up_to()).unwrap_or_default();
@@ -173,7 +174,7 @@ pub(crate) fn utf8(bytes: &[u8]) -> Result<&str, TextError> {
     })
 }
 
-/// A number, without a sign that Kafka would not write.
+/// Parses a number. A leading `+` is rejected, because Kafka never writes one.
 pub(crate) fn number<T: std::str::FromStr>(
     line: usize,
     text: &str,

@@ -1,4 +1,4 @@
-//! The clean end of a log: what is queued is written, indexes and producers are stored, all is synced.
+//! Clean shutdown of a log: queued batches, indexes and producer state are written and synced.
 
 use millrace_io::{Now, Op};
 
@@ -14,10 +14,11 @@ impl Log {
         matches!(self.phase, Phase::Running | Phase::Closing)
     }
 
-    /// Ends the log cleanly: writes what is queued, flushes indexes and producers, syncs.
+    /// Closes the log cleanly: writes queued batches, flushes indexes and producer state, and
+    /// syncs.
     ///
-    /// [`LogEvent::Closed`] follows, at once for a log that nobody touched; then
-    /// [`Self::checkpoint`] is what the next start needs. Reads under way fail.
+    /// [`LogEvent::Closed`] follows, immediately if the log is unmodified. After that event,
+    /// [`Self::checkpoint`] returns the state for the next startup. In-flight reads fail.
     pub fn close<M>(&mut self, now: Now, ops: &mut Vec<Op<M>>) {
         if !matches!(self.phase, Phase::Running) {
             if matches!(self.phase, Phase::Opening(_)) {
@@ -35,7 +36,7 @@ impl Log {
         self.maybe_closed();
     }
 
-    /// Once nothing is queued: the last flushes and the sync of a clean stop.
+    /// Starts the final flushes and sync of a clean shutdown once nothing is queued.
     pub(crate) fn maybe_flush_for_close<M>(&mut self, now: Now, ops: &mut Vec<Op<M>>) {
         let is_due = matches!(self.phase, Phase::Closing)
             && !self.janitor.is_flushed
@@ -65,12 +66,12 @@ impl Log {
         self.maybe_sync(now, ops);
     }
 
-    /// Makes the indexes of the active segment that have no entry. Nobody here needs the files, but Apache
-    /// Kafka takes a segment without them for damaged.
+    /// Creates the active segment's index files if they have no entries. Millrace does not need
+    /// them, but Apache Kafka treats a segment without them as corrupt.
     fn make_empty_indexes<M>(&mut self, ops: &mut Vec<Op<M>>) {
         let active = self.active();
         if self.appender.is_directory_missing || active.is_flushing {
-            // A flush makes both.
+            // A flush creates both index files.
             return;
         }
         let (base, offsets, times) =
@@ -84,7 +85,7 @@ impl Log {
         }
     }
 
-    /// Tells `Closed` once nothing is under way any more.
+    /// Emits `Closed` once no operation is in flight.
     pub(crate) fn maybe_closed(&mut self) {
         let is_done = matches!(self.phase, Phase::Closing)
             && self.janitor.is_flushed

@@ -1,9 +1,9 @@
-//! Cold reads: what may not be in the page cache is brought in before it is served.
+//! Cold reads: data that may not be in the page cache is prefetched before it is served.
 //!
-//! `sendfile` stops the shard on a page that is not resident. Offsets at or above the hot mark are
-//! taken as resident; a read below it is first brought in by [`millrace_io::Op::Prefetch`], in
-//! pieces of bounded size and a bounded number of bytes at a time, so that one consumer that reads
-//! old records neither stalls the tail nor pushes it out of the cache.
+//! `sendfile` blocks the shard on a page that is not resident. Offsets at or above the *hot mark*
+//! are assumed to be resident. A read below it first runs [`millrace_io::Op::Prefetch`]. The size
+//! of each prefetch and the total in flight are limited, so a consumer of old records neither
+//! delays reads of the tail nor evicts the tail from the cache.
 
 use millrace_io::{FileRef, IoError, Op};
 
@@ -11,27 +11,27 @@ use crate::Offset;
 use crate::log::Log;
 use crate::wires::Pending;
 
-/// Bytes of one read-ahead; a cold read is answered with no more than this unless its first batch
-/// is larger.
+/// The maximum size of a prefetch. A cold read returns more only if its first batch is larger.
 pub const COLD_READ_BYTES_MAX: u32 = 1 << 20;
-/// Bytes of read-ahead under way per partition.
+/// The maximum number of prefetch bytes in flight per partition.
 pub const COLD_IN_FLIGHT_BYTES_MAX: u64 = 4 << 20;
 
 impl Log {
-    /// Offsets at or above this are taken to be in the page cache.
+    /// Sets the offset at and above which data is assumed to be in the page cache.
     ///
-    /// By default what was written since the log was opened. Raise it when memory is short, or
-    /// lower it when something else has read the range.
+    /// By default that covers everything written since the log was opened. Raise the mark when
+    /// memory is short, or lower it when another reader has loaded the range.
     pub fn set_hot_mark(&mut self, offset: Offset) {
         self.reader.hot_from = offset;
     }
 
-    /// The hot mark.
+    /// Returns the offset at and above which data is assumed to be in the page cache.
     pub const fn hot_mark(&self) -> Offset {
         self.reader.hot_from
     }
 
-    /// Starts bringing in a range for a job, unless too much is under way: then the job waits.
+    /// Starts a prefetch for a read job. Returns false if too much is in flight and the job must
+    /// wait.
     pub(crate) fn maybe_prefetch<M>(
         &mut self,
         job: u32,
@@ -51,7 +51,7 @@ impl Log {
         true
     }
 
-    /// A range is resident, or could not be made so; the reader finds out which.
+    /// Handles a finished prefetch and passes its result to the read job.
     pub(crate) fn on_job_prefetched<M>(
         &mut self,
         job: u32,

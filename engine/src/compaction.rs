@@ -1,5 +1,5 @@
-//! Log compaction over batches, as pure functions: which record of a key is the last, and what is
-//! left of a batch once older ones are gone.
+//! Log compaction as pure functions over batches: finding the latest record of each key, and
+//! filtering the older records out of a batch.
 //!
 //! ```text
 //!  pass 1, over the dirty part            pass 2, over everything below the map's end
@@ -7,19 +7,20 @@
 //!           key ─▶ last offset                      a record stays if no later one has its key
 //! ```
 //!
-//! What never changes: offsets of records, a batch's first and last offset, its sequences and its
-//! leader epoch. So a rewritten batch has gaps, `record_count` is less than `last_offset_delta + 1`,
-//! and a producer's last batch stays even when nothing is left in it: its sequence is what makes a
-//! retry a duplicate.
+//! Compaction preserves record offsets and each batch's first and last offset, sequence numbers and
+//! leader epoch. A rewritten batch therefore has gaps, and its `record_count` is less than
+//! `last_offset_delta + 1`. A producer's last batch is kept even when it is empty, because its
+//! sequence number is needed to detect a duplicate.
 //!
-//! A tombstone (null value) outlives the records that it deletes: the pass that first meets it
-//! writes a delete horizon into its batch (attribute bit 6, in place of the base timestamp) and it
-//! goes once that has passed, so that a slow consumer still learns of the deletion. Markers of
-//! transactions without records left go the same way. Source: KIP-534, KIP-98.
+//! A tombstone (a null value) outlives the records that it deletes, so that a slow consumer still
+//! sees the deletion. The first pass that encounters it writes a delete horizon into its batch
+//! (attribute bit 6, replacing the base timestamp), and the tombstone is removed after that time.
+//! Markers of transactions with no remaining records are removed in the same way. Source: KIP-534,
+//! KIP-98.
 //!
-//! This file judges batches. `keys` is the map, `fates` knows their transactions, `passes` walks pieces
-//! of segments with all of it, off the shard's thread; `plan` says what of a log is to be compacted, `run` reads and writes it, `swap`
-//! puts the result into its place.
+//! This module filters single batches. `keys` is the offset map, `fates` tracks transactions, and
+//! `passes` applies all three to chunks of segments on a background thread. `plan` selects what to
+//! compact, `run` does the I/O, and `swap` installs the result.
 
 pub(crate) mod fates;
 pub(crate) mod joined;
@@ -46,50 +47,52 @@ pub use plan::Cleanable;
 pub(crate) use state::Compaction;
 pub use state::{CompactionEvent, CompactionLimits, CompactionReport};
 
-/// What became of a batch's transaction, as far as compaction asks.
+/// The transactional state of a batch, as far as compaction needs it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BatchFate {
-    /// Its records count: not transactional, committed, or a marker that is still needed.
+    /// The batch is non-transactional, committed, or a marker that is still needed.
     Live,
-    /// Its transaction was aborted: all of it goes.
+    /// The batch's transaction was aborted, so all its records are removed.
     Aborted,
-    /// A marker whose transaction has no records left: it goes once its horizon has passed.
+    /// The batch is a marker whose transaction has no records left. It is removed after its delete
+    /// horizon.
     MarkerOfNothing,
-    /// The same for an abort marker that is still in the transaction index. Consumers skip the producer until
-    /// they see the marker, so the index entry goes first, and the horizon starts now.
+    /// The batch is such an abort marker, but is still in the transaction index. Consumers skip the
+    /// producer until they see the marker, so the index entry is removed first and the horizon
+    /// starts now.
     IndexedMarker,
 }
 
-/// Whether a batch that becomes empty stays as a header.
+/// Whether the header of a batch is kept when all its records are removed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WhenEmpty {
-    /// It goes.
+    /// The empty batch is removed.
     Remove,
-    /// It is the last of a producer that is still remembered, and stays.
+    /// The header is kept, because this is the last batch of a producer that is still tracked.
     KeepHeader,
 }
 
-/// Whether pass 1 took a batch.
+/// Whether pass 1 added a batch to the offset map.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Taken {
-    /// Yes; the map's end is behind it.
+    /// The batch was added, and the map now ends after it.
     Yes,
-    /// The map is full. Pass 2 cleans what was taken; the next round starts here.
+    /// The map is full. Pass 2 cleans up to this batch, and the next round starts with it.
     Full,
 }
 
-/// What bounds a map of keys.
+/// The limits and the hash key of the offset map.
 #[derive(Clone, Copy, Debug)]
 pub struct MapRules {
-    /// Most bytes of the table. Kafka: `log.cleaner.dedupe.buffer.size`.
+    /// The maximum table size in bytes. Kafka: `log.cleaner.dedupe.buffer.size`.
     pub bytes_max: usize,
-    /// How full it may get, percent. Kafka: `log.cleaner.io.buffer.load.factor`.
+    /// The maximum load factor in percent. Kafka: `log.cleaner.io.buffer.load.factor`.
     pub load_percent: u8,
-    /// Keys the hash; random, and the same for the life of the process.
+    /// The hash key, which is random and fixed for the lifetime of the process.
     pub secret: (u64, u64),
 }
 
-/// Keys of the dirty part of a log and the last offset of each, within a bound on memory.
+/// The offset map: the latest offset of each key in the dirty part of a log, in bounded memory.
 #[derive(Clone, Debug)]
 pub struct KeyOffsets {
     table: KeyTable,
@@ -97,36 +100,36 @@ pub struct KeyOffsets {
 }
 
 impl KeyOffsets {
-    /// An empty map for a log that is dirty from `start_offset` on.
+    /// Creates an empty map for a log that is dirty from `start_offset` on.
     pub fn new(start_offset: Offset, rules: MapRules) -> Self {
         Self { table: KeyTable::new(rules), end_offset: start_offset }
     }
 
-    /// Everything below was looked at. Exclusive.
+    /// Returns the exclusive end of the offset range that the map covers.
     pub const fn end_offset(&self) -> Offset {
         self.end_offset
     }
 
-    /// There is nothing more below `offset`: everything up to there was looked at.
+    /// Extends the covered range to `offset`, below which no batches remain to be added.
     pub fn close(&mut self, offset: Offset) {
         self.end_offset = self.end_offset.max(offset);
     }
 
-    /// Keys in the map.
+    /// Returns the number of distinct keys.
     pub const fn len(&self) -> usize {
         self.table.len()
     }
 
-    /// True if no key was met.
+    /// Returns whether the map has no keys.
     pub const fn is_empty(&self) -> bool {
         self.table.len() == 0
     }
 
-    /// Notes the keys of a batch, whole or not at all.
+    /// Adds all keys of a batch, or none if they do not fit.
     ///
-    /// - Batches come in the order of the log.
-    /// - The first batch is taken even beyond the bound: a round that takes nothing would be
-    ///   repeated for ever. It is as large as one batch may be, `limit_bytes` unpacked.
+    /// - Batches must be passed in log order.
+    /// - The first batch is added even if it exceeds the limit, because a round without progress
+    ///   would repeat forever. Its decompressed size is still limited to `limit_bytes`.
     pub fn take(
         &mut self,
         view: &BatchView<'_>,
@@ -153,34 +156,34 @@ impl KeyOffsets {
     }
 }
 
-/// What pass 2 goes by.
+/// The parameters of pass 2.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CleanRules {
     /// The wall clock when the pass began.
     pub now: WallMs,
-    /// `delete.retention.ms`: how long a tombstone stays after it was first met.
+    /// `delete.retention.ms`: how long a tombstone is kept after compaction first encounters it.
     pub delete_retention_ms: i64,
-    /// Most bytes that a batch's body may unpack to.
+    /// The maximum decompressed size of a batch in bytes.
     pub limit_bytes: usize,
-    /// Tombstones and markers from here on stay, however old.
+    /// Only tombstones and markers below this offset may be removed, regardless of their age.
     pub tombstones_below: Offset,
 }
 
-/// What is left of a batch.
+/// The result of filtering a batch.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Cleaned {
-    /// The batch as it is.
+    /// The batch is kept unchanged.
     Keep,
-    /// This one in its place; no packed batch grows by more than its codec makes of fewer records.
+    /// These bytes replace the batch. They are larger only if fewer records compress less well.
     Rewrite(Bytes),
-    /// Nothing.
+    /// The batch is removed entirely.
     Remove,
 }
 
-/// Decides what is left of a batch.
+/// Filters the obsolete records out of a batch.
 ///
-/// - `keys`: from pass 1; the batch lies below its end, or is kept whole.
-/// - Doing it again with the same arguments gives [`Cleaned::Keep`] for what was rewritten.
+/// - `keys` is the map from pass 1. A batch that does not lie below the map's end is kept.
+/// - Filtering a rewritten batch again with the same arguments returns [`Cleaned::Keep`].
 pub fn clean_batch(
     view: &BatchView<'_>,
     keys: &KeyOffsets,
@@ -233,7 +236,7 @@ fn clean_records(
             kept.push(record);
         }
     }
-    // Those stay that no later record in the dirty part has the key of.
+    // A record is kept unless a later record in the dirty part has the same key.
     let mut last_offsets = keys.table.get_all(&hashes).into_iter();
     kept.retain(|record| last_offsets.next().flatten().is_none_or(|last| last <= record.offset));
     if kept.is_empty() {
@@ -247,7 +250,7 @@ fn clean_records(
     rewritten(&header, &kept, if needs_horizon { Some(next_horizon(rules)) } else { horizon })
 }
 
-/// When tombstones and markers of the batch may go, if that was decided already.
+/// Returns the batch's delete horizon, if one has been set.
 fn horizon_of(header: &BatchHeader) -> Option<WallMs> {
     header.has_delete_horizon().then_some(WallMs(header.base_timestamp))
 }
@@ -256,7 +259,7 @@ fn next_horizon(rules: CleanRules) -> WallMs {
     WallMs(rules.now.0.saturating_add(rules.delete_retention_ms))
 }
 
-/// A batch without records: gone, or a header alone.
+/// Removes a batch that has no records left, or reduces it to its header.
 fn emptied(header: &BatchHeader, when_empty: WhenEmpty) -> Cleaned {
     match when_empty {
         WhenEmpty::Remove => Cleaned::Remove,
@@ -272,7 +275,7 @@ fn emptied(header: &BatchHeader, when_empty: WhenEmpty) -> Cleaned {
     }
 }
 
-/// The batch with these of its records only.
+/// Rebuilds a batch with only the given records.
 fn rewritten(
     header: &BatchHeader,
     kept: &[LogRecord<'_>],
@@ -292,7 +295,7 @@ fn spec_of(header: &BatchHeader, horizon: Option<WallMs>) -> BatchSpec {
     BatchSpec {
         base_offset: header.base_offset,
         leader_epoch: header.leader_epoch,
-        // Opened batches have one that exists; emptied ones are not packed.
+        // The codec is valid for a decoded batch, and emptied batches are not compressed.
         codec: header.codec().unwrap_or_default(),
         level: None,
         timestamp_type: header.timestamp_type(),

@@ -1,11 +1,11 @@
-//! The four codecs of batch bodies, with a bound on what comes out.
+//! The four compression codecs for batches, with a limit on the decompressed size.
 //!
-//! Batches are stored and served compressed. They are decompressed for validation,
-//! the search by timestamp, compaction, `compression.type` other than `producer`, the tools.
+//! Batches are stored and served compressed. They are decompressed for validation, timestamp
+//! lookups, compaction, a `compression.type` other than `producer`, and the tools.
 //!
-//! Accepted is what Kafka's own clients and librdkafka write: gzip members, snappy in the Xerial
-//! stream framing or raw, the LZ4 frame format, zstd frames. No input makes this panic, and none
-//! makes it hold more than the caller's limit plus a codec's window.
+//! The decoders accept what Kafka's clients and librdkafka write: gzip members, Xerial-framed or
+//! raw snappy, LZ4 frames and zstd frames. No input causes a panic or uses more memory than the
+//! caller's limit plus the codec's window.
 
 mod lz4;
 mod snappy;
@@ -15,24 +15,24 @@ use std::io::{self, Read, Write};
 /// The compression ratio for which the output is allocated up front, so that it is seldom copied to grow.
 const USUAL_RATIO: usize = 4;
 
-/// Why bytes cannot be packed or unpacked.
+/// The reason that compression or decompression failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CompressionError {
-    /// Not what the codec writes. Kafka: 87 INVALID_RECORD, or 2 CORRUPT_MESSAGE.
+    /// The data is invalid for the codec. Kafka: 87 INVALID_RECORD, or 2 CORRUPT_MESSAGE.
     Corrupt {
-        /// Who says so.
+        /// The codec that rejected the data.
         codec: Codec,
-        /// The codec library's words.
+        /// The error message of the codec library.
         reason: String,
     },
-    /// More comes out than the caller allows.
+    /// The decompressed data exceeds the caller's limit.
     TooLarge {
-        /// What the caller allows, bytes.
+        /// The limit in bytes.
         limit_bytes: usize,
     },
-    /// This build leaves the codec out. Kafka: 76 UNSUPPORTED_COMPRESSION_TYPE.
+    /// This build does not include the codec. Kafka: 76 UNSUPPORTED_COMPRESSION_TYPE.
     Unsupported {
-        /// Which.
+        /// The codec that is missing.
         codec: Codec,
     },
 }
@@ -51,16 +51,15 @@ impl std::fmt::Display for CompressionError {
 
 impl std::error::Error for CompressionError {}
 
-/// How hard a codec works; `None` is its own default. Kafka: `compression.<codec>.level`.
+/// A compression level, or `None` for the codec's default. Kafka: `compression.<codec>.level`.
 pub type Level = Option<i32>;
 
-/// Unpacks a batch's body.
+/// Decompresses a batch's records.
 ///
-/// - `limit_bytes`: most bytes that may come out; more is [`CompressionError::TooLarge`], found
-///   before they are held.
-/// - `Codec::None` copies, within the same limit.
-/// - An LZ4 frame cut where a block ends passes for whole: the decoder does not ask for the end
-///   mark. The batch's CRC and record count find what is missing.
+/// - Output beyond `limit_bytes` causes [`CompressionError::TooLarge`] before it is buffered.
+/// - `Codec::None` copies the data, within the same limit.
+/// - An LZ4 frame that is truncated at a block boundary is accepted, because the decoder does not
+///   require the end mark. The batch's CRC and record count detect the missing data.
 pub fn decompress(
     codec: Codec,
     packed: &[u8],
@@ -99,9 +98,9 @@ pub fn decompress_produced(
     decompress(codec, packed, limit_bytes)
 }
 
-/// Packs a batch's body, in the form that Kafka's Java client reads.
+/// Compresses a batch's records in the format that Kafka's Java client reads.
 ///
-/// - `level`: clamped to what the codec knows; snappy and lz4 have none here.
+/// `level` is clamped to the codec's range, and ignored for snappy and lz4.
 pub fn compress(codec: Codec, plain: &[u8], level: Level) -> Result<Vec<u8>, CompressionError> {
     let corrupt = |error: io::Error| CompressionError::Corrupt { codec, reason: error.to_string() };
     match codec {
@@ -157,7 +156,7 @@ fn zstd_compress(_: &[u8], _: Level) -> Result<Vec<u8>, CompressionError> {
     Err(CompressionError::Unsupported { codec: Codec::Zstd })
 }
 
-/// Reads a decoder to its end, but never more than one byte past the limit.
+/// Reads a decoder to its end, or to one byte past the limit.
 fn read_bounded(
     codec: Codec,
     decoder: impl Read,
@@ -178,19 +177,19 @@ fn read_bounded(
 #[cfg(test)]
 mod tests;
 
-/// How the records of a batch are packed: attributes, bits 0 to 2.
+/// The compression codec of a batch, stored in bits 0 to 2 of the attributes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Codec {
-    /// Not packed.
+    /// The records are not compressed.
     #[default]
     None,
-    /// RFC 1952.
+    /// Gzip, as specified in RFC 1952.
     Gzip,
     /// Snappy, in the Xerial stream framing or raw.
     Snappy,
     /// The LZ4 frame format.
     Lz4,
-    /// RFC 8878.
+    /// Zstandard, as specified in RFC 8878.
     Zstd,
 }
 

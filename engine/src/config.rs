@@ -1,19 +1,21 @@
-//! What decides how one partition's log behaves: Kafka's topic configuration, as far as it is the
-//! log's business, resolved to plain values. Parsing and inheritance are the broker's.
+//! The configuration of one partition's log: the Kafka topic settings that affect the log, as
+//! resolved values. The broker handles parsing and inheritance.
 //!
-//! A log holds it behind an `Arc`, shared by all partitions of a topic, and takes a new one whole
-//! ([`crate::Log::update_config`]). Kafka's names and defaults; source: Kafka's topic configuration.
+//! All partitions of a topic share one configuration through an `Arc`, and
+//! [`crate::Log::update_config`] replaces it as a whole. Names and defaults follow Kafka's topic
+//! configuration.
 
-/// When an append counts as committed, beneath what `acks` says.
+/// The durability contract: when an append counts as committed locally, independently of `acks`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Durability {
-    /// Once the kernel has the bytes. Survives the process, not the machine. Kafka's default.
+    /// An append is committed once the kernel has the data. It survives a process crash but not a
+    /// machine crash. This is Kafka's default.
     #[default]
     PageCache,
-    /// Once a sync that started after the write has ended; one sync serves all that gathered, that of a
-    /// write-ahead log ([`crate::wal`]) in many logs.
+    /// An append is committed after an fsync that started after its write. One fsync covers all
+    /// pending batches, and that of a write-ahead log ([`crate::wal`]) covers many logs.
     GroupCommit,
-    /// Once the sync of its own write has ended; the next batch is written after that.
+    /// Each batch is written and synced on its own before the next one is written.
     EveryBatch,
 }
 
@@ -22,11 +24,11 @@ pub enum Durability {
 pub struct LogConfig {
     /// `segment.bytes`: a segment never grows beyond this many bytes.
     pub segment_bytes: u32,
-    /// `segment.ms`: a segment rolls when its first record is older than this, ms.
+    /// `segment.ms`: a segment rolls when its first record is older than this.
     pub segment_ms: u64,
-    /// `segment.jitter.ms`: each segment rolls earlier by up to this, ms, so that they spread.
+    /// `segment.jitter.ms`: each segment rolls up to this much earlier, to spread rolls over time.
     pub segment_jitter_ms: u64,
-    /// `segment.index.bytes`: bound on each index file of a segment; a full one rolls.
+    /// `segment.index.bytes`: the maximum size of an index file. A full index causes a roll.
     pub segment_index_bytes: u32,
     /// `index.interval.bytes`: bytes of log between two index entries.
     pub index_interval_bytes: u32,
@@ -38,41 +40,41 @@ pub struct LogConfig {
     pub cleanup_delete: bool,
     /// Whether `cleanup.policy` lists `compact`.
     pub cleanup_compact: bool,
-    /// `min.cleanable.dirty.ratio`, in millionths: compaction waits until more than this share of
-    /// the log's bytes is dirty.
+    /// `min.cleanable.dirty.ratio` in parts per million: compaction waits until more than this
+    /// fraction of the log's bytes is dirty.
     pub min_dirty_ratio_ppm: u32,
-    /// `min.compaction.lag.ms`: how long a record stays uncompacted at least.
+    /// `min.compaction.lag.ms`: the minimum time that a record stays uncompacted.
     pub min_compaction_lag_ms: u64,
-    /// `max.compaction.lag.ms`: how long a record stays uncompacted at most.
+    /// `max.compaction.lag.ms`: the maximum time that a record stays uncompacted.
     pub max_compaction_lag_ms: u64,
-    /// `delete.retention.ms`: how long tombstones stay after the compaction that first met them.
+    /// `delete.retention.ms`: how long a tombstone is kept after compaction first encounters it.
     pub delete_retention_ms: u64,
-    /// `file.delete.delay.ms`: how long a removed segment stays on disk as `.deleted`, ms.
+    /// `file.delete.delay.ms`: how long a deleted segment stays on disk as `.deleted`.
     pub file_delete_delay_ms: u64,
     /// `flush.messages`: sync after this many records. 1 means [`Durability::GroupCommit`].
     pub flush_messages: u64,
-    /// `flush.ms`: sync at the latest this long after a write, ms. 0 means group commit.
+    /// `flush.ms`: the maximum delay between a write and its sync. 0 means group commit.
     pub flush_ms: u64,
-    /// The contract asked for by name; `flush.messages` and `flush.ms` may make it stricter.
+    /// The configured durability contract. `flush.messages` and `flush.ms` may make it stricter.
     pub durability: Durability,
-    /// Whether blocks are reserved ahead of the end of the active segment. Kafka's `preallocate`
-    /// differs: it grows the file; here its length always bounds the data.
+    /// Whether blocks are preallocated after the end of the active segment. Unlike Kafka's
+    /// `preallocate`, this does not grow the file, so the file's length always bounds the data.
     pub preallocate: bool,
-    /// Blocks that are always reserved ahead of the end, bytes, whatever the segment holds: a log whose
-    /// appends make room on a full disk is not itself stopped by it. 0: see `preallocate`.
+    /// The number of bytes always preallocated after the end of the segment. It lets a log whose
+    /// appends free disk space keep working on a full disk. With 0, only `preallocate` applies.
     pub reserve_bytes: u64,
-    /// Bytes after which written data is sent to the device early; 0 leaves it to the kernel.
+    /// The number of written bytes after which writeback is started. 0 leaves it to the kernel.
     pub writeback_bytes: u32,
-    /// `producer.id.expiration.ms`: an idle producer is forgotten after this, ms.
+    /// `producer.id.expiration.ms`: the idle time after which a producer's state expires.
     pub producer_id_expiration_ms: u64,
     /// `millrace.producer.ids.max`: a partition that tracks this many producers refuses new ones.
     pub producers_max: usize,
 }
 
 impl LogConfig {
-    /// The contract that counts: the one asked for, or the stricter one that `flush.*` imply.
+    /// Returns the effective contract: the configured one, or a stricter one implied by `flush.*`.
     ///
-    /// Kafka's `flush.messages=1` syncs inside the append, before the answer: that is group commit.
+    /// Kafka's `flush.messages=1` syncs before it responds, which corresponds to group commit.
     pub fn contract(&self) -> Durability {
         if self.flush_messages <= 1 || self.flush_ms == 0 {
             self.durability.max(Durability::GroupCommit)

@@ -1,11 +1,11 @@
-//! Control records: what the log says to itself. Consumers never see them; they take an offset.
+//! Control records, which occupy an offset but are never returned to consumer applications.
 //!
 //! ```text
 //!  key    version i16 = 0 │ type i16: 0 abort, 1 commit, 2 leader change, 3 and 4 snapshot edges, …
 //!  value  of 0 and 1: version i16 = 0 │ coordinator epoch i32
 //! ```
 //!
-//! Source: KIP-98 (markers), KIP-595 and KIP-630 (the metadata log's).
+//! Source: KIP-98 (transaction markers), KIP-595 and KIP-630 (metadata log records).
 
 use bytes::Bytes;
 use millrace_io::WallMs;
@@ -18,7 +18,7 @@ use crate::open_batch::{OpenBatch, OpenError};
 use crate::producer_state::{EndTxn, TxnOutcome};
 use crate::record::Record;
 
-/// What a control record is about: the second field of its key.
+/// The type of a control record, stored in the second field of its key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ControlType {
     /// The producer's transaction is aborted.
@@ -31,16 +31,16 @@ pub enum ControlType {
     SnapshotHeader,
     /// A metadata snapshot ends.
     SnapshotFooter,
-    /// The quorum's protocol version.
+    /// The record sets the quorum's protocol version.
     KraftVersion,
-    /// The quorum's voters.
+    /// The record lists the quorum's voters.
     KraftVoters,
-    /// From a later Kafka; skipped.
+    /// The type comes from a newer Kafka version, and the record is skipped.
     Unknown(i16),
 }
 
 impl ControlType {
-    /// The type in a control record's key.
+    /// Parses the type from a control record's key.
     pub fn of_key(key: Option<&[u8]>) -> Result<Self, WireError> {
         let key = key.ok_or(WireError::Invalid("a control record has no key"))?;
         let mut reader = Reader::new(key);
@@ -80,7 +80,8 @@ impl ControlType {
     }
 }
 
-/// The transaction marker in a control batch; `None` if the batch is of another type or emptied.
+/// Returns the transaction marker in a control batch, or `None` if the batch is empty or has
+/// another control type.
 pub fn end_txn_of(view: &BatchView<'_>) -> Result<Option<EndTxn>, OpenError> {
     let batch = OpenBatch::open(view, MARKER_BYTES_MAX)?;
     let Some(first) = batch.records().next() else { return Ok(None) };
@@ -107,9 +108,9 @@ fn read_end_txn(record: &Record<'_>, timestamp: WallMs) -> Result<Option<EndTxn>
     Ok(Some(EndTxn { outcome, coordinator_epoch: reader.i32()?, timestamp: timestamp.0 }))
 }
 
-/// The batch that ends a transaction, to be stamped by the leader as any other.
+/// Builds the marker batch that ends a transaction. The leader stamps it like any other batch.
 ///
-/// - `producer`: id and epoch; a marker has no sequence.
+/// Only the ID and epoch of `producer` are used, because a marker has no sequence number.
 pub fn end_txn_batch(producer: ProducerStamp, marker: EndTxn) -> Bytes {
     let mut builder = BatchBuilder::new(BatchSpec {
         flags: BatchFlags { transactional: true, control: true, delete_horizon: false },
@@ -127,7 +128,7 @@ pub fn end_txn_batch(producer: ProducerStamp, marker: EndTxn) -> Bytes {
     builder.build().expect("a batch that is not packed cannot fail")
 }
 
-/// Control batches are tiny; one that unpacks to more is not one.
+/// The maximum decompressed size of a control batch. Valid ones are far smaller.
 const MARKER_BYTES_MAX: usize = 64 << 10;
 
 #[cfg(test)]

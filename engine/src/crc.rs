@@ -1,8 +1,8 @@
-//! CRC-32C (Castagnoli, RFC 3720 appendix B.4): the checksum of batches and producer snapshots.
+//! CRC-32C (Castagnoli, RFC 3720 appendix B.4), the checksum of batches and producer snapshots.
 //!
-//! The whole is one call into `crc-fast`, which picks carry-less multiplication or the CRC
-//! instruction at run time. What is ours is [`replaced_prefix`]: changing bytes under a checksum
-//! without reading what follows them.
+//! `crc-fast` computes the checksums, and selects carry-less multiplication or the CRC instruction
+//! at run time. This module adds [`replaced_prefix`], which updates a checksum after a prefix
+//! changes without reading the remaining data.
 
 use crc_fast::CrcAlgorithm::{Crc32Iscsi, Crc32IsoHdlc};
 
@@ -16,19 +16,19 @@ pub fn crc32(bytes: &[u8]) -> u32 {
     narrow(crc_fast::checksum(Crc32IsoHdlc, bytes))
 }
 
-/// The CRC-32 of two pieces in a row, from the CRC-32 of each. Slow; for large old messages only.
+/// Combines the CRC-32s of two consecutive pieces. It is slow, and only used for large legacy
+/// messages.
 pub fn combine_crc32(front: u32, back: u32, back_bytes: u64) -> u32 {
     let (front, back) = (u64::from(front), u64::from(back));
     narrow(crc_fast::checksum_combine(Crc32IsoHdlc, front, back, back_bytes))
 }
 
-/// The CRC-32C of two pieces in a row, from the CRC-32C of each.
+/// Combines the CRC-32Cs of two consecutive pieces. `back_bytes` is the second piece's length.
 ///
-/// - `back_bytes`: length of the second piece, bytes; no matter how long, eight multiplications.
-///
-/// A checksum is a polynomial over GF(2) modulo P. Appending `n` bytes multiplies what was there
-/// by x^(8n); the tables hold that power for each byte of `n`, so it takes one multiplication per
-/// byte that is not zero. (`crc-fast` has a function for this which squares matrices: 36 us a call.)
+/// A checksum is a polynomial over GF(2) modulo P. Appending `n` bytes multiplies it by x^(8n). The
+/// tables hold that power for each byte of `n`, so each non-zero byte costs one multiplication, at
+/// most eight in total. The equivalent function in `crc-fast` squares matrices and takes 36 us per
+/// call.
 pub fn combine(front: u32, back: u32, back_bytes: u64) -> u32 {
     let mut shifted = front;
     for (table, digit) in POWERS.iter().zip(back_bytes.to_le_bytes()) {
@@ -39,16 +39,16 @@ pub fn combine(front: u32, back: u32, back_bytes: u64) -> u32 {
     shifted ^ back
 }
 
-/// The CRC-32C of a message whose prefix changes from `old` to `new` and whose rest stays.
+/// Returns the CRC-32C of a message after its prefix changes from `old` to `new`.
 ///
-/// - `whole`: CRC-32C of `old` followed by the rest.
-/// - `old`, `new`: the prefix before and after, of equal length.
-/// - `rest_bytes`: length of what follows the prefix, bytes; it is not read.
+/// - `whole` is the CRC-32C of `old` followed by the rest of the message.
+/// - `old` and `new` must have equal lengths.
+/// - `rest_bytes` is the length of the rest, which is not read.
 ///
-/// Why it holds: appending `n` bytes to a message moves its checksum by a linear function
-/// `shift(_, n)`, so `crc(p ++ r) = shift(crc(p), n) ^ crc(r)`. The rest's own part is the same
-/// before and after, hence `crc(new ++ r) = crc(old ++ r) ^ shift(crc(old) ^ crc(new), n)`, and
-/// `combine(a, b, n)` is `shift(a, n) ^ b`.
+/// Appending `n` bytes transforms a checksum by a linear function `shift(_, n)`, so
+/// `crc(p ++ r) = shift(crc(p), n) ^ crc(r)`. The term `crc(r)` does not change, hence `crc(new ++
+/// r) = crc(old ++ r) ^ shift(crc(old) ^ crc(new), n)`, and `combine(a, b, n)` is `shift(a, n) ^
+/// b`.
 pub fn replaced_prefix(whole: u32, old: &[u8], new: &[u8], rest_bytes: u64) -> u32 {
     assert_eq!(old.len(), new.len(), "a replaced prefix keeps its length");
     combine(crc32c(old) ^ crc32c(new), whole, rest_bytes)
@@ -62,7 +62,7 @@ static POWERS: [[u32; 256]; 8] = powers();
 
 const fn powers() -> [[u32; 256]; 8] {
     let mut tables = [[0; 256]; 8];
-    // x^8: one byte further.
+    // Multiplying by x^8 advances by one byte.
     let mut step = 1 << 23;
     let mut k = 0;
     while k < 8 {
@@ -86,14 +86,14 @@ const fn multiply(a: u32, mut b: u32) -> u32 {
     let mut bit = 32;
     while bit > 0 {
         bit -= 1;
-        // All ones where the bit is set: no branch on data.
+        // The mask is all ones if the bit is set, which avoids a data-dependent branch.
         product ^= b & 0_u32.wrapping_sub((a >> bit) & 1);
         b = (b >> 1) ^ (POLYNOMIAL & 0_u32.wrapping_sub(b & 1));
     }
     product
 }
 
-/// `crc-fast` answers 32-bit algorithms in the low half of 64 bits.
+/// Extracts a 32-bit checksum, which `crc-fast` returns in the low half of a `u64`.
 fn narrow(wide: u64) -> u32 {
     u32::try_from(wide).expect("a 32-bit checksum fits 32 bits")
 }
@@ -103,7 +103,7 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    /// The definition: one bit at a time, reflected polynomial 0x82f63b78.
+    /// Computes the checksum by its definition: bit by bit, with reflected polynomial 0x82f63b78.
     fn bitwise(bytes: &[u8]) -> u32 {
         let mut state = u32::MAX;
         for byte in bytes {
@@ -128,8 +128,8 @@ mod tests {
         assert_eq!(crc32c(&[]), 0);
     }
 
-    // Kernels switch at different lengths and alignments: every length over several vector widths,
-    // at every alignment of a cache line, must agree with the definition.
+    // The optimized code paths depend on length and alignment. This covers every length over
+    // several vector widths and every alignment within a cache line.
     #[test]
     fn every_length_and_alignment_agrees_with_the_definition() {
         let data: Vec<u8> =
@@ -149,7 +149,7 @@ mod tests {
             prop_assert_eq!(crc32c(&data), ::crc32c::crc32c(&data));
         }
 
-        // Lengths that no test can allocate: two shifts in a row are one shift by the sum.
+        // For lengths too large to allocate, two shifts must equal one shift by their sum.
         #[test]
         fn combining_adds_up_at_any_length(
             front in any::<u32>(),

@@ -1,4 +1,4 @@
-//! The folder of a new log: made, or another log's that is still there.
+//! Creates the directory of a new log, and handles one that another topic left behind.
 
 use bytes::Bytes;
 use millrace_io::{IoError, IoErrorKind, Now, Op};
@@ -8,17 +8,17 @@ use crate::log::{Log, Phase};
 use crate::partition_metadata::{PARTITION_METADATA_FILE, read_partition_metadata};
 use crate::wires::{Pending, is_exhausted, may_pass};
 
-/// After this time it is looked again whether another topic's folder is gone, ms.
+/// The interval, in milliseconds, for checking whether another topic's directory is gone.
 const DIRECTORY_RETRY_MS: u64 = 50;
 
-/// A folder without a word of whose it is belongs to nobody when that has been so for this time, ms.
+/// A directory that has not named its topic for this many milliseconds is considered unowned.
 const DIRECTORY_TIMEOUT_MS: u64 = 30_000;
 
-/// The largest `partition.metadata` that is read, bytes.
+/// The maximum size in bytes of a `partition.metadata` file.
 const METADATA_BYTES_MAX: u32 = 4096;
 
 impl Log {
-    /// Makes the log's folder, unless that is under way.
+    /// Creates the log's directory, unless that is already in progress.
     pub(crate) fn make_directory<M>(&mut self, ops: &mut Vec<Op<M>>) {
         let is_of_it = |pending: &Pending| {
             matches!(pending, Pending::DirectoryMade | Pending::DirectoryLookedAt)
@@ -29,10 +29,12 @@ impl Log {
         }
     }
 
-    /// The folder of a new log is there: the first file and `partition.metadata` follow. If it was
-    /// there before, it is another topic's: one that was deleted and made anew has the folder's name
-    /// while the old one is still being renamed, here or on another shard, and what is made in it now
-    /// would be made of the old one's records, and go with it.
+    /// Handles the creation of a new log's directory. The first segment and `partition.metadata`
+    /// are created next.
+    ///
+    /// An existing directory may belong to a deleted topic of the same name that this or another
+    /// shard has not renamed yet. Using it would mix in the old records, and new files would be
+    /// deleted with it.
     pub(crate) fn on_directory_made<M>(
         &mut self,
         now: Now,
@@ -46,7 +48,7 @@ impl Log {
                 let token = self.wires.token(Pending::DirectoryLookedAt);
                 ops.push(Op::ReadWhole { token, path, length_max: METADATA_BYTES_MAX });
             }
-            // The next append tries again.
+            // The next append retries the creation.
             (Err(error), Phase::Running) => {
                 self.on_storage_error(now, error, "making the folder", ops);
             }
@@ -83,9 +85,9 @@ impl Log {
         }
     }
 
-    /// Whose the folder is that is there. Until another log's is gone appends are refused, and come
-    /// again. One that does not say whose it is may be another log's as well, which is just being
-    /// made: it is taken over when that has been so for long.
+    /// Determines which topic owns an existing directory. Appends are rejected with a retriable
+    /// error until another log's directory is gone. A directory that names no topic may still be
+    /// under creation by another log, so it is adopted only after a timeout.
     pub(crate) fn on_directory_looked_at<M>(
         &mut self,
         now: Now,

@@ -1,4 +1,4 @@
-//! What a log tells its caller.
+//! The events that a log reports to its owner.
 
 use std::path::PathBuf;
 
@@ -12,102 +12,104 @@ use crate::read::request::{ReadOutcome, TimestampOutcome};
 use crate::recovery::report::RecoveryReport;
 use crate::wal::format::Place;
 
-/// What happened in the log.
+/// An event that a log reports to its owner.
 #[derive(Debug)]
 pub enum LogEvent {
-    /// The log is open: appends and reads are taken.
+    /// The log is open and accepts appends and reads.
     Ready(RecoveryReport),
     /// A batch counts as committed under the topic's contract.
     Appended {
-        /// The append's.
+        /// The ticket that was passed with the append.
         ticket: u64,
-        /// Offset of its first record.
+        /// The offset of the batch's first record.
         base_offset: Offset,
-        /// The time that was stamped, ms; -1 with CreateTime.
+        /// The stamped append time in milliseconds, or -1 with CreateTime.
         log_append_time_ms: i64,
-        /// Where the log starts.
+        /// The current log start offset.
         log_start_offset: Offset,
     },
-    /// A batch did not make it; nothing of it can be read.
+    /// An append failed, and none of its records can be read.
     AppendFailed {
-        /// The append's.
+        /// The ticket that was passed with the append.
         ticket: u64,
-        /// Why.
+        /// The reason for the failure.
         error: AppendError,
     },
-    /// What [`Log::read`] left pending.
+    /// A pending [`Log::read`] finished.
     ReadReady {
-        /// The read's.
+        /// The ticket that was passed with the read.
         ticket: u64,
-        /// Never `Pending`.
+        /// The result, which is never `Pending`.
         outcome: ReadOutcome,
     },
-    /// What [`Log::offset_for_timestamp`] left pending.
+    /// A pending [`Log::offset_for_timestamp`] finished.
     TimestampReady {
-        /// The lookup's.
+        /// The ticket that was passed with the lookup.
         ticket: u64,
-        /// Never `Pending`.
+        /// The result, which is never `Pending`.
         outcome: TimestampOutcome,
     },
-    /// For a write-ahead log, if one was offered: this is written, and the log does not sync it.
+    /// Batches were written to a segment, and the write-ahead log must make them durable, because
+    /// the log will not sync them. This is emitted only if a write-ahead log was offered.
     Wrote {
-        /// Where.
+        /// The segment and file position of the batches.
         place: Place,
-        /// Whole batches, in pieces.
+        /// The data, which consists of complete batches.
         chunks: Vec<Bytes>,
-        /// The offset behind them.
+        /// The offset after the last batch.
         end: Offset,
     },
-    /// For a write-ahead log: batches that no file has, and [`Log::held_at`] gives.
+    /// Batches are held in memory for the write-ahead log, which gets them from [`Log::held_at`].
+    /// They are not in a segment file yet.
     Held {
-        /// Where they belong.
+        /// The segment and file position of the batches.
         place: Place,
-        /// Their length, bytes.
+        /// The length of the batches in bytes.
         length: usize,
-        /// The offset behind them.
+        /// The offset after the last batch.
         end: Offset,
     },
-    /// For a write-ahead log: no start may repeat what the log has written so far.
+    /// The write-ahead log must never replay what this log has written so far.
     Void,
     /// [`Log::committed_offset`] moved.
     CommittedAdvanced,
     /// [`Log::log_start_offset`] moved.
     LogStartAdvanced,
-    /// The disk was full; appends are refused until `SpaceBack`.
+    /// The disk is full. Appends are rejected until `SpaceBack`.
     SpaceGone,
-    /// Appends are taken again.
+    /// Disk space is available, and appends are accepted again.
     SpaceBack,
-    /// Descriptors or memory are short: what is named waits, and is tried again by itself.
+    /// File descriptors or memory are exhausted. The named action is retried automatically.
     Exhausted {
-        /// What could not be done.
+        /// A description of the action that failed.
         what: &'static str,
-        /// What the system said.
+        /// The error from the operating system.
         error: IoError,
     },
-    /// Something of a compaction.
+    /// A compaction made progress or ended.
     Compaction(CompactionEvent),
-    /// Bytes below the end are no batches. They are not served; what lies before them is.
+    /// A segment contains corrupt data. Only the data before it is served.
     Corrupt {
         /// Base offset of the segment.
         segment: Offset,
-        /// First bad byte of its file.
+        /// The file position of the first corrupt byte.
         position: u64,
-        /// What is wrong.
+        /// A description of the corruption.
         reason: &'static str,
     },
-    /// The log takes nothing any more; its data folder is not to be trusted.
+    /// The log failed permanently, and its log directory can no longer be trusted.
     Fatal {
-        /// For the operator.
+        /// A description of the error for the operator.
         reason: String,
     },
-    /// [`Log::close`] is done.
+    /// [`Log::close`] has finished.
     Closed,
-    /// The log is deleted, and its folder, or a part of it, cannot be removed. [`Self::Deleted`]
+    /// The log is deleted, but its directory cannot be removed completely. [`Self::Deleted`]
     /// follows.
     Remains {
-        /// Where it lies now.
+        /// The current path of the directory.
         path: PathBuf,
-        /// What the system said.
+        /// The error from the operating system.
         error: IoError,
     },
     /// [`Log::delete`] is done, and nothing of the log is under way any more.

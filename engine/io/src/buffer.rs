@@ -1,9 +1,9 @@
-//! Receive memory: pools that hand out buffers and get them back, warm, when the last slice drops.
+//! Pools of receive buffers. A buffer returns to its pool when its last slice is dropped.
 //!
-//! Memory that the process touches for the first time costs more than a copy (a page fault, and on
-//! virtual machines one in the hypervisor too), so the memory that carries data is reused last in,
-//! first out. A buffer may drop on another shard than the one that filled it, hence the lock; it is
-//! held for a push or a pop.
+//! Touching memory for the first time costs more than a copy (a page fault, plus one in the
+//! hypervisor on a virtual machine), so buffers are reused last in, first out. A buffer may be
+//! dropped on a different shard than the one that filled it, so each free list has a lock, held
+//! only for a push or a pop.
 
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -18,19 +18,19 @@ pub struct BufferPool {
 #[derive(Debug)]
 struct Inner {
     classes: [Mutex<Vec<Vec<u8>>>; CLASS_COUNT],
-    /// Bytes each class may keep; what comes back above it is freed.
+    /// The most free bytes that each class retains. Buffers returned beyond this are freed.
     class_bytes_max: usize,
 }
 
 impl BufferPool {
-    /// An empty pool; each size class keeps at most `class_bytes_max` bytes of free buffers.
+    /// Creates an empty pool that retains at most `class_bytes_max` free bytes per size class.
     pub fn new(class_bytes_max: usize) -> Self {
         let classes = std::array::from_fn(|_| Mutex::new(Vec::new()));
         Self { inner: Arc::new(Inner { classes, class_bytes_max }) }
     }
 
-    /// An empty buffer that holds at least `bytes` without growing. Requests above the largest
-    /// class are served by the allocator and freed afterwards.
+    /// Returns an empty buffer with a capacity of at least `bytes`. Buffers larger than the largest
+    /// class come from the allocator and are freed after use.
     pub fn take(&self, bytes: usize) -> PooledBuffer {
         let class = class_of(bytes);
         let reused = self
@@ -45,7 +45,8 @@ impl BufferPool {
     }
 }
 
-/// A buffer of a [`BufferPool`]; goes back there when it, or the last [`Bytes`] made of it, drops.
+/// A buffer from a [`BufferPool`]. It returns to the pool when it, or the last [`Bytes`] made from
+/// it, is dropped.
 #[derive(Debug)]
 pub struct PooledBuffer {
     bytes: Vec<u8>,
@@ -53,12 +54,12 @@ pub struct PooledBuffer {
 }
 
 impl PooledBuffer {
-    /// The buffer as a vector, to fill. Its capacity is what was asked for, or more.
+    /// Returns the underlying vector, whose capacity is at least the requested size.
     pub const fn as_mut_vec(&mut self) -> &mut Vec<u8> {
         &mut self.bytes
     }
 
-    /// Shares what is in the buffer; cheap slices of it keep it alive.
+    /// Converts the buffer into shared bytes. Any slice of them keeps the buffer alive.
     pub fn freeze(self) -> Bytes {
         Bytes::from_owner(self)
     }
@@ -83,7 +84,7 @@ impl Drop for PooledBuffer {
         let mut bytes = std::mem::take(&mut self.bytes);
         bytes.clear();
         let class = class_of(bytes.capacity());
-        // Only exact class sizes come back, so that a class never hands out less than it promises.
+        // Only buffers of an exact class size are kept, so a class never returns a smaller one.
         if class >= CLASS_COUNT || bytes.capacity() != CLASS_BYTES_MIN << class {
             return;
         }
@@ -94,7 +95,7 @@ impl Drop for PooledBuffer {
     }
 }
 
-/// The smallest class whose buffers hold `bytes`.
+/// Returns the smallest size class whose buffers hold `bytes`.
 const fn class_of(bytes: usize) -> usize {
     let rounded =
         if bytes <= CLASS_BYTES_MIN { CLASS_BYTES_MIN } else { bytes.next_power_of_two() };
@@ -102,7 +103,7 @@ const fn class_of(bytes: usize) -> usize {
 }
 
 const CLASS_BYTES_MIN: usize = 4096;
-/// 4 KiB << 15 = 128 MiB, above the largest frame a default configuration accepts (100 MiB).
+/// The largest class is 4 KiB << 15 = 128 MiB, above the default frame limit of 100 MiB.
 const CLASS_COUNT: usize = 16;
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! What the world answers.
+//! Completions: the I/O results and events that a driver delivers to a shard.
 
 use std::net::SocketAddr;
 
@@ -6,110 +6,111 @@ use bytes::Bytes;
 
 use crate::{Computed, FileRef, ListenerId, PooledBuffer, ShardId, SocketId, Token};
 
-/// One thing that happened. `M` is the mail that shards send each other.
+/// The result of an operation, or an external event. `M` is the type of inter-shard messages.
 #[derive(Debug)]
 pub enum Completion<M> {
-    /// A file is open. Also tells its length.
+    /// An open operation finished.
     Opened {
-        /// The op's.
+        /// The token of the operation that completed.
         token: Token,
-        /// The file and its length in bytes, or why not.
+        /// The open file and its length in bytes, or the error.
         result: Result<(FileRef, u64), IoError>,
     },
-    /// Bytes of a file.
+    /// A file read finished.
     Read {
-        /// The op's.
+        /// The token of the operation that completed.
         token: Token,
-        /// The bytes, fewer than asked for only at the end of the file.
+        /// The bytes read. The read is short only at the end of the file.
         result: Result<Bytes, IoError>,
     },
-    /// A write ended.
+    /// A file write finished.
     Wrote {
-        /// The op's.
+        /// The token of the operation that completed.
         token: Token,
-        /// The op's chunks, for reuse of the vector.
+        /// The chunks of the operation, returned so that the vector can be reused.
         chunks: Vec<Bytes>,
-        /// Whether all of it was written.
+        /// `Ok` only if every chunk was written in full.
         result: Result<(), IoError>,
     },
-    /// An operation without a value ended.
+    /// An operation that returns no value finished.
     Done {
-        /// The op's.
+        /// The token of the operation that completed.
         token: Token,
-        /// Whether it worked.
+        /// Whether the operation succeeded.
         result: Result<(), IoError>,
     },
-    /// A folder's entries, sorted by name.
+    /// A directory listing finished.
     Listed {
-        /// The op's.
+        /// The token of the operation that completed.
         token: Token,
-        /// The entries.
+        /// The directory's entries, sorted by name.
         result: Result<Vec<DirEntry>, IoError>,
     },
 
-    /// [`crate::Op::Compute`] or [`crate::Op::ComputeAside`] ended.
+    /// An [`crate::Op::Compute`] or [`crate::Op::ComputeAside`] operation finished.
     Computed {
-        /// The op's.
+        /// The token of the operation that completed.
         token: Token,
-        /// What it gave, or that whoever ran it died over it.
+        /// The function's return value, or an error if the worker thread panicked.
         result: Result<Computed, IoError>,
     },
 
-    /// [`crate::Op::Connect`] ended.
+    /// An [`crate::Op::Connect`] operation finished.
     Connected {
-        /// The op's.
+        /// The token of the operation that completed.
         token: Token,
-        /// The new connection, or why there is none.
+        /// The new connection, or the reason that connecting failed.
         result: Result<SocketId, IoError>,
     },
-    /// A client connected, or another shard handed it over. Nothing is received before
-    /// [`crate::Op::Receive`].
+    /// A client connected, or another shard transferred a connection to this one. No data is
+    /// delivered until the shard submits [`crate::Op::Receive`].
     Accepted {
         /// The new connection.
         socket: SocketId,
-        /// The listener it came through.
+        /// The listener that accepted the connection.
         listener: ListenerId,
         /// The client's address.
         peer: SocketAddr,
         /// The address the client connected to.
         local: SocketAddr,
     },
-    /// Bytes arrived. They hold driver memory until the last slice drops, so keep them briefly.
+    /// Data arrived on a socket. It occupies a driver buffer until its last slice is dropped, so it
+    /// should not be kept for long.
     Received {
-        /// From where.
+        /// The connection that the data arrived on.
         socket: SocketId,
-        /// The bytes, at least one.
+        /// The received data, which is never empty.
         data: Bytes,
     },
-    /// [`crate::Op::ReceiveInto`] got its bytes.
+    /// An [`crate::Op::ReceiveInto`] operation received the requested bytes.
     Filled {
-        /// From where.
+        /// The connection that the data arrived on.
         socket: SocketId,
-        /// The op's buffer, longer by at least `bytes_min`.
+        /// The operation's buffer, with at least `bytes_min` bytes appended.
         buffer: PooledBuffer,
     },
-    /// All of [`crate::Op::Send`] went to the kernel.
+    /// The kernel accepted all data of an [`crate::Op::Send`].
     Sent {
-        /// Where to.
+        /// The connection that the data was sent on.
         socket: SocketId,
     },
-    /// The connection ended from outside. The socket is still to be closed with
+    /// The peer closed the connection, or it failed. The shard must still release the socket with
     /// [`crate::Op::Close`].
     Closed {
-        /// Which.
+        /// The connection that ended.
         socket: SocketId,
-        /// How.
+        /// Why the connection ended.
         reason: CloseReason,
     },
 
-    /// Mail from a shard.
+    /// A batch of messages arrived from a shard.
     MessageBatch {
-        /// Who posted it.
+        /// The sending shard.
         from: ShardId,
-        /// What.
+        /// The messages, in the order in which they were sent.
         message_batch: M,
     },
-    /// The process was asked to stop (SIGTERM, SIGINT). Comes to every shard.
+    /// The process received SIGTERM or SIGINT. Every shard gets this completion.
     Stop,
 }
 
@@ -118,37 +119,37 @@ pub enum Completion<M> {
 pub enum CloseReason {
     /// The peer closed its sending side.
     Eof,
-    /// The connection broke (reset, time-out …).
+    /// The connection failed, for example through a reset or a timeout.
     Error(IoError),
 }
 
-/// An entry of a folder.
+/// An entry of a directory listing.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DirEntry {
-    /// Its name. Names that are not UTF-8 are not ours and are left out.
+    /// The file name. Listings omit names that are not UTF-8, which the broker never creates.
     pub name: String,
-    /// Its length in bytes, if it is a file that [`Details`] covers; else 0.
+    /// The length in bytes, if the entry is a file that [`Details`] selects. Otherwise 0.
     pub length: u64,
-    /// When its content last changed, ms since 1970, if [`Details`] covers it; else 0.
+    /// The modification time in Unix milliseconds, if [`Details`] selects the entry. Otherwise 0.
     pub modified_ms: i64,
-    /// Whether it is a folder.
+    /// Whether the entry is a directory.
     pub is_dir: bool,
 }
 
-/// Of which entries of a folder length and time are told. Each costs a look at the file, and a start
-/// lists every folder there is.
+/// Selects the directory entries whose length and modification time are reported. Each one costs a
+/// `stat` call, and startup lists every partition directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Details {
-    /// Of all.
+    /// Reports details for every entry.
     All,
-    /// Of those whose names end so.
+    /// Reports details for entries whose names end with this suffix.
     Ending(&'static str),
-    /// Of none.
+    /// Reports names only.
     None,
 }
 
 impl Details {
-    /// Whether an entry of this name is among them.
+    /// Returns whether details are reported for an entry with this name.
     #[must_use]
     pub fn cover(self, name: &str) -> bool {
         match self {
@@ -159,31 +160,31 @@ impl Details {
     }
 }
 
-/// An operation failed.
+/// The error of a failed I/O operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct IoError {
-    /// What pure code decides by.
+    /// The error category, which decides how the caller reacts.
     pub kind: IoErrorKind,
-    /// The system's number for it, for the log; 0 if there is none.
+    /// The OS error number for log messages, or 0 if there is none.
     pub errno: i32,
 }
 
-/// The failures that pure code tells apart.
+/// The categories of I/O error that callers handle differently.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum IoErrorKind {
-    /// The disk, or the quota, is full.
+    /// The disk is full or the disk quota is exceeded.
     NoSpace,
-    /// There is no such file or folder.
+    /// The file or directory does not exist.
     NotFound,
-    /// It is there already.
+    /// The file or directory already exists.
     Exists,
-    /// Out of descriptors or memory; may pass.
+    /// File descriptors or memory are exhausted. This may be temporary.
     Exhausted,
-    /// The device failed (EIO and its like).
+    /// The device failed, for example with `EIO`.
     Device,
-    /// The peer reset or vanished.
+    /// The peer reset the connection or became unreachable.
     Disconnected,
-    /// Anything else; see `errno`.
+    /// Any other error. `errno` identifies it.
     Other,
 }
 

@@ -1,11 +1,11 @@
-//! Deadlines of what waits: the earliest first, each removable.
+//! An ordered set of deadlines that supports cancellation.
 
 use std::collections::BTreeSet;
 
 use crate::Mono;
 
-/// A set of (deadline, what) pairs. Equal deadlines fire in the order of `T`, so that a run can be
-/// repeated.
+/// A set of `(deadline, item)` pairs. Equal deadlines expire in the order of `T`, which keeps runs
+/// deterministic.
 #[derive(Debug)]
 pub struct Deadlines<T: Ord> {
     set: BTreeSet<(Mono, T)>,
@@ -18,19 +18,19 @@ impl<T: Ord> Default for Deadlines<T> {
 }
 
 impl<T: Ord> Deadlines<T> {
-    /// Sets a deadline. One thing may have several.
+    /// Adds a deadline. An item may have several.
     pub fn add(&mut self, at: Mono, what: T) {
         self.set.insert((at, what));
     }
 
-    /// Takes a deadline back.
+    /// Cancels a deadline.
     pub fn remove(&mut self, at: Mono, what: T) {
         self.set.remove(&(at, what));
     }
 
-    /// Moves the deadline of something that has one at most, or takes it back.
+    /// Moves or cancels the deadline of an item that has at most one.
     ///
-    /// - `set`: the one that it has, as its owner remembers it.
+    /// `set` is the owner's record of the item's current deadline, and is updated to `at`.
     pub fn reset(&mut self, set: &mut Option<Mono>, at: Option<Mono>, what: T)
     where
         T: Copy,
@@ -46,12 +46,12 @@ impl<T: Ord> Deadlines<T> {
         }
     }
 
-    /// The earliest deadline.
+    /// Returns the earliest deadline.
     pub fn next(&self) -> Option<Mono> {
         self.set.first().map(|(at, _)| *at)
     }
 
-    /// Takes out the earliest deadline that is due.
+    /// Removes the earliest deadline and returns its item, if that deadline has expired.
     pub fn pop_due(&mut self, now: Mono) -> Option<T> {
         if self.set.first()?.0 > now {
             return None;
@@ -59,12 +59,12 @@ impl<T: Ord> Deadlines<T> {
         self.set.pop_first().map(|(_, what)| what)
     }
 
-    /// Deadlines in the set.
+    /// Returns the number of pending deadlines.
     pub fn len(&self) -> usize {
         self.set.len()
     }
 
-    /// True without deadlines.
+    /// Returns whether no deadline is pending.
     pub fn is_empty(&self) -> bool {
         self.set.is_empty()
     }

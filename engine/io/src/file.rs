@@ -1,13 +1,14 @@
-//! Files as the pure code holds them.
+//! Opaque file handles for code that performs no I/O itself.
 
 use std::any::Any;
 use std::fmt;
 use std::sync::Arc;
 
-/// An open file. Cloning shares it, across shards too; it is closed when the last clone drops.
+/// A handle to an open file. Clones share the file, also across shards, and dropping the last clone
+/// closes it.
 ///
-/// What is inside belongs to the driver that opened it. Pure code sees only the number, which is
-/// unique within the process and never used again.
+/// Only the driver that opened the file uses the inner handle. Other code sees only the ID, which
+/// is unique within the process and never reused.
 #[derive(Clone)]
 pub struct FileRef {
     id: u64,
@@ -15,17 +16,17 @@ pub struct FileRef {
 }
 
 impl FileRef {
-    /// Wraps a driver's handle; dropping `handle` must close the file.
+    /// Wraps a driver's handle. Dropping `handle` must close the file.
     pub fn new(id: u64, handle: Arc<dyn Any + Send + Sync>) -> Self {
         Self { id, handle }
     }
 
-    /// The file's number.
+    /// Returns the ID, which is unique within the process.
     pub const fn id(&self) -> u64 {
         self.id
     }
 
-    /// The driver's handle, if it is of type `T`.
+    /// Returns the driver's handle if it has type `T`.
     pub fn handle<T: Any>(&self) -> Option<&T> {
         self.handle.downcast_ref()
     }
@@ -48,10 +49,10 @@ impl Eq for FileRef {}
 /// How a file is opened.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OpenMode {
-    /// For reading; the file must exist.
+    /// Opens an existing file for reading.
     Read,
-    /// For reading and writing; the file must exist.
+    /// Opens an existing file for reading and writing.
     ReadWrite,
-    /// For reading and writing; made empty if it is not there, kept as it is if it is.
+    /// Opens a file for reading and writing, and creates it if needed. It is never truncated.
     Create,
 }

@@ -1,11 +1,11 @@
-//! The seam: what Millrace's pure code and the world say to each other, as plain data.
+//! The I/O interface between Millrace's state machines and the operating system, as plain data.
 //!
-//! Pure code takes [`Completion`] values and emits [`Op`] values; a driver (io_uring, epoll or the
-//! simulated world) does the rest. This crate is vocabulary: no trait, no callback, no `async`, no
-//! I/O, no clock. It imports nothing of Millrace's. Beside the seam it has what the state machines above
-//! it wait with: slabs, tickets, deadlines.
+//! State machines consume [`Completion`] values and emit [`Op`] values. A driver (io_uring, epoll
+//! or the simulator) executes the operations. This crate only defines types: it has no driver
+//! trait, callbacks, `async`, I/O or clock, and depends on no other Millrace crate. It also
+//! provides the containers that track pending work: slabs, tickets and deadlines.
 //!
-//! One turn of a shard:
+//! A *turn* is one iteration of a shard's event loop:
 //!
 //! ```text
 //!        completions, now                      ops
@@ -14,15 +14,15 @@
 //!     └───────────────────────────────────────────────────┘
 //! ```
 //!
-//! Invariants every driver keeps, and the contract suite in `tests/sim` checks:
-//! - every op that carries a [`Token`] gets exactly one completion with that token;
-//! - ops on different files and sockets complete in any order; two ops on one file may too, so pure
-//!   code waits for the first where order matters;
-//! - bytes of one socket arrive in order, and leave in the order of its [`Op::Send`]s;
-//! - one turn brings at most one [`Completion::Received`] of a socket, so that the shard may answer
-//!   it with [`Op::ReceiveInto`] before more arrives;
-//! - after [`Op::Close`] nothing more is delivered for that socket;
-//! - mail from one shard to another arrives in the order it was posted.
+//! Every driver guarantees the following, and the contract suite in `engine/uring/tests` checks it:
+//! - Every operation that carries a [`Token`] gets exactly one completion with that token.
+//! - Operations complete in any order, even two on the same file. Where order matters, the caller
+//!   waits for the first before it submits the second.
+//! - A socket's data is delivered in order, and sent in the order of its [`Op::Send`]s.
+//! - A turn delivers at most one [`Completion::Received`] per socket, so the shard can respond with
+//!   [`Op::ReceiveInto`] before more data arrives.
+//! - Nothing is delivered for a socket after [`Op::Close`].
+//! - Messages from one shard to another arrive in the order in which they were sent.
 
 #![forbid(unsafe_code)]
 
@@ -46,31 +46,34 @@ pub use time::{Mono, Now, WallMs};
 pub use tls::{TlsKey, TlsStep};
 pub use work::{Computed, Work};
 
-/// Names one op to whoever emitted it; echoed in its completion, meaningless to the driver.
+/// Identifies an operation to the component that submitted it. The driver returns the token in the
+/// completion and does not interpret it.
 ///
-/// `owner` is a slot that the shard gave to a component (one log, the metadata log, …), `seq` is
-/// that component's own.
+/// The shard assigns each component (such as a partition log or the metadata log) an `owner` slot.
+/// The component chooses `seq`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Token {
-    /// The component that emitted the op; the shard routes the completion by it.
+    /// The component that submitted the operation. The shard routes the completion by it.
     pub owner: u32,
-    /// The component's own number for the op.
+    /// The number that the component assigned to the operation.
     pub seq: u32,
 }
 
-/// A shard: one thread, one ring, its own partitions and connections. 0-based and dense.
+/// The ID of a shard: a thread with its own ring, partitions and connections. IDs count from 0
+/// without gaps.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ShardId(pub u16);
 
-/// A connection on its shard. Slot and generation, so that a late completion never meets a stranger.
+/// Identifies a connection within its shard. The generation keeps a late completion from being
+/// attributed to a newer connection in the same slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct SocketId {
-    /// Slot in the driver's socket table.
+    /// The index in the driver's socket table.
     pub slot: u32,
-    /// Counts the slot's uses.
+    /// A counter that increases each time the slot is reused.
     pub generation: u32,
 }
 
-/// A listening socket, in the order the driver was told to listen.
+/// The index of a listening socket, in the order in which the listeners were added to the driver.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ListenerId(pub u16);

@@ -1,4 +1,4 @@
-//! What pure code asks of the world.
+//! Operations: the I/O requests that a shard submits to its driver.
 
 use std::path::PathBuf;
 
@@ -6,292 +6,299 @@ use bytes::Bytes;
 
 use crate::{Details, FileRef, OpenMode, PooledBuffer, ShardId, SocketId, Token, Work};
 
-/// One operation. `M` is the mail that shards send each other.
+/// An I/O operation. `M` is the type of inter-shard messages.
 ///
-/// File operations take a [`Token`] and get one completion; those without are hints. Paths are
-/// used as they are. A driver may run any of them inline, on a ring or on a helper thread, but an
-/// operation that can take long (`Sync`, opening, renaming, directories) never holds up the shard.
+/// A file operation with a [`Token`] gets one completion, and one without is a hint. Paths are used
+/// unchanged. A driver may run an operation inline, on a ring or on a helper thread, but slow
+/// operations (`Sync`, open, rename and directory operations) never block the shard.
 #[derive(Debug)]
 pub enum Op<M> {
     /// Opens a file. Completes with [`crate::Completion::Opened`].
     Open {
-        /// Echoed.
+        /// The token to return in the completion.
         token: Token,
-        /// Where.
+        /// The file to open.
         path: PathBuf,
-        /// How.
+        /// The access mode, and whether to create the file.
         mode: OpenMode,
     },
-    /// Reads `length` bytes at `position`; short only at the end of the file. Completes with
-    /// [`crate::Completion::Read`].
+    /// Reads `length` bytes at `position`. The read is short only at the end of the file. Completes
+    /// with [`crate::Completion::Read`].
     Read {
-        /// Echoed.
+        /// The token to return in the completion.
         token: Token,
-        /// From where.
+        /// The file to read.
         file: FileRef,
-        /// Bytes from the start of the file.
+        /// The start position, in bytes from the beginning of the file.
         position: u64,
-        /// Bytes to read.
+        /// The number of bytes to read.
         length: u32,
     },
-    /// Writes all `chunks` one after the other at `position`; a short write is continued by the
-    /// driver. Completes with [`crate::Completion::Wrote`]; after an error, any prefix may be there.
+    /// Writes `chunks` contiguously at `position`. The driver continues a short write. Completes
+    /// with [`crate::Completion::Wrote`]. After an error, any prefix of the data may have been
+    /// written.
     Write {
-        /// Echoed.
+        /// The token to return in the completion.
         token: Token,
-        /// Where to.
+        /// The file to write to.
         file: FileRef,
-        /// Bytes from the start of the file.
+        /// The start position, in bytes from the beginning of the file.
         position: u64,
-        /// What; given back in the completion so that the vector can be reused.
+        /// The data to write. The completion returns the vector for reuse.
         chunks: Vec<Bytes>,
     },
-    /// As [`Op::Read`], in no hurry: in the background, after all that serves, and what it brings
-    /// into the page cache is forgotten again once the caller says so ([`Op::DropCache`]); what was
-    /// there before stays. Completes with [`crate::Completion::Read`].
+    /// Like [`Op::Read`], but runs in the background at low priority. [`Op::DropCache`] later
+    /// evicts the pages that this read loaded, and leaves those that were already cached. Completes
+    /// with [`crate::Completion::Read`].
     ReadBehind {
-        /// Echoed.
+        /// The token to return in the completion.
         token: Token,
-        /// From where.
+        /// The file to read.
         file: FileRef,
-        /// Bytes from the start of the file.
+        /// The start position, in bytes from the beginning of the file.
         position: u64,
-        /// Bytes to read.
+        /// The number of bytes to read.
         length: u32,
     },
-    /// As [`Op::Write`], in no hurry: in the background, after all that serves. Completes with
+    /// Like [`Op::Write`], but runs in the background at low priority. Completes with
     /// [`crate::Completion::Wrote`].
     WriteBehind {
-        /// Echoed.
+        /// The token to return in the completion.
         token: Token,
-        /// Where to.
+        /// The file to write to.
         file: FileRef,
-        /// Bytes from the start of the file.
+        /// The start position, in bytes from the beginning of the file.
         position: u64,
-        /// What.
+        /// The data to write.
         chunks: Vec<Bytes>,
     },
-    /// Makes everything written to the file durable (fdatasync). Completes with
-    /// [`crate::Completion::Done`]. A failure is final for the file: the kernel may have dropped
-    /// the dirty pages, so a second call that succeeds proves nothing. So at most one may be under
-    /// way for a file: of two, the kernel may tell one of the failure and the other that all is well.
+    /// Makes all data written to the file durable (`fdatasync`). Completes with
+    /// [`crate::Completion::Done`].
+    ///
+    /// A failure is permanent for the file: the kernel may have dropped the dirty pages, so a
+    /// successful retry proves nothing. At most one sync per file may be in flight, because the
+    /// kernel may report a failure to only one of two concurrent calls.
     Sync {
-        /// Echoed.
+        /// The token to return in the completion.
         token: Token,
-        /// Which.
+        /// The file to sync.
         file: FileRef,
     },
-    /// Starts writing a range back, without waiting (sync_file_range). A hint; no completion.
+    /// Starts writeback of a range (`sync_file_range`). This is a hint and has no completion.
     Writeback {
-        /// Which.
+        /// The file that contains the range.
         file: FileRef,
-        /// Bytes from the start of the file.
+        /// The start position, in bytes from the beginning of the file.
         position: u64,
-        /// Bytes.
+        /// The length of the range in bytes.
         length: u64,
     },
-    /// Lets the page cache forget a range. A hint; no completion.
+    /// Evicts a range from the page cache. This is a hint and has no completion.
     DropCache {
-        /// Which.
+        /// The file that contains the range.
         file: FileRef,
-        /// Bytes from the start of the file.
+        /// The start position, in bytes from the beginning of the file.
         position: u64,
-        /// Bytes.
+        /// The length of the range in bytes.
         length: u64,
     },
-    /// Brings a range into the page cache without pushing others out more than needed, and without
-    /// stalling the shard. Completes with [`crate::Completion::Done`] once it was resident.
+    /// Loads a range into the page cache without blocking the shard or evicting more than
+    /// necessary. Completes with [`crate::Completion::Done`] once the range has been loaded.
     Prefetch {
-        /// Echoed.
+        /// The token to return in the completion.
         token: Token,
-        /// Which.
+        /// The file to read.
         file: FileRef,
-        /// Bytes from the start of the file.
+        /// The start position, in bytes from the beginning of the file.
         position: u64,
-        /// Bytes.
+        /// The length of the range in bytes.
         length: u64,
     },
-    /// Reserves disk blocks for a range without changing the file's length. Completes with
-    /// [`crate::Completion::Done`]; a filesystem that cannot is not an error.
+    /// Preallocates disk blocks for a range without changing the file's length. Completes with
+    /// [`crate::Completion::Done`], and succeeds on a file system that cannot preallocate.
     Allocate {
-        /// Echoed.
+        /// The token to return in the completion.
         token: Token,
-        /// Which.
+        /// The file to preallocate blocks for.
         file: FileRef,
-        /// Bytes from the start of the file.
+        /// The start position, in bytes from the beginning of the file.
         position: u64,
-        /// Bytes.
+        /// The length of the range in bytes.
         length: u64,
     },
-    /// Sets the file's length; blocks reserved behind it are freed. Completes with
+    /// Sets the file's length and frees the blocks preallocated beyond it. Completes with
     /// [`crate::Completion::Done`].
     Truncate {
-        /// Echoed.
+        /// The token to return in the completion.
         token: Token,
-        /// Which.
+        /// The file to truncate.
         file: FileRef,
-        /// The new length, bytes.
+        /// The new length in bytes.
         length: u64,
     },
-    /// Reads a small file as a whole, if it is at most `length_max` bytes (longer: an error of kind
-    /// `Other`). Completes with [`crate::Completion::Read`].
+    /// Reads a whole file of at most `length_max` bytes. A longer file causes an error of kind
+    /// `Other`. Completes with [`crate::Completion::Read`].
     ReadWhole {
-        /// Echoed.
+        /// The token to return in the completion.
         token: Token,
-        /// Which.
+        /// The file to read.
         path: PathBuf,
-        /// Bound on the file's length, bytes.
+        /// The maximum file length in bytes.
         length_max: u32,
     },
-    /// Writes a file as a whole: aside, synced, renamed into place, the directory synced. After a
-    /// crash the file is the old one or the new one. Completes with [`crate::Completion::Done`].
+    /// Replaces a file atomically: writes and syncs a temporary file, renames it and syncs the
+    /// directory. After a crash the file has either its old or its new content. Completes with
+    /// [`crate::Completion::Done`].
     WriteWhole {
-        /// Echoed.
+        /// The token to return in the completion.
         token: Token,
-        /// Which.
+        /// The file to create or replace.
         path: PathBuf,
         /// The new content.
         content: Bytes,
     },
-    /// Renames a file or folder. Completes with [`crate::Completion::Done`].
+    /// Renames a file or directory. Completes with [`crate::Completion::Done`].
     Rename {
-        /// Echoed.
+        /// The token to return in the completion.
         token: Token,
-        /// From.
+        /// The current path.
         from: PathBuf,
-        /// To; replaced if it is a file.
+        /// The new path. An existing file there is replaced.
         to: PathBuf,
     },
-    /// Removes a file, or a folder with all that is in it. Completes with
-    /// [`crate::Completion::Done`]; what is not there counts as removed.
+    /// Removes a file, or a directory recursively. A missing path is not an error. Completes with
+    /// [`crate::Completion::Done`].
     Remove {
-        /// Echoed.
+        /// The token to return in the completion.
         token: Token,
-        /// Which.
+        /// The file or directory to remove.
         path: PathBuf,
     },
-    /// Makes an empty file where there is none, and holds no descriptor. Completes with
+    /// Creates an empty file if none exists, without keeping it open. Completes with
     /// [`crate::Completion::Done`].
     Touch {
-        /// Echoed.
+        /// The token to return in the completion.
         token: Token,
-        /// Which.
+        /// The file to create.
         path: PathBuf,
     },
-    /// Makes a folder and those above it. Completes with [`crate::Completion::Done`].
+    /// Creates a directory and any missing parents. Completes with [`crate::Completion::Done`].
     MakeDir {
-        /// Echoed.
+        /// The token to return in the completion.
         token: Token,
-        /// Which.
+        /// The directory to create.
         path: PathBuf,
-        /// It must not be there yet: otherwise it fails with [`crate::IoErrorKind::Exists`].
+        /// Whether to fail with [`crate::IoErrorKind::Exists`] if the directory already exists.
         is_new: bool,
     },
-    /// Makes a folder's entries durable (fsync on it). Completes with [`crate::Completion::Done`].
+    /// Makes a directory's entries durable (`fsync`). Completes with [`crate::Completion::Done`].
     SyncDir {
-        /// Echoed.
+        /// The token to return in the completion.
         token: Token,
-        /// Which.
+        /// The directory to sync.
         path: PathBuf,
     },
-    /// Lists a folder, sorted by name. Completes with [`crate::Completion::Listed`].
+    /// Lists a directory, sorted by name. Completes with [`crate::Completion::Listed`].
     List {
-        /// Echoed.
+        /// The token to return in the completion.
         token: Token,
-        /// Which.
+        /// The directory to list.
         path: PathBuf,
-        /// Of which entries more than the name is told.
+        /// The entries for which length and modification time are reported.
         details: Details,
     },
 
-    /// Runs a function in the background, one at a time per process and after all that serves: for
-    /// work of milliseconds, in no hurry. Completes with [`crate::Completion::Computed`].
+    /// Runs a function in the background at low priority, one at a time per process. It is meant
+    /// for work that takes milliseconds and is not urgent. Completes with
+    /// [`crate::Completion::Computed`].
     Compute {
-        /// Echoed.
+        /// The token to return in the completion.
         token: Token,
-        /// What.
+        /// The function to run, with its input.
         work: Work,
     },
 
-    /// Runs a function beside the shards, for what a client waits for and a turn is too short: a signature of
-    /// a handshake. It takes what CPU the shards leave, and waits for nothing that is in no hurry. Completes
-    /// with [`crate::Completion::Computed`].
+    /// Runs a function on a worker thread, for work that a client waits for but that is too slow
+    /// for the event loop, such as a TLS handshake signature. It uses the CPU time that the shards
+    /// leave idle and never queues behind low-priority work. Completes with
+    /// [`crate::Completion::Computed`].
     ComputeAside {
-        /// Echoed.
+        /// The token to return in the completion.
         token: Token,
-        /// What.
+        /// The function to run, with its input.
         work: Work,
     },
 
-    /// Connects to a peer. Completes with [`crate::Completion::Connected`]; nothing is received before
-    /// [`Op::Receive`]. The name is looked up, and all its addresses are tried, beside the shard; how
-    /// long that may take is the driver's to bound.
+    /// Connects to a peer. Completes with [`crate::Completion::Connected`], and no data is
+    /// delivered before [`Op::Receive`]. The driver resolves the name and tries each address
+    /// without blocking the shard, and applies its own timeout.
     Connect {
-        /// Echoed.
+        /// The token to return in the completion.
         token: Token,
-        /// Name or address.
+        /// The peer's host name or IP address.
         host: String,
-        /// TCP port.
+        /// The peer's TCP port.
         port: u16,
     },
-    /// Delivers what arrives on the socket from now on, as [`crate::Completion::Received`], until
-    /// `ReceiveStop`, `ReceiveInto` or the end of the connection. Legal at any time; once is enough.
+    /// Starts delivering incoming data as [`crate::Completion::Received`], until `ReceiveStop`,
+    /// `ReceiveInto` or the end of the connection. It may be submitted at any time and need not be
+    /// repeated.
     Receive {
-        /// Which.
+        /// The connection to receive from.
         socket: SocketId,
     },
-    /// Stops delivering (back-pressure). What was already taken from the socket may still come.
+    /// Pauses delivery to apply backpressure. Data that was already read may still be delivered.
     ReceiveStop {
-        /// Which.
+        /// The connection to pause.
         socket: SocketId,
     },
-    /// Receives straight into `buffer`, appending at its end: at least `bytes_min` and at most
-    /// `bytes_max` more bytes, then [`crate::Completion::Filled`] once. Bytes the driver already
-    /// took from the socket come first. Afterwards the socket is stopped: the next op says how to
-    /// go on.
+    /// Appends between `bytes_min` and `bytes_max` received bytes directly to `buffer`, then
+    /// completes once with [`crate::Completion::Filled`]. Data that the driver has already read
+    /// from the socket comes first. Afterwards delivery is paused until the next receive operation.
     ReceiveInto {
-        /// Which.
+        /// The connection to receive from.
         socket: SocketId,
-        /// Where to; its capacity holds `bytes_max` more.
+        /// The destination, which must have spare capacity for `bytes_max` bytes.
         buffer: PooledBuffer,
-        /// Completes once this many bytes were appended.
+        /// The operation completes once this many bytes have been appended.
         bytes_min: usize,
-        /// Appends no more than this.
+        /// The maximum number of bytes to append.
         bytes_max: usize,
     },
-    /// Sends `chunks` in order. One send per socket at a time: the next is legal after
-    /// [`crate::Completion::Sent`].
+    /// Sends `chunks` in order. Only one send per socket may be in flight, so the next must wait
+    /// for [`crate::Completion::Sent`].
     Send {
-        /// Which.
+        /// The connection to send on.
         socket: SocketId,
-        /// What: bytes, and ranges of files that go out by `sendfile`.
+        /// The data to send: bytes in memory, and file ranges that are sent with `sendfile`.
         chunks: Vec<Chunk>,
     },
-    /// Closes the socket at once, pending operations included. Nothing more is delivered for it.
+    /// Closes the socket immediately and cancels its pending operations. Nothing more is delivered
+    /// for it.
     Close {
-        /// Which.
+        /// The connection to close.
         socket: SocketId,
     },
-    /// Hands a connection, of which nothing was received yet, to another shard, where it appears
-    /// as [`crate::Completion::Accepted`].
+    /// Transfers a connection to another shard, which sees it as [`crate::Completion::Accepted`].
+    /// No data may have been received on it yet.
     HandOver {
-        /// Which.
+        /// The connection to transfer.
         socket: SocketId,
-        /// To whom.
+        /// The destination shard.
         to: ShardId,
     },
 
-    /// Posts mail to another shard (or to this one).
+    /// Sends a batch of messages to a shard, which may be the sender itself.
     MessageBatch {
-        /// To whom.
+        /// The destination shard.
         to: ShardId,
-        /// What.
+        /// The messages, in the order in which they were sent.
         message_batch: M,
     },
 }
 
 impl<M> Op<M> {
-    /// The operation as one in a hurry: for worlds in which only what is done counts, not when.
+    /// Converts a background read or write into a normal one, for drivers that ignore priorities.
     #[must_use]
     pub fn in_front(self) -> Self {
         if let Self::ReadBehind { token, file, position, length } = self {
@@ -304,27 +311,27 @@ impl<M> Op<M> {
     }
 }
 
-/// A part of what is sent.
+/// One piece of the data in a send operation.
 #[derive(Clone, Debug)]
 pub enum Chunk {
-    /// Bytes from memory.
+    /// Bytes held in memory.
     Bytes(Bytes),
-    /// A range of a file, sent from the page cache without passing through the process. If the
-    /// file turns out shorter, the connection is closed: the length was promised already.
+    /// A file range, sent from the page cache without a copy to user space. If the file is too
+    /// short the connection is closed, because the peer already expects this length.
     File {
-        /// Which.
+        /// The file that contains the range.
         file: FileRef,
-        /// Bytes from the start of the file.
+        /// The start position, in bytes from the beginning of the file.
         position: u64,
-        /// Bytes.
+        /// The length of the range in bytes.
         length: u32,
     },
-    /// Only where the kernel was found to have TLS.
+    /// A kernel TLS instruction. It may be used only if the kernel supports TLS.
     Tls(Box<crate::TlsStep>),
 }
 
 impl Chunk {
-    /// The chunk's length, bytes.
+    /// Returns the chunk's length in bytes.
     pub fn len(&self) -> usize {
         match self {
             Self::Bytes(bytes) => bytes.len(),

@@ -1,14 +1,14 @@
-//! A slab with generations: places that are used again, and keys that know when they are stale.
+//! A generational slab, whose slots are reused and whose stale keys are detected.
 //!
-//! Not a general container: what waits in a shard (requests, connections, waiters) lives in one.
-//! Invariant: a key finds the value it was made for, or nothing.
+//! It stores a shard's pending objects (requests, connections and waiters) and is not meant as a
+//! general container. A key resolves to the value it was created for, or to nothing.
 
-/// Names a value of a [`Slab`]. A key of a value that is gone finds nothing.
+/// Identifies a value in a [`Slab`]. Lookups fail once the value has been removed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Key {
-    /// The place.
+    /// The index of the value's slot.
     pub slot: u32,
-    /// Counts the uses of the place.
+    /// A counter that increases each time the slot is reused.
     pub generation: u16,
 }
 
@@ -18,7 +18,8 @@ struct Place<T> {
     value: Option<T>,
 }
 
-/// Values at reusable places, the last one freed first (its memory is warm).
+/// Stores values in reusable slots. The most recently freed slot is reused first, because it is
+/// likely to be in the CPU cache.
 #[derive(Debug)]
 pub struct Slab<T> {
     places: Vec<Place<T>>,
@@ -27,33 +28,33 @@ pub struct Slab<T> {
 }
 
 impl<T> Slab<T> {
-    /// An empty slab for at most `count_max` values.
+    /// Creates an empty slab that holds at most `count_max` values.
     pub const fn new(count_max: u32) -> Self {
         Self { places: Vec::new(), free: Vec::new(), count_max }
     }
 
-    /// Values in the slab.
+    /// Returns the number of stored values.
     pub fn len(&self) -> usize {
         self.places.len() - self.free.len()
     }
 
-    /// True without values.
+    /// Returns whether the slab holds no values.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// True when no further value fits.
+    /// Returns whether the slab has reached its limit.
     pub fn is_full(&self) -> bool {
         self.free.is_empty() && self.places.len() >= self.count_max as usize
     }
 
-    /// The place that the next [`Self::insert`] takes.
+    /// Returns the slot that the next [`Self::insert`] will use.
     pub fn next_slot(&self) -> u32 {
         let fresh = u32::try_from(self.places.len()).unwrap_or(u32::MAX);
         self.free.last().copied().unwrap_or(fresh)
     }
 
-    /// Puts a value in. The caller has asked [`Self::is_full`] where that can happen.
+    /// Inserts a value. It panics if the slab is full, so check [`Self::is_full`] first.
     pub fn insert(&mut self, value: T) -> Key {
         if let Some(slot) = self.free.pop() {
             let place = &mut self.places[slot as usize];
@@ -66,7 +67,7 @@ impl<T> Slab<T> {
         Key { slot, generation: 0 }
     }
 
-    /// Takes a value out.
+    /// Removes and returns the value for `key`, unless the key is stale.
     pub fn remove(&mut self, key: Key) -> Option<T> {
         let place = self.places.get_mut(key.slot as usize)?;
         if place.generation != key.generation {
@@ -78,36 +79,36 @@ impl<T> Slab<T> {
         Some(value)
     }
 
-    /// The value of a key.
+    /// Returns the value for `key`, unless the key is stale.
     pub fn get(&self, key: Key) -> Option<&T> {
         let place = self.places.get(key.slot as usize)?;
         place.value.as_ref().filter(|_| place.generation == key.generation)
     }
 
-    /// The value of a key, to change.
+    /// Returns the value for `key` mutably, unless the key is stale.
     pub fn get_mut(&mut self, key: Key) -> Option<&mut T> {
         let place = self.places.get_mut(key.slot as usize)?;
         let generation = place.generation;
         place.value.as_mut().filter(|_| generation == key.generation)
     }
 
-    /// The value at a place, whatever its generation.
+    /// Returns the value in a slot mutably, regardless of its generation.
     pub fn at_mut(&mut self, slot: u32) -> Option<&mut T> {
         self.places.get_mut(slot as usize)?.value.as_mut()
     }
 
-    /// The value at a place, whatever its generation.
+    /// Returns the value in a slot, regardless of its generation.
     pub fn at(&self, slot: u32) -> Option<&T> {
         self.places.get(slot as usize)?.value.as_ref()
     }
 
-    /// The current key of a place that holds a value.
+    /// Returns the current key of an occupied slot.
     pub fn key_at(&self, slot: u32) -> Option<Key> {
         let place = self.places.get(slot as usize)?;
         place.value.as_ref().map(|_| Key { slot, generation: place.generation })
     }
 
-    /// All values with their keys, in the order of places.
+    /// Iterates over keys and values in slot order.
     pub fn iter(&self) -> impl Iterator<Item = (Key, &T)> {
         self.places.iter().zip(0..).filter_map(|(place, slot)| {
             let key = Key { slot, generation: place.generation };
@@ -115,7 +116,7 @@ impl<T> Slab<T> {
         })
     }
 
-    /// All values with their keys, to change, in the order of places.
+    /// Iterates over keys and mutable values in slot order.
     pub fn iter_mut(&mut self) -> impl Iterator<Item = (Key, &mut T)> {
         self.places.iter_mut().zip(0..).filter_map(|(place, slot)| {
             let key = Key { slot, generation: place.generation };

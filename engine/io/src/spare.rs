@@ -1,13 +1,14 @@
-//! Queues that give back what a burst has made them take: one for many thousand partitions would keep megabytes.
+//! Releases the capacity that a queue gained during a burst. A queue that served many thousands of
+//! partitions would otherwise retain megabytes.
 
 use std::collections::VecDeque;
 
-/// Entries for which an empty queue keeps room.
+/// The largest capacity, in entries, that an empty queue retains.
 const KEPT_MAX: usize = 1024;
 
-/// A queue that is emptied again and again.
+/// A queue that is drained regularly and can release unused capacity.
 pub trait Spare {
-    /// Frees its memory if it is empty and has grown large.
+    /// Frees the queue's memory if it is empty and has grown large.
     fn release_spare(&mut self);
 }
 

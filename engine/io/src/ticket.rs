@@ -1,32 +1,33 @@
-//! Tickets: where the answer to a partition's work goes.
+//! Tickets, which route the result of a partition operation back to its request.
 //!
-//! A request that touches partitions waits in its connection's shard; each partition's part of it
-//! carries a ticket through the owner shard and its log, as one integer.
+//! A request waits on its connection's shard. The work for each of its partitions carries a ticket,
+//! packed into one integer, through the owning shard and the partition's log.
 
 use crate::ShardId;
 use crate::slab::Key;
 
-/// Names one item of one pending request of one shard.
+/// Identifies one item of a pending request on a shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Ticket {
     /// The shard on which the request waits.
     pub origin: ShardId,
-    /// The request.
+    /// The request's key in that shard's slab.
     pub request: Key,
-    /// The item within the request, 0-based.
+    /// The zero-based index of the item within the request.
     pub item: u32,
 }
 
-/// Shards a process can have.
+/// The maximum number of shards in a process.
 pub const SHARDS_MAX: u16 = 1 << 8;
-/// Requests that can wait on one shard.
+/// The maximum number of pending requests per shard.
 pub const REQUESTS_MAX: u32 = 1 << 20;
-/// Partitions that one request can name. More are refused as too many; a frame of 100 MiB could
-/// name more, an honest client never does.
+/// The maximum number of partitions in one request. Larger requests are rejected. A 100 MiB frame
+/// could hold more, but no well-behaved client sends that many.
 pub const ITEMS_MAX: u32 = 1 << 20;
 
 impl Ticket {
-    /// The ticket as one integer: 8 bits shard, 16 generation, 20 slot, 20 item.
+    /// Packs the ticket into one integer: 8 bits of shard, 16 of generation, 20 of slot, 20 of
+    /// item.
     pub fn pack(self) -> u64 {
         assert!(self.origin.0 < SHARDS_MAX, "shard {} of at most {SHARDS_MAX}", self.origin.0);
         assert!(self.request.slot < REQUESTS_MAX, "request slot {}", self.request.slot);
@@ -37,7 +38,7 @@ impl Ticket {
             | u64::from(self.item)
     }
 
-    /// The ticket that [`Self::pack`] made `packed` of.
+    /// Restores a ticket from the result of [`Self::pack`].
     pub fn unpack(packed: u64) -> Self {
         let bits = |shift: u32, width: u32| -> u32 {
             u32::try_from((packed >> shift) & ((1 << width) - 1)).unwrap_or(u32::MAX)

@@ -1,31 +1,31 @@
-//! Time as values. Drivers read clocks, once a turn; everything else is told.
+//! Time values. The driver reads the clocks once per turn and passes the time to all other code.
 
-/// Monotonic time of one process, nanoseconds since an arbitrary start.
+/// Monotonic time of one process, in nanoseconds since an arbitrary start.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Mono(pub u64);
 
 impl Mono {
-    /// This time plus `ms` milliseconds; stays at the far end rather than wrap.
+    /// Adds `ms` milliseconds, saturating on overflow.
     #[must_use]
     pub const fn plus_ms(self, ms: u64) -> Self {
         Self(self.0.saturating_add(ms.saturating_mul(1_000_000)))
     }
 
-    /// Nanoseconds from `earlier` to this time; zero if `earlier` is later.
+    /// Returns the nanoseconds elapsed since `earlier`, or zero if `earlier` is later.
     pub const fn since(self, earlier: Self) -> u64 {
         self.0.saturating_sub(earlier.0)
     }
 }
 
-/// Wall-clock time, milliseconds since 1970-01-01 UTC: Kafka's timestamps. It may jump either way.
+/// Wall-clock time in Unix milliseconds, as in Kafka's timestamps. It may jump in either direction.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct WallMs(pub i64);
 
 /// Both clocks, read once at the start of a turn.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Now {
-    /// For deadlines and durations.
+    /// The monotonic time, used for deadlines and durations.
     pub mono: Mono,
-    /// For what is written down or compared with what clients wrote.
+    /// The wall-clock time, used for stored timestamps and for comparison with client timestamps.
     pub wall: WallMs,
 }

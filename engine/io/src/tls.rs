@@ -1,37 +1,37 @@
-//! What a kernel is told that encrypts a connection's sends (kernel TLS).
+//! Instructions for kernel TLS (kTLS), which encrypts a connection's outgoing data.
 
 use bytes::Bytes;
 
-/// A part of a send that is no data.
+/// A kernel TLS instruction that is queued in order with the data of a send.
 #[derive(Clone, Debug)]
 pub enum TlsStep {
-    /// All that follows is cut into records and encrypted with this key. A kernel that does not take it ends the
-    /// connection: nothing goes out in plain.
+    /// Installs the key with which the kernel encrypts all following data. If the kernel rejects
+    /// the key, the connection is closed, so that no plaintext is sent.
     Key(TlsKey),
-    /// A record of another kind than data, once there is a key.
+    /// Sends a TLS record other than application data. A key must already be installed.
     Record {
-        /// TLS's content type.
+        /// The TLS content type of the record.
         kind: u8,
-        /// Its plain bytes; not empty.
+        /// The record's plaintext, which must not be empty.
         body: Bytes,
     },
 }
 
-/// An AES-GCM key for sending, and where it goes on.
+/// An AES-GCM sending key and the sequence number at which the kernel continues.
 #[derive(Clone)]
 pub struct TlsKey {
-    /// Else TLS 1.2.
+    /// True for TLS 1.3 and false for TLS 1.2.
     pub is_tls13: bool,
-    /// 16 or 32 bytes.
+    /// The AES key, 16 or 32 bytes long.
     pub key: Vec<u8>,
-    /// In TLS 1.2: the salt, and the explicit nonce from which the kernel counts up.
+    /// The IV. In TLS 1.2 it is the salt followed by the explicit nonce that the kernel increments.
     pub iv: [u8; 12],
-    /// Of the next record.
+    /// The sequence number of the next record.
     pub number: u64,
 }
 
 impl TlsStep {
-    /// What the kernel is given, bytes.
+    /// Returns the number of bytes that are passed to the kernel.
     pub fn bytes(&self) -> usize {
         match self {
             Self::Key(key) => key.key.len(),

@@ -1,32 +1,32 @@
-//! Work for a processor, not for a device: too long for a turn of a shard.
+//! CPU-bound work that is too slow to run in a shard's event loop.
 
 use std::any::Any;
 use std::fmt;
 
-/// What [`crate::Op::Compute`] carries: a pure function together with the value it is given.
+/// The payload of [`crate::Op::Compute`]: a pure function and its input.
 ///
-/// A driver runs it on a background thread, the simulated world when the op takes effect. What it
-/// gives comes back as it is in [`crate::Completion::Computed`]; only who made the op knows what is
-/// in it.
+/// A driver runs it on a background thread. The simulator runs it when the operation takes effect.
+/// The result is returned type-erased in [`crate::Completion::Computed`], and only the submitter
+/// knows its type.
 pub struct Work(Box<dyn FnOnce() -> Computed + Send>);
 
-/// What a [`Work`] gave.
+/// The type-erased result of a [`Work`].
 pub struct Computed(Box<dyn Any + Send>);
 
 impl Work {
-    /// The function `run`, to be given `input`. A plain function: all that it knows is in `input`.
+    /// Creates work that calls `run(input)`. `run` is a function pointer, so it captures no state.
     pub fn new<I: Send + 'static, O: Send + 'static>(input: I, run: fn(I) -> O) -> Self {
         Self(Box::new(move || Computed(Box::new(run(input)))))
     }
 
-    /// Runs it. For drivers.
+    /// Runs the function on the calling thread. Only drivers call this.
     pub fn run(self) -> Computed {
         (self.0)()
     }
 }
 
 impl Computed {
-    /// The value, if it is of type `O`.
+    /// Returns the result if it has type `O`.
     pub fn take<O: 'static>(self) -> Option<O> {
         self.0.downcast().ok().map(|value| *value)
     }

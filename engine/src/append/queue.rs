@@ -1,4 +1,4 @@
-//! What is appended and not yet acknowledged.
+//! The queue of batches that have been appended but not yet acknowledged.
 
 use std::collections::VecDeque;
 
@@ -11,55 +11,56 @@ use crate::config::{Durability, LogConfig};
 use crate::producer_state::ProducerEntry;
 use crate::segment::{LazyFile, Segment};
 
-/// A log whose batches come further apart, on average, keeps no room for them meanwhile, ns. Most of many
-/// thousand logs are such: what one gives back the next takes, and finds it in the processor's cache.
+/// A log whose batches arrive further apart than this on average, in nanoseconds, frees its queues
+/// between batches. With many thousands of logs most are like this, and the memory that one frees
+/// is reused by the next while it is still in the CPU cache.
 const SELDOM_NS: u64 = 2_000_000;
 
-/// What was known of a batch's producer before it, if anything. Boxed: it would be half of what a waiting batch takes,
-/// also where there is none.
+/// The producer's state before a batch, if it had any. It is boxed because it would otherwise make
+/// up half the size of every queued batch.
 pub(crate) type Before = Option<Box<ProducerEntry>>;
 
-/// What became of an append.
+/// The immediate result of an accepted append.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AppendOutcome {
-    /// It has its offsets; `Appended` or `AppendFailed` follows with the ticket.
+    /// The batch has its offsets. An `Appended` or `AppendFailed` event with the ticket follows.
     Queued {
-        /// Offset of its first record.
+        /// The offset of the batch's first record.
         base_offset: Offset,
-        /// Offset of its last record.
+        /// The offset of the batch's last record.
         last_offset: Offset,
     },
-    /// The producer sent it before and it is committed: no event follows.
+    /// The batch is a retry of one that is already committed. No event follows.
     Duplicate {
-        /// Offset of its first record, then.
+        /// The offset of the original batch's first record.
         base_offset: Offset,
-        /// The time stamped then, ms; -1 with CreateTime.
+        /// The append time of the original batch in milliseconds, or -1 with CreateTime.
         log_append_time_ms: i64,
     },
 }
 
-/// A batch with its offsets that no write has taken.
+/// A batch that has its offsets and is waiting to be written.
 #[derive(Debug)]
 pub(crate) struct Queued {
     pub(crate) stamped: StampedHeader,
     pub(crate) bytes: Bytes,
-    /// The batch starts a new segment.
+    /// Whether the batch starts a new segment.
     pub(crate) rolls: bool,
-    /// What was known of its producer before it, to go back to if the write fails.
+    /// The producer's previous state, which is restored if the write fails.
     pub(crate) before: Before,
 }
 
-/// Somebody to be told once `end` is committed.
+/// An acknowledgement that is due once `end` is committed.
 #[derive(Debug)]
 pub(crate) struct Ack {
     pub(crate) ticket: u64,
     pub(crate) base_offset: Offset,
-    /// Offset behind the batch.
+    /// The offset after the batch's last record.
     pub(crate) end: Offset,
     pub(crate) log_append_time_ms: i64,
 }
 
-/// The active segment as it will be once all that is queued is written.
+/// The state that the active segment will have once all queued batches are written.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Tip {
     pub(crate) base: Offset,
@@ -68,51 +69,51 @@ pub(crate) struct Tip {
     pub(crate) made_ms: i64,
 }
 
-/// Whether the disk takes bytes.
+/// Whether the disk accepts writes, or the current step of recovering from a full disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Storage {
     Healthy,
-    /// The file is being cut back to the written end and the next segment's file removed.
+    /// The segment is being truncated to the written end, and the next segment's file removed.
     Cutting {
         retry_at: Mono,
     },
-    /// Waiting to probe.
+    /// The log is waiting to probe for free space.
     Full {
         retry_at: Mono,
     },
-    /// Asking for blocks.
+    /// The log is probing for free space by preallocating blocks.
     Probing {
         retry_at: Mono,
     },
 }
 
-/// The appending half of a log.
+/// The state of a log's append path.
 #[derive(Debug)]
 pub(crate) struct Appender {
     pub(crate) contract: Durability,
     pub(crate) queue: VecDeque<Queued>,
-    /// Headers of the batches in the write that is under way; empty if none is.
+    /// The headers of the batches in the in-flight write. Empty if there is no such write.
     pub(crate) in_flight: Vec<(BatchHeader, Before)>,
-    /// Ascending by `end`.
+    /// Pending acknowledgements, in ascending order of `end`.
     pub(crate) acks: VecDeque<Ack>,
     pub(crate) tip: Tip,
     pub(crate) next: Option<NextSegment>,
     pub(crate) storage: Storage,
-    /// The folder is not there, or not this log's yet.
+    /// Whether the partition directory is missing or does not belong to this log yet.
     pub(crate) is_directory_missing: bool,
-    /// Since when it has been there without a word of whose it is.
+    /// When the directory was first seen without a `partition.metadata` file naming its topic.
     pub(crate) directory_unclaimed_since: Option<Mono>,
-    /// Time stamped last; LogAppendTime never goes back, whatever the clock does.
+    /// The latest append time. LogAppendTime never decreases, even if the clock does.
     pub(crate) last_append_ms: i64,
-    /// Reused vector of the write's pieces.
+    /// The vector of write chunks, kept for reuse.
     pub(crate) pieces: Vec<Bytes>,
-    /// Where early writeback has got to in the active segment, bytes.
+    /// The position in the active segment up to which early writeback has been started.
     pub(crate) writeback_from: u64,
-    /// Its length, bytes, and the time when a write last had its indexes flushed.
+    /// The active segment's length and the time when a write last triggered an index flush.
     pub(crate) index_flushed: (u64, Mono),
-    /// When a batch last came that found no other.
+    /// When a batch last arrived while no other was pending.
     woken_at: Mono,
-    /// How long after the one before that was, ns.
+    /// The interval between the last two such arrivals, in nanoseconds.
     gap_ns: u64,
 }
 
@@ -141,13 +142,13 @@ impl Appender {
         self.contract = config.contract();
     }
 
-    /// Puts a batch on the queue, and who is to be told of it.
+    /// Queues a batch together with its pending acknowledgement.
     pub(crate) fn push(&mut self, now: Mono, queued: Queued, ack: Ack) {
         if self.acks.is_empty() {
             self.gap_ns = now.since(std::mem::replace(&mut self.woken_at, now));
         }
         if self.queue.capacity() == 0 {
-            // Of many partitions most get one batch at a time, and room for four is 1 KB a partition.
+            // Most partitions get one batch at a time, and a capacity of four costs 1 KB each.
             self.queue.reserve_exact(1);
             self.acks.reserve_exact(1);
         }
@@ -155,7 +156,7 @@ impl Appender {
         self.acks.push_back(ack);
     }
 
-    /// Forgets what was queued: the tip is what is written.
+    /// Resets the tip to the written state of the active segment, ignoring queued batches.
     pub(crate) fn reset_tip(&mut self, segments: &[Segment]) {
         let active = segments.last().expect("a running log has an active segment");
         self.tip = Tip {
@@ -166,7 +167,7 @@ impl Appender {
         };
     }
 
-    /// Nothing is queued and nothing in flight.
+    /// Returns whether no batch is queued or in flight.
     pub(crate) fn is_idle(&self) -> bool {
         self.queue.is_empty() && self.in_flight.is_empty()
     }
@@ -175,13 +176,13 @@ impl Appender {
         self.queue.len()
     }
 
-    /// The base offset of the segment that a queued batch will start, if one will.
+    /// Returns the base offset of the next segment that a queued batch will start, if any.
     pub(crate) fn next_base(&self) -> Option<Offset> {
         let first = self.queue.iter().find(|queued| queued.rolls)?;
         Some(first.stamped.header.base_offset)
     }
 
-    /// The next segment is the active one now.
+    /// Resets the per-segment counters after a roll.
     pub(crate) const fn on_switched(&mut self) {
         self.writeback_from = 0;
         self.index_flushed.0 = 0;
@@ -198,7 +199,7 @@ impl Appender {
             + self.pieces.capacity() * size_of::<Bytes>()
     }
 
-    /// Batches were acknowledged.
+    /// Frees the queues after an acknowledgement if batches arrive rarely.
     pub(crate) fn on_acknowledged(&mut self) {
         let is_seldom = self.gap_ns >= SELDOM_NS * self.acks.capacity() as u64;
         if is_seldom && self.acks.is_empty() {
@@ -206,7 +207,7 @@ impl Appender {
         }
     }
 
-    /// Gives back what only a busy partition needs.
+    /// Frees the capacity of the queues that are not in use.
     pub(crate) fn shrink(&mut self) {
         if self.is_idle() {
             self.queue = VecDeque::new();
@@ -224,6 +225,6 @@ impl Appender {
 pub(crate) struct NextSegment {
     pub(crate) base: Offset,
     pub(crate) file: LazyFile,
-    /// It could not be made.
+    /// The error, if creating the segment's file failed.
     pub(crate) failed: Option<IoError>,
 }

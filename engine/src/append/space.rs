@@ -1,5 +1,5 @@
-//! A disk that takes nothing: what was assigned and not written fails, the file is cut back to the written
-//! end, and a probe finds out when there is room again.
+//! Handling of a full disk: unwritten batches fail, the segment is truncated to the written end,
+//! and a probe detects when space is available again.
 
 use millrace_io::{FileRef, IoError, Mono, Now, Op};
 
@@ -11,14 +11,14 @@ use crate::log::Log;
 use crate::segment::LazyFile;
 use crate::wires::{Pending, is_exhausted, may_pass};
 
-/// How long after a failure the disk is tried again, ms.
+/// The delay before the disk is retried after a failure, in milliseconds.
 pub(crate) const SPACE_RETRY_MS: u64 = 1_000;
 
-/// Bytes that must be free before appends are taken again; a batch of the default limit and more.
+/// The free space required to resume appends. It exceeds the default maximum batch size.
 pub(crate) const SPACE_PROBE_BYTES: u64 = 4 << 20;
 
 impl Log {
-    /// A write, or the making of a segment, failed.
+    /// Handles a failure to write or to create a segment.
     pub(crate) fn on_storage_error<M>(
         &mut self,
         now: Now,
@@ -40,10 +40,10 @@ impl Log {
         self.begin_cutting(retry_at, ops);
     }
 
-    /// Fails everything assigned and not written; offsets go back to the written end.
+    /// Fails all unwritten batches and moves the log end offset back to the written end.
     pub(crate) fn abandon_appends(&mut self, error: AppendError) {
         let keep_from = match error {
-            // Written and waiting for its sync: that may still come.
+            // Written batches are kept, because their fsync may still succeed.
             AppendError::NoSpace => self.written,
             AppendError::NotReady
             | AppendError::Failed
@@ -71,7 +71,7 @@ impl Log {
             self.is_epochs_dirty = true;
         }
         if self.is_elected && error == AppendError::NoSpace {
-            // Followers that have what was given up learn only from this where to cut.
+            // Followers that copied the abandoned batches need this entry to truncate them.
             self.note_epoch(self.spec.leader_epoch, self.log_end);
         }
         if !self.segments.is_empty() {
@@ -79,15 +79,15 @@ impl Log {
         }
     }
 
-    /// Cuts what a failed write may have left, and lets go of the segment that was to follow.
+    /// Starts truncating the remains of a failed write, and discards the next segment.
     pub(crate) fn begin_cutting<M>(&mut self, retry_at: Mono, ops: &mut Vec<Op<M>>) {
         assert!(self.cover.held.is_empty(), "a log that holds writes makes no others");
         self.appender.storage = Storage::Cutting { retry_at };
         let active = self.active_mut();
         active.reserved_bytes = 0;
         if let Some(file) = active.file.get().cloned() {
-            // The next process, if this one is killed before the cut is synced, must know: a power loss
-            // would bring back what was cut off in the place of what that one appends.
+            // If the process is killed before the truncation is synced, its successor must know.
+            // Otherwise a power loss could restore the old bytes over newly appended ones.
             if self.is_marked_for_sync(ops) {
                 self.truncation(file, ops);
             } else {
@@ -97,15 +97,15 @@ impl Log {
         self.maybe_drop_next(ops);
     }
 
-    /// Cuts the active segment back to what is known to be written.
+    /// Truncates the active segment to the length that is known to be written.
     pub(crate) fn truncation<M>(&mut self, file: FileRef, ops: &mut Vec<Op<M>>) {
         let length = self.active().bytes;
         let token = self.wires.token(Pending::Truncation);
         ops.push(Op::Truncate { token, file, length });
     }
 
-    /// Removes the file of the next segment, once it is not being opened any more: its name is an
-    /// offset that no batch will have.
+    /// Removes the next segment's file once it is no longer being opened. The file is named after a
+    /// base offset that no batch will have.
     fn maybe_drop_next<M>(&mut self, ops: &mut Vec<Op<M>>) {
         let is_droppable =
             self.appender.next.as_ref().is_some_and(|next| !matches!(next.file, LazyFile::Opening));
@@ -119,7 +119,7 @@ impl Log {
         }
     }
 
-    /// One of the ops that lead out of a full disk ended.
+    /// Handles the completion of a step in the recovery from a full disk.
     pub(crate) fn on_space_step<M>(
         &mut self,
         now: Now,
@@ -139,16 +139,16 @@ impl Log {
                 active.reserved_from = active.reserved_bytes;
                 self.appender.storage = Storage::Full { retry_at };
             }
-            // Until this is synced a power loss may bring back what was cut off, whole batches of
-            // which producers heard that they failed: in the place of others that were acknowledged
-            // since, or between this segment and the next.
+            // Until the truncation is synced, a power loss can restore batches that producers saw
+            // fail. They could replace batches acknowledged since, or appear between this segment
+            // and the next.
             (Pending::Truncation, Ok(())) => self.sync_truncation(ops),
             (Pending::TruncationSynced, Err(error)) => {
                 let dir = self.spec.dir.display().to_string();
                 self.fail_sync(format!("sync of a segment in {dir} failed: {error}"));
             }
-            // Nothing that is appended here from now on is durable before the removal is: a power loss
-            // that brought the file back would make this segment end where it begins.
+            // Later appends are not durable until the removal is. If a power loss restored the
+            // file, this segment would end at that file's base offset.
             (Pending::NextRemoved { .. }, Ok(())) => self.sync.is_directory_dirty = true,
             (Pending::NextRemoved { base }, Err(error)) if may_pass(error) => {
                 let file = LazyFile::Closed;
@@ -164,8 +164,8 @@ impl Log {
         }
     }
 
-    /// Makes the cut durable before anything is written in the place of what was cut off, once the
-    /// round under way has ended, which may sync the same file.
+    /// Syncs the truncation before the truncated range is overwritten. It first waits for a running
+    /// sync pass, which may sync the same file.
     fn sync_truncation<M>(&mut self, ops: &mut Vec<Op<M>>) {
         let Some(file) = self.active().file.get().cloned() else {
             return;
@@ -177,15 +177,15 @@ impl Log {
         }
     }
 
-    /// Whether a cut is being made durable: its file may not be synced by a round as well. One of two
-    /// syncs may be told that all is well when the other one is told of a failure.
+    /// Returns whether a truncation is being synced. A sync pass must not sync the same file
+    /// meanwhile, because the kernel may report a failure to only one of two concurrent syncs.
     pub(crate) fn is_cut_in_sync(&self) -> bool {
         let is_truncated = |pending: &Pending| matches!(pending, Pending::TruncationSynced);
         self.wires.has(is_truncated)
             || self.sync.deferred.iter().any(|(pending, _)| is_truncated(pending))
     }
 
-    /// Goes the next step out of a full disk.
+    /// Takes the next step in the recovery from a full disk.
     pub(crate) fn pursue_space<M>(&mut self, now: Now, ops: &mut Vec<Op<M>>) {
         let waits = |until: Mono| now.mono < until;
         if !matches!(self.appender.storage, Storage::Full { retry_at } if waits(retry_at)) {
@@ -201,7 +201,7 @@ impl Log {
                 self.appender.storage = Storage::Full { retry_at };
             }
             Storage::Full { retry_at } if waits(retry_at) => {}
-            // The file of the next segment could not be removed the last time.
+            // The previous attempt to remove the next segment's file failed.
             Storage::Full { .. } if is_cutting => {
                 let retry_at = now.mono.plus_ms(SPACE_RETRY_MS);
                 self.appender.storage = Storage::Cutting { retry_at };
@@ -211,7 +211,7 @@ impl Log {
         }
     }
 
-    /// Asks for blocks behind the end: what a write would need, without writing.
+    /// Tests for free space by preallocating blocks after the end of the active segment.
     fn probe<M>(&mut self, retry_at: Mono, ops: &mut Vec<Op<M>>) {
         self.appender.storage = Storage::Probing { retry_at };
         let length = match self.spec.config.reserve_bytes {
@@ -226,7 +226,7 @@ impl Log {
             let token = self.wires.token(token_for);
             ops.push(Op::Allocate { token, file, position, length });
         } else {
-            // The file itself could not be made: the next append tries again.
+            // The segment file could not be created. The next append retries that.
             self.appender.storage = Storage::Healthy;
             self.events.push(LogEvent::SpaceBack);
         }

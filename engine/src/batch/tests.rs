@@ -1,4 +1,4 @@
-//! Headers round trip, walks end for the right reason, stamps keep the CRC right.
+//! Tests of header round trips, of the reasons that iteration ends, and of the CRC after stamping.
 
 use super::walk::{BatchEnd, BatchIter, BatchView};
 use super::*;
@@ -21,7 +21,7 @@ fn header() -> BatchHeader {
     }
 }
 
-/// A batch with these records' bytes, length and CRC right.
+/// Builds a batch around the given record bytes, with a correct length and CRC.
 fn batch(header: BatchHeader, records: &[u8]) -> Vec<u8> {
     let header =
         BatchHeader { batch_length: i32::try_from(49 + records.len()).expect("small"), ..header };
@@ -40,7 +40,7 @@ fn stamped_whole(stamp: &StampedHeader, batch: &[u8]) -> Vec<u8> {
 
 #[test]
 fn a_torn_tail_is_told_from_a_clean_end() {
-    // No field starts with a zero byte that could pass for space never written.
+    // No field starts with a zero byte, which could be mistaken for unwritten space.
     let one = batch(BatchHeader { base_offset: Offset(1 << 60), ..header() }, b"records");
     let two = [one.clone(), one.clone()].concat();
     for truncation in 0..=two.len() {
@@ -153,7 +153,7 @@ proptest! {
         magic in any::<bool>(),
         length in -5_i32..400,
     ) {
-        // Give half of the inputs a plausible front, or nothing behind the magic is reached.
+        // Half of the inputs get a plausible prefix so that they pass the magic check.
         if magic && bytes.len() > 16 {
             bytes[16] = 2;
             bytes[8..12].copy_from_slice(&length.to_be_bytes());

@@ -1,4 +1,4 @@
-//! Batches as they lie in a slice, one after the other, and messages of formats 0 and 1 among them.
+//! Iteration over the batches in a byte slice, including legacy messages of formats 0 and 1.
 
 use crate::batch::{BatchError, BatchHeader, HEADER_BYTES};
 use crate::legacy;
@@ -6,16 +6,16 @@ use crate::legacy;
 /// One whole batch in a slice.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BatchView<'a> {
-    /// The header, decoded.
+    /// The decoded batch header.
     pub header: BatchHeader,
-    /// Header and records, exactly.
+    /// The bytes of exactly this batch, including its header.
     pub bytes: &'a [u8],
-    /// Where the batch starts in the slice that was walked, bytes.
+    /// The byte position of the batch in the slice being iterated.
     pub position: usize,
 }
 
 impl<'a> BatchView<'a> {
-    /// The batch at the front of `bytes`; what follows it is ignored.
+    /// Parses the batch at the start of `bytes` and ignores any data after it.
     pub fn first(bytes: &'a [u8]) -> Result<Self, BatchError> {
         let header = BatchHeader::parse(bytes)?;
         let total = header.bytes_total();
@@ -24,7 +24,7 @@ impl<'a> BatchView<'a> {
         })
     }
 
-    /// As [`Self::first`], of what stands in a segment: it may be a message of format 0 or 1.
+    /// Like [`Self::first`], but for segment data, which may also be a message of format 0 or 1.
     pub fn stored(bytes: &'a [u8]) -> Result<Self, BatchError> {
         let header = legacy::stored_header(bytes)?;
         let total = header.bytes_total();
@@ -33,50 +33,50 @@ impl<'a> BatchView<'a> {
         })
     }
 
-    /// The records as they lie there, packed or not.
+    /// Returns the records as stored, which may be compressed.
     pub fn records(&self) -> &'a [u8] {
         self.bytes.get(HEADER_BYTES..).unwrap_or_default()
     }
 
-    /// True if the stored checksum is that of the bytes it covers. Reads the whole batch.
+    /// Returns whether the stored checksum matches the data. This reads the whole batch.
     pub fn is_crc_right(&self) -> bool {
         self.crc_computed() == self.header.crc
     }
 
-    /// The checksum of the bytes that the stored one covers. Reads the whole batch.
+    /// Computes the checksum from the data. This reads the whole batch.
     pub fn crc_computed(&self) -> u32 {
         legacy::checksum(self.bytes)
     }
 }
 
-/// Why a walk over batches ended.
+/// The reason that iteration over batches ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BatchEnd {
     /// The slice ends where a batch ends.
     Clean,
-    /// The slice ends inside a batch: a torn write, or a read that stopped early.
+    /// The slice ends inside a batch, because of a torn write or a short read.
     Torn {
-        /// Where that batch starts, bytes.
+        /// The byte position of the incomplete batch.
         position: usize,
-        /// Bytes it takes as a whole, if its header is there.
+        /// The batch's full length in bytes, if its header is complete.
         batch_bytes: Option<usize>,
     },
-    /// Zeros where a header is due: space that was reserved and never written.
+    /// Zeros were found in place of a header, which indicates preallocated, unwritten space.
     Blank {
-        /// Where they start, bytes.
+        /// The byte position of the zeros.
         position: usize,
     },
-    /// Something that is not a batch.
+    /// The data is not a valid batch header.
     Corrupt {
-        /// Where it starts, bytes.
+        /// The byte position of the invalid data.
         position: usize,
-        /// What is wrong with it.
+        /// The error from parsing the header.
         error: BatchError,
     },
 }
 
-/// Walks the whole batches of a slice, front to back, and messages of formats 0 and 1 among them.
-/// Checks headers only; CRCs are the caller's.
+/// Iterates over the complete batches in a slice, including messages of formats 0 and 1. It checks
+/// only headers, so the caller must verify CRCs.
 #[derive(Clone, Debug)]
 pub struct BatchIter<'a> {
     bytes: &'a [u8],
@@ -85,22 +85,22 @@ pub struct BatchIter<'a> {
 }
 
 impl<'a> BatchIter<'a> {
-    /// A walk from the front of `bytes`.
+    /// Creates an iterator that starts at the beginning of `bytes`.
     pub const fn new(bytes: &'a [u8]) -> Self {
         Self { bytes, position: 0, end: None }
     }
 
-    /// Where the next batch starts, bytes; at the end, the end of the last whole batch.
+    /// Returns the byte position after the last batch that was returned.
     pub const fn position(&self) -> usize {
         self.position
     }
 
-    /// Why the walk ended; `None` while it goes on.
+    /// Returns why iteration ended, or `None` if it has not ended.
     pub const fn end(&self) -> Option<BatchEnd> {
         self.end
     }
 
-    /// The next batch, or why there is none.
+    /// Parses the next batch, or returns why there is none.
     fn step(&self) -> Result<BatchView<'a>, BatchEnd> {
         let position = self.position;
         let rest = self.bytes.get(position..).unwrap_or_default();

@@ -1,11 +1,12 @@
-//! What became of the transactions that a log's batches belong to.
+//! Determines the transactional state of batches during compaction.
 //!
-//! All of what is compacted lies below the last stable offset, so every transaction in it has ended:
-//! the aborted ones are known by name, the others were committed.
+//! Only data below the last stable offset is compacted, so every transaction in it has ended. The
+//! transaction index lists the aborted ones, and all others were committed.
 //!
-//! Records of an aborted one go at once. A marker goes `delete.retention.ms` after a walk over the log finds no
-//! records before it. That walk also drops an abort marker's entry from the `.txnindex`: a consumer that is
-//! given the entry skips the producer up to the marker, so the entry must never outlive it. Source: KIP-98.
+//! Aborted records are removed immediately. A marker is removed `delete.retention.ms` after a pass
+//! finds none of its transaction's records. That pass also drops an abort marker's entry from the
+//! `.txnindex`. A consumer that receives the entry skips the producer up to the marker, so the
+//! entry must never outlive the marker. Source: KIP-98.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -16,7 +17,7 @@ use crate::compaction::BatchFate;
 use crate::ids::ProducerId;
 use crate::txn_index::AbortedTxn;
 
-/// Aborted transactions by producer and marker, with their first offsets.
+/// The first offset of each aborted transaction, keyed by producer ID and marker offset.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Aborted(Arc<BTreeMap<(ProducerId, Offset), Offset>>);
 
@@ -26,7 +27,7 @@ impl Aborted {
         Self(Arc::new(entries.collect()))
     }
 
-    /// The fate of a batch of records. Markers, and what is in no transaction, count.
+    /// Classifies a batch. Markers and non-transactional batches are always live.
     pub(super) fn fate_of(&self, header: &BatchHeader) -> BatchFate {
         if !header.is_transactional() || header.is_control() {
             return BatchFate::Live;
@@ -43,11 +44,11 @@ impl Aborted {
     }
 }
 
-/// The same on the way through a log from its start on, markers included.
+/// Classifies batches, including markers, during a scan from the start of the log.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Fates {
     aborted: Aborted,
-    /// Producers with records in the log that no marker has ended so far.
+    /// The producers that have records in the log since their last marker.
     with_records: BTreeSet<ProducerId>,
 }
 
@@ -56,9 +57,7 @@ impl Fates {
         Self { aborted, with_records: BTreeSet::new() }
     }
 
-    /// The fate of the next batch.
-    ///
-    /// - `is_last`: it is the last of its producer, who is known by it.
+    /// Classifies the next batch. `is_last` is true for the last batch of a tracked producer.
     pub(super) fn next(&mut self, header: &BatchHeader, is_last: bool) -> BatchFate {
         if !header.is_transactional() {
             return BatchFate::Live;

@@ -1,4 +1,4 @@
-//! The entries of several transaction indexes, as one, without those that compaction made obsolete.
+//! Merges several transaction indexes and drops the entries that compaction made obsolete.
 
 use std::collections::BTreeMap;
 
@@ -7,30 +7,30 @@ use bytes::Bytes;
 use crate::Offset;
 use crate::txn_index::ENTRY_BYTES;
 
-/// Where the last offset stands in it: entries are in its order.
+/// The position of the last offset within an index entry. Entries are sorted by that field.
 const LAST_OFFSET_AT: usize = 2 + 8 + 8;
 
-/// The files of a group, on their way into one.
+/// The state of merging the transaction indexes of a segment group.
 #[derive(Debug, Default)]
 pub(super) struct TxnIndexes {
-    /// Segments whose files are still to be read, the last first.
+    /// The segments whose indexes remain to be read, in reverse order.
     pub(crate) left: Vec<Offset>,
-    /// Entries by last offset.
+    /// The merged entries, keyed by last offset.
     entries: BTreeMap<i64, Vec<[u8; ENTRY_BYTES]>>,
-    /// Offsets of the markers whose entries stay, ascending.
+    /// The offsets of the markers whose entries are kept, in ascending order.
     pub(crate) markers: Vec<Offset>,
-    /// The first segment's file is not what the new segment needs.
+    /// Whether the merged index differs from the first segment's file.
     pub(crate) is_changed: bool,
     pub(crate) is_written: bool,
 }
 
 impl TxnIndexes {
-    /// Those of segments that become one.
+    /// Starts a merge for the segments with these base offsets.
     pub(super) fn of(sources: &[Offset]) -> Self {
         Self { left: sources.iter().rev().copied().collect(), ..Self::default() }
     }
 
-    /// Takes in a segment's entries; another one of the same bytes is left out.
+    /// Adds one segment's entries and skips exact duplicates.
     pub(crate) fn take(&mut self, is_first: bool, bytes: &[u8]) -> Result<(), &'static str> {
         let (entries, rest) = bytes.as_chunks::<ENTRY_BYTES>();
         if !rest.is_empty() {

@@ -1,39 +1,40 @@
-//! The last offset of each key, in a table of fixed-size slots: 24 bytes a key however long it is.
+//! A hash table of the latest offset of each key. A slot takes 24 bytes for any key length.
 //!
-//! Keys are known by a 128-bit hash under a secret of the process (SipHash-2-4, 128-bit output), so
-//! nobody can make two keys that are taken for one, and by chance it does not happen: with ten
-//! billion keys the odds are 1 in 10^18. Kafka keeps MD5 in as many bytes. Open addressing, linear
-//! probing; the table grows as keys come, up to its bound.
-//! Source: Aumasson, Bernstein: "SipHash: a fast short-input PRF" (2012) and its 128-bit variant.
+//! Keys are identified by a 128-bit SipHash-2-4 with a per-process secret, so clients cannot
+//! construct collisions. With ten billion keys, the chance of an accidental collision is 1 in
+//! 10^18. Kafka stores an MD5 hash in the same space. The table uses open addressing with linear
+//! probing, and grows on demand up to its limit. Source: Aumasson, Bernstein: "SipHash: a fast
+//! short-input PRF" (2012) and its 128-bit variant.
 
 use super::MapRules;
 use crate::Offset;
 
-/// Bytes of a slot: hash and offset.
+/// The size of a slot, which holds a hash and an offset.
 pub(super) const SLOT_BYTES: usize = 24;
-/// Slots of a table that has just got its first key.
+/// The number of slots allocated for the first key.
 const SLOTS_MIN: usize = 64;
-/// A table that may still grow does so at this fill, in percent.
+/// The load factor, in percent, at which a table below its limit grows.
 const GROW_AT_PERCENT: usize = 70;
 
-/// So many keys are looked up together: enough for what a core fetches at once, few enough for its cache.
+/// The number of keys prefetched together. It is enough to saturate a core's outstanding loads and
+/// small enough for its cache.
 const FETCHED_AT_ONCE: usize = 32;
 
 const _: () = assert!(size_of::<Slot>() == SLOT_BYTES);
 
-/// A key, in the table.
+/// The 128-bit hash that represents a key in the table.
 pub(super) type KeyHash = (u64, u64);
 
 #[derive(Clone, Copy, Debug)]
 struct Slot {
     hash: KeyHash,
-    /// -1: the slot is free.
+    /// The key's latest offset, or -1 if the slot is free.
     offset: i64,
 }
 
 const FREE: Slot = Slot { hash: (0, 0), offset: -1 };
 
-/// See the file's head.
+/// Maps key hashes to their latest offsets.
 #[derive(Clone, Debug)]
 pub(super) struct KeyTable {
     secret: (u64, u64),
@@ -55,17 +56,17 @@ impl KeyTable {
         self.len
     }
 
-    /// True if so many more keys fit within the bound.
+    /// Returns whether `count` more keys fit within the limit.
     pub(super) const fn has_room(&self, count: usize) -> bool {
         self.len.saturating_add(count) <= self.keys_max
     }
 
-    /// What the table knows a key by.
+    /// Hashes a key with the table's secret.
     pub(super) fn hash(&self, key: &[u8]) -> KeyHash {
         hash128(self.secret, key)
     }
 
-    /// Notes the offsets of keys; the last one noted counts. Grows beyond the bound if it has to.
+    /// Inserts key offsets, replacing earlier ones. The table grows beyond its limit if necessary.
     pub(super) fn put_all(&mut self, keys: &[(KeyHash, Offset)]) {
         for keys in keys.chunks(FETCHED_AT_ONCE) {
             self.fetch(keys.iter().map(|(hash, _)| *hash));
@@ -83,7 +84,7 @@ impl KeyTable {
         *slot = Slot { hash, offset: offset.0 };
     }
 
-    /// The offset noted last of each key, in their order.
+    /// Looks up the latest offset of each hash, in the order given.
     pub(super) fn get_all(&self, hashes: &[KeyHash]) -> Vec<Option<Offset>> {
         if self.len == 0 {
             return vec![None; hashes.len()];
@@ -99,9 +100,9 @@ impl KeyTable {
         offsets
     }
 
-    /// Reads the slots where keys begin, which do not depend on one another: the CPU waits for all of
-    /// them together, while lookups one behind the other wait for memory each time. With 1,000,000
-    /// keys and 16 at a time a key took 73 ns instead of 320.
+    /// Prefetches the home slots of the hashes. These loads are independent, so the CPU overlaps
+    /// their cache misses, whereas sequential lookups each wait for memory. With 1,000,000 keys and
+    /// 16 at a time, a lookup took 73 ns instead of 320 ns.
     fn fetch(&self, hashes: impl Iterator<Item = KeyHash>) {
         if !self.slots.is_empty() {
             let offsets = hashes.map(|hash| self.slots[home(&self.slots, hash)].offset);
@@ -117,7 +118,7 @@ impl KeyTable {
             return;
         }
         let doubled = (now * 2).max(SLOTS_MIN);
-        // At the bound it grows only for a batch that was taken although it does not fit.
+        // At its limit the table grows only for a first batch that does not fit.
         let wanted = if is_bounded { doubled } else { doubled.min(self.slots_max.max(SLOTS_MIN)) };
         let old = std::mem::replace(&mut self.slots, vec![FREE; wanted]);
         for slot in old.into_iter().filter(|slot| slot.offset >= 0) {
@@ -127,13 +128,13 @@ impl KeyTable {
     }
 }
 
-/// Where the search for a hash begins.
+/// Returns the slot at which probing for a hash starts.
 fn home(slots: &[Slot], hash: KeyHash) -> usize {
     let index = (u128::from(hash.0) * slots.len() as u128) >> 64;
     usize::try_from(index).unwrap_or(0)
 }
 
-/// The slot of a hash, or the free one where it belongs. One slot at least is always free.
+/// Returns the slot that holds the hash, or the free slot for it. At least one slot is always free.
 fn find(slots: &[Slot], hash: KeyHash) -> usize {
     let count = slots.len();
     let mut index = home(slots, hash);
@@ -199,7 +200,7 @@ mod tests {
 
     #[test]
     fn the_hash_is_siphash_of_128_bits() {
-        // The first of the reference implementation's vectors: key 00 01 … 0f, no input.
+        // This is the reference implementation's first test vector: key 00 01 … 0f, no input.
         let secret = (0x0706_0504_0302_0100, 0x0f0e_0d0c_0b0a_0908);
         let (low, high) = hash128(secret, &[]);
         let bytes = [low.to_le_bytes(), high.to_le_bytes()].concat();
@@ -236,7 +237,7 @@ mod tests {
     fn keys_that_come_together_are_as_keys_one_by_one() {
         let rules = MapRules { bytes_max: 1000 * SLOT_BYTES, load_percent: 90, secret: (1, 2) };
         let (mut together, mut single) = (KeyTable::new(rules), KeyTable::new(rules));
-        // Some keys twice in one call, and the table grows within it.
+        // Some keys appear twice in one call, and the table grows during the call.
         let keys: Vec<_> = (0..700_i64)
             .map(|step| (together.hash(&(step * 31 % 500).to_le_bytes()), Offset(step)))
             .collect();

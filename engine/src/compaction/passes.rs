@@ -1,9 +1,9 @@
-//! The two passes over a piece of a segment, as functions of what they are given: they run on the
-//! thread that computes ([`millrace_io::Work`]), not on the shard's.
+//! The two compaction passes over a chunk of a segment. They are pure functions that run on a
+//! background thread ([`millrace_io::Work`]).
 //!
-//! Every batch's CRC is checked before it is believed, and its offsets, which lie outside it. A batch
-//! that fails is neither dropped nor written anew with a right one: the pass ends, and the log stays
-//! as it is.
+//! Each batch's CRC is verified before use, and so are its offsets, which the CRC does not cover. A
+//! corrupt batch is neither dropped nor rewritten with a valid CRC. Instead the pass ends and the
+//! log stays unchanged.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -21,50 +21,50 @@ use crate::compaction::{
 use crate::ids::ProducerId;
 use crate::legacy::is_message;
 
-/// Last offset of the last batch of each producer that is remembered; of the last marker, if there is none.
+/// The last offset of each tracked producer's last batch, or of its last marker if it has no batch.
 pub(super) type LastOffsets = Arc<BTreeMap<ProducerId, Offset>>;
 
-/// How far a pass got in its piece.
+/// The reason that a pass stopped within its chunk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum PieceEnd {
-    /// The next batch starts at `used`; less of it than a whole one is there, if anything.
+    /// The next batch starts at `used`, and the chunk holds at most a part of it.
     Next {
-        /// Bytes the next batch takes, if that is known.
+        /// The length of the next batch in bytes, if known.
         batch_bytes: Option<usize>,
     },
-    /// The map is full; the batch at `used` is for another round.
+    /// The offset map is full. The batch at `used` is left for the next round.
     Full,
-    /// The batch at `used` is none.
+    /// The batch at `used` cannot be processed, for the given reason.
     Bad(&'static str),
 }
 
-/// Where a piece's batches must lie: none starts below the first offset or reaches beyond the last.
+/// The offset range within which all batches of a chunk must lie.
 pub(super) type Bounds = Range<Offset>;
 
-/// What pass 1 is given.
+/// The input of pass 1.
 #[derive(Debug)]
 pub(super) struct MapPiece {
     pub(super) keys: KeyOffsets,
     pub(super) bytes: Bytes,
     pub(super) bounds: Bounds,
-    /// Batches that end below this are not dirty.
+    /// The first dirty offset. Batches that end below it are skipped.
     pub(super) from: Offset,
     pub(super) aborted: Aborted,
     pub(super) limit_bytes: usize,
 }
 
-/// What pass 1 gives.
+/// The output of pass 1.
 #[derive(Debug)]
 pub(super) struct Mapped {
     pub(super) keys: KeyOffsets,
-    /// Bytes of whole batches from the front of the piece on.
+    /// The number of bytes of complete batches consumed from the chunk.
     pub(super) used: usize,
-    /// The offset behind the last of them.
+    /// The offset after the last consumed batch.
     pub(super) next: Offset,
     pub(super) end: PieceEnd,
 }
 
-/// Pass 1 over a piece: notes the keys of its batches.
+/// Runs pass 1 over a chunk, adding the keys of its batches to the offset map.
 pub(super) fn map_piece(piece: MapPiece) -> Mapped {
     let MapPiece { mut keys, bytes, bounds, from, aborted, limit_bytes } = piece;
     let (used, next, end) = walk(&bytes, bounds, |view| {
@@ -80,19 +80,19 @@ pub(super) fn map_piece(piece: MapPiece) -> Mapped {
     Mapped { keys, used, next, end }
 }
 
-/// What pass 2 is given.
+/// The input of pass 2.
 #[derive(Debug)]
 pub(super) struct CleanPiece {
     pub(super) keys: KeyOffsets,
     pub(super) bytes: Bytes,
     pub(super) bounds: Bounds,
     pub(super) last_offsets: LastOffsets,
-    /// As the piece before left them.
+    /// The transaction state after the previous chunk.
     pub(super) fates: Fates,
     pub(super) rules: CleanRules,
 }
 
-/// What pass 2 gives.
+/// The output of pass 2.
 #[derive(Debug)]
 pub(super) struct Swept {
     pub(super) keys: KeyOffsets,
@@ -100,28 +100,29 @@ pub(super) struct Swept {
     pub(super) used: usize,
     pub(super) next: Offset,
     pub(super) end: PieceEnd,
-    /// The batches that are left, in order.
+    /// The headers of the retained batches, in order.
     pub(super) kept: Vec<BatchHeader>,
     /// Offsets of the markers whose entries in the transaction index are still needed, ascending.
     pub(super) markers: Vec<Offset>,
-    /// The bytes of the batches; neighbours that stay as they are are one slice of the piece.
+    /// The bytes of the retained batches. Adjacent unchanged batches share one slice of the input.
     pub(super) chunks: Vec<Bytes>,
-    /// Batches that were changed or are gone.
+    /// The number of batches that were rewritten or removed.
     pub(super) changed: u64,
-    /// Records gone.
+    /// The number of records that were removed.
     pub(super) removed_records: u64,
 }
 
-/// Pass 2 over a piece: what is left of its batches.
+/// Runs pass 2 over a chunk, filtering obsolete records out of its batches.
 pub(super) fn clean_piece(piece: CleanPiece) -> Swept {
     let CleanPiece { keys, bytes, bounds, last_offsets, mut fates, rules } = piece;
     let (mut kept, mut changed, mut removed_records) = (Vec::new(), 0, 0);
     let (mut chunks, mut markers) = (Vec::new(), Vec::new());
-    // Of the piece: what stays as it is and is not among the chunks yet.
+    // This is the range of unchanged input that has not been added to `chunks` yet.
     let mut run = 0..0;
     let (used, next, end) = walk(&bytes, bounds, |view| {
         let header = view.header;
-        // A snapshot does not tell where the marker lies by which alone a producer is known: it may be any.
+        // For a producer known only by a marker, a snapshot lacks that marker's offset, so any of
+        // its markers may be the last.
         let is_it =
             |last: &Offset| *last == header.last_offset() || last.0 < 0 && header.is_control();
         let is_last = last_offsets.get(&header.producer_id).is_some_and(is_it);
@@ -168,8 +169,8 @@ fn flush(bytes: &Bytes, run: &Range<usize>, chunks: &mut Vec<Bytes>) {
     }
 }
 
-/// Shows the whole, right batches of a piece to `take` until it has enough. Returns the bytes
-/// walked over, the offset behind them, and why the walk ended.
+/// Passes each complete, valid batch of a chunk to `take` until that returns an error. Returns the
+/// bytes consumed, the next offset and the reason for stopping.
 fn walk(
     bytes: &[u8],
     mut bounds: Bounds,
@@ -190,7 +191,7 @@ fn walk(
             return (at, bounds.start, PieceEnd::Bad("a batch with a wrong CRC"));
         }
         if is_message(view.bytes) {
-            // Kafka cleans them, too. A log with some is old, and changing them gains little.
+            // Kafka compacts legacy messages too, but such logs are old and gain little from it.
             return (at, bounds.start, PieceEnd::Bad("messages of a format before 2"));
         }
         if let Err(end) = take(&view) {
@@ -200,7 +201,7 @@ fn walk(
     }
     let end = match batches.end() {
         Some(BatchEnd::Torn { batch_bytes, .. }) => PieceEnd::Next { batch_bytes },
-        // The first bytes of a small offset are zeros.
+        // A partial header can look blank, because a small offset starts with zero bytes.
         Some(BatchEnd::Blank { position }) if bytes.len() - position < HEADER_BYTES => {
             PieceEnd::Next { batch_bytes: None }
         }

@@ -1,4 +1,4 @@
-//! What of a log is to be compacted, when, and which segments become one.
+//! Decides when to compact a log, which range to compact, and which segments to merge.
 //!
 //! ```text
 //!  log start        first dirty                    end                        log end
@@ -6,8 +6,8 @@
 //!  │  sealed segments │      sealed segments         │   … active segment        │
 //! ```
 //!
-//! The rules are Kafka's (`LogCleanerManager`, `Cleaner.groupSegmentsBySize`), and one more: what is
-//! not on the device yet is not compacted, so that gaps lie below the recovery point only.
+//! The rules are Kafka's (`LogCleanerManager`, `Cleaner.groupSegmentsBySize`) with one addition:
+//! unsynced data is not compacted, so offset gaps exist only below the recovery point.
 
 use millrace_io::Now;
 
@@ -15,25 +15,25 @@ use crate::Offset;
 use crate::log::{Log, Phase};
 use crate::segment::Segment;
 
-/// What could be compacted of a log now.
+/// The part of a log that can be compacted now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Cleanable {
-    /// Everything below has been compacted.
+    /// The offset below which the log has been compacted.
     pub first_dirty: Offset,
-    /// Nothing from here on may be compacted yet.
+    /// The first offset that may not be compacted yet.
     pub end: Offset,
-    /// Bytes of segments below `first_dirty`.
+    /// The size in bytes of the segments below `first_dirty`.
     pub clean_bytes: u64,
-    /// Bytes of segments from there to `end`.
+    /// The size in bytes of the segments from `first_dirty` to `end`.
     pub dirty_bytes: u64,
-    /// The oldest of it has waited longer than `max.compaction.lag.ms`.
+    /// Whether the oldest dirty data has waited longer than `max.compaction.lag.ms`.
     pub is_overdue: bool,
-    /// The share of it that is dirty exceeds `min.cleanable.dirty.ratio`.
+    /// Whether the dirty ratio exceeds `min.cleanable.dirty.ratio`.
     pub is_dirty_enough: bool,
 }
 
 impl Cleanable {
-    /// The dirty share, in millionths.
+    /// Returns the dirty ratio in parts per million.
     pub fn dirty_ppm(&self) -> u64 {
         let total = u128::from(self.clean_bytes) + u128::from(self.dirty_bytes);
         let ppm = u128::from(self.dirty_bytes) * 1_000_000 / total.max(1);
@@ -42,14 +42,15 @@ impl Cleanable {
 }
 
 impl Log {
-    /// Everything below has been compacted; kept in `cleaner-offset-checkpoint`.
+    /// Returns the offset below which the log is compacted, as in `cleaner-offset-checkpoint`.
     pub fn first_dirty_offset(&self) -> Offset {
-        // A log that was cut, or whose start has moved on, begins again, as in Kafka.
+        // As in Kafka, compaction restarts if truncation or deletion put the offset out of range.
         let is_within = self.cleaned_to >= self.log_start && self.cleaned_to <= self.log_end;
         if is_within { self.cleaned_to } else { self.log_start }
     }
 
-    /// What could be compacted now; `None` if that is nothing, or not wanted, or under way.
+    /// Returns what can be compacted now. It returns `None` if there is nothing, or if compaction
+    /// is disabled or already running.
     pub fn cleanable(&self, now: Now) -> Option<Cleanable> {
         let is_wanted = matches!(self.phase, Phase::Running) && self.spec.config.cleanup_compact;
         if !is_wanted || self.compaction.is_some() {
@@ -98,7 +99,7 @@ impl Log {
         lag_ms > 0 && largest.unwrap_or(segment.touched_ms) > now.wall.0.saturating_sub(lag_ms)
     }
 
-    /// The sealed segments below `end`, in groups that become one segment each.
+    /// Groups the sealed segments below `end`. Each group is merged into one segment.
     pub(super) fn compaction_groups(&self, end: Offset) -> Vec<Vec<Offset>> {
         let config = &self.spec.config;
         let mut groups: Vec<Vec<Offset>> = Vec::new();

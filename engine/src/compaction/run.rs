@@ -1,4 +1,4 @@
-//! A compaction under way: reads segments, has them judged, writes what is left beside them.
+//! Runs a compaction: reads segments, filters them, and writes the result to `.cleaned` files.
 //!
 //! ```text
 //!            ┌────────── a piece ──────────┐                ┌────────── a piece ─────────┐
@@ -9,14 +9,14 @@
 //!                                              └── Discard, if nothing changed
 //! ```
 //!
-//! Before the first piece it waits for the log's aborted transactions, if they are not in memory.
-//! One op is under way at a time. After each piece it stops and says so
-//! ([`CompactionEvent::Moved`]): the caller lets it go on, as fast as it likes
-//! ([`Log::advance_compaction`]). Nothing of the log changes before a swap begins; up to there it
-//! can be given up at any moment.
+//! Before the first chunk, the run loads the log's aborted transactions if they are not in memory.
+//! It has one operation in flight at a time. After each chunk it pauses and emits
+//! [`CompactionEvent::Moved`], and the caller resumes it at its own pace with
+//! [`Log::advance_compaction`]. The log does not change until a swap begins, so the run can be
+//! cancelled at any time before that.
 //!
-//! What is read and written goes out of the page cache behind it. Reads by others in the range
-//! are cold ones meanwhile ([`Log::set_hot_mark`]), so none of them stalls the shard.
+//! Data is evicted from the page cache after it is read or written. Other reads of the range are
+//! treated as cold meanwhile ([`Log::set_hot_mark`]), so they cannot block the shard.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -49,7 +49,8 @@ use crate::wires::{Outcome, Pending, may_pass};
 const CACHED_BYTES_MAX: u64 = 64 << 20;
 
 impl Log {
-    /// Begins to compact what [`Self::cleanable`] tells. False if there is nothing to do.
+    /// Starts compacting the range that [`Self::cleanable`] reports. Returns false if there is
+    /// none.
     pub fn begin_compaction<M>(
         &mut self,
         now: Now,
@@ -93,19 +94,19 @@ impl Log {
         true
     }
 
-    /// From now on no compaction that begins removes a tombstone from an offset on; `None`: all go when
-    /// their time is over. For whoever keeps a state of the log up to that offset: without the
-    /// tombstone it would not learn of the deletion.
+    /// Makes future compactions keep the tombstones at or above `offset`. With `None`, all
+    /// tombstones expire normally. A caller that holds a snapshot of the log up to that offset
+    /// needs this, because it would otherwise miss deletions.
     pub fn keep_tombstones_from(&mut self, offset: Option<Offset>) {
         self.tombstones_kept_from = offset.unwrap_or(Offset(i64::MAX));
     }
 
-    /// True while a compaction is under way.
+    /// Returns whether a compaction is in progress.
     pub const fn is_compacting(&self) -> bool {
         self.compaction.is_some()
     }
 
-    /// Goes on with one that waited for the aborted transactions, which are there now or cannot be read.
+    /// Resumes a compaction after loading the aborted transactions has succeeded or failed.
     pub(crate) fn on_aborted_known<M>(
         &mut self,
         now: Now,
@@ -117,14 +118,15 @@ impl Log {
         }
     }
 
-    /// Does the next piece. Harmless if one is under way, or no compaction is.
+    /// Processes the next chunk. It does nothing if a chunk is in progress or no compaction is
+    /// running.
     pub fn advance_compaction<M>(&mut self, now: Now, ops: &mut Vec<Op<M>>) {
         self.with_compaction(now, ops, |log, run, now, ops| {
             if run.has_op { Ok(Next::Wait) } else { log.go_on(run, now, ops) }
         });
     }
 
-    /// Gives a compaction up, unless it is changing names already.
+    /// Cancels the compaction, unless it is already swapping segments.
     pub(crate) fn give_up_compaction<M>(&mut self, now: Now, ops: &mut Vec<Op<M>>) {
         if let Some(run) = &mut self.compaction {
             run.is_given_up = true;
@@ -133,14 +135,14 @@ impl Log {
         self.pursue_compaction(now, ops);
     }
 
-    /// The log has ended: nothing of a compaction matters any more.
+    /// Discards the compaction state because the log has stopped.
     pub(crate) fn drop_compaction(&mut self) {
         if self.compaction.take().is_some() {
             self.events.push(LogEvent::Compaction(CompactionEvent::GivenUp));
         }
     }
 
-    /// Runs a step with the compaction taken out of the log, and what follows at once from it.
+    /// Takes the compaction out of the log, runs a step and any steps that follow immediately.
     pub(super) fn with_compaction<M>(
         &mut self,
         now: Now,
@@ -172,7 +174,7 @@ impl Log {
                 }
             };
         }
-        // A step may have failed the log for good.
+        // A step may have put the log into the failed state.
         if matches!(self.phase, Phase::Running | Phase::Closing) {
             self.compaction = Some(run);
         } else {
@@ -208,7 +210,7 @@ impl Log {
         Ok(Next::Wait)
     }
 
-    /// One of its ops ended.
+    /// Handles the completion of a compaction operation.
     pub(crate) fn on_compaction<M>(
         &mut self,
         now: Now,
@@ -230,7 +232,7 @@ impl Log {
                 Step::TxnIndexRead => on_txn_index_read(run, outcome.read()),
                 Step::TxnIndexWritten => done(outcome.done(), "writing a .txnindex"),
                 Step::TargetSynced => on_target_synced(run, outcome.done(), ops),
-                // What cannot be removed is found at the next start, or written over.
+                // A file that cannot be removed is cleaned up at the next startup, or overwritten.
                 Step::Removed => Ok(Next::Go),
                 Step::Named | Step::DirectorySynced | Step::Settled => {
                     log.on_swap_step(now, run, step, outcome.done(), ops)
@@ -239,7 +241,7 @@ impl Log {
         });
     }
 
-    /// The next thing to do, no op being under way.
+    /// Starts the next step. No operation may be in flight.
     fn go_on<M>(&mut self, run: &mut Compaction, now: Now, ops: &mut Vec<Op<M>>) -> Progress {
         if run.is_given_up && !run.is_swapping() && !matches!(run.stage, Stage::Discard(..)) {
             return Err(Trouble::Gone);
@@ -267,7 +269,7 @@ impl Log {
         }
     }
 
-    /// Pass 1: the next piece of the dirty part, or its end.
+    /// Continues pass 1 with the next chunk of the dirty part, or finishes the pass.
     fn map_on<M>(&mut self, run: &mut Compaction, ops: &mut Vec<Op<M>>) -> Progress {
         if run.waits_for_aborted() {
             if !self.load_aborted(ops) {
@@ -333,7 +335,7 @@ impl Log {
         result: Result<(FileRef, u64), IoError>,
     ) -> Progress {
         let base = run.opening;
-        // Retention may have taken it meanwhile, name and all.
+        // Retention may have deleted the segment and its file in the meantime.
         let Some(index) = self.segment_index(base) else { return Err(Trouble::Gone) };
         let (segment, bounds) = (&self.segments[index], base..self.segment_end(index));
         let (file, length) = result.map_err(|error| Trouble::Io(error, "opening a segment"))?;
@@ -388,7 +390,7 @@ impl Log {
         self.compaction_op(run, Step::Swept, ops, |token| Op::Compute { token, work })
     }
 
-    /// Pass 2: the next piece of a group, the next group, or the end.
+    /// Continues pass 2 with the group's next chunk or the next group, or finishes the pass.
     fn clean_on<M>(&mut self, run: &mut Compaction, ops: &mut Vec<Op<M>>) -> Progress {
         let Some(target) = &mut run.target else { return self.next_group(run, ops) };
         if let Some(source) = &run.source {
@@ -407,7 +409,7 @@ impl Log {
 
     fn next_group<M>(&mut self, run: &mut Compaction, ops: &mut Vec<Op<M>>) -> Progress {
         while let Some(mut sources) = run.groups.pop_front() {
-            // Retention may have taken some meanwhile.
+            // Retention may have deleted some of the segments in the meantime.
             sources.retain(|base| self.segment_mut(*base).is_some());
             let Some(base) = sources.first().copied() else { continue };
             run.report.segments_before += u32::try_from(sources.len()).unwrap_or(u32::MAX);
@@ -448,7 +450,7 @@ impl Log {
         if length == 0 {
             return Ok(Next::Go);
         }
-        // Left by a compaction that was given up and could not remove it.
+        // The file is left over from a cancelled compaction that could not remove it.
         let empty = |token| Op::Truncate { token, file, length: 0 };
         self.compaction_op(run, Step::TargetEmptied, ops, empty)
     }
@@ -500,7 +502,7 @@ impl Log {
         Ok(Next::Pause)
     }
 
-    /// All of a group is read and written.
+    /// Finishes a group after all of it has been read and written.
     fn end_group(&mut self, run: &mut Compaction) -> Progress {
         let Some(target) = &mut run.target else { return Err(Trouble::Gone) };
         if target.changed == 0 && target.sources.len() == 1 {
@@ -520,8 +522,7 @@ impl Log {
         Ok(Next::Go)
     }
 
-    /// The indexes are written one after the other, those of transactions joined, then the batches
-    /// synced.
+    /// Writes the indexes one by one, merges the transaction indexes, and then syncs the segment.
     fn seal_on<M>(&mut self, run: &mut Compaction, ops: &mut Vec<Op<M>>) -> Progress {
         let Some(target) = &mut run.target else { return Err(Trouble::Gone) };
         let base = target.segment.base_offset;
@@ -538,7 +539,7 @@ impl Log {
         self.compaction_op(run, Step::TargetSynced, ops, |token| Op::Sync { token, file })
     }
 
-    /// See [`Log::verify`].
+    /// Checks the compaction invariants for [`Log::verify`].
     pub(crate) fn verify_compaction(&self) {
         let Some(run) = &self.compaction else { return };
         let (end, written) = (run.end, self.written);
@@ -549,7 +550,7 @@ impl Log {
     }
 }
 
-/// Pass 1 of a piece is done.
+/// Handles the result of pass 1 for one chunk.
 fn on_mapped<M>(
     run: &mut Compaction,
     result: Result<Computed, IoError>,
@@ -559,7 +560,7 @@ fn on_mapped<M>(
     let Mapped { keys, used, next, end } = mapped;
     run.keys = Some(keys);
     if end == PieceEnd::Full {
-        // The source is over, whatever it still holds; the rest is for another round.
+        // The map is full, so the rest of the segment is left for the next round.
         if let (Some(source), Some(keys)) = (&mut run.source, &run.keys) {
             source.bytes = source.position;
             run.end = keys.end_offset();
@@ -570,7 +571,7 @@ fn on_mapped<M>(
     Ok(Next::Pause)
 }
 
-/// Moves behind the used bytes of a piece; the page cache forgets them.
+/// Advances past the consumed bytes of a chunk and evicts them from the page cache.
 fn move_on<M>(
     run: &mut Compaction,
     (used, next): (usize, Offset),
@@ -588,7 +589,7 @@ fn move_on<M>(
     let bad = |reason| Trouble::Bad { segment: source.base, position: source.position, reason };
     source.length = match end {
         PieceEnd::Next { batch_bytes } if left > 0 => {
-            // Nothing was used: the next read brings the batch whole, or at least its header.
+            // If nothing was consumed, the next read must cover the batch or at least its header.
             match batch_bytes {
                 Some(bytes) if bytes as u64 > left => return Err(bad("a batch that is cut off")),
                 Some(bytes) if used == 0 => Some(u32::try_from(bytes).unwrap_or(u32::MAX)),
@@ -619,13 +620,13 @@ fn on_target_synced<M>(
     Ok(Next::Go)
 }
 
-/// What is written of the target goes; then what is said.
+/// Schedules removal of the target's files, followed by the action `then`.
 pub(super) fn discard(run: &mut Compaction, then: Then) {
     run.source = None;
     let names = run.target.take().map_or_else(Vec::new, |target| {
         let base = target.segment.base_offset;
-        // Popped from the back: swap names first and the copy of the batches last, for as long as
-        // that is there nobody takes one of the others for finished.
+        // Names are popped from the back, so the `.swap` files go first and `.log.cleaned` last.
+        // While that file exists, recovery treats the others as incomplete.
         let mut names = vec![cleaned_name(base, LOG_SUFFIX)];
         for suffix in [OFFSET_INDEX_SUFFIX, TIME_INDEX_SUFFIX] {
             names.push(cleaned_name(base, suffix));
@@ -636,7 +637,7 @@ pub(super) fn discard(run: &mut Compaction, then: Then) {
         names
     });
     if matches!(then, Then::NextGroup) && !names.is_empty() {
-        // Nothing but the copy of the batches was made.
+        // Only the `.log.cleaned` file was created.
         run.stage = Stage::Discard(names.into_iter().take(1).collect(), then);
     } else {
         run.stage = Stage::Discard(names, then);

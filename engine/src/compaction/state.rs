@@ -1,4 +1,4 @@
-//! A compaction under way, as far as it is.
+//! The state of a running compaction.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -14,75 +14,75 @@ use crate::compaction::passes::LastOffsets;
 use crate::compaction::{CleanRules, KeyOffsets, MapRules};
 use crate::segment::{LazyFile, Segment};
 
-/// Bytes of output after which they are sent to the device, and those before them forgotten.
+/// The interval, in output bytes, at which writeback starts and earlier output leaves the cache.
 const WRITEBACK_BYTES: u64 = 4 << 20;
 
-/// What a compaction may take.
+/// The memory limits of a compaction.
 #[derive(Clone, Copy, Debug)]
 pub struct CompactionLimits {
-    /// Bounds the map of keys.
+    /// The limits of the offset map.
     pub map: MapRules,
-    /// Bytes read at a time; a larger batch comes whole.
+    /// The number of bytes per read. A larger batch is still read whole.
     pub read_bytes: u32,
 }
 
-/// What came of a compaction.
+/// The statistics of a finished compaction.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct CompactionReport {
-    /// Everything below is compacted now.
+    /// The offset below which the log is now compacted.
     pub cleaned_to: Offset,
-    /// Bytes read, by both passes.
+    /// The number of bytes read by both passes.
     pub bytes_read: u64,
-    /// Bytes written.
+    /// The number of bytes written to new segments.
     pub bytes_written: u64,
-    /// Records that are gone.
+    /// The number of records removed.
     pub removed_records: u64,
-    /// Segments that were looked through, and what became of them.
+    /// The number of segments that were processed.
     pub segments_before: u32,
-    /// See `segments_before`.
+    /// The number of segments that they were merged into.
     pub segments_after: u32,
 }
 
-/// What a compaction tells, in [`LogEvent::Compaction`].
+/// The progress of a compaction, reported in [`LogEvent::Compaction`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CompactionEvent {
-    /// A piece is done; [`Log::advance_compaction`] does the next.
+    /// A chunk is finished. [`Log::advance_compaction`] processes the next one.
     Moved {
-        /// Bytes read since the last time.
+        /// The number of bytes read since the previous event.
         bytes_read: u64,
-        /// Bytes written since the last time.
+        /// The number of bytes written since the previous event.
         bytes_written: u64,
     },
-    /// It is done.
+    /// The compaction finished successfully.
     Done(CompactionReport),
-    /// It was given up, and the log is as it was or compacted in part: its segments went away, or
-    /// the log ends.
+    /// The compaction was cancelled because its segments were deleted or the log is stopping. The
+    /// log is unchanged or partly compacted.
     GivenUp,
-    /// The disk is full or descriptors are short: another time.
+    /// The disk is full or file descriptors are exhausted. The compaction can be retried later.
     Postponed(IoError),
-    /// It cannot be done.
+    /// The compaction failed with an error that a retry will not fix.
     Failed {
-        /// For the operator.
+        /// A description of the error for the operator.
         reason: String,
-        /// Whoever computed died over it.
+        /// Whether the background worker panicked.
         has_worker_died: bool,
     },
 }
 
-/// A compaction under way. See the file's head.
+/// The state of one compaction run, from building the offset map to the last swap.
 #[derive(Debug)]
 pub(crate) struct Compaction {
     pub(crate) limits: CompactionLimits,
     pub(crate) rules: CleanRules,
-    /// Where the dirty part begins and where it ends.
+    /// The start of the dirty range, which ends at `end`.
     pub(crate) first_dirty: Offset,
     pub(crate) end: Offset,
-    /// Away while something is computed.
+    /// The offset map. It is `None` while a background worker has it.
     pub(crate) keys: Option<KeyOffsets>,
     pub(crate) last_offsets: LastOffsets,
     /// The log's aborted transactions, once they are in memory.
     pub(super) aborted: Option<Aborted>,
-    /// Of the batches behind the last piece of pass 2.
+    /// The transaction state after the last chunk of pass 2.
     pub(super) fates: Fates,
     pub(super) stage: Stage,
     pub(crate) source: Option<Source>,
@@ -91,14 +91,14 @@ pub(crate) struct Compaction {
     /// Groups that are still to be cleaned.
     pub(crate) groups: VecDeque<Vec<Offset>>,
     pub(super) target: Option<Box<Target>>,
-    /// An op is under way that it waits for.
+    /// Whether the compaction is waiting for an in-flight operation.
     pub(super) has_op: bool,
-    /// A swap's sync of the folder could not begin for want of descriptors: not before this.
+    /// When to retry a swap's directory sync that failed for lack of file descriptors.
     pub(crate) retry_at: Option<Mono>,
     pub(crate) is_given_up: bool,
     pub(crate) drops_mapped: bool,
     pub(crate) report: CompactionReport,
-    /// Bytes since the caller was told last.
+    /// The bytes read and written since the last progress event.
     pub(crate) moved: (u64, u64),
 }
 
@@ -106,14 +106,14 @@ pub(crate) struct Compaction {
 pub(super) enum Stage {
     Map,
     Clean,
-    /// The indexes of the target are being written, then all of it synced.
+    /// The target's indexes are being written, and then the target is synced.
     Seal,
     Swap(Swap),
-    /// What was written is removed: these names are left. Then it goes on or ends.
+    /// The output is being removed. The fields are the remaining file names and the next action.
     Discard(Vec<String>, Then),
 }
 
-/// What follows when a target was removed.
+/// The action that follows the removal of a target.
 #[derive(Debug)]
 pub(super) enum Then {
     NextGroup,
@@ -126,25 +126,25 @@ pub(crate) struct Source {
     pub(crate) base: Offset,
     pub(crate) file: FileRef,
     pub(crate) position: u64,
-    /// Bytes of the segment.
+    /// The segment's length in bytes.
     pub(crate) bytes: u64,
-    /// Where its batches from the position on may lie.
+    /// The offset range within which the remaining batches must lie.
     pub(crate) bounds: Range<Offset>,
-    /// Bytes to read next, if more than usual: a large batch.
+    /// The size of the next read, if a large batch needs more than the default.
     pub(crate) length: Option<u32>,
 }
 
 /// The segment that is being written.
 #[derive(Debug)]
 pub(super) struct Target {
-    /// Base offsets of what becomes of it.
+    /// The base offsets of the segments that are merged into this one.
     pub(super) sources: Vec<Offset>,
-    /// How many of them are read.
+    /// The number of source segments that have been read.
     pub(crate) at: usize,
     pub(super) file: Option<FileRef>,
-    /// Takes in what is written, index entries too.
+    /// The state of the new segment, including its index entries.
     pub(super) segment: Segment,
-    /// The batches of the write that is under way.
+    /// The headers of the batches in the in-flight write.
     pub(crate) writing: Vec<BatchHeader>,
     pub(crate) changed: u64,
     pub(crate) written_back: u64,
@@ -153,7 +153,7 @@ pub(super) struct Target {
     pub(super) txn_indexes: TxnIndexes,
 }
 
-/// What an op of a compaction was for.
+/// The purpose of a compaction operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Step {
     SourceOpened,
@@ -173,7 +173,7 @@ pub(crate) enum Step {
     Settled,
 }
 
-/// Why it cannot go on.
+/// The reason that a compaction cannot continue.
 pub(super) enum Trouble {
     Io(IoError, &'static str),
     Bad { segment: Offset, position: u64, reason: &'static str },
@@ -183,32 +183,33 @@ pub(super) enum Trouble {
 
 pub(super) type Progress = Result<Next, Trouble>;
 
-/// What comes next.
+/// What a compaction does after a step.
 pub(super) enum Next {
-    /// An op was emitted.
+    /// It waits for the operation that was just submitted.
     Wait,
-    /// A piece is done: the caller decides when it goes on.
+    /// It has finished a chunk and waits for the caller to resume it.
     Pause,
-    /// On with it at once.
+    /// It continues immediately.
     Go,
-    /// It is over.
+    /// It ends with this event.
     End(CompactionEvent),
 }
 
 impl Compaction {
-    /// True while it waits for the log's aborted transactions: nothing was read or written so far.
+    /// Returns whether the run is still waiting for the aborted transactions, before any other I/O.
     pub(crate) const fn waits_for_aborted(&self) -> bool {
         matches!(self.stage, Stage::Map) && self.aborted.is_none()
     }
 
-    /// True once names are being changed: from there it goes on to the swap's end.
+    /// Returns whether files are being renamed. A swap cannot be cancelled once it has started.
     pub(crate) const fn is_swapping(&self) -> bool {
         matches!(self.stage, Stage::Swap(_))
     }
 }
 
 impl Target {
-    /// Sends what was written a while ago to the device, and forgets what was sent before.
+    /// Starts writeback of older output, and evicts the previously written-back range from the
+    /// cache.
     pub(crate) fn write_back<M>(&mut self, ops: &mut Vec<Op<M>>) {
         let Some(file) = &self.file else { return };
         while self.segment.bytes >= self.written_back + 2 * WRITEBACK_BYTES {
@@ -221,7 +222,7 @@ impl Target {
         }
     }
 
-    /// The finished segment, with its file open.
+    /// Returns the finished segment with its file open.
     pub(super) fn into_segment(self) -> Segment {
         let mut segment = self.segment;
         segment.file = self.file.map_or(LazyFile::Closed, LazyFile::Open);
@@ -230,22 +231,22 @@ impl Target {
     }
 }
 
-/// How far a swap is.
+/// The current step of a segment swap.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum SwapStep {
-    /// So many files have their `.swap` names.
+    /// This many files have been renamed to `.swap`.
     Naming(usize),
-    /// The folder is being synced.
+    /// The directory is being synced.
     Committing,
     /// Old segments are still being loaded, flushed or opened.
     Waiting,
-    /// The new segment is installed, the old files get `.deleted` names.
+    /// The new segment is installed, and the old files are being renamed to `.deleted`.
     Dooming,
-    /// So many files still wait for their final names.
+    /// This many files remain to be renamed to their final names.
     Settling(usize),
 }
 
-/// A swap under way.
+/// The state of a segment swap in progress.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Swap {
     /// Base offset of the new segment.

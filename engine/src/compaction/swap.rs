@@ -1,19 +1,19 @@
-//! A cleaned segment takes the place of those it was made of.
+//! Replaces a group of segments with the compacted segment that was built from them.
 //!
-//! ```text
-//!  X.timeindex, X.index, X.log: .cleaned ─▶ .swap   one after the other, the batches last
-//!  sync of the folder                               from here on the new segment counts
-//!  in memory: the new segment for the old ones      once nobody loads or flushes one of them
-//!  the others' files ─▶ .deleted                    removed after file.delete.delay.ms
-//!  X.index, X.timeindex, X.log: .swap ─▶ no suffix  over the old files of that name
-//! ```
+//! 1. `X.timeindex`, `X.index` and `X.log` are renamed from `.cleaned` to `.swap`, in that order.
+//! 2. The directory is synced, which commits the new segment.
+//! 3. The new segment replaces the old ones in memory, once none is being loaded or flushed.
+//! 4. The other segments' files are renamed to `.deleted`, and removed after
+//!    `file.delete.delay.ms`.
+//! 5. The `.swap` suffixes are dropped, which overwrites the old files of segment `X`.
 //!
-//! A crash at any point leaves one of two things: a `.cleaned` file, and then all of it is removed
-//! and the old segments stand; or `.swap` files alone, and then recovery goes on from the fourth
-//! line (`recovery/swap.rs`). The old segments are renamed away before the last step, so there is no
-//! moment in which two segments hold the same offsets under their final names.
+//! If a `.cleaned` file exists after a crash, recovery removes all new files and keeps the old
+//! segments. If only `.swap` files exist, recovery continues from step 4 (`recovery/swap.rs`). The
+//! old segments are renamed before the last step, so no two segments ever hold the same offsets
+//! under their final names.
 //!
-//! Until the last step the new segment is pinned: under its final name lies the old file.
+//! The new segment's file is pinned open until the last step, because its final name still refers
+//! to the old file.
 
 use millrace_io::{IoError, Now, Op};
 
@@ -28,11 +28,11 @@ use crate::segment::{
 };
 use crate::wires::{Pending, is_exhausted};
 
-/// The files that are renamed; the last one is what makes the swap count.
+/// The suffixes of the files to rename. Renaming the last one commits the swap.
 const NAMES: [&str; 3] = [TIME_INDEX_SUFFIX, OFFSET_INDEX_SUFFIX, LOG_SUFFIX];
 
 impl Log {
-    /// The next step of a swap, no op of it being under way.
+    /// Starts the next step of a swap. No swap operation may be in flight.
     pub(super) fn swap_segments_on<M>(
         &mut self,
         run: &mut Compaction,
@@ -86,7 +86,7 @@ impl Log {
         self.segments.binary_search_by_key(&base, |segment| segment.base_offset).ok()
     }
 
-    /// One of a swap's ops ended.
+    /// Handles the completion of a swap operation.
     pub(super) fn on_swap_step<M>(
         &mut self,
         now: Now,
@@ -98,7 +98,7 @@ impl Log {
         let Stage::Swap(Swap { base, at }) = &mut run.stage else { return Err(Trouble::Gone) };
         let base = *base;
         match (&mut *at, result) {
-            // Nothing counts yet: what was written goes, the old segments stand.
+            // The swap is not committed, so the output is removed and the old segments remain.
             (SwapStep::Naming(_), Err(error)) => {
                 run.stage = Stage::Clean;
                 Err(Trouble::Io(error, "naming a segment's copy"))
@@ -114,7 +114,7 @@ impl Log {
                 *at = SwapStep::Waiting;
                 Ok(Next::Go)
             }
-            // The folder could not be opened: nothing was tried, and it is tried again.
+            // The directory could not be opened, so no sync was attempted and a retry is safe.
             (SwapStep::Committing, Err(error)) if is_exhausted(error) && self.is_running() => {
                 run.retry_at = Some(now.mono.plus_ms(SPACE_RETRY_MS));
                 self.note_exhausted("the sync of a compacted segment's names", error);
@@ -129,8 +129,8 @@ impl Log {
                 self.end_swap(run, base, ops);
                 Ok(Next::Pause)
             }
-            // The new names count, but not all could be made: what the folder holds is not what is
-            // known here. The next start puts it right.
+            // The swap is committed but incomplete, so the directory no longer matches the state in
+            // memory. Recovery completes it at the next startup.
             (_, Err(error)) => {
                 let dir = self.spec.dir.display().to_string();
                 self.fail(format!("putting a compacted segment into {dir} failed: {error}"));
@@ -142,7 +142,7 @@ impl Log {
         }
     }
 
-    /// Puts the new segment into the place of the old ones, if nobody is at those.
+    /// Replaces the old segments with the new one in memory, unless any of them is in use.
     fn replace_segments<M>(
         &mut self,
         run: &mut Compaction,
@@ -182,20 +182,20 @@ impl Log {
         true
     }
 
-    /// The new segment has its final names: it is one like all others.
+    /// Finishes a swap once the new segment's files have their final names.
     fn end_swap<M>(&mut self, run: &mut Compaction, base: Offset, ops: &mut Vec<Op<M>>) {
         if let Some(segment) = self.segment_mut(base) {
             segment.is_pinned = false;
         }
         run.stage = Stage::Clean;
-        // The next sync, whenever it comes, makes the names durable; recovery can do without.
+        // The next sync makes the renames durable. Recovery does not depend on that.
         self.sync.is_directory_dirty = true;
         if std::mem::take(&mut self.janitor.is_drop_waiting) && self.phase_takes_writes() {
             self.drop_below_start(ops);
         }
     }
 
-    /// Goes on with a swap that waited for something that is no op of its own.
+    /// Resumes a swap that was waiting for something other than its own operation.
     pub(crate) fn pursue_compaction<M>(&mut self, now: Now, ops: &mut Vec<Op<M>>) {
         let waits = self.compaction.as_ref().is_some_and(|run| {
             let Stage::Swap(swap) = run.stage else { return false };
@@ -209,7 +209,7 @@ impl Log {
         }
     }
 
-    /// True while segments are being replaced: none may be dropped meanwhile.
+    /// Returns whether segments are being swapped. No segment may be deleted meanwhile.
     pub(crate) fn is_swapping(&self) -> bool {
         self.compaction.as_ref().is_some_and(|run| run.is_swapping())
     }

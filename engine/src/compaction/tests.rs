@@ -1,4 +1,5 @@
-//! Offsets and sequences stay, the last of each key stays, tombstones go when due; a naive model.
+//! Tests that compaction preserves offsets, sequence numbers and the latest record of each key, and
+//! removes expired tombstones. Results are compared with a naive model.
 
 use super::*;
 use crate::batch::TimestampType;
@@ -218,7 +219,7 @@ proptest! {
         batches in proptest::collection::vec(
             proptest::collection::vec((0_usize..6, proptest::option::of(0_usize..3)), 1..6), 1..8),
         codec in 0_usize..5,
-        // So many batches were compacted before: their keys are not in the map.
+        // This many batches are already compacted, so their keys are not in the map.
         clean in 0_usize..8,
     ) {
         let codec = [Codec::None, Codec::Gzip, Codec::Snappy, Codec::Lz4, Codec::Zstd][codec];

@@ -1,11 +1,11 @@
-//! Aborted transactions of segments that become one: their `.txnindex` files become one, too.
+//! Merges the `.txnindex` files of the segments that compaction merges.
 //!
-//! An entry stays as long as its transaction has batches with records in the log. What the log has in memory
-//! (`crate::txn_index`) follows when the segments are swapped.
+//! An entry is kept while its transaction has records in the log. The in-memory index
+//! (`crate::txn_index`) is updated when the segments are swapped.
 //!
-//! The entries are written as a whole under the first segment's own name before the swap begins. If
-//! the swap does not come to pass, that segment tells of transactions that end in later ones as well,
-//! which those tell, too. Such entries are ignored when the files are loaded, and the next compaction drops them.
+//! The merged file atomically replaces the first segment's index before the swap begins. If the
+//! swap never happens, that index also lists transactions that end in later segments, whose indexes
+//! list them too. Loading ignores such entries, and the next compaction drops them.
 
 use bytes::Bytes;
 use millrace_io::{IoError, IoErrorKind, Op};
@@ -17,7 +17,7 @@ use crate::segment::{TXN_INDEX_SUFFIX, file_name};
 use crate::txn_index::files::FILE_BYTES_MAX;
 
 impl Log {
-    /// The next step; `None` if the group's files are one.
+    /// Starts the next step of the merge. Returns `None` when the merge is complete.
     pub(super) fn join_txn_indexes<M>(
         &mut self,
         run: &mut Compaction,
@@ -43,7 +43,7 @@ impl Log {
     }
 }
 
-/// One of a group's files is read, or is not there.
+/// Handles the result of reading one segment's transaction index, which may not exist.
 pub(super) fn on_txn_index_read(run: &mut Compaction, result: Result<Bytes, IoError>) -> Progress {
     let Some(target) = &mut run.target else { return Err(Trouble::Gone) };
     let is_first = target.txn_indexes.left.len() == target.sources.len();

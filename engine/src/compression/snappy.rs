@@ -1,25 +1,26 @@
-//! Snappy in the Xerial stream framing, which Kafka's Java client writes, or raw, which others do.
+//! Snappy in the Xerial stream framing, which Kafka's Java client writes, and in the raw format,
+//! which other clients write.
 //!
 //! ```text
 //! 82 'S' 'N' 'A' 'P' 'P' 'Y' 00 │ version i32 │ compatible i32 │ { length i32 │ raw snappy block }*
 //! ```
 //!
-//! Streams may follow each other: a magic may stand where a length is due. Whatever does not start
-//! with the magic is one raw block. Source: snappy-java's stream format.
+//! Streams may be concatenated, so a magic may appear in place of a length. Input that does not
+//! start with the magic is one raw block. Source: snappy-java's stream format.
 
 use millrace_wire::Reader;
 
 use crate::compression::{Codec, CompressionError};
 
 const MAGIC: [u8; 8] = *b"\x82SNAPPY\0";
-/// Magic, version and oldest compatible version.
+/// The length of the magic, the version and the oldest compatible version.
 const STREAM_HEADER_BYTES: usize = 16;
-/// The version that is written, and the oldest that may read it.
+/// The value written as both the version and the oldest compatible version.
 const VERSION: [u8; 4] = [0, 0, 0, 1];
-/// Plain bytes of one block that is written; snappy-java's default.
+/// The uncompressed size of each block that is written, which is snappy-java's default.
 const BLOCK_BYTES: usize = 32 * 1024;
 
-/// Unpacks either form, at most `limit_bytes` of it.
+/// Decompresses framed or raw data, up to `limit_bytes` of output.
 pub(super) fn decompress(packed: &[u8], limit_bytes: usize) -> Result<Vec<u8>, CompressionError> {
     let mut plain = Vec::new();
     if !packed.starts_with(&MAGIC) {
@@ -39,7 +40,7 @@ pub(super) fn decompress(packed: &[u8], limit_bytes: usize) -> Result<Vec<u8>, C
     Ok(plain)
 }
 
-/// Packs in the Xerial framing.
+/// Compresses data in the Xerial framing.
 pub(super) fn compress(plain: &[u8]) -> Result<Vec<u8>, CompressionError> {
     let mut packed = Vec::with_capacity(STREAM_HEADER_BYTES + plain.len() / 2);
     packed.extend_from_slice(&MAGIC);
@@ -55,8 +56,8 @@ pub(super) fn compress(plain: &[u8]) -> Result<Vec<u8>, CompressionError> {
     Ok(packed)
 }
 
-/// Unpacks one raw block behind what is there. The block's own length is checked before any
-/// memory is taken for it.
+/// Decompresses one raw block and appends it to `plain`. The declared length is checked before
+/// memory is allocated.
 fn append_block(
     block: &[u8],
     plain: &mut Vec<u8>,

@@ -1,4 +1,4 @@
-//! Round trips, bounds, hostile bytes, and frames that other implementations wrote.
+//! Tests of round trips, size limits, malformed input, and frames from other implementations.
 
 use super::*;
 use proptest::prelude::*;
@@ -49,7 +49,7 @@ fn raw_snappy_and_streams_in_a_row_are_read() {
     assert_eq!(decompress(Codec::Snappy, &two, 100).as_deref(), Ok(&b"stream stream "[..]));
 }
 
-// Written by the reference tools (gzip 1.12, lz4 1.9.4, zstd 1.5) of b"millrace millrace millrace\n".
+// The reference tools (gzip 1.12, lz4 1.9.4, zstd 1.5) produced these frames.
 #[test]
 fn frames_of_the_reference_tools_are_read() {
     let plain = b"millrace millrace millrace\n";
@@ -106,7 +106,7 @@ proptest! {
         level in proptest::option::of(-10_i32..30),
     ) {
         for codec in CODECS {
-            // The slowest levels take seconds; they have their own range elsewhere.
+            // The slowest zstd levels take seconds, and are tested separately.
             let level = level.filter(|level| codec != Codec::Zstd || *level < 6);
             let packed = compress(codec, &plain, level).expect("packs");
             let back = decompress(codec, &packed, plain.len());

@@ -1,0 +1,195 @@
+//! Logins by OAUTHBEARER, with a real process: tokens of a provider that is played here, on the loopback interface.
+
+use std::io::{Read, Write};
+use std::net::TcpListener;
+use std::path::Path;
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use crate::support::{BROKER, Broker, Connection, wait_until};
+use base64::Engine;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use millrace_net::messages::sasl_authenticate::SaslAuthenticateResponse;
+use ring::rand::SystemRandom;
+use ring::signature::{ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair, KeyPair};
+
+const REFUSED: i16 = 58;
+const KEYS: &str = "listener.name.sasl_plaintext.oauthbearer.sasl.oauthbearer.jwks.endpoint.url";
+
+/// Who gives out tokens.
+struct Provider {
+    name: &'static str,
+    pair: EcdsaKeyPair,
+}
+
+impl Provider {
+    fn new(name: &'static str) -> Self {
+        let (random, algorithm) = (SystemRandom::new(), &ECDSA_P256_SHA256_FIXED_SIGNING);
+        let document = EcdsaKeyPair::generate_pkcs8(algorithm, &random).expect("a key");
+        let pair =
+            EcdsaKeyPair::from_pkcs8(algorithm, document.as_ref(), &random).expect("its own");
+        Self { name, pair }
+    }
+
+    fn keys(&self) -> String {
+        let (x, y) = self.pair.public_key().as_ref()[1..].split_at(32);
+        let (name, x, y) = (self.name, URL_SAFE_NO_PAD.encode(x), URL_SAFE_NO_PAD.encode(y));
+        format!(r#"{{"keys":[{{"kty":"EC","crv":"P-256","kid":"{name}","x":"{x}","y":"{y}"}}]}}"#)
+    }
+
+    /// A token that ends in so many seconds.
+    fn token(&self, user: &str, seconds: i64) -> String {
+        let now = SystemTime::now().duration_since(UNIX_EPOCH).expect("after 1970").as_secs();
+        let until = now.saturating_add_signed(seconds);
+        let header = format!(r#"{{"alg":"ES256","kid":"{}"}}"#, self.name);
+        let claims = format!(
+            r#"{{"sub":"{user}","iss":"https://issuer","aud":"kafka","iat":{},"exp":{until}}}"#,
+            now - 100
+        );
+        let token =
+            format!("{}.{}", URL_SAFE_NO_PAD.encode(header), URL_SAFE_NO_PAD.encode(claims));
+        let signature = self.pair.sign(&SystemRandom::new(), token.as_bytes()).expect("signed");
+        format!("{token}.{}", URL_SAFE_NO_PAD.encode(signature.as_ref()))
+    }
+}
+
+fn start(dir: &Path, url: &str, more: &[&str]) -> Broker {
+    let keys = format!("{KEYS}={url}");
+    let mut arguments = vec!["--shards", "2", "--admin", ""];
+    let settings = [
+        "sasl.enabled.mechanisms=OAUTHBEARER",
+        "sasl.oauthbearer.expected.audience=kafka",
+        "sasl.oauthbearer.expected.issuer=https://issuer",
+        &keys,
+    ];
+    for setting in settings.iter().chain(more) {
+        arguments.extend(["--set", setting]);
+    }
+    Broker::start_on("SASL_PLAINTEXT://127.0.0.1:0", dir, &arguments)
+}
+
+fn log_in(broker: &Broker, token: &str) -> (Connection, SaslAuthenticateResponse) {
+    let mut connection = Connection::open(broker.address).expect("taken");
+    let response = connection.log_in("OAUTHBEARER", "", token).expect("an answer");
+    (connection, response)
+}
+
+#[test]
+fn a_token_lets_in_who_it_is_about_for_as_long_as_it_is_good() {
+    let dir = tempfile::tempdir().expect("a folder");
+    let provider = Provider::new("a");
+    let file = dir.path().join("keys.json");
+    std::fs::write(&file, provider.keys()).expect("written");
+    let broker = start(&dir.path().join("data"), &format!("file://{}", file.display()), &[]);
+
+    let (mut alice, response) = log_in(&broker, &provider.token("alice", 2));
+    assert_eq!(response.error_code, 0, "{:?}", response.error_message);
+    let lifetime = response.session_lifetime_ms;
+    assert!((1..=2000).contains(&lifetime), "{lifetime} ms of a token with 2 s");
+    alice.metadata().expect("served");
+
+    let refused = "{\"status\":\"invalid_token\"}";
+    let stranger = Provider::new("a").token("alice", 60);
+    for token in [&stranger, &provider.token("alice", -31), "a.b.c"] {
+        let (mut connection, response) = log_in(&broker, token);
+        assert_eq!(
+            (response.error_code, response.error_message.as_deref()),
+            (REFUSED, Some(refused))
+        );
+        assert!(connection.metadata().is_err(), "closed");
+    }
+    let said = broker.said().join("\n");
+    assert!(
+        said.contains("signature of its token is wrong") && !said.contains(&stranger),
+        "{said}"
+    );
+
+    std::thread::sleep(Duration::from_millis(u64::try_from(lifetime).expect("positive")));
+    assert!(alice.metadata().is_err(), "her token has ended");
+    assert!(broker.stop());
+}
+
+/// A provider's server: it answers every request with the text that is `served`.
+fn serve(listener: TcpListener, served: Arc<Mutex<String>>) {
+    std::thread::spawn(move || {
+        for mut stream in listener.incoming().map_while(Result::ok) {
+            let mut head = Vec::new();
+            let mut byte = [0];
+            while !head.ends_with(b"\r\n\r\n") && stream.read_exact(&mut byte).is_ok() {
+                head.push(byte[0]);
+            }
+            let body = served.lock().expect("not poisoned").clone();
+            let length = body.len();
+            let head =
+                format!("HTTP/1.1 200 OK\r\nContent-Length: {length}\r\nConnection: close\r\n");
+            // Whoever asked may have gone.
+            let _ = stream.write_all(format!("{head}\r\n{body}").as_bytes());
+        }
+    });
+}
+
+/// CVE-2025-27817: where keys and tokens come from was a matter of requests, by which files were read and servers
+/// asked that only the broker reaches.
+#[test]
+fn no_request_says_where_keys_come_from() {
+    let dir = tempfile::tempdir().expect("a folder");
+    let provider = Provider::new("a");
+    let file = dir.path().join("keys.json");
+    std::fs::write(&file, provider.keys()).expect("written");
+    let broker = start(&dir.path().join("data"), &format!("file://{}", file.display()), &[]);
+    let (mut alice, response) = log_in(&broker, &provider.token("alice", 60));
+    assert_eq!(response.error_code, 0, "{:?}", response.error_message);
+    let other = dir.path().join("other.json");
+    std::fs::write(&other, Provider::new("a").keys()).expect("written");
+    let url = format!("file://{}", other.display());
+    let own = KEYS.rsplit_once(".sasl.").expect("a prefix").0;
+    for name in ["sasl.oauthbearer.jwks.endpoint.url", "sasl.oauthbearer.token.endpoint.url"] {
+        for name in [name, &format!("{own}.{name}")] {
+            let response = alice.alter_configs((BROKER, "1"), &[(name, Some(&url))]);
+            let message = response.error_message.unwrap_or_default();
+            assert!(
+                response.error_code == 42 && message.contains("dynamically"),
+                "{name}: {message}"
+            );
+        }
+    }
+    assert_eq!(log_in(&broker, &provider.token("alice", 60)).1.error_code, 0, "as before");
+}
+
+/// People had to restart their brokers after the provider had new keys, and after it had once answered with
+/// something else: https://github.com/strimzi/strimzi-kafka-oauth/issues/162 and 120.
+#[test]
+fn a_provider_that_changes_its_keys_is_asked_for_the_new_ones() {
+    let dir = tempfile::tempdir().expect("a folder");
+    let (old, new) = (Provider::new("old"), Provider::new("new"));
+    let served = Arc::new(Mutex::new(old.keys()));
+    let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
+    let url = format!("http://{}/keys", listener.local_addr().expect("bound"));
+    serve(listener, Arc::clone(&served));
+    let broker = start(dir.path(), &url, &[]);
+    let log_in = |provider: &Provider| log_in(&broker, &provider.token("alice", 60)).1.error_code;
+    assert_eq!(log_in(&old), 0);
+    "<html>Bad gateway</html>".clone_into(&mut served.lock().expect("not poisoned"));
+    assert_eq!(log_in(&new), REFUSED, "unknown as yet");
+    wait_until("the log says that the keys stay", || {
+        broker.said().iter().any(|line| line.contains("stay as they are: it is not JSON"))
+    });
+    assert_eq!(log_in(&old), 0, "what was fetched before counts");
+    *served.lock().expect("not poisoned") = new.keys();
+    wait_until("the new key counts", || log_in(&new) == 0);
+    assert_eq!(log_in(&old), REFUSED, "it is gone");
+}
+
+/// A broker did not start while its provider was away:
+/// https://github.com/confluentinc/confluent-kubernetes-examples/issues/359.
+#[test]
+fn a_provider_that_is_away_at_the_start_is_tried_again() {
+    let dir = tempfile::tempdir().expect("a folder");
+    let provider = Provider::new("a");
+    let address = TcpListener::bind("127.0.0.1:0").expect("a port").local_addr().expect("bound");
+    let broker = start(dir.path(), &format!("http://{address}/keys"), &[]);
+    let token = provider.token("alice", 60);
+    assert_eq!(log_in(&broker, &token).1.error_code, REFUSED);
+    serve(TcpListener::bind(address).expect("it is free"), Arc::new(Mutex::new(provider.keys())));
+    wait_until("the keys are there", || log_in(&broker, &token).1.error_code == 0);
+}

@@ -1,0 +1,352 @@
+//! The measurements of `millrace-bench` that need a broker's metrics, at toy size against the broker of
+//! this build: they must not rot, and what they report must hold together. Nothing is timed.
+
+use std::path::Path;
+use std::str::FromStr;
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+
+use millrace_bench::compare::Rounds;
+use millrace_bench::html::versus_page;
+use millrace_bench::report::{Figures, Report, figures_table, read_json, write_json};
+use millrace_bench::run::fault::{Fault, Happened, Own};
+use millrace_bench::run::found::Found;
+use millrace_bench::run::interval_log::IntervalLog;
+use millrace_bench::run::schedule::Step;
+use millrace_bench::run::setup::{Pace, Plan};
+use millrace_bench::run::trace::Trace;
+use millrace_bench::run::{Progress, Target, run, text};
+use millrace_bench::server::{Place, Server, Spec};
+use millrace_bench::suites::{
+    CompactionOptions, GROUP_LOAD_SETTINGS, GroupLoadOptions, ReplicasOptions, ReturningOptions,
+    ShardsOptions, Suite, SyncedOptions, TransactionsOptions, compaction_beside,
+    compaction_figures, compaction_quiet, failover, group_load, replicas, returning, shards,
+    synced, transactions,
+};
+use millrace_bench::versus::{Compared, Load, Side};
+
+fn broker(set: &[&str]) -> Spec {
+    Spec::Millrace {
+        program: env!("CARGO_BIN_EXE_millrace").into(),
+        backend: "epoll".to_owned(),
+        shards: 1,
+        set: set.iter().map(|pair| (*pair).to_owned()).collect(),
+    }
+}
+
+fn place(dir: &Path) -> Place {
+    Place { dir: dir.to_owned(), server_cpu: None }
+}
+
+/// A cell of a table, as a number.
+fn cell<N: FromStr>(figures: &Figures, row: usize, column: &str) -> N {
+    let at = figures.columns.iter().position(|name| name == column).expect(column);
+    figures.rows[row][at].parse().ok().expect("a number")
+}
+
+/// Every row has all columns, and what is written is what is read again.
+fn assert_reported(report: &Report, dir: &Path) {
+    for figures in &report.tables {
+        assert!(!figures.rows.is_empty(), "{}", figures.title);
+        assert!(figures.rows.iter().all(|row| row.len() == figures.columns.len()), "{figures:?}");
+        let shown = figures_table(figures);
+        assert!(figures.columns.iter().all(|column| shown.contains(column.as_str())), "{shown}");
+    }
+    let path = dir.join("report.json");
+    write_json(report, &path).expect("written");
+    let back = read_json(&path).expect("read again");
+    assert_eq!(format!("{:?}", back.tables), format!("{:?}", report.tables));
+    assert_eq!(back.compactions.len(), report.compactions.len());
+    assert_eq!(back.latencies.len(), report.latencies.len());
+}
+
+#[test]
+fn loading_groups_reads_every_commit_fewer_from_a_snapshot_and_each_key_when_compacted() {
+    let dir = tempfile::tempdir().unwrap();
+    let settings = [&GROUP_LOAD_SETTINGS[..], &["offsets.topic.segment.bytes=1048576"]].concat();
+    // Enough for a snapshot, and no multiple of what is on its way at once.
+    let options =
+        GroupLoadOptions { commits: 70_100, groups: 7, partitions: 100, per_request: 100 };
+    let figures = group_load(&broker(&settings), options, &place(dir.path())).unwrap();
+    let from: Vec<&str> = figures.rows.iter().map(|row| row[0].as_str()).collect();
+    assert_eq!(from, ["whole log", "snapshot and the log behind it", "compacted log"]);
+    let read = |row| cell::<u64>(&figures, row, "records read");
+    let bytes = |row| cell::<u64>(&figures, row, "log MB");
+    assert_eq!(read(0), 70_100, "every commit once");
+    assert!(read(1) < read(0) / 2, "{} records beside a snapshot", read(1));
+    assert!(read(2) >= 700 && read(2) < read(0), "{} records of 700 keys", read(2));
+    assert!(bytes(2) < bytes(0), "{} of {} MB are left", bytes(2), bytes(0));
+    assert_reported(&Report { tables: vec![figures], ..Report::default() }, dir.path());
+}
+
+fn options() -> CompactionOptions {
+    CompactionOptions {
+        dirty_bytes: 24_000_000,
+        keys: 500,
+        rates_mb: vec![1.0],
+        acks: vec![1],
+        record_bytes: 1_000,
+        records: 16,
+        partitions: 2,
+        connections: 2,
+        seconds: 0.3,
+        pairs: 2,
+        cleaner_rate: "8000000".to_owned(),
+    }
+}
+
+#[test]
+fn a_producer_beside_a_compaction_has_as_many_pairs_as_were_asked_for() {
+    let dir = tempfile::tempdir().unwrap();
+    let options = CompactionOptions { acks: vec![1, -1], ..options() };
+    let (results, latencies) =
+        compaction_beside(&[broker(&[])], &options, &place(dir.path())).unwrap();
+    assert_eq!(results.iter().map(|one| one.acks).collect::<Vec<_>>(), options.acks);
+    assert_eq!(latencies.len(), 2 * results.len(), "with and without");
+    for one in &results {
+        assert_eq!(one.pairs.len(), options.pairs);
+        for (without, with) in &one.pairs {
+            assert!(with.bytes_read > 0.0 && without.bytes_read < with.bytes_read);
+            for phase in [without, with] {
+                assert!(phase.p50_us > 0.0 && phase.p50_us <= phase.p99_us);
+                assert!(phase.p99_us <= phase.p999_us);
+                assert!(phase.seconds > 0.0 && phase.cpu_s > 0.0);
+            }
+        }
+        let p99 = &one.p99_ratio;
+        assert!(p99.low <= p99.median && p99.median <= p99.high, "{p99:?}");
+    }
+    let figures = compaction_figures("toy".to_owned(), &results);
+    assert_eq!(cell::<usize>(&figures, 0, "pairs"), options.pairs);
+    let report =
+        Report { compactions: results, latencies, tables: vec![figures], ..Report::default() };
+    assert_reported(&report, dir.path());
+}
+
+#[test]
+fn with_an_address_for_each_shard_hardly_a_request_crosses() {
+    let dir = tempfile::tempdir().unwrap();
+    let rounds = Rounds { warmup: 1, measured: 2 };
+    let options = ShardsOptions { counts: vec![1, 2], rounds, scale: 0.02 };
+    let figures = shards(Suite::Small, &broker(&[]), &options, &place(dir.path())).unwrap();
+    let message_batch = |row| cell::<f64>(&figures, row, "mail/req");
+    assert_eq!(figures.rows.len(), 3, "one shard, two, two with addresses");
+    assert!(
+        message_batch(0) == 0.0
+            && message_batch(1) > 0.01
+            && message_batch(2) < message_batch(1) / 2.0,
+        "{figures:?}"
+    );
+    assert_reported(&Report { tables: vec![figures], ..Report::default() }, dir.path());
+    let broker = broker(&["group.initial.rebalance.delay.ms=0"]);
+    for suite in [Suite::Heartbeats, Suite::Metadata, Suite::LongPolls] {
+        let figures = shards(suite, &broker, &options, &place(dir.path())).unwrap();
+        assert!(cell::<f64>(&figures, 2, "req/s") > 0.0, "{figures:?}");
+    }
+}
+
+#[test]
+fn transactions_are_committed_and_the_same_records_written_without() {
+    let dir = tempfile::tempdir().unwrap();
+    let options = TransactionsOptions {
+        producers: 2,
+        transactions: 20,
+        records: 10,
+        record_bytes: 100,
+        partitions: 2,
+        rounds: 2,
+    };
+    let figures = transactions(&[broker(&[])], options, &place(dir.path())).unwrap();
+    assert_eq!(figures.rows.len(), 2, "with and without");
+    for row in 0..2 {
+        let figure = |column| cell::<f64>(&figures, row, column);
+        assert!(figure("a second") > 0.0 && figure("p50 ms") <= figure("p99 ms"), "{figures:?}");
+    }
+    assert_reported(&Report { tables: vec![figures], ..Report::default() }, dir.path());
+}
+
+#[test]
+fn a_quiet_compaction_leaves_little_of_what_was_dirty() {
+    let dir = tempfile::tempdir().unwrap();
+    let place = place(dir.path());
+    let figures = compaction_quiet(&[broker(&[])], &options(), &place).unwrap();
+    assert_eq!(figures.rows.len(), 1);
+    let dirty_mb = cell::<f64>(&figures, 0, "dirty GB") * 1e3;
+    let left_mb: f64 = cell(&figures, 0, "MB left");
+    assert!((20.0..60.0).contains(&dirty_mb), "{dirty_mb} MB were dirty");
+    assert!(left_mb > 0.0 && left_mb < dirty_mb / 2.0, "{left_mb} of {dirty_mb} MB are left");
+    assert_reported(&Report { tables: vec![figures], ..Report::default() }, dir.path());
+}
+
+fn load(server: &Server, plan: &Plan, on_second: impl FnMut(Progress<'_>)) -> Found {
+    let target = Target { bootstrap: server.addr().to_string(), ..Target::default() };
+    let found = run(&target, plan, &AtomicBool::new(false), on_second).expect("a run");
+    assert!(found.errors.is_empty() && found.integrity.is_whole(), "{}", text::report(&found));
+    assert_eq!(found.integrity.checked, found.totals.made, "{}", text::report(&found));
+    found
+}
+
+fn open(rate: f64) -> Pace {
+    Pace::Open(vec![Step { rate, seconds: f64::INFINITY }])
+}
+
+#[test]
+fn a_load_in_transactions_is_committed_and_read_whole() {
+    let dir = tempfile::tempdir().unwrap();
+    let server = Server::start(&broker(&[]), &place(dir.path())).unwrap();
+    let plan = Plan {
+        partitions: 3,
+        producers: 3,
+        pace: Pace::Closed,
+        warmup_s: 0.0,
+        duration_s: 600.0,
+        records_max: Some(3_000),
+        // Several batches for a partition are on their way when the last transaction is not at its end.
+        batch_bytes: 4_000,
+        transaction_records: 70,
+        ..Plan::default()
+    };
+    let found = load(&server, &plan, |_| {});
+    assert_eq!((found.totals.acknowledged, found.totals.received), (3_000, 3_000));
+    // Each of the three producers may end with a small one.
+    assert!((43..=45).contains(&found.totals.transactions), "{}", found.totals.transactions);
+    let plan = Plan {
+        pace: open(500.0),
+        duration_s: 1.0,
+        records_max: None,
+        transaction_records: 0,
+        transaction_ms: 100.0,
+        ..plan
+    };
+    let found = load(&server, &plan, |_| {});
+    let most = 3 * 11;
+    assert!((3..=most).contains(&found.totals.transactions), "{}", found.totals.transactions);
+    server.stop().unwrap();
+}
+
+#[test]
+fn a_broker_that_a_signal_stops_for_100_ms_shows_in_all_that_was_due_meanwhile() {
+    let found = beside(Fault::Halt { ms: 100 }, |_| {});
+    assert_eq!(happened(&found), [Happened::Halted, Happened::GoesOn]);
+    // A record is due each ms, and 3 of 3,000 are slower than the 99.9th percentile. Other work on the machine makes
+    // it only longer.
+    let says = text::report(&found);
+    assert!(found.publish.max / 1e3 >= 98.0 && found.publish.p999 / 1e3 >= 94.0, "{says}");
+}
+
+/// A run of 3 s on a broker of its own, to which something is done. Nothing acknowledged is lost by it.
+fn beside(fault: Fault, on_second: impl FnMut(Progress<'_>)) -> Found {
+    let dir = tempfile::tempdir().expect("a folder");
+    let server = Server::start(&broker(&[]), &place(dir.path())).expect("a broker");
+    let bootstrap = server.addr().to_string();
+    let mut target = Target { bootstrap, ..Target::default() };
+    let (pace, fault, stop) = (open(1_000.0), Some(fault), AtomicBool::new(false));
+    let plan =
+        Plan { pace, warmup_s: 0.0, duration_s: 3.0, linger_ms: 0.0, fault, ..Plan::default() };
+    assert!(run(&target, &plan, &stop, |_| {}).is_err(), "not to one that is known by its address");
+    target.own = Some(Arc::new(Own::new(server)));
+    let found = run(&target, &plan, &stop, on_second).expect("a run");
+    assert!(found.integrity.is_whole() && found.integrity.checked > 0, "{}", text::report(&found));
+    found
+}
+
+fn happened(found: &Found) -> Vec<Happened> {
+    found.events.iter().map(|event| event.what).collect()
+}
+
+#[test]
+fn a_broker_that_is_killed_in_a_run_comes_back_and_the_page_marks_it() {
+    let found = beside(Fault::Kill, |_| {});
+    assert_eq!(happened(&found)[..2], [Happened::Killed, Happened::Answers]);
+    let load = Load { name: "crash".to_owned(), why: String::new(), plan: found.plan.clone() };
+    let side = Side { name: "it".to_owned(), runs: vec![found], acks: None, lacks: None };
+    let page = versus_page(&[Compared { load, sides: vec![side], raw_cpu_s_per_gb: Some(0.5) }]);
+    assert!(page.contains("it is killed") && page.contains("raw limit"), "{page}");
+}
+
+#[test]
+fn logs_leave_the_page_cache_and_each_second_goes_to_the_interval_log() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("latency.hlog");
+    let mut log = IntervalLog::create(&path).unwrap();
+    let found = beside(Fault::Cold, |progress| log.take(progress));
+    log.finish().unwrap();
+    assert_eq!(happened(&found), [Happened::Evicted]);
+    let text = std::fs::read_to_string(path).unwrap();
+    let lines = |front: &str| {
+        text.lines().filter(|it| it.starts_with(front) && it.contains(",HIST")).count()
+    };
+    assert_eq!(
+        (lines(""), lines("Tag=end-to-end,")),
+        (2 * found.seconds.len(), found.seconds.len())
+    );
+    assert_eq!(text.matches("#[StartTime").count(), 1, "{text}");
+}
+
+#[test]
+fn clients_that_come_back_are_measured_beside_one_that_is_there() {
+    let dir = tempfile::tempdir().unwrap();
+    let options = ReturningOptions { clients: 7, rounds: 1 };
+    let figures = returning(&[broker(&[])], options, &place(dir.path())).unwrap();
+    assert!(cell::<f64>(&figures, 0, "CPU-ms each") > 0.0);
+    assert_reported(&Report { tables: vec![figures], ..Report::default() }, dir.path());
+}
+
+#[test]
+fn a_load_that_was_recorded_is_played_back_with_its_sizes_and_keys() {
+    let dir = tempfile::tempdir().unwrap();
+    let server = Server::start(&broker(&[]), &place(dir.path())).unwrap();
+    let plan = Plan {
+        topic: Some("orders".to_owned()),
+        pace: open(1_000.0),
+        warmup_s: 0.0,
+        duration_s: 1.0,
+        sizes: "100-900".parse().unwrap(),
+        keys: "20:1".parse().unwrap(),
+        ..Plan::default()
+    };
+    let original = load(&server, &plan, |_| {});
+    let target = Target { bootstrap: server.addr().to_string(), ..Target::default() };
+    let trace = Trace::record(&target, "orders", 600.0, 1_000_000).unwrap();
+    assert_eq!(trace.entries().len() as u64, original.totals.acknowledged);
+    let keys = trace.entries().iter().map(|entry| entry.key);
+    let keys: std::collections::BTreeSet<u64> = keys.collect();
+    assert!(keys.len() <= 20 && !keys.contains(&0), "{keys:?}");
+    let path = dir.path().join("orders.trace");
+    std::fs::write(&path, trace.text()).unwrap();
+    assert_eq!(Trace::read(&path).unwrap(), trace);
+
+    let pace = Pace::Trace { path, speed: 4.0 };
+    let played = load(&server, &Plan { pace, topic: None, threads: 2, ..plan }, |_| {});
+    assert_eq!(played.totals.acknowledged, original.totals.acknowledged);
+    let values =
+        |trace: &Trace| trace.entries().iter().map(|entry| entry.bytes as u64).sum::<u64>();
+    let key_bytes = "key-00000000".len() as u64 * played.totals.acknowledged;
+    assert_eq!(played.totals.acknowledged_bytes, values(&trace) + key_bytes);
+}
+
+#[test]
+fn synced_acknowledgements_are_measured_with_their_syncs() {
+    let dir = tempfile::tempdir().expect("a folder");
+    let options = SyncedOptions { partitions: 20, rate: 200, seconds: 1, rounds: 1 };
+    let specs = [broker(&["millrace.wal.bytes=1048576"])];
+    let (figures, latencies) = synced(&specs, options, &place(dir.path())).expect("measured");
+    assert!(cell::<u64>(&figures, 0, "syncs/s") > 0);
+    assert_eq!((figures.rows.len(), latencies.len()), (8, 1));
+    assert_reported(&Report { tables: vec![figures], latencies, ..Report::default() }, dir.path());
+}
+
+#[test]
+fn three_nodes_are_measured_at_work_and_when_one_is_killed() {
+    let dir = tempfile::tempdir().expect("a folder");
+    let (specs, place) = ([broker(&[])], place(dir.path()));
+    let options = ReplicasOptions { batches: 12, rounds: Rounds { warmup: 0, measured: 1 } };
+    let (costs, latencies) = replicas(&specs, options, &place).expect("measured");
+    assert!(cell::<f64>(&costs, 0, "CPU-s/GB") > 0.0);
+    let times = failover(&specs[0], &[3], &place).expect("measured");
+    assert_eq!(times.rows.len(), 2);
+    assert_reported(
+        &Report { tables: vec![costs, times], latencies, ..Report::default() },
+        dir.path(),
+    );
+}

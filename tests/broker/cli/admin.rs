@@ -1,0 +1,143 @@
+//! The admin port over a real socket.
+
+use std::io::{Read, Write};
+use std::net::{TcpListener, TcpStream};
+use std::time::{Duration, Instant};
+
+use super::broker::{Broker, TIMEOUT, run, text};
+
+#[test]
+fn a_broker_becomes_ready_and_counts_what_it_does() {
+    let broker = Broker::start_with(&["--shards", "2"]);
+    assert_eq!(broker.admin_get("/healthz"), ("HTTP/1.1 200 OK".into(), "alive\n".into()));
+    broker.wait_ready();
+    assert_eq!(broker.metric("millrace_shards"), Some(2.0));
+    assert_eq!(broker.metric("millrace_serving"), Some(2.0));
+    assert!(broker.metric("process_resident_memory_bytes") > Some(1_000_000.0));
+    let count = "millrace_request_seconds_count{api=\"ApiVersions\"}";
+    assert_eq!(broker.metric(count), Some(0.0));
+    let mut stream = TcpStream::connect(&broker.listen).unwrap();
+    // ApiVersions 0, correlation id 7, no client id.
+    stream.write_all(&[0, 0, 0, 10, 0, 18, 0, 0, 0, 0, 0, 7, 0xff, 0xff]).unwrap();
+    let mut reply = [0; 10];
+    stream.read_exact(&mut reply).unwrap();
+    assert_eq!(reply[4..], [0, 0, 0, 7, 0, 0]);
+    assert_eq!(broker.metric(count), Some(1.0));
+    assert_eq!(broker.metric("millrace_connections"), Some(1.0));
+}
+
+#[test]
+fn people_get_a_page_that_needs_nothing_from_elsewhere() {
+    let broker = Broker::start_with(&["--shards", "2"]);
+    broker.wait_ready();
+    let browser = b"GET / HTTP/1.1\r\nAccept: text/html,*/*;q=0.8\r\n\r\n";
+    let page = broker.admin_exchange(browser);
+    assert!(page.contains("Content-Type: text/html") && page.ends_with("</html>\n"), "{page}");
+    let is_foreign =
+        |link: &&str| ["src=", "href=", "://", "@import"].iter().any(|it| link.contains(it));
+    assert_eq!(page.split_whitespace().find(is_foreign), None);
+    // What it asks for is there, and what programs find at the root as it was.
+    assert!(broker.admin_get("/").1.starts_with("/metrics\n/slowest\n/healthz\n/readyz\n"));
+    let requested = page.split("get('").skip(1).filter_map(|rest| rest.split('\'').next());
+    let requested: Vec<&str> = requested.collect();
+    assert_eq!(requested, ["metrics", "shards", "slowest", "topics", "storage", "host"]);
+    let json = |path| -> Vec<serde_json::Value> {
+        serde_json::from_str(&broker.admin_get(path).1).expect("a list")
+    };
+    let shards = json("/shards");
+    assert_eq!(
+        shards.iter().map(|it| it["shard"].as_u64()).collect::<Vec<_>>(),
+        [Some(0), Some(1)]
+    );
+    let is_whole = |it: &serde_json::Value| it["name"].is_string() && it["why"].is_string();
+    assert!(json("/host").iter().all(is_whole));
+}
+
+#[test]
+fn the_page_is_told_of_topics_over_all_shards_and_of_the_disk() {
+    let broker = Broker::start_with(&["--shards", "2"]);
+    broker.wait_ready();
+    broker.ok(&["topic", "create", "empty"], b"");
+    broker.ok(&["topic", "create", "orders", "--partitions", "3"], b"");
+    broker.ok(&["produce", "orders"], &[b'x'; 5000]);
+    let json = |path| -> serde_json::Value {
+        serde_json::from_str(&broker.admin_get(path).1).expect("JSON")
+    };
+    let begun = Instant::now();
+    loop {
+        let topics = json("/topics");
+        let (first, second) = (&topics[0], &topics[1]);
+        if first["partitions"] == 3 && first["bytes"].as_u64() > Some(0) && second["bytes"] == 0 {
+            assert!(first["topic"] == "orders" && second["topic"] == "empty", "{topics}");
+            break;
+        }
+        assert!(begun.elapsed() < TIMEOUT, "{topics}");
+        std::thread::sleep(Duration::from_millis(100));
+    }
+    let storage = json("/storage");
+    let dir = &storage["log_dirs"][0];
+    assert!(dir["bytes_free"].as_u64() > Some(0), "{storage}");
+    assert!(dir["bytes_free"].as_u64() <= dir["bytes"].as_u64(), "{storage}");
+    assert!(storage["cached_bytes"].as_u64() > Some(1 << 20), "{storage}");
+}
+
+#[test]
+fn hostile_requests_are_refused_and_the_port_goes_on() {
+    let broker = Broker::start();
+    let status = |request: &[u8]| {
+        broker.admin_exchange(request).lines().next().map(str::to_owned).unwrap_or_default()
+    };
+    assert_eq!(status(b"POST /metrics HTTP/1.1\r\n\r\n"), "HTTP/1.1 405 Method Not Allowed");
+    assert_eq!(status(b"GET /secret HTTP/1.1\r\n\r\n"), "HTTP/1.1 404 Not Found");
+    assert_eq!(status(b"\0\0\0\x0a\0\x12\0\0"), "HTTP/1.1 400 Bad Request");
+    let endless = format!("GET /{} HTTP/1.1\r\n\r\n", "a".repeat(100_000));
+    assert_eq!(status(endless.as_bytes()), "HTTP/1.1 431 Request Header Fields Too Large");
+    let idle: Vec<TcpStream> =
+        (0..40).map(|_| TcpStream::connect(&broker.admin).unwrap()).collect();
+    let mut last = idle.last().unwrap();
+    last.set_read_timeout(Some(TIMEOUT)).unwrap();
+    let mut refusal = String::new();
+    last.read_to_string(&mut refusal).unwrap();
+    assert!(refusal.starts_with("HTTP/1.1 503 "), "{refusal}");
+    drop(idle);
+    broker.wait_ready();
+}
+
+#[test]
+fn an_admin_address_that_was_asked_for_must_be_had() {
+    let taken = TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = taken.local_addr().unwrap().to_string();
+    let data = tempfile::tempdir().unwrap();
+    let data_dir = data.path().to_str().unwrap();
+    let output = run(
+        &["serve", "--listen", "127.0.0.1:0", "--admin", &address, "--data-dir", data_dir],
+        b"",
+    );
+    assert_eq!(output.status.code(), Some(1));
+    let said = text(&output.stderr);
+    assert!(said.contains("cannot bind") && said.contains(&address), "{said}");
+}
+
+#[test]
+fn with_a_password_only_health_checks_are_open() {
+    let broker = Broker::start_with(&["--set", "millrace.admin.password=a:b"]);
+    broker.wait_ready();
+    let get = |path: &str, shown: &str| {
+        let request = format!("GET {path} HTTP/1.1\r\nauthorization: {shown}\r\n\r\n");
+        broker.admin_exchange(request.as_bytes())
+    };
+    for path in ["/", "/metrics", "/slowest", "/page", "/shards", "/host", "/topics", "/storage"] {
+        assert_eq!(broker.admin_get(path), ("HTTP/1.1 401 Unauthorized".into(), String::new()));
+        // "a:b" is the user a with the password b.
+        for wrong in
+            ["", "Bearer ", "Bearer a:", "Bearer a:bc", "Basic YTpi", "Basic !", "Other a:b"]
+        {
+            assert!(get(path, wrong).contains("WWW-Authenticate: Basic"), "{path}, {wrong}");
+        }
+        for right in ["Bearer a:b", "basic bWU6YTpi"] {
+            let reply = get(path, right);
+            assert!(reply.starts_with("HTTP/1.1 200") && !reply.contains("a:b"), "{path}, {right}");
+        }
+    }
+    assert_eq!(broker.admin_get("/insync").0, "HTTP/1.1 200 OK");
+}

@@ -1,0 +1,75 @@
+//! `millrace tune`, as far as it changes nothing on the host.
+
+use super::broker::{Broker, run, text};
+
+#[test]
+fn a_broker_appends_as_the_probe_of_its_folder_has_found() {
+    let mut broker = Broker::start();
+    let directory = broker.data.path().to_str().unwrap().to_owned();
+    broker.end("TERM");
+    let peer = Broker::start();
+    let probe = run(
+        &[
+            "tune",
+            "probe",
+            "--data-dir",
+            &directory,
+            "--seconds",
+            "1",
+            "--json",
+            "--peer",
+            &peer.listen,
+        ],
+        b"",
+    );
+    if !probe.status.success() {
+        let error = text(&probe.stderr);
+        assert!(error.contains("direct I/O takes io_uring"), "{error}");
+        return;
+    }
+    let measured: serde_json::Value = serde_json::from_slice(&probe.stdout).unwrap();
+    assert!(measured.as_array().unwrap().len() >= 10, "{measured}");
+    assert!(text(&probe.stdout).contains("peer: there and back"), "{measured}");
+    let reported = |broker: &Broker, what: &str| {
+        broker.said.lock().unwrap().iter().filter(|line| line.contains(what)).count()
+    };
+    broker.start_again();
+    assert_eq!(reported(&broker, "as millrace-probe.json says"), 1);
+    broker.end("KILL");
+    // Half a file is no reason not to start.
+    std::fs::write(broker.data.path().join("millrace-probe.json"), "{").unwrap();
+    broker.start_again();
+    assert_eq!(reported(&broker, "millrace-probe.json cannot be used"), 1);
+}
+
+#[test]
+fn what_cannot_be_tuned_for_is_refused_with_its_place() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("work");
+    let path = path.to_str().unwrap();
+    let refused = |words: &[&str]| {
+        let output = run(words, b"");
+        assert!(!output.status.success(), "{words:?}");
+        text(&output.stderr).to_owned()
+    };
+    let error = refused(&["tune", "probe", "--data-dir", path]);
+    assert!(error.contains("there is no such folder"), "{error}");
+    // With a mark and in UTF-16, as Windows saves it.
+    let work: Vec<u8> =
+        "\u{feff}partitions=4\r\nacks=2\r\n".encode_utf16().flat_map(u16::to_le_bytes).collect();
+    std::fs::write(path, work).unwrap();
+    let error = refused(&["tune", "search", "--workload", path]);
+    assert!(error.contains("line 2 is `acks=2`: acks is 1 or all"), "{error}");
+}
+
+/// Its batches of 1 MiB, tried for producers' sake, were longer than a topic takes by default.
+#[test]
+fn settings_are_found_for_records_as_short_as_lines() {
+    let dir = tempfile::tempdir().unwrap();
+    let (directory, file) = (dir.path().to_str().unwrap(), dir.path().join("work"));
+    std::fs::write(&file, "partitions=1\nrecord.bytes=100\nconsumers=1\nreads=1").unwrap();
+    let words = ["tune", "search", "--mebibytes", "1", "--data-dir", directory, "--workload"];
+    let found = run(&[&words[..], &[file.to_str().unwrap()]].concat(), b"");
+    assert!(found.status.success(), "{}", text(&found.stderr));
+    assert!(text(&found.stdout).contains("batch.size="), "{}", text(&found.stdout));
+}

@@ -1,0 +1,256 @@
+//! A byte of an old segment goes bad: what a client sees, and what the broker says.
+//!
+//! Fetched bytes never pass through the broker, so a spoiled value reaches the client, whose check
+//! of the batch's CRC finds it, as with Kafka. A spoiled header is found by the broker itself: it is
+//! reported, that part of the segment is not served, and what lies around it still is.
+
+use std::fs::OpenOptions;
+use std::os::unix::fs::FileExt as _;
+use std::path::{Path, PathBuf};
+
+use crate::support::{Broker, Connection, backends, batch, wait_until};
+use millrace_engine::{BatchIter, ProducerStamp};
+
+/// Batches of one record; eight of them make a segment.
+const BATCHES: i64 = 40;
+const VALUE_BYTES: usize = 100_000;
+
+/// The folder of partition `topic-0`.
+fn fill(dir: &Path, backend: &str, topic: &str) -> PathBuf {
+    let broker = Broker::start(dir, &["--io-backend", backend]);
+    let mut connection = Connection::open(broker.address).expect("the broker is up");
+    connection.create_topic(topic, 1, &[("segment.bytes", "1048576")]);
+    for offset in 0..BATCHES {
+        let records = batch(ProducerStamp::default(), [vec![7; VALUE_BYTES]]);
+        let produced = connection.produce(topic, 0, records).expect("served");
+        assert_eq!((produced.error_code, produced.base_offset), (0, offset));
+    }
+    assert!(broker.stop(), "a clean stop: all of it is below the recovery point");
+    dir.join(format!("{topic}-0"))
+}
+
+/// The second segment: base offset and file.
+fn old_segment(directory: &Path) -> (i64, PathBuf) {
+    let mut bases: Vec<i64> = std::fs::read_dir(directory)
+        .expect("the partition's folder")
+        .filter_map(|entry| entry.ok()?.file_name().into_string().ok())
+        .filter_map(|name| name.strip_suffix(".log")?.parse().ok())
+        .collect();
+    bases.sort_unstable();
+    assert!(bases.len() > 3, "{bases:?}");
+    (bases[1], directory.join(format!("{:020}.log", bases[1])))
+}
+
+/// Inverts the byte at `position`.
+fn corrupt(file: &Path, position: u64) {
+    let file = OpenOptions::new().read(true).write(true).open(file).expect("the segment");
+    let mut byte = [0];
+    file.read_exact_at(&mut byte, position).expect("within the file");
+    file.write_all_at(&[!byte[0]], position).expect("written");
+}
+
+/// Fetches from each offset by itself: error code, and whether the first batch's CRC is right.
+fn look(connection: &mut Connection, topic: &str) -> Vec<(i16, Option<bool>)> {
+    let look_at = |offset| {
+        let response = connection.fetch(topic, 0, offset).expect("an answer");
+        let records = response.records.unwrap_or_default();
+        let first = BatchIter::new(&records).next().map(|view| {
+            assert_eq!(view.header.base_offset.0, offset);
+            view.is_crc_right()
+        });
+        (response.error_code, first)
+    };
+    (0..BATCHES).map(look_at).collect()
+}
+
+const GOOD: (i16, Option<bool>) = (0, Some(true));
+/// KAFKA_STORAGE_ERROR, nothing else.
+const REFUSED: (i16, Option<bool>) = (56, None);
+
+#[test]
+fn a_spoiled_value_is_served_with_a_crc_that_tells() {
+    for backend in backends() {
+        let dir = tempfile::tempdir().expect("a folder");
+        let (base, file) = old_segment(&fill(dir.path(), backend, "t"));
+        corrupt(&file, 5_000);
+        let broker = Broker::start(dir.path(), &["--io-backend", backend]);
+        let mut connection = Connection::open(broker.address).expect("the broker is up");
+        for (found, offset) in look(&mut connection, "t").into_iter().zip(0..) {
+            let expected = if offset == base { (0, Some(false)) } else { GOOD };
+            assert_eq!(found, expected, "{backend}: offset {offset}");
+        }
+        assert!(broker.stop());
+    }
+}
+
+#[test]
+fn a_spoiled_header_is_reported_and_not_served() {
+    for backend in backends() {
+        let dir = tempfile::tempdir().expect("a folder");
+        let (base, file) = old_segment(&fill(dir.path(), backend, "t"));
+        // The third batch's magic.
+        let batch_bytes = batch(ProducerStamp::default(), [vec![7; VALUE_BYTES]]).len() as u64;
+        corrupt(&file, 2 * batch_bytes + 16);
+        let broker = Broker::start(dir.path(), &["--io-backend", backend]);
+        let mut connection = Connection::open(broker.address).expect("the broker is up");
+        let segment_end = base + 10;
+        for (found, offset) in look(&mut connection, "t").into_iter().zip(0..) {
+            let is_behind = (base + 2..segment_end).contains(&offset);
+            assert_eq!(found, if is_behind { REFUSED } else { GOOD }, "{backend}: offset {offset}");
+        }
+        wait_until("the broker says which segment is damaged", || {
+            let said = broker.said().join("\n");
+            said.contains("t-0") && said.contains(&base.to_string()) && said.contains("byte")
+        });
+        println!("{backend}: {}", broker.said().last().expect("lines"));
+        // The partition goes on all the same.
+        let records = batch(ProducerStamp::default(), [[7; 10]]);
+        let produced = connection.produce("t", 0, records).expect("served");
+        assert_eq!((produced.error_code, produced.base_offset), (0, BATCHES));
+        assert!(broker.stop());
+    }
+}
+
+/// A log that could not be opened was waited for without end: the broker listened, said nothing,
+/// and served nobody. And a clean stop forgot what was known of it, so that the start after that
+/// took the damage for a torn tail and cut it.
+#[test]
+fn a_log_that_cannot_be_opened_keeps_no_other_from_being_served_and_is_left_as_it_is() {
+    for backend in backends() {
+        let dir = tempfile::tempdir().expect("a folder");
+        let good = fill(dir.path(), backend, "good");
+        let bad = fill(dir.path(), backend, "bad");
+        assert!(good.is_dir());
+        let file = last_segment(&bad);
+        // The last batch's magic.
+        let batch_bytes = batch(ProducerStamp::default(), [vec![7; VALUE_BYTES]]).len() as u64;
+        corrupt(&file, file.metadata().expect("the segment").len() - batch_bytes + 16);
+        let corrupted = std::fs::read(&file).expect("the segment");
+        // As after a crash: everything is below the recovery point, and is read.
+        std::fs::remove_file(dir.path().join(".kafka_cleanshutdown")).expect("a clean stop");
+        for round in 0..3 {
+            let broker = Broker::start(dir.path(), &["--io-backend", backend]);
+            let mut connection = Connection::open(broker.address).expect("the broker is up");
+            assert!(look(&mut connection, "good").iter().all(|found| *found == GOOD));
+            let response = connection.fetch("bad", 0, BATCHES - 1).expect("an answer");
+            assert_eq!(response.error_code, REFUSED.0, "{backend}, round {round}");
+            let said = broker.said().join("\n");
+            assert!(said.contains("bad-0: the log failed"), "{said}");
+            assert!(broker.stop(), "{backend}, round {round}");
+            assert_eq!(std::fs::read(&file).expect("the segment"), corrupted, "round {round}");
+        }
+    }
+}
+
+/// Somebody frees a disk by removing the oldest segments while the broker is down.
+#[test]
+fn old_segments_that_somebody_removed_move_the_log_start_and_nothing_else() {
+    for backend in backends() {
+        for is_clean in [true, false] {
+            let dir = tempfile::tempdir().expect("a folder");
+            let directory = fill(dir.path(), backend, "t");
+            if !is_clean {
+                Broker::start(dir.path(), &["--io-backend", backend]).kill();
+            }
+            let (first, _) = old_segment(&directory);
+            std::fs::remove_file(directory.join(format!("{:020}.log", 0)))
+                .expect("the first segment");
+            let broker = Broker::start(dir.path(), &["--io-backend", backend]);
+            let mut connection = Connection::open(broker.address).expect("the broker is up");
+            for (found, offset) in look(&mut connection, "t").into_iter().zip(0..) {
+                // OFFSET_OUT_OF_RANGE: clients go on where the log starts.
+                let expected = if offset < first { (1, None) } else { GOOD };
+                assert_eq!(found, expected, "{backend}, clean {is_clean}: offset {offset}");
+            }
+            let records = batch(ProducerStamp::default(), [[7; 10]]);
+            let produced = connection.produce("t", 0, records).expect("served");
+            assert_eq!((produced.error_code, produced.base_offset), (0, BATCHES));
+            let said = broker.said().join("\n");
+            assert!(!is_clean || said.contains("t-0: its folder was changed"), "{said}");
+            assert!(broker.stop());
+        }
+    }
+}
+
+/// The active segment.
+fn last_segment(directory: &Path) -> PathBuf {
+    let bases = std::fs::read_dir(directory)
+        .expect("the partition's folder")
+        .filter_map(|entry| entry.ok()?.file_name().into_string().ok())
+        .filter_map(|name| name.strip_suffix(".log")?.parse::<i64>().ok());
+    let base = bases.max().expect("segments");
+    directory.join(format!("{base:020}.log"))
+}
+
+const EAGER_SCRUB: [&str; 4] =
+    ["--admin", "127.0.0.1:0", "--set", "millrace.scrub.interval.ms=100"];
+
+fn wait_for_line(broker: &Broker, text: &str) {
+    wait_until(text, || broker.said().iter().any(|line| line.contains(text)));
+}
+
+#[test]
+fn the_scrub_reports_a_corrupt_segment_that_no_client_reads() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let (base, file) = old_segment(&fill(dir.path(), "auto", "t"));
+    corrupt(&file, 5_000);
+    let off = ["--set", "millrace.scrub.bytes.per.second=0"];
+    let broker = Broker::start(dir.path(), &[&EAGER_SCRUB[..], &off].concat());
+    let mut connection = Connection::open(broker.address).expect("the broker is up");
+    look(&mut connection, "t");
+    assert_eq!(broker.metric("millrace_scrub_bytes_total"), 0);
+    connection.set_configs((4, ""), &[("millrace.scrub.bytes.per.second", Some("100000000"))]);
+    wait_for_line(&broker, &format!("t-0: segment {base:020}.log is corrupt at offset {base},"));
+    assert_eq!(broker.metric("millrace_segments_corrupt"), 1);
+    corrupt(&file, 5_000);
+    wait_for_line(&broker, "is intact again");
+    assert_eq!(broker.metric("millrace_segments_corrupt"), 0);
+    assert!(broker.stop());
+}
+
+#[test]
+fn corrupt_segments_of_a_leader_and_a_follower_are_repaired_from_each_other() {
+    use millrace_net::messages::create_topics::{
+        CreatableReplicaAssignment, CreatableTopic, CreatableTopicConfig, CreateTopicsRequest,
+    };
+    let dirs = [(); 2].map(|()| tempfile::tempdir().expect("a directory"));
+    let leader = Broker::start(dirs[0].path(), &EAGER_SCRUB);
+    let address = leader.address.to_string();
+    let follower =
+        Broker::start(dirs[1].path(), &[&EAGER_SCRUB[..], &["--join", &address]].concat());
+    let mut connection = Connection::open(leader.address).expect("the broker is up");
+    wait_until("both serve", || connection.metadata().is_ok_and(|it| it.brokers.len() == 2));
+    let topic = CreatableTopic {
+        name: "t".to_owned(),
+        num_partitions: -1,
+        replication_factor: -1,
+        assignments: vec![CreatableReplicaAssignment {
+            partition_index: 0,
+            broker_ids: vec![1, 2],
+        }],
+        configs: vec![CreatableTopicConfig {
+            name: "segment.bytes".to_owned(),
+            value: Some("1048576".to_owned()),
+        }],
+    };
+    let request =
+        CreateTopicsRequest { topics: vec![topic], timeout_ms: 30_000, validate_only: false };
+    assert_eq!(connection.request(&request, 5).expect("served").topics[0].error_code, 0);
+    for _ in 0..BATCHES {
+        let records = batch(ProducerStamp::default(), [vec![7; VALUE_BYTES]]);
+        wait_until("it is stored", || {
+            connection.produce("t", 0, records.clone()).expect("served").error_code == 0
+        });
+    }
+    let files = dirs.each_ref().map(|dir| old_segment(&dir.path().join("t-0")).1);
+    let intact = std::fs::read(&files[0]).expect("the segment");
+    // The leader's third batch loses its magic, and reading it puts the rest of the segment in quarantine.
+    corrupt(&files[0], intact.len() as u64 / 10 * 2 + 16);
+    look(&mut connection, "t");
+    wait_for_line(&leader, "is intact again");
+    corrupt(&files[1], 5_000);
+    wait_for_line(&follower, "bytes from broker 1");
+    assert!(files.iter().all(|file| std::fs::read(file).expect("the segment") == intact));
+    assert!(look(&mut connection, "t").iter().all(|found| *found == GOOD));
+    assert_eq!(leader.metric("millrace_segment_repairs_total"), 1);
+}

@@ -1,0 +1,68 @@
+//! How long a fetch waits that wants more than one byte: until there is as much as it can be given, and no
+//! longer.
+
+use crate::support::{Broker, Connection, FETCH_VERSION, batch, fetch_request};
+use millrace_engine::ProducerStamp;
+use millrace_net::messages::fetch::{FetchRequest, FetchResponse};
+
+/// Longer than a client here waits for an answer: a fetch that waits its time out fails the test.
+const WAIT_MS: i32 = 600_000;
+/// About the length of a batch here.
+const BATCH: i32 = 100_000;
+
+fn produce(connection: &mut Connection, partition: i32, count: usize) {
+    for _ in 0..count {
+        let records = batch(ProducerStamp::default(), [vec![7_u8; 100_000]]);
+        assert_eq!(connection.produce("t", partition, records).unwrap().error_code, 0);
+    }
+}
+
+fn wanting(min_bytes: i32, partitions: &[i32], offset: i64) -> FetchRequest {
+    FetchRequest { min_bytes, ..fetch_request("t", partitions, offset, WAIT_MS) }
+}
+
+fn bytes_of(response: &FetchResponse) -> usize {
+    let partitions = response.responses.iter().flat_map(|topic| &topic.partitions);
+    partitions.map(|it| it.records.as_ref().map_or(0, bytes::Bytes::len)).sum()
+}
+
+#[test]
+fn a_reader_that_is_behind_never_waits() {
+    let dir = tempfile::tempdir().unwrap();
+    let broker = Broker::start(dir.path(), &["--shards", "2"]);
+    let mut connection = Connection::open(broker.address).unwrap();
+    // Each segment has room for ten of the batches.
+    connection.create_topic("t", 4, &[("segment.bytes", "1048576")]);
+    for partition in 0..4 {
+        produce(&mut connection, partition, 16);
+    }
+    // One read ends with its segment; what counts is what lies behind it, too.
+    let mut query = |request| connection.request::<FetchRequest>(&request, FETCH_VERSION).unwrap();
+    for offset in [0, 8, 9] {
+        assert!(bytes_of(&query(wanting(5 * BATCH, &[0], offset))) > 0, "from {offset}");
+    }
+    // What several partitions have counts together.
+    assert!(bytes_of(&query(wanting(60 * BATCH, &[0, 1, 2, 3], 0))) > 0);
+    // More than the partition's or the whole answer's limit can never come.
+    let mut request = wanting(10 * BATCH, &[0], 0);
+    request.topics[0].partitions[0].partition_max_bytes = 2 * BATCH;
+    assert!(bytes_of(&query(request)) > 0);
+    let request = FetchRequest { max_bytes: 2 * BATCH, ..wanting(10 * BATCH, &[0], 0) };
+    assert!(bytes_of(&query(request)) > 0);
+    assert!(broker.stop());
+}
+
+#[test]
+fn a_reader_that_keeps_up_is_answered_once_there_is_as_much_as_it_wants() {
+    let dir = tempfile::tempdir().unwrap();
+    let broker = Broker::start(dir.path(), &["--shards", "2"]);
+    let mut writer = Connection::open(broker.address).unwrap();
+    writer.create_topic("t", 2, &[]);
+    produce(&mut writer, 0, 3);
+    let mut reader = Connection::open(broker.address).unwrap();
+    reader.send(&wanting(8 * BATCH, &[0, 1], 0), FETCH_VERSION).unwrap();
+    produce(&mut writer, 1, 10);
+    let response = reader.receive::<FetchRequest>(FETCH_VERSION).unwrap();
+    assert!(bytes_of(&response) >= 800_000, "{} bytes", bytes_of(&response));
+    assert!(broker.stop());
+}

@@ -1,0 +1,280 @@
+//! Logins by SASL, with a real process: who is let in, what is served before, how a login ends.
+
+use std::io::{Read, Write};
+use std::num::NonZeroU32;
+use std::time::{Duration, Instant};
+
+use crate::support::{BROKER, Broker, Connection, wait_until};
+use millrace_net::messages::alter_user_scram_credentials::{
+    AlterUserScramCredentialsRequest, ScramCredentialDeletion, ScramCredentialUpsertion,
+};
+use millrace_net::messages::api_versions::ApiVersionsRequest;
+use millrace_net::messages::describe_user_scram_credentials::DescribeUserScramCredentialsRequest;
+use millrace_net::messages::sasl_authenticate::SaslAuthenticateRequest;
+use millrace_net::messages::sasl_handshake::SaslHandshakeRequest;
+use millrace_sasl::Secret;
+use millrace_sasl::scram::Hash;
+
+const LISTENERS: &str = "SASL_PLAINTEXT://127.0.0.1:0";
+const JAAS: &str = "listener.name.sasl_plaintext.plain.sasl.jaas.config";
+const MODULE: &str = "org.apache.kafka.common.security.plain.PlainLoginModule";
+const PASSWORD: &str = "hunter2;\"x";
+const REFUSED: i16 = 58;
+
+fn start(dir: &std::path::Path, more: &[&str]) -> Broker {
+    let jaas = format!(r#"{JAAS}={MODULE} required user_admin="hunter2;\"x";"#);
+    let mechanisms = "sasl.enabled.mechanisms=PLAIN,SCRAM-SHA-256,SCRAM-SHA-512";
+    let mut arguments = vec!["--shards", "2", "--admin", "", "--set", mechanisms, "--set", &jaas];
+    for setting in more {
+        arguments.extend(["--set", setting]);
+    }
+    Broker::start_on(LISTENERS, dir, &arguments)
+}
+
+fn admin(broker: &Broker) -> Connection {
+    let mut connection = Connection::open(broker.address).expect("the kernel takes it");
+    let response = connection.log_in("PLAIN", "admin", PASSWORD).expect("an answer");
+    assert_eq!(response.error_code, 0, "{:?}", response.error_message);
+    connection
+}
+
+fn credential(user: &str, mechanism: i8, password: &str) -> ScramCredentialUpsertion {
+    let hash = if mechanism == 1 { Hash::Sha256 } else { Hash::Sha512 };
+    let salted = hash.salted(&Secret::new(password), b"salt", NonZeroU32::new(4096).expect("some"));
+    ScramCredentialUpsertion {
+        name: user.to_owned(),
+        mechanism,
+        iterations: 4096,
+        salt: b"salt".to_vec().into(),
+        salted_password: salted.into(),
+    }
+}
+
+#[test]
+fn who_has_the_password_is_let_in_and_nobody_else_learns_why_not() {
+    let dir = tempfile::tempdir().expect("a folder");
+    let broker = start(dir.path(), &[]);
+    let mut admin = admin(&broker);
+    assert_eq!(admin.metadata().expect("served").brokers.len(), 1);
+    let upsertions = vec![credential("alice", 1, "pw"), credential("alice", 2, "pw")];
+    let request = AlterUserScramCredentialsRequest { deletions: Vec::new(), upsertions };
+    let altered = admin.request(&request, 0).expect("an answer").results;
+    assert_eq!((altered.len(), altered[0].error_code), (1, 0), "{altered:?}");
+
+    for mechanism in ["SCRAM-SHA-256", "SCRAM-SHA-512"] {
+        let mut alice = Connection::open(broker.address).expect("taken");
+        assert_eq!(alice.log_in(mechanism, "alice", "pw").expect("an answer").error_code, 0);
+        alice.metadata().expect("served");
+    }
+    for mechanism in ["PLAIN", "SCRAM-SHA-256"] {
+        let refused = ["alice", "admin", "nobody"].map(|user| {
+            let mut connection = Connection::open(broker.address).expect("taken");
+            let began = Instant::now();
+            let response = connection.log_in(mechanism, user, "hunter2").expect("an answer");
+            assert!(began.elapsed() >= Duration::from_millis(100), "it is held back");
+            assert_eq!(response.error_code, REFUSED, "{mechanism} {user}");
+            assert!(connection.metadata().is_err(), "closed");
+            response.error_message
+        });
+        assert!(refused.iter().all(|message| *message == refused[0]), "{refused:?}");
+    }
+    let said = broker.said().join("\n");
+    assert!(said.contains("login refused") && said.contains("\"nobody\""), "{said}");
+    let changed = "User:admin from 127.0.0.1 changed the SCRAM credentials of \"alice\"";
+    assert!(said.contains(changed), "{said}");
+    assert!(!said.contains("hunter2"), "a secret in the log: {said}");
+
+    let name = "alice".to_owned();
+    let deletions = vec![ScramCredentialDeletion { name, mechanism: 1 }];
+    let request = AlterUserScramCredentialsRequest { deletions, upsertions: Vec::new() };
+    assert_eq!(admin.request(&request, 0).expect("an answer").results[0].error_code, 0);
+    let mut alice = Connection::open(broker.address).expect("taken");
+    assert_eq!(alice.log_in("SCRAM-SHA-256", "alice", "pw").expect("told").error_code, REFUSED);
+    let left =
+        admin.request(&DescribeUserScramCredentialsRequest::default(), 0).expect("told").results;
+    assert_eq!(left[0].credential_infos[0].mechanism, 2, "{left:?}");
+    assert!(broker.stop());
+}
+
+#[test]
+fn before_a_login_nothing_else_is_served() {
+    let dir = tempfile::tempdir().expect("a folder");
+    let broker = start(dir.path(), &[]);
+    let open = || Connection::open(broker.address).expect("taken");
+    assert!(open().metadata().is_err());
+    let mut twice = open();
+    twice.request(&ApiVersionsRequest::default(), 0).expect("told once");
+    assert!(twice.request(&ApiVersionsRequest::default(), 0).is_err());
+    let mut other = open();
+    let response = other.request(&SaslHandshakeRequest { mechanism: "GSSAPI".to_owned() }, 1);
+    let response = response.expect("told what is served");
+    assert_eq!((response.error_code, response.mechanisms.len()), (33, 3));
+    assert!(other.metadata().is_err());
+    let mut halfway = open();
+    halfway.request(&SaslHandshakeRequest { mechanism: "PLAIN".to_owned() }, 1).expect("begun");
+    assert!(halfway.metadata().is_err());
+}
+
+/// Clients from before SaslAuthenticate: librdkafka until 0.11.4, Kafka's own until 1.0.
+#[test]
+fn tokens_without_a_request_around_them_are_taken_after_an_old_handshake() {
+    let dir = tempfile::tempdir().expect("a folder");
+    let broker = start(dir.path(), &[]);
+    let log_in = |password: &str| {
+        let mut connection = Connection::open(broker.address).expect("taken");
+        let mechanism = "PLAIN".to_owned();
+        connection.request(&SaslHandshakeRequest { mechanism }, 0).expect("begun");
+        let token = format!("\0admin\0{password}").into_bytes();
+        let length = u32::try_from(token.len()).expect("short").to_be_bytes();
+        connection.stream.write_all(&[&length[..], &token].concat()).expect("sent");
+        let mut response = [1; 4];
+        connection.stream.read_exact(&mut response).map(|()| (connection, response))
+    };
+    let (mut connection, response) = log_in(PASSWORD).expect("let in");
+    assert_eq!(response, [0; 4], "PLAIN has nothing to say");
+    connection.metadata().expect("served");
+    assert!(log_in("wrong").is_err(), "closed without an answer");
+}
+
+#[test]
+fn a_login_that_ends_is_renewed_on_its_connection_or_closes_it() {
+    let dir = tempfile::tempdir().expect("a folder");
+    let lifetime = "listener.name.sasl_plaintext.plain.connections.max.reauth.ms=1500";
+    let broker = start(dir.path(), &[lifetime]);
+    let mut renewed = Connection::open(broker.address).expect("taken");
+    let response = renewed.log_in("PLAIN", "admin", PASSWORD).expect("let in");
+    assert_eq!(response.session_lifetime_ms, 1500);
+    let began = Instant::now();
+    let mut silent = admin(&broker);
+    while began.elapsed() < Duration::from_millis(3200) {
+        renewed.metadata().expect("served all the while");
+        std::thread::sleep(Duration::from_millis(1100));
+        assert_eq!(renewed.log_in("PLAIN", "admin", PASSWORD).expect("again").error_code, 0);
+    }
+    assert!(silent.metadata().is_err(), "its login has ended");
+    std::thread::sleep(Duration::from_secs(1));
+    let other = renewed.log_in("PLAIN", "someone", "else").expect("an answer");
+    assert_eq!(other.error_code, REFUSED);
+}
+
+/// CVE-2022-34917: a length claimed before the login was taken as an allocation.
+#[test]
+fn a_length_that_is_claimed_before_a_login_costs_little() {
+    let dir = tempfile::tempdir().expect("a folder");
+    let broker = start(dir.path(), &[]);
+    let before = broker.memory_bytes();
+    let claim = |length: i32| {
+        let mut connection = Connection::open(broker.address).expect("taken");
+        connection.stream.write_all(&length.to_be_bytes()).expect("sent");
+        connection
+    };
+    let held: Vec<_> = (0..200).map(|_| claim(524_288)).collect();
+    for length in [524_289, 100 << 20, i32::MAX] {
+        let mut stream = claim(length).stream;
+        // Sooner than any login is given up.
+        stream.set_read_timeout(Some(std::time::Duration::from_secs(20))).expect("a socket");
+        let read = stream.read(&mut [0]).map_err(|error| error.kind());
+        let is_closed = matches!(read, Ok(0) | Err(std::io::ErrorKind::ConnectionReset));
+        assert!(is_closed, "{length}: {read:?}");
+    }
+    admin(&broker).metadata().expect("others are served");
+    let grown = broker.memory_bytes().saturating_sub(before);
+    assert!(grown < 48 << 20, "{grown} bytes for {} claims", held.len());
+}
+
+#[test]
+fn users_that_are_changed_while_the_broker_runs_can_log_in_at_once() {
+    let dir = tempfile::tempdir().expect("a folder");
+    let broker = start(dir.path(), &[]);
+    let mut admin = admin(&broker);
+    let new = format!("{MODULE} required user_admin=\"new\";");
+    admin.set_configs((BROKER, "1"), &[(JAAS, Some(&new))]);
+    wait_until("the new password counts", || {
+        let mut connection = Connection::open(broker.address).expect("taken");
+        connection.log_in("PLAIN", "admin", "new").is_ok_and(|response| response.error_code == 0)
+    });
+    // What cannot hold is refused: the old users would go on logging in, and nobody would know.
+    const MECHANISMS: &str = "listener.name.sasl_plaintext.sasl.enabled.mechanisms";
+    for (name, value) in [(MECHANISMS, "GSSAPI"), (JAAS, "x.PlainLoginModule required;")] {
+        assert_ne!(admin.alter_configs((BROKER, "1"), &[(name, Some(value))]).error_code, 0);
+    }
+    admin.set_configs((BROKER, "1"), &[(MECHANISMS, Some("SCRAM-SHA-256"))]);
+    wait_until("PLAIN is served no more", || {
+        let mut connection = Connection::open(broker.address).expect("taken");
+        let handshake = SaslHandshakeRequest { mechanism: "PLAIN".to_owned() };
+        connection.request(&handshake, 1).is_ok_and(|response| response.error_code == 33)
+    });
+    let broken = admin.alter_configs((BROKER, "1"), &[(JAAS, Some("x.JndiLoginModule required;"))]);
+    assert_ne!(broken.error_code, 0);
+}
+
+/// CVE-2026-33558: what people turned on to find a mistake wrote their secrets into the log. Each password here has
+/// the same word in it, and whatever becomes of it, no line has that.
+#[test]
+fn no_secret_is_in_the_log_whatever_is_done_with_it() {
+    let dir = tempfile::tempdir().expect("a folder");
+    let broker = start(dir.path(), &["delegation.token.secret.key=hunter2-key"]);
+    let mut admin = admin(&broker);
+    let jaas =
+        |user: &str, rest: &str| format!("{MODULE} required user_{user}=\"hunter2-{user}\"{rest}");
+    admin.set_configs((BROKER, "1"), &[(JAAS, Some(&jaas("new", ";")))]);
+    for broken in [jaas("a", ""), jaas("b", "hunter2\";"), format!("hunter2 {}", jaas("c", ";"))] {
+        let refused = admin.alter_configs((BROKER, "1"), &[(JAAS, Some(&broken))]);
+        assert_ne!(refused.error_code, 0, "{broken}");
+        let message = refused.error_message.unwrap_or_default();
+        assert!(!message.contains("hunter2"), "{message}");
+    }
+    let log_in = |mechanism: &str, user: &str, password: &str| {
+        let mut connection = Connection::open(broker.address).expect("taken");
+        connection.log_in(mechanism, user, password).expect("an answer").error_code
+    };
+    wait_until("the new password counts", || log_in("PLAIN", "new", "hunter2-new") == 0);
+    for mechanism in ["PLAIN", "SCRAM-SHA-256"] {
+        assert_eq!(log_in(mechanism, "new", "hunter2-guessed"), REFUSED);
+    }
+    // A message of too many parts, as of a client that puts the password where it does not belong.
+    let mut confused = Connection::open(broker.address).expect("taken");
+    confused.request(&SaslHandshakeRequest { mechanism: "PLAIN".to_owned() }, 1).expect("begun");
+    let auth_bytes = b"\0new\0hunter2\0more".to_vec().into();
+    assert_eq!(
+        confused.request(&SaslAuthenticateRequest { auth_bytes }, 2).expect("told").error_code,
+        REFUSED
+    );
+    let said = broker.said().join("\n");
+    assert!(said.contains("login refused"), "{said}");
+    assert!(!said.contains("hunter2"), "{said}");
+}
+
+/// Passwords as generators and people make them, which other programs take for syntax:
+/// https://github.com/provectus/kafka-ui/issues/2116, https://github.com/tulios/kafkajs/pull/505 and
+/// https://github.com/confluentinc/confluent-kafka-python/issues/1308.
+#[test]
+fn any_password_is_taken_as_it_is() {
+    let dir = tempfile::tempdir().expect("a folder");
+    let file = dir.path().join("server.properties");
+    let passwords =
+        ["a,b=c", "xx^xx`xx<xx'@%*xxxx$", "${a:b}", " blank ", "\u{e4}\u{20ac}", "n,,n=a"];
+    let users = passwords.iter().enumerate();
+    let users = users.map(|(number, password)| format!(" user_{number}=\"{password}\""));
+    let users = users.collect::<String>();
+    std::fs::write(&file, format!("{JAAS}={MODULE} required user_admin=admin{users};\n"))
+        .expect("written");
+    let file = file.display().to_string();
+    let mechanisms = "sasl.enabled.mechanisms=PLAIN,SCRAM-SHA-256,SCRAM-SHA-512";
+    let arguments = ["--config", &file, "--shards", "2", "--admin", "", "--set", mechanisms];
+    let broker = Broker::start_on(LISTENERS, &dir.path().join("data"), &arguments);
+    let log_in = |mechanism: &str, user: &str, password: &str| {
+        let mut connection = Connection::open(broker.address).expect("taken");
+        let response = connection.log_in(mechanism, user, password).expect("an answer");
+        (connection, response.error_code)
+    };
+    let (mut admin, _) = log_in("PLAIN", "admin", "admin");
+    for (number, password) in passwords.iter().enumerate() {
+        let user = number.to_string();
+        assert_eq!(log_in("PLAIN", &user, password).1, 0, "{password}");
+        let upsertions = vec![credential(&user, 1, password)];
+        let request = AlterUserScramCredentialsRequest { deletions: Vec::new(), upsertions };
+        assert_eq!(admin.request(&request, 0).expect("an answer").results[0].error_code, 0);
+        assert_eq!(log_in("SCRAM-SHA-256", &user, password).1, 0, "{password}");
+    }
+}

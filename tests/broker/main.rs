@@ -1,0 +1,45 @@
+//! Tests that run the built `millrace` program as a child process and talk to it over real sockets.
+//!
+//! They form one program so that they are linked once. `cargo test --workspace --test broker tls::` runs one module.
+
+#![expect(
+    clippy::disallowed_types,
+    clippy::disallowed_methods,
+    reason = "the tests are clients outside the broker and use real sockets, threads and files"
+)]
+#![expect(clippy::unwrap_used, reason = "a panic in a helper fails the test that called it")]
+
+mod bearer;
+mod bench;
+mod cli;
+mod cluster;
+mod compaction;
+mod connections;
+mod corpus;
+mod corrupt;
+mod descriptors;
+mod dynamic;
+mod fetch_waits;
+mod full_disk;
+mod groups;
+mod hostile;
+mod idle_polls;
+mod kill9;
+mod live_configs;
+mod log_dirs;
+mod logins;
+mod metadata_log;
+mod offset_files;
+mod restart;
+mod rights;
+mod secured_nodes;
+mod settings;
+mod shard_addresses;
+mod start;
+mod stop;
+mod strays;
+mod support;
+mod tls;
+mod transactions;
+mod wal;
+mod worker;

@@ -1,0 +1,186 @@
+//! Checks `docs/ACCESS.md` against running nodes: the metadata log, the controller APIs and the admin port.
+
+use std::collections::BTreeSet;
+use std::net::{SocketAddr, TcpListener};
+use std::path::Path;
+use std::process::Command;
+
+use millrace_net::api_versions::TABLE;
+use millrace_net::messages::api_versions::ApiVersionsRequest;
+use millrace_net::messages::{
+    allocate_producer_ids, alter_partition, assign_replicas_to_dirs, begin_quorum_epoch,
+    broker_heartbeat, broker_registration, end_quorum_epoch, envelope, fetch_snapshot,
+    update_raft_voter, vote,
+};
+use millrace_net::{ApiKey, Request};
+
+use super::{CLUSTER_DENIED, open};
+use crate::support::{Broker, Connection, admin_get, fetch_request, wait_until};
+
+const AUTHORIZER: &str =
+    "authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer";
+const LOGIN: [&str; 3] = [
+    "sasl.enabled.mechanisms=PLAIN",
+    "sasl.mechanism.inter.broker.protocol=PLAIN",
+    "sasl.jaas.config=org.apache.kafka.common.security.plain.PlainLoginModule required \
+     username=node password=node user_node=node user_app=app user_peer=peer;",
+];
+
+/// The first three cells of each row of the table.
+fn rows() -> impl Iterator<Item = [&'static str; 3]> {
+    let lines = include_str!("../../../docs/ACCESS.md").lines();
+    lines.skip_while(|line| !line.starts_with("| Request |")).skip(2).map(|line| {
+        let cells: Vec<_> = line.split('|').map(str::trim).collect();
+        [cells[1], cells[2], cells[3]]
+    })
+}
+
+fn start(dir: &Path, listeners: &str, settings: &[&str], more: &[&str]) -> Broker {
+    let settings = settings.iter().flat_map(|setting| ["--set", setting]);
+    let arguments: Vec<_> = settings.chain(more.iter().copied()).collect();
+    Broker::start_on(listeners, dir, &[&["--shards", "1", "--admin", ""], &arguments[..]].concat())
+}
+
+fn free_address() -> SocketAddr {
+    TcpListener::bind("127.0.0.1:0").and_then(|it| it.local_addr()).expect("a port")
+}
+
+/// Whether the node responds to an empty request instead of closing the connection.
+fn responds<R: Request + Default>(connect: &dyn Fn() -> Connection, version: i16) -> bool {
+    connect().request(&R::default(), version).is_ok()
+}
+
+/// Asserts what the connections of `connect` are offered and served.
+#[track_caller]
+fn assert_access(connect: &dyn Fn() -> Connection, is_node: bool) {
+    let versions = connect().request(&ApiVersionsRequest::default(), 0).expect("a response");
+    let offered =
+        TABLE.iter().filter(|row| versions.api_keys.iter().any(|it| it.api_key == row.key.code()));
+    let offered: BTreeSet<_> = offered.map(|row| format!("{:?}", row.key)).collect();
+    let expected = rows().filter(|[name, listener, _]| match *listener {
+        // These nodes bind no controller listener.
+        "node" => {
+            is_node
+                && !name.contains(' ')
+                && *name != format!("{:?}", ApiKey::ControllerRegistration)
+        }
+        other => other != "admin",
+    });
+    assert_eq!(offered, expected.map(|[name, ..]| name.to_owned()).collect());
+
+    let mut fetch = fetch_request("__cluster_metadata", &[0], 0, 0);
+    fetch.replica_id = 99;
+    let fetched = connect().request(&fetch, 12).expect("a response");
+    assert_eq!(fetched.error_code, if is_node { 0 } else { CLUSTER_DENIED });
+    assert_eq!(fetched.responses.is_empty(), !is_node);
+    let registration = broker_registration::BrokerRegistrationRequest::default();
+    let registered = connect().request(&registration, 0).expect("a response");
+    assert_eq!(registered.error_code == CLUSTER_DENIED, !is_node);
+    let responded = [
+        responds::<vote::VoteRequest>(connect, 0),
+        responds::<begin_quorum_epoch::BeginQuorumEpochRequest>(connect, 0),
+        responds::<end_quorum_epoch::EndQuorumEpochRequest>(connect, 0),
+        responds::<alter_partition::AlterPartitionRequest>(connect, 2),
+        responds::<envelope::EnvelopeRequest>(connect, 0),
+        responds::<fetch_snapshot::FetchSnapshotRequest>(connect, 0),
+        responds::<broker_heartbeat::BrokerHeartbeatRequest>(connect, 0),
+        responds::<allocate_producer_ids::AllocateProducerIdsRequest>(connect, 0),
+        responds::<assign_replicas_to_dirs::AssignReplicasToDirsRequest>(connect, 0),
+        responds::<update_raft_voter::UpdateRaftVoterRequest>(connect, 0),
+    ];
+    assert_eq!(responded, [is_node; 10]);
+}
+
+#[test]
+fn only_the_inter_broker_listener_serves_nodes() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let (inside, clients) = (free_address(), free_address());
+    let listeners = format!("SASL_PLAINTEXT://{clients},PLAINTEXT://{inside}");
+    let _broker = start(dir.path(), &listeners, &LOGIN, &[]);
+    assert_access(&|| Connection::open(inside).expect("connected"), true);
+    assert_access(&|| open(clients, "node"), false);
+}
+
+#[test]
+fn a_client_listener_without_authentication_does_not_serve_nodes() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let (inside, clients) = (free_address(), free_address());
+    let settings = [
+        "listener.security.protocol.map=CLIENTS:PLAINTEXT,NODES:PLAINTEXT",
+        "inter.broker.listener.name=NODES",
+    ];
+    let listeners = format!("CLIENTS://{clients},NODES://{inside}");
+    let _broker = start(dir.path(), &listeners, &settings, &[]);
+    assert_access(&|| Connection::open(inside).expect("connected"), true);
+    assert_access(&|| Connection::open(clients).expect("connected"), false);
+}
+
+#[test]
+fn a_shared_listener_serves_only_the_principals_of_nodes() {
+    let permissive = [AUTHORIZER, "allow.everyone.if.no.acl.found=true", "super.users=User:peer"];
+    for settings in [&["millrace.node.principals=User:other; User:peer"][..], &permissive] {
+        let dir = tempfile::tempdir().expect("a directory");
+        let settings = [&LOGIN, settings].concat();
+        let broker = start(dir.path(), "SASL_PLAINTEXT://127.0.0.1:0", &settings, &[]);
+        for (user, is_node) in [("app", false), ("node", true), ("peer", true)] {
+            assert_access(&|| open(broker.address, user), is_node);
+        }
+        wait_until("the refusal is logged", || {
+            broker
+                .said()
+                .iter()
+                .any(|it| it.contains("User:app") && it.contains("millrace.node.principals"))
+        });
+    }
+}
+
+#[test]
+fn a_node_joins_a_shared_tls_listener_only_with_the_certificate_of_a_node() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let certs = dir.path().join("certs");
+    let mut make = Command::new(env!("CARGO_BIN_EXE_millrace"));
+    assert!(make.args(["certs", "make"]).arg(&certs).output().expect("it runs").status.success());
+    let node = |id: u8, certificate: &str, more: &[&str]| {
+        let settings = [
+            &format!("node.id={id}"),
+            "ssl.client.auth=required",
+            "ssl.keystore.type=PEM",
+            "ssl.truststore.type=PEM",
+            &format!("ssl.keystore.location={}/{certificate}.pem", certs.display()),
+            &format!("ssl.truststore.location={}/ca.pem", certs.display()),
+        ];
+        start(&dir.path().join(id.to_string()), "SSL://127.0.0.1:0", &settings, more)
+    };
+    let first = node(1, "broker", &[]);
+    let join = ["--join", &first.address.to_string()];
+    let _second = node(2, "broker", &join);
+    let client = node(3, "client", &join);
+    wait_until("the client's certificate is refused", || {
+        client.said().iter().any(|line| line.contains("millrace.node.principals"))
+    });
+    wait_until("the second node has joined", || dir.path().join("2/meta.properties").exists());
+}
+
+#[test]
+fn the_admin_routes_require_the_password_as_stated() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let admin = ["--admin", "127.0.0.1:0", "--shards", "1"];
+    let unprotected = Broker::start(&dir.path().join("1"), &admin);
+    let password = [&admin[..], &["--set", "millrace.admin.password=secret"]].concat();
+    let protected = Broker::start(&dir.path().join("2"), &password);
+    let mut stated = BTreeSet::new();
+    for [route, _, callers] in rows().filter(|[_, listener, _]| *listener == "admin") {
+        let route = route.trim_matches('`');
+        let is_refused =
+            |broker: &Broker| admin_get(&broker.admin(), route).starts_with("HTTP/1.1 401");
+        assert_eq!(
+            (is_refused(&unprotected), is_refused(&protected)),
+            (false, callers == "password"),
+            "{route}"
+        );
+        stated.insert(route);
+    }
+    let index = admin_get(&unprotected.admin(), "/");
+    let listed = index.lines().filter(|line| line.starts_with('/')).chain(["/"]);
+    assert_eq!(stated, listed.collect());
+}

@@ -1,0 +1,98 @@
+//! Nodes that join each other over a listener with TLS, logins and rights, and have no other.
+
+use std::path::Path;
+use std::process::Command;
+
+use crate::support::{Broker, wait_until};
+
+const MODULE: &str = "org.apache.kafka.common.security.plain.PlainLoginModule required";
+const ANY_PORT: &str = "SASL_SSL://127.0.0.1:0";
+
+/// Runs the program in `dir`; what it printed, or what it said if it failed.
+fn run(dir: &Path, line: &str) -> Result<String, String> {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_millrace"));
+    command.current_dir(dir).env("MILLRACE_COMMAND_CONFIG", "client.properties");
+    let output = command.args(line.split(' ')).output().expect("it runs");
+    let text = |bytes| String::from_utf8_lossy(bytes).into_owned();
+    if output.status.success() { Ok(text(&output.stdout)) } else { Err(text(&output.stderr)) }
+}
+
+/// Writes certificates, a client's properties, and those of nodes that log in in four ways.
+fn prepare(dir: &Path) {
+    let write = |name: &str, text: String| {
+        std::fs::write(dir.join(format!("{name}.properties")), text).expect("written");
+    };
+    let at = dir.display();
+    let trust = format!("ssl.truststore.type=PEM\nssl.truststore.location={at}/certs/ca.pem");
+    let user = "sasl.mechanism=PLAIN\nsasl.username=node\nsasl.password=secret";
+    write("client", format!("{trust}\nsecurity.protocol=SASL_SSL\n{user}\n"));
+    run(dir, "certs make").expect("made");
+    for (name, login) in [
+        ("node", "username=node password=secret"),
+        ("wrong", "username=node password=guessed"),
+        ("guest", "username=guest password=guest"),
+        ("nameless", ""),
+    ] {
+        let text = format!(
+            "{trust}\nssl.keystore.type=PEM\nssl.keystore.location={at}/certs/broker.pem\n\
+             sasl.enabled.mechanisms=PLAIN\nsasl.mechanism.inter.broker.protocol=PLAIN\n\
+             listener.name.sasl_ssl.plain.sasl.jaas.config={MODULE} {login} user_node=secret user_guest=guest;\n\
+             authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer\n\
+             super.users=User:node\n"
+        );
+        write(name, text);
+    }
+}
+
+fn start(dir: &Path, (index, login): (usize, &str), listen: &str, more: &[&str]) -> Broker {
+    let config = dir.join(format!("{login}.properties")).display().to_string();
+    Broker::start_on(listen, &dir.join(index.to_string()), &[&["--config", &config], more].concat())
+}
+
+fn refusal(dir: &Path, login: &str, first: &Broker) -> String {
+    let place = format!("--data-dir refused --listen {ANY_PORT} --join {}", first.address);
+    run(dir, &format!("--config {login}.properties {place}")).expect_err("it is not let in")
+}
+
+#[test]
+fn they_replicate_and_find_each_other_again_after_all_were_killed() {
+    let root = tempfile::tempdir().expect("a folder");
+    let dir = root.path();
+    prepare(dir);
+    let mut nodes = vec![start(dir, (0, "node"), ANY_PORT, &[])];
+    for login in ["wrong", "guest"] {
+        assert!(refusal(dir, login, &nodes[0]).contains("cannot join"), "{login}");
+    }
+    let first = nodes[0].address.to_string();
+    nodes.extend([1, 2].map(|index| start(dir, (index, "node"), ANY_PORT, &["--join", &first])));
+    let create =
+        "topic create t --partitions 3 --replication-factor 3 --config min.insync.replicas=3";
+    wait_until("three take replicas", || {
+        let created = run(dir, &format!("{create} -b {first}"));
+        created.err().is_none_or(|said| said.contains("already exists"))
+    });
+    let addresses: Vec<_> = nodes.iter().map(|node| node.address).collect();
+    std::fs::write(dir.join("lines"), "line\n").expect("written");
+    for round in 1..=2 {
+        for partition in 0..3 {
+            run(dir, &format!("produce t -f lines --partition {partition} -b {first}"))
+                .expect("stored");
+        }
+        wait_until("all is read", || {
+            run(dir, &format!("consume t -b {}", addresses[2])) == Ok("line\n".repeat(3 * round))
+        });
+        nodes.clear();
+        for (index, address) in addresses.iter().enumerate() {
+            nodes.push(start(dir, (index, "node"), &format!("SASL_SSL://{address}"), &[]));
+        }
+    }
+}
+
+#[test]
+fn a_node_that_could_not_speak_to_others_lets_none_join_and_says_why() {
+    let root = tempfile::tempdir().expect("a folder");
+    prepare(root.path());
+    let first = start(root.path(), (0, "nameless"), ANY_PORT, &[]);
+    assert!(refusal(root.path(), "node", &first).contains("cannot join"));
+    wait_until("it says why", || first.said().iter().any(|line| line.contains("name the user")));
+}

@@ -1,0 +1,94 @@
+//! Settings as people give them, with real processes: what is refused ends the start with its
+//! cause, before anything is made; what is taken is told as Apache Kafka tells it.
+
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt;
+use std::path::Path;
+use std::process::{Command, Output};
+
+use crate::support::{BROKER, Broker, Connection};
+use millrace_net::messages::describe_configs::{DescribeConfigsRequest, DescribeConfigsResource};
+
+/// Exit status for a configuration that is refused.
+const EXIT_CONFIG: i32 = 78;
+
+fn millrace(dir: &Path) -> Command {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_millrace"));
+    command.current_dir(dir).args(["serve", "--admin", ""]);
+    command
+}
+
+fn said(output: &Output) -> String {
+    String::from_utf8_lossy(&output.stderr).into_owned()
+}
+
+#[test]
+fn an_authorizer_that_nobody_knows_stops_the_start_and_nothing_is_made() {
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("server.properties");
+    let class = "com.example.OwnAuthorizer";
+    std::fs::write(&file, format!("log.dirs=made\nauthorizer.class.name={class}\n")).unwrap();
+    let ended = millrace(dir.path()).arg("--config").arg(&file).output().unwrap();
+    assert_eq!(ended.status.code(), Some(EXIT_CONFIG), "{}", said(&ended));
+    assert!(said(&ended).contains("authorizer.class.name = 'com.example"), "{}", said(&ended));
+    assert!(!dir.path().join("made").exists());
+}
+
+#[test]
+fn a_port_in_use_is_told_with_a_way_out_and_nothing_is_made() {
+    let dir = tempfile::tempdir().unwrap();
+    let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = taken.local_addr().unwrap();
+    let ended = millrace(dir.path()).args(["--listen", &address.to_string()]).output().unwrap();
+    assert_eq!(ended.status.code(), Some(1), "{}", said(&ended));
+    let last = said(&ended).lines().last().unwrap_or_default().to_owned();
+    assert!(last.contains(&address.to_string()) && last.contains("--listen 127.0.0.1:"), "{last}");
+    assert!(!dir.path().join("data").exists());
+}
+
+#[test]
+fn a_variable_that_is_no_text_matters_only_if_it_is_one_of_ours() {
+    let dir = tempfile::tempdir().unwrap();
+    let latin1 = OsStr::from_bytes(b"M\xFCller");
+    // The last flag ends the start once the environment has been read.
+    let run = |name| millrace(dir.path()).env(name, latin1).args(["--set", "no=1"]).output();
+    let others = said(&run("COMPANY").unwrap());
+    assert!(others.contains("no = '1'"), "{others}");
+    let ours = said(&run("KAFKA_BROKER_RACK").unwrap());
+    assert!(ours.contains("environment variable KAFKA_BROKER_RACK"), "{ours}");
+    assert!(!ours.contains("panicked"), "{ours}");
+}
+
+/// The values on the right are those of Apache Kafka 4.3.1 for the same file.
+#[test]
+fn a_file_in_utf16_is_read_and_its_values_are_told_as_kafka_tells_them() {
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("server.properties");
+    let text = "num.partitions= 007 \r\nauto.create.topics.enable=TRUE\r\n\
+                log.cleanup.policy=compact , delete\r\nlog.cleaner.min.cleanable.ratio=.5\r\n\
+                listener.name.plaintext.max.connections=50\r\n";
+    let units = text.encode_utf16().flat_map(u16::to_le_bytes);
+    std::fs::write(&file, [0xFF, 0xFE].into_iter().chain(units).collect::<Vec<u8>>()).unwrap();
+    let config = file.to_str().expect("a temporary folder's name is text");
+    let broker = Broker::start(&dir.path().join("data"), &["--config", config]);
+    let mut connection = Connection::open(broker.address).unwrap();
+    let resource = DescribeConfigsResource {
+        resource_type: BROKER,
+        resource_name: "1".to_owned(),
+        configuration_keys: None,
+    };
+    let request =
+        DescribeConfigsRequest { resources: vec![resource], ..DescribeConfigsRequest::default() };
+    let configs = connection.request(&request, 4).unwrap().results.remove(0).configs;
+    for (name, value) in [
+        ("num.partitions", "7"),
+        ("auto.create.topics.enable", "true"),
+        ("log.cleanup.policy", "compact,delete"),
+        ("log.cleaner.min.cleanable.ratio", "0.5"),
+        ("listener.name.plaintext.max.connections", "50"),
+    ] {
+        let config = configs.iter().find(|config| config.name == name).unwrap();
+        assert_eq!(config.value.as_deref(), Some(value), "{name}");
+    }
+    assert!(broker.stop());
+}

@@ -1,0 +1,351 @@
+//! Listeners with TLS, with a real process: records go through whole, bad handshakes hurt nobody, certificates
+//! change while it runs.
+
+use std::io::{Read as _, Write as _};
+use std::net::{SocketAddr, TcpStream};
+use std::path::Path;
+use std::time::Duration;
+
+use crate::support::{
+    BROKER, Broker, FETCH_VERSION, PRODUCE_VERSION, backends, batch, fetch_request,
+    produce_request, wait_until,
+};
+use millrace_engine::ProducerStamp;
+use millrace_io::WallMs;
+use millrace_net::Request;
+use millrace_net::header::{read_response, request_frame};
+use millrace_net::messages::create_topics::{CreatableTopic, CreateTopicsRequest};
+use millrace_net::messages::incremental_alter_configs::{
+    AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest,
+};
+use millrace_net::messages::metadata::MetadataRequest;
+use millrace_net::messages::sasl_authenticate::SaslAuthenticateRequest;
+use millrace_net::messages::sasl_handshake::SaslHandshakeRequest;
+use millrace_tls::keystore::{Passwords, read_trusted};
+use millrace_tls::make::{Authority, Purpose};
+use millrace_tls::{
+    Certificate, ClientConnection, Clock, Connector, HostCheck, Settings, StreamOwned,
+};
+
+/// A client's connection.
+struct ListenerTls(StreamOwned<ClientConnection, TcpStream>);
+
+fn now() -> WallMs {
+    let since = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);
+    WallMs(i64::try_from(since.expect("after 1970").as_millis()).expect("soon after"))
+}
+
+fn connector(authority: &Authority) -> Connector {
+    connector_of(authority, "TLSv1.3", &[])
+}
+
+fn connector_of(authority: &Authority, version: &str, suites: &[&str]) -> Connector {
+    let trusted = read_trusted(authority.pem().as_bytes(), Passwords::default());
+    let settings = Settings::new(&[version], suites).expect("it is served");
+    let trusted = trusted.expect("a truststore");
+    let connector = Connector::new(&trusted, None, HostCheck::Https, &settings, &Clock::at(now()));
+    connector.expect("a connector")
+}
+
+impl ListenerTls {
+    fn open(address: SocketAddr, authority: &Authority) -> std::io::Result<Self> {
+        Self::begin(address, &connector(authority))?.shake_hands()
+    }
+
+    /// Says hello, and waits for nothing.
+    fn begin(address: SocketAddr, connector: &Connector) -> std::io::Result<Self> {
+        let tls = connector.connect("127.0.0.1").expect("a client");
+        let stream = TcpStream::connect(address)?;
+        stream.set_read_timeout(Some(Duration::from_mins(1)))?;
+        stream.set_nodelay(true)?;
+        let mut secured = Self(StreamOwned::new(tls, stream));
+        // A flush would go through the whole handshake.
+        secured.0.conn.write_tls(&mut secured.0.sock)?;
+        Ok(secured)
+    }
+
+    fn shake_hands(mut self) -> std::io::Result<Self> {
+        while self.0.conn.is_handshaking() {
+            std::thread::yield_now();
+            self.0.conn.complete_io(&mut self.0.sock)?;
+        }
+        Ok(self)
+    }
+
+    /// Logs in by PLAIN as `admin`.
+    fn log_in(mut self) -> std::io::Result<Self> {
+        self.request(&SaslHandshakeRequest { mechanism: "PLAIN".to_owned() }, 1)?;
+        let auth_bytes = b"\0admin\0admin".to_vec().into();
+        let response = self.request(&SaslAuthenticateRequest { auth_bytes }, 2)?;
+        assert_eq!(response.error_code, 0, "{:?}", response.error_message);
+        Ok(self)
+    }
+
+    fn request<R: Request>(&mut self, request: &R, version: i16) -> std::io::Result<R::Response> {
+        self.0.write_all(&request_frame(request, version, 7, Some("test")))?;
+        self.0.flush()?;
+        let mut length = [0; 4];
+        self.0.read_exact(&mut length)?;
+        let mut frame = vec![0; usize::try_from(i32::from_be_bytes(length)).expect("positive")];
+        self.0.read_exact(&mut frame)?;
+        Ok(read_response::<R>(&frame, version).expect("a response").1)
+    }
+
+    /// Makes `t`.
+    fn create_topic(&mut self) {
+        let topic = CreatableTopic {
+            name: "t".to_owned(),
+            num_partitions: 1,
+            replication_factor: 1,
+            ..CreatableTopic::default()
+        };
+        let request = CreateTopicsRequest { topics: vec![topic], ..CreateTopicsRequest::default() };
+        assert_eq!(self.request(&request, 5).expect("an answer").topics[0].error_code, 0);
+    }
+
+    /// Whose certificate the broker shows.
+    fn peer(&self) -> String {
+        let shown = self.0.conn.peer_certificates().expect("it showed one");
+        Certificate::read(&shown[0]).expect("it was judged").subject
+    }
+}
+
+fn write_certificate(path: &Path, authority: &Authority, name: &str, hosts: &[&str]) {
+    let hosts: Vec<String> = hosts.iter().map(|host| (*host).to_owned()).collect();
+    let signed = authority.sign(name, &hosts, Purpose::Broker, "").expect("signed");
+    std::fs::write(path, signed.pem).expect("written");
+}
+
+fn broker(dir: &Path, keystore: &Path, backend: &str) -> Broker {
+    broker_with(dir, keystore, backend, &["listener.security.protocol.map=PLAINTEXT:SSL"])
+}
+
+fn broker_with(dir: &Path, keystore: &Path, backend: &str, more: &[&str]) -> Broker {
+    let location = format!("ssl.keystore.location={}", keystore.display());
+    let mut arguments = vec!["--io-backend", backend];
+    for setting in ["millrace.shards=2", "ssl.keystore.type=PEM", &location].iter().chain(more) {
+        arguments.extend(["--set", setting]);
+    }
+    Broker::start(&dir.join("data"), &arguments)
+}
+
+/// CVE-2022-34917 in its form for handshakes: what is claimed before a client is known takes no memory. Records
+/// that claim 16 KiB, handshakes that claim 16 MiB, cut off at every place, and what is no TLS at all.
+#[test]
+fn handshakes_that_lie_or_stop_take_no_memory_and_hold_up_nobody() {
+    let authority = Authority::new("test", now(), 10).expect("an authority");
+    for backend in backends() {
+        let dir = tempfile::tempdir().expect("a folder");
+        let keystore = dir.path().join("broker.pem");
+        write_certificate(&keystore, &authority, "broker", &["127.0.0.1"]);
+        let mut broker = broker(dir.path(), &keystore, backend);
+        let mut honest = ListenerTls::open(broker.address, &authority).expect("a handshake");
+        let request = MetadataRequest::default();
+        honest.request(&request, 8).expect("served");
+        let before = broker.memory_bytes();
+        let lie: &[u8] = &[22, 3, 1, 0x40, 0, 1, 0xff, 0xff, 0xff, 3, 3];
+        let frame = [&[0, 0, 0, 20, 0, 18, 0, 3][..], &[0; 16]].concat();
+        let all = [
+            lie,
+            &lie[..3],
+            &[22, 3, 1, 0xff, 0xff],
+            &frame,
+            b"GET / HTTP/1.1\r\n\r\n",
+            &[0x80, 0x2e, 1],
+        ];
+        let held: Vec<TcpStream> = (0..300)
+            .map(|number| {
+                let mut stream = TcpStream::connect(broker.address).expect("the kernel takes it");
+                stream.write_all(all[number % all.len()]).expect("sent");
+                stream
+            })
+            .collect();
+        honest.request(&request, 8).expect("still served");
+        ListenerTls::open(broker.address, &authority)
+            .expect("others come")
+            .request(&request, 8)
+            .expect("served");
+        let grown = broker.memory_bytes().saturating_sub(before);
+        // Any connection whose handshake has begun takes some 30 KiB. One in six claims 16 MiB here.
+        let claimed = (held.len() / all.len()) as u64 * (16 << 20);
+        assert!(grown < claimed / 10, "{backend}: {grown} bytes for {claimed} that were claimed");
+        wait_until("the log says what came", || {
+            broker.said().iter().any(|line| line.contains("was not let in"))
+        });
+        assert!(broker.is_up());
+    }
+}
+
+fn alter(client: &mut ListenerTls, keystore: &Path) -> (i16, String) {
+    let config = AlterableConfig {
+        name: "listener.name.plaintext.ssl.keystore.location".to_owned(),
+        value: Some(keystore.display().to_string()),
+        ..AlterableConfig::default()
+    };
+    let resource = AlterConfigsResource {
+        resource_type: BROKER,
+        resource_name: "1".to_owned(),
+        configs: vec![config],
+    };
+    let request =
+        IncrementalAlterConfigsRequest { resources: vec![resource], ..Default::default() };
+    let response = client.request(&request, 1).expect("an answer").responses.remove(0);
+    (response.error_code, response.error_message.unwrap_or_default())
+}
+
+#[test]
+fn a_certificate_is_renewed_by_a_request_and_a_bad_one_is_refused() {
+    const INVALID_REQUEST: i16 = 42;
+    let authority = Authority::new("test", now(), 10).expect("an authority");
+    let dir = tempfile::tempdir().expect("a folder");
+    let keystore = dir.path().join("broker.pem");
+    write_certificate(&keystore, &authority, "broker", &["127.0.0.1", "old"]);
+    let broker = broker(dir.path(), &keystore, "auto");
+    let mut client = ListenerTls::open(broker.address, &authority).expect("a handshake");
+    let serial =
+        |client: &ListenerTls| client.0.conn.peer_certificates().expect("it showed one")[0].clone();
+    let first = serial(&client);
+
+    let next = dir.path().join("next.pem");
+    for (name, hosts, part) in [
+        ("another", &["127.0.0.1", "old"][..], "ssl.allow.dn.changes"),
+        ("broker", &["127.0.0.1"][..], "ssl.allow.san.changes"),
+    ] {
+        write_certificate(&next, &authority, name, hosts);
+        let (code, message) = alter(&mut client, &next);
+        assert!(code == INVALID_REQUEST && message.contains(part), "{code}: {message}");
+    }
+    let (code, message) = alter(&mut client, &dir.path().join("missing.pem"));
+    assert!(code == INVALID_REQUEST && message.contains("missing.pem"), "{code}: {message}");
+    // CVE-2024-31141: providers are for the operator's own file. What a request names stays as it stands.
+    let (code, message) = alter(&mut client, Path::new("${file:/etc/hostname:x}"));
+    assert!(code == INVALID_REQUEST && message.contains("${file:/etc/hostname:x}"), "{message}");
+    let other = ListenerTls::open(broker.address, &authority).expect("as before");
+    assert!(serial(&other) == first, "nothing has changed");
+
+    write_certificate(&next, &authority, "broker", &["127.0.0.1", "old", "new"]);
+    assert_eq!(alter(&mut client, &next), (0, String::new()));
+    let renewed = ListenerTls::open(broker.address, &authority).expect("with the new one");
+    assert!(serial(&renewed) != first && renewed.peer() == "CN=broker");
+    // The same name again, as people's scripts do it: only the file has changed.
+    write_certificate(&next, &authority, "broker", &["127.0.0.1", "old", "new"]);
+    assert_eq!(alter(&mut client, &next), (0, String::new()));
+    let again = ListenerTls::open(broker.address, &authority).expect("with the newest");
+    assert!(serial(&again) != serial(&renewed));
+    client.request(&MetadataRequest::default(), 8).expect("who was there stays");
+}
+
+/// Without the last record a client cannot tell the end of a connection from a cut.
+#[test]
+fn a_connection_that_the_broker_closes_ends_in_good_order() {
+    let authority = Authority::new("test", now(), 10).expect("an authority");
+    for backend in backends() {
+        let dir = tempfile::tempdir().expect("a folder");
+        let keystore = dir.path().join("broker.pem");
+        write_certificate(&keystore, &authority, "broker", &["127.0.0.1"]);
+        let broker = broker(dir.path(), &keystore, backend);
+        let mut client = ListenerTls::open(broker.address, &authority).expect("a handshake");
+        client.request(&MetadataRequest::default(), 8).expect("served");
+        // No request is so long.
+        client.0.write_all(&i32::MAX.to_be_bytes()).expect("sent");
+        client.0.flush().expect("sent");
+        // An error here would be rustls' word for a cut.
+        assert_eq!(client.0.read(&mut [0]).expect("an end, and no cut"), 0, "{backend}");
+        assert!(broker.stop());
+    }
+}
+
+/// Whether a socket takes a second key, as from Linux 6.14 on.
+fn kernel_renews_keys() -> bool {
+    std::fs::read_to_string("/proc/net/tls_stat").is_ok_and(|it| it.contains("TlsTxRekeyOk"))
+}
+
+/// Where this machine's kernel has no TLS, `tests/guest.sh` runs it on one that has.
+#[test]
+fn large_fetches_arrive_whole_and_by_sendfile_where_the_kernel_has_tls() {
+    let has_kernel = millrace_uring::sys::probe_kernel_tls().is_ok();
+    println!("kernel TLS: {has_kernel}, with new keys: {}", kernel_renews_keys());
+    let authority = Authority::new("test", now(), 10).expect("an authority");
+    let records = batch(ProducerStamp::default(), (0..90).map(|byte| vec![byte; 10_000]));
+    for backend in backends() {
+        let dir = tempfile::tempdir().expect("a folder");
+        let keystore = dir.path().join("broker.pem");
+        write_certificate(&keystore, &authority, "broker", &["127.0.0.1"]);
+        let settings = [
+            "listener.security.protocol.map=PLAINTEXT:SSL",
+            "millrace.admin.listener=127.0.0.1:0",
+            "socket.send.buffer.bytes=100000",
+        ];
+        let broker = broker_with(dir.path(), &keystore, backend, &settings);
+        let mut writer = ListenerTls::open(broker.address, &authority).expect("a handshake");
+        writer.create_topic();
+        writer.request(&produce_request("t", 0, records.clone()), PRODUCE_VERSION).expect("served");
+        let fetch = |client: &mut ListenerTls| {
+            let mut response = client.request(&fetch_request("t", &[0], 0, 0), FETCH_VERSION)?;
+            let read = response.responses.remove(0).partitions.remove(0).records.expect("records");
+            // Behind the offset and the leader's epoch.
+            assert!(read[16..] == records[16..]);
+            std::io::Result::Ok(())
+        };
+        for (version, suites, is_aes) in [
+            ("TLSv1.3", &["TLS_AES_128_GCM_SHA256"][..], true),
+            ("TLSv1.3", &["TLS_AES_256_GCM_SHA384"], true),
+            ("TLSv1.3", &["TLS_CHACHA20_POLY1305_SHA256"], false),
+            ("TLSv1.2", &[], true),
+        ] {
+            let begun =
+                ListenerTls::begin(broker.address, &connector_of(&authority, version, suites));
+            let mut client = begun.and_then(ListenerTls::shake_hands).expect("a handshake");
+            let sent = || broker.metric("millrace_driver_sendfile_bytes_total");
+            let before = sent();
+            for _ in 0..3 {
+                client.request(&MetadataRequest::default(), 8).expect("served");
+                fetch(&mut client).expect("served");
+            }
+            let is_kernels = has_kernel && is_aes;
+            assert_eq!(sent() > before, is_kernels, "{backend}, {version}, {suites:?}");
+            let is_renewed = client.0.conn.refresh_traffic_keys().is_ok();
+            let goes_on = !(is_renewed && is_kernels) || kernel_renews_keys();
+            assert_eq!(fetch(&mut client).is_ok(), goes_on, "{backend}, {version}, {suites:?}");
+            if goes_on {
+                client.0.write_all(&i32::MAX.to_be_bytes()).expect("sent");
+                assert_eq!(client.0.read(&mut [0]).expect("an end, and no cut"), 0);
+            }
+        }
+    }
+}
+
+/// After a restart or a cut network all clients are back at once, each with a handshake and a login.
+/// `millrace-bench returning` tells what that costs somebody who is there already.
+#[test]
+fn clients_that_come_back_at_once_are_let_in_and_hold_up_nobody() {
+    let authority = Authority::new("test", now(), 10).expect("an authority");
+    let connector = connector(&authority);
+    for backend in backends() {
+        let dir = tempfile::tempdir().expect("a folder");
+        let keystore = dir.path().join("broker.pem");
+        write_certificate(&keystore, &authority, "broker", &["127.0.0.1"]);
+        let settings = [
+            "listener.security.protocol.map=PLAINTEXT:SASL_SSL",
+            "sasl.enabled.mechanisms=PLAIN",
+            "millrace.shards=0",
+            "listener.name.plaintext.plain.sasl.jaas.config=\
+             org.apache.kafka.common.security.plain.PlainLoginModule required user_admin=admin;",
+        ];
+        let broker = broker_with(dir.path(), &keystore, backend, &settings);
+        let come = |_| ListenerTls::begin(broker.address, &connector).expect("the kernel takes it");
+        let stay = |client: ListenerTls| {
+            client.shake_hands().and_then(ListenerTls::log_in).expect("let in")
+        };
+        let mut there = stay(come(0));
+        there.create_topic();
+        let request = produce_request("t", 0, batch(ProducerStamp::default(), [[7; 100]]));
+        // All have said hello before the first one goes on.
+        for client in (0..40).map(come).collect::<Vec<ListenerTls>>() {
+            let response = there.request(&request, PRODUCE_VERSION).expect("served all the while");
+            assert_eq!(response.responses[0].partition_responses[0].error_code, 0);
+            stay(client);
+        }
+        assert!(broker.stop());
+    }
+}

@@ -1,0 +1,485 @@
+//! Transactions over the wire, in both of their protocols. What Apache Kafka left open in the folder is ended,
+//! so that readers of committed records go on.
+
+use std::io::Write as _;
+use std::path::Path;
+
+use crate::support::{
+    BROKER, Broker, Connection, FETCH_VERSION, fetch_request, produce_request, wait_until,
+};
+use millrace_engine::{
+    BatchBuilder, BatchFlags, BatchIter, BatchSpec, Offset, OpenBatch, ProducerId, ProducerStamp,
+    TxnOutcome, end_txn_of,
+};
+use millrace_net::ErrorCode;
+use millrace_net::messages::add_partitions_to_txn::{
+    AddPartitionsToTxnRequest, AddPartitionsToTxnTopic,
+};
+use millrace_net::messages::end_txn::EndTxnRequest;
+use millrace_net::messages::fetch::{AbortedTransaction, PartitionData};
+use millrace_net::messages::find_coordinator::FindCoordinatorRequest;
+use millrace_net::messages::init_producer_id::InitProducerIdRequest;
+use millrace_net::messages::list_transactions::ListTransactionsRequest;
+use millrace_wire::Writer;
+
+const KEY_TRANSACTION: i8 = 1;
+const ID: &str = "payments";
+
+/// A producer as it names itself.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Producer {
+    id: i64,
+    epoch: i16,
+    sequence: i32,
+}
+
+fn begin_request(before: Option<Producer>) -> InitProducerIdRequest {
+    InitProducerIdRequest {
+        transactional_id: Some(ID.to_owned()),
+        transaction_timeout_ms: 60_000,
+        producer_id: before.map_or(-1, |it| it.id),
+        producer_epoch: before.map_or(-1, |it| it.epoch),
+    }
+}
+
+impl Connection {
+    /// Asks for the coordinator; the error, if any.
+    fn find_coordinator(&mut self) -> i16 {
+        let request = FindCoordinatorRequest {
+            key_type: KEY_TRANSACTION,
+            coordinator_keys: vec![ID.to_owned()],
+            ..Default::default()
+        };
+        self.request(&request, 6).expect("an answer").coordinators[0].error_code
+    }
+
+    /// Finds the coordinator and begins, as every client does: what is busy or loading is asked again.
+    fn begin(&mut self, before: Option<Producer>) -> Producer {
+        wait_until("there is a coordinator", || self.find_coordinator() == 0);
+        let request = begin_request(before);
+        let mut begun = None;
+        wait_until("the producer has begun", || {
+            let response = self.request(&request, 5).expect("an answer");
+            let error = ErrorCode::from_code(response.error_code);
+            let (id, epoch) = (response.producer_id, response.producer_epoch);
+            begun = error.is_none_or(|it| it == ErrorCode::None).then_some((id, epoch));
+            begun.is_some() || !error.is_some_and(ErrorCode::is_retriable)
+        });
+        let (id, epoch) = begun.expect("no error that stays");
+        Producer { id, epoch, sequence: 0 }
+    }
+
+    /// Writes a record of the transaction; its error, if any.
+    fn write(&mut self, producer: &mut Producer, partition: i32, value: &str, version: i16) -> i16 {
+        let mut builder = BatchBuilder::new(BatchSpec {
+            flags: BatchFlags { transactional: true, ..BatchFlags::default() },
+            producer: ProducerStamp {
+                id: ProducerId(producer.id),
+                epoch: producer.epoch,
+                base_sequence: producer.sequence,
+            },
+            ..BatchSpec::default()
+        });
+        builder.append(1_700_000_000_000, None, Some(value.as_bytes()), &[]);
+        let mut request = produce_request("t", partition, builder.build().expect("no codec"));
+        request.transactional_id = Some(ID.to_owned());
+        self.until_free(|connection| {
+            let response = connection.request(&request, version).expect("an answer");
+            response.responses[0].partition_responses[0].error_code
+        })
+    }
+
+    /// On a busy machine the last transaction takes longer to end than the broker waits, and a coordinator to
+    /// load: then clients ask again.
+    fn until_free(&mut self, mut request: impl FnMut(&mut Self) -> i16) -> i16 {
+        let passing = [ErrorCode::ConcurrentTransactions, ErrorCode::CoordinatorLoadInProgress];
+        let mut error = 0;
+        wait_until("the last transaction has ended", || {
+            error = request(self);
+            !passing.map(ErrorCode::code).contains(&error)
+        });
+        error
+    }
+
+    fn add(&mut self, producer: Producer, partitions: &[i32]) {
+        let topics =
+            vec![AddPartitionsToTxnTopic { name: "t".to_owned(), partitions: partitions.to_vec() }];
+        let request = AddPartitionsToTxnRequest {
+            v3_and_below_transactional_id: ID.to_owned(),
+            v3_and_below_producer_id: producer.id,
+            v3_and_below_producer_epoch: producer.epoch,
+            v3_and_below_topics: topics,
+            ..Default::default()
+        };
+        let error = self.until_free(|connection| {
+            let response = connection.request(&request, 3).expect("an answer");
+            let results = &response.results_by_topic_v3_and_below[0].results_by_partition;
+            results.iter().map(|it| it.partition_error_code).max().expect("results")
+        });
+        assert_eq!(error, 0);
+    }
+
+    fn end(&mut self, producer: Producer, committed: bool, version: i16) -> (ErrorCode, i16) {
+        let request = EndTxnRequest {
+            transactional_id: ID.to_owned(),
+            producer_id: producer.id,
+            producer_epoch: producer.epoch,
+            committed,
+        };
+        let mut epoch = -1;
+        let error = self.until_free(|connection| {
+            let response = connection.request(&request, version).expect("an answer");
+            epoch = response.producer_epoch;
+            response.error_code
+        });
+        (ErrorCode::from_code(error).expect("a code"), epoch)
+    }
+
+    /// What consumers of committed records are given of a partition, once nothing is open there.
+    fn committed(&mut self, partition: i32) -> Vec<String> {
+        let (mut next, mut end) = (0, i64::MAX);
+        let (mut open, mut values): (Vec<i64>, Vec<String>) = (Vec::new(), Vec::new());
+        // One answer need not hold all there is.
+        while next < end {
+            let mut request = fetch_request("t", &[partition], next, 0);
+            request.isolation_level = 1;
+            let mut read = PartitionData::default();
+            wait_until("nothing is open", || {
+                let mut response = self.request(&request, FETCH_VERSION).expect("an answer");
+                read = response.responses.remove(0).partitions.remove(0);
+                read.error_code == 0 && read.last_stable_offset == read.high_watermark
+            });
+            end = read.high_watermark;
+            let aborted = read.aborted_transactions.unwrap_or_default();
+            for batch in BatchIter::new(&read.records.unwrap_or_default()) {
+                let (id, base) = (batch.header.producer_id.0, batch.header.base_offset.0);
+                next = batch.header.next_offset().0;
+                if batch.header.is_control() {
+                    open.retain(|producer| *producer != id);
+                    continue;
+                }
+                let begins =
+                    |it: &AbortedTransaction| it.producer_id == id && it.first_offset == base;
+                if aborted.iter().any(begins) {
+                    open.push(id);
+                }
+                if !open.contains(&id) {
+                    let batch = OpenBatch::open(&batch, 1 << 20).expect("not packed");
+                    let value = |value: &[u8]| String::from_utf8_lossy(value).into_owned();
+                    let records = batch.records().map(|record| record.expect("a record").record);
+                    values.extend(records.map(|record| value(record.value.unwrap_or_default())));
+                }
+            }
+        }
+        values
+    }
+}
+
+#[test]
+fn both_protocols_commit_abort_fence_and_go_on_after_a_kill() {
+    for (protocol, backend) in [(1, "epoll"), (2, "auto"), (1, "auto"), (2, "epoll")] {
+        let dir = tempfile::tempdir().unwrap();
+        let arguments = ["--shards", "2", "--io-backend", backend];
+        let broker = Broker::start(dir.path(), &arguments);
+        let mut connection = Connection::open(broker.address).unwrap();
+        connection.create_topic("t", 2, &[]);
+        let (produce, end) = if protocol == 2 { (12, 5) } else { (11, 4) };
+        let mut producer = connection.begin(None);
+        let next = |producer: &mut Producer, epoch: i16| {
+            if protocol == 2 {
+                assert_eq!(epoch, producer.epoch + 1);
+                (producer.epoch, producer.sequence) = (epoch, 0);
+            } else {
+                producer.sequence += 1;
+            }
+        };
+        if protocol == 1 {
+            let missing = ErrorCode::TransactionAbortable.code();
+            assert_eq!(connection.write(&mut producer, 0, "not added", produce), missing);
+        }
+        for (value, committed) in [("first", true), ("taken back", false), ("second", true)] {
+            if protocol == 1 {
+                connection.add(producer, &[0, 1]);
+            }
+            for partition in [0, 1] {
+                assert_eq!(
+                    connection.write(&mut producer, partition, value, produce),
+                    0,
+                    "{value}"
+                );
+            }
+            let (error, epoch) = connection.end(producer, committed, end);
+            assert_eq!(error, ErrorCode::None, "{value}");
+            next(&mut producer, epoch);
+        }
+        // Killed in the middle of one: the same producer goes on with it.
+        if protocol == 1 {
+            connection.add(producer, &[0]);
+        }
+        assert_eq!(connection.write(&mut producer, 0, "before", produce), 0);
+        producer.sequence += 1;
+        broker.kill();
+        let broker = Broker::start(dir.path(), &arguments);
+        let mut connection = Connection::open(broker.address).unwrap();
+        let mut error = -1;
+        wait_until("the coordinator has loaded", || {
+            error = connection.write(&mut producer, 0, "after", produce);
+            !ErrorCode::from_code(error).is_some_and(ErrorCode::is_retriable)
+        });
+        assert_eq!(error, 0);
+        assert_eq!(connection.end(producer, true, end).0, ErrorCode::None);
+        assert_eq!(connection.committed(0), ["first", "second", "before", "after"]);
+        assert_eq!(connection.committed(1), ["first", "second"]);
+
+        // Whoever begins anew fences the one before, and what it has open is taken back.
+        let mut zombie = connection.begin(None);
+        if protocol == 1 {
+            connection.add(zombie, &[1]);
+        }
+        assert_eq!(connection.write(&mut zombie, 1, "of a zombie", produce), 0);
+        let successor = connection.begin(None);
+        assert!(successor.id == zombie.id && successor.epoch > zombie.epoch);
+        zombie.sequence = 1;
+        let fenced = ErrorCode::InvalidProducerEpoch.code();
+        assert_eq!(connection.write(&mut zombie, 1, "fenced", produce), fenced);
+        assert_eq!(connection.end(zombie, true, end).0, ErrorCode::ProducerFenced);
+        assert_eq!(connection.committed(1), ["first", "second"]);
+        assert!(broker.stop());
+    }
+}
+
+/// Its coordinator may still load, and producer ids be on their way.
+#[test]
+fn the_first_producer_after_a_start_begins_with_its_first_request() {
+    let dir = tempfile::tempdir().unwrap();
+    for start in 0..3 {
+        let broker = Broker::start(dir.path(), &["--shards", "2"]);
+        let mut connection = Connection::open(broker.address).unwrap();
+        wait_until("there is a coordinator", || connection.find_coordinator() == 0);
+        let response = connection.request(&begin_request(None), 5).expect("an answer");
+        assert_eq!((response.error_code, response.producer_epoch), (0, start));
+        broker.kill();
+    }
+}
+
+/// Clients of the first protocol that write before they add a partition are let through, from the moment
+/// on that the broker is told not to look.
+#[test]
+fn what_was_not_added_is_refused_until_nobody_verifies() {
+    let dir = tempfile::tempdir().unwrap();
+    let broker = Broker::start(dir.path(), &[]);
+    let mut connection = Connection::open(broker.address).unwrap();
+    connection.create_topic("t", 1, &[]);
+    let mut producer = connection.begin(None);
+    let missing = ErrorCode::TransactionAbortable.code();
+    assert_eq!(connection.write(&mut producer, 0, "refused", 11), missing);
+    let verification = "transaction.partition.verification.enable";
+    connection.set_configs((BROKER, ""), &[(verification, Some("false"))]);
+    wait_until("nobody verifies", || connection.write(&mut producer, 0, "taken", 11) == 0);
+    assert!(broker.stop());
+}
+
+#[test]
+fn a_later_batch_is_not_taken_for_a_first_one_that_was_sent_away() {
+    let dir = tempfile::tempdir().unwrap();
+    let broker = Broker::start(dir.path(), &[]);
+    let mut connection = Connection::open(broker.address).unwrap();
+    connection.create_topic("t", 1, &[]);
+    let mut first = connection.begin(None);
+    let mut second = Producer { sequence: 1, ..first };
+    assert_eq!(connection.write(&mut first, 0, "a", 11), ErrorCode::TransactionAbortable.code());
+    connection.add(first, &[0]);
+    let too_early = ErrorCode::OutOfOrderSequenceNumber.code();
+    assert_eq!(connection.write(&mut second, 0, "b", 11), too_early);
+    assert_eq!(connection.write(&mut first, 0, "a", 11), 0);
+    assert_eq!(connection.write(&mut second, 0, "b", 11), 0);
+    assert_eq!(connection.end(first, true, 4).0, ErrorCode::None);
+    assert_eq!(connection.committed(0), ["a", "b"]);
+}
+
+#[test]
+fn what_was_written_by_the_new_protocol_is_committed_by_the_old() {
+    let dir = tempfile::tempdir().unwrap();
+    let broker = Broker::start(dir.path(), &[]);
+    let mut connection = Connection::open(broker.address).unwrap();
+    connection.create_topic("t", 1, &[]);
+    let mut producer = connection.begin(None);
+    assert_eq!(connection.write(&mut producer, 0, "kept", 12), 0);
+    assert_eq!(connection.end(producer, true, 4).0, ErrorCode::None);
+    assert_eq!(connection.committed(0), ["kept"]);
+}
+
+#[test]
+fn aborted_records_stay_hidden_when_a_start_finishes_a_compaction() {
+    let dir = tempfile::tempdir().unwrap();
+    let broker = Broker::start(dir.path(), &[]);
+    let mut connection = Connection::open(broker.address).unwrap();
+    connection.create_topic("t", 1, &[]);
+    for (value, committed) in [("a", false), ("b", false), ("kept", true), ("c", false)] {
+        let mut producer = connection.begin(None);
+        assert_eq!(connection.write(&mut producer, 0, value, 12), 0);
+        assert_eq!(connection.end(producer, committed, 5).0, ErrorCode::None);
+    }
+    assert_eq!(connection.committed(0), ["kept"]);
+    assert!(broker.stop());
+    let first = dir.path().join("t-0/00000000000000000000.log");
+    std::fs::copy(&first, first.with_extension("log.swap")).unwrap();
+    let broker = Broker::start(dir.path(), &[]);
+    assert_eq!(Connection::open(broker.address).unwrap().committed(0), ["kept"]);
+    assert!(!first.with_extension("log.swap").exists());
+}
+
+/// Flink commits once more what it had committed before it was restored:
+/// https://github.com/apache/flink/pull/5030.
+#[test]
+fn a_commit_that_was_answered_may_be_sent_again() {
+    let dir = tempfile::tempdir().unwrap();
+    let broker = Broker::start(dir.path(), &[]);
+    let mut connection = Connection::open(broker.address).unwrap();
+    connection.create_topic("t", 1, &[]);
+    for (produce, end) in [(11, 4), (12, 5)] {
+        let mut producer = connection.begin(None);
+        if end == 4 {
+            connection.add(producer, &[0]);
+        }
+        assert_eq!(connection.write(&mut producer, 0, "once", produce), 0);
+        let (error, epoch) = connection.end(producer, true, end);
+        assert_eq!(error, ErrorCode::None);
+        assert_eq!(connection.end(producer, true, end), (ErrorCode::None, epoch), "version {end}");
+        let other = connection.end(producer, false, end).0;
+        assert_eq!(other, ErrorCode::InvalidTxnState, "it cannot be taken back, version {end}");
+    }
+    assert_eq!(connection.committed(0), ["once", "once"]);
+}
+
+/// A producer that was idle for a week was refused for good, which clients took for something that passes:
+/// https://github.com/spring-projects/spring-kafka/issues/660,
+/// https://github.com/confluentinc/parallel-consumer/issues/830.
+#[test]
+fn a_producer_whose_id_was_forgotten_is_told_so_and_may_begin_anew() {
+    let dir = tempfile::tempdir().unwrap();
+    let settings = [
+        "transactional.id.expiration.ms=300",
+        "transaction.remove.expired.transaction.cleanup.interval.ms=100",
+    ];
+    let broker = Broker::start(dir.path(), &["--set", settings[0], "--set", settings[1]]);
+    let mut connection = Connection::open(broker.address).unwrap();
+    connection.create_topic("t", 1, &[]);
+    let mut producer = connection.begin(None);
+    assert_eq!(connection.write(&mut producer, 0, "before", 12), 0);
+    let (error, epoch) = connection.end(producer, true, 5);
+    assert_eq!(error, ErrorCode::None);
+    producer.epoch = epoch;
+    wait_until("nobody knows its id", || {
+        let known = connection.request(&ListTransactionsRequest::default(), 0).expect("an answer");
+        known.error_code == 0 && known.transaction_states.is_empty()
+    });
+    assert_eq!(connection.end(producer, true, 5).0, ErrorCode::InvalidProducerIdMapping);
+    let mut producer = connection.begin(None);
+    assert_eq!(connection.write(&mut producer, 0, "after", 12), 0);
+    assert_eq!(connection.end(producer, true, 5).0, ErrorCode::None);
+    assert_eq!(connection.committed(0), ["before", "after"]);
+}
+
+/// A batch of one record, as it lies in a log.
+fn batch(offset: i64, producer: Option<i64>, (key, value): (&[u8], &[u8])) -> Vec<u8> {
+    let id = ProducerId(producer.unwrap_or(-1));
+    let mut builder = BatchBuilder::new(BatchSpec {
+        base_offset: Offset(offset),
+        flags: BatchFlags { transactional: producer.is_some(), ..BatchFlags::default() },
+        producer: producer.map_or_else(ProducerStamp::default, |_| ProducerStamp {
+            id,
+            epoch: 3,
+            base_sequence: 0,
+        }),
+        ..BatchSpec::default()
+    });
+    // Long ago: whatever its time was, it is over.
+    builder.append(1_700_000_000_000, Some(key), Some(value), &[]);
+    builder.build().expect("no codec").to_vec()
+}
+
+fn append(dir: &Path, directory: &str, bytes: &[u8]) {
+    let path = dir.join(directory).join("00000000000000000000.log");
+    let file = std::fs::File::options().append(true).open(path);
+    file.and_then(|mut file| file.write_all(bytes)).expect("the broker's file");
+}
+
+/// A state's record in version 0: a commit that was decided in partition 0 of `topic`, and not told to it.
+fn prepared_commit(id: &str, producer: i64, topic: &str) -> (Vec<u8>, Vec<u8>) {
+    const PREPARE_COMMIT: i8 = 2;
+    let (mut key, mut value) = (Writer::new(), Writer::new());
+    let text = |writer: &mut Writer, text: &str| {
+        writer.i16(i16::try_from(text.len()).expect("short"));
+        text.bytes().for_each(|byte| writer.i8(byte.cast_signed()));
+    };
+    key.i16(0);
+    text(&mut key, id);
+    value.i16(0);
+    value.i64(producer);
+    value.i16(3);
+    value.i32(60_000);
+    value.i8(PREPARE_COMMIT);
+    value.i32(1);
+    text(&mut value, topic);
+    value.i32(1);
+    value.i32(0);
+    value.i64(1_700_000_000_000);
+    value.i64(1_700_000_000_000);
+    (key.into_vec(), value.into_vec())
+}
+
+#[test]
+fn what_kafka_had_decided_is_carried_out_and_what_nobody_knows_is_aborted_when_its_time_is_over() {
+    const DECIDED: i64 = 1_000;
+    const UNKNOWN: i64 = 2_000;
+    let dir = tempfile::tempdir().unwrap();
+    let broker = Broker::start(dir.path(), &["--shards", "2"]);
+    let mut connection = Connection::open(broker.address).unwrap();
+    connection.create_topic("t", 1, &[]);
+    connection.create_topic("__transaction_state", 1, &[("cleanup.policy", "compact")]);
+    assert!(broker.stop());
+    let records = [
+        batch(0, Some(DECIDED), (b"decided", b"counts")),
+        batch(1, Some(UNKNOWN), (b"unknown", b"does not")),
+        batch(2, None, (b"plain", b"counts")),
+    ];
+    append(dir.path(), "t-0", &records.concat());
+    let (key, value) = prepared_commit("payments", DECIDED, "t");
+    append(dir.path(), "__transaction_state-0", &batch(0, None, (&key, &value)));
+
+    let soon = "transaction.abort.timed.out.transaction.cleanup.interval.ms=100";
+    let settings = ["--shards", "2", "--set", "transaction.max.timeout.ms=1000", "--set", soon];
+    let broker = Broker::start(dir.path(), &[&settings[..], &["--admin", "127.0.0.1:0"]].concat());
+    let mut connection = Connection::open(broker.address).unwrap();
+    let mut request = fetch_request("t", &[0], 0, 0);
+    request.isolation_level = 1;
+    let mut read = || {
+        let mut response = connection.request(&request, FETCH_VERSION).unwrap();
+        response.responses.remove(0).partitions.remove(0)
+    };
+    wait_until("both transactions have ended", || {
+        let read = read();
+        read.error_code == 0 && read.last_stable_offset == 5
+    });
+    // The answer that tells of the end may hold records of the moment before: the next one has all.
+    let aborted = read().aborted_transactions.expect("a list");
+    let aborted: Vec<_> = aborted.iter().map(|it| (it.producer_id, it.first_offset)).collect();
+    assert_eq!(aborted, [(UNKNOWN, 1)]);
+    // One answer need not hold all there is.
+    let (mut next, mut ends) = (0, Vec::new());
+    while next < 5 {
+        let bytes = connection.fetch("t", 0, next).unwrap().records.expect("records");
+        for batch in BatchIter::new(&bytes) {
+            next = batch.header.next_offset().0;
+            if batch.header.is_control() {
+                let end = end_txn_of(&batch).unwrap().unwrap();
+                ends.push((batch.header.producer_id.0, end.outcome));
+            }
+        }
+    }
+    ends.sort_by_key(|(producer, _)| *producer);
+    assert_eq!(ends, [(DECIDED, TxnOutcome::Committed), (UNKNOWN, TxnOutcome::Aborted)]);
+    assert_eq!(broker.metric("millrace_transactions_hanging_total"), 1);
+    assert!(broker.stop());
+}

@@ -1,0 +1,204 @@
+//! The write-ahead log, with real processes. A power loss is played by a kill, after which the test takes from
+//! the logs what they had not synced.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use crate::support::{Broker, Connection, backends, batch, wait_until};
+use millrace_engine::ProducerStamp;
+
+const SYNCED: &[(&str, &str)] = &[("millrace.durability", "group-commit")];
+const SMALL: [&str; 4] = ["--set", "millrace.wal.bytes=1048576", "--admin", "127.0.0.1:0"];
+
+fn start(dir: &Path, arguments: &[&str]) -> (Broker, Connection) {
+    let broker = Broker::start(dir, &[&SMALL, arguments].concat());
+    let connection = Connection::open(broker.address).expect("the broker is up");
+    (broker, connection)
+}
+
+fn wals(dir: &Path) -> Vec<PathBuf> {
+    let paths = fs::read_dir(dir).expect("a log dir").map(|entry| entry.expect("an entry").path());
+    paths.filter(|path| path.extension().is_some_and(|it| it == "wal")).collect()
+}
+
+fn segment(dir: &Path, partition: i32) -> PathBuf {
+    dir.join(format!("t-{partition}/00000000000000000000.log"))
+}
+
+fn produce(connection: &mut Connection, partition: i32, value: &str) {
+    let records = batch(ProducerStamp::default(), [value.repeat(100)]);
+    assert_eq!(connection.produce("t", partition, records).expect("served").error_code, 0);
+}
+
+fn read(connection: &mut Connection, partition: i32) -> Vec<u8> {
+    let response = connection.fetch("t", partition, 0).expect("served");
+    assert_eq!(response.error_code, 0, "partition {partition}");
+    response.records.unwrap_or_default().to_vec()
+}
+
+fn wal_writes(broker: &Broker) -> u64 {
+    broker.metric("millrace_wal_writes_total")
+}
+
+fn wait_for_line(broker: &Broker, words: &str) {
+    wait_until(words, || broker.said().iter().any(|line| line.contains(words)));
+}
+
+/// Writes to each partition until the write-ahead log has taken a batch, and loses the power. Returns what
+/// each had acknowledged.
+fn lose_power(dir: &Path, partitions: i32, arguments: &[&str]) -> Vec<Vec<u8>> {
+    let (broker, mut connection) = start(dir, arguments);
+    connection.create_topic("t", partitions, SYNCED);
+    let mut logs = Vec::new();
+    for partition in 0..partitions {
+        let (before, mut synced) = (wal_writes(&broker), Vec::new());
+        wait_until("the write-ahead log takes a batch", || {
+            synced = read(&mut connection, partition);
+            produce(&mut connection, partition, "acknowledged");
+            wal_writes(&broker) > before
+        });
+        logs.push((synced, read(&mut connection, partition)));
+    }
+    broker.kill();
+    for (partition, (synced, all)) in (0..).zip(&mut logs) {
+        if partition % 2 == 1 {
+            // The length reached the disk, the pages did not.
+            synced.resize(all.len(), 0);
+        }
+        fs::write(segment(dir, partition), synced).expect("written");
+    }
+    // They would say that this boot's page cache has it all.
+    for shard in 0..3 {
+        fs::remove_file(dir.join(format!("millrace-shard-{shard}.checkpoint"))).ok();
+    }
+    logs.into_iter().map(|(_, all)| all).collect()
+}
+
+#[test]
+fn what_logs_have_lost_comes_back_whatever_shards_settings_and_path_the_next_start_has() {
+    for backend in backends() {
+        let root = tempfile::tempdir().expect("a folder");
+        let (dir, moved) = (root.path().join("data"), root.path().join("moved"));
+        let logs = lose_power(&dir, 6, &["--io-backend", backend, "--shards", "3"]);
+        assert_eq!(wals(&dir).len(), 3);
+        fs::rename(&dir, &moved).expect("moved");
+        let others = ["--io-backend", backend, "--shards", "2", "--set", "millrace.wal.bytes=0"];
+        let (broker, mut connection) = start(&moved, &others);
+        for (partition, log) in (0..).zip(&logs) {
+            assert_eq!(&read(&mut connection, partition), log, "{backend}, {partition}");
+            produce(&mut connection, partition, "more");
+        }
+        wait_for_line(&broker, "2 batches that their logs did not have are restored");
+        assert!(wals(&moved).is_empty());
+    }
+}
+
+#[test]
+fn there_is_none_without_synced_topics_and_none_after_a_clean_stop() {
+    let dir = tempfile::tempdir().expect("a folder");
+    let (broker, mut connection) = start(dir.path(), &[]);
+    connection.create_topic("t", 1, &[]);
+    produce(&mut connection, 0, "cached");
+    assert!(wals(dir.path()).is_empty());
+    connection.set_configs((crate::support::TOPIC, "t"), &[("flush.messages", Some("1"))]);
+    wait_until("three times its size went through it", || {
+        produce(&mut connection, 0, &"x".repeat(500));
+        wal_writes(&broker) > 60
+    });
+    assert_eq!(fs::metadata(&wals(dir.path())[0]).expect("there").len(), (1 << 20) + 8192);
+    assert!(broker.stop());
+    assert!(wals(dir.path()).is_empty());
+    assert!(dir.path().join(".kafka_cleanshutdown").exists());
+}
+
+#[test]
+fn a_log_that_cannot_be_replayed_is_refused_alone_and_is_whole_once_it_can() {
+    let dir = tempfile::tempdir().expect("a folder");
+    let logs = lose_power(dir.path(), 2, &[]);
+    let (file, aside) = (segment(dir.path(), 0), dir.path().join("aside"));
+    fs::rename(&file, &aside).expect("moved");
+    fs::create_dir(&file).expect("in its way");
+    let (broker, mut connection) = start(dir.path(), &[]);
+    assert_eq!(connection.fetch("t", 0, 0).expect("served").error_code, 56);
+    assert_eq!(read(&mut connection, 1), logs[1]);
+    wait_for_line(&broker, "is kept for the next start");
+    assert!(broker.stop());
+    fs::remove_dir(&file).expect("removed");
+    fs::rename(&aside, &file).expect("back");
+    let (_broker, mut connection) = start(dir.path(), &[]);
+    assert_eq!(read(&mut connection, 0), logs[0]);
+}
+
+#[test]
+fn what_another_program_has_written_since_the_crash_is_not_written_over() {
+    let dir = tempfile::tempdir().expect("a folder");
+    lose_power(dir.path(), 1, &[]);
+    let (wal, aside) = (wals(dir.path()).remove(0), dir.path().join("aside"));
+    fs::rename(&wal, &aside).expect("hidden, as from a program that knows none");
+    let (broker, mut connection) = start(dir.path(), &[]);
+    produce(&mut connection, 0, "of the other");
+    let theirs = read(&mut connection, 0);
+    assert!(broker.stop());
+    fs::rename(&aside, &wal).expect("back");
+    let (broker, mut connection) = start(dir.path(), &[]);
+    assert_eq!(read(&mut connection, 0), theirs);
+    wait_for_line(&broker, "it has other records than a write-ahead log");
+}
+
+#[test]
+fn records_of_a_deleted_topic_do_not_come_back_in_the_next_of_its_name() {
+    let dir = tempfile::tempdir().expect("a folder");
+    let (broker, mut connection) = start(dir.path(), &[]);
+    connection.create_topic("t", 1, SYNCED);
+    produce(&mut connection, 0, "deleted");
+    connection.delete_topic("t");
+    wait_until("its folder is gone", || !dir.path().join("t-0").exists());
+    connection.create_topic("t", 1, SYNCED);
+    broker.kill();
+    let (_broker, mut connection) = start(dir.path(), &[]);
+    assert_eq!(read(&mut connection, 0), b"");
+}
+
+#[test]
+fn more_logs_than_descriptors_are_replayed() {
+    let dir = tempfile::tempdir().expect("a folder");
+    let logs = lose_power(dir.path(), 100, &["--shards", "1"]);
+    let broker = Broker::start_with_files(80, dir.path(), &["--shards", "1"]);
+    wait_until("the write-ahead log is replayed", || wals(dir.path()).is_empty());
+    broker.kill();
+    for (partition, log) in (0..).zip(&logs) {
+        assert_eq!(&fs::read(segment(dir.path(), partition)).expect("there"), log);
+    }
+}
+
+#[test]
+fn a_damaged_one_stops_the_start_and_an_empty_one_does_not() {
+    let dir = tempfile::tempdir().expect("a folder");
+    let logs = lose_power(dir.path(), 1, &[]);
+    let wal = wals(dir.path()).remove(0);
+    let whole = fs::read(&wal).expect("there");
+    fs::write(&wal, [&[0xff; 8192], &whole[8192..]].concat()).expect("written");
+    let mut command = Command::new(env!("CARGO_BIN_EXE_millrace"));
+    command.args(SMALL).args(["--listen", "127.0.0.1:0", "--data-dir"]).arg(dir.path());
+    let ended = command.output().expect("it runs");
+    let said = String::from_utf8_lossy(&ended.stderr);
+    assert!(!ended.status.success() && said.contains("is damaged. Move it away"), "{said}");
+    fs::write(&wal, whole).expect("written");
+    fs::write(dir.path().join("millrace-0.wal"), b"").expect("written");
+    fs::write(dir.path().join("millrace-1.wal"), vec![0; 50_000]).expect("written");
+    let (_broker, mut connection) = start(dir.path(), &[]);
+    assert_eq!(read(&mut connection, 0), logs[0]);
+    assert!(wals(dir.path()).is_empty());
+}
+
+#[test]
+fn log_verify_tells_of_it() {
+    let dir = tempfile::tempdir().expect("a folder");
+    lose_power(dir.path(), 1, &[]);
+    for path in [dir.path().to_owned(), segment(dir.path(), 0)] {
+        let mut verify = Command::new(env!("CARGO_BIN_EXE_millrace"));
+        let said = verify.args(["log", "verify"]).arg(path).output().expect("it runs").stderr;
+        assert!(String::from_utf8_lossy(&said).contains(".wal is not read here"));
+    }
+}

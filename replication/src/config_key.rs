@@ -1,8 +1,8 @@
-//! What a configuration is: its type, what it may hold, when it may change. Data, no table.
+//! Configuration key definitions: the type, valid values and update mode of a key.
 //!
-//! The tables of names are the broker's; this crate owns the notation because the controller
-//! checks what it stores. Parsing follows Kafka's `ConfigDef`: values are trimmed, booleans ignore
-//! case, lists are split at commas.
+//! The tables of keys belong to the broker. The types are defined in this crate because the
+//! controller validates the values that it stores. Parsing follows Kafka's `ConfigDef`: values are
+//! trimmed, booleans are case-insensitive, and lists are split at commas.
 
 /// The type of a configuration's value. The discriminants are those of DescribeConfigs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -10,7 +10,7 @@
 pub enum ConfigKind {
     /// `true` or `false`.
     Boolean = 1,
-    /// Text.
+    /// A string.
     String = 2,
     /// 32-bit integer.
     Int = 3,
@@ -20,92 +20,92 @@ pub enum ConfigKind {
     Long = 5,
     /// Floating-point number.
     Double = 6,
-    /// Texts between commas.
+    /// A comma-separated list of strings.
     List = 7,
-    /// A Java class name; known, never loaded here.
+    /// A Java class name. Millrace accepts it but never loads the class.
     Class = 8,
-    /// Text that is never shown.
+    /// A secret string that is never displayed.
     Password = 9,
 }
 
 impl ConfigKind {
-    /// The wire's number.
+    /// Returns the type's id in the Kafka protocol.
     pub const fn id(self) -> i8 {
         self as i8
     }
 }
 
-/// What a value may be beyond its type.
+/// A constraint on a configuration value, in addition to its type.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Rule {
-    /// Anything of the type.
+    /// Every value of the type is valid.
     Any,
-    /// An integer of at least this.
+    /// The value is an integer with this minimum.
     AtLeast(i64),
-    /// An integer between the two, inclusive.
+    /// The value is an integer in this inclusive range.
     Between(i64, i64),
-    /// An integer between the first two, inclusive, or the third.
+    /// The value is an integer in the inclusive range of the first two fields, or equals the third.
     BetweenOr(i64, i64, i64),
-    /// A number between the two, inclusive.
+    /// The value is a floating-point number in this inclusive range.
     Fraction(f64, f64),
-    /// One of these.
+    /// The value is one of these strings.
     OneOf(&'static [&'static str]),
-    /// One of these in any case.
+    /// The value is one of these strings, ignoring case.
     OneOfAnyCase(&'static [&'static str]),
-    /// Text that is not empty.
+    /// The value is a non-empty string.
     NotEmpty,
-    /// A list that may be empty, whose repeats count once; of these values, or of any if there are
-    /// none.
+    /// The value is a possibly empty list in which duplicates count once. Its items must be among
+    /// these strings; if none are given, any item is valid.
     Set(&'static [&'static str]),
-    /// As [`Rule::Set`], with at least one value.
+    /// Like [`Rule::Set`], but the list must have at least one item.
     SetNotEmpty(&'static [&'static str]),
-    /// `partition:broker` pairs, or `*`.
+    /// The value is a list of `partition:broker` pairs, or `*`.
     ThrottledReplicas,
 }
 
-/// When and how a configuration changes while the broker runs.
+/// Whether a configuration can be updated dynamically, and in which scope.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum UpdateMode {
-    /// Only at a start.
+    /// A change requires a restart.
     ReadOnly,
-    /// For one broker.
+    /// The value can be updated dynamically for a single broker.
     PerBroker,
-    /// For one broker, or for all by default.
+    /// The value can be updated dynamically for a single broker or as a cluster-wide default.
     ClusterWide,
 }
 
-/// What this broker does with a configuration that Kafka knows.
+/// How Millrace treats a Kafka configuration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Status {
-    /// It takes effect.
+    /// The configuration takes effect.
     Used,
-    /// It is accepted and has no meaning here (yet).
+    /// The configuration is accepted but currently has no effect.
     Accepted,
-    /// As `Accepted`, and described only where it is set, as in Kafka.
+    /// Like `Accepted`, but DescribeConfigs lists it only if it is set, as Kafka does.
     Internal,
-    /// As `Used`, and described only where it is set, as in Kafka.
+    /// Like `Used`, but DescribeConfigs lists it only if it is set, as Kafka does.
     InternalUsed,
-    /// People rely on it, and this broker cannot do it: a value that asks for it is refused. The
-    /// text says what it would do, to follow "it would ".
+    /// The configuration enables a feature that users rely on and Millrace lacks, so a value that
+    /// enables it is rejected. The string describes the feature and completes "it would ".
     Promise(&'static str),
 }
 
-/// One configuration.
+/// The definition of one configuration key.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct ConfigKey {
-    /// Kafka's name, or ours with the prefix `millrace.`.
+    /// The key's name: Kafka's name, or a name with the prefix `millrace.`.
     pub name: &'static str,
-    /// Its type.
+    /// The type of the value.
     pub kind: ConfigKind,
-    /// The value it has unless set; none where Kafka has null.
+    /// The default value, or `None` if Kafka's default is null.
     pub default: Option<&'static str>,
-    /// What it may hold.
+    /// The constraint on the value.
     pub rule: Rule,
-    /// How it changes while the broker runs. Topic configurations are all `ClusterWide`.
+    /// The dynamic update mode. All topic configurations are `ClusterWide`.
     pub update: UpdateMode,
-    /// What it does here.
+    /// Whether the key takes effect in Millrace.
     pub status: Status,
-    /// One line for people.
+    /// A one-line description for users.
     pub doc: &'static str,
 }
 
@@ -115,8 +115,8 @@ impl ConfigKey {
         matches!(self.kind, ConfigKind::Password)
     }
 
-    /// What somebody relies on who sets this value, and this broker cannot do, to follow "it
-    /// would ". Nothing and the default ask for nothing.
+    /// Returns the unsupported feature that `value` would enable, as text that completes "it would
+    /// ". An empty value and the default value enable nothing.
     pub fn promise(&self, value: &str) -> Option<&'static str> {
         let Status::Promise(promise) = self.status else { return None };
         let requests_for_nothing = value.trim().is_empty()
@@ -124,8 +124,8 @@ impl ConfigKey {
         (!requests_for_nothing).then_some(promise)
     }
 
-    /// A value as Kafka tells it: `TRUE` is `true`, `a , b` is `a,b`, `.5` is `0.5`, `007` is `7`.
-    /// One that is none of its type stays as it is.
+    /// Normalizes a value the way Kafka reports it: `TRUE` becomes `true`, `a , b` becomes `a,b`,
+    /// `.5` becomes `0.5` and `007` becomes `7`. A value of the wrong type is returned unchanged.
     pub fn plain(&self, value: &str) -> String {
         let value = value.trim();
         let plain = match self.kind {
@@ -151,7 +151,7 @@ impl ConfigKey {
         list.join(",")
     }
 
-    /// Checks a value; the error says what would be right, to follow "must be ".
+    /// Validates a value. The error describes the valid values and completes "must be ".
     pub fn check(&self, value: &str) -> Result<(), String> {
         self.check_form(value)?;
         match self.promise(value) {
@@ -160,7 +160,7 @@ impl ConfigKey {
         }
     }
 
-    /// As [`ConfigKey::check`], without a look at what the value promises.
+    /// Like [`ConfigKey::check`], but accepts a value that enables an unsupported feature.
     pub fn check_form(&self, value: &str) -> Result<(), String> {
         let value = value.trim();
         match self.kind {
@@ -176,7 +176,8 @@ impl ConfigKey {
         }
     }
 
-    /// What Kafka says of a value that [`Self::check`] refused with `right`, what it must be.
+    /// Returns Kafka's error message for a value that [`Self::check`] rejected with the error
+    /// `right`.
     pub fn complaint(&self, value: &str, right: &str) -> String {
         let name = self.name;
         let shown = if self.is_sensitive() { "[hidden]" } else { value };
@@ -333,7 +334,7 @@ impl ConfigKey {
     }
 }
 
-/// A number that is too large, be it for any type.
+/// Whether `value` is an integer above `max`, even one that overflows `i64`.
 fn is_above(value: &str, max: i64) -> bool {
     value.parse::<i128>().is_ok_and(|number| number > i128::from(max))
 }
@@ -355,7 +356,7 @@ fn check_throttled(values: &[&str]) -> Result<(), String> {
     }
 }
 
-/// A number as `Double.toString` of Java writes it: `0.5`, `1.0`, `1.0E8`.
+/// Formats a number like Java's `Double.toString`: `0.5`, `1.0`, `1.0E8`.
 fn double_text(value: f64) -> String {
     if value == 0.0 || (1e-3..1e7).contains(&value.abs()) || !value.is_finite() {
         return format!("{value:?}");
@@ -368,7 +369,7 @@ fn double_text(value: f64) -> String {
     }
 }
 
-/// A boolean as Kafka reads it: any case, nothing but the two words.
+/// Parses a boolean as Kafka does: only `true` and `false` are valid, in any case.
 pub fn parse_bool(value: &str) -> Option<bool> {
     let value = value.trim();
     if value.eq_ignore_ascii_case("true") {
@@ -380,7 +381,8 @@ pub fn parse_bool(value: &str) -> Option<bool> {
     }
 }
 
-/// A list as Kafka reads it: split at commas, trimmed; an empty text is an empty list.
+/// Parses a list as Kafka does: splits at commas and trims each item. An empty string is an empty
+/// list.
 pub fn split_list(value: &str) -> Vec<&str> {
     let value = value.trim();
     if value.is_empty() {
@@ -389,7 +391,7 @@ pub fn split_list(value: &str) -> Vec<&str> {
     value.split(',').map(str::trim).collect()
 }
 
-/// The tables that the controller checks configurations by. Each is sorted by name.
+/// The key tables that the controller validates configurations against. Each is sorted by name.
 #[derive(Clone, Copy, Debug)]
 pub struct ConfigTables {
     /// Topic configurations.
@@ -402,7 +404,7 @@ pub struct ConfigTables {
     pub client_metrics: &'static [ConfigKey],
 }
 
-/// The entry of that name in a table sorted by name.
+/// Looks up a key in a table that is sorted by name.
 pub fn find_key<'a>(table: &'a [ConfigKey], name: &str) -> Option<&'a ConfigKey> {
     table.binary_search_by(|key| key.name.cmp(name)).ok().map(|index| &table[index])
 }
@@ -422,7 +424,7 @@ mod tests {
             status: Status::Used,
             doc: "",
         };
-        // Right column: DescribeConfigs of Kafka 4.3.1 and `Double.toString`.
+        // The expected values come from DescribeConfigs of Kafka 4.3.1 and `Double.toString`.
         for (kind, rule, value, reported) in [
             (ConfigKind::Boolean, Rule::Any, " TRUE ", "true"),
             (ConfigKind::Int, Rule::Any, "+007", "7"),

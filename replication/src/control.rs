@@ -1,36 +1,38 @@
-//! Control records of the metadata log and its snapshots: keys and values as bytes.
+//! Encodes and decodes the control records of the metadata log and its snapshots.
 //!
-//! They stand in control batches (attribute bit 5) that whoever builds batches makes; this is what
-//! goes into them. A snapshot file is: a control batch with the header (and, where the quorum is
-//! dynamic, the KRaft version and the voters), batches of metadata records, a control batch with
-//! the footer. Source: KIP-630 (snapshots), KIP-853 (voters), KIP-595 (leader change).
+//! This module handles keys and values only. The caller puts them into control batches (attribute
+//! bit 5). A snapshot file consists of a control batch with the header (and, for a dynamic quorum,
+//! the KRaft version and the voters), batches of metadata records, and a control batch with the
+//! footer.
+//!
+//! Source: KIP-630 (snapshots), KIP-853 (voters), KIP-595 (leader change).
 
 use millrace_wire::field::{self, Form};
 use millrace_wire::{Reader, Uuid, WireError, Writer};
 
 use crate::types::BrokerId;
 
-/// Bytes that a voter and an endpoint take at the least, which bounds what their counts can claim.
+/// The minimum encoded sizes of a voter and an endpoint, used to reject impossible array lengths.
 const VOTER_BYTES_MIN: usize = 27;
 const ENDPOINT_BYTES_MIN: usize = 5;
 
-/// What a control record says. The discriminants are the types in its key.
+/// The type of a control record. The discriminants are the type ids in the record's key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(i16)]
 pub enum ControlType {
-    /// A leader begins its epoch.
+    /// Marks the start of a leader's epoch.
     LeaderChange = 2,
-    /// A snapshot begins.
+    /// Marks the start of a snapshot.
     SnapshotHeader = 3,
-    /// A snapshot ends.
+    /// Marks the end of a snapshot.
     SnapshotFooter = 4,
-    /// The version of the quorum's protocol.
+    /// Sets the KRaft protocol version.
     KraftVersion = 5,
-    /// Who votes.
+    /// Sets the voter set.
     KraftVoters = 6,
 }
 
-/// One control record.
+/// An encoded control record.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ControlRecord {
     /// The record's key.
@@ -39,7 +41,7 @@ pub struct ControlRecord {
     pub value: Vec<u8>,
 }
 
-/// The key of a control record: version 0 and the type.
+/// Encodes the key of a control record: version 0, followed by the type.
 fn key(control: ControlType) -> Vec<u8> {
     let mut writer = Writer::new();
     writer.i16(0);
@@ -47,7 +49,8 @@ fn key(control: ControlType) -> Vec<u8> {
     writer.into_vec()
 }
 
-/// Reads the type from a control record's key; `None` for a type that is not the metadata log's.
+/// Reads the type from a control record's key. Returns `None` for a type that the metadata log does
+/// not use.
 pub fn control_type(key: &[u8]) -> Result<Option<ControlType>, WireError> {
     let mut reader = Reader::new(key);
     let _version = reader.i16()?;
@@ -61,10 +64,10 @@ pub fn control_type(key: &[u8]) -> Result<Option<ControlType>, WireError> {
     })
 }
 
-/// The record that a snapshot begins with.
+/// Builds the first record of a snapshot.
 ///
-/// - `last_log_timestamp_ms`: append time of the last record that the snapshot contains, ms since
-///   the epoch; 0 when there is none.
+/// `last_log_timestamp_ms` is the append time of the last record in the snapshot, in ms since the
+/// Unix epoch, or 0 if there is none.
 pub fn snapshot_header(last_log_timestamp_ms: i64) -> ControlRecord {
     let mut value = Writer::new();
     value.i16(0);
@@ -73,7 +76,7 @@ pub fn snapshot_header(last_log_timestamp_ms: i64) -> ControlRecord {
     ControlRecord { key: key(ControlType::SnapshotHeader), value: value.into_vec() }
 }
 
-/// Reads a snapshot header's append time, ms since the epoch.
+/// Reads the append time from a snapshot header, in ms since the Unix epoch.
 pub fn read_snapshot_header(value: &[u8]) -> Result<i64, WireError> {
     let mut reader = Reader::new(value);
     let _version = reader.i16()?;
@@ -82,7 +85,7 @@ pub fn read_snapshot_header(value: &[u8]) -> Result<i64, WireError> {
     Ok(timestamp)
 }
 
-/// The record that a snapshot ends with; a file without it was not written to its end.
+/// Builds the last record of a snapshot. A snapshot file without it is incomplete.
 pub fn snapshot_footer() -> ControlRecord {
     let mut value = Writer::new();
     value.i16(0);
@@ -90,7 +93,8 @@ pub fn snapshot_footer() -> ControlRecord {
     ControlRecord { key: key(ControlType::SnapshotFooter), value: value.into_vec() }
 }
 
-/// The record of a quorum's protocol version: 0 has static voters, 1 dynamic ones.
+/// Builds the record that sets the KRaft version. Version 0 has static voters and version 1 has
+/// dynamic voters.
 pub fn kraft_version(version: i16) -> ControlRecord {
     let mut value = Writer::new();
     value.i16(0);
@@ -99,7 +103,7 @@ pub fn kraft_version(version: i16) -> ControlRecord {
     ControlRecord { key: key(ControlType::KraftVersion), value: value.into_vec() }
 }
 
-/// Reads the version of the quorum's protocol.
+/// Reads the KRaft version from a record's value.
 pub fn read_kraft_version(value: &[u8]) -> Result<i16, WireError> {
     let mut reader = Reader::new(value);
     let _version = reader.i16()?;
@@ -109,17 +113,17 @@ pub fn read_kraft_version(value: &[u8]) -> Result<i16, WireError> {
 /// A voter of the metadata quorum.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Voter {
-    /// `node.id`.
+    /// The voter's `node.id`.
     pub id: BrokerId,
-    /// Id of the directory that holds its metadata log; zero when not known.
+    /// The id of the directory that holds the voter's metadata log, or zero if it is unknown.
     pub directory_id: Uuid,
-    /// Listener name, host, port.
+    /// The voter's endpoints, each as listener name, host and port.
     pub endpoints: Vec<(String, String, u16)>,
-    /// Lowest and highest KRaft version it can run.
+    /// The lowest and highest KRaft version that the voter supports.
     pub kraft_versions: (i16, i16),
 }
 
-/// The record of who votes.
+/// Builds the record that sets the voter set.
 pub fn kraft_voters(voters: &[Voter]) -> ControlRecord {
     let mut value = Writer::new();
     value.i16(0);
@@ -143,7 +147,7 @@ pub fn kraft_voters(voters: &[Voter]) -> ControlRecord {
     ControlRecord { key: key(ControlType::KraftVoters), value: value.into_vec() }
 }
 
-/// Reads who votes.
+/// Reads the voter set from a record's value.
 pub fn read_kraft_voters(value: &[u8]) -> Result<Vec<Voter>, WireError> {
     let mut reader = Reader::new(value);
     let reader = &mut reader;
@@ -167,14 +171,14 @@ pub fn read_kraft_voters(value: &[u8]) -> Result<Vec<Voter>, WireError> {
     Ok(voters)
 }
 
-/// The record of who votes, with a value that was read from another one.
+/// Builds a voters record from the already encoded value of another voters record.
 pub fn kraft_voters_as(value: &[u8]) -> ControlRecord {
     ControlRecord { key: key(ControlType::KraftVoters), value: value.to_vec() }
 }
 
-/// The record that a leader's epoch begins with, at the version without directory ids.
+/// Builds the first record of a leader's epoch, in the version without directory ids.
 ///
-/// - `granting`: those of the voters that voted for it.
+/// `granting` lists the voters that voted for the leader.
 pub fn leader_change(
     leader: BrokerId,
     voters: &[BrokerId],
@@ -205,7 +209,7 @@ mod tests {
 
     #[test]
     fn control_records_are_the_bytes_kafka_writes() {
-        // From a log and a snapshot of Apache Kafka 4.3.1.
+        // These bytes come from a log and a snapshot of Apache Kafka 4.3.1.
         let header = snapshot_header(0x01a2_00ac_f322);
         assert_eq!(hex(&header.key), "00000003");
         assert_eq!(hex(&header.value), "0000000001a200acf32200");

@@ -1,8 +1,8 @@
-//! The controller: functions from an image and a request to records and an answer.
+//! Controller logic: pure functions from an image and a request to records and a response.
 //!
-//! None of them changes anything. Whoever owns the metadata log appends the records, replays them
-//! and then sends the answer; a refused item gives no records. Topic by topic, an answer stands
-//! beside each request in the order asked.
+//! None of these functions changes state. The owner of the metadata log appends the records,
+//! replays them and then sends the response. A rejected item produces no records. A response has
+//! one result per item, in request order.
 
 mod acls;
 mod alter_partition;
@@ -68,101 +68,103 @@ use crate::config_key::ConfigTables;
 use crate::image::Image;
 use crate::record::Record;
 
-/// Records that one request may lead to; Kafka's own bound for what a user asks for at once.
+/// The maximum number of records that one request may produce. Kafka has the same limit for user
+/// operations.
 pub const RECORDS_PER_REQUEST_MAX: usize = 10_000;
 
-/// What the controller decides by, beside the request.
+/// The inputs of a controller decision other than the request.
 #[derive(Clone, Copy, Debug)]
 pub struct Context<'a> {
-    /// The state as of the last record.
+    /// The metadata image as of the last record.
     pub image: &'a Image,
-    /// What configurations exist.
+    /// The known configuration keys.
     pub tables: &'a ConfigTables,
-    /// `num.partitions`: for a topic created without a number of partitions.
+    /// The partition count of a topic that is created without one (`num.partitions`).
     pub partitions_default: i32,
-    /// `default.replication.factor`: for a topic created without one.
+    /// The replication factor of a topic that is created without one
+    /// (`default.replication.factor`).
     pub replication_factor_default: i16,
 }
 
-/// Why the controller refuses an item of a request.
+/// The Kafka error with which the controller rejects an item of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(i16)]
 pub enum RefusalKind {
-    /// UNKNOWN_TOPIC_OR_PARTITION.
+    /// Kafka's `UNKNOWN_TOPIC_OR_PARTITION` error.
     UnknownTopicOrPartition = 3,
-    /// NOT_LEADER_OR_FOLLOWER.
+    /// Kafka's `NOT_LEADER_OR_FOLLOWER` error.
     NotLeaderOrFollower = 6,
-    /// INVALID_TOPIC_EXCEPTION.
+    /// Kafka's `INVALID_TOPIC_EXCEPTION` error.
     InvalidTopic = 17,
-    /// UNSUPPORTED_SASL_MECHANISM.
+    /// Kafka's `UNSUPPORTED_SASL_MECHANISM` error.
     UnsupportedSaslMechanism = 33,
-    /// UNSUPPORTED_VERSION.
+    /// Kafka's `UNSUPPORTED_VERSION` error.
     UnsupportedVersion = 35,
-    /// TOPIC_ALREADY_EXISTS.
+    /// Kafka's `TOPIC_ALREADY_EXISTS` error.
     TopicAlreadyExists = 36,
-    /// INVALID_PARTITIONS.
+    /// Kafka's `INVALID_PARTITIONS` error.
     InvalidPartitions = 37,
-    /// INVALID_REPLICATION_FACTOR.
+    /// Kafka's `INVALID_REPLICATION_FACTOR` error.
     InvalidReplicationFactor = 38,
-    /// INVALID_REPLICA_ASSIGNMENT.
+    /// Kafka's `INVALID_REPLICA_ASSIGNMENT` error.
     InvalidReplicaAssignment = 39,
-    /// INVALID_CONFIG.
+    /// Kafka's `INVALID_CONFIG` error.
     InvalidConfig = 40,
-    /// NOT_CONTROLLER.
+    /// Kafka's `NOT_CONTROLLER` error.
     NotController = 41,
-    /// INVALID_REQUEST.
+    /// Kafka's `INVALID_REQUEST` error.
     InvalidRequest = 42,
-    /// POLICY_VIOLATION.
+    /// Kafka's `POLICY_VIOLATION` error.
     PolicyViolation = 44,
-    /// FENCED_LEADER_EPOCH.
+    /// Kafka's `FENCED_LEADER_EPOCH` error.
     FencedLeaderEpoch = 74,
-    /// STALE_BROKER_EPOCH.
+    /// Kafka's `STALE_BROKER_EPOCH` error.
     StaleBrokerEpoch = 77,
-    /// PREFERRED_LEADER_NOT_AVAILABLE.
+    /// Kafka's `PREFERRED_LEADER_NOT_AVAILABLE` error.
     PreferredLeaderNotAvailable = 80,
-    /// ELIGIBLE_LEADERS_NOT_AVAILABLE.
+    /// Kafka's `ELIGIBLE_LEADERS_NOT_AVAILABLE` error.
     EligibleLeadersNotAvailable = 83,
-    /// ELECTION_NOT_NEEDED.
+    /// Kafka's `ELECTION_NOT_NEEDED` error.
     ElectionNotNeeded = 84,
-    /// NO_REASSIGNMENT_IN_PROGRESS.
+    /// Kafka's `NO_REASSIGNMENT_IN_PROGRESS` error.
     NoReassignmentInProgress = 85,
-    /// THROTTLING_QUOTA_EXCEEDED.
+    /// Kafka's `THROTTLING_QUOTA_EXCEEDED` error.
     ThrottlingQuotaExceeded = 89,
-    /// RESOURCE_NOT_FOUND.
+    /// Kafka's `RESOURCE_NOT_FOUND` error.
     ResourceNotFound = 91,
-    /// DUPLICATE_RESOURCE.
+    /// Kafka's `DUPLICATE_RESOURCE` error.
     DuplicateResource = 92,
-    /// UNACCEPTABLE_CREDENTIAL.
+    /// Kafka's `UNACCEPTABLE_CREDENTIAL` error.
     UnacceptableCredential = 93,
-    /// INVALID_UPDATE_VERSION.
+    /// Kafka's `INVALID_UPDATE_VERSION` error.
     InvalidUpdateVersion = 95,
-    /// UNKNOWN_TOPIC_ID.
+    /// Kafka's `UNKNOWN_TOPIC_ID` error.
     UnknownTopicId = 100,
-    /// DUPLICATE_BROKER_REGISTRATION.
+    /// Kafka's `DUPLICATE_BROKER_REGISTRATION` error.
     DuplicateBrokerRegistration = 101,
-    /// BROKER_ID_NOT_REGISTERED.
+    /// Kafka's `BROKER_ID_NOT_REGISTERED` error.
     BrokerIdNotRegistered = 102,
-    /// INELIGIBLE_REPLICA.
+    /// Kafka's `INELIGIBLE_REPLICA` error.
     IneligibleReplica = 107,
-    /// NEW_LEADER_ELECTED.
+    /// Kafka's `NEW_LEADER_ELECTED` error.
     NewLeaderElected = 108,
-    /// INVALID_REGISTRATION.
+    /// Kafka's `INVALID_REGISTRATION` error.
     InvalidRegistration = 119,
-    /// No controller has this id.
+    /// No controller is registered with this id.
     ControllerIdNotRegistered = 136,
 }
 
-/// A refused item.
+/// The error for a rejected item of a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Refusal {
-    /// Why.
+    /// The Kafka error to return.
     pub kind: RefusalKind,
-    /// The same for people, with the values in it.
+    /// The error message for the client, including the offending values.
     pub message: String,
 }
 
 impl Refusal {
-    /// Kafka's error code.
+    /// Returns Kafka's error code.
     pub const fn code(&self) -> i16 {
         self.kind as i16
     }
@@ -172,11 +174,14 @@ impl Refusal {
     }
 }
 
-/// Asked before so many partitions are created or deleted: whether whoever wants it may, by its quota.
-/// A request is asked about item by item, each once all else about it is right. Source: KIP-599.
+/// Checks the client's mutation quota before the given number of partitions is created or deleted,
+/// and returns whether the operation may proceed.
+///
+/// It is called once per item of a request, after all other checks of that item have passed.
+/// Source: KIP-599.
 pub type Meter<'a> = &'a mut dyn FnMut(usize) -> bool;
 
-/// Asks the meter.
+/// Rejects the operation if it would exceed the client's mutation quota.
 fn measure(meter: Meter<'_>, partitions: usize) -> Result<(), Refusal> {
     if meter(partitions) {
         return Ok(());
@@ -193,26 +198,26 @@ impl std::fmt::Display for Refusal {
 
 impl std::error::Error for Refusal {}
 
-/// What the controller decided: records to append as one group, and an answer per item.
+/// The result of a controller operation: records to append atomically, and one result per item.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Decision<T> {
-    /// To be appended in one atomic batch, and replayed. Empty when nothing changes.
+    /// The records to append in one atomic batch and then replay. Empty if nothing changes.
     pub records: Vec<Record>,
-    /// One per item of the request, in its order.
+    /// One result per item, in request order.
     pub responses: Vec<Result<T, Refusal>>,
 }
 
-/// Asked for in a request, or only to be checked.
+/// Whether a request is executed or only validated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mode {
-    /// Do it.
+    /// The request is executed.
     Apply,
-    /// `validate_only`: the same answers, no records.
+    /// The request has `validate_only` set. It gets the same results but produces no records.
     Validate,
 }
 
 impl<T> Decision<T> {
-    /// The decision without its records if the request was only to be checked.
+    /// Discards the records if the request is only validated.
     fn in_mode(mut self, mode: Mode) -> Self {
         if mode == Mode::Validate {
             self.records.clear();

@@ -1,8 +1,8 @@
-//! The cluster's state at one point of the metadata log: an immutable value, shared by `Arc`.
+//! The metadata image: the immutable cluster state at one offset of the metadata log.
 //!
-//! Each part is behind its own `Arc`, so the image after a change shares every part that the
-//! change left alone. Only an [`ImageDraft`] makes new images. Lookups are O(log n); all iteration
-//! is in key order, so that two replays of one log agree byte for byte.
+//! Each part has its own `Arc`, so a new image shares all unchanged parts with the previous one.
+//! Only an [`ImageDraft`] creates new images. Lookups are O(log n). Iteration is always in key
+//! order, so that two replays of the same log give byte-identical results.
 
 mod delta;
 mod draft;
@@ -32,7 +32,7 @@ use crate::types::{BrokerId, ConfigResource};
 /// The configuration overrides of one resource, by name.
 pub type Overrides = BTreeMap<String, String>;
 
-/// Topics by name and by id; both name the same values.
+/// The topics, indexed by name and by id.
 #[derive(Clone, Debug, Default, PartialEq)]
 struct Topics {
     by_name: BTreeMap<Arc<str>, Arc<Topic>>,
@@ -42,7 +42,7 @@ struct Topics {
 /// The cluster's state. Cheap to clone.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Image {
-    /// Offset of the last record that is part of it, -1 for none.
+    /// The offset of the last record in the image, or -1 if there is none.
     offset: i64,
     topics: Arc<Topics>,
     configs: Arc<BTreeMap<ConfigResource, Overrides>>,
@@ -54,43 +54,43 @@ pub struct Image {
     scram: Arc<BTreeMap<(String, i8), ScramCredential>>,
     acls: Arc<BTreeMap<Uuid, AccessControlEntry>>,
     tokens: Arc<BTreeMap<String, DelegationToken>>,
-    /// Records of a metadata transaction that has begun and not ended; not in effect.
+    /// The records of an open metadata transaction. They have not taken effect yet.
     transaction: Option<Arc<Vec<Record>>>,
     quorum: Quorum,
 }
 
 impl Image {
-    /// The state before the first record.
+    /// Returns the image of an empty metadata log.
     pub fn empty() -> Self {
         Self { offset: -1, ..Self::default() }
     }
 
-    /// Offset of the last record that is part of the image, -1 for none.
+    /// Returns the offset of the last record in the image, or -1 if there is none.
     pub const fn offset(&self) -> i64 {
         self.offset
     }
 
-    /// The topic of that name.
+    /// Looks up a topic by name.
     pub fn topic(&self, name: &str) -> Option<&Arc<Topic>> {
         self.topics.by_name.get(name)
     }
 
-    /// The topic of that id.
+    /// Looks up a topic by id.
     pub fn topic_by_id(&self, id: Uuid) -> Option<&Arc<Topic>> {
         self.topic(self.topics.names.get(&id)?)
     }
 
-    /// A partition, by topic name and index.
+    /// Looks up a partition by topic name and index.
     pub fn partition(&self, topic: &str, index: i32) -> Option<&Partition> {
         self.topic(topic)?.partition(index)
     }
 
-    /// All topics, by name.
+    /// Returns all topics in name order.
     pub fn topics(&self) -> impl DoubleEndedIterator<Item = &Arc<Topic>> {
         self.topics.by_name.values()
     }
 
-    /// Topics whose names are `from` or come behind it, by name; for answers given in pages.
+    /// Returns the topics in name order, starting at `from`. Paginated responses use this.
     pub fn topics_from<'a>(&'a self, from: &str) -> impl Iterator<Item = &'a Arc<Topic>> {
         use std::ops::Bound;
         self.topics
@@ -99,22 +99,22 @@ impl Image {
             .map(|(_, topic)| topic)
     }
 
-    /// How many topics there are.
+    /// Returns the number of topics.
     pub fn topic_count(&self) -> usize {
         self.topics.by_name.len()
     }
 
-    /// How many partitions all topics have together. O(topics).
+    /// Returns the total number of partitions of all topics. O(topics).
     pub fn partition_count(&self) -> usize {
         self.topics().map(|topic| topic.partition_count()).sum()
     }
 
-    /// The overrides of a resource; none when it has none.
+    /// Returns the configuration overrides of a resource, or `None` if it has none.
     pub fn config(&self, resource: &ConfigResource) -> Option<&Overrides> {
         self.configs.get(resource)
     }
 
-    /// The overrides of a topic.
+    /// Returns the configuration overrides of a topic.
     pub fn topic_config(&self, topic: &str) -> Option<&Overrides> {
         self.config(&ConfigResource::topic(topic))
     }
@@ -124,7 +124,7 @@ impl Image {
         self.config(&ConfigResource::broker(broker))
     }
 
-    /// The dynamic configuration that all brokers default to.
+    /// Returns the dynamic cluster-wide defaults for all brokers.
     pub fn cluster_config(&self) -> Option<&Overrides> {
         self.config(&ConfigResource::cluster_default())
     }
@@ -139,7 +139,8 @@ impl Image {
         self.brokers.get(&id)
     }
 
-    /// Replicas that cannot serve: their broker is fenced or not there, or their log directory is not.
+    /// Returns the replicas whose broker is fenced or unregistered, or whose log directory is
+    /// offline.
     pub fn offline_replicas(&self, partition: &Partition) -> Vec<BrokerId> {
         let is_online = |id: BrokerId| {
             let broker = self.broker(id).filter(|broker| !broker.fenced);
@@ -148,12 +149,12 @@ impl Image {
         partition.replicas.iter().copied().filter(|id| !is_online(*id)).collect()
     }
 
-    /// All registrations, fenced ones too, by id.
+    /// Returns all broker registrations in id order, including fenced brokers.
     pub fn brokers(&self) -> impl DoubleEndedIterator<Item = &BrokerRegistration> {
         self.brokers.values()
     }
 
-    /// Registrations of brokers that take part: neither fenced nor shutting down.
+    /// Returns the registrations of brokers that are neither fenced nor shutting down.
     pub fn live_brokers(&self) -> impl DoubleEndedIterator<Item = &BrokerRegistration> {
         self.brokers().filter(|broker| !broker.fenced && !broker.in_controlled_shutdown)
     }
@@ -173,7 +174,7 @@ impl Image {
         self.features.iter().map(|(name, level)| (name.as_str(), *level))
     }
 
-    /// The first producer id that no block holds yet.
+    /// Returns the first producer id that has not been allocated to a block.
     pub const fn next_producer_id(&self) -> i64 {
         self.next_producer_id
     }
@@ -183,7 +184,7 @@ impl Image {
         self.quotas.iter()
     }
 
-    /// The limits of exactly this entity.
+    /// Returns the quotas that are set for exactly this entity.
     pub fn quota(&self, entity: &QuotaEntity) -> Option<&BTreeMap<String, f64>> {
         self.quotas.get(entity)
     }
@@ -213,12 +214,12 @@ impl Image {
         self.tokens.get(id)
     }
 
-    /// What the metadata quorum says of itself.
+    /// Returns the KRaft version and the voter set from the quorum's control records.
     pub const fn quorum(&self) -> &Quorum {
         &self.quorum
     }
 
-    /// True between a metadata transaction's begin and its end; no snapshot may be taken then.
+    /// Whether a metadata transaction is open. No snapshot may be taken while one is.
     pub const fn in_transaction(&self) -> bool {
         self.transaction.is_some()
     }

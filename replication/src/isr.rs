@@ -1,19 +1,20 @@
-//! A partition as its leader sees it: how far the followers are, who is in sync, and what consumers may read.
+//! The leader's view of a partition: follower progress, ISR membership and the high watermark.
 //!
 //! ```text
-//!               proposed to the controller ───────┐
-//!   committed ISR ─────────────── maximal ISR ────┤ growing: with the newcomer at once
-//!                                                 │ shrinking: as before, until it is decided
-//!   high watermark = smallest end over the leader, the maximal ISR, and whoever is about to join
+//! maximal ISR    = committed ISR + replicas that a pending proposal adds
+//!                  (replicas that it removes still count until the controller commits it)
+//! high watermark = lowest log end offset of the leader, the maximal ISR and replicas about to join
 //! ```
 //!
-//! - A follower's fetch at an offset says that it has all below. It moves the state when it arrives.
-//! - The high watermark stands still while fewer are in sync than `min.insync.replicas` asks for: what is
-//!   read then could be lost with one broker.
-//! - A newcomer needs all below the high watermark and the start of this leader's epoch, and to be the very
-//!   process that the controller knows.
+//! - A follower's fetch at an offset confirms that it has all earlier records. The state is updated
+//!   when the fetch arrives.
+//! - The high watermark does not advance while the ISR is smaller than `min.insync.replicas`,
+//!   because consumers could then read records that the failure of one broker would lose.
+//! - To join the ISR, a follower must have reached the high watermark and the start of this
+//!   leader's epoch, and its broker epoch must match its registration.
 //!
-//! Pure: offsets and times in, offsets and proposals out. Source: KIP-497, KIP-841, KIP-903, KIP-966.
+//! This module is pure: it takes offsets and times, and returns offsets and proposals. Source:
+//! KIP-497, KIP-841, KIP-903, KIP-966.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -24,64 +25,67 @@ use crate::types::BrokerId;
 /// What the leader knows of a follower.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Follower {
-    /// It has everything below; -1 before its first fetch.
+    /// The follower's log end offset, or -1 before its first fetch.
     end: i64,
-    /// The leader's end at its last fetch, and when that was, ms.
+    /// The leader's log end offset at the follower's last fetch. `fetched_ms` is the time of that
+    /// fetch.
     end_then: i64,
     fetched_ms: u64,
-    /// When it last had everything that there was, ms.
+    /// The last time at which the follower was fully caught up, in ms.
     caught_up_ms: u64,
-    /// The registration of the process that fetched; -1 if it did not say.
+    /// The broker epoch in the follower's last fetch, or -1 if it sent none.
     broker_epoch: i64,
-    /// Where its log starts.
+    /// The follower's log start offset.
     log_start: i64,
 }
 
-/// Another ISR, for the controller to decide on.
+/// An ISR change to send to the controller.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Proposal {
-    /// The leader epoch in which it is made.
+    /// The leader epoch in which the change is proposed.
     pub leader_epoch: i32,
-    /// The partition epoch that it is to follow on.
+    /// The partition epoch that the change is based on.
     pub partition_epoch: i32,
-    /// The new ISR, with the registrations that are meant; -1 for any.
+    /// The new ISR, with each member's broker epoch. An epoch of -1 matches any registration.
     pub isr: Vec<(BrokerId, i64)>,
 }
 
-/// A fetch of a follower.
+/// The replica state that a follower's Fetch request reports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Fetched {
-    /// Who.
+    /// The follower's broker id.
     pub broker: BrokerId,
-    /// Its registration, or -1.
+    /// The follower's broker epoch, or -1 if it is unknown.
     pub broker_epoch: i64,
-    /// It has everything below.
+    /// The fetch offset. The follower has all records before it.
     pub offset: i64,
-    /// Where its log starts.
+    /// The follower's log start offset.
     pub log_start: i64,
 }
 
-/// See the file's head.
+/// The replication state that the leader of a partition keeps during one leader epoch.
 #[derive(Clone, Debug)]
 pub struct Leading {
     me: BrokerId,
     leader_epoch: i32,
     partition_epoch: i32,
-    /// Where this leader's epoch begins in the log.
+    /// The start offset of this leader's epoch.
     epoch_start: i64,
     isr: Vec<BrokerId>,
-    /// It leads by an unclean election: the ISR may not grow before the controller knows that it is over it.
+    /// Whether the leader was elected uncleanly. The ISR must not grow until the controller knows
+    /// that it has recovered.
     is_recovering: bool,
     proposed: Option<Vec<BrokerId>>,
-    /// The controller refused: nothing is proposed until it has said more.
+    /// Whether the controller rejected a proposal, which blocks new ones until newer metadata
+    /// arrives.
     is_waiting: bool,
     followers: BTreeMap<BrokerId, Follower>,
 }
 
 impl Leading {
-    /// A leader at the beginning of its epoch.
+    /// Creates the state at the start of a leader epoch.
     ///
-    /// - `end`: of its log. `now_ms`: monotonic.
+    /// `end` is the leader's log end offset, and `now_ms` is monotonic time.
     pub fn new(me: BrokerId, partition: &Partition, end: i64, now_ms: u64) -> Self {
         let mut leading = Self {
             me,
@@ -98,7 +102,7 @@ impl Leading {
         leading
     }
 
-    /// The epoch in which it leads.
+    /// Returns the leader epoch.
     pub const fn leader_epoch(&self) -> i32 {
         self.leader_epoch
     }
@@ -108,10 +112,10 @@ impl Leading {
         &self.isr
     }
 
-    /// The partition has changed in the metadata, or the controller has decided on a proposal.
+    /// Applies a new partition state from the metadata log or from an AlterPartition response.
     pub fn on_partition(&mut self, partition: &Partition, now_ms: u64) {
         if partition.partition_epoch < self.partition_epoch {
-            // What the controller answered is ahead of the metadata.
+            // An AlterPartition response has already delivered a newer state.
             return;
         }
         if partition.partition_epoch > self.partition_epoch {
@@ -129,7 +133,7 @@ impl Leading {
         let others = partition.replicas.iter().filter(|id| **id != self.me);
         let known = std::mem::take(&mut self.followers);
         for id in others {
-            // Who is in sync had everything a moment ago; of others nothing is known.
+            // A new ISR member counts as just caught up. Nothing is known about other new replicas.
             let in_sync = Follower { end: -1, caught_up_ms: now_ms, ..Follower::default() };
             let unknown = Follower { end: -1, broker_epoch: -1, ..Follower::default() };
             let new = if self.isr.contains(id) { in_sync } else { unknown };
@@ -137,10 +141,9 @@ impl Leading {
         }
     }
 
-    /// A follower fetches.
+    /// Records a follower's fetch. `end` is the leader's log end offset.
     ///
-    /// - `end`: of the leader's log.
-    /// - False if it is no replica of the partition.
+    /// Returns `false` if the broker is not a replica of the partition.
     pub fn on_fetch(&mut self, fetched: Fetched, end: i64, now_ms: u64) -> bool {
         let Some(follower) = self.followers.get_mut(&fetched.broker) else { return false };
         if fetched.offset >= end {
@@ -154,8 +157,10 @@ impl Leading {
         true
     }
 
-    /// The leader's log ends at `end` again: what lay behind could not be written, and other records will take its
-    /// place. A follower that has those from the leader before has not got the new ones.
+    /// Handles the leader's log end offset falling back to `end` after a failed write.
+    ///
+    /// Other records will be written at the later offsets. A follower that received those offsets
+    /// from the previous leader must not count as having the new records.
     pub fn on_end_fallen(&mut self, end: i64) {
         self.epoch_start = self.epoch_start.min(end);
         for follower in self.followers.values_mut() {
@@ -163,16 +168,17 @@ impl Leading {
         }
     }
 
-    /// From where on records are gone from all replicas that can be asked: those of living brokers.
+    /// Returns the low watermark: the lowest log start offset among the replicas on unfenced
+    /// brokers.
     ///
-    /// - `log_start`: of the leader's log.
+    /// `log_start` is the leader's log start offset.
     pub fn deleted_to(&self, image: &Image, log_start: i64) -> i64 {
         let living = self.followers.iter().filter(|(id, _)| is_living(image, **id));
         living.map(|(_, follower)| follower.log_start).fold(log_start, i64::min)
     }
 
-    /// Who in sync is in the same rack as broker `near` and has what a consumer wants; of several, whoever
-    /// has most.
+    /// Selects a preferred read replica: an in-sync follower in the same rack as broker `near` that
+    /// has `offset`. If there are several, the one with the highest log end offset is chosen.
     pub fn replica_near(&self, image: &Image, near: BrokerId, offset: i64) -> Option<BrokerId> {
         let rack = |id| image.broker(id).and_then(|broker| broker.rack.as_deref());
         let wanted = rack(near)?;
@@ -184,21 +190,21 @@ impl Leading {
         near.max_by_key(|(_, follower)| follower.end).map(|(id, _)| *id)
     }
 
-    /// Whether a follower is in sync, by what the controller has decided.
+    /// Whether a follower is in the committed ISR.
     pub fn is_in_sync(&self, id: BrokerId) -> bool {
         self.isr.contains(&id)
     }
 
-    /// The ISR in which nobody is missing who may count.
+    /// Returns the committed ISR plus the replicas that a pending proposal adds.
     fn maximal_isr(&self) -> impl Iterator<Item = BrokerId> + '_ {
         let proposed = self.proposed.iter().flatten().filter(|id| !self.isr.contains(id));
         self.isr.iter().chain(proposed).copied()
     }
 
-    /// How far consumers may read: the new high watermark, if it stands still none.
+    /// Computes the high watermark, or returns `None` if it cannot advance.
     ///
-    /// - `end`: up to where the leader's own log counts as appended.
-    /// - `min_isr`: `min.insync.replicas`.
+    /// - `end`: the offset up to which the leader's own log counts as appended.
+    /// - `min_isr`: the topic's `min.insync.replicas`.
     pub fn high_watermark(
         &self,
         image: &Image,
@@ -222,9 +228,11 @@ impl Leading {
         (smallest >= 0).then_some(smallest)
     }
 
-    /// Offsets that the slowest follower lacks. One that was not heard in this epoch lacks all, unless it is in sync.
+    /// Returns the lag of the slowest follower, in offsets. `log` is the offset range of the
+    /// leader's log.
     ///
-    /// - `log`: the offsets of the leader's log.
+    /// A follower that has not fetched in this epoch lags by the whole log, unless it is in the
+    /// ISR.
     pub fn lag(&self, log: Range<i64>) -> u64 {
         let reported =
             self.followers.iter().filter(|(id, it)| it.end >= 0 || !self.isr.contains(id));
@@ -237,14 +245,14 @@ impl Leading {
         self.isr.len() > self.followers.len()
     }
 
-    /// Whether fewer are in sync than a producer that wants all of them asks for.
+    /// Whether the ISR is smaller than the minimum that `acks=all` requires.
     pub fn is_under_min_isr(&self, min_isr: usize) -> bool {
         self.isr.len() < min_isr.min(self.followers.len() + 1)
     }
 
-    /// Proposes another ISR, if there is a reason to and nothing is proposed yet.
+    /// Proposes an ISR change if one is needed and no proposal is pending.
     ///
-    /// - `end`, `high_watermark`: the leader's.
+    /// `end` and `high_watermark` are the leader's log end offset and high watermark.
     pub fn propose(
         &mut self,
         image: &Image,
@@ -260,7 +268,8 @@ impl Leading {
             })
         };
         let joins = |id: &BrokerId, follower: &Follower| {
-            // A high watermark that stands still would let in again who was just put out.
+            // With a stalled high watermark, a follower that was just removed for lagging would
+            // otherwise rejoin.
             !self.isr.contains(id)
                 && !is_late(id)
                 && follower.fetched_ms > 0
@@ -289,11 +298,12 @@ impl Leading {
         Some(proposal)
     }
 
-    /// The controller did not take a proposal.
+    /// Handles the controller's rejection of a proposal.
     ///
-    /// - `partition_epoch`: the proposal's; if news of the partition came since, the refusal is old.
-    /// - `is_final`: it knows more than we do, so nothing is proposed until its news are here. Otherwise
-    ///   the next occasion counts.
+    /// - `partition_epoch`: the proposal's partition epoch. If the partition has changed since, the
+    ///   rejection is stale and is ignored.
+    /// - `is_final`: whether the controller has a newer state. If so, nothing is proposed until
+    ///   that state arrives. Otherwise the leader may propose again at the next opportunity.
     pub fn on_refused(&mut self, partition_epoch: i32, is_final: bool) {
         if partition_epoch != self.partition_epoch {
             return;
@@ -309,7 +319,8 @@ fn is_living(image: &Image, id: BrokerId) -> bool {
     image.broker(id).is_some_and(|broker| !broker.fenced)
 }
 
-/// Whether a broker may be in the ISR: it serves, stays, and is the process that was registered.
+/// Whether a broker may be in the ISR: it is unfenced, is not shutting down, and fetched with its
+/// registered epoch.
 fn is_eligible(image: &Image, id: BrokerId, follower: &Follower) -> bool {
     image.broker(id).is_some_and(|broker| {
         let is_known = follower.broker_epoch < 0 || follower.broker_epoch == broker.epoch;
@@ -328,7 +339,7 @@ mod tests {
     const ME: BrokerId = BrokerId(1);
     const LAG: u64 = 100;
 
-    /// Brokers 1 to 3, registered as 10, 20 and 30; those in `fenced` do not serve.
+    /// Builds an image with brokers 1 to 3 at epochs 10, 20 and 30. Those in `fenced` are fenced.
     fn image(fenced: &[i32]) -> std::sync::Arc<Image> {
         let mut draft = ImageDraft::new(&Image::empty());
         for id in 1..=3 {
@@ -427,13 +438,13 @@ mod tests {
         fetch(&mut leading, 2, 150, 150, 2);
         fetch(&mut leading, 3, 120, 150, 2);
         assert_eq!(mark(&leading, 1), Some(120));
-        // With one of three in sync, and two asked for, it stands still.
+        // With one replica in sync and a minimum of two, the high watermark does not advance.
         leading.on_partition(&partition(&[1], 1), 2);
         assert_eq!(mark(&leading, 2), None);
         assert!(leading.is_under_min_isr(2) && !leading.is_under_min_isr(1));
     }
 
-    /// KAFKA-15021.
+    /// This covers the scenario of KAFKA-15021.
     #[test]
     fn who_is_fenced_holds_nobody_up() {
         let mut leading = Leading::new(ME, &partition(&[1, 2, 3], 0), 100, 1);
@@ -487,7 +498,7 @@ mod tests {
     fn who_lags_leaves_by_time_and_not_by_records() {
         let image = image(&[]);
         let mut leading = Leading::new(ME, &partition(&[1, 2, 3], 7), 0, 1);
-        // Under a steady load nobody ever has all there is, and 2 keeps up all the same.
+        // Under steady load no follower ever reaches the log end, but broker 2 still keeps up.
         for step in 1..=20_u64 {
             let end = i64::try_from(step * 10).unwrap();
             fetch(&mut leading, 2, end - 10, end, step * 10);
@@ -497,7 +508,7 @@ mod tests {
         assert_eq!((proposal.leader_epoch, proposal.partition_epoch), (5, 7));
         assert_eq!(proposal.isr[1], (BrokerId(2), 20));
         assert_eq!(leading.propose(&image, (200, 0), (400, LAG)), None, "one at a time");
-        // Until it is decided, 3 counts.
+        // Broker 3 counts until the controller commits its removal.
         assert_eq!(leading.high_watermark(&image, 200, 1, (201, LAG)), None);
     }
 
@@ -518,7 +529,7 @@ mod tests {
         fetch(&mut leading, 2, 100, 150, 4);
         let proposal = leading.propose(&image(&[]), (150, 50), (4, LAG)).expect("it may join");
         assert_eq!(ids(&proposal), [1, 2]);
-        // It counts before the controller has decided.
+        // The joining replica counts before the controller commits the change.
         assert_eq!(leading.high_watermark(&image(&[]), 150, 1, (4, LAG)), Some(100));
     }
 

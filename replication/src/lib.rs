@@ -1,10 +1,12 @@
-//! Cluster metadata, pure: Kafka's metadata records and the image they replay into.
+//! Cluster metadata: Kafka's metadata records and the image that results from replaying them.
 //!
-//! State is a log of records; [`ImageDraft::replay`] is the only thing that changes an image, live
-//! and at start-up alike. The controller ([`controller`]) is functions from an image and a request
-//! to records and an answer: whoever owns the log appends the records, replays them and then
-//! sends the answer. Nothing here knows files, sockets, clocks or batches; random ids and the time
-//! are arguments.
+//! The cluster state is a log of records. [`ImageDraft::replay`] is the only operation that changes
+//! an image, both at startup and at run time. The [`controller`] module has functions from an image
+//! and a request to records and a response. The owner of the log appends the records, replays them
+//! and then sends the response.
+//!
+//! This crate is pure: it knows nothing of files, sockets, clocks or batches. Random ids and the
+//! time are arguments.
 
 #![forbid(unsafe_code)]
 

@@ -1,49 +1,50 @@
-//! Who somebody is: what TLS or SASL finds out about a connection, and what access control entries,
-//! quotas and the log name people by.
+//! The authenticated identity of a client. TLS or SASL establishes it, and ACLs, quotas and log
+//! messages refer to it.
 
 use std::sync::Arc;
 
 /// A principal, `Type:Name`. The type is nearly always `User`. Cheap to clone.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Principal {
-    /// As Kafka writes it. A type has no colon, so equal texts are equal types and equal names.
+    /// The principal in Kafka's `Type:Name` form. A type contains no colon, so comparing this text
+    /// compares both type and name.
     text: Arc<str>,
     name_at: usize,
 }
 
 impl Principal {
-    /// The type of everybody who logs in.
+    /// The principal type of all authenticated clients.
     pub const USER: &str = "User";
-    /// The name of who did not log in.
+    /// The principal name of unauthenticated clients.
     pub const ANONYMOUS: &str = "ANONYMOUS";
 
-    /// A user.
+    /// Returns the principal `User:name`.
     pub fn user(name: &str) -> Self {
         Self { text: format!("{}:{name}", Self::USER).into(), name_at: Self::USER.len() + 1 }
     }
 
-    /// Who did not log in: `User:ANONYMOUS`.
+    /// Returns `User:ANONYMOUS`, the principal of unauthenticated clients.
     pub fn anonymous() -> Self {
         Self::user(Self::ANONYMOUS)
     }
 
-    /// Reads `Type:Name`; none without a type.
+    /// Parses `Type:Name`. Returns `None` if the type is missing.
     pub fn parse(text: &str) -> Option<Self> {
         let colon = text.find(':').filter(|colon| *colon > 0)?;
         Some(Self { text: text.into(), name_at: colon + 1 })
     }
 
-    /// What stands before the first colon.
+    /// Returns the type, which is the text before the first colon.
     pub fn kind(&self) -> &str {
         &self.text[..self.name_at - 1]
     }
 
-    /// What stands behind it.
+    /// Returns the name, which is the text after the first colon.
     pub fn name(&self) -> &str {
         &self.text[self.name_at..]
     }
 
-    /// `Type:Name`.
+    /// Returns the principal as `Type:Name`.
     pub fn as_str(&self) -> &str {
         &self.text
     }

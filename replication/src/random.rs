@@ -1,18 +1,19 @@
-//! Randomness as a value: everything random in the broker comes from one seed.
+//! A seeded pseudorandom generator (SplitMix64). All randomness in the broker derives from one
+//! seed.
 //!
-//! For ids, jitter and choices, not for secrets. The generator is SplitMix64.
+//! Use it for ids, jitter and random choices. It is not suitable for secrets.
 
 /// A seeded generator.
 #[derive(Clone, Debug)]
 pub struct Random(u64);
 
 impl Random {
-    /// A generator whose whole sequence `seed` decides.
+    /// Creates a generator whose sequence is fully determined by `seed`.
     pub const fn new(seed: u64) -> Self {
         Self(seed)
     }
 
-    /// The next 64 bits.
+    /// Returns the next 64 random bits.
     pub const fn u64(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut value = self.0;
@@ -21,14 +22,14 @@ impl Random {
         value ^ (value >> 31)
     }
 
-    /// The next 32 bits.
+    /// Returns the next 32 random bits.
     pub fn u32(&mut self) -> u32 {
         u32::try_from(self.u64() >> 32).unwrap_or(0)
     }
 
-    /// A random (version 4) id that Kafka does not reserve.
+    /// Returns a random (version 4) UUID that Kafka does not reserve.
     ///
-    /// Kafka never hands out ids whose text starts with a dash, because tools would take them for
+    /// Like Kafka, it skips ids whose text starts with a dash, because tools would parse them as
     /// options.
     pub fn uuid(&mut self) -> millrace_wire::Uuid {
         loop {

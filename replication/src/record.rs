@@ -1,10 +1,11 @@
-//! Metadata records: Kafka's types of them, and their bytes in the `__cluster_metadata` log.
+//! Kafka's metadata record types and their encoding in the `__cluster_metadata` log.
 //!
-//! A record's value is framed as `uvarint 1 (frame version), uvarint type, uvarint version`, then
-//! the fields in the flexible encoding. Reading accepts every version that Kafka 4.4 accepts; writing
-//! uses the one that Kafka writes at the cluster's `metadata.version`, so that a Kafka as old as that
-//! can read the log. This is not a batch codec: batches are the log engine's. Source: KIP-631,
-//! KIP-778, KIP-866, KIP-868, KIP-966.
+//! A record's value starts with `uvarint 1 (frame version), uvarint type, uvarint version`,
+//! followed by the fields in the flexible encoding. Decoding accepts every version that Kafka 4.4
+//! accepts. Encoding uses the version that Kafka writes at the cluster's `metadata.version`, so
+//! that a Kafka of that version can read the log. Record batches are handled by the log engine.
+//!
+//! Source: KIP-631, KIP-778, KIP-866, KIP-868, KIP-966.
 
 mod define;
 mod field;
@@ -17,21 +18,23 @@ use millrace_wire::{Reader, WireError, Writer};
 /// The only version of the frame around a record.
 pub const FRAME_VERSION: u32 = 1;
 
-/// Why a record's bytes could not be read. For our own log this means that it is damaged or was
-/// written by a newer Kafka; the broker must not start from it.
+/// Why a record could not be decoded.
+///
+/// In the node's own log, this means that the log is corrupt or was written by a newer Kafka. The
+/// broker must not start from such a log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RecordError {
-    /// The bytes do not hold what their type says.
+    /// The bytes do not match the record type's schema.
     Wire(WireError),
-    /// The frame has another version than [`FRAME_VERSION`].
+    /// The frame version is not [`FRAME_VERSION`].
     FrameVersion(u32),
-    /// No record has this type number.
+    /// The record type id is unknown.
     UnknownType(u32),
-    /// The record exists, this version of it does not.
+    /// The record type is known, but this version of it is not.
     UnknownVersion {
         /// The record's type number.
         record_type: u32,
-        /// The version as read.
+        /// The version in the record.
         version: u32,
         /// The highest version that is known.
         version_max: u32,
@@ -83,7 +86,7 @@ macro_rules! all_records {
                 match self { $(Self::$variant(_) => $id,)* }
             }
 
-            /// The highest version of the record's kind.
+            /// Returns the highest supported version of the record's type.
             pub const fn version_max(&self) -> u32 {
                 match self { $(Self::$variant(_) => $version_max,)* }
             }
@@ -154,13 +157,13 @@ all_records! {
 }
 
 impl Record {
-    /// The bytes of the record's value in the log, frame and fields, as Kafka writes them at a level of
-    /// `metadata.version`. What that level does not know yet is left out.
+    /// Encodes the record's frame and fields as Kafka does at the given `metadata.version` level.
+    /// Fields that were added after that level are omitted.
     pub fn encode(&self, metadata_version: i16) -> Vec<u8> {
         self.encode_as(self.version_at(metadata_version))
     }
 
-    /// The same in a given version of the record, at most [`Record::version_max`].
+    /// Encodes the record in the given version, which must not exceed [`Record::version_max`].
     pub fn encode_as(&self, version: u32) -> Vec<u8> {
         let mut writer = Writer::new();
         writer.uvarint(FRAME_VERSION);
@@ -188,7 +191,7 @@ impl Record {
             };
         }
         if let Self::BrokerRegistrationChange(change) = self {
-            // The lowest one that has all it says.
+            // Use the lowest version that has all the fields that are set.
             return match change {
                 change if change.cordoned_log_dirs.is_some() => 3,
                 change if !change.log_dirs.is_empty() => 2,
@@ -196,7 +199,7 @@ impl Record {
                 _ => 0,
             };
         }
-        // All others have one version.
+        // All other record types have only one version.
         self.version_max()
     }
 

@@ -1,4 +1,4 @@
-//! The small types that cluster metadata is made of: ids, endpoints, ranges, config resources.
+//! Small types of the cluster metadata: ids, configuration resources and security protocols.
 
 use millrace_wire::Uuid;
 
@@ -7,7 +7,7 @@ use millrace_wire::Uuid;
 pub struct BrokerId(pub i32);
 
 impl BrokerId {
-    /// The wire's "no broker".
+    /// The protocol's value for "no broker".
     pub const NONE: Self = Self(-1);
 }
 
@@ -17,7 +17,7 @@ impl std::fmt::Display for BrokerId {
     }
 }
 
-/// The log directory ids that are no directory. Source: KIP-858.
+/// The reserved directory ids, which do not identify a real log directory. Source: KIP-858.
 pub mod directory {
     use super::Uuid;
 
@@ -29,7 +29,7 @@ pub mod directory {
     pub const LOST: Uuid = Uuid(2);
 }
 
-/// What kind of thing a configuration belongs to. The discriminants are the wire's.
+/// The type of resource that a configuration belongs to. The discriminants are the protocol ids.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[repr(i8)]
 pub enum ResourceType {
@@ -46,12 +46,12 @@ pub enum ResourceType {
 }
 
 impl ResourceType {
-    /// The wire's number.
+    /// Returns the type's id in the Kafka protocol.
     pub const fn id(self) -> i8 {
         self as i8
     }
 
-    /// The type a wire number names, if any.
+    /// Returns the type with this protocol id, if there is one.
     pub const fn from_id(id: i8) -> Option<Self> {
         match id {
             2 => Some(Self::Topic),
@@ -64,48 +64,49 @@ impl ResourceType {
     }
 }
 
-/// What a configuration belongs to.
+/// A resource that has configurations, such as a topic or a broker.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ConfigResource {
-    /// Topic, broker, …
+    /// The resource's type.
     pub kind: ResourceType,
-    /// Topic name, broker id in digits (empty: cluster default), subscription or group name.
+    /// The name of the topic, subscription or group, or the broker id in decimal. An empty broker
+    /// name is the cluster-wide default.
     pub name: String,
 }
 
 impl ConfigResource {
-    /// The topic called `name`.
+    /// Returns the resource for a topic.
     pub fn topic(name: &str) -> Self {
         Self { kind: ResourceType::Topic, name: name.to_owned() }
     }
 
-    /// One broker.
+    /// Returns the resource for one broker.
     pub fn broker(id: BrokerId) -> Self {
         Self { kind: ResourceType::Broker, name: id.to_string() }
     }
 
-    /// The default of all brokers.
+    /// Returns the resource for the cluster-wide broker defaults.
     pub fn cluster_default() -> Self {
         Self { kind: ResourceType::Broker, name: String::new() }
     }
 }
 
-/// Kafka's security protocols; the numbers are the wire's.
+/// Kafka's security protocols. The discriminants are the protocol ids.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[repr(i16)]
 pub enum SecurityProtocol {
     /// Neither encrypted nor authenticated.
     Plaintext = 0,
-    /// TLS.
+    /// TLS without SASL.
     Ssl = 1,
-    /// SASL over a bare connection.
+    /// SASL over an unencrypted connection.
     SaslPlaintext = 2,
     /// SASL over TLS.
     SaslSsl = 3,
 }
 
 impl SecurityProtocol {
-    /// The wire's number.
+    /// Returns the security protocol's id.
     pub const fn id(self) -> i16 {
         self as i16
     }
@@ -120,17 +121,17 @@ impl SecurityProtocol {
         }
     }
 
-    /// True where connections begin with a TLS handshake.
+    /// Whether connections begin with a TLS handshake.
     pub const fn has_tls(self) -> bool {
         matches!(self, Self::Ssl | Self::SaslSsl)
     }
 
-    /// True where clients log in by SASL before anything else.
+    /// Whether clients must authenticate with SASL before they send other requests.
     pub const fn has_sasl(self) -> bool {
         matches!(self, Self::SaslPlaintext | Self::SaslSsl)
     }
 
-    /// The protocol of that name, whatever its case.
+    /// Parses a protocol name, ignoring case.
     pub fn from_name(name: &str) -> Option<Self> {
         [Self::Plaintext, Self::Ssl, Self::SaslPlaintext, Self::SaslSsl]
             .into_iter()

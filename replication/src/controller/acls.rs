@@ -1,6 +1,7 @@
-//! CreateAcls and DeleteAcls: which access control entries are kept. Source: KIP-140, KIP-290, KIP-801.
+//! CreateAcls and DeleteAcls: decides which access control entries are stored.
 //!
-//! Nothing here decides what anybody may do. The numbers are the wire's.
+//! This module does not authorize requests. The numeric constants are the ids of the Kafka
+//! protocol. Source: KIP-140, KIP-290, KIP-801.
 
 use std::collections::BTreeSet;
 
@@ -11,41 +12,42 @@ use crate::image::{AccessControlEntry, Image};
 use crate::principal::Principal;
 use crate::record::{Record, RemoveAccessControlEntryRecord};
 
-/// In a filter: any kind.
+/// The filter value that matches every type.
 const ANY: i8 = 1;
-/// In a filter: all entries that say something about a name.
+/// The filter pattern type that matches every entry that applies to a name.
 const MATCH: i8 = 2;
-/// An entry about the resource of its own name, or about all.
+/// The pattern type of an entry that applies to one name, or to all names if it is the wildcard.
 const LITERAL: i8 = 3;
-/// An entry about the resources whose names begin with its own.
+/// The pattern type of an entry that applies to all names with a prefix.
 const PREFIXED: i8 = 4;
-/// The cluster as a resource, and the only name that it has.
+/// The resource type of the cluster, and its only valid resource name.
 const CLUSTER: i8 = 4;
 const CLUSTER_NAME: &str = "kafka-cluster";
-/// The name that stands for all.
+/// The resource name that matches all resources.
 const WILDCARD: &str = "*";
 
-/// Which entries are meant. A field that is [`None`], or 1, leaves it open.
+/// Selects access control entries. A field that is [`None`] or 1 (`ANY`) matches every entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AclFilter {
-    /// 2 topic, 3 group, 4 cluster, 5 transactional id, 6 delegation token, 7 user.
+    /// The resource type: 2 topic, 3 group, 4 cluster, 5 transactional id, 6 delegation token, 7
+    /// user.
     pub resource_type: i8,
     /// The resource's name.
     pub resource_name: Option<String>,
-    /// 3 literal, 4 prefixed; 2 for those that fit the name.
+    /// The pattern type: 3 literal, 4 prefixed, or 2 to match every entry that applies to the name.
     pub pattern_type: i8,
-    /// For whom.
+    /// The principal that the entry applies to.
     pub principal: Option<String>,
-    /// From where.
+    /// The client host that the entry applies to.
     pub host: Option<String>,
-    /// The operation's number.
+    /// The operation's id in the Kafka protocol.
     pub operation: i8,
-    /// 2 deny, 3 allow.
+    /// The permission type: 2 deny, 3 allow.
     pub permission_type: i8,
 }
 
 impl AclFilter {
-    /// Whether an entry is meant.
+    /// Whether the filter matches an entry.
     pub fn matches(&self, entry: &AccessControlEntry) -> bool {
         let is_kind = |wanted: i8, kind: i8| wanted == ANY || wanted == kind;
         let is_text =
@@ -70,17 +72,18 @@ impl AclFilter {
     }
 }
 
-/// An entry without its id: two that agree in this are one.
+/// Returns the entry without its id. Entries that differ only in their ids are duplicates.
 fn content(entry: &AccessControlEntry) -> AccessControlEntry {
     AccessControlEntry { id: Uuid::ZERO, ..entry.clone() }
 }
 
-/// Decides on new entries, whose ids are set. One that is there already is taken, and changes nothing.
+/// Handles CreateAcls. The entries must already have ids. A duplicate of an existing entry succeeds
+/// and produces no record.
 pub fn create_acls(
     image: &Image,
     entries: Vec<AccessControlEntry>,
 ) -> (Vec<Record>, Vec<Result<(), Refusal>>) {
-    // By linear search it would take a second for ten thousand entries in a request of as many.
+    // A linear search would take a second with 10,000 stored and 10,000 requested entries.
     let mut known: Vec<AccessControlEntry> = image.acls().map(content).collect();
     known.sort_by_cached_key(key);
     let mut records = Vec::new();
@@ -134,7 +137,8 @@ fn check(entry: &AccessControlEntry) -> Result<(), Refusal> {
     Ok(())
 }
 
-/// Decides which entries go. An entry that several filters mean is told to each, and goes once.
+/// Handles DeleteAcls. An entry that matches several filters is returned for each of them but
+/// removed only once.
 pub fn delete_acls(
     image: &Image,
     filters: &[AclFilter],

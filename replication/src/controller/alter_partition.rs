@@ -1,8 +1,8 @@
-//! AlterPartition: a leader asks for another ISR, and the controller decides.
+//! AlterPartition: validates and applies an ISR change that a partition leader requests.
 //!
-//! The leader's request follows on one state of the partition, told by its epochs. If the partition has
-//! changed since, nothing is done, and the leader asks again by what it then knows. Source: KIP-497,
-//! KIP-704, KIP-841, KIP-903.
+//! The leader epoch and partition epoch identify the state that the request is based on. If the
+//! partition has changed since, the request is rejected and the leader retries with newer metadata.
+//! Source: KIP-497, KIP-704, KIP-841, KIP-903.
 
 use std::collections::BTreeSet;
 
@@ -16,27 +16,27 @@ use crate::image::{Image, Partition};
 use crate::record::Record;
 use crate::types::BrokerId;
 
-/// The ISR that a leader asks for.
+/// An ISR change that a partition leader requests.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct IsrChange {
-    /// The topic.
+    /// The topic id.
     pub topic: Uuid,
     /// The partition's index.
     pub partition: i32,
-    /// The epoch in which it leads.
+    /// The leader epoch of the requesting leader.
     pub leader_epoch: i32,
-    /// The partition's state that it knows.
+    /// The partition epoch that the request is based on.
     pub partition_epoch: i32,
-    /// The new ISR, and the registrations that are meant; -1 for any.
+    /// The new ISR, with each member's broker epoch. An epoch of -1 matches any registration.
     pub isr: Vec<(BrokerId, i64)>,
-    /// 0 recovered, 1 still recovering after an unclean election.
+    /// The leader recovery state: 0 recovered, 1 recovering from an unclean election.
     pub leader_recovery_state: i8,
 }
 
-/// Decides AlterPartition; the answer is the partition as it is from then on.
+/// Handles AlterPartition. Each result is the new state of the partition.
 ///
-/// A change that ends a reassignment may leave another leader. It is made, and refused all the same: whoever
-/// asked has to learn from the metadata.
+/// A change that completes a reassignment may elect another leader. Such a change is applied but
+/// returns an error, so the former leader learns the new state from the metadata log.
 pub fn alter_partitions(
     state: &ClusterState,
     broker: BrokerId,
@@ -89,9 +89,9 @@ fn alter_partition(
     Ok(next)
 }
 
-/// Whether the leader asks by what the partition is.
+/// Checks that the request comes from the leader and is based on the current partition state.
 fn check_state(partition: &Partition, broker: BrokerId, change: &IsrChange) -> Result<(), Refusal> {
-    // Who knows more than this controller has heard from the next one.
+    // A broker with a newer epoch must have received it from a newer controller.
     if change.leader_epoch > partition.leader_epoch
         || change.partition_epoch > partition.partition_epoch
     {
@@ -109,7 +109,7 @@ fn check_state(partition: &Partition, broker: BrokerId, change: &IsrChange) -> R
     Ok(())
 }
 
-/// Whether the ISR can be had.
+/// Checks that the requested ISR is valid and that all its members are eligible.
 fn check_isr(image: &Image, partition: &Partition, change: &IsrChange) -> Result<(), Refusal> {
     let invalid = |why: &str| refuse(RefusalKind::InvalidRequest, why);
     let members: BTreeSet<BrokerId> = change.isr.iter().map(|(id, _)| *id).collect();

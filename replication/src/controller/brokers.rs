@@ -1,4 +1,4 @@
-//! A broker's life in the metadata: registration, leaders found missing, producer ids.
+//! Broker registration on a single node, election of missing leaders, and producer id allocation.
 
 use millrace_wire::Uuid;
 
@@ -10,28 +10,29 @@ use crate::record::{
 };
 use crate::types::BrokerId;
 
-/// Producer ids in one block. Kafka's own figure, so that brokers of both kinds share a cluster.
+/// The number of producer ids in a block. It equals Kafka's, so that Kafka and Millrace brokers can
+/// share a cluster.
 pub const PRODUCER_ID_BLOCK_LEN: i64 = 1000;
 
-/// What a broker says of itself at its start.
+/// The identity that a broker registers at startup.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BrokerRegistrationRequest {
-    /// `node.id`.
+    /// The broker's `node.id`.
     pub id: BrokerId,
-    /// Random per start.
+    /// A random id that is generated each time the process starts.
     pub incarnation_id: Uuid,
-    /// Its advertised listeners.
+    /// The broker's advertised listeners.
     pub endpoints: Vec<Endpoint>,
-    /// `broker.rack`.
+    /// The broker's `broker.rack`.
     pub rack: Option<String>,
-    /// Ids of its log directories.
+    /// The ids of the broker's log directories.
     pub log_dirs: Vec<Uuid>,
 }
 
-/// The records of a broker's start on a node that is its own controller: registered and live at
-/// once, and leading what it can lead.
+/// Returns the startup records of a broker that is its own controller. They register the broker,
+/// unfence it immediately, and elect it in the leaderless partitions that it may lead.
 ///
-/// - `next_offset`: offset that the first of the records will have; it becomes the broker's epoch.
+/// `next_offset` is the offset of the first record. It becomes the broker epoch.
 pub fn register_broker(
     image: &Image,
     request: &BrokerRegistrationRequest,
@@ -64,10 +65,10 @@ pub fn register_broker(
     records
 }
 
-/// Elects `broker` in every partition that has no leader and that it may lead without loss.
+/// Elects `broker` in every leaderless partition that it can lead without data loss.
 ///
-/// A log that a stopped Kafka left has such partitions: the last in-sync replica stays in the ISR
-/// or, with eligible leader replicas (KIP-966), moves from there to those when its broker goes.
+/// The metadata log of a stopped Kafka broker has such partitions. When its broker stops, the last
+/// in-sync replica stays in the ISR or becomes an eligible leader replica (KIP-966).
 pub fn elect_missing_leaders(image: &Image, broker: BrokerId) -> Vec<Record> {
     let mut records = Vec::new();
     for topic in image.topics() {
@@ -90,7 +91,8 @@ pub fn elect_missing_leaders(image: &Image, broker: BrokerId) -> Vec<Record> {
     records
 }
 
-/// In sync, eligible, or the only replica that was either when all were lost.
+/// Whether the broker is in the ISR or the ELR or, if both are empty, is the only last known ELR
+/// member.
 fn may_lead(partition: &Partition, broker: BrokerId) -> bool {
     partition.isr.contains(&broker)
         || partition.eligible_leader_replicas.contains(&broker)
@@ -99,16 +101,16 @@ fn may_lead(partition: &Partition, broker: BrokerId) -> bool {
             && partition.last_known_elr == [broker])
 }
 
-/// Consecutive producer ids that one broker may hand out.
+/// A range of consecutive producer ids that one broker may assign to producers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ProducerIdBlock {
     /// The first id.
     pub first: i64,
-    /// How many.
+    /// The number of ids.
     pub len: i64,
 }
 
-/// Gives the next block of producer ids to a broker.
+/// Allocates the next block of producer ids to a broker.
 pub fn allocate_producer_ids(
     image: &Image,
     broker: BrokerId,

@@ -1,9 +1,9 @@
-//! What the controller of many brokers decides from: the image with all that it has decided, and the way
-//! from a broker to its partitions.
+//! The active controller's state in a multi-broker cluster: the image including all decisions so
+//! far, and an index from brokers to their partitions.
 //!
-//! The image may be ahead of what is committed: several decisions can go into one batch, each made from
-//! what those before it led to. If the batch is lost, so is the state; it begins again from the committed
-//! image.
+//! The image may be ahead of the committed metadata, because several decisions can share one batch
+//! and each builds on the previous ones. If the batch is lost, the state is rebuilt from the
+//! committed image.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -16,16 +16,16 @@ use crate::image::{Image, ImageDelta, ImageDraft, Partition, ReplayError, Topic}
 use crate::record::Record;
 use crate::types::BrokerId;
 
-/// What holds for topics that say nothing themselves, nor the whole cluster: this node's configuration.
+/// This node's static defaults, used when neither the topic nor the cluster overrides them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ReplicaRules {
-    /// `min.insync.replicas`.
+    /// The default for `min.insync.replicas`.
     pub min_isr: i32,
-    /// `unclean.leader.election.enable`.
+    /// The default for `unclean.leader.election.enable`.
     pub unclean_election: bool,
 }
 
-/// See the file's head.
+/// The state from which the active controller makes decisions, including uncommitted changes.
 #[derive(Clone, Debug)]
 pub struct ClusterState {
     image: Arc<Image>,
@@ -35,21 +35,21 @@ pub struct ClusterState {
 }
 
 impl ClusterState {
-    /// The state that a node begins with when it becomes the controller. O(partitions).
+    /// Builds the state when a node becomes the active controller. O(partitions).
     pub fn new(image: Arc<Image>, rules: ReplicaRules) -> Self {
         let replicas = ReplicaIndex::of(&image);
         Self { image, rules, replicas, reports: Reports::default() }
     }
 
-    /// The image as of the last decision.
+    /// Returns the image as of the last decision.
     pub const fn image(&self) -> &Arc<Image> {
         &self.image
     }
 
-    /// Goes on to what a decision leads to; the next one is made from there.
+    /// Applies the records of a decision, so that the next decision builds on them.
     ///
-    /// - `next_offset`: of the first record in the metadata log.
-    /// - An error means that the records were not decided from this state, which stays as it was.
+    /// `next_offset` is the offset of the first record in the metadata log. An error means that the
+    /// records were not derived from this state, which is then left unchanged.
     pub fn replay(
         &mut self,
         next_offset: i64,
@@ -65,17 +65,18 @@ impl ClusterState {
         Ok(delta)
     }
 
-    /// Begins again from the committed image: what was decided and not committed is lost. O(partitions).
+    /// Resets the state to the committed image and discards uncommitted decisions. O(partitions).
     pub fn become_image(&mut self, image: Arc<Image>) {
         self.replicas = ReplicaIndex::of(&image);
         self.image = image;
     }
 
-    /// Checks what must hold after every decision. O(partitions), for tests.
+    /// Checks the invariants that hold after every decision. It is O(partitions) and meant for
+    /// tests.
     ///
     /// # Panics
     ///
-    /// If it does not.
+    /// Panics if an invariant is violated.
     pub fn verify(&self) {
         assert_eq!(self.replicas, ReplicaIndex::of(&self.image), "the index follows the image");
         for topic in self.image.topics() {
@@ -109,7 +110,7 @@ impl ClusterState {
         }
     }
 
-    /// The rules by which a topic's partitions change hands.
+    /// Returns the effective ISR and election settings of a topic.
     pub(super) fn topic_rules(&self, topic: &str) -> TopicRules {
         let setting = |name: &str| {
             let own = self.image.topic_config(topic).and_then(|it| it.get(name));
@@ -138,20 +139,21 @@ impl ClusterState {
         is_online && self.is_live(id) && partition.replicas.contains(&id)
     }
 
-    /// Whether a broker takes part: neither fenced nor on its way out.
+    /// Whether a broker is active, that is, neither fenced nor in controlled shutdown.
     pub(super) fn is_live(&self, broker: BrokerId) -> bool {
         self.image.broker(broker).is_some_and(|it| !it.fenced && !it.in_controlled_shutdown)
     }
 }
 
-/// The rules of one topic.
+/// The effective ISR and election settings of one topic.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct TopicRules {
-    /// `min.insync.replicas`; more than a partition has replicas counts as all of them.
+    /// The topic's `min.insync.replicas`. It is capped at a partition's replica count when used.
     pub(super) min_isr: usize,
-    /// Whether a partition may go on with a replica that lacks records, rather than wait.
+    /// Whether a replica that lacks committed records may be elected instead of waiting for one
+    /// that has them.
     pub(super) unclean_election: bool,
-    /// Whether replicas outside the ISR are known that may lead (KIP-966).
+    /// Whether eligible leader replicas (ELR) are tracked outside the ISR (KIP-966).
     pub(super) has_elr: bool,
     pub(super) metadata_version: i16,
 }

@@ -1,4 +1,5 @@
-//! IncrementalAlterConfigs and AlterConfigs: what may be stored, and the records that store it.
+//! IncrementalAlterConfigs and AlterConfigs: validates configuration changes and builds their
+//! records.
 
 use std::collections::BTreeMap;
 
@@ -12,29 +13,29 @@ use crate::image::{Image, Overrides, Partition};
 use crate::record::{ConfigRecord, PartitionChangeRecord, Record};
 use crate::types::{BrokerId, ConfigResource, ResourceType};
 
-/// The longest value that is stored, bytes: what a Kafka string can hold.
+/// The maximum size of a stored value in bytes, which is the limit of a Kafka string.
 const VALUE_BYTES_MAX: usize = 32_767;
 
-/// What is to happen to one configuration.
+/// An operation of IncrementalAlterConfigs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AlterOp {
-    /// Takes the value.
+    /// Sets the value.
     Set,
-    /// Goes back to the default.
+    /// Removes the override, which restores the default.
     Delete,
-    /// A list gets values it does not hold yet.
+    /// Adds items to a list unless it already contains them.
     Append,
-    /// A list loses values.
+    /// Removes items from a list.
     Subtract,
 }
 
 impl AlterOp {
-    /// The wire's number of [`AlterOp::Set`].
+    /// The protocol id of [`AlterOp::Set`].
     pub const SET_ID: i8 = 0;
-    /// The wire's number of [`AlterOp::Delete`].
+    /// The protocol id of [`AlterOp::Delete`].
     pub const DELETE_ID: i8 = 1;
 
-    /// The operation a wire number names, if any.
+    /// Returns the operation with this protocol id, if there is one.
     pub const fn from_id(id: i8) -> Option<Self> {
         match id {
             Self::SET_ID => Some(Self::Set),
@@ -46,27 +47,27 @@ impl AlterOp {
     }
 }
 
-/// One change of one configuration.
+/// A change to one configuration.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AlterConfig {
     /// The configuration's name.
     pub name: String,
-    /// What is to happen.
+    /// The operation to apply.
     pub op: AlterOp,
-    /// The value; only [`AlterOp::Delete`] goes without.
+    /// The operand. Every operation except [`AlterOp::Delete`] requires one.
     pub value: Option<String>,
 }
 
-/// The changes of one resource.
+/// The configuration changes for one resource.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AlterResource {
-    /// What they belong to.
+    /// The resource to change.
     pub resource: ConfigResource,
-    /// In any order; a name may appear once.
+    /// The changes, in any order. Each name may appear only once.
     pub changes: Vec<AlterConfig>,
 }
 
-/// Decides on changes of single configurations; each resource stands by itself.
+/// Handles IncrementalAlterConfigs. Each resource succeeds or fails independently.
 pub fn incremental_alter_configs(
     context: &Context<'_>,
     requests: &[AlterResource],
@@ -80,8 +81,8 @@ pub fn incremental_alter_configs(
     })
 }
 
-/// Decides on whole sets of configurations (AlterConfigs): what a resource's request does not
-/// name goes back to its default. Every change must be [`AlterOp::Set`].
+/// Handles AlterConfigs, which replaces all overrides of a resource: configurations that the
+/// request omits revert to their defaults. Every change must be [`AlterOp::Set`].
 pub fn alter_configs(
     context: &Context<'_>,
     requests: &[AlterResource],
@@ -146,9 +147,11 @@ fn check_min_isr(image: &Image, request: &AlterResource) -> Result<(), Refusal> 
     Ok(())
 }
 
-/// Eligible leaders have all that was committed while fewer than `min.insync.replicas` were in sync. By
-/// another minimum more may be committed without them, so they are forgotten where there is a leader.
-/// Source: KIP-966, whose ClearElr record also takes them from partitions that wait for one of them.
+/// Clears the ELR of partitions that have a leader when their `min.insync.replicas` changes.
+///
+/// ELR members have all committed records only because nothing is committed while the ISR is below
+/// the minimum. With a different minimum, records may be committed without them. Source: KIP-966,
+/// whose ClearElr record also clears leaderless partitions that are waiting for an ELR member.
 fn forget_eligible_leaders(image: &Image, records: &[Record]) -> Vec<Record> {
     let is_minimum = |record: &&ConfigRecord| record.name == MIN_ISR;
     let changed = records
@@ -226,10 +229,11 @@ fn check_resource(context: &Context<'_>, resource: &ConfigResource) -> Result<()
     }
 }
 
-/// Works changes into the overrides as they stand.
+/// Applies changes to the current overrides. Returns the new overrides and the records for the
+/// changes.
 ///
-/// Returns the overrides after it and the records of what changes. A broker's configuration gives
-/// a record even when its value stays: that is how a broker is told to read a file again.
+/// A broker configuration produces a record even if its value is unchanged, because that is how an
+/// operator makes a broker reload a file.
 pub(super) fn plan_overrides(
     tables: &ConfigTables,
     resource: &ConfigResource,
@@ -274,7 +278,7 @@ fn table(tables: &ConfigTables, kind: ResourceType) -> &'static [ConfigKey] {
     }
 }
 
-/// The value a change leads to; none takes the override away.
+/// Returns the value after a change. `None` removes the override.
 fn new_value(
     resource: &ConfigResource,
     current: &Overrides,
@@ -290,7 +294,7 @@ fn new_value(
         (AlterOp::Set, Some(value)) => value.clone(),
         (op @ (AlterOp::Append | AlterOp::Subtract), Some(value)) => {
             let key = key
-                // Kafka does not know which of a subscription's configurations are lists.
+                // Kafka does not know which client metrics configurations are lists.
                 .filter(|_| resource.kind != ResourceType::ClientMetrics)
                 .filter(|key| key.kind == ConfigKind::List)
                 .ok_or_else(|| {
@@ -335,7 +339,7 @@ fn check_value(
     let kind = refusal_kind(resource.kind);
     let refuse = |message: String| Refusal::new(kind, message);
     let Some(key) = key else {
-        // Brokers take names nobody knows: plug-ins and listeners' prefixes bring their own.
+        // Unknown broker configurations are accepted: plugins and listener prefixes add their own.
         return match resource.kind {
             ResourceType::Broker | ResourceType::BrokerLogger => Ok(()),
             ResourceType::Topic => Err(refuse(format!("Unknown topic config name: {name}"))),
@@ -361,7 +365,8 @@ fn check_value(
             UpdateMode::PerBroker | UpdateMode::ClusterWide => {}
         }
     }
-    // A subscription's number is out of range in a request, and no number in a configuration.
+    // For client metrics, a value out of range is INVALID_REQUEST and a non-number is
+    // INVALID_CONFIG.
     let is_no_number = key.kind == ConfigKind::Int && value.trim().parse::<i32>().is_err();
     let refuse = |message: String| match resource.kind {
         ResourceType::ClientMetrics if is_no_number => invalid_config(message),
@@ -382,8 +387,8 @@ fn check_value(
     })
 }
 
-/// Kafka's code for a bad value: INVALID_REQUEST for brokers and client metrics, else
-/// INVALID_CONFIG.
+/// Returns Kafka's error for an invalid value: INVALID_REQUEST for brokers and client metrics,
+/// otherwise INVALID_CONFIG.
 const fn refusal_kind(kind: ResourceType) -> RefusalKind {
     match kind {
         ResourceType::Broker | ResourceType::BrokerLogger | ResourceType::ClientMetrics => {
@@ -393,7 +398,7 @@ const fn refusal_kind(kind: ResourceType) -> RefusalKind {
     }
 }
 
-/// Rules between the configurations of a topic.
+/// Checks the constraints that involve several configurations of a topic.
 fn check_together(
     tables: &ConfigTables,
     resource: &ConfigResource,

@@ -1,15 +1,18 @@
-//! Controllers in the metadata: tools find them by their registrations, and no feature is raised beyond what
-//! each can run. Who votes is the quorum's own matter. Source: KIP-919.
+//! Controller registration.
+//!
+//! Tools discover controllers through their registrations, and a feature cannot be raised above the
+//! level that every controller supports. The voter set is managed separately, by the quorum.
+//! Source: KIP-919.
 
 use super::{METADATA_VERSION, Refusal, RefusalKind};
 use crate::image::Image;
 use crate::record::{Record, RegisterControllerRecord, UnregisterControllerRecord};
 use crate::types::BrokerId;
 
-/// `metadata.version` from which controllers register.
+/// The first `metadata.version` level in which controllers register.
 pub const CONTROLLERS_SINCE: i16 = 15;
 
-/// Decides to take a controller's registration; it replaces that of its last process.
+/// Registers a controller, replacing the registration of its previous process.
 pub fn register_controller(
     image: &Image,
     registration: RegisterControllerRecord,
@@ -18,9 +21,9 @@ pub fn register_controller(
     Ok(vec![Record::RegisterController(registration)])
 }
 
-/// Decides to forget a controller.
+/// Unregisters a controller.
 ///
-/// - `active`: the id of the one that decides.
+/// `active` is the id of the active controller, which cannot unregister itself.
 pub fn unregister_controller(
     image: &Image,
     active: i32,
@@ -38,7 +41,7 @@ pub fn unregister_controller(
     Ok(vec![Record::UnregisterController(UnregisterControllerRecord { controller_id: id })])
 }
 
-/// Older nodes would stop at a record that they do not know.
+/// Requires a `metadata.version` level, because older nodes stop at a record type they do not know.
 fn check_level(image: &Image, since: i16, what: &str) -> Result<(), Refusal> {
     if image.feature_level(METADATA_VERSION) >= since {
         return Ok(());
@@ -47,5 +50,5 @@ fn check_level(image: &Image, since: i16, what: &str) -> Result<(), Refusal> {
     Err(Refusal::new(RefusalKind::UnsupportedVersion, why))
 }
 
-/// 4.4-IV2.
+/// The first `metadata.version` level in which controllers can be unregistered (4.4-IV2).
 const UNREGISTERING_SINCE: i16 = 33;

@@ -1,7 +1,8 @@
-//! In which log directory a replica lies.
+//! Assignment of replicas to log directories.
 //!
-//! The controller chooses where new replicas go. A broker tells by AssignReplicasToDirs where it has found or
-//! put one itself; a node that is both knows at once. Source: KIP-858, KIP-1066.
+//! The controller chooses the directory of a new replica. A broker sends AssignReplicasToDirs to
+//! report where it found or created a replica. A combined broker and controller needs no request.
+//! Source: KIP-858, KIP-1066.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,12 +17,14 @@ use crate::image::{BrokerRegistration, Image, Partition, Topic};
 use crate::record::{BrokerRegistrationChangeRecord, PartitionChangeRecord, Record};
 use crate::types::{BrokerId, directory};
 
-/// `metadata.version` from which directories may be closed to new replicas.
+/// The first `metadata.version` level in which directories can be cordoned (closed to new
+/// replicas).
 pub(super) const CORDONED_SINCE: i16 = 30;
 
-/// The records that tell where a broker has found replicas of its own.
+/// Returns the records that assign a broker's replicas to the directories where it found them.
 ///
-/// - `found`: topic id, partition and the directory's id; those that the image does not have are left out.
+/// `found` yields topic id, partition and directory id. Partitions that are not in the image are
+/// skipped.
 pub fn assign_directories(
     image: &Image,
     broker: BrokerId,
@@ -43,16 +46,15 @@ pub fn assign_directories(
 /// A replica that a broker has found in one of its log directories.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FoundReplica {
-    /// The directory.
+    /// The directory id.
     pub directory: Uuid,
-    /// The topic.
+    /// The topic id.
     pub topic: Uuid,
     /// The partition's index.
     pub partition: i32,
 }
 
-/// Decides AssignReplicasToDirs of any broker. A replica that lies in a directory which has failed leaves
-/// the ISR with it.
+/// Handles AssignReplicasToDirs. A replica that is assigned to a failed directory leaves the ISR.
 pub fn assign_replicas(
     state: &ClusterState,
     broker: BrokerId,
@@ -98,9 +100,10 @@ fn find_replica(
     Err(Refusal::new(RefusalKind::NotLeaderOrFollower, why))
 }
 
-/// The records for directories that have failed: what lies there leaves the ISRs, and others lead.
+/// Returns the records for failed log directories. Their replicas leave the ISR and lose
+/// leadership.
 ///
-/// - `remaining`: the directories that the broker still has, at least one.
+/// `remaining` lists the broker's directories that are still online, and must not be empty.
 pub(super) fn plan_lost_directories(
     state: &ClusterState,
     broker: &BrokerRegistration,
@@ -116,7 +119,7 @@ pub(super) fn plan_lost_directories(
     plan_partitions(state, Passing::Gone(broker.id), None, there).chain([change.into()]).collect()
 }
 
-/// The record of other directories that are to get no new replicas, if there are.
+/// Returns the record that updates a broker's cordoned directories, if they have changed.
 pub(super) fn cordon(
     image: &Image,
     broker: &BrokerRegistration,
@@ -129,8 +132,8 @@ pub(super) fn cordon(
     Some(BrokerRegistrationChangeRecord { cordoned_log_dirs: Some(cordoned), ..change }.into())
 }
 
-/// Chooses the directories of new replicas, each of which goes where the fewest are; it stays unassigned
-/// where its broker has told of none.
+/// Assigns each new replica to the broker's directory with the fewest replicas. A replica stays
+/// unassigned if its broker has registered no directories.
 pub(super) fn choose_directories(image: &Image, records: &mut [Record]) {
     let mut counts: Option<DirectoryCounts> = None;
     for record in records {
@@ -146,10 +149,10 @@ pub(super) fn choose_directories(image: &Image, records: &mut [Record]) {
     }
 }
 
-/// By broker: its directories that take new replicas, and how many are in each.
+/// For each broker, the replica count of every directory that accepts new replicas.
 type DirectoryCounts = BTreeMap<BrokerId, BTreeMap<Uuid, usize>>;
 
-/// Where a broker has no choice, nothing is counted.
+/// Counts replicas per directory. The counts stay zero if no broker has more than one choice.
 fn count(image: &Image) -> DirectoryCounts {
     let open = |broker: &BrokerRegistration| {
         let cordoned = broker.cordoned_log_dirs.clone().unwrap_or_default();
@@ -198,7 +201,7 @@ mod tests {
         })
     }
 
-    /// A broker with two directories, the first of which has two partitions.
+    /// Builds an image with one broker and two directories. The first directory has two partitions.
     fn image() -> std::sync::Arc<Image> {
         let registration = RegisterBrokerRecord {
             broker_id: NODE,

@@ -1,4 +1,4 @@
-//! ElectLeaders: somebody asks for other leaders. Source: KIP-183, KIP-460.
+//! ElectLeaders: leader elections that an administrator requests. Source: KIP-183, KIP-460.
 
 use super::cluster_state::ClusterState;
 use super::partition_plan::{Election, PartitionPlan, Passing};
@@ -7,17 +7,17 @@ use crate::image::{Partition, Topic};
 use crate::record::Record;
 use crate::types::BrokerId;
 
-/// Whom somebody wants to lead.
+/// The type of election that ElectLeaders requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ElectionType {
-    /// The first replica, where it has everything.
+    /// Elects the first replica if it has all committed records.
     Preferred,
-    /// Anybody that lives, where nobody leads: records may be lost.
+    /// Elects any live replica of a leaderless partition. Committed records may be lost.
     Unclean,
 }
 
 impl ElectionType {
-    /// The wire's number.
+    /// Returns the election type with this protocol id, if there is one.
     pub const fn from_id(id: i8) -> Option<Self> {
         match id {
             0 => Some(Self::Preferred),
@@ -27,18 +27,19 @@ impl ElectionType {
     }
 }
 
-/// What a request for elections comes to.
+/// The result of an ElectLeaders request.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct ElectionDecision {
-    /// To be appended in one atomic batch.
+    /// The records to append in one atomic batch.
     pub records: Vec<Record>,
-    /// Topic, partition, and what became of it.
+    /// The result for each topic and partition.
     pub responses: Vec<((String, i32), Result<(), Refusal>)>,
 }
 
-/// Decides ElectLeaders.
+/// Handles ElectLeaders.
 ///
-/// - `partitions`: none for all, of which those that need no election are not answered.
+/// If `partitions` is `None`, all partitions are considered, and those that need no election are
+/// omitted from the results.
 pub fn elect_leaders(
     state: &ClusterState,
     kind: ElectionType,

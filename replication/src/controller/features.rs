@@ -1,7 +1,8 @@
-//! Feature levels: which there are, and how they are changed. Source: KIP-584, KIP-778, KIP-1022.
+//! Supported feature levels and UpdateFeatures. Source: KIP-584, KIP-778, KIP-1022.
 //!
-//! A level says what may stand in the cluster's logs, so this broker has every level of which it keeps
-//! the records, whether or not it serves what they are for: the APIs it serves are told by themselves.
+//! A feature level determines which records may appear in the cluster's logs. Millrace therefore
+//! supports every level whose records it preserves, even if it does not serve the related APIs.
+//! Supported APIs are advertised separately.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +11,7 @@ use crate::image::{FeatureRange, Image};
 use crate::record::{ConfigRecord, FeatureLevelRecord, Record};
 use crate::types::ResourceType;
 
-/// The feature that says by which rules the metadata is written.
+/// The feature that determines the format of metadata records.
 pub const METADATA_VERSION: &str = "metadata.version";
 
 /// The metadata version that new clusters start at: 4.3-IV0.
@@ -19,7 +20,8 @@ pub const METADATA_VERSION_LEVEL: i16 = 30;
 /// The feature that allows the consumer group protocol of KIP-848.
 pub const GROUP_VERSION: &str = "group.version";
 
-/// The feature that says where voters stand: configured (0), or in the metadata log (1). KIP-853.
+/// The feature that determines whether voters are configured statically (0) or stored in the
+/// metadata log (1). Source: KIP-853.
 pub const KRAFT_VERSION: &str = "kraft.version";
 
 /// The feature that lets replicas outside the ISR be elected without loss. KIP-966.
@@ -33,9 +35,9 @@ struct Feature {
     name: &'static str,
     min: i16,
     max: i16,
-    /// Its level in a new cluster that nobody formatted; 0 is "off".
+    /// The level in a new cluster that was not formatted explicitly. Level 0 disables the feature.
     initial: i16,
-    /// The level of `metadata.version` that every level above 0 needs.
+    /// The minimum `metadata.version` level that is required to enable the feature.
     needs: i16,
 }
 
@@ -44,18 +46,18 @@ const FEATURES: [Feature; 7] = [
     Feature { name: ELR_VERSION, min: 0, max: 1, initial: 1, needs: 23 },
     Feature { name: GROUP_VERSION, min: 0, max: 1, initial: 1, needs: 0 },
     Feature { name: KRAFT_VERSION, min: 0, max: 1, initial: 0, needs: 0 },
-    // 3.3-IV3 to 4.4-IV2.
+    // These levels are 3.3-IV3 to 4.4-IV2.
     Feature { name: METADATA_VERSION, min: 7, max: 33, initial: METADATA_VERSION_LEVEL, needs: 0 },
     Feature { name: "share.version", min: 0, max: 2, initial: 0, needs: 0 },
     Feature { name: "streams.version", min: 0, max: 1, initial: 0, needs: 0 },
     Feature { name: "transaction.version", min: 0, max: 2, initial: 2, needs: 0 },
 ];
 
-/// The metadata versions that brought records, or fields of records, which the one before does not
-/// know: nobody goes down past them.
+/// The metadata versions that added record types or fields. A downgrade past one of them is
+/// rejected.
 const CHANGED_RECORDS: [i16; 11] = [7, 8, 11, 13, 14, 15, 17, 23, 30, 32, 33];
 
-/// The features and levels that this broker can run.
+/// Returns the features and level ranges that this node supports.
 pub fn supported_features() -> Vec<FeatureRange> {
     let range = |feature: &Feature| FeatureRange {
         name: feature.name.to_owned(),
@@ -65,15 +67,17 @@ pub fn supported_features() -> Vec<FeatureRange> {
     FEATURES.iter().map(range).collect()
 }
 
-/// The level at which the cluster runs a feature, [`KRAFT_VERSION`] among them; 0 when it has none.
+/// Returns the cluster's level of a feature, including [`KRAFT_VERSION`], or 0 if it has none.
 pub fn feature_level(image: &Image, name: &str) -> i16 {
     if name == KRAFT_VERSION { image.quorum().kraft_version } else { image.feature_level(name) }
 }
 
-/// The records a new cluster starts with. Empty when the image has a metadata version already.
+/// Returns the first records of a new cluster, or nothing if the image already has a metadata
+/// version.
 ///
-/// - `formatted`: what `kafka-storage format` left for it; without that the levels are this broker's.
-/// - `min_isr`: `min.insync.replicas` of this broker.
+/// - `formatted`: the bootstrap records from `kafka-storage format`. Without them, Millrace's
+///   default levels are used.
+/// - `min_isr`: this broker's `min.insync.replicas`.
 pub fn bootstrap(image: &Image, formatted: Option<Vec<Record>>, min_isr: &str) -> Vec<Record> {
     if image.feature_level(METADATA_VERSION) > 0 {
         return Vec::new();
@@ -112,7 +116,7 @@ pub(super) fn disabled_by_first_broker(
     OPTIONAL.into_iter().filter(is_disabled).collect()
 }
 
-/// Why this broker cannot work by a metadata version, if it cannot.
+/// Checks that this broker supports a metadata version. The error explains why it does not.
 pub fn metadata_version_check(level: i16) -> Result<(), String> {
     let max = FEATURES.iter().find(|it| it.name == METADATA_VERSION).map_or(0, |it| it.max);
     if level <= max {
@@ -124,21 +128,21 @@ pub fn metadata_version_check(level: i16) -> Result<(), String> {
     ))
 }
 
-/// How a level may move.
+/// The direction in which an UpdateFeatures request may change a level.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum UpgradeType {
-    /// A number that Kafka has no meaning for.
+    /// The protocol id is not one that Kafka defines.
     Unknown,
-    /// Up only.
+    /// The level may only increase.
     Upgrade,
-    /// Down, if nothing is lost.
+    /// The level may decrease if no metadata is lost.
     SafeDowngrade,
-    /// Down, whatever is lost.
+    /// The level may decrease even if metadata is lost.
     UnsafeDowngrade,
 }
 
 impl UpgradeType {
-    /// The wire's number.
+    /// Returns the upgrade type with this protocol id.
     pub const fn of(code: i8) -> Self {
         match code {
             1 => Self::Upgrade,
@@ -149,33 +153,33 @@ impl UpgradeType {
     }
 }
 
-/// A level that a feature is to have.
+/// A requested change of one feature's level.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FeatureUpdate {
-    /// The feature.
+    /// The feature's name.
     pub name: String,
-    /// The level; 0 switches it off.
+    /// The new level. Level 0 disables the feature.
     pub level: i16,
-    /// How it may move.
+    /// Whether the change is an upgrade or a downgrade.
     pub upgrade_type: UpgradeType,
 }
 
-/// What a request for feature levels comes to.
+/// The result of an UpdateFeatures request.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct FeatureDecision {
-    /// To be appended in one atomic batch.
+    /// The records to append in one atomic batch.
     pub records: Vec<Record>,
-    /// The new level of [`KRAFT_VERSION`], if it changes: that one is the quorum's own, and no
-    /// metadata record.
+    /// The new level of [`KRAFT_VERSION`], if it changes. The quorum stores this level itself, so
+    /// it has no metadata record.
     pub kraft_version: Option<i16>,
 }
 
-/// Decides a request for feature levels: all of them, or none with the reason.
+/// Handles UpdateFeatures. Either all updates are applied or the whole request is rejected.
 ///
-/// - `node`: this controller's id, for the message.
-/// - `min_isr`: `min.insync.replicas` of this broker.
+/// - `node`: this controller's id, used in error messages.
+/// - `min_isr`: this broker's `min.insync.replicas`.
 ///
-/// Of a feature that is named twice the last counts, as in Kafka.
+/// If a feature is listed twice, the last entry wins, as in Kafka.
 pub fn update_features(
     image: &Image,
     (node, min_isr): (i32, &str),
@@ -215,8 +219,8 @@ pub(super) fn level_record(name: &str, feature_level: i16) -> Record {
     Record::FeatureLevel(FeatureLevelRecord { name: name.to_owned(), feature_level })
 }
 
-/// Eligible leader replicas are counted by one `min.insync.replicas` for the whole cluster: it gets a
-/// value of its own, and those of single brokers go.
+/// Returns the records that set a cluster-wide `min.insync.replicas` and remove per-broker values.
+/// Eligible leader replicas require all brokers to use the same value.
 fn elr_records(image: &Image, min_isr: &str) -> Vec<Record> {
     let record = |resource_name: &str, value: Option<&str>| {
         Record::Config(ConfigRecord {
@@ -240,7 +244,7 @@ fn elr_records(image: &Image, min_isr: &str) -> Vec<Record> {
     records
 }
 
-/// Why a level cannot be had: Kafka's checks in its order, with its texts.
+/// Validates a feature update, with Kafka's checks, in Kafka's order and with Kafka's messages.
 fn check(
     image: &Image,
     node: i32,
@@ -299,12 +303,13 @@ fn check(
     Ok(())
 }
 
-/// The first other node that cannot run a feature at a level. Fenced brokers count: they come back.
+/// Returns an error message for the first other node that does not support the level. Fenced
+/// brokers are included because they may return.
 fn node_in_the_way(image: &Image, node: i32, name: &str, level: i16) -> Option<String> {
     let brokers = image.brokers().map(|it| ("Broker", it.id, &it.features));
     let controllers = image.controllers().filter(|it| it.id.0 != node);
     let controllers = controllers.map(|it| ("Controller", it.id, &it.features));
-    // Whoever does not know a feature lives with its being off.
+    // Every node supports level 0, even if it does not know the feature.
     let mut nodes = brokers.chain(controllers).filter(|_| level > 0);
     nodes.find_map(|(kind, id, features)| {
         let range = features.iter().find(|feature| feature.name == name);

@@ -1,20 +1,18 @@
-//! Who is alive: when each broker was last heard from, and what it may do next.
+//! Broker liveness: tracks heartbeat sessions and decides each broker's next state.
 //!
 //! ```text
-//!                 not fenced wanted, caught up
-//!        fenced ──────────────────────────────▶ unfenced
-//!          │  ◀──────────────────────────────      │ │
-//!          │     fence wanted, or session over     │ │ stop wanted, leads something
-//!          │ stop wanted                           │ ▼
-//!          ▼                 stop wanted, leads    │ controlled shutdown
-//!        stopped ◀─────────────────────────────────┘ │
-//!          ▲   leads nothing, and all others know it │
-//!          └─────────────────────────────────────────┘
+//! From                 To                   Condition
+//! fenced               unfenced             caught up, and no fencing requested
+//! fenced               stopped              shutdown requested
+//! unfenced             fenced               fencing requested, or session expired
+//! unfenced             controlled shutdown  shutdown requested, leads partitions
+//! unfenced             stopped              shutdown requested, leads none or requests fencing
+//! controlled shutdown  stopped              leads none, and all active brokers know that
 //! ```
 //!
-//! None of the times is in the metadata log: a new controller begins all sessions anew. Sessions that are
-//! over end one at a time, so that each broker's partitions go to who is still there after the last.
-//! Source: KIP-631.
+//! Heartbeat times are not stored in the metadata log, so a new controller restarts all sessions.
+//! Expired sessions are fenced one at a time, so that each broker's partitions move to brokers that
+//! are still unfenced after the previous step. Source: KIP-631.
 
 use std::collections::BTreeMap;
 
@@ -31,28 +29,29 @@ use crate::types::BrokerId;
 /// The default of `millrace.broker.reconnect.grace.ms`. A process that ends closes its connections at once, and
 /// one that is alive reconnects within this time.
 const RECONNECT_MS_MAX: u64 = 500;
-/// How long the brokers of another controller may take to speak to this one, ms. Who registers after that by the id
-/// of one that has not is its next process.
+/// How long brokers may take to contact a new controller after a failover, in ms. After that, a
+/// registration with the id of a silent broker is accepted as that broker's next process.
 const UNHEARD_MS_MAX: u64 = 2_000;
 
-/// What is known of a registered broker.
+/// The session state of a registered broker.
 #[derive(Clone, Copy, Debug)]
 struct Contact {
-    /// Its registration's epoch.
+    /// The broker epoch.
     epoch: i64,
     is_fenced: bool,
     is_leaving: bool,
-    /// When its session is over unless it is heard from, ms.
+    /// When the session expires unless another heartbeat arrives, in ms.
     expires_ms: u64,
-    /// The last metadata record that it works by; -1 if it has not said.
+    /// The last metadata offset that the broker has applied, or -1 if it has not reported one.
     applied_offset: i64,
-    /// The record with which it led nothing any more.
+    /// The offset of the record that moved the broker's last leadership away.
     left_offset: i64,
-    /// It has not been heard from by this controller, and counts as alive for that reason only until then, ms.
+    /// Set while the broker has not contacted this controller: the time in ms until which it is
+    /// presumed alive.
     unheard_until: Option<u64>,
 }
 
-/// See the file's head.
+/// The heartbeat sessions of all registered brokers.
 #[derive(Clone, Debug)]
 pub struct Heartbeats {
     session_ms: u64,
@@ -60,37 +59,38 @@ pub struct Heartbeats {
     contacts: BTreeMap<BrokerId, Contact>,
 }
 
-/// What a broker says with its heartbeat.
+/// The contents of a BrokerHeartbeat request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HeartbeatRequest {
-    /// Who.
+    /// The broker's id.
     pub broker: BrokerId,
-    /// Its registration.
+    /// The epoch of the broker's registration.
     pub broker_epoch: i64,
-    /// The last metadata record that it works by.
+    /// The last metadata offset that the broker has applied.
     pub applied_offset: i64,
-    /// It does not want to serve yet.
+    /// Whether the broker asks to be fenced because it is not ready to serve.
     pub want_fence: bool,
-    /// It wants to stop.
+    /// Whether the broker asks to shut down.
     pub want_shut_down: bool,
     /// Log directories that have failed.
     pub offline_log_dirs: Vec<Uuid>,
-    /// Log directories that are to get no new replicas; none if it does not say.
+    /// The log directories that must not get new replicas, or `None` if the broker does not report
+    /// them.
     pub cordoned_log_dirs: Option<Vec<Uuid>>,
 }
 
-/// What it is told.
+/// The contents of a BrokerHeartbeat response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct HeartbeatOutcome {
-    /// It works by its own registration, at least.
+    /// Whether the broker has applied the metadata log at least up to its own registration.
     pub is_caught_up: bool,
-    /// Clients are not told of it.
+    /// Whether the broker is fenced and therefore not advertised to clients.
     pub is_fenced: bool,
-    /// Nobody needs it: it may end.
+    /// Whether the controlled shutdown is complete, so that the broker may exit.
     pub should_shut_down: bool,
 }
 
-/// Where a broker stands.
+/// A broker's lifecycle state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Standing {
     Fenced,
@@ -99,20 +99,20 @@ enum Standing {
     Stopped,
 }
 
-/// What decides on the next standing.
+/// The inputs that determine a broker's next state.
 #[derive(Clone, Copy, Debug)]
 struct Wants {
     fence: bool,
     shut_down: bool,
     is_caught_up: bool,
-    /// It leads something.
+    /// Whether the broker leads any partition.
     leads: bool,
-    /// Everybody else knows that it leads nothing.
+    /// Whether all other active brokers have applied the records that moved its leaderships away.
     is_let_go: bool,
 }
 
 impl Standing {
-    /// The transitions of the file's head.
+    /// Returns the next state. The module documentation lists the transitions.
     const fn next(self, actions: Wants) -> Self {
         let Wants { fence, shut_down, is_caught_up, leads, is_let_go } = actions;
         match self {
@@ -131,7 +131,7 @@ impl Standing {
 }
 
 impl Heartbeats {
-    /// - `session_ms`: `broker.session.timeout.ms`.
+    /// Creates an empty session table. `session_ms` is `broker.session.timeout.ms`.
     pub const fn new(session_ms: u64) -> Self {
         Self { session_ms, reconnect_ms: RECONNECT_MS_MAX, contacts: BTreeMap::new() }
     }
@@ -143,8 +143,8 @@ impl Heartbeats {
         self
     }
 
-    /// Registrations have changed, or this node has become the controller: sessions of brokers that are
-    /// new to it begin.
+    /// Updates the sessions from the image and starts one for each new registration. Call it when
+    /// registrations change or this node becomes the active controller.
     pub fn follow(&mut self, image: &Image, now_ms: u64) {
         self.contacts.retain(|id, _| image.broker(*id).is_some());
         for broker in image.brokers() {
@@ -156,7 +156,8 @@ impl Heartbeats {
                 is_leaving: false,
                 expires_ms: now_ms.saturating_add(self.session_ms),
                 applied_offset: -1,
-                // If it was leaving under another controller, all this one knows has to be known.
+                // If a shutdown began under an earlier controller, the other brokers must apply
+                // everything up to the current offset.
                 left_offset: image.offset(),
                 unheard_until: None,
             });
@@ -169,7 +170,8 @@ impl Heartbeats {
         }
     }
 
-    /// A broker is heard from in another way than by a heartbeat: the one of the controller's own process.
+    /// Renews a broker's session. The broker in the controller's own process uses this instead of
+    /// heartbeats.
     pub fn touch(&mut self, broker: BrokerId, applied_offset: i64, now_ms: u64) {
         if let Some(contact) = self.contacts.get_mut(&broker) {
             contact.expires_ms = now_ms.saturating_add(self.session_ms);
@@ -178,39 +180,43 @@ impl Heartbeats {
         }
     }
 
-    /// This node has become the controller in the place of another one, which heard the brokers until now.
+    /// Records that this node has replaced another active controller, which received the heartbeats
+    /// until now.
     pub fn take_over(&mut self, now_ms: u64) {
         for contact in self.contacts.values_mut() {
             contact.unheard_until = Some(now_ms.saturating_add(UNHEARD_MS_MAX));
         }
     }
 
-    /// The connection over which a broker last sent a heartbeat is gone: most likely its process is, too.
+    /// Shortens a broker's session after its heartbeat connection closed, because its process has
+    /// probably exited.
     pub fn on_disconnect(&mut self, broker: BrokerId, now_ms: u64) {
         if let Some(contact) = self.contacts.get_mut(&broker) {
             contact.expires_ms = contact.expires_ms.min(now_ms.saturating_add(self.reconnect_ms));
         }
     }
 
-    /// A broker's process is known to be gone: that of the controller's own last life.
+    /// Expires the session of a process that is known to have exited: the previous incarnation of
+    /// the controller's own node.
     pub fn forget(&mut self, broker: BrokerId) {
         if let Some(contact) = self.contacts.get_mut(&broker) {
             contact.expires_ms = 0;
         }
     }
 
-    /// When the next session may be over, ms; none while nobody serves.
+    /// Returns when the next session can expire, in ms, or `None` if no broker is unfenced.
     pub fn next_deadline(&self) -> Option<u64> {
         self.unfenced().map(|(_, contact)| contact.expires_ms.saturating_add(1)).min()
     }
 
-    /// The one broker to fence next. The one after it is known once the image says that it is fenced.
+    /// Returns the next broker to fence. The following one is returned only after the image shows
+    /// that this one is fenced.
     pub fn stale(&self, now_ms: u64) -> Option<BrokerId> {
         let over = self.unfenced().filter(|(_, contact)| contact.expires_ms < now_ms);
         over.min_by_key(|(_, contact)| contact.expires_ms).map(|(id, _)| id)
     }
 
-    /// Whether a registration's process must be taken to live.
+    /// Whether the registered process must be presumed alive.
     pub(super) fn has_session(&self, broker: &BrokerRegistration, now_ms: u64) -> bool {
         let contact = self.contacts.get(&broker.id);
         contact.is_some_and(|it| {
@@ -223,14 +229,14 @@ impl Heartbeats {
         self.contacts.iter().filter(|(_, it)| !it.is_fenced).map(|(id, it)| (*id, it))
     }
 
-    /// The last record that all brokers which take part work by, but for one.
+    /// Returns the last metadata offset that all active brokers other than `broker` have applied.
     fn offset_known_beside(&self, broker: BrokerId) -> i64 {
         let others = self.unfenced().filter(|(id, it)| *id != broker && !it.is_leaving);
         others.map(|(_, contact)| contact.applied_offset).min().unwrap_or(i64::MAX)
     }
 }
 
-/// Refuses what comes from another process than the one that is registered.
+/// Rejects a request whose broker epoch does not match the current registration.
 pub(super) fn check_epoch(
     image: &Image,
     broker: BrokerId,
@@ -247,9 +253,9 @@ pub(super) fn check_epoch(
     Err(refuse(format!("Expected broker epoch {expected}, but got broker epoch {epoch}")))
 }
 
-/// Takes a heartbeat, and decides what it changes: mostly nothing.
+/// Handles BrokerHeartbeat. Most heartbeats produce no records.
 ///
-/// - `next_offset`: of the decision's first record in the metadata log.
+/// `next_offset` is the offset that the first record will have in the metadata log.
 pub fn heartbeat(
     state: &ClusterState,
     heartbeats: &mut Heartbeats,
@@ -267,12 +273,12 @@ pub fn heartbeat(
         is_fenced: matches!(after, Standing::Fenced | Standing::Stopped),
         should_shut_down: after == Standing::Stopped,
     };
-    // What has failed is taken out of service first; the next heartbeat has the same wishes.
+    // Failed directories are handled first. The next heartbeat repeats any requested state change.
     let remaining = online(broker, &request.offline_log_dirs);
     if !remaining.is_empty() && remaining.len() < broker.log_dirs.len() {
         return Ok((response(before), plan_lost_directories(state, broker, remaining)));
     }
-    // All its log directories have failed, or it has only taken its id yet.
+    // A broker cannot serve if all its log directories have failed or it has only reserved its id.
     let has_failed = remaining.is_empty() && !broker.log_dirs.is_empty();
     let can_serve = !has_failed && !broker.endpoints.is_empty();
     let left_offset = heartbeats.contacts.get(&broker.id).map_or(-1, |it| it.left_offset);
@@ -299,7 +305,7 @@ pub fn heartbeat(
             contact.left_offset = next_offset + records.len() as i64 - 1;
         }
         if after == Standing::Stopped {
-            // Whoever registers by its id from here on is its next process.
+            // Expire the session so that the broker's next process can register at once.
             contact.expires_ms = now_ms.saturating_sub(1);
         }
     }
@@ -317,7 +323,7 @@ const fn standing(broker: &BrokerRegistration) -> Standing {
     }
 }
 
-/// The log directories that a broker has left.
+/// Returns the broker's log directories that have not failed.
 fn online(broker: &BrokerRegistration, offline: &[Uuid]) -> Vec<Uuid> {
     broker.log_dirs.iter().copied().filter(|id| !offline.contains(id)).collect()
 }

@@ -1,4 +1,4 @@
-//! What becomes of a broker's partitions when it goes or comes back, and who leads when nobody asks.
+//! Leader and ISR changes when a broker is fenced or unfenced, and periodic leader elections.
 
 use super::cluster_state::{ClusterState, TopicRules};
 use super::partition_plan::{Election, PartitionPlan, Passing};
@@ -7,12 +7,12 @@ use crate::image::Partition;
 use crate::record::{BrokerRegistrationChangeRecord, Record};
 use crate::types::BrokerId;
 
-/// Leaders that are moved to their first replicas at once; Kafka's own figure.
+/// The maximum number of elections in one round of leader balancing. Kafka has the same limit.
 pub const ELECTIONS_PER_BALANCE_MAX: usize = 1000;
 
-/// The records for partitions that something happens to, each as it then stands.
+/// Returns the change records for `partitions` after a broker state change or an election.
 ///
-/// - `partitions`: in the order of their topics, so that each topic's rules are looked up once.
+/// `partitions` should be grouped by topic, so that each topic's settings are looked up once.
 pub(super) fn plan_partitions(
     state: &ClusterState,
     passing: Passing,
@@ -33,14 +33,14 @@ pub(super) fn plan_partitions(
     })
 }
 
-/// The records for a broker's partitions when it serves no more: it leaves each ISR that has others, and
-/// they lead.
+/// Returns the records for a broker that stops serving. It leaves every ISR that has other members,
+/// and those take over its leaderships.
 pub(super) fn plan_leave(state: &ClusterState, broker: BrokerId) -> Vec<Record> {
     let has_a_say = |partition: &Partition| partition.isr.contains(&broker);
     plan_own(state, broker, Passing::Gone(broker), has_a_say)
 }
 
-/// The same for one that may have lost what it had.
+/// Like `plan_leave`, but for a broker that may have lost data. It also leaves the ELR.
 pub(super) fn plan_loss(state: &ClusterState, broker: BrokerId) -> Vec<Record> {
     plan_own(state, broker, Passing::Lost(broker), |partition| {
         partition.isr.contains(&broker) || partition.eligible_leader_replicas.contains(&broker)
@@ -58,8 +58,8 @@ fn plan_own(
     plan_partitions(state, passing, None, meant).collect()
 }
 
-/// The records that fence a broker whose session is over: others take what it led, and it is told to
-/// nobody.
+/// Returns the records that fence a broker whose session has expired. Other replicas take over its
+/// leaderships, and it is no longer advertised to clients.
 pub fn fence_broker(state: &ClusterState, broker: BrokerId) -> Vec<Record> {
     let Some(registration) = state.image().broker(broker).filter(|it| !it.fenced) else {
         return Vec::new();
@@ -70,7 +70,7 @@ pub fn fence_broker(state: &ClusterState, broker: BrokerId) -> Vec<Record> {
     records
 }
 
-/// The records that let a broker take part: it leads what has waited for it.
+/// Returns the records that unfence a broker and elect it in the leaderless partitions it may lead.
 pub(super) fn unfence_broker(state: &ClusterState, broker: BrokerId, epoch: i64) -> Vec<Record> {
     let change = BrokerRegistrationChangeRecord { fenced: -1, ..unchanged(broker, epoch) };
     let waiting = state.replicas.leaderless();
@@ -81,7 +81,7 @@ pub(super) fn unfence_broker(state: &ClusterState, broker: BrokerId, epoch: i64)
     std::iter::once(change.into()).chain(elected).collect()
 }
 
-/// A change of a registration that changes nothing yet.
+/// Returns a registration change record with no changes, for the caller to fill in.
 pub(super) const fn unchanged(broker: BrokerId, epoch: i64) -> BrokerRegistrationChangeRecord {
     BrokerRegistrationChangeRecord {
         broker_id: broker,
@@ -93,8 +93,10 @@ pub(super) const fn unchanged(broker: BrokerId, epoch: i64) -> BrokerRegistratio
     }
 }
 
-/// Gives leaderships back to the first replicas, up to [`ELECTIONS_PER_BALANCE_MAX`] of them: if there are
-/// as many records, more may be waiting. For `auto.leader.rebalance.enable`.
+/// Moves leadership back to preferred replicas, for `auto.leader.rebalance.enable`.
+///
+/// It returns at most [`ELECTIONS_PER_BALANCE_MAX`] records. If the limit is reached, more
+/// elections may be pending.
 pub fn plan_leader_balance(state: &ClusterState) -> Vec<Record> {
     let topics = state.image().topics();
     let displaced = topics.flat_map(|topic| {
@@ -107,8 +109,9 @@ pub fn plan_leader_balance(state: &ClusterState) -> Vec<Record> {
     elected.take(ELECTIONS_PER_BALANCE_MAX).collect()
 }
 
-/// Elects leaders where there is none, also unclean ones where the topic allows it: it may have come to
-/// allow it since. For `unclean.leader.election.interval.ms`.
+/// Elects leaders for leaderless partitions, uncleanly if the topic allows it. It runs every
+/// `unclean.leader.election.interval.ms`, because that setting may have been enabled after the
+/// leader was lost.
 pub fn plan_unclean_elections(state: &ClusterState) -> Vec<Record> {
     let waiting = state.replicas.leaderless();
     plan_partitions(state, Passing::Nobody, None, waiting).take(ELECTIONS_PER_BALANCE_MAX).collect()

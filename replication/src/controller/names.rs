@@ -1,12 +1,13 @@
-//! What a topic may be called. Source: Kafka's `Topic` class (behaviour), KIP-3.
+//! Topic name validation. Source: the behaviour of Kafka's `Topic` class, KIP-3.
 
-/// The longest topic name: with `-` and a partition's digits it still is a file name.
+/// The maximum length of a topic name. It leaves room for `-` and the partition number in a file
+/// name.
 pub const TOPIC_NAME_CHARS_MAX: usize = 249;
 
-/// The metadata log's own name; never a topic that someone creates.
+/// The name of the metadata log. Clients cannot create a topic with this name.
 pub const CLUSTER_METADATA_TOPIC: &str = "__cluster_metadata";
 
-/// Checks a name by itself; the error says what is wrong with it, in Kafka's words.
+/// Checks that a topic name is well formed. The error is Kafka's message.
 pub fn topic_name_check(name: &str) -> Result<(), String> {
     let legal = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'_' | b'-');
     if name.is_empty() {
@@ -28,12 +29,12 @@ pub fn topic_name_check(name: &str) -> Result<(), String> {
     }
 }
 
-/// The name as metrics know it: two names that agree in this may not both exist.
+/// Returns the name as it appears in metrics. Two topics with the same key must not both exist.
 pub(super) fn collision_key(name: &str) -> String {
     name.replace('.', "_")
 }
 
-/// True for the names whose topics the broker itself keeps.
+/// Whether the name is that of an internal topic, which the broker manages itself.
 pub fn is_internal_topic(name: &str) -> bool {
     matches!(name, "__consumer_offsets" | "__transaction_state" | "__share_group_state")
 }

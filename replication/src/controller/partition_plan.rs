@@ -1,17 +1,19 @@
-//! What becomes of one partition: its next leader, ISR and replicas, as one record.
+//! Computes a partition's next leader, ISR and replicas as one change record.
 //!
-//! Whoever changes a partition says what it is to have; the rest follows here, the same for all reasons:
+//! The caller sets the target ISR or replicas. The remaining steps are the same for every kind of
+//! change:
 //!
 //! ```text
-//! ISR wanted ─▶ does it end the reassignment? ─▶ who stays eligible? ─▶ who leads? ─▶ record, or nothing
+//! target ISR ─▶ complete the reassignment ─▶ update the ELR ─▶ elect a leader ─▶ record, if any
 //! ```
 //!
-//! - The leader is in the ISR, or was eligible when the ISR was empty: it has all that was committed.
-//! - Only an unclean election, or one by the replicas' logs (`recovery.rs`), chooses another. It leaves that one
-//!   alone in the ISR, recovering.
-//! - Without eligible leader replicas the last member stays in the ISR, though it cannot lead: nobody
-//!   else has everything.
-//! - A replica that leaves the assignment raises the leader epoch, so that its old fetches count for nothing.
+//! - The leader comes from the ISR, or from the eligible leader replicas (ELR) if the ISR is empty,
+//!   so it has all committed records.
+//! - Only an unclean election or an election by log comparison (`recovery.rs`) chooses another
+//!   replica. That replica becomes the only ISR member and is marked as recovering.
+//! - Without ELR, the last member stays in the ISR even if it cannot lead, because no other replica
+//!   has all committed records.
+//! - Removing a replica from the assignment bumps the leader epoch, which fences its old fetches.
 //!
 //! Source: KIP-704, KIP-966.
 
@@ -23,38 +25,39 @@ use crate::record::{NO_LEADER_CHANGE, PartitionChangeRecord};
 use crate::report::Condition;
 use crate::types::{BrokerId, directory};
 
-/// `metadata.version` from which replicas are assigned to log directories.
+/// The first `metadata.version` level in which replicas are assigned to log directories.
 const DIRECTORIES_SINCE: i16 = 17;
-/// `metadata.version` from which a smaller ISR does not need another leader epoch.
+/// The first `metadata.version` level in which shrinking the ISR does not bump the leader epoch.
 const SAME_EPOCH_SINCE: i16 = 12;
-/// `leader_recovery_state` after an unclean election, until the leader says that it is over it.
+/// The `leader_recovery_state` from an unclean election until the leader reports that it has
+/// recovered.
 pub(super) const RECOVERING: i8 = 1;
 
-/// What happens to a broker, while its own record is not part of the image yet.
+/// A broker state change that is being decided and is not yet in the image.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Passing {
-    /// Nothing.
+    /// No broker changes state.
     Nobody,
-    /// It serves again.
+    /// The broker is being unfenced.
     Back(BrokerId),
-    /// It serves no more; what it had is on its disk.
+    /// The broker stops serving, and its data is intact on disk.
     Gone(BrokerId),
-    /// It did not stop cleanly: what it had may be lost in part.
+    /// The broker shut down uncleanly and may have lost data.
     Lost(BrokerId),
 }
 
-/// Who may be chosen.
+/// Which replicas may be elected, and in which order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Election {
-    /// Who has everything, the present leader first.
+    /// Elects a replica with all committed records, preferring the current leader.
     Clean,
-    /// The same, the first replica first.
+    /// Elects a replica with all committed records, preferring the first replica.
     Preferred,
-    /// Anybody who lives, if nobody has everything.
+    /// Elects any live replica if none has all committed records.
     Unclean,
 }
 
-/// See the file's head. It begins as the partition is.
+/// The target state of one partition. It starts as a copy of the current state.
 #[derive(Clone, Debug)]
 pub(super) struct PartitionPlan<'a> {
     state: &'a ClusterState,
@@ -74,7 +77,7 @@ pub(super) struct PartitionPlan<'a> {
     pub(super) successor: Option<BrokerId>,
 }
 
-/// Who was chosen.
+/// The outcome of an election.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Chosen {
     Clean(BrokerId),
@@ -83,7 +86,7 @@ enum Chosen {
 }
 
 impl<'a> PartitionPlan<'a> {
-    /// - `rules`: the topic's.
+    /// Starts a plan from the partition's current state. `rules` are the settings of its topic.
     pub(super) fn new(
         state: &'a ClusterState,
         rules: TopicRules,
@@ -108,7 +111,7 @@ impl<'a> PartitionPlan<'a> {
         }
     }
 
-    /// The record that makes the change, if there is one to make.
+    /// Returns the change record, or `None` if the partition does not change.
     pub(super) fn record(mut self) -> Option<PartitionChangeRecord> {
         self.maybe_complete_reassignment();
         let mut elr = self.eligible_leaders();
@@ -152,7 +155,7 @@ impl<'a> PartitionPlan<'a> {
         (change != PartitionChangeRecord::none(self.topic.id, old.index)).then_some(change)
     }
 
-    /// Ends a reassignment once who is to stay can do without who is to go.
+    /// Completes a reassignment once the target replicas are in sync and the others can be removed.
     fn maybe_complete_reassignment(&mut self) {
         if self.adding.is_empty() && self.removing.is_empty() {
             return;
@@ -160,7 +163,8 @@ impl<'a> PartitionPlan<'a> {
         let stays = |id: &BrokerId| !self.removing.contains(id);
         let isr: Vec<BrokerId> = self.isr.iter().copied().filter(stays).collect();
         let replicas: Vec<BrokerId> = self.replicas.iter().copied().filter(stays).collect();
-        // With fewer replicas than before, all of them: what is left of the ISR must not be worse.
+        // If the replication factor shrinks, wait for all target replicas so that the ISR is not
+        // weakened.
         let awaited =
             if self.adding.len() < self.removing.len() { &replicas } else { &self.adding };
         if isr.is_empty() || !awaited.iter().all(|id| isr.contains(id)) {
@@ -171,7 +175,8 @@ impl<'a> PartitionPlan<'a> {
         self.removing.clear();
     }
 
-    /// Who is not in the ISR and has all that was committed: below `min.insync.replicas` nothing is.
+    /// Returns the replicas outside the ISR that have all committed records. Such replicas exist
+    /// only while the ISR is below `min.insync.replicas`, because nothing is committed then.
     fn eligible_leaders(&self) -> Vec<BrokerId> {
         let min_isr = self.rules.min_isr.min(self.replicas.len());
         if !self.rules.has_elr || self.isr.len() >= min_isr {
@@ -213,7 +218,7 @@ impl<'a> PartitionPlan<'a> {
         leader.map_or(Chosen::Nobody, |id| Chosen::Unclean(*id))
     }
 
-    /// Whether a replica's broker takes part, and the log directory is there.
+    /// Whether a replica's broker is active and its log directory is online.
     fn can_lead(&self, id: BrokerId) -> bool {
         let is_live = match self.passing {
             Passing::Back(broker) if broker == id => true,
@@ -228,7 +233,7 @@ impl<'a> PartitionPlan<'a> {
             && broker.is_some_and(|broker| broker.is_online(self.old.directory(id)))
     }
 
-    /// Whether the leader's epoch must rise though the leader stays.
+    /// Whether the leader epoch must be bumped even if the leader is unchanged.
     fn needs_epoch(&self) -> bool {
         let is_smaller =
             |old: &[BrokerId], new: &[BrokerId]| old.iter().any(|id| !new.contains(id));
@@ -237,13 +242,15 @@ impl<'a> PartitionPlan<'a> {
                 && is_smaller(&self.old.isr, &self.isr))
     }
 
-    /// Whoever led last is remembered while nobody does: if all others are lost, it has the most.
+    /// Returns the change to `last_known_elr`, which holds the last leader while the partition has
+    /// none. If all other replicas are lost, that one has the most records.
     fn last_known_leader(&self, leader: BrokerId) -> Option<Vec<BrokerId>> {
         let known = &self.old.last_known_elr;
         if leader != BrokerId::NONE {
             return (!known.is_empty()).then(Vec::new);
         }
-        // Where nobody led when the feature came, the last one had stayed in the ISR.
+        // If the partition was leaderless when ELR was enabled, its last leader is still in the
+        // ISR.
         let last =
             Some(&self.old.leader).filter(|id| **id != BrokerId::NONE).or(self.old.isr.first());
         last.filter(|_| self.rules.has_elr && known.is_empty()).map(|id| vec![*id])
@@ -270,7 +277,7 @@ impl<'a> PartitionPlan<'a> {
     }
 }
 
-/// Whether a change leaves the partition with another leader than `broker`, who asked for it.
+/// Whether a change takes the leadership away from `broker`, which requested the change.
 pub(super) fn deposes(change: &PartitionChangeRecord, broker: BrokerId) -> bool {
     change.leader != NO_LEADER_CHANGE && change.leader != broker
 }

@@ -1,4 +1,4 @@
-//! CreatePartitions, and the records of new partitions.
+//! CreatePartitions, and the records for new partitions.
 
 use std::collections::BTreeMap;
 
@@ -13,18 +13,18 @@ use crate::image::{Image, Partition};
 use crate::record::{PartitionRecord, Record};
 use crate::types::{BrokerId, directory};
 
-/// A topic that is to have more partitions.
+/// A request to add partitions to one topic.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NewPartitions {
-    /// The topic.
+    /// The topic's name.
     pub topic: String,
-    /// How many partitions it is to have in all.
+    /// The requested total number of partitions.
     pub total: i32,
-    /// The replicas of each partition to add, if the caller wants to say.
+    /// The replicas of each new partition, if the client assigns them manually.
     pub assignments: Option<Vec<Vec<BrokerId>>>,
 }
 
-/// Decides which topics can grow; the answer is the number of partitions after it.
+/// Handles CreatePartitions. Each result is the topic's new partition count.
 pub fn create_partitions(
     context: &Context<'_>,
     requests: &[NewPartitions],
@@ -115,8 +115,8 @@ fn grow(
     Ok(partition_records(image, topic.id, first, placement))
 }
 
-/// Checks replicas that the caller chose: `replication_factor` of them per partition, none twice,
-/// all registered, at least one of each partition live.
+/// Validates a manual assignment. Each partition needs `replication_factor` distinct registered
+/// replicas, of which at least one is live.
 pub(super) fn check_manual(
     image: &Image,
     placement: &[Vec<BrokerId>],
@@ -143,7 +143,7 @@ pub(super) fn check_manual(
     Ok(())
 }
 
-/// Checks the replicas that a partition is to have: at least one, none twice, all registered.
+/// Checks that a replica list is not empty, has no duplicates and names only registered brokers.
 pub(super) fn check_replicas(image: &Image, replicas: &[BrokerId]) -> Result<(), Refusal> {
     let refuse =
         |message: String| Err(Refusal::new(RefusalKind::InvalidReplicaAssignment, message));
@@ -178,7 +178,7 @@ fn in_sync(image: &Image, replicas: &[BrokerId]) -> Vec<BrokerId> {
         .collect()
 }
 
-/// The records of new partitions numbered from `first`; the first live replica leads.
+/// Returns the records for new partitions numbered from `first`. The first live replica leads.
 pub(super) fn partition_records(
     image: &Image,
     topic_id: Uuid,
@@ -190,7 +190,7 @@ pub(super) fn partition_records(
         Record::Partition(PartitionRecord {
             partition_id: index,
             topic_id,
-            // Chosen once all that is asked for is known.
+            // Directories are chosen later, once all partitions of the request are known.
             directories: vec![directory::UNASSIGNED; replicas.len()],
             leader: isr.first().copied().unwrap_or(BrokerId::NONE),
             replicas,

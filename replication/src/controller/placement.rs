@@ -1,4 +1,4 @@
-//! Where the replicas of new partitions go.
+//! Rack-aware replica placement for new partitions.
 //!
 //! ```text
 //!  racks a: 1 2   b: 3 4   c: 5        partition 0   1 3 5
@@ -7,12 +7,11 @@
 //!                                      partition 3   2 4 5
 //! ```
 //!
-//! Each partition begins one rack further than the one before it, and each rack gives its brokers in turn:
-//! leaders and replicas even out, and a lost rack takes no partition with it. Once every broker has had its
-//! turn, the order is drawn anew, so that a lost broker's leaderships go to many others.
-//!
-//! Fenced brokers are used where a rack has no others left, never for the first replica. Kafka's controller
-//! places by the same rules.
+//! Each partition starts one rack after the previous partition, and the brokers of a rack are used
+//! round-robin. This balances leaders and replicas, and no partition is lost with a single rack.
+//! After every broker has led once, the order is shuffled again, so that a failed broker's
+//! leaderships spread over many brokers. Fenced brokers are used only when a rack has no others
+//! left, and never as the first replica. Kafka's controller uses the same rules.
 
 use std::collections::BTreeMap;
 
@@ -23,13 +22,13 @@ use crate::image::{BrokerRegistration, Image};
 use crate::random::Random;
 use crate::types::BrokerId;
 
-/// The replicas of consecutive partitions, the preferred leader of each first.
+/// The replica lists of consecutive partitions. Each list starts with the preferred leader.
 pub(super) type Placement = Vec<Vec<BrokerId>>;
 
-/// Spreads new partitions over brokers and racks.
+/// Spreads `count` new partitions over brokers and racks.
 ///
-/// - `from`: the topic's id, from which all that is random here comes, and how many partitions it has.
-/// - `count`: of partitions to place.
+/// `topic` is the topic id and `first` is its current partition count. Together they seed all
+/// random choices.
 pub(super) fn place(
     image: &Image,
     (topic, first): (Uuid, usize),
@@ -69,12 +68,12 @@ struct Rack {
 
 #[derive(Debug)]
 struct Racks {
-    /// In the order in which partitions begin.
+    /// The racks, in the order in which they provide first replicas.
     order: Vec<Rack>,
-    /// Brokers that can get replicas, and those of them that can lead.
+    /// The number of brokers that can get replicas. `live` counts those that can also lead.
     usable: usize,
     live: usize,
-    /// Partitions placed since the order was drawn.
+    /// The number of partitions placed since the last shuffle.
     placed: usize,
     random: Random,
 }
@@ -104,7 +103,7 @@ impl Racks {
         }
     }
 
-    /// - `factor`: at most as many as there are brokers.
+    /// Places one partition. `factor` must not exceed the number of usable brokers.
     fn place(&mut self, factor: usize) -> Vec<BrokerId> {
         if self.placed == self.live {
             self.shuffle();
@@ -129,7 +128,7 @@ impl Racks {
 }
 
 impl Rack {
-    /// The rack's brokers, beginning with another one each time; fenced ones last.
+    /// Returns the rack's brokers, rotated by `turn`, with fenced brokers last.
     fn in_turn(&self, turn: usize) -> impl Iterator<Item = BrokerId> {
         rotated(&self.live, turn).chain(rotated(&self.fenced, turn))
     }
@@ -146,7 +145,7 @@ fn takes_replicas(broker: &BrokerRegistration) -> bool {
     !broker.in_controlled_shutdown && !is_closed
 }
 
-/// Fisher and Yates.
+/// Shuffles a list with the Fisher-Yates algorithm.
 fn shuffle<T>(list: &mut [T], random: &mut Random) {
     for last in (1..list.len()).rev() {
         let other = random.u64() % (last as u64 + 1);

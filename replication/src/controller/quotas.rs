@@ -1,6 +1,6 @@
-//! AlterClientQuotas: which limits may be stored for whom, and the records that store them.
+//! AlterClientQuotas: validates quota changes and builds their records.
 //!
-//! Source: KIP-546, KIP-612 (ip).
+//! Source: KIP-546, KIP-612 (IP quotas).
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -13,43 +13,43 @@ use crate::record::{ClientQuotaRecord, EntityField, Record};
 pub const USER: &str = "user";
 /// Entity type of client ids.
 pub const CLIENT_ID: &str = "client-id";
-/// Entity type of addresses.
+/// Entity type of IP addresses.
 pub const IP: &str = "ip";
 
-/// What the value of a quota may be.
+/// The valid values of a quota.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum ValueKind {
     /// Any number above zero.
     Double,
-    /// A whole number above zero that fits 64 bits.
+    /// A positive integer that fits in 64 bits.
     Long,
-    /// A whole number above zero that fits 32 bits.
+    /// A positive integer that fits in 32 bits.
     Int,
 }
 
-/// Quotas of users and client ids.
+/// The quota keys that are valid for users and client ids.
 const CLIENT_KEYS: [(&str, ValueKind); 4] = [
     ("consumer_byte_rate", ValueKind::Long),
     ("controller_mutation_rate", ValueKind::Double),
     ("producer_byte_rate", ValueKind::Long),
     ("request_percentage", ValueKind::Double),
 ];
-/// Quotas of addresses.
+/// The quota keys that are valid for IP addresses.
 const IP_KEYS: [(&str, ValueKind); 1] = [("connection_creation_rate", ValueKind::Int)];
 
-/// How far a number may be from a whole one and still be taken for it. Kafka's.
+/// The tolerance within which a value counts as an integer. Kafka uses the same tolerance.
 const EPSILON: f64 = 1e-6;
 
-/// The changes of one entity's quotas.
+/// The quota changes for one entity.
 #[derive(Clone, Debug, PartialEq)]
 pub struct AlterQuota {
-    /// Entity type and name, in the request's order; no name is the type's default.
+    /// The entity's types and names, in request order. `None` is the default entity of a type.
     pub entity: Vec<(String, Option<String>)>,
-    /// Key and value; no value takes the quota away.
+    /// The quota keys and their new values. `None` removes the quota.
     pub changes: Vec<(String, Option<f64>)>,
 }
 
-/// Decides on changes of quotas; each entity stands by itself.
+/// Handles AlterClientQuotas. Each entity succeeds or fails independently.
 pub fn alter_client_quotas(image: &Image, requests: &[AlterQuota], mode: Mode) -> Decision<()> {
     let mut counts: BTreeMap<QuotaEntity, usize> = BTreeMap::new();
     for request in requests {
@@ -104,7 +104,7 @@ fn plan(image: &Image, entity: &QuotaEntity, request: &AlterQuota) -> Result<Vec
     Ok(records)
 }
 
-/// The keys that an entity may have, if it may have any.
+/// Validates an entity and returns the quota keys that apply to it.
 fn check_entity(entity: &QuotaEntity) -> Result<&'static [(&'static str, ValueKind)], Refusal> {
     if entity.is_empty() {
         return Err(refuse("an entity needs a user, a client id or an ip"));
@@ -129,8 +129,8 @@ fn check_entity(entity: &QuotaEntity) -> Result<&'static [(&'static str, ValueKi
     }
 }
 
-/// True for an address. Kafka also takes the name of a host that it can look up, which a pure
-/// decision cannot.
+/// Whether the text is an IP address. Kafka also accepts resolvable host names, but this crate does
+/// no I/O and cannot resolve them.
 fn is_host(text: &str) -> bool {
     text.parse::<IpAddr>().is_ok()
 }

@@ -1,12 +1,12 @@
-//! AlterPartitionReassignments and ListPartitionReassignments: partitions move to other brokers.
+//! AlterPartitionReassignments and ListPartitionReassignments: moves partitions between brokers.
 //!
 //! ```text
-//!  replicas 1 2 3 ─▶ wanted 3 4:  replicas 3 4 1 2, adding 4, removing 1 2
-//!                    4 and 3 in sync: replicas 3 4
-//!                    cancelled before: replicas 3 1 2
+//! replicas 1 2 3, target 3 4:    replicas 3 4 1 2, adding 4, removing 1 2
+//! once 3 and 4 are in sync:      replicas 3 4
+//! if cancelled before that:      replicas 3 1 2
 //! ```
 //!
-//! Who is to go stays until who is to come has everything. Source: KIP-455, KIP-860.
+//! The replicas being removed stay until the new replicas are in sync. Source: KIP-455, KIP-860.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -19,27 +19,27 @@ use crate::image::{Image, Partition, Topic};
 use crate::record::{PartitionChangeRecord, Record};
 use crate::types::BrokerId;
 
-/// Where a partition is to be.
+/// A request to reassign one partition.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Reassignment {
-    /// The topic.
+    /// The topic's name.
     pub topic: String,
     /// The partition's index.
     pub partition: i32,
-    /// Its replicas from then on; none cancels the reassignment under way.
+    /// The target replicas. `None` cancels the reassignment in progress.
     pub replicas: Option<Vec<BrokerId>>,
 }
 
-/// Whether a partition may get more or fewer replicas than it has.
+/// Whether a reassignment may change the replication factor.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FactorChange {
-    /// As the request says.
+    /// The target may have any number of replicas.
     Allowed,
-    /// A request for another number is refused.
+    /// A target with a different number of replicas is rejected.
     Refused,
 }
 
-/// Decides which partitions move.
+/// Handles AlterPartitionReassignments.
 pub fn alter_reassignments(
     state: &ClusterState,
     requests: &[Reassignment],
@@ -105,7 +105,7 @@ fn begin(
 ) -> Option<PartitionChangeRecord> {
     let rules = state.topic_rules(&topic.name);
     let mut plan = PartitionPlan::new(state, rules, (topic, partition), Passing::Nobody);
-    // Who was coming already has to arrive still.
+    // A replica that an earlier reassignment is still adding remains an adding replica.
     let is_settled =
         |id: &BrokerId| partition.replicas.contains(id) && !partition.adding_replicas.contains(id);
     plan.adding = wanted.iter().copied().filter(|id| !is_settled(id)).collect();
@@ -134,7 +134,7 @@ fn cancel(
     let has_only_newcomers = plan.isr.is_empty() && !partition.isr.is_empty();
     let record = plan.record();
     let is_led = record.as_ref().is_some_and(|record| record.leader != BrokerId::NONE);
-    // Going back would leave replicas that lack records, and the topic does not allow one of them to lead.
+    // Reverting would leave only out-of-sync replicas, and the topic forbids unclean elections.
     if has_only_newcomers && !is_led {
         let why = format!(
             "Unable to revert partition assignment for {}:{} because it would require an unclean leader \
@@ -146,24 +146,24 @@ fn cancel(
     Ok(record)
 }
 
-/// A partition on its way to other brokers.
+/// A partition reassignment in progress.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct OngoingReassignment {
-    /// The topic.
+    /// The topic's name.
     pub topic: Arc<str>,
     /// The partition's index.
     pub partition: i32,
-    /// All replicas, those to come and to go among them.
+    /// All replicas, including those being added and removed.
     pub replicas: Vec<BrokerId>,
-    /// Those to come.
+    /// The replicas being added.
     pub adding: Vec<BrokerId>,
-    /// Those to go.
+    /// The replicas being removed.
     pub removing: Vec<BrokerId>,
 }
 
-/// The reassignments under way, by topic.
+/// Lists the reassignments in progress, grouped by topic.
 ///
-/// - `partitions`: topics and partitions that are asked about; none for all.
+/// `partitions` selects topics and partitions. `None` selects all.
 pub fn list_reassignments(
     image: &Image,
     partitions: Option<&[(String, Vec<i32>)]>,

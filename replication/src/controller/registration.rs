@@ -1,7 +1,7 @@
-//! Brokers come into the cluster and leave it for good. Source: KIP-631, KIP-858, KIP-966.
+//! BrokerRegistration and UnregisterBroker. Source: KIP-631, KIP-858, KIP-966.
 //!
-//! A registration says which process has an id. A new process under a known id begins fenced, and without
-//! the leaderships of the one before it.
+//! A registration binds a broker id to one process. A new process with a known id starts fenced and
+//! does not inherit the leaderships of the previous process.
 
 use std::collections::BTreeSet;
 
@@ -18,30 +18,28 @@ use crate::image::{BrokerRegistration, FeatureRange, Image};
 use crate::record::{Record, RegisterBrokerRecord, UnregisterBrokerRecord};
 use crate::types::{BrokerId, directory};
 
-/// `metadata.version` from which brokers tell of their log directories.
+/// The first `metadata.version` level in which brokers register their log directories.
 const DIRECTORIES_SINCE: i16 = 17;
 
-/// What a broker says when it asks a controller for its registration.
+/// The contents of a BrokerRegistration request.
 #[derive(Clone, Debug, PartialEq)]
 pub struct RegistrationRequest {
-    /// Who it is, and where.
+    /// The broker's identity and endpoints.
     pub broker: BrokerRegistrationRequest,
-    /// The features that it can run.
+    /// The features that the broker supports.
     pub features: Vec<FeatureRange>,
-    /// Log directories that are to get no new replicas; none if it does not say.
+    /// The log directories that must not get new replicas, or `None` if the broker does not report
+    /// them.
     pub cordoned_log_dirs: Option<Vec<millrace_wire::Uuid>>,
-    /// The registration under which its last process stopped cleanly, or -1.
+    /// The broker epoch at which the previous process shut down cleanly, or -1.
     pub previous_epoch: i64,
 }
 
-/// Decides whether a broker is taken into the cluster.
+/// Handles BrokerRegistration and returns the broker epoch with the records.
 ///
-/// One without listeners and log directories takes its id, and registers again once it knows the rest.
-///
-/// - `next_offset`: of the decision's first record in the metadata log.
-/// - Returns the registration's epoch. Who registers again from the same process keeps the one it has.
-///
-/// Whether it means this cluster is the caller's to check.
+/// A broker without listeners and log directories only reserves its id, and registers again when it
+/// knows them. A process that registers again keeps its epoch. `next_offset` is the offset that the
+/// first record will have in the metadata log. The caller must check the cluster id.
 pub fn register(
     state: &ClusterState,
     heartbeats: &Heartbeats,
@@ -126,7 +124,7 @@ fn check_directories(image: &Image, broker: &BrokerRegistrationRequest) -> Resul
     Ok(())
 }
 
-/// A broker must be able to run all that the cluster runs.
+/// Checks that the broker supports every feature level that is enabled in the cluster.
 fn check_features(
     image: &Image,
     features: &[FeatureRange],
@@ -153,7 +151,7 @@ fn check_features(
     Ok(())
 }
 
-/// Decides to forget a broker. Its replicas stay assigned, but count for nothing.
+/// Handles UnregisterBroker. The broker's replicas stay assigned but leave the ISR and the ELR.
 pub fn unregister_broker(state: &ClusterState, broker: BrokerId) -> Result<Vec<Record>, Refusal> {
     let registration = state.image().broker(broker).ok_or_else(|| {
         let why = format!("Broker ID {broker} is not currently registered");

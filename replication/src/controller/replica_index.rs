@@ -1,6 +1,7 @@
-//! Which replicas a broker has, so that what happens to a broker costs no more than its own partitions.
+//! An index from brokers to their replicas.
 //!
-//! It says the same as the image it follows, only from the brokers' side.
+//! It is derived from the image. With it, the cost of a broker state change is proportional to that
+//! broker's partitions instead of all partitions.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,20 +10,20 @@ use millrace_wire::Uuid;
 use crate::image::{Image, ImageDelta, Partition, Topic};
 use crate::types::BrokerId;
 
-/// A partition by its topic's id and its index.
+/// Identifies a partition by topic id and index.
 pub(super) type PartitionKey = (Uuid, i32);
 
-/// See the file's head.
+/// The replicas and leader count of each broker, and the set of leaderless partitions.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct ReplicaIndex {
     replicas: BTreeMap<BrokerId, BTreeSet<PartitionKey>>,
-    /// How many partitions each broker leads; none is not mentioned.
+    /// The number of partitions that each broker leads. Brokers that lead none have no entry.
     leaderships: BTreeMap<BrokerId, usize>,
     leaderless: BTreeSet<PartitionKey>,
 }
 
 impl ReplicaIndex {
-    /// The index of a whole image. O(partitions).
+    /// Builds the index of a whole image. O(partitions).
     pub(super) fn of(image: &Image) -> Self {
         let mut index = Self::default();
         for topic in image.topics() {
@@ -31,7 +32,7 @@ impl ReplicaIndex {
         index
     }
 
-    /// Goes on to the image that `delta` led to from `before`. O(what changed).
+    /// Updates the index with `delta`, the change since the image `before`. O(changes).
     pub(super) fn follow(&mut self, before: &Image, delta: &ImageDelta) {
         for topic in &delta.deleted_topics {
             for partition in topic.partitions() {

@@ -1,6 +1,6 @@
-//! AlterUserScramCredentials: who may log in by SCRAM from now on. Source: KIP-554.
+//! AlterUserScramCredentials: adds and removes SCRAM credentials. Source: KIP-554.
 //!
-//! The keys are made of the salted password before they come here; nothing of the password does.
+//! The caller derives the keys from the salted password, so no password reaches this module.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
@@ -9,18 +9,18 @@ use super::{Refusal, RefusalKind};
 use crate::image::Image;
 use crate::record::{Record, RemoveUserScramCredentialRecord, UserScramCredentialRecord};
 
-/// How often a password may be hashed.
+/// The valid range of the SCRAM iteration count.
 pub const SCRAM_ITERATIONS: RangeInclusive<i32> = 4096..=16_384;
-/// Numbers of the mechanisms: SCRAM-SHA-256 and SCRAM-SHA-512.
+/// The protocol ids of SCRAM-SHA-256 and SCRAM-SHA-512.
 const MECHANISMS: RangeInclusive<i8> = 1..=2;
 
-/// What became of the changes of each user, by name.
+/// The result for each user, by user name.
 pub type UserResponses = Vec<(String, Result<(), Refusal>)>;
 
-/// Decides on changes of credentials. One that is refused stops all of the same user.
+/// Handles AlterUserScramCredentials. Returns the records and one result per user. If one change is
+/// rejected, no change for that user is applied.
 ///
-/// - `gone`: user and mechanism of those that are taken away.
-/// - Returns the records, and an answer for each user.
+/// `gone` lists the user and mechanism of each credential to delete.
 pub fn alter_scram_credentials(
     image: &Image,
     gone: &[(String, i8)],
@@ -56,7 +56,7 @@ pub fn alter_scram_credentials(
     (records, responses.into_iter().collect())
 }
 
-/// - `iterations`: of a credential that is set; none for one that is taken away.
+/// Validates one change. `iterations` is `Some` for an upsert and `None` for a deletion.
 fn check(image: &Image, name: &str, mechanism: i8, iterations: Option<i32>) -> Result<(), Refusal> {
     let refuse = |kind, why: &str| Err(Refusal::new(kind, why));
     if name.is_empty() {

@@ -1,84 +1,85 @@
-//! Delegation tokens: secrets that stand for a user for a while, and can be given on. Source: KIP-48.
+//! Delegation tokens: temporary, transferable secrets that authenticate as a user. Source: KIP-48.
 //!
-//! Who may ask for one is decided before. What makes a token's secret of its id is not here, nor in the metadata.
+//! The caller authorizes the request. A token's secret is derived from its id elsewhere, with a key
+//! that is not stored in the metadata.
 
 use crate::Principal;
 use crate::image::Image;
 use crate::record::{DelegationTokenRecord, Record, RemoveDelegationTokenRecord};
 
-/// A change of tokens. Times are ms.
+/// An operation on a delegation token. All times are in ms.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum TokenChange {
-    /// A new one.
+    /// Creates a token.
     Create {
-        /// For whom it will stand.
+        /// The principal that the token authenticates as.
         owner: Principal,
-        /// Who asks for it.
+        /// The principal that requests the token.
         requester: Principal,
-        /// Who may renew it besides its owner.
+        /// The principals other than the owner that may renew the token.
         renewers: Vec<Principal>,
-        /// It never lives longer; 0 or less for as long as the rules let it.
+        /// The maximum lifetime. A value of 0 or less selects the configured maximum.
         lifetime_ms_max: i64,
     },
-    /// It lives on.
+    /// Extends a token's expiry time.
     Renew {
-        /// Which; none if nobody knows it.
+        /// The token's id, or `None` if the request matches no known token.
         id: Option<String>,
-        /// Who asks.
+        /// The principal that sent the request.
         by: Principal,
-        /// From now on; 0 or less for as long as the rules let it.
+        /// The time from now until expiry. A value of 0 or less selects the configured maximum.
         period_ms: i64,
     },
-    /// It ends.
+    /// Expires a token.
     Expire {
-        /// Which; none if nobody knows it.
+        /// The token's id, or `None` if the request matches no known token.
         id: Option<String>,
-        /// Who asks.
+        /// The principal that sent the request.
         by: Principal,
-        /// From now on; less than 0 for at once.
+        /// The time from now until expiry. A negative value expires the token immediately.
         period_ms: i64,
     },
 }
 
-/// How long tokens live, ms.
+/// The configured limits on token lifetimes, in ms.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TokenLifetimes {
-    /// In all: `delegation.token.max.lifetime.ms`.
+    /// The maximum total lifetime (`delegation.token.max.lifetime.ms`).
     pub lifetime_ms_max: i64,
-    /// Without being renewed: `delegation.token.expiry.time.ms`.
+    /// The maximum lifetime without renewal (`delegation.token.expiry.time.ms`).
     pub renewal_ms_max: i64,
 }
 
-/// Why a change is refused. The numbers are Kafka's error codes.
+/// Why a token operation is rejected. The discriminants are Kafka's error codes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(i16)]
 pub enum TokenRefused {
-    /// DELEGATION_TOKEN_NOT_FOUND.
+    /// Kafka's `DELEGATION_TOKEN_NOT_FOUND` error.
     NotFound = 62,
-    /// DELEGATION_TOKEN_OWNER_MISMATCH: neither its owner nor somebody who may renew it.
+    /// Kafka's `DELEGATION_TOKEN_OWNER_MISMATCH` error: the principal is neither owner nor renewer.
     Stranger = 63,
-    /// DELEGATION_TOKEN_EXPIRED.
+    /// Kafka's `DELEGATION_TOKEN_EXPIRED` error.
     Expired = 66,
 }
 
-/// Whether somebody is a token's owner, or may renew it.
+/// Whether a principal is the token's owner or one of its renewers.
 pub fn is_token_of(token: &DelegationTokenRecord, principal: &Principal) -> bool {
     let name = principal.as_str();
     token.owner == name || token.renewers.iter().any(|renewer| renewer == name)
 }
 
-/// Whether a token is over.
+/// Whether a token has expired.
 pub const fn is_token_over(token: &DelegationTokenRecord, now_ms: i64) -> bool {
     token.max_timestamp < now_ms || token.expiration_timestamp < now_ms
 }
 
-/// So many tokens that are over go with one change.
+/// The maximum number of expired tokens that are removed along with one operation.
 const OVER_MAX: usize = 1000;
 
-/// Decides on a change. Tokens that are over go with it.
+/// Handles a token operation, and also removes expired tokens.
 ///
-/// - `new_id`: of a token that is made.
-/// - Returns the records, and the token as it is then; one that ends at once has this moment as its end.
+/// `new_id` is the id to use if a token is created. Returns the records and the resulting token. A
+/// token that is expired immediately has `now_ms` as its expiry time.
 pub fn change_token(
     image: &Image,
     change: TokenChange,
@@ -106,7 +107,7 @@ pub fn change_token(
     (records, changed.map(|(token, _)| token))
 }
 
-/// The token as it will be, and whether it ends at once.
+/// Returns the resulting token and whether it must be removed immediately.
 fn decide(
     image: &Image,
     change: TokenChange,
@@ -172,7 +173,7 @@ mod tests {
 
     const LIVES: TokenLifetimes = TokenLifetimes { lifetime_ms_max: 1000, renewal_ms_max: 100 };
 
-    /// An image and what becomes of it.
+    /// An image to which the tests apply token operations.
     struct Tokens(std::sync::Arc<Image>);
 
     impl Tokens {

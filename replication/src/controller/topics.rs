@@ -19,37 +19,38 @@ use crate::types::{BrokerId, ConfigResource};
 /// A topic to create.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NewTopic {
-    /// Its name.
+    /// The topic's name.
     pub name: String,
-    /// The id it gets if it is created; random, from the caller.
+    /// The random id that the topic gets if it is created. The caller generates it.
     pub id: Uuid,
-    /// Partitions, -1 for the default; must be -1 with `assignments`.
+    /// The partition count, or -1 for the default. It must be -1 if `assignments` is given.
     pub partitions: i32,
-    /// Replicas of each, -1 for the default; must be -1 with `assignments`.
+    /// The replication factor, or -1 for the default. It must be -1 if `assignments` is given.
     pub replication_factor: i16,
-    /// The replicas of each partition, if the caller wants to say.
+    /// The replicas of each partition, if the client assigns them manually.
     pub assignments: Vec<(i32, Vec<BrokerId>)>,
-    /// Configuration overrides by name; none as a value is refused.
+    /// The configuration overrides by name. A value of `None` is rejected.
     pub configs: Vec<(String, Option<String>)>,
 }
 
-/// A topic that was created (or could be).
+/// A topic that was created, or that would be created if the request were not `validate_only`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CreatedTopic {
-    /// Its name.
+    /// The topic's name.
     pub name: String,
-    /// Its id.
+    /// The topic's id.
     pub id: Uuid,
-    /// How many partitions it has.
+    /// The number of partitions.
     pub partitions: i32,
-    /// How many replicas each has.
+    /// The number of replicas of each partition.
     pub replication_factor: i16,
-    /// Its overrides as they were stored.
+    /// The configuration overrides as they were stored.
     pub configs: BTreeMap<String, String>,
 }
 
-/// Decides which of `topics` can be created. Each stands by itself: one refused topic does not
-/// keep the others away, and of two with one name neither is created.
+/// Handles CreateTopics.
+///
+/// Each topic succeeds or fails independently. If a name appears twice, both entries are rejected.
 pub fn create_topics(
     context: &Context<'_>,
     topics: &[NewTopic],
@@ -132,7 +133,7 @@ fn check_name(image: &Image, name: &str, taken: &BTreeMap<String, String>) -> Re
     if image.topic(name).is_some() {
         return Err(Refusal::new(
             RefusalKind::TopicAlreadyExists,
-            // Scripts look for these words of Kafka's.
+            // Scripts match this message of Kafka's, so it must not change.
             format!("Topic '{name}' already exists."),
         ));
     }
@@ -226,16 +227,16 @@ fn manual_placement(image: &Image, topic: &NewTopic) -> Result<Placement, Refusa
 /// A topic by name or by id.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum TopicRef {
-    /// By name.
+    /// Identifies the topic by its name.
     Name(String),
-    /// By id.
+    /// Identifies the topic by its id.
     Id(Uuid),
 }
 
-/// Decides which of `topics` can be deleted; the answer is the topic's name and id.
+/// Handles DeleteTopics. Each result is the name and id of the deleted topic.
 ///
-/// Whether topics may be deleted at all (`delete.topic.enable`) is the caller's to check: its
-/// code depends on the request's version.
+/// The caller must check `delete.topic.enable`, because that error code depends on the request
+/// version.
 pub fn delete_topics(
     image: &Image,
     topics: &[TopicRef],
@@ -243,7 +244,7 @@ pub fn delete_topics(
 ) -> Decision<(String, Uuid)> {
     let mut decision =
         Decision { records: Vec::new(), responses: Vec::with_capacity(topics.len()) };
-    // A topic asked for twice, by whatever handle, is refused each time, as Kafka does.
+    // As in Kafka, a topic that is listed twice, by name or by id, is rejected both times.
     let mut counts: BTreeMap<Uuid, usize> = BTreeMap::new();
     for topic in topics.iter().filter_map(|topic| resolve(image, topic).ok()) {
         *counts.entry(topic.1).or_default() += 1;

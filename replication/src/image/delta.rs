@@ -1,4 +1,4 @@
-//! What differs between the image a draft started from and the one it became.
+//! The difference between the image that a draft started from and the finished image.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -8,32 +8,32 @@ use millrace_wire::Uuid;
 use super::{Image, Topic};
 use crate::types::ConfigResource;
 
-/// The net change of one draft: a topic that came and went within it is not mentioned.
+/// The net change of one draft. A topic that was created and deleted within the draft is omitted.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct ImageDelta {
-    /// Topics that are new, with all their partitions.
+    /// The new topics, with all their partitions.
     pub created_topics: Vec<Arc<Topic>>,
-    /// Topics that are gone, as they last stood.
+    /// The deleted topics, in their last state.
     pub deleted_topics: Vec<Arc<Topic>>,
-    /// Partitions that are new in topics that were there before: topic as it is now, index.
+    /// The partitions that were added to existing topics, as the updated topic and the index.
     pub created_partitions: Vec<(Arc<Topic>, i32)>,
-    /// Partitions that were there before and changed: topic as it is now, index.
+    /// The existing partitions that changed, as the updated topic and the index.
     pub changed_partitions: Vec<(Arc<Topic>, i32)>,
     /// Resources whose overrides changed, those of deleted topics included.
     pub configs: Vec<ConfigResource>,
-    /// Some broker's registration changed.
+    /// Whether any broker registration changed.
     pub brokers_changed: bool,
-    /// Some finalized feature level changed.
+    /// Whether any finalized feature level changed.
     pub features_changed: bool,
-    /// Some client quota changed.
+    /// Whether any client quota changed.
     pub quotas_changed: bool,
-    /// Some SCRAM credential, access control entry or delegation token changed.
+    /// Whether any SCRAM credential, access control entry or delegation token changed.
     pub security_changed: bool,
-    /// The producer ids moved on.
+    /// Whether a block of producer ids was allocated.
     pub producer_ids_changed: bool,
 }
 
-/// What a draft's records named; the rest cannot have changed.
+/// The topics and resources that a draft's records referred to. No others can have changed.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Touched {
     pub(super) topics: BTreeSet<Uuid>,

@@ -1,4 +1,4 @@
-//! The one way to a new image: a draft that records are replayed into.
+//! Builds a new image by replaying records into a draft. This is the only way to change an image.
 
 use std::sync::Arc;
 
@@ -13,7 +13,7 @@ use crate::record::{
 };
 use crate::types::{BrokerId, ConfigResource, ResourceType};
 
-/// A record that cannot follow on the state it meets: the log is damaged, or not one log.
+/// A record is inconsistent with the image. The log is corrupt or mixes records of different logs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ReplayError {
     /// A record names a topic id that does not exist.
@@ -22,28 +22,28 @@ pub enum ReplayError {
     TopicExists(String),
     /// A record names a partition that does not exist.
     UnknownPartition {
-        /// The topic.
+        /// The topic's name.
         topic: String,
         /// The partition's index.
         index: i32,
     },
-    /// A record names a broker that is not registered, or another registration of it.
+    /// A record names a broker that is not registered, or is registered with another epoch.
     UnknownBroker {
-        /// The broker.
+        /// The broker's id.
         broker: BrokerId,
-        /// The registration's epoch as the record has it.
+        /// The broker epoch in the record.
         epoch: i64,
     },
     /// A configuration record names a resource type that does not exist.
     UnknownResourceType(i8),
-    /// Producer ids went back.
+    /// A record would decrease the next producer id.
     ProducerIds {
-        /// The next id as it stood.
+        /// The next producer id in the image.
         next: i64,
-        /// The next id as the record has it.
+        /// The next producer id in the record.
         record: i64,
     },
-    /// A transaction begins within one, or ends outside one.
+    /// A transaction begins inside another one, or ends when none is open.
     Transaction(&'static str),
 }
 
@@ -69,7 +69,7 @@ impl std::fmt::Display for ReplayError {
 
 impl std::error::Error for ReplayError {}
 
-/// An image in the making.
+/// A mutable image into which records are replayed.
 #[derive(Clone, Debug)]
 pub struct ImageDraft {
     base: Image,
@@ -78,20 +78,20 @@ pub struct ImageDraft {
 }
 
 impl ImageDraft {
-    /// A draft that starts as `base`.
+    /// Creates a draft from `base`.
     pub fn new(base: &Image) -> Self {
         Self { base: base.clone(), image: base.clone(), touched: Touched::default() }
     }
 
-    /// The state as it stands, for what is decided from it before the draft is finished.
+    /// Returns the current state, for decisions that are made before the draft is finished.
     pub const fn image(&self) -> &Image {
         &self.image
     }
 
-    /// Applies the record at `offset` of the metadata log (for a snapshot's records: the offset of
-    /// the last record the snapshot contains).
+    /// Applies the record at `offset` of the metadata log. For the records of a snapshot, `offset`
+    /// is the last offset that the snapshot covers.
     ///
-    /// On an error the draft is part changed and must be dropped.
+    /// After an error the draft is partly modified and must be dropped.
     pub fn replay(&mut self, offset: i64, record: &Record) -> Result<(), ReplayError> {
         self.image.offset = offset;
         match (record, self.image.transaction.take()) {
@@ -119,7 +119,7 @@ impl ImageDraft {
         Ok(())
     }
 
-    /// Becomes an image that came about elsewhere: that of a snapshot.
+    /// Replaces the draft's state with an image that was loaded from a snapshot.
     pub fn become_image(&mut self, image: &Image) {
         for known in [&self.base, &self.image, image] {
             self.touched.topics.extend(known.topics().map(|topic| topic.id));
@@ -128,7 +128,7 @@ impl ImageDraft {
         self.image = image.clone();
     }
 
-    /// The finished image and how it differs from the one the draft started from.
+    /// Returns the finished image and its difference from the base image.
     pub fn finish(self) -> (Arc<Image>, ImageDelta) {
         let delta = ImageDelta::between(&self.base, &self.image, &self.touched);
         (Arc::new(self.image), delta)
@@ -167,7 +167,7 @@ impl ImageDraft {
             | Record::RemoveAccessControlEntry(_)
             | Record::RemoveUserScramCredential(_)
             | Record::RemoveDelegationToken(_) => self.apply_security(record),
-            // Neither says anything about the state; transactions were taken apart in `replay`.
+            // These records do not change the state. `replay` has already handled transactions.
             Record::NoOp(_)
             | Record::ZkMigrationState(_)
             | Record::BeginTransaction(_)
@@ -338,7 +338,7 @@ impl ImageDraft {
                 if eligible_leader_replicas.is_empty() && last_known_elr.is_empty() {
                     continue;
                 }
-                // Like any change, it has a partition epoch of its own: leaders are held to it.
+                // Like any change, this bumps the partition epoch that leaders are checked against.
                 let nobody = Some(Vec::new());
                 partition.apply(&PartitionChangeRecord {
                     eligible_leader_replicas: nobody.clone(),

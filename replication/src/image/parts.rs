@@ -1,4 +1,4 @@
-//! What an image is made of: topics, partitions, registrations and the rest, as plain values.
+//! The plain values that make up an image, such as topics, partitions and registrations.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,15 +14,15 @@ use crate::types::{BrokerId, directory};
 /// A topic and its partitions.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Topic {
-    /// Its name.
+    /// The topic's name.
     pub name: Arc<str>,
-    /// Its id; a topic made anew under the same name has another.
+    /// The topic's id. A topic that is recreated with the same name gets a new id.
     pub id: Uuid,
     pub(super) partitions: BTreeMap<i32, Partition>,
 }
 
 impl Topic {
-    /// The partition of that index.
+    /// Looks up a partition by index.
     pub fn partition(&self, index: i32) -> Option<&Partition> {
         self.partitions.get(&index)
     }
@@ -32,7 +32,7 @@ impl Topic {
         self.partitions.values()
     }
 
-    /// How many partitions the topic has; their indexes are 0 to one less.
+    /// Returns the number of partitions. Their indexes are consecutive and start at 0.
     pub fn partition_count(&self) -> usize {
         self.partitions.len()
     }
@@ -41,7 +41,7 @@ impl Topic {
 /// A partition's replicas and leadership.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Partition {
-    /// 0-based within the topic.
+    /// The partition's index within the topic, starting at 0.
     pub index: i32,
     /// Replicas, the preferred leader first.
     pub replicas: Vec<BrokerId>,
@@ -49,26 +49,26 @@ pub struct Partition {
     pub directories: Vec<Uuid>,
     /// In-sync replicas, a subset of the replicas.
     pub isr: Vec<BrokerId>,
-    /// Replicas that a reassignment takes away.
+    /// The replicas that a reassignment is removing.
     pub removing_replicas: Vec<BrokerId>,
-    /// Replicas that a reassignment adds.
+    /// The replicas that a reassignment is adding.
     pub adding_replicas: Vec<BrokerId>,
     /// Replicas outside the ISR that hold all committed records.
     pub eligible_leader_replicas: Vec<BrokerId>,
-    /// The last such replicas that are known.
+    /// The last known eligible leader replicas.
     pub last_known_elr: Vec<BrokerId>,
     /// The leader, [`BrokerId::NONE`] while there is none.
     pub leader: BrokerId,
-    /// 0 recovered, 1 still recovering after an unclean election.
+    /// The leader recovery state: 0 recovered, 1 recovering from an unclean election.
     pub leader_recovery_state: i8,
-    /// Rises with each election.
+    /// The leader epoch, which increases with each election.
     pub leader_epoch: i32,
-    /// Rises with each change of the partition.
+    /// The partition epoch, which increases with each change of the partition.
     pub partition_epoch: i32,
 }
 
 impl Partition {
-    /// Becomes what a record makes of it.
+    /// Applies a change record to the partition.
     pub(crate) fn apply(&mut self, record: &PartitionChangeRecord) {
         let replace = |field: &mut Vec<BrokerId>, change: &Option<Vec<BrokerId>>| {
             if let Some(change) = change {
@@ -87,12 +87,12 @@ impl Partition {
         if record.leader_recovery_state >= 0 {
             self.leader_recovery_state = record.leader_recovery_state;
         }
-        // Naming a leader, even the same one, is an election.
+        // A record that names a leader is an election, even if the leader is unchanged.
         if record.leader != NO_LEADER_CHANGE {
             self.leader = record.leader;
             self.leader_epoch = self.leader_epoch.wrapping_add(1);
         }
-        // Records say where an epoch begins, and may say its last: it begins again, as in Kafka.
+        // A record may set an epoch to its maximum value, so epochs wrap around, as in Kafka.
         self.partition_epoch = self.partition_epoch.wrapping_add(1);
     }
 
@@ -103,45 +103,47 @@ impl Partition {
         known.unwrap_or(directory::MIGRATING)
     }
 
-    /// How many replicas it has, or is to have once a reassignment is complete.
+    /// Returns the number of replicas, excluding those that a reassignment is removing.
     pub fn replication_factor(&self) -> usize {
         self.replicas.iter().filter(|id| !self.removing_replicas.contains(id)).count()
     }
 
-    /// Whether a reassignment is under way.
+    /// Whether a reassignment is in progress.
     pub const fn is_reassigning(&self) -> bool {
         !self.adding_replicas.is_empty() || !self.removing_replicas.is_empty()
     }
 }
 
-/// Where a node is reached on one listener.
+/// A node's address on one listener.
 pub type Endpoint = EndpointField;
 
-/// A feature and the levels that a node can run at.
+/// A feature and the range of levels that a node supports.
 pub type FeatureRange = FeatureField;
 
 /// A broker that has registered.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BrokerRegistration {
-    /// The broker.
+    /// The broker's id.
     pub id: BrokerId,
-    /// The registration's epoch: its record's offset.
+    /// The broker epoch, which is the offset of the registration record.
     pub epoch: i64,
-    /// Random per start of the broker's process.
+    /// A random id that is generated each time the broker's process starts.
     pub incarnation_id: Uuid,
     /// Advertised listeners.
     pub endpoints: Vec<Endpoint>,
-    /// Features it can run.
+    /// The features that the broker supports.
     pub features: Vec<FeatureRange>,
-    /// Its rack.
+    /// The broker's rack, if it has one.
     pub rack: Option<String>,
-    /// Not to be told to clients, and leads nothing.
+    /// Whether the broker is fenced. A fenced broker is not advertised to clients and leads
+    /// nothing.
     pub fenced: bool,
-    /// On its way out.
+    /// Whether the broker is in controlled shutdown.
     pub in_controlled_shutdown: bool,
-    /// Ids of its log directories.
+    /// The ids of the broker's log directories.
     pub log_dirs: Vec<Uuid>,
-    /// Ids of those that get no new replicas; none when the broker does not say.
+    /// The ids of the directories that get no new replicas, or `None` if the broker does not report
+    /// them.
     pub cordoned_log_dirs: Option<Vec<Uuid>>,
 }
 
@@ -151,10 +153,11 @@ impl BrokerRegistration {
         self.endpoints.iter().find(|endpoint| endpoint.name == listener)
     }
 
-    /// Whether a replica that is assigned to a log directory can be served.
+    /// Whether a replica that is assigned to the given log directory can be served.
     ///
-    /// One that is not assigned yet can. So can all of a broker that registered before directories were
-    /// part of the metadata: it would have stopped if it had none.
+    /// An unassigned replica counts as online. So does every replica of a broker that registered
+    /// before directories were part of the metadata, because such a broker stops when it has no
+    /// directory left.
     pub fn is_online(&self, assigned: Uuid) -> bool {
         match assigned {
             directory::LOST => false,
@@ -170,19 +173,21 @@ impl Eq for FeatureField {}
 /// A controller that has registered.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ControllerRegistration {
-    /// The controller.
+    /// The controller's id.
     pub id: BrokerId,
-    /// Random per start of the controller's process.
+    /// A random id that is generated each time the controller's process starts.
     pub incarnation_id: Uuid,
-    /// It can migrate from ZooKeeper; kept so that a snapshot says what the log said.
+    /// Whether the controller can migrate from ZooKeeper. It is kept so that snapshots match the
+    /// log.
     pub zk_migration_ready: bool,
-    /// Its listeners.
+    /// The controller's listeners.
     pub endpoints: Vec<Endpoint>,
-    /// Features it can run.
+    /// The features that the controller supports.
     pub features: Vec<FeatureRange>,
 }
 
-/// What client quotas apply to: entity type to name, where none is the type's default.
+/// The entity that a client quota applies to, as a map from entity type to name. `None` is the
+/// default entity of a type.
 pub type QuotaEntity = BTreeMap<String, Option<String>>;
 
 /// A user's SCRAM credential.

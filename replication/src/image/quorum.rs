@@ -1,8 +1,8 @@
-//! What the metadata quorum says of itself: control records of its log and of its snapshots.
+//! The quorum state that control records in the metadata log and its snapshots define.
 //!
-//! A node that `kafka-storage format` made with voters of its own (`--standalone`,
-//! `--initial-controllers`) knows who votes from these records alone. They are kept as they were
-//! written, and stand in every snapshot: without them the node would have no voters. Source: KIP-853.
+//! A node that `kafka-storage format` created with `--standalone` or `--initial-controllers` knows
+//! its voters only from these records. They are kept verbatim and written to every snapshot,
+//! because the node would otherwise have no voters. Source: KIP-853.
 
 use bytes::Bytes;
 use millrace_wire::{Reader, WireError};
@@ -10,18 +10,18 @@ use millrace_wire::{Reader, WireError};
 use super::ImageDraft;
 use crate::control::{self, ControlRecord, ControlType};
 
-/// The quorum as the last of its control records leave it.
+/// The quorum state as of the last control record.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Quorum {
-    /// The level of `kraft.version`. 0: voters are configured (`controller.quorum.voters`); from 1 on
-    /// they stand in the log.
+    /// The level of `kraft.version`. At level 0 the voters come from `controller.quorum.voters`.
+    /// From level 1 they are stored in the log.
     pub kraft_version: i16,
-    /// The value of the last record of voters.
+    /// The encoded value of the last voters record.
     pub voters: Option<Bytes>,
 }
 
 impl Quorum {
-    /// The control records that stand behind a snapshot's header; none where voters are configured.
+    /// Returns the control records that follow a snapshot's header. A static quorum has none.
     pub fn records(&self) -> Vec<ControlRecord> {
         if self.kraft_version == 0 {
             return Vec::new();
@@ -32,8 +32,8 @@ impl Quorum {
 }
 
 impl ImageDraft {
-    /// Takes in a control record of the metadata log or of a snapshot. Kinds that say nothing lasting,
-    /// and kinds that are not known, change nothing.
+    /// Applies a control record from the metadata log or a snapshot. Unknown types and types
+    /// without persistent state are ignored.
     pub fn replay_control(&mut self, key: &[u8], value: &[u8]) -> Result<(), WireError> {
         match control::control_type(key)? {
             Some(ControlType::KraftVersion) => {

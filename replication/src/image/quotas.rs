@@ -1,22 +1,22 @@
-//! Which client quotas a filter means. Source: KIP-546.
+//! Filters client quotas for DescribeClientQuotas. Source: KIP-546.
 
 use std::collections::BTreeMap;
 
 use super::{Image, QuotaEntity};
 
-/// What one entity type of a filter lets through.
+/// The names that a filter matches for one entity type.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum QuotaMatch {
-    /// This name; none is the type's default.
+    /// Matches this name. `None` matches the default entity.
     Exactly(Option<String>),
-    /// Any name, and the default.
+    /// Matches every name and the default entity.
     Any,
 }
 
 impl Image {
-    /// The quotas of entities that have every type of the filter with a name that it lets through.
+    /// Returns the quotas of the entities that match every component of the filter.
     ///
-    /// - `strict`: entities with further types are left out.
+    /// If `strict` is set, entities with additional types are excluded.
     pub fn quotas_matching<'a>(
         &'a self,
         filter: &'a BTreeMap<String, QuotaMatch>,

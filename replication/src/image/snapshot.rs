@@ -1,4 +1,4 @@
-//! An image as records: what a snapshot file holds between its header and its footer.
+//! Converts between an image and the records between a snapshot file's header and footer.
 
 use std::sync::Arc;
 
@@ -9,18 +9,20 @@ use crate::record::{
 };
 use crate::types::BrokerId;
 
-/// Records that whoever writes a snapshot puts into one batch: Kafka's own figure, so that a
-/// snapshot read on any Kafka fits its read buffers.
+/// The maximum number of records in one snapshot batch. It equals Kafka's, so that the batches fit
+/// the read buffers of every Kafka version.
 pub const SNAPSHOT_BATCH_RECORDS_MAX: usize = 1024;
 
-/// A snapshot was asked for within a metadata transaction, whose outcome is not known yet.
+/// The error for a snapshot that is requested while a metadata transaction is open.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct InTransaction;
 
 impl Image {
-    /// The records that replay into this image, in an order that depends on the image alone:
-    /// features (`metadata.version` first), brokers, controllers, topics each with its partitions,
-    /// configurations, quotas, producer ids, access control entries, credentials, tokens.
+    /// Returns the records that rebuild this image.
+    ///
+    /// The order is deterministic: features (`metadata.version` first), brokers, controllers, each
+    /// topic with its partitions, configurations, quotas, producer ids, access control entries,
+    /// credentials and tokens.
     pub fn snapshot(&self) -> Result<Vec<Record>, InTransaction> {
         if self.in_transaction() {
             return Err(InTransaction);
@@ -43,7 +45,7 @@ impl Image {
         Ok(records)
     }
 
-    /// The image whose [`Image::snapshot`] at `offset` gave `records`.
+    /// Rebuilds an image from the `records` that [`Image::snapshot`] returned at `offset`.
     pub fn restore(offset: i64, records: &[Record]) -> Result<Arc<Self>, super::ReplayError> {
         let mut draft = super::ImageDraft::new(&Self { offset, ..Self::empty() });
         for record in records {
@@ -56,7 +58,7 @@ impl Image {
         let record = |(name, feature_level): (&str, i16)| {
             Record::FeatureLevel(FeatureLevelRecord { name: name.to_owned(), feature_level })
         };
-        // Kafka reads the records behind it by the rules of the metadata version.
+        // The metadata version comes first because Kafka needs it to interpret the other records.
         let (version, others): (Vec<_>, Vec<_>) =
             self.features().partition(|(name, _)| *name == crate::controller::METADATA_VERSION);
         records.extend(version.into_iter().chain(others).map(record));

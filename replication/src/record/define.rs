@@ -1,11 +1,11 @@
-//! The notation in which records are written down: fields, the version each appears in, tags.
+//! The macro that defines metadata records: their fields, first versions and tags.
 
-/// Defines one record (or a structure inside one) and its [`super::field::Body`].
+/// Defines a record, or a structure inside a record, and implements [`super::field::Body`] for it.
 ///
-/// Fields stand in wire order; `[since N]` names the first version that has the field: older versions
-/// read as the type's default, and are written without it. Tagged fields follow,
-/// `tag [since N] => name: type = default`; one that equals its default is not written, and an unknown
-/// tag is skipped.
+/// Fields are listed in wire order. `[since N]` gives the first version that has the field. Older
+/// versions omit it and decode it as the type's default. Tagged fields follow, written as `tag
+/// [since N] => name: type = default`. A tagged field that equals its default is not encoded, and
+/// unknown tags are skipped.
 macro_rules! record {
     (
         $(#[$doc:meta])*

@@ -1,13 +1,13 @@
-//! How the types of a metadata record's fields look in bytes (flexible encoding only).
+//! Encodes and decodes the field types of metadata records, in the flexible encoding only.
 
 use bytes::Bytes;
 use millrace_wire::{Reader, Uuid, WireError, Writer};
 
 use crate::types::BrokerId;
 
-/// A value that stands in a metadata record as Kafka's flexible encoding writes it.
+/// A field type of a metadata record, in Kafka's flexible encoding.
 pub(super) trait Field: Sized {
-    /// The least number of bytes one value takes; bounds the count of an array of them.
+    /// The minimum encoded size of one value, used to reject impossible array lengths.
     const BYTES_MIN: usize;
     /// Appends the value.
     fn put(&self, writer: &mut Writer);

@@ -1,7 +1,8 @@
-//! The metadata records one by one: what each says, and its fields in wire order.
+//! The definitions of all metadata record types, with their fields in wire order.
 //!
-//! Field names, types, versions and tags are Kafka's (checked against Apache Kafka 4.3.1's own
-//! schemas, and by bytes that it wrote; 4.4.0 adds one kind). `Uuid::ZERO` stands for an absent id.
+//! Field names, types, versions and tags are Kafka's. They were checked against the schemas of
+//! Apache Kafka 4.3.1 and against records that it wrote. Kafka 4.4.0 adds one type. `Uuid::ZERO`
+//! represents an absent id.
 
 use bytes::Bytes;
 use millrace_wire::{Uuid, WireError, Writer};
@@ -10,11 +11,11 @@ use super::define::record;
 use super::field::{Body, Field};
 use crate::types::BrokerId;
 
-/// `leader` of a [`PartitionChangeRecord`] that leaves the leader as it is.
+/// The `leader` value in a [`PartitionChangeRecord`] that leaves the leader unchanged.
 pub const NO_LEADER_CHANGE: BrokerId = BrokerId(-2);
 
 record! {
-    /// Where a broker or controller is reached on one of its listeners.
+    /// The address of a broker or controller on one of its listeners.
     pub struct EndpointField {
         /// The listener's name.
         name: String,
@@ -22,13 +23,13 @@ record! {
         host: String,
         /// TCP port.
         port: u16,
-        /// The wire's number of the security protocol.
+        /// The id of the security protocol.
         security_protocol: i16,
     }
 }
 
 record! {
-    /// A feature and the levels that a node can run at.
+    /// A feature and the range of levels that a node supports.
     pub struct FeatureField {
         /// The feature's name, such as `metadata.version`.
         name: String,
@@ -40,16 +41,16 @@ record! {
 }
 
 record! {
-    /// One part of what a client quota applies to.
+    /// One component of the entity that a client quota applies to.
     pub struct EntityField {
-        /// `user`, `client-id` or `ip`.
+        /// The entity type: `user`, `client-id` or `ip`.
         entity_type: String,
-        /// The name; none means the default of that type.
+        /// The entity name. `None` is the default entity of the type.
         entity_name: Option<String>,
     }
 }
 
-/// The three structures inside records stand in arrays, each with tagged fields of its own.
+/// Implements `Field` for structures that are array elements. Each has its own tagged fields.
 macro_rules! nested {
     ($($name:ident, $bytes_min:literal;)*) => {$(
         impl Field for $name {
@@ -73,39 +74,39 @@ nested! {
 }
 
 record! {
-    /// Type 0. A broker has joined, or joined anew with a new incarnation.
+    /// Type 0. Registers a broker, or a new incarnation of a broker.
     pub struct RegisterBrokerRecord {
-        /// The broker.
+        /// The broker's id.
         broker_id: BrokerId,
-        /// True while the broker migrates from ZooKeeper; never written here.
+        /// Whether the broker is migrating from ZooKeeper. Millrace never sets it.
         is_migrating_zk_broker: bool [since 2],
-        /// Random per start of the broker's process.
+        /// A random id that is generated each time the broker's process starts.
         incarnation_id: Uuid,
         /// The registration's epoch: the offset of this record.
         broker_epoch: i64,
-        /// Its advertised listeners.
+        /// The broker's advertised listeners.
         end_points: Vec<EndpointField>,
-        /// Its features.
+        /// The features that the broker supports.
         features: Vec<FeatureField>,
-        /// Its rack, if it has one.
+        /// The broker's rack, if it has one.
         rack: Option<String>,
         /// True until the broker has caught up with its own registration.
         fenced: bool,
-        /// True from the request to shut down until it is gone.
+        /// Whether the broker is in controlled shutdown.
         in_controlled_shutdown: bool [since 1],
     }
     tags {
-        /// Ids of its log directories.
+        /// The ids of the broker's log directories.
         0 [since 3] => log_dirs: Vec<Uuid> = Vec::new(),
-        /// Ids of those that get no new replicas.
+        /// The ids of the log directories that get no new replicas.
         1 [since 4] => cordoned_log_dirs: Option<Vec<Uuid>> = None,
     }
 }
 
 record! {
-    /// Type 1. A broker's registration ends.
+    /// Type 1. Removes a broker's registration.
     pub struct UnregisterBrokerRecord {
-        /// The broker.
+        /// The broker's id.
         broker_id: BrokerId,
         /// The registration's epoch.
         broker_epoch: i64,
@@ -113,69 +114,70 @@ record! {
 }
 
 record! {
-    /// Type 2. A topic exists from here on.
+    /// Type 2. Creates a topic.
     pub struct TopicRecord {
-        /// Its name.
+        /// The topic's name.
         name: String,
-        /// Its id, never used twice.
+        /// The topic's id, which is never reused.
         topic_id: Uuid,
     }
 }
 
 record! {
-    /// Type 3. A partition in full.
+    /// Type 3. Sets the complete state of a partition.
     pub struct PartitionRecord {
-        /// 0-based within the topic.
+        /// The partition's index within the topic, starting at 0.
         partition_id: i32,
-        /// The topic.
+        /// The topic's id.
         topic_id: Uuid,
         /// Replicas, the preferred leader first.
         replicas: Vec<BrokerId>,
         /// In-sync replicas.
         isr: Vec<BrokerId>,
-        /// Replicas that a reassignment takes away.
+        /// The replicas that a reassignment is removing.
         removing_replicas: Vec<BrokerId>,
-        /// Replicas that a reassignment adds.
+        /// The replicas that a reassignment is adding.
         adding_replicas: Vec<BrokerId>,
         /// The leader, -1 for none.
         leader: BrokerId,
-        /// Rises with each election.
+        /// The leader epoch, which increases with each election.
         leader_epoch: i32,
-        /// Rises with each change of the partition.
+        /// The partition epoch, which increases with each change of the partition.
         partition_epoch: i32,
         /// The log directory of each replica, in the order of `replicas`.
         directories: Vec<Uuid> [since 1],
     }
     tags {
-        /// 0 recovered, 1 still recovering after an unclean election.
+        /// The leader recovery state: 0 recovered, 1 recovering from an unclean election.
         0 => leader_recovery_state: i8 = 0,
         /// Replicas outside the ISR that hold all committed records (KIP-966).
         1 [since 2] => eligible_leader_replicas: Option<Vec<BrokerId>> = None,
-        /// The last such replicas that are known.
+        /// The last known eligible leader replicas.
         2 [since 2] => last_known_elr: Option<Vec<BrokerId>> = None,
     }
 }
 
 record! {
-    /// Type 4. One configuration value; none takes the override away.
+    /// Type 4. Sets or removes one configuration override.
     pub struct ConfigRecord {
-        /// The wire's number of the resource type.
+        /// The protocol id of the resource type.
         resource_type: i8,
-        /// Topic name, broker id, …; empty for the default of all brokers.
+        /// The resource's name, such as a topic name or broker id. It is empty for the cluster-wide
+        /// default.
         resource_name: String,
         /// The configuration's name.
         name: String,
-        /// The value.
+        /// The new value. `None` removes the override.
         value: Option<String>,
     }
 }
 
 record! {
-    /// Type 5. What changes of one partition; an absent field stays as it is.
+    /// Type 5. Changes a partition. Absent fields are left unchanged.
     pub struct PartitionChangeRecord {
-        /// 0-based within the topic.
+        /// The partition's index within the topic, starting at 0.
         partition_id: i32,
-        /// The topic.
+        /// The topic's id.
         topic_id: Uuid,
     }
     tags {
@@ -201,7 +203,7 @@ record! {
 }
 
 impl PartitionChangeRecord {
-    /// The change of a partition that changes nothing yet.
+    /// Returns a change record with no changes, for the caller to fill in.
     pub const fn none(topic_id: Uuid, partition_id: i32) -> Self {
         Self {
             partition_id,
@@ -222,7 +224,7 @@ impl PartitionChangeRecord {
 record! {
     /// Type 7. A broker is fenced; older form of [`BrokerRegistrationChangeRecord`].
     pub struct FenceBrokerRecord {
-        /// The broker.
+        /// The broker's id.
         id: BrokerId,
         /// The registration's epoch.
         epoch: i64,
@@ -232,7 +234,7 @@ record! {
 record! {
     /// Type 8. A broker is unfenced; older form of [`BrokerRegistrationChangeRecord`].
     pub struct UnfenceBrokerRecord {
-        /// The broker.
+        /// The broker's id.
         id: BrokerId,
         /// The registration's epoch.
         epoch: i64,
@@ -240,9 +242,9 @@ record! {
 }
 
 record! {
-    /// Type 9. A topic, its partitions and its configurations are gone.
+    /// Type 9. Deletes a topic with its partitions and configurations.
     pub struct RemoveTopicRecord {
-        /// The topic.
+        /// The topic's id.
         topic_id: Uuid,
     }
 }
@@ -250,17 +252,17 @@ record! {
 record! {
     /// Type 10. A delegation token (without its secret).
     pub struct DelegationTokenRecord {
-        /// The principal that owns it.
+        /// The principal that owns the token.
         owner: String,
-        /// The principal that asked for it.
+        /// The principal that requested the token.
         requester: String,
-        /// Principals that may renew it.
+        /// The principals that may renew the token.
         renewers: Vec<String>,
-        /// Issued, ms since the epoch.
+        /// When the token was issued, in ms since the Unix epoch.
         issue_timestamp: i64,
-        /// Never valid after, ms since the epoch.
+        /// The time beyond which the token cannot be renewed, in ms since the Unix epoch.
         max_timestamp: i64,
-        /// Valid until, ms since the epoch, unless renewed.
+        /// When the token expires unless it is renewed, in ms since the Unix epoch.
         expiration_timestamp: i64,
         /// The token's id.
         token_id: String,
@@ -270,9 +272,9 @@ record! {
 record! {
     /// Type 11. A user's SCRAM credential for one mechanism.
     pub struct UserScramCredentialRecord {
-        /// The user.
+        /// The user's name.
         name: String,
-        /// 1 SCRAM-SHA-256, 2 SCRAM-SHA-512.
+        /// The mechanism: 1 SCRAM-SHA-256, 2 SCRAM-SHA-512.
         mechanism: i8,
         /// The salt.
         salt: Bytes,
@@ -280,17 +282,17 @@ record! {
         stored_key: Bytes,
         /// The server key.
         server_key: Bytes,
-        /// Iterations.
+        /// The iteration count of the password hash.
         iterations: i32,
     }
 }
 
 record! {
-    /// Type 12. The level at which the cluster runs a feature; 0 switches it off.
+    /// Type 12. Sets the cluster's level of a feature. Level 0 disables the feature.
     pub struct FeatureLevelRecord {
-        /// The feature.
+        /// The feature's name.
         name: String,
-        /// The level.
+        /// The finalized level.
         feature_level: i16,
     }
 }
@@ -298,25 +300,25 @@ record! {
 record! {
     /// Type 14. One quota of one entity.
     pub struct ClientQuotaRecord {
-        /// What it applies to.
+        /// The entity that the quota applies to.
         entity: Vec<EntityField>,
         /// The quota's name, such as `producer_byte_rate`.
         key: String,
         /// The limit, in the quota's unit.
         value: f64,
-        /// True takes the quota away.
+        /// Whether the record removes the quota.
         remove: bool,
     }
 }
 
 record! {
-    /// Type 15. A block of producer ids went to a broker.
+    /// Type 15. Allocates a block of producer ids to a broker.
     pub struct ProducerIdsRecord {
-        /// The broker.
+        /// The id of the broker that gets the block.
         broker_id: BrokerId,
-        /// Its registration's epoch.
+        /// The epoch of the broker's registration.
         broker_epoch: i64,
-        /// The first id that no block holds yet.
+        /// The first producer id that has not been allocated.
         next_producer_id: i64,
     }
 }
@@ -324,17 +326,17 @@ record! {
 record! {
     /// Type 17. A broker's registration changes in place; 0 in a field means no change.
     pub struct BrokerRegistrationChangeRecord {
-        /// The broker.
+        /// The broker's id.
         broker_id: BrokerId,
         /// The registration's epoch.
         broker_epoch: i64,
     }
     tags {
-        /// 1 fences, -1 unfences.
+        /// A value of 1 fences the broker, and -1 unfences it.
         0 => fenced: i8 = 0,
-        /// 1 when a controlled shutdown begins.
+        /// A value of 1 starts a controlled shutdown.
         1 [since 1] => in_controlled_shutdown: i8 = 0,
-        /// New ids of its log directories, if not empty.
+        /// The new ids of the broker's log directories. An empty list means no change.
         2 [since 2] => log_dirs: Vec<Uuid> = Vec::new(),
         /// New ids of the directories that get no new replicas.
         3 [since 3] => cordoned_log_dirs: Option<Vec<Uuid>> = None,
@@ -346,50 +348,52 @@ record! {
     pub struct AccessControlEntryRecord {
         /// The entry's id.
         id: Uuid,
-        /// Topic 2, group 3, cluster 4, …
+        /// The resource type's protocol id, such as 2 for a topic, 3 for a group or 4 for the
+        /// cluster.
         resource_type: i8,
-        /// Name or prefix.
+        /// The resource's name or name prefix.
         resource_name: String,
-        /// Literal 3, prefixed 4.
+        /// The pattern type: 3 literal, 4 prefixed.
         pattern_type: i8,
-        /// `User:name`.
+        /// The principal, such as `User:name`.
         principal: String,
-        /// An address, or `*`.
+        /// The client's IP address, or `*` for all hosts.
         host: String,
-        /// The operation's number.
+        /// The operation's id in the Kafka protocol.
         operation: i8,
-        /// Deny 2, allow 3.
+        /// The permission type: 2 deny, 3 allow.
         permission_type: i8,
     }
 }
 
 record! {
-    /// Type 19. An access control entry is gone.
+    /// Type 19. Removes an access control entry.
     pub struct RemoveAccessControlEntryRecord {
-        /// The entry.
+        /// The entry's id.
         id: Uuid,
     }
 }
 
 record! {
-    /// Type 20. Nothing; it moves the log's end so that followers can be seen to keep up.
+    /// Type 20. Changes nothing. It advances the log end offset, which shows whether followers keep
+    /// up.
     pub struct NoOpRecord {}
 }
 
 record! {
-    /// Type 21. How far a migration from ZooKeeper got; logs of Kafka 3.x hold it.
+    /// Type 21. Records the state of a ZooKeeper migration. It appears in logs of Kafka 3.x.
     pub struct ZkMigrationStateRecord {
-        /// 0 none.
+        /// The migration state. A value of 0 means that there is no migration.
         zk_migration_state: i8,
     }
 }
 
 record! {
-    /// Type 22. A user's SCRAM credential is gone.
+    /// Type 22. Removes a user's SCRAM credential.
     pub struct RemoveUserScramCredentialRecord {
-        /// The user.
+        /// The user's name.
         name: String,
-        /// 1 SCRAM-SHA-256, 2 SCRAM-SHA-512.
+        /// The mechanism: 1 SCRAM-SHA-256, 2 SCRAM-SHA-512.
         mechanism: i8,
     }
 }
@@ -398,61 +402,61 @@ record! {
     /// Type 23. The records up to the matching end take effect together.
     pub struct BeginTransactionRecord {}
     tags {
-        /// What the transaction is for.
+        /// A description of the transaction.
         0 => name: Option<String> = None,
     }
 }
 
 record! {
-    /// Type 24. The open transaction takes effect.
+    /// Type 24. Commits the open transaction.
     pub struct EndTransactionRecord {}
 }
 
 record! {
-    /// Type 25. The open transaction takes no effect.
+    /// Type 25. Aborts the open transaction.
     pub struct AbortTransactionRecord {}
     tags {
-        /// Why.
+        /// The reason for the abort.
         0 => reason: Option<String> = None,
     }
 }
 
 record! {
-    /// Type 26. A delegation token is gone.
+    /// Type 26. Removes a delegation token.
     pub struct RemoveDelegationTokenRecord {
-        /// The token.
+        /// The token's id.
         token_id: String,
     }
 }
 
 record! {
-    /// Type 27. A controller has joined.
+    /// Type 27. Registers a controller.
     pub struct RegisterControllerRecord {
-        /// The controller.
+        /// The controller's id.
         controller_id: BrokerId,
-        /// Random per start of the controller's process.
+        /// A random id that is generated each time the controller's process starts.
         incarnation_id: Uuid,
-        /// True when it can migrate from ZooKeeper; never so here.
+        /// Whether the controller can migrate from ZooKeeper. Millrace never sets it.
         zk_migration_ready: bool,
-        /// Its listeners.
+        /// The controller's listeners.
         end_points: Vec<EndpointField>,
-        /// Its features.
+        /// The features that the controller supports.
         features: Vec<FeatureField>,
     }
 }
 
 record! {
-    /// Type 28. Forget the eligible leader replicas of a topic, or of all (KIP-966).
+    /// Type 28. Clears the eligible leader replicas of one topic or all topics (KIP-966).
     pub struct ClearElrRecord {
-        /// The topic; empty for all.
+        /// The topic's name, or an empty string for all topics.
         topic_name: String,
     }
 }
 
 record! {
-    /// Type 29. A controller's registration ends; since Kafka 4.4.
+    /// Type 29. Removes a controller's registration. Kafka 4.4 added this type.
     pub struct UnregisterControllerRecord {
-        /// The controller.
+        /// The controller's id.
         controller_id: BrokerId,
     }
 }

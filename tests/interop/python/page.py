@@ -88,7 +88,7 @@ def the_page(it):
     it.checks.equal("what it has asked", set(hosts), {f"127.0.0.1:{node.admin_port}"})
     it.checks.equal("what it misses", browser.text("lost"), "")
     node.kill()
-    it.wait("it says that the broker is gone", lambda: "no answer" in browser.text("lost"))
+    it.wait("it says that the broker is gone", lambda: "did not respond" in browser.text("lost"))
     Process.end_all()
 
 

@@ -112,25 +112,26 @@ pub enum LogEvent {
         /// The error from the operating system.
         error: IoError,
     },
-    /// [`Log::delete`] is done, and nothing of the log is under way any more.
+    /// [`Log::delete`] has finished, and the log has no operations in flight.
     Deleted,
 }
 
 /// Why a batch was not appended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AppendError {
-    /// Still opening. Kafka: 5 or 56, retriable.
+    /// The log is still opening. Kafka: error 5 or 56, both retriable.
     NotReady,
-    /// The disk is full, or descriptors are short; passes. Kafka: 56 KAFKA_STORAGE_ERROR.
+    /// The disk is full or file descriptors are exhausted, which is temporary. Kafka: 56
+    /// KAFKA_STORAGE_ERROR.
     NoSpace,
-    /// The log failed for good. Kafka: 56 KAFKA_STORAGE_ERROR.
+    /// The log has failed permanently. Kafka: 56 KAFKA_STORAGE_ERROR.
     Failed,
-    /// Closing, closed or deleted. Kafka: 6 NOT_LEADER_OR_FOLLOWER.
+    /// The log is closing, closed or deleted. Kafka: 6 NOT_LEADER_OR_FOLLOWER.
     Closed,
-    /// Larger than `segment.bytes`. Kafka: 18 RECORD_LIST_TOO_LARGE.
+    /// The batch is larger than `segment.bytes`. Kafka: 18 RECORD_LIST_TOO_LARGE.
     TooLarge,
-    /// Too much waits to be written ([`crate::append::QUEUE_BATCHES_MAX`]).
+    /// The write queue has reached [`crate::append::QUEUE_BATCHES_MAX`].
     QueueFull,
-    /// The producer may not append this. Kafka: 45, 47, …
+    /// The batch conflicts with the producer's state. Kafka: errors 45, 47 and others.
     Producer(ProducerError),
 }

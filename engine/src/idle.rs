@@ -1,4 +1,4 @@
-//! What a log gives back that nobody uses: files, indexes, memory.
+//! Releases the open files, loaded indexes and buffers of an idle log.
 
 use millrace_io::{Now, Op};
 
@@ -8,14 +8,14 @@ use crate::log::{Log, Phase};
 use crate::segment::{LazyFile, Segment};
 use crate::sync::pass::LazyHeld;
 
-/// After this time without a call a log closes its files and frees what it can, ms.
+/// The idle time in milliseconds after which a log closes its files and frees memory.
 pub(crate) const IDLE_MS: u64 = 30_000;
 
-/// A log that nobody called for so long is synced where descriptors are short, ms.
+/// When file descriptors are scarce, a log is synced after this many idle milliseconds.
 pub(crate) const SHED_REST_MS: u64 = 500;
 
 impl Log {
-    /// True if there is something that an idle log would give back.
+    /// Returns whether the log holds resources that it would release when idle.
     pub(crate) fn is_holding(&self) -> bool {
         let holds = |segment: &Segment| {
             segment.file.get().is_some()
@@ -26,9 +26,9 @@ impl Log {
         is_any || self.segments.iter().any(holds)
     }
 
-    /// Flushes indexes, closes files, frees memory: an idle log is a struct and a few bytes.
+    /// Flushes indexes, closes files and frees memory, which leaves little more than the struct.
     pub(crate) fn become_idle<M>(&mut self, now: Now, ops: &mut Vec<Op<M>>) {
-        // Not everything goes in one step: a sync or a flush must end first, then it comes here again.
+        // Resources that wait for a sync or flush are released by a later call.
         self.last_activity = now.mono;
         if !self.appender.is_idle() || self.reader.is_busy() || !self.cover.held.is_empty() {
             return;
@@ -66,9 +66,10 @@ impl Log {
         self.events.shrink_to_fit();
     }
 
-    /// Closes the files that are only kept open in case, because descriptors are short elsewhere:
-    /// those of segments that are synced and that nothing is being done to. Who reads from one
-    /// keeps it. What was written some time ago is synced, for the next time.
+    /// Closes files that are not needed, because file descriptors are scarce.
+    ///
+    /// This covers segments that are synced and not in use. Readers keep their own handles. Data
+    /// written a while ago is synced, so that a later call can close its file too.
     pub fn shed_files(&mut self, now: Now) {
         if !matches!(self.phase, Phase::Running) || self.sync.is_running() {
             return;

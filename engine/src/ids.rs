@@ -1,17 +1,18 @@
-//! The numbers that name things in a partition's log, as types that cannot be swapped by accident.
+//! Newtypes for offsets, leader epochs and producer IDs, so that they cannot be confused.
 
-/// A record's place in its partition, 0-based. Negative values are sentinels of Kafka's wire.
+/// A record's zero-based position in its partition. Kafka's protocol uses negative values as
+/// sentinels.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Offset(pub i64);
 
 impl Offset {
-    /// The offset `delta` records further on; stays at the far end rather than wrap.
+    /// Adds `delta` to the offset, saturating on overflow.
     #[must_use]
     pub const fn plus(self, delta: i64) -> Self {
         Self(self.0.saturating_add(delta))
     }
 
-    /// The offset behind this one.
+    /// Returns the following offset.
     #[must_use]
     pub const fn next(self) -> Self {
         self.plus(1)
@@ -24,12 +25,12 @@ impl std::fmt::Display for Offset {
     }
 }
 
-/// The number of a leader's reign over a partition; grows with every change of leader.
+/// A partition's leader epoch, which increases with every change of leader.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct LeaderEpoch(pub i32);
 
 impl LeaderEpoch {
-    /// What a client writes, and what stands where no epoch is known.
+    /// The unknown epoch, which is also what clients put in their batches.
     pub const NONE: Self = Self(-1);
 }
 
@@ -39,15 +40,15 @@ impl std::fmt::Display for LeaderEpoch {
     }
 }
 
-/// An idempotent or transactional producer.
+/// The ID of an idempotent or transactional producer.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ProducerId(pub i64);
 
 impl ProducerId {
-    /// Stands in batches of producers that are not idempotent.
+    /// The ID in batches from producers that are not idempotent.
     pub const NONE: Self = Self(-1);
 
-    /// True for a producer that numbers its batches.
+    /// Returns whether the producer is idempotent, so that its batches have sequence numbers.
     pub const fn is_some(self) -> bool {
         self.0 != Self::NONE.0
     }

@@ -1,48 +1,48 @@
-//! A segment's two sparse indexes: offset to position, timestamp to offset.
+//! A segment's two sparse indexes: offset to file position, and timestamp to offset.
 //!
 //! ```text
 //!  .index       8 bytes an entry: relative offset u32 | position u32      both strictly grow
 //!  .timeindex  12 bytes an entry: timestamp i64 | relative offset u32     both strictly grow
 //! ```
 //!
-//! An offset entry names a batch: its **last** offset, relative to the segment's base, and where
-//! the batch starts. A time entry says: up to and with the batch that ends at this offset, this is
-//! the largest timestamp. Both are kept as the very bytes of the file, big-endian, so that loading
-//! is a read and flushing is a slice.
+//! An offset entry holds a batch's **last** offset, relative to the segment's base, and the
+//! position where the batch starts. A time entry holds the largest timestamp up to and including
+//! the batch that ends at its offset. Entries are kept in memory in the big-endian file format, so
+//! loading and flushing need no conversion.
 //!
-//! The file holds a prefix of the entries, `tail` what came since; the prefix need not be in
-//! memory ([`SparseIndex::unload`]). Nothing here does I/O: `roll.rs` flushes, `read.rs` loads.
-//! Source: Kafka's `OffsetIndex` and `TimeIndex`.
+//! The file holds a prefix of the entries, and `tail` holds the newer ones. The prefix need not be
+//! in memory ([`SparseIndex::unload`]). This file does no I/O: see `index/flushing.rs` and
+//! `index/loading.rs`. Source: Kafka's `OffsetIndex` and `TimeIndex`.
 
 pub(crate) mod flushing;
 pub mod loading;
 pub(crate) mod rebuild;
 
-/// Bytes of an entry of the offset index.
+/// The size in bytes of an offset index entry.
 pub const OFFSET_ENTRY_BYTES: usize = 8;
-/// Bytes of an entry of the time index.
+/// The size in bytes of a time index entry.
 pub const TIME_ENTRY_BYTES: usize = 12;
 
-/// An index file of `ENTRY`-byte entries: what the file holds, and what it does not hold yet.
+/// An index of `ENTRY`-byte entries, made up of the stored entries and an unflushed tail.
 #[derive(Debug)]
 pub(crate) struct SparseIndex<const ENTRY: usize> {
-    /// Bytes of entries in the file.
+    /// The size in bytes of the entries in the file.
     stored_bytes: u32,
-    /// Those bytes, if they are in memory. Always there while the file is empty.
+    /// The stored entries, if they are in memory. An empty file needs no loading.
     loaded: Option<Box<[u8]>>,
-    /// Entries behind them.
+    /// The entries that are not in the file yet.
     tail: Vec<u8>,
-    /// Bytes at the front of `tail` that a write is taking to the file.
+    /// The number of bytes at the start of `tail` that are being written.
     flushing_bytes: u32,
 }
 
 impl<const ENTRY: usize> SparseIndex<ENTRY> {
-    /// An index whose file is empty or not there.
+    /// Creates an index whose file is empty or missing.
     pub(crate) fn empty() -> Self {
         Self::stored(0)
     }
 
-    /// An index whose file holds `bytes` of entries, which are not in memory.
+    /// Creates an index whose file holds `bytes` of entries that are not loaded yet.
     pub(crate) fn stored(bytes: u32) -> Self {
         Self {
             stored_bytes: bytes - bytes % u32::try_from(ENTRY).unwrap_or(1),
@@ -57,45 +57,45 @@ impl<const ENTRY: usize> SparseIndex<ENTRY> {
         self.stored_bytes == 0 || self.loaded.is_some()
     }
 
-    /// Bytes of entries in the file.
+    /// Returns the size in bytes of the entries in the file.
     pub(crate) const fn stored_bytes(&self) -> u32 {
         self.stored_bytes
     }
 
-    /// Bytes of entries, in the file and not.
+    /// Returns the size in bytes of all entries, stored or not.
     pub(crate) fn bytes_total(&self) -> usize {
         self.stored_bytes as usize + self.tail.len()
     }
 
-    /// Bytes of entries that no write has taken yet.
+    /// Returns the size in bytes of the entries that are neither stored nor being written.
     pub(crate) fn unflushed_bytes(&self) -> usize {
         self.tail.len() - self.flushing_bytes as usize
     }
 
-    /// True while a flush is under way.
+    /// Returns whether a flush is in flight.
     pub(crate) const fn is_flushing(&self) -> bool {
         self.flushing_bytes > 0
     }
 
-    /// The file's bytes. `bytes` must be `stored_bytes` long.
+    /// Loads the file's entries. `bytes` must be `stored_bytes` long.
     pub(crate) fn load(&mut self, bytes: &[u8]) {
         assert_eq!(bytes.len(), self.stored_bytes as usize, "the file's entries, all of them");
         self.loaded = Some(bytes.into());
     }
 
-    /// Gives the memory of what the file holds back.
+    /// Frees the in-memory copy of the stored entries.
     pub(crate) fn unload(&mut self) {
         self.loaded = None;
     }
 
-    /// What is to be written at `stored_bytes` of the file; remembers that it is under way.
+    /// Starts a flush and returns the bytes to write at position `stored_bytes` of the file.
     pub(crate) fn begin_flush(&mut self) -> &[u8] {
         assert!(!self.is_flushing(), "one flush at a time");
         self.flushing_bytes = u32::try_from(self.tail.len()).unwrap_or(u32::MAX);
         &self.tail
     }
 
-    /// The write of [`Self::begin_flush`] ended; `written` tells whether the file holds it now.
+    /// Ends the flush that [`Self::begin_flush`] started. `written` is true if the write succeeded.
     pub(crate) fn end_flush(&mut self, written: bool) {
         let bytes = std::mem::take(&mut self.flushing_bytes);
         if !written {
@@ -113,12 +113,12 @@ impl<const ENTRY: usize> SparseIndex<ENTRY> {
         self.stored_bytes += bytes;
     }
 
-    /// Entries in memory; all there are once [`Self::is_loaded`].
+    /// Returns the number of entries in memory, which is all of them if [`Self::is_loaded`].
     fn count(&self) -> usize {
         (self.loaded.as_ref().map_or(0, |bytes| bytes.len()) + self.tail.len()) / ENTRY
     }
 
-    /// Entry `index` of those in memory.
+    /// Returns the in-memory entry at `index`.
     fn entry(&self, index: usize) -> [u8; ENTRY] {
         let at = index * ENTRY;
         let loaded = self.loaded.as_deref().unwrap_or_default();
@@ -132,12 +132,12 @@ impl<const ENTRY: usize> SparseIndex<ENTRY> {
         entry
     }
 
-    /// The last entry in memory for which `at_most` holds; it must hold for a prefix.
+    /// Returns the last in-memory entry that satisfies `at_most`, which must be true for a prefix.
     fn last_where(&self, at_most: impl Fn(&[u8; ENTRY]) -> bool) -> Option<[u8; ENTRY]> {
         self.count_where(at_most).checked_sub(1).map(|index| self.entry(index))
     }
 
-    /// How many of the entries in memory `at_most` holds for; it must hold for a prefix.
+    /// Counts the in-memory entries that satisfy `at_most`, which must be true for a prefix.
     fn count_where(&self, at_most: impl Fn(&[u8; ENTRY]) -> bool) -> usize {
         let (mut low, mut high) = (0, self.count());
         while low < high {
@@ -155,7 +155,7 @@ impl<const ENTRY: usize> SparseIndex<ENTRY> {
         self.count().checked_sub(1).map(|index| self.entry(index))
     }
 
-    /// Memory on the heap, bytes.
+    /// Returns the heap memory in use, in bytes.
     pub(crate) fn memory_bytes(&self) -> usize {
         self.loaded.as_ref().map_or(0, |bytes| bytes.len()) + self.tail.capacity()
     }
@@ -166,7 +166,7 @@ impl<const ENTRY: usize> SparseIndex<ENTRY> {
 pub(crate) struct OffsetEntry {
     /// Last offset of the batch, relative to the segment's base.
     pub(crate) relative: u32,
-    /// Where the batch starts, bytes.
+    /// The byte position at which the batch starts.
     pub(crate) position: u32,
 }
 
@@ -179,9 +179,9 @@ impl OffsetEntry {
 /// An entry of the time index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct TimeEntry {
-    /// The largest timestamp so far, ms.
+    /// The largest timestamp so far, in milliseconds.
     pub(crate) timestamp: i64,
-    /// Last offset of the batch that has it, relative to the segment's base.
+    /// The last offset of the batch with that timestamp, relative to the segment's base.
     pub(crate) relative: u32,
 }
 
@@ -195,7 +195,7 @@ impl TimeEntry {
     }
 }
 
-/// The big-endian number at a place within an entry.
+/// Reads a big-endian `u32` at a position within an entry.
 fn u32_at(entry: &[u8], at: usize) -> u32 {
     u32::from_be_bytes([entry[at], entry[at + 1], entry[at + 2], entry[at + 3]])
 }
@@ -206,13 +206,13 @@ pub(crate) type OffsetIndex = SparseIndex<OFFSET_ENTRY_BYTES>;
 pub(crate) type TimeIndex = SparseIndex<TIME_ENTRY_BYTES>;
 
 impl OffsetIndex {
-    /// An index that is known to be missing: it claims an entry, so that loading it fails and it is
-    /// built from the batches.
+    /// Creates an index for a file that is known to be missing. It claims one entry, so loading
+    /// fails and the index is rebuilt from the batches.
     pub(crate) fn claimed() -> Self {
         Self::stored(u32::try_from(OFFSET_ENTRY_BYTES).unwrap_or(1))
     }
 
-    /// Adds an entry; one that does not lie behind the last is left out.
+    /// Adds an entry, unless its offset is not greater than the last entry's.
     pub(crate) fn push(&mut self, entry: OffsetEntry) {
         if self.last_entry().is_some_and(|last| last.relative >= entry.relative) {
             return;
@@ -226,7 +226,7 @@ impl OffsetIndex {
         self.last().map(OffsetEntry::decode)
     }
 
-    /// The first entry in memory whose batch starts at `position` or behind it.
+    /// Returns the first in-memory entry whose batch starts at or after `position`.
     pub(crate) fn entry_from(&self, position: u64) -> Option<OffsetEntry> {
         let is_before = |bytes: &[u8; OFFSET_ENTRY_BYTES]| {
             u64::from(OffsetEntry::decode(*bytes).position) < position
@@ -235,8 +235,8 @@ impl OffsetIndex {
         (index < self.count()).then(|| OffsetEntry::decode(self.entry(index)))
     }
 
-    /// A position at or before the batch that holds the offset `relative` to the base; 0 if the
-    /// index knows nothing better.
+    /// Returns a position at or before the batch that contains the offset `relative`, or 0 if no
+    /// entry precedes it.
     pub(crate) fn position_before(&self, relative: u32) -> u32 {
         self.last_where(|bytes| OffsetEntry::decode(*bytes).relative <= relative)
             .map_or(0, |bytes| OffsetEntry::decode(bytes).position)
@@ -244,7 +244,7 @@ impl OffsetIndex {
 }
 
 impl TimeIndex {
-    /// Adds an entry; one whose timestamp is not larger than the last is left out.
+    /// Adds an entry, unless its timestamp or offset is not greater than the last entry's.
     pub(crate) fn push(&mut self, entry: TimeEntry) {
         let is_newer =
             |last: TimeEntry| entry.timestamp > last.timestamp && entry.relative > last.relative;
@@ -260,32 +260,32 @@ impl TimeIndex {
         self.last().map(TimeEntry::decode)
     }
 
-    /// The last entry whose timestamp is at most `timestamp`: what has a larger one lies behind it.
+    /// Returns the last entry with a timestamp of at most `timestamp`. Records with larger
+    /// timestamps come after it.
     pub(crate) fn entry_before(&self, timestamp: i64) -> Option<TimeEntry> {
         self.last_where(|bytes| TimeEntry::decode(*bytes).timestamp <= timestamp)
             .map(TimeEntry::decode)
     }
 }
 
-/// The sane front of an offset index file: entries that strictly grow and lie within the segment.
+/// Returns the length of the valid prefix of an offset index file: the entries that strictly
+/// increase and point below `segment_bytes`.
 ///
-/// - `segment_bytes`: no entry may point at or behind this.
-/// - Returns the bytes of the sane entries. A file that was allocated ahead (Kafka's active
-///   segment) ends in zeros, which do not grow and so are cut here.
+/// A preallocated file, such as that of Kafka's active segment, ends in zeros, which are excluded.
 pub(crate) fn sane_offset_bytes(bytes: &[u8], segment_bytes: u64) -> usize {
     let mut previous: Option<OffsetEntry> = None;
     sane_prefix::<OFFSET_ENTRY_BYTES>(bytes, |raw| {
         let entry = OffsetEntry::decode(raw);
         let grows = previous
             .is_none_or(|last| entry.relative > last.relative && entry.position > last.position);
-        // Position 0 never gets an entry, so this is a file allocated ahead.
+        // Position 0 never gets an entry, so a zero entry is preallocated space.
         let is_zero = entry.relative == 0 && entry.position == 0;
         previous = Some(entry);
         grows && !is_zero && u64::from(entry.position) < segment_bytes
     })
 }
 
-/// The sane front of a time index file: entries that strictly grow. See [`sane_offset_bytes`].
+/// Returns the length of the valid prefix of a time index file. See [`sane_offset_bytes`].
 pub(crate) fn sane_time_bytes(bytes: &[u8]) -> usize {
     let mut previous: Option<TimeEntry> = None;
     sane_prefix::<TIME_ENTRY_BYTES>(bytes, |raw| {
@@ -314,8 +314,8 @@ fn sane_prefix<const ENTRY: usize>(
     sane
 }
 
-/// Entries of a time index file's sane bytes up to and with `relative`, and the last one. `None`:
-/// no entries.
+/// Returns the length of the time index entries up to and including `relative`, and the last of
+/// them. With `None`, no entries are kept.
 pub(crate) fn time_entries_until(
     bytes: &[u8],
     relative: Option<u32>,
@@ -332,7 +332,7 @@ pub(crate) fn time_entries_until(
     (kept, last)
 }
 
-/// Entries of an offset index file's sane bytes whose batch ends below `relative`, and the last one.
+/// Returns the length of the offset index entries below `relative`, and the last of them.
 pub(crate) fn offset_entries_before(bytes: &[u8], relative: u32) -> (usize, Option<OffsetEntry>) {
     let mut last = None;
     let kept = sane_prefix::<OFFSET_ENTRY_BYTES>(bytes, |raw| {

@@ -1,4 +1,4 @@
-//! Where each leader's reign over a partition begins in its log (KIP-101, KIP-279).
+//! The leader epoch cache: the offset at which each epoch starts in a log (KIP-101, KIP-279).
 //!
 //! ```text
 //!  offset   0 ──────────── 40 ────── 55 ─────────────── log end
@@ -6,36 +6,36 @@
 //!           end_offset_for(0) = 40   end_offset_for(1) = (0, 40)   end_offset_for(3) = log end
 //! ```
 //!
-//! A log whose tail disagrees with its leader's finds the first offset where they part by asking
-//! for the end of its last epoch. Both epochs and start offsets strictly increase. One entry per
-//! change of leader that is still in the log, so its size is bounded by the log's retention.
+//! A follower finds where its log diverges from the leader's by requesting the end offset of its
+//! last epoch. Epochs and start offsets both strictly increase. There is one entry for each leader
+//! change that is still in the log, so retention limits the size.
 
 use crate::ids::{LeaderEpoch, Offset};
 
-/// Where an epoch starts.
+/// A leader epoch and its start offset.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct EpochEntry {
-    /// The epoch.
+    /// The leader epoch that starts here.
     pub epoch: LeaderEpoch,
-    /// Offset of its first record.
+    /// The offset of the epoch's first record.
     pub start_offset: Offset,
 }
 
-/// An epoch, and the offset behind its last record.
+/// A leader epoch and its end offset.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct EpochEnd {
-    /// The largest known epoch that is not above the one asked for.
+    /// The largest known epoch that does not exceed the requested one.
     pub epoch: LeaderEpoch,
-    /// Exclusive.
+    /// The offset after the epoch's last record.
     pub end_offset: Offset,
 }
 
 /// Whether a change is to be written to `leader-epoch-checkpoint`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum EpochChange {
-    /// The entries are what they were.
+    /// The entries did not change.
     Unchanged,
-    /// They differ from the file.
+    /// The entries changed, so the file is out of date.
     Changed,
 }
 
@@ -46,7 +46,7 @@ pub struct LeaderEpochs {
 }
 
 impl LeaderEpochs {
-    /// No epoch known.
+    /// Creates a cache without epochs.
     pub const fn new() -> Self {
         Self { entries: Vec::new() }
     }
@@ -66,12 +66,12 @@ impl LeaderEpochs {
         self.entries.first().copied()
     }
 
-    /// Notes that `entry.epoch` starts at `entry.start_offset`.
+    /// Records that `entry.epoch` starts at `entry.start_offset`.
     ///
-    /// - Nothing changes if the epoch is the latest one already and does not start earlier now.
-    /// - Entries that contradict the new one are dropped: a later start, or a higher epoch. An earlier start
-    ///   of the same epoch stays, because its records are still in the log.
-    /// - A negative epoch or offset is our own fault.
+    /// - Nothing changes if the epoch is already the latest and does not now start earlier.
+    /// - Conflicting entries, those with a later start or a higher epoch, are dropped. An earlier
+    ///   start of the same epoch is kept, because its records are still in the log.
+    /// - A negative epoch or offset causes a panic.
     pub fn assign(&mut self, entry: EpochEntry) -> EpochChange {
         assert!(
             entry.epoch.0 >= 0 && entry.start_offset.0 >= 0,
@@ -94,19 +94,22 @@ impl LeaderEpochs {
             return EpochChange::Changed;
         }
         if self.entries.is_empty() {
-            // Of many logs most know one epoch.
+            // Most logs have only one epoch, so extra capacity would be wasted.
             self.entries.reserve_exact(1);
         }
         self.entries.push(entry);
         EpochChange::Changed
     }
 
-    /// Where `epoch` ends in this log, as OffsetForLeaderEpoch answers.
+    /// Returns the end of `epoch` in this log, as defined for OffsetForLeaderEpoch.
     ///
     /// - The latest epoch ends at `log_end_offset`.
-    /// - An epoch between known ones: the largest below it, which ends where the next one starts.
-    /// - An epoch below all known ones: itself, ending where the first known one starts.
-    /// - `None`: no epoch was asked for, or one above all known. Kafka's answer is then -1, -1.
+    /// - For an epoch between known ones, the result is the largest epoch below it, which ends
+    ///   where the next one starts.
+    /// - An epoch below all known ones is returned unchanged and ends where the first known one
+    ///   starts.
+    /// - The result is `None` if the epoch is undefined or above all known ones. Kafka then
+    ///   responds with -1 for both fields.
     pub fn end_offset_for(&self, epoch: LeaderEpoch, log_end_offset: Offset) -> Option<EpochEnd> {
         if epoch == LeaderEpoch::NONE {
             return None;
@@ -126,7 +129,7 @@ impl LeaderEpochs {
         above.checked_sub(1).and_then(|index| self.entries.get(index)).map(|entry| entry.epoch)
     }
 
-    /// Forgets epochs that start at or behind the new end of the log.
+    /// Removes the epochs that start at or after the new log end offset.
     pub fn truncate_from_end(&mut self, end_offset: Offset) -> EpochChange {
         let keep = self.entries.partition_point(|entry| entry.start_offset < end_offset);
         if end_offset.0 < 0 || keep == self.entries.len() {
@@ -136,8 +139,8 @@ impl LeaderEpochs {
         EpochChange::Changed
     }
 
-    /// Forgets epochs that end before the new start of the log; the one that `start_offset`
-    /// lies in now starts there.
+    /// Removes the epochs that end before the new log start offset. The epoch that contains
+    /// `start_offset` now starts there.
     pub fn truncate_from_start(&mut self, start_offset: Offset) -> EpochChange {
         let above = self.entries.partition_point(|entry| entry.start_offset <= start_offset);
         let Some(index) = above.checked_sub(1) else { return EpochChange::Unchanged };

@@ -1,4 +1,4 @@
-//! Messages of formats 0 and 1, which Kafka wrote before 0.11 and serves to this day.
+//! Legacy message formats 0 and 1, which Kafka wrote before 0.11 and still serves.
 //!
 //! ```text
 //!  0          8        12      16 17  18 (format 1)         18 or 26
@@ -9,9 +9,10 @@
 //!                               ◀────────────────── under the CRC-32 ──────────────────────────────▶
 //! ```
 //!
-//! They are only read: nobody may append them, and clients get them as they lie there. A message whose
-//! attributes name a codec wraps others, packed; its own offset is that of the last of them. So here
-//! each is a batch that ends at its offset; where a wrapper begins, only its inside tells.
+//! These messages are read-only: they cannot be appended, and clients receive them as stored. A
+//! message whose attributes name a codec is a wrapper around compressed inner messages, and has the
+//! offset of the last one. Each message is therefore treated as a batch that ends at its offset. A
+//! wrapper's first offset is known only after decompression.
 //!
 //! Source: Kafka's `LegacyRecord`, `AbstractLegacyRecordBatch`; KIP-31, KIP-32, KIP-724.
 
@@ -26,19 +27,20 @@ use crate::crc;
 use crate::ids::{LeaderEpoch, Offset, ProducerId};
 use crate::record::{RecordPlace, write_record};
 
-/// A message without key and value, format 0, bytes.
+/// The size in bytes of a message without key and value, indexed by format version.
 const MESSAGE_BYTES_MIN: [usize; 2] = [26, 34];
-/// Codec and who set the timestamp; the other bits had no meaning.
+/// The attribute bits for the codec and the timestamp type. The other bits were unused.
 const ATTRIBUTES: i16 = 0b1111;
-/// Messages that a wrapper may hold: none is smaller than this, and a wrapper has at most 2^31 bytes.
+/// The maximum number of messages in a wrapper, from the minimum message size and the 2^31-byte
+/// limit.
 const MESSAGES_MAX: usize = 1 << 26;
-/// Formats beyond ours that a later Kafka might write; other numbers are no format.
+/// The highest magic value that is taken for a future format rather than for corruption.
 const FORMAT_MAX: i8 = 9;
 
-/// The header of what stands at the front of `bytes` in a segment, whichever format it has.
+/// Parses the header at the start of `bytes`, which is segment data of any supported format.
 ///
-/// - A message is a batch of one record that ends at its offset, with the CRC-32 as its `crc`.
-/// - [`BatchError::Short`] if the header does not fit `bytes`.
+/// - A legacy message becomes a one-record batch that ends at its offset, with the CRC-32 as `crc`.
+/// - The error is [`BatchError::Short`] if `bytes` does not hold the whole header.
 pub fn stored_header(bytes: &[u8]) -> Result<BatchHeader, BatchError> {
     match bytes.get(MAGIC_AT) {
         Some(magic @ (0 | 1)) => message(bytes, *magic),
@@ -46,7 +48,7 @@ pub fn stored_header(bytes: &[u8]) -> Result<BatchHeader, BatchError> {
     }
 }
 
-/// True if nothing can be told of what stands at the front of `bytes` before there are more of them.
+/// Returns whether `bytes` is too short to hold the header that it starts with.
 pub fn is_header_truncated(bytes: &[u8]) -> bool {
     match bytes.get(MAGIC_AT) {
         Some(magic @ (0 | 1)) => bytes.len() < MESSAGE_BYTES_MIN[usize::from(*magic)],
@@ -54,7 +56,7 @@ pub fn is_header_truncated(bytes: &[u8]) -> bool {
     }
 }
 
-/// The checksum of a whole batch or message, computed. Reads all of it.
+/// Computes the checksum of a complete batch or legacy message.
 pub fn checksum(bytes: &[u8]) -> u32 {
     if is_message(bytes) {
         return crc::crc32(bytes.get(MAGIC_AT..).unwrap_or_default());
@@ -67,7 +69,7 @@ pub fn is_message(bytes: &[u8]) -> bool {
     matches!(bytes.get(MAGIC_AT), Some(0 | 1))
 }
 
-/// The format of a batch that a later version may have written.
+/// Returns the magic value if it may belong to a future batch format.
 pub(crate) fn later_format(bytes: &[u8]) -> Option<i8> {
     let magic = i8::from_be_bytes([*bytes.get(MAGIC_AT)?]);
     (magic > MAGIC && magic <= FORMAT_MAX).then_some(magic)
@@ -118,11 +120,11 @@ struct Message<'a> {
     value: Option<&'a [u8]>,
 }
 
-/// The records of a message or wrapper as a batch of format 2 would hold them: its header, which tells
-/// where the first one lies, and its body, not packed.
+/// Converts a legacy message or wrapper to a format 2 header and uncompressed records. The returned
+/// header has the offset of the first record.
 ///
-/// - `header`: of [`stored_header`]. `bytes`: the whole message.
-/// - `limit_bytes`: most bytes that a wrapper's messages may unpack to.
+/// - `header` comes from [`stored_header`], and `bytes` is the whole message.
+/// - `limit_bytes` is the maximum decompressed size of a wrapper.
 pub(crate) fn unpack(
     header: &BatchHeader,
     bytes: &[u8],
@@ -136,7 +138,7 @@ pub(crate) fn unpack(
         let packed = messages[0].value.unwrap_or_default();
         inner = decompress(codec, packed, limit_bytes)?;
         messages = read_messages(&inner)?;
-        // From format 1 on they count from 0, and the wrapper has the last one's offset.
+        // In format 1, inner offsets count from 0 and the wrapper has the last absolute offset.
         if bytes.get(MAGIC_AT) == Some(&1) {
             let last = messages.last().map_or(0, |last| last.offset);
             for message in &mut messages {
@@ -169,7 +171,7 @@ pub(crate) fn unpack(
     Ok((header, body.into_vec()))
 }
 
-/// Why a message cannot be looked into.
+/// The reason that a legacy message cannot be decoded.
 pub(crate) enum UnpackError {
     Codec(i16),
     Compression(CompressionError),

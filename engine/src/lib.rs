@@ -1,4 +1,4 @@
-//! One partition's log.
+//! The storage engine: one partition's log as a state machine that performs no I/O itself.
 
 #![forbid(unsafe_code)]
 

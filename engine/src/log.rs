@@ -1,4 +1,5 @@
-//! One partition's log: the state machine that the other files of this crate are parts of.
+//! The state machine of one partition's log. Most other modules of this crate implement parts of
+//! it.
 //!
 //! ```text
 //!            create ──────────────────────────────┐
@@ -10,29 +11,26 @@
 //!              └────────────▶ Failed ◀───────────┘   (delete is legal everywhere)
 //! ```
 //!
-//! Calls take what is asked, emit [`Op`]s, and say what came of it in [`LogEvent`]s; nothing here
-//! blocks, reads a clock or logs. Callers keep two rules:
-//! - completions whose token carries this log's owner come to [`Log::on_completion`], all of them,
-//!   until `Closed`, `Deleted` or the end of the process;
-//! - a turn that called [`Log::append`] ends with [`Log::end_turn`]; after any other call that has
-//!   no `events` argument, [`Log::take_events`] tells what happened.
+//! Methods emit [`Op`]s and report results as [`LogEvent`]s. They never block, read a clock or
+//! write log messages. Callers must follow two rules:
+//! - Every completion whose token has this log's owner goes to [`Log::on_completion`], until
+//!   `Closed`, `Deleted` or the end of the process.
+//! - A turn that called [`Log::append`] ends with [`Log::end_turn`]. After any other call without
+//!   an `events` argument, [`Log::take_events`] returns the new events.
 //!
-//! Offsets always satisfy
-//! `log_start <= high_watermark <= committed <= written <= log_end` and `durable <= written`.
+//! Offsets always satisfy `log_start <= high_watermark <= committed <= written <=
+//! log_end` and `durable <= written`.
 //!
-//! The files of this crate import each other in one direction (a test of the workspace sees to that):
+//! The modules form layers, and `tests/tidy.rs` checks that their imports have no cycles. From the
+//! bottom up, the layers are:
 //!
-//! ```text
-//!  formats: batch, record, compression, index, segment, checkpoint_file, leader_epoch, producer_state …
-//!     ▲
-//!  what the parts keep: append/queue, sync/pass, read/{jobs,request}, recovery/state, compaction/state …
-//!     ▲                 wires (what is under way), event (what is told)
-//!  log: all of that together, and its offsets
-//!     ▲
-//!  the parts, each of them methods of [`Log`]: append, roll, folder, sync, read, cold, recovery,
-//!     ▲                                        retention, compaction, idle, close
-//!  turn: completions and time in, each part has its say
-//! ```
+//! 1. File formats, such as `batch`, `record`, `index`, `segment` and `producer_state`.
+//! 2. The state of each component, such as `append/queue`, `sync/pass`, `read/jobs` and
+//!    `recovery/state`, together with `wires` (in-flight I/O) and `event`.
+//! 3. `log`, which combines that state with the offsets.
+//! 4. The components, which are methods of [`Log`]: `append`, `roll`, `directory`, `sync`, `read`,
+//!    `cold`, `recovery`, `retention`, `compaction`, `idle` and `close`.
+//! 5. `turn`, which dispatches completions and timers to the components.
 
 mod checkpoint;
 mod state;
@@ -60,22 +58,22 @@ use crate::txn_index::AbortedTxns;
 use crate::wires::{Pending, Wires, is_exhausted};
 use crate::{LeaderEpoch, Offset};
 
-/// Which partition, where, and how.
+/// The identity, location and configuration of a partition's log.
 #[derive(Clone, Debug)]
 pub struct LogSpec {
-    /// `Token.owner` of all its ops.
+    /// The `Token.owner` of all operations of this log.
     pub owner: u32,
-    /// `<log.dir>/<topic>-<partition>`.
+    /// The partition directory, `<log.dir>/<topic>-<partition>`.
     pub dir: PathBuf,
-    /// Goes into `partition.metadata`.
+    /// The topic ID, which is stored in `partition.metadata`.
     pub topic_id: Uuid,
-    /// Shared by the partitions of the topic.
+    /// The configuration, shared by all partitions of the topic.
     pub config: Arc<LogConfig>,
-    /// Stamped into what is appended.
+    /// The leader epoch that is stamped into appended batches.
     pub leader_epoch: LeaderEpoch,
 }
 
-/// One partition's log. See the file's head.
+/// One partition's log. The module documentation describes its phases and calling rules.
 #[derive(Debug)]
 #[allow(clippy::struct_field_names, reason = "log_start and log_end are Kafka's words")]
 pub struct Log {
@@ -83,15 +81,15 @@ pub struct Log {
     pub(crate) phase: Phase,
     pub(crate) wires: Wires,
     pub(crate) events: Vec<LogEvent>,
-    /// Ascending by base offset; the last one is active. Empty only while opening.
+    /// The segments by base offset, ending with the active one. Empty only while opening.
     pub(crate) segments: Vec<Segment>,
     pub(crate) log_start: Offset,
     pub(crate) high_watermark: Offset,
-    /// Assigned.
+    /// The end of the offsets that have been assigned.
     pub(crate) log_end: Offset,
-    /// In the page cache: of the segments, or of a write-ahead log (`wal/held.rs`).
+    /// The end of the data written to a segment or a write-ahead log (`wal/held.rs`).
     pub(crate) written: Offset,
-    /// On the device, as far as it tells the truth.
+    /// The end of the data that the device has reported as synced.
     pub(crate) durable: Offset,
     pub(crate) appender: Appender,
     pub(crate) sync: SyncPass,
@@ -99,38 +97,38 @@ pub struct Log {
     pub(crate) reader: Reader,
     pub(crate) janitor: Janitor,
     pub(crate) compaction: Option<Box<Compaction>>,
-    /// Everything below was compacted, as far as was told or done.
+    /// The offset below which the log is compacted, from the checkpoint or the last compaction.
     pub(crate) cleaned_to: Offset,
-    /// See [`Log::keep_tombstones_from`].
+    /// The offset from which compaction keeps tombstones. See [`Log::keep_tombstones_from`].
     pub(crate) tombstones_kept_from: Offset,
-    /// As of the assigned end.
+    /// The producer state as of `log_end`, including unwritten batches.
     pub(crate) producers: ProducerState,
     pub(crate) aborted: AbortedTxns,
     pub(crate) epochs: LeaderEpochs,
-    /// It leads by [`Log::begin_epoch`]: its epoch stays known without a record.
+    /// Whether [`Log::begin_epoch`] started the current epoch, which is then kept without records.
     pub(crate) is_elected: bool,
-    /// The epochs changed since they were written down.
+    /// Whether the epochs changed since their file was written.
     pub(crate) is_epochs_dirty: bool,
-    /// The newest offset at which the producers' state is stored somewhere; while a snapshot is
-    /// being written, the one before it.
+    /// The newest offset at which producer state is stored. A snapshot that is still being written
+    /// does not count.
     pub(crate) producers_stored: Offset,
-    /// Whether the newest snapshot could not be written, and what is done about it.
+    /// Whether the newest producer snapshot failed and must be retried.
     pub(crate) snapshot_retry: SnapshotRetry,
-    /// The newest snapshot that belongs to no segment's start.
+    /// The offset of the newest producer snapshot that is not at a segment's base offset.
     pub(crate) loose_snapshot: Option<Offset>,
-    /// How it is to go on, once nothing is under way.
+    /// A pending truncation, which starts once no operation is in flight.
     pub(crate) cutting: Option<Cutting>,
-    /// A sync failed: the next opening is to be told.
+    /// Whether an fsync failed, which the next recovery must know.
     pub(crate) has_sync_failed: bool,
-    /// Something was appended since it was opened.
+    /// Whether anything was appended since the log was opened.
     pub(crate) is_touched: bool,
-    /// The last time anything was asked of it, for closing files when idle.
+    /// The time of the last request, used to close the files of an idle log.
     pub(crate) last_activity: Mono,
-    /// Counts readings, to find the least recently used segment.
+    /// A counter of reads, used to find the least recently used segment.
     pub(crate) ticks: u32,
 }
 
-/// Where the log stands; the table is in the file's head.
+/// The lifecycle phase of a log. The module documentation shows the transitions.
 #[derive(Debug)]
 pub(crate) enum Phase {
     Opening(Box<Recovery>),
@@ -142,23 +140,24 @@ pub(crate) enum Phase {
     Deleted,
 }
 
-/// What becomes of a producer snapshot that could not be written: segments go without it on a full
-/// disk, but not before it was tried once more.
+/// The retry state of a producer snapshot. On a full disk, segments are deleted without the
+/// snapshot, but only after one retry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum SnapshotRetry {
-    /// It was written.
+    /// The last snapshot was written.
     None,
-    /// It was not, and is tried again before segments go.
+    /// The last snapshot failed, and is retried before segments are deleted.
     Due,
-    /// It is being tried; segments wait.
+    /// The retry is in flight, and segment deletion waits for it.
     InFlight,
 }
 
 impl Log {
-    /// Makes a partition's log that does not exist yet, folder included.
+    /// Creates a new partition log, including its directory.
     ///
-    /// - Appends are taken at once and gather until the folder and the first file are there.
-    /// - A folder that already holds records is [`LogEvent::Fatal`]: open that one.
+    /// - Appends are accepted immediately, and queued until the directory and first segment exist.
+    /// - A directory that already holds records causes [`LogEvent::Fatal`]. It must be opened
+    ///   instead.
     pub fn create<M>(spec: LogSpec, now: Now, ops: &mut Vec<Op<M>>) -> Self {
         let mut log = Self::bare(spec, now);
         log.phase = Phase::Running;
@@ -170,11 +169,10 @@ impl Log {
         log
     }
 
-    /// Opens a partition's log that may exist.
+    /// Opens a partition log that may already exist. [`LogEvent::Ready`] follows.
     ///
-    /// - After a clean stop with a checkpoint the folder is listed, and no file is opened.
-    /// - Otherwise the end of the log is recovered from its folder; see `recovery.rs`.
-    /// - [`LogEvent::Ready`] follows.
+    /// After a clean shutdown with a checkpoint, the directory is listed but no file is opened.
+    /// Otherwise the end of the log is recovered from its files (see `recovery.rs`).
     pub fn open<M>(spec: LogSpec, opening: Opening, now: Now, ops: &mut Vec<Op<M>>) -> Self {
         let mut log = Self::bare(spec, now);
         match opening.replay_error {
@@ -193,7 +191,7 @@ impl Log {
             phase: Phase::Running,
             wires: Wires { owner: spec.owner, seq: 0, pending: Vec::new() },
             events: Vec::new(),
-            // Most logs have one.
+            // Most logs have only one segment.
             segments: Vec::with_capacity(1),
             log_start: Offset(0),
             high_watermark: Offset(0),
@@ -225,12 +223,12 @@ impl Log {
         }
     }
 
-    /// How long the last round of syncs took, ns; once for each round.
+    /// Returns the duration of the last sync pass in nanoseconds, once per pass.
     pub const fn take_sync_ns(&mut self) -> Option<u64> {
         self.sync.take_took()
     }
 
-    /// Takes a new configuration; it counts from the next append and the next retention pass.
+    /// Replaces the configuration. It applies from the next append and the next retention check.
     pub fn update_config(&mut self, config: Arc<LogConfig>) {
         self.appender.on_config(&config);
         self.spec.config = config;
@@ -239,20 +237,20 @@ impl Log {
         }
     }
 
-    /// Tells that something waits for descriptors or memory, if that is what `error` is.
+    /// Emits an `Exhausted` event if `error` reports a lack of file descriptors or memory.
     pub(crate) fn note_exhausted(&mut self, what: &'static str, error: IoError) {
         if is_exhausted(error) {
             self.events.push(LogEvent::Exhausted { what, error });
         }
     }
 
-    /// Ends the log for good: everything that waits is told so.
+    /// Puts the log into the failed state permanently, and fails all pending work.
     pub(crate) fn fail(&mut self, reason: String) {
         if matches!(self.phase, Phase::Failed | Phase::Deleting | Phase::Deleted) {
             return;
         }
         if matches!(self.phase, Phase::Opening(_)) {
-            // Recovery had set some of the offsets. Nothing is served, but they are to be in order.
+            // Recovery may have set only some offsets. Reset them so that their invariants hold.
             let start = self.log_start;
             (self.high_watermark, self.written, self.log_end) = (start, start, start);
             self.durable = self.durable.min(start);
@@ -264,27 +262,28 @@ impl Log {
         self.events.push(LogEvent::Fatal { reason });
     }
 
-    /// Where the log starts: the smallest offset that can be read.
+    /// Returns the log start offset, which is the smallest offset that can be read.
     pub const fn log_start_offset(&self) -> Offset {
         self.log_start
     }
 
-    /// The offset the next record gets. What lies between `written` and here is in flight.
+    /// Returns the offset that the next record will get. Offsets from `written` to here are in
+    /// flight.
     pub const fn log_end_offset(&self) -> Offset {
         self.log_end
     }
 
-    /// End of what the kernel has.
+    /// Returns the end offset of the data that has been written to the kernel.
     pub const fn written_offset(&self) -> Offset {
         self.written
     }
 
-    /// End of what was synced in its own files.
+    /// Returns the end offset of the data that has been synced in the log's own segments.
     pub const fn durable_offset(&self) -> Offset {
         self.durable
     }
 
-    /// End of what counts as appended under the topic's contract.
+    /// Returns the end offset of the data that satisfies the topic's durability contract.
     pub fn committed_offset(&self) -> Offset {
         match self.appender.contract {
             Durability::PageCache if self.is_sync_demanded() => {
@@ -297,13 +296,13 @@ impl Log {
         }
     }
 
-    /// End of what consumers may read, as last set.
+    /// Returns the high watermark, below which consumers may read.
     pub const fn high_watermark(&self) -> Offset {
         self.high_watermark
     }
 
-    /// Moves the high watermark. It never moves back and never beyond what is committed; it lies
-    /// where a batch ends.
+    /// Advances the high watermark to `offset`, which must be a batch boundary. The watermark never
+    /// decreases and never exceeds the committed offset.
     pub fn set_high_watermark(&mut self, offset: Offset) {
         let bounded = offset.min(self.committed_offset());
         if bounded > self.high_watermark {
@@ -313,45 +312,46 @@ impl Log {
         self.check();
     }
 
-    /// The leader epoch that is stamped from now on; never smaller than before.
+    /// Sets the leader epoch for future appends. It panics if the epoch decreases.
     pub fn become_leader(&mut self, epoch: LeaderEpoch) {
         assert!(epoch >= self.spec.leader_epoch, "leader epochs grow: {epoch}");
         self.is_elected &= epoch == self.spec.leader_epoch;
         self.spec.leader_epoch = epoch;
     }
 
-    /// The partition's specification.
+    /// Returns the log's identity, location and configuration.
     pub const fn spec(&self) -> &LogSpec {
         &self.spec
     }
 
-    /// True once `Ready` was told and until it stops.
+    /// Returns whether the log has emitted `Ready` and has not stopped since.
     pub const fn is_running(&self) -> bool {
         matches!(self.phase, Phase::Running)
     }
 
-    /// Whether it failed, or was closed before it was open: its folder is not as a clean stop leaves it.
+    /// Returns whether the log failed or was closed while opening. Its directory is then not in the
+    /// state of a clean shutdown.
     pub const fn has_failed(&self) -> bool {
         matches!(self.phase, Phase::Failed)
     }
 
-    /// Bytes of all segments.
+    /// Returns the total size of all segments in bytes.
     pub fn size_bytes(&self) -> u64 {
         self.segments.iter().map(|segment| segment.bytes).sum()
     }
 
-    /// Segments, the active one included.
+    /// Returns the number of segments, including the active one.
     pub fn segment_count(&self) -> usize {
         self.segments.len()
     }
 
-    /// Files open. Zero for a log that nobody uses.
+    /// Returns the number of open segment files, which is zero for an idle log.
     pub fn open_file_count(&self) -> usize {
         let open = |segment: &&Segment| segment.file.get().is_some();
         self.segments.iter().filter(open).count() + usize::from(self.appender.has_next_file())
     }
 
-    /// Memory of this log on the heap, bytes, roughly; the struct itself comes on top.
+    /// Estimates the log's heap memory in bytes, excluding the struct itself.
     pub fn memory_bytes(&self) -> usize {
         let indexes: usize = self
             .segments
@@ -374,24 +374,24 @@ impl Log {
         self.segments.last_mut().expect("a running log has an active segment")
     }
 
-    /// The segment of that base offset, if it is still there.
+    /// Returns the segment with this base offset, if it still exists.
     pub(crate) fn segment_mut(&mut self, base: Offset) -> Option<&mut Segment> {
         let index =
             self.segments.binary_search_by_key(&base, |segment| segment.base_offset).ok()?;
         self.segments.get_mut(index)
     }
 
-    /// The segment that holds `offset` if any does: the last one that starts at or before it.
+    /// Returns the index of the last segment that starts at or before `offset`.
     pub(crate) fn segment_index_of(&self, offset: Offset) -> usize {
         self.segments.partition_point(|segment| segment.base_offset <= offset).saturating_sub(1)
     }
 
-    /// The end of segment `index`: the base of the next, or the written end.
+    /// Returns the end offset of segment `index`: the next segment's base, or the written end.
     pub(crate) fn segment_end(&self, index: usize) -> Offset {
         self.segments.get(index + 1).map_or(self.written, |next| next.base_offset)
     }
 
-    /// Asks for a segment's file, unless that was asked already.
+    /// Starts opening a segment's file, unless it is open or being opened.
     pub(crate) fn open_segment<M>(&mut self, index: usize, ops: &mut Vec<Op<M>>) {
         let is_active = index + 1 == self.segments.len();
         let segment = &mut self.segments[index];
@@ -412,9 +412,9 @@ impl Log {
         ops.push(Op::Open { token, path, mode });
     }
 
-    /// The invariants that cost nothing; after everything that moves an offset.
+    /// Checks the cheap invariants. It runs after every change of an offset.
     pub(crate) fn check(&self) {
-        // A log may fail, or be deleted, in the middle of being opened anew.
+        // A log may fail or be deleted while it is being reopened.
         if matches!(
             self.phase,
             Phase::Opening(_) | Phase::Failed | Phase::Deleting | Phase::Deleted
@@ -447,7 +447,7 @@ impl Log {
         );
     }
 
-    /// Everything that must hold, at any cost. For tests and the simulator, after every step.
+    /// Checks all invariants, however expensive. Tests and the simulator call it after every step.
     pub fn verify(&self) {
         if matches!(self.phase, Phase::Opening(_)) {
             return;

@@ -1,7 +1,6 @@
-//! A batch with its body unpacked: records with their offsets and timestamps in the log.
+//! Decompresses a stored batch and yields its records with absolute offsets and timestamps.
 //!
-//! For whoever must look inside a stored batch: the search by timestamp, compaction, recovery's
-//! transaction markers, the tools.
+//! Timestamp lookups, compaction, the recovery of transaction markers and the tools use it.
 
 use std::borrow::Cow;
 
@@ -14,23 +13,23 @@ use crate::ids::Offset;
 use crate::legacy::{self, UnpackError};
 use crate::record::{Record, RecordError, RecordIter};
 
-/// Why a batch cannot be looked into.
+/// The reason that a batch's records cannot be decoded.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum OpenError {
-    /// No codec has this number.
+    /// The attributes name an unknown codec.
     UnknownCodec {
-        /// 5 to 7.
+        /// The codec ID, from 5 to 7.
         id: i16,
     },
-    /// The body cannot be unpacked.
+    /// The records cannot be decompressed.
     Compression(CompressionError),
-    /// The body is not the records that the header declares.
+    /// The records are malformed or do not match the header.
     Body(RecordError),
-    /// A control record is not one.
+    /// A control record is malformed.
     Control(WireError),
-    /// A message of format 0 or 1 is not one.
+    /// A legacy message of format 0 or 1 is malformed.
     Message(WireError),
-    /// The messages in a wrapper lie too far apart.
+    /// The offsets in a legacy wrapper message are 2^31 or more apart.
     Offsets,
 }
 
@@ -71,18 +70,18 @@ impl From<UnpackError> for OpenError {
     }
 }
 
-/// A record and its place in the log.
+/// A record with its absolute offset and timestamp.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LogRecord<'a> {
-    /// Its offset.
+    /// The record's offset in the partition.
     pub offset: Offset,
-    /// Its timestamp as readers see it, ms; -1 for none.
+    /// The timestamp that consumers see, in milliseconds, or -1 if there is none.
     pub timestamp: i64,
-    /// Key, value, headers.
+    /// The record's key, value and headers.
     pub record: Record<'a>,
 }
 
-/// A batch whose body is at hand.
+/// A batch whose records are decompressed and can be iterated.
 #[derive(Clone, Debug)]
 pub struct OpenBatch<'a> {
     /// The batch's header.
@@ -91,10 +90,10 @@ pub struct OpenBatch<'a> {
 }
 
 impl<'a> OpenBatch<'a> {
-    /// Unpacks the batch; copies nothing if it is not packed.
+    /// Decompresses a batch, or borrows its records if they are not compressed.
     ///
-    /// - `limit_bytes`: most bytes that the body may unpack to.
-    /// - Messages of formats 0 and 1 are opened, too: the header is that of a batch with their records.
+    /// - `limit_bytes` is the maximum decompressed size.
+    /// - A legacy message of format 0 or 1 is converted to an equivalent batch.
     pub fn open(view: &BatchView<'a>, limit_bytes: usize) -> Result<Self, OpenError> {
         if legacy::is_message(view.bytes) {
             let (header, body) = legacy::unpack(&view.header, view.bytes, limit_bytes)?;
@@ -110,12 +109,12 @@ impl<'a> OpenBatch<'a> {
         Ok(Self { header: view.header, body })
     }
 
-    /// The body, not packed.
+    /// Returns the uncompressed record bytes.
     pub fn body(&self) -> &[u8] {
         &self.body
     }
 
-    /// The records, front to back; after an error the walk is over.
+    /// Iterates over the records in order. Iteration ends after an error.
     pub fn records(&self) -> impl Iterator<Item = Result<LogRecord<'_>, RecordError>> {
         let header = self.header;
         RecordIter::new(&self.body, header.record_count).map(move |record| {
@@ -128,10 +127,8 @@ impl<'a> OpenBatch<'a> {
         })
     }
 
-    /// The first record at or behind `start` whose timestamp is at least `target`, as ListOffsets
-    /// by timestamp asks for it.
-    ///
-    /// - `target`: ms. `start`: records below it are not readable any more.
+    /// Finds the first record at or after `start` with a timestamp of at least `target`
+    /// milliseconds, for ListOffsets. Records below `start` have been deleted.
     pub fn first_at_or_after(
         &self,
         target: i64,
@@ -146,7 +143,8 @@ impl<'a> OpenBatch<'a> {
         Ok(None)
     }
 
-    /// The first record that carries the batch's largest timestamp, as ListOffsets -3 asks for it.
+    /// Finds the first record with the batch's largest timestamp, for ListOffsets with timestamp
+    /// -3.
     pub fn first_of_max_timestamp(&self) -> Result<Option<LogRecord<'_>>, RecordError> {
         let mut best: Option<LogRecord<'_>> = None;
         for record in self.records() {
@@ -159,7 +157,7 @@ impl<'a> OpenBatch<'a> {
     }
 }
 
-/// A record's timestamp as readers see it, ms. The sum wraps as Kafka's does.
+/// Returns the timestamp that consumers see for a record. The sum wraps, as in Kafka.
 pub(crate) fn timestamp_of(header: &BatchHeader, record: &Record<'_>) -> i64 {
     match header.timestamp_type() {
         TimestampType::CreateTime => header.base_timestamp.wrapping_add(record.timestamp_delta),

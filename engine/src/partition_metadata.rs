@@ -1,5 +1,4 @@
-//! Three small text files of Kafka's: `partition.metadata`, `meta.properties` and
-//! `.kafka_cleanshutdown`.
+//! Kafka's `partition.metadata`, `meta.properties` and `.kafka_cleanshutdown` files.
 //!
 //! ```text
 //!  partition.metadata          meta.properties                        .kafka_cleanshutdown
@@ -8,8 +7,8 @@
 //!                              cluster.id=…  node.id=…  directory.id=…  (one a line)
 //! ```
 //!
-//! A folder whose files contradict the cluster's metadata is refused by the broker, not here: this
-//! file only turns text into values and back. Keys that are not known are let be, as Kafka does.
+//! This module only parses and formats the files. The broker rejects a directory whose files
+//! contradict the cluster metadata. As in Kafka, unknown keys are ignored.
 
 use std::fmt::Write as _;
 
@@ -17,18 +16,18 @@ use millrace_wire::Uuid;
 
 use crate::checkpoint_file::{TextError, number, utf8};
 
-/// In a partition's folder: which topic it belongs to.
+/// The file in a partition directory that holds the topic ID.
 pub const PARTITION_METADATA_FILE: &str = "partition.metadata";
-/// In a log folder: which cluster, node and folder it is.
+/// The file in a log directory that holds the cluster, node and directory IDs.
 pub const META_PROPERTIES_FILE: &str = "meta.properties";
-/// In a log folder while no broker runs on it: the last one ended in order.
+/// The marker in a log directory that exists from a clean shutdown until the next startup.
 pub const CLEAN_SHUTDOWN_FILE: &str = ".kafka_cleanshutdown";
 
-/// Why a `meta.properties` of version 0 is refused.
+/// The error for a `meta.properties` file of version 0.
 const OF_ZOOKEEPER: &str = "version 0 is of an Apache Kafka with ZooKeeper, where its topics are \
     written down; migrate it to KRaft first, as Apache Kafka 3.9 does, and start again";
 
-/// Why one is refused that a full disk or a power loss has emptied.
+/// The error for a `meta.properties` file that a full disk or a power loss left empty.
 const WITHOUT_VERSION: &str = "the version is missing; if the file is damaged, restore it, or remove it \
     and start once with CLUSTER_ID=… in the environment";
 
@@ -37,7 +36,7 @@ pub fn write_partition_metadata(topic_id: Uuid) -> String {
     format!("version: 0\ntopic_id: {topic_id}")
 }
 
-/// Reads `partition.metadata`. The id of no topic is refused.
+/// Parses `partition.metadata`. A reserved ID that names no topic is an error.
 pub fn read_partition_metadata(bytes: &[u8]) -> Result<Uuid, TextError> {
     let mut lines = utf8(bytes)?.lines();
     let version = lines.next().and_then(|text| text.strip_prefix("version:"));
@@ -60,14 +59,14 @@ pub fn read_partition_metadata(bytes: &[u8]) -> Result<Uuid, TextError> {
     Ok(topic_id)
 }
 
-/// What `meta.properties` says.
+/// The content of a `meta.properties` file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MetaProperties {
-    /// The cluster that the folder belongs to.
+    /// The cluster that the log directory belongs to.
     pub cluster_id: String,
-    /// The node whose folder it is.
+    /// The node that the log directory belongs to.
     pub node_id: i32,
-    /// The folder itself; folders of Kafka before 3.7 have none.
+    /// The ID of the log directory. Kafka versions before 3.7 do not write one.
     pub directory_id: Option<Uuid>,
 }
 
@@ -83,7 +82,7 @@ pub fn write_meta_properties(properties: &MetaProperties) -> String {
     text
 }
 
-/// Reads `meta.properties`, version 1. A later line with the same key counts.
+/// Parses version 1 of `meta.properties`. If a key is repeated, the last value applies.
 pub fn read_meta_properties(bytes: &[u8]) -> Result<MetaProperties, TextError> {
     let text = utf8(bytes)?;
     let end = text.lines().count() + 1;
@@ -143,7 +142,7 @@ fn property(line: usize, text: &str) -> Result<Option<(String, String)>, TextErr
     }
     let mut rest = characters.as_str().trim_start();
     if !matches!(ended_by, Some('=' | ':')) {
-        // A blank ended the key; the separator may still follow, or be left out.
+        // Whitespace ended the key, and an optional separator may follow.
         rest = rest.strip_prefix(['=', ':']).unwrap_or(rest).trim_start();
     }
     let mut value = String::new();
@@ -157,7 +156,7 @@ fn property(line: usize, text: &str) -> Result<Option<(String, String)>, TextErr
     Ok(Some((key, value)))
 }
 
-/// The character behind a backslash.
+/// Decodes the escape sequence that follows a backslash.
 fn unescaped(line: usize, rest: &mut std::str::Chars<'_>) -> Result<char, TextError> {
     let reason = "an escape is not finished";
     match rest.next().ok_or(TextError { line, reason })? {
@@ -177,7 +176,7 @@ fn unescaped(line: usize, rest: &mut std::str::Chars<'_>) -> Result<char, TextEr
     }
 }
 
-/// A value as Java writes it: what would read as something else gets a backslash.
+/// Escapes a value in the same way as Java's `Properties`.
 fn escaped(value: &str) -> String {
     let mut text = String::with_capacity(value.len());
     for (index, character) in value.chars().enumerate() {
@@ -200,18 +199,19 @@ fn escaped(value: &str) -> String {
     text
 }
 
-/// The text of `.kafka_cleanshutdown`, version 0, byte for byte as Kafka writes it. A Kafka that does
-/// not find its key in the file takes the stop for an unclean one, and holds elections by that.
+/// Formats version 0 of `.kafka_cleanshutdown` exactly as Kafka does. If Kafka does not find its
+/// key in the file, it treats the shutdown as unclean, which affects leader elections.
 ///
-/// - `broker_epoch`: of the registration that ended; -1 if there was none.
+/// `broker_epoch` is the epoch of the registration that ended, or -1 if there was none.
 pub fn write_clean_shutdown(broker_epoch: i64) -> String {
     format!(r#"{{"version":0,"brokerEpoch":{broker_epoch}}}"#)
 }
 
-/// The broker epoch in `.kafka_cleanshutdown`; -1 if it holds none.
+/// Returns the broker epoch in `.kafka_cleanshutdown`, or -1 if the file has none.
 ///
-/// That the file exists is what counts. Kafka before 3.8 leaves it empty, and whatever cannot be
-/// read is `None` and no error: the stop was clean all the same. `broker_epoch` is an older key.
+/// The file's existence alone marks a clean shutdown, and Kafka before 3.8 leaves it empty.
+/// Unparsable content therefore returns `None` instead of an error. The older key `broker_epoch` is
+/// also accepted.
 pub fn read_clean_shutdown(bytes: &[u8]) -> Option<i64> {
     let text = std::str::from_utf8(bytes).ok()?.trim();
     let mut rest = text.strip_prefix('{')?.strip_suffix('}')?.trim();
@@ -232,7 +232,7 @@ pub fn read_clean_shutdown(bytes: &[u8]) -> Option<i64> {
     Some(broker_epoch)
 }
 
-/// A JSON string without escapes, or a number, and what follows it.
+/// Splits a JSON number, or a string without escapes, from the start of `text`.
 fn json_scalar(text: &str) -> Option<(&str, &str)> {
     if let Some(inside) = text.strip_prefix('"') {
         let (value, behind) = inside.split_once('"')?;
@@ -306,7 +306,7 @@ mod tests {
 
     #[test]
     fn the_clean_shutdown_marker_has_kafkas_text() {
-        // As `CleanShutdownFileHandler` of Apache Kafka 4.3.1 and 4.4.0 writes it.
+        // This is the text that `CleanShutdownFileHandler` writes in Kafka 4.3.1 and 4.4.0.
         assert_eq!(write_clean_shutdown(7), r#"{"version":0,"brokerEpoch":7}"#);
         assert_eq!(read_clean_shutdown(write_clean_shutdown(-1).as_bytes()), Some(-1));
         assert_eq!(read_clean_shutdown(br#"{"broker_epoch":"12","version":"0"}"#), Some(12));

@@ -1,4 +1,5 @@
-//! Kafka's producer snapshot file, `<offset>.snapshot`: the producer state at that offset.
+//! Kafka's producer snapshot file, `<offset>.snapshot`, which holds the producer state at that
+//! offset.
 //!
 //! ```text
 //! version i16 = 1 │ crc u32: CRC-32C of all that follows │ count i32 │ entries, 46 bytes each:
@@ -6,11 +7,11 @@
 //!   │ timestamp i64 │ coordinator epoch i32 │ first offset of the open transaction i64 (-1 none)
 //! ```
 //!
-//! Entries are written in the order of producer ids. A producer has one entry for each batch that is
-//! remembered, oldest first, where Kafka writes the newest alone: a client that repeats its five
-//! batches under way after a restart would otherwise be told that the older ones are out of order,
-//! start a new epoch, and have them appended a second time. Kafka reads such a file too: of entries
-//! with one id the last counts.
+//! Entries are sorted by producer ID. Kafka writes only each producer's newest batch, but this
+//! module writes one entry per tracked batch, oldest first. Otherwise a client that retries its
+//! five in-flight batches after a restart would get an out-of-order error for the older ones, start
+//! a new epoch, and append them twice. Kafka can read such a file, and uses the last entry for each
+//! ID.
 
 use millrace_wire::{Reader, WireError, Writer};
 
@@ -21,31 +22,32 @@ use crate::producer_state::{BatchMetadata, ProducerEntry, ProducerState, Restore
 /// The version that is written, and the only one that is read.
 pub const SNAPSHOT_VERSION: i16 = 1;
 
-/// Version and CRC; the CRC covers what follows.
+/// The length of the version and the CRC, which covers the rest of the file.
 const FRONT_BYTES: usize = 6;
 const CRC_POSITION: usize = 2;
 const ENTRY_BYTES: usize = 46;
 
-/// Why a snapshot file cannot be used; an older one or the log has the same facts.
+/// The reason that a snapshot file cannot be used. The state can still be rebuilt from an older
+/// snapshot or from the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SnapshotError {
-    /// Not version 1.
+    /// The snapshot's version is not 1.
     Version {
-        /// As read.
+        /// The version found in the file.
         version: i16,
     },
-    /// The CRC is not that of the bytes.
+    /// The CRC does not match the content.
     Crc {
-        /// As read.
+        /// The CRC found in the file.
         stored: u32,
-        /// Of the bytes.
+        /// The CRC computed from the content.
         computed: u32,
     },
-    /// Cut, or its count disagrees with its length.
+    /// The file is truncated, or its entry count does not match its length.
     Wire(WireError),
-    /// Bytes behind the last entry.
+    /// The file has data after the last entry.
     Remaining {
-        /// How many.
+        /// The number of extra bytes.
         bytes: usize,
     },
 }
@@ -71,7 +73,7 @@ impl From<WireError> for SnapshotError {
     }
 }
 
-/// The bytes of a snapshot of `state`.
+/// Encodes `state` as the content of a snapshot file.
 pub fn encode(state: &ProducerState) -> Vec<u8> {
     let count: usize = state.iter().map(|(_, entry)| entry.batches().len().max(1)).sum();
     let mut writer = Writer::over(Vec::with_capacity(FRONT_BYTES + 4 + ENTRY_BYTES * count));
@@ -109,9 +111,9 @@ fn write_entry(
     writer.i64(entry.txn_first_offset.map_or(-1, |offset| offset.0));
 }
 
-/// The state that a snapshot holds.
+/// Decodes the producer state in a snapshot file.
 ///
-/// The caller drops producers that expired meanwhile ([`ProducerState::expire`]).
+/// The caller must remove producers that have expired since ([`ProducerState::expire`]).
 pub fn decode(bytes: &[u8]) -> Result<ProducerState, SnapshotError> {
     let mut reader = Reader::new(bytes);
     let version = reader.i16()?;
@@ -179,7 +181,7 @@ mod tests {
         }
     }
 
-    // Put together by hand from the schema that Kafka's snapshot reader declares.
+    // These bytes were assembled from the schema that Kafka's snapshot reader declares.
     const GOLDEN: &[u8] = b"\x00\x01\x72\xce\xf0\x1d\x00\x00\x00\x02\
         \x00\x00\x00\x00\x00\x00\x00\x07\x00\x02\x00\x00\x00\x0b\x00\x00\x00\x00\x00\x00\x00\x66\
         \x00\x00\x00\x02\x00\x00\x00\x00\x00\x00\x03\x04\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\
@@ -201,7 +203,7 @@ mod tests {
         assert_eq!(encode(&ProducerState::default()).len(), 10);
     }
 
-    // Found by the simulator: after a restart a client's older batches under way were out of order.
+    // After a restart, retries of a client's older in-flight batches must count as duplicates.
     #[test]
     fn every_remembered_batch_survives() {
         let mut state = ProducerState::default();

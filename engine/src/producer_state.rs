@@ -1,8 +1,8 @@
-//! What a partition remembers of its idempotent and transactional producers (KIP-98).
+//! A partition's state for idempotent and transactional producers (KIP-98).
 //!
-//! Per producer: its epoch, the last five batches (sequences, offsets, timestamp), the coordinator
-//! that last ended a transaction, and where the open transaction starts. From this an append is
-//! judged: new, a duplicate that is answered with its old offset, out of order, or fenced.
+//! Each producer has an epoch, its last five batches (sequence numbers, offsets and timestamp), the
+//! epoch of the coordinator that last ended a transaction, and the first offset of its open
+//! transaction. This state classifies an append as new, duplicate, out of order or fenced.
 //!
 //! ```text
 //!  batch of producer P          known epoch             known sequences          verdict
@@ -16,13 +16,14 @@
 //!  not transactional            -                       open transaction         InvalidTxnState (48)
 //! ```
 //!
-//! The log asks [`ProducerState::check`] with a client's batch, and after stamping tells
-//! [`ProducerState::record`] about every batch that goes into the log, its own or one replayed
-//! by recovery. Both are the same function of the log's content: recovery from a snapshot and the
-//! tail gives the state that was lost, save that a snapshot keeps one batch per producer.
+//! The log calls [`ProducerState::check`] for each client batch. It calls [`ProducerState::record`]
+//! for every batch that is appended or replayed by recovery. The state depends only on the log's
+//! content, so a snapshot plus the log's tail reproduces it, except that Kafka's snapshots keep
+//! only one batch per producer.
 //!
-//! A producer is forgotten only when it expires: the retry of a forgotten producer would be stored a second
-//! time. Memory is bounded by refusing new producers instead ([`ProducerState::check_room`]).
+//! A producer is removed only when it expires, because a retry from an evicted producer would be
+//! stored twice. Memory is limited by rejecting new producers instead
+//! ([`ProducerState::check_room`]).
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -31,50 +32,50 @@ use millrace_io::WallMs;
 use crate::batch::BatchHeader;
 use crate::ids::{Offset, ProducerId};
 
-/// Batches remembered per producer: clients keep at most five requests in flight (KIP-98), so a
-/// retry is never of a batch further back.
+/// The number of batches tracked per producer. Clients have at most five requests in flight
+/// (KIP-98), so they never retry an older batch.
 pub const BATCHES_PER_PRODUCER: usize = 5;
 
-/// Epoch of a producer that was never heard of. Kafka: `NO_PRODUCER_EPOCH`.
+/// The epoch of an unknown producer. Kafka: `NO_PRODUCER_EPOCH`.
 pub const NO_PRODUCER_EPOCH: i16 = -1;
 
-/// One remembered batch.
+/// The metadata of a recent batch, used to detect duplicates.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct BatchMetadata {
-    /// Sequence of its last record.
+    /// The sequence number of the batch's last record.
     pub last_sequence: i32,
-    /// Offset of its last record.
+    /// The offset of the batch's last record.
     pub last_offset: Offset,
-    /// Last offset minus first, and the same for sequences.
+    /// The last offset minus the first. The same delta applies to sequence numbers.
     pub offset_delta: i32,
-    /// Its largest timestamp, ms.
+    /// The batch's largest timestamp in milliseconds.
     pub timestamp: i64,
 }
 
 impl BatchMetadata {
-    /// Sequence of its first record; sequences wrap from 2^31 - 1 to 0.
+    /// Returns the first record's sequence number. Sequence numbers wrap from 2^31 - 1 to 0.
     pub const fn base_sequence(&self) -> i32 {
         self.last_sequence.wrapping_sub(self.offset_delta) & i32::MAX
     }
 
-    /// Offset of its first record.
+    /// Returns the offset of the batch's first record.
     pub const fn base_offset(&self) -> Offset {
         self.last_offset.plus(-(self.offset_delta as i64))
     }
 }
 
-/// What is known of one producer.
+/// The state of one producer in a partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ProducerEntry {
-    /// Its latest epoch.
+    /// The producer's latest known epoch.
     pub epoch: i16,
-    /// Epoch of the coordinator that last ended a transaction of it, or -1.
+    /// The epoch of the coordinator that last ended one of the producer's transactions, or -1.
     pub coordinator_epoch: i32,
-    /// Largest timestamp of what it last appended, ms; what expiry looks at.
+    /// The largest timestamp of the producer's last append, in milliseconds. Expiry is based on it.
     pub last_timestamp: i64,
-    /// Where its open transaction starts, if one is open.
+    /// The first offset of the producer's open transaction, if any.
     pub txn_first_offset: Option<Offset>,
-    /// Offset of the last batch or marker of it: how far back in the log it is.
+    /// The offset of the producer's last batch or marker.
     last_seen: Offset,
     batches: [BatchMetadata; BATCHES_PER_PRODUCER],
     batch_count: usize,
@@ -98,22 +99,22 @@ impl ProducerEntry {
         }
     }
 
-    /// The remembered batches, oldest first.
+    /// Returns the tracked batches, oldest first.
     pub fn batches(&self) -> &[BatchMetadata] {
         self.batches.get(..self.batch_count).unwrap_or_default()
     }
 
-    /// The newest remembered batch.
+    /// Returns the newest tracked batch.
     pub fn last_batch(&self) -> Option<&BatchMetadata> {
         self.batches().last()
     }
 
-    /// Offset of the last batch or marker of it, -1 if there was none.
+    /// Returns the offset of the producer's last batch or marker, or -1 if it is unknown.
     pub const fn last_seen(&self) -> Offset {
         self.last_seen
     }
 
-    /// Sequence of the last record, or -1 if no batch of this epoch is remembered.
+    /// Returns the last sequence number, or -1 if no batch of this epoch is tracked.
     pub fn last_sequence(&self) -> i32 {
         self.last_batch().map_or(-1, |batch| batch.last_sequence)
     }
@@ -138,30 +139,31 @@ impl ProducerEntry {
     }
 }
 
-/// What is to be done with a client's batch that is in order.
+/// The action for a client batch that passed the producer checks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Admission {
-    /// Append it.
+    /// The batch is new and must be appended.
     Append,
-    /// It is in the log already: answer with where and when. Kafka: no error, the old offset.
+    /// The batch is already in the log. As in Kafka, the response has no error and the original
+    /// offset and timestamp.
     Duplicate(BatchMetadata),
 }
 
-/// Why a client's batch is refused.
+/// The reason that a batch fails the producer checks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ProducerError {
     /// A newer instance of the producer has written. Kafka: 47 INVALID_PRODUCER_EPOCH.
     InvalidEpoch {
-        /// The producer.
+        /// The ID of the producer whose batch was rejected.
         producer_id: ProducerId,
         /// The batch's epoch.
         epoch: i16,
-        /// The latest known.
+        /// The producer's latest known epoch.
         current: i16,
     },
-    /// A batch before it is missing. Kafka: 45 OUT_OF_ORDER_SEQUENCE_NUMBER.
+    /// An earlier batch is missing. Kafka: 45 OUT_OF_ORDER_SEQUENCE_NUMBER.
     OutOfOrder {
-        /// The producer.
+        /// The ID of the producer whose batch was rejected.
         producer_id: ProducerId,
         /// The batch's first sequence.
         base_sequence: i32,
@@ -170,32 +172,33 @@ pub enum ProducerError {
     },
     /// A new epoch that does not start at sequence 0. Kafka: 45 OUT_OF_ORDER_SEQUENCE_NUMBER.
     NewEpochNotAtZero {
-        /// The producer.
+        /// The ID of the producer whose batch was rejected.
         producer_id: ProducerId,
         /// The batch's epoch.
         epoch: i16,
         /// The batch's first sequence.
         base_sequence: i32,
-        /// The epoch known until now.
+        /// The producer's previous epoch.
         current: i16,
     },
-    /// A plain batch while the producer's transaction is open. Kafka: 48 INVALID_TXN_STATE.
+    /// A non-transactional batch arrived during an open transaction. Kafka: 48 INVALID_TXN_STATE.
     NotTransactional {
-        /// The producer.
+        /// The ID of the producer whose batch was rejected.
         producer_id: ProducerId,
     },
     /// A marker from a coordinator that was replaced. Kafka: 52 TRANSACTION_COORDINATOR_FENCED.
     CoordinatorFenced {
-        /// The producer.
+        /// The ID of the producer whose batch was rejected.
         producer_id: ProducerId,
         /// The marker's coordinator epoch.
         coordinator_epoch: i32,
-        /// The latest known.
+        /// The latest known coordinator epoch.
         current: i32,
     },
-    /// The partition already tracks as many producers as it may, and this one is new. Kafka has no such limit.
+    /// The producer is new and the partition has reached its producer limit. Kafka has no such
+    /// limit.
     TooManyProducers {
-        /// How many.
+        /// The number of producers that the partition tracks.
         count: usize,
     },
 }
@@ -238,35 +241,35 @@ impl std::error::Error for ProducerError {}
 /// A transaction that a marker ended, for the transaction index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CompletedTxn {
-    /// Whose it was.
+    /// The producer that ran the transaction.
     pub producer_id: ProducerId,
-    /// Its first record.
+    /// The offset of the transaction's first record.
     pub first_offset: Offset,
-    /// Its marker.
+    /// The offset of the transaction's marker.
     pub last_offset: Offset,
     /// Whether it was committed or aborted.
     pub outcome: TxnOutcome,
-    /// First offset that is still undecided once this one is: what the index entry stores.
+    /// The first offset that is still undecided after this transaction, as stored in the index.
     pub last_stable_offset: Offset,
 }
 
 /// How a transaction ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TxnOutcome {
-    /// Its records count.
+    /// The transaction's records are visible to all consumers.
     Committed,
-    /// Its records are skipped by read_committed consumers.
+    /// The transaction's records are skipped by `read_committed` consumers.
     Aborted,
 }
 
-/// What a transaction marker says (control record type 0 or 1).
+/// The content of a transaction marker (control record type 0 or 1).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct EndTxn {
-    /// Commit or abort.
+    /// Whether the marker commits or aborts the transaction.
     pub outcome: TxnOutcome,
     /// Epoch of the coordinator that wrote it.
     pub coordinator_epoch: i32,
-    /// The marker record's timestamp, ms.
+    /// The marker record's timestamp in milliseconds.
     pub timestamp: i64,
 }
 
@@ -276,13 +279,14 @@ pub struct ProducerState {
     producers: BTreeMap<ProducerId, ProducerEntry>,
     /// Open transactions by their first offset.
     ongoing: BTreeMap<Offset, ProducerId>,
-    /// Ended transactions whose marker is not below the high watermark yet: first offset, and the marker's.
+    /// Maps the first offset of each ended transaction to its marker's offset, until the high
+    /// watermark passes the marker.
     unreplicated: BTreeMap<Offset, Offset>,
-    /// Where producers that are not known must go on, see [`Self::note_refused`].
+    /// The sequence numbers at which unknown producers must resume. See [`Self::note_refused`].
     refused: VecDeque<Refused>,
 }
 
-/// A batch of a producer that is not known was refused; it will come again.
+/// A rejected batch of an unknown producer, which the producer will retry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Refused {
     producer_id: ProducerId,
@@ -290,11 +294,11 @@ struct Refused {
     base_sequence: i32,
 }
 
-/// Producers of which a first refused batch is remembered.
+/// The maximum number of unknown producers whose first rejected batch is tracked.
 const REFUSED_MAX: usize = 1024;
 
 impl ProducerState {
-    /// Refuses a batch of a new producer if `producers_max` are tracked already. Changes nothing.
+    /// Rejects a batch from a new producer if `producers_max` producers are already tracked.
     pub fn check_room(
         &self,
         header: &BatchHeader,
@@ -307,11 +311,11 @@ impl ProducerState {
         Ok(())
     }
 
-    /// Judges a client's batch before it is appended. Changes nothing.
+    /// Checks a client's batch before it is appended.
     ///
-    /// - A batch without a producer id is always [`Admission::Append`].
-    /// - A negative sequence passes validation from a coordinator only (offsets committed in a
-    ///   transaction); then the epoch alone is judged.
+    /// - A batch without a producer ID always gets [`Admission::Append`].
+    /// - Only a coordinator's batches (transactional offset commits) pass validation with a
+    ///   negative sequence number. For those, only the epoch is checked.
     pub fn check(&self, header: &BatchHeader) -> Result<Admission, ProducerError> {
         let producer_id = header.producer_id;
         if !producer_id.is_some() {
@@ -335,9 +339,10 @@ impl ProducerState {
         Ok(Admission::Append)
     }
 
-    /// A batch was refused for want of space or time: its client sends it again. A producer that
-    /// is not known may begin with any sequence, so without this note the batch behind it, on its
-    /// way already, would be taken before it, and it never after.
+    /// Records that a batch was rejected with a retriable error, such as a full disk or a timeout.
+    ///
+    /// An unknown producer may start at any sequence number. Without this record, its next
+    /// in-flight batch would be accepted first, and the rejected batch could never be appended.
     pub fn note_refused(&mut self, header: &BatchHeader) {
         let BatchHeader { producer_id, producer_epoch: epoch, base_sequence, .. } = *header;
         let is_first = producer_id.is_some()
@@ -354,7 +359,7 @@ impl ProducerState {
         self.refused.iter().find(|it| it.producer_id == producer_id && it.epoch == epoch)
     }
 
-    /// Judges a batch of a producer that is not known.
+    /// Checks that an unknown producer's batch does not skip one that was rejected.
     fn check_refused(&self, header: &BatchHeader) -> Result<(), ProducerError> {
         let BatchHeader { producer_id, producer_epoch: epoch, base_sequence, .. } = *header;
         match self.refused_of(producer_id, epoch) {
@@ -366,7 +371,7 @@ impl ProducerState {
         }
     }
 
-    /// Judges a transaction marker before it is appended. Changes nothing.
+    /// Checks a transaction marker before it is appended.
     pub fn check_marker(&self, header: &BatchHeader, marker: EndTxn) -> Result<(), ProducerError> {
         let producer_id = header.producer_id;
         let Some(entry) = self.producers.get(&producer_id) else { return Ok(()) };
@@ -381,11 +386,11 @@ impl ProducerState {
         Ok(())
     }
 
-    /// Judges a marker whose epoch was raised for it, beyond [`Self::check_marker`]: with the known epoch
-    /// it comes again, and must not end the transaction that was begun since.
+    /// Checks a marker that bumps the producer epoch, in addition to [`Self::check_marker`]. If it
+    /// carries the current epoch it is a retry, and must not end a transaction that began since.
     pub fn check_raised(&self, header: &BatchHeader) -> Result<(), ProducerError> {
         let BatchHeader { producer_id, producer_epoch: epoch, .. } = *header;
-        // The last epoch of all stands in markers only, and cannot be raised.
+        // The maximum epoch appears only in markers and cannot be bumped.
         match self.producers.get(&producer_id) {
             Some(entry) if self.is_in_transaction(producer_id, epoch) && epoch < i16::MAX => {
                 Err(ProducerError::InvalidEpoch { producer_id, epoch, current: entry.epoch })
@@ -400,11 +405,11 @@ impl ProducerState {
         entry.is_some_and(|it| it.txn_first_offset.is_some() && it.epoch == epoch)
     }
 
-    /// Remembers a data batch that goes into the log, or was found there.
+    /// Updates the state for a data batch that was appended or recovered.
     ///
-    /// - `header`: as it stands in the log, with its final offsets and timestamps.
-    /// - Nothing is judged: the log is right. Control batches and batches without a producer id
-    ///   are ignored.
+    /// - `header` is the header as stored, with its final offsets and timestamps.
+    /// - No checks are made, because the log is authoritative. Control batches and batches without
+    ///   a producer ID are ignored.
     pub fn record(&mut self, header: &BatchHeader) {
         let producer_id = header.producer_id;
         if !producer_id.is_some() || header.is_control() {
@@ -428,9 +433,9 @@ impl ProducerState {
         }
     }
 
-    /// Remembers a transaction marker that goes into the log, or was found there.
+    /// Updates the state for a transaction marker that was appended or recovered.
     ///
-    /// - Returns the transaction that it ends; `None` if the producer had none open here.
+    /// Returns the transaction that it ends, or `None` if the producer had none open here.
     pub fn record_marker(&mut self, header: &BatchHeader, marker: EndTxn) -> Option<CompletedTxn> {
         let producer_id = header.producer_id;
         if !producer_id.is_some() {
@@ -455,13 +460,13 @@ impl ProducerState {
         })
     }
 
-    /// First record of the earliest transaction without a marker.
+    /// Returns the first offset of the earliest transaction that has no marker.
     pub fn first_undecided_offset(&self) -> Option<Offset> {
         self.ongoing.keys().next().copied()
     }
 
-    /// First record whose fate consumers may not be told yet: undecided, or decided by a marker at
-    /// or above the high watermark. The last stable offset is the smaller of this and the watermark.
+    /// Returns the first offset of a transaction that is undecided or whose marker is at or above
+    /// the high watermark. The last stable offset is the smaller of this and the high watermark.
     pub fn first_unstable_offset(&self) -> Option<Offset> {
         let unreplicated = self.unreplicated.keys().next().copied();
         match (self.first_undecided_offset(), unreplicated) {
@@ -470,17 +475,17 @@ impl ProducerState {
         }
     }
 
-    /// Forgets ended transactions whose marker is below the high watermark, or below the log start.
+    /// Drops ended transactions whose marker is below the high watermark or the log start offset.
     pub fn on_high_watermark(&mut self, high_watermark: Offset) {
         if !self.unreplicated.is_empty() {
             self.unreplicated.retain(|_, marker| *marker >= high_watermark);
         }
     }
 
-    /// Forgets producers that were idle too long. Returns how many.
+    /// Removes idle producers and returns their number.
     ///
-    /// - `expiration_ms`: Kafka's `producer.id.expiration.ms`, against the timestamp of the last
-    ///   batch. A producer with an open transaction stays.
+    /// `expiration_ms` is `producer.id.expiration.ms`, measured from the timestamp of the last
+    /// batch. A producer with an open transaction never expires.
     pub fn expire(&mut self, now: WallMs, expiration_ms: i64) -> usize {
         let before = self.producers.len();
         self.producers.retain(|_, entry| {
@@ -490,7 +495,7 @@ impl ProducerState {
         before - self.producers.len()
     }
 
-    /// Forgets everything.
+    /// Removes all producers and transactions.
     pub fn clear(&mut self) {
         self.producers.clear();
         self.ongoing.clear();
@@ -503,24 +508,23 @@ impl ProducerState {
         self.producers.iter().map(|(producer_id, entry)| (*producer_id, entry))
     }
 
-    /// What is known of one producer.
+    /// Returns the state of one producer, if it is tracked.
     pub fn entry(&self, producer_id: ProducerId) -> Option<&ProducerEntry> {
         self.producers.get(&producer_id)
     }
 
-    /// Producers remembered.
+    /// Returns the number of tracked producers.
     pub fn len(&self) -> usize {
         self.producers.len()
     }
 
-    /// True if no producer is remembered.
+    /// Returns whether no producer is tracked.
     pub fn is_empty(&self) -> bool {
         self.producers.is_empty()
     }
 
-    /// Puts back one producer from a snapshot, with its newest batch if it had one.
-    ///
-    /// - Called again for the same producer and epoch, it adds a newer batch.
+    /// Restores a producer from a snapshot entry. Another call for the same producer and epoch adds
+    /// a newer batch.
     pub fn restore(&mut self, producer_id: ProducerId, restored: RestoredProducer) {
         let known = self.producers.get(&producer_id);
         let known = known.filter(|entry| entry.epoch == restored.epoch);
@@ -539,10 +543,10 @@ impl ProducerState {
         self.producers.insert(producer_id, entry);
     }
 
-    /// Goes back to what was known of one producer before a batch that did not make it into the log.
+    /// Rolls back a producer's state for a batch that could not be written.
     ///
-    /// - `before`: its entry then, or `None` if it was not known. Batches are taken back in the
-    ///   reverse of the order in which they were recorded.
+    /// `before` is the producer's previous entry, or `None` if it was unknown. Batches must be
+    /// rolled back in the reverse order of recording.
     pub fn rewind(&mut self, producer_id: ProducerId, before: Option<ProducerEntry>) {
         if !producer_id.is_some() {
             return;
@@ -560,7 +564,7 @@ impl ProducerState {
         }
     }
 
-    /// Checks what must always hold; walks everything. For the simulator and tests.
+    /// Checks all invariants with a full scan. The simulator and tests call it.
     pub fn verify(&self) {
         let open = self.producers.values().filter(|entry| entry.txn_first_offset.is_some()).count();
         assert_eq!(open, self.ongoing.len(), "open transactions and their index differ");
@@ -575,22 +579,22 @@ impl ProducerState {
     }
 }
 
-/// One producer as a snapshot has it.
+/// One producer's entry in a snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RestoredProducer {
-    /// Its latest epoch.
+    /// The producer's latest known epoch.
     pub epoch: i16,
-    /// Epoch of the coordinator that last ended a transaction of it, or -1.
+    /// The epoch of the coordinator that last ended one of the producer's transactions, or -1.
     pub coordinator_epoch: i32,
-    /// Largest timestamp of what it last appended, ms.
+    /// The largest timestamp of the producer's last append, in milliseconds. Expiry is based on it.
     pub last_timestamp: i64,
-    /// Where its open transaction starts, if one is open.
+    /// The first offset of the producer's open transaction, if any.
     pub txn_first_offset: Option<Offset>,
-    /// Its newest batch.
+    /// The batch that the entry describes, if any.
     pub last_batch: Option<BatchMetadata>,
 }
 
-/// The remembered batch with exactly these sequences.
+/// Finds the tracked batch with exactly the same sequence numbers.
 fn find_duplicate<'a>(entry: &'a ProducerEntry, header: &BatchHeader) -> Option<&'a BatchMetadata> {
     if entry.epoch != header.producer_epoch {
         return None;
@@ -630,7 +634,7 @@ fn check_sequence(header: &BatchHeader, entry: &ProducerEntry) -> Result<(), Pro
             current,
         });
     }
-    // Nothing of this epoch is remembered after a marker alone: -1, so that only 0 follows.
+    // If only a marker was seen in this epoch, the last sequence is -1, so only 0 can follow.
     let last_sequence = entry.last_sequence();
     let expected = if last_sequence == i32::MAX { 0 } else { last_sequence + 1 };
     if base_sequence != expected {

@@ -1,4 +1,4 @@
-//! Reading: from an offset, or a timestamp, to a range of a file. No record passes through here.
+//! The read path, which maps an offset or timestamp to a file range without copying records.
 //!
 //! ```text
 //!  offset ─▶ segment ─▶ recent batches (exact, in memory) ──────────────────────▶ ReadPlan
@@ -6,11 +6,11 @@
 //!                        (loaded once)                                      └─ cold: Prefetch ─┘
 //! ```
 //!
-//! A tail fetch finds its batch in the ring of recent batches and costs no I/O. Everything else is
-//! a job that waits for files, indexes and header bytes and ends in one event.
+//! A fetch at the tail finds its batch in the ring of recent batches and needs no I/O. Any other
+//! read becomes a job that waits for files, indexes and batch headers, and ends with one event.
 //!
-//! A header on the way that is no batch is corruption below the recovery point: the segment is
-//! quarantined from there, [`LogEvent::Corrupt`] tells so, and the read fails.
+//! An invalid header means corruption below the recovery point. The segment is quarantined from
+//! that position, [`LogEvent::Corrupt`] reports it, and the read fails.
 
 pub(crate) mod jobs;
 pub(crate) mod range;
@@ -32,14 +32,14 @@ use crate::wires::Pending;
 pub use crate::read::request::TimestampOutcome;
 pub use crate::read::request::TimestampedOffset;
 
-/// Bytes read at a time to walk batch headers: an index interval and a header.
+/// The size of each read while scanning batch headers. It covers an index interval and a header.
 const WALK_BYTES: u32 = 8192;
 
 impl Log {
-    /// Finds where the batches from an offset on lie.
+    /// Finds the file range of the batches that start at an offset.
     ///
-    /// - Whole batches come back, so the first record may lie before the offset; clients skip.
-    /// - One segment at most is answered from.
+    /// - Reads start at a batch boundary, so clients must skip records below the requested offset.
+    /// - The range never spans more than one segment.
     pub fn read<M>(&mut self, now: Now, request: ReadRequest, ops: &mut Vec<Op<M>>) -> ReadOutcome {
         if let Some(outcome) = self.respond_without_bytes(&request) {
             return outcome;
@@ -54,8 +54,8 @@ impl Log {
         )
     }
 
-    /// As [`Self::read`], if the answer is known without a file operation; else `None`, and nothing
-    /// has changed. `request.ticket` is not used.
+    /// Like [`Self::read`], but returns `None` without side effects if the read would need I/O.
+    /// `request.ticket` is not used.
     pub fn read_recent(&mut self, now: Now, request: ReadRequest) -> Option<ReadOutcome> {
         if let Some(outcome) = self.respond_without_bytes(&request) {
             return Some(outcome);
@@ -91,7 +91,7 @@ impl Log {
         Some(outcome)
     }
 
-    /// The answer to a read that gets no bytes, whatever lies in the files.
+    /// Returns the outcome of a read that yields no data regardless of the files' content.
     fn respond_without_bytes(&self, request: &ReadRequest) -> Option<ReadOutcome> {
         match self.phase {
             Phase::Running => {}
@@ -107,7 +107,7 @@ impl Log {
         is_empty.then_some(ReadOutcome::Empty)
     }
 
-    /// Runs a new job as far as it gets; keeps it if it has to wait.
+    /// Runs a new job until it finishes or has to wait, and stores it in the latter case.
     fn begin_job<M>(&mut self, ticket: u64, goal: Goal, ops: &mut Vec<Op<M>>) -> Option<Step> {
         if self.reader.jobs.len() >= JOBS_MAX {
             return Some(goal.failed(ReadError::Busy));
@@ -124,7 +124,7 @@ impl Log {
         }
     }
 
-    /// Moves every job that waits for something shared: a file, an index, room for read-ahead.
+    /// Advances every job that waits for a shared resource: a file, an index or prefetch capacity.
     pub(crate) fn drive_jobs<M>(&mut self, ops: &mut Vec<Op<M>>) {
         let jobs = std::mem::take(&mut self.reader.jobs);
         for mut job in jobs {
@@ -148,8 +148,8 @@ impl Log {
         }
     }
 
-    /// Whether the segment that a walk is in was removed while its bytes were on the way. That is
-    /// not corruption: the job starts over from where the log starts now.
+    /// Returns whether the segment that a job was scanning was deleted during a read. This is not
+    /// corruption, and the job restarts from the current log start.
     fn has_lost_segment(&mut self, job: &Job) -> bool {
         job.walk.is_some_and(|walk| self.segment_mut(walk.segment).is_none())
     }
@@ -197,7 +197,8 @@ impl Log {
         self.walk_on(job, walk, ops)
     }
 
-    /// The segment's file, once it is open and has all that is written; else that is seen to.
+    /// Returns the segment's file if it is open and holds all written data. Otherwise it starts the
+    /// necessary I/O.
     fn file_of<M>(&mut self, index: usize, ops: &mut Vec<Op<M>>) -> Option<FileRef> {
         self.ticks = self.ticks.wrapping_add(1);
         let ticks = self.ticks;
@@ -210,7 +211,7 @@ impl Log {
         file.filter(|_| self.is_readable(index, ops))
     }
 
-    /// Reads the next headers of a walk.
+    /// Submits the next read of a header scan.
     fn walk_on<M>(&mut self, job: &mut Job, walk: Walk, ops: &mut Vec<Op<M>>) -> Step {
         let Ok(index) =
             self.segments.binary_search_by_key(&walk.segment, |segment| segment.base_offset)
@@ -234,7 +235,8 @@ impl Log {
         Step::Wait
     }
 
-    /// A walk reached the end of a segment: what it looks for starts the next one.
+    /// Handles a header scan that reached the end of a segment. An unfinished search continues in
+    /// the next one.
     fn walk_beyond<M>(
         &mut self,
         job: &mut Job,
@@ -284,8 +286,8 @@ impl Log {
         self.end_step(job, step);
     }
 
-    /// Walks headers in the bytes at the walk's position: first to the batch that holds the
-    /// offset, then, if the limit is not the end, to the first batch behind the limit.
+    /// Scans the headers in `bytes` for the batch that contains the offset. If the limit is before
+    /// the segment's end, it then scans on to the first batch past the limit.
     fn walk_headers<M>(
         &mut self,
         job: &mut Job,
@@ -327,14 +329,14 @@ impl Log {
             at += total;
             walk.position += total as u64;
         }
-        // A segment's last bytes that are shorter than a header are no batch.
+        // Trailing bytes that are shorter than a header cannot be a batch.
         if at == 0 {
             return job.goal.failed(self.quarantine(walk.segment, walk.position, "torn header"));
         }
         self.walk_on(job, walk, ops)
     }
 
-    /// The header at a position, if it can be one.
+    /// Parses the header at a position, and quarantines the segment if the header is implausible.
     fn header_at(
         &mut self,
         base: Offset,
@@ -355,7 +357,7 @@ impl Log {
         Err(self.quarantine(base, position, reason))
     }
 
-    /// Serves nothing of a segment from `position` on any more.
+    /// Stops serving a segment from `position` on.
     pub(crate) fn quarantine(
         &mut self,
         base: Offset,
@@ -372,7 +374,7 @@ impl Log {
         ReadError::Corrupt
     }
 
-    /// The range that a job found is resident, or is not.
+    /// Finishes a job after the prefetch of its range has succeeded or failed.
     pub(crate) fn on_job_warm(&mut self, id: u32, result: Result<(), IoError>) {
         let Some(index) = self.reader.jobs.iter().position(|job| job.id == id) else {
             return;
@@ -387,7 +389,7 @@ impl Log {
         self.end_step(job, step);
     }
 
-    /// Fails every job: the log closes, failed or goes.
+    /// Fails every job because the log is closing, has failed or is being deleted.
     pub(crate) fn fail_jobs(&mut self) {
         for job in std::mem::take(&mut self.reader.jobs) {
             let step = job.goal.failed(ReadError::Closed);
@@ -395,7 +397,7 @@ impl Log {
         }
     }
 
-    /// Fails the jobs that wait for the index of aborted transactions, which cannot be read.
+    /// Fails the jobs that need the transaction index, which cannot be read.
     pub(crate) fn fail_committed_reads(&mut self, error: IoError) {
         for job in std::mem::take(&mut self.reader.jobs) {
             let waits = matches!(job.goal, Goal::Read(request) if request.skips_aborted);
@@ -408,7 +410,7 @@ impl Log {
         }
     }
 
-    /// Fails the jobs that need a segment whose file could not be opened for want of descriptors.
+    /// Fails the jobs that need a segment that could not be opened for lack of file descriptors.
     pub(crate) fn fail_jobs_of(&mut self, base: Offset) {
         let index = self.segment_index_of(base);
         let end = self.segment_end(index);
@@ -428,7 +430,7 @@ impl Log {
         }
     }
 
-    /// See [`Self::verify`].
+    /// Checks the invariants of the recent batches for [`Self::verify`].
     pub(crate) fn verify_recent(&self) {
         let recent = &self.reader.recent;
         assert!(recent.len() <= RECENT_BATCHES_MAX, "the ring is bounded");

@@ -1,4 +1,4 @@
-//! Records inside a batch's uncompressed body: reading and writing one.
+//! Encodes and decodes the records in a batch's uncompressed body.
 //!
 //! ```text
 //! length varint │ attributes i8 │ timestamp delta varlong │ offset delta varint
@@ -6,43 +6,43 @@
 //!   │ header count varint │ { key length varint, key │ value length varint (-1 null), value }*
 //! ```
 //!
-//! All varints are zig-zag. Deltas count from the batch's `base_timestamp` and `base_offset`.
-//! Reading copies nothing, never panics and believes no length before it was checked. The count in
-//! the batch header and the bytes must agree exactly, as Kafka's iterators demand.
-//! Source: Kafka's "Record" and "Record Header" documentation.
+//! All varints are zig-zag encoded. Deltas are relative to the batch's `base_timestamp` and
+//! `base_offset`. Decoding copies nothing, never panics and checks every length before using it. As
+//! in Kafka, the record count in the header must match the data exactly. Source: Kafka's "Record"
+//! and "Record Header" documentation.
 
 use millrace_wire::{Reader, WireError, Writer};
 
-/// The largest length prefix of a record, bytes.
+/// The maximum size in bytes of a record's length prefix.
 const VARINT_BYTES_MAX: usize = 5;
 
-/// Why a batch's body is not the records that its header declares. Kafka: 87 INVALID_RECORD.
+/// The reason that a batch's records are malformed. Kafka: 87 INVALID_RECORD.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RecordError {
     /// A field of the record cannot be read.
     Wire {
-        /// 0-based index of the record in its batch.
+        /// The zero-based index of the record in its batch.
         index: i32,
-        /// What and where, from the start of the record's own bytes.
+        /// The decoding error, whose position is relative to the start of the record.
         error: WireError,
     },
-    /// The record's fields end before or behind its length.
+    /// The record's fields do not match its declared length.
     Length {
-        /// 0-based index of the record in its batch.
+        /// The zero-based index of the record in its batch.
         index: i32,
-        /// The record's length as declared, bytes.
+        /// The record's declared length in bytes.
         declared: usize,
-        /// What its fields take, bytes.
+        /// The actual length of the record's fields in bytes.
         read: usize,
     },
-    /// Bytes are left behind the last declared record.
+    /// The batch has data after the last declared record.
     Remaining {
-        /// How many.
+        /// The number of extra bytes.
         bytes: usize,
     },
     /// The bytes end before the last declared record.
     Missing {
-        /// Index of the first record that is not there.
+        /// The index of the first missing record.
         index: i32,
     },
 }
@@ -67,15 +67,15 @@ impl std::error::Error for RecordError {}
 /// One record, borrowed from the batch's body.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Record<'a> {
-    /// Unused by Kafka, 0.
+    /// The record's attributes, which Kafka does not use and sets to 0.
     pub attributes: i8,
-    /// Its timestamp minus the batch's `base_timestamp`, ms.
+    /// The record's timestamp minus the batch's `base_timestamp`, in milliseconds.
     pub timestamp_delta: i64,
-    /// Its offset minus the batch's `base_offset`.
+    /// The record's offset minus the batch's `base_offset`.
     pub offset_delta: i32,
-    /// The key; `None` is null, which is not empty.
+    /// The key. `None` is a null key, which differs from an empty one.
     pub key: Option<&'a [u8]>,
-    /// The value; `None` is null, a tombstone where the topic is compacted.
+    /// The value. `None` is a null value, which is a tombstone in a compacted topic.
     pub value: Option<&'a [u8]>,
     /// The headers, still encoded.
     pub headers: Headers<'a>,
@@ -84,7 +84,7 @@ pub struct Record<'a> {
 /// A record's headers, checked but still encoded.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Headers<'a> {
-    /// Headers there are.
+    /// The number of headers.
     pub count: usize,
     bytes: &'a [u8],
 }
@@ -92,9 +92,9 @@ pub struct Headers<'a> {
 /// One header of a record. Keys are text by convention and may repeat.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Header<'a> {
-    /// Never null.
+    /// The header's key, which is never null.
     pub key: &'a [u8],
-    /// May be null.
+    /// The header's value, or `None` if it is null.
     pub value: Option<&'a [u8]>,
 }
 
@@ -102,14 +102,14 @@ impl<'a> Headers<'a> {
     /// The headers in the order they were written.
     pub fn iter(&self) -> impl Iterator<Item = Header<'a>> + use<'a> {
         let mut reader = Reader::new(self.bytes);
-        // Checked when the record was read, so no header is lost here.
+        // The headers were validated when the record was read, so this cannot fail.
         (0..self.count).map_while(move |_| read_header(&mut reader).ok())
     }
 
-    /// Walks `count` headers so that [`Self::iter`] cannot fail.
+    /// Validates the headers, so that [`Self::iter`] cannot fail.
     fn read(reader: &mut Reader<'a>) -> Result<Self, WireError> {
         let count = reader.varint()?;
-        // A header is two length bytes at least.
+        // Each header takes at least two length bytes.
         let count = usize::try_from(count)
             .ok()
             .filter(|count| *count <= reader.remaining() / 2)
@@ -130,14 +130,14 @@ fn read_header<'a>(reader: &mut Reader<'a>) -> Result<Header<'a>, WireError> {
     Ok(Header { key, value: read_bytes(reader)? })
 }
 
-/// Bytes behind a varint length. Every negative length is null, as in Kafka's reader.
+/// Reads bytes with a varint length prefix. As in Kafka, any negative length means null.
 fn read_bytes<'a>(reader: &mut Reader<'a>) -> Result<Option<&'a [u8]>, WireError> {
     let length = reader.varint()?;
     usize::try_from(length).map_or(Ok(None), |length| reader.raw(length).map(Some))
 }
 
 impl<'a> Record<'a> {
-    /// Reads the fields behind the length prefix.
+    /// Reads the fields that follow the length prefix.
     fn read_body(reader: &mut Reader<'a>) -> Result<Self, WireError> {
         Ok(Self {
             attributes: reader.i8()?,
@@ -150,7 +150,7 @@ impl<'a> Record<'a> {
     }
 }
 
-/// Walks the records of an uncompressed body, and checks at the end that the count was right.
+/// Iterates over the records of an uncompressed body, and verifies the record count at the end.
 #[derive(Clone, Debug)]
 pub struct RecordIter<'a> {
     reader: Reader<'a>,
@@ -161,12 +161,12 @@ pub struct RecordIter<'a> {
 }
 
 impl<'a> RecordIter<'a> {
-    /// A walk over `body`, which should hold `count` records and nothing else.
+    /// Creates an iterator over `body`, which must hold exactly `count` records.
     pub const fn new(body: &'a [u8], count: i32) -> Self {
         Self { reader: Reader::new(body), record_bytes: 0, index: 0, count, is_done: false }
     }
 
-    /// The size of the last record, bytes; the length in front of it is not counted.
+    /// Returns the size in bytes of the last record read, excluding its length prefix.
     pub const fn record_bytes(&self) -> usize {
         self.record_bytes
     }
@@ -202,7 +202,7 @@ impl<'a> RecordIter<'a> {
 impl<'a> Iterator for RecordIter<'a> {
     type Item = Result<Record<'a>, RecordError>;
 
-    /// After an error the walk is over.
+    /// Returns the next record. Iteration ends after an error.
     fn next(&mut self) -> Option<Self::Item> {
         if self.is_done {
             return None;
@@ -213,19 +213,18 @@ impl<'a> Iterator for RecordIter<'a> {
     }
 }
 
-/// Where and when a record stands in its batch.
+/// A record's timestamp and offset, relative to its batch.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RecordPlace {
-    /// Its timestamp minus the batch's `base_timestamp`, ms.
+    /// The record's timestamp minus the batch's `base_timestamp`, in milliseconds.
     pub timestamp_delta: i64,
-    /// Its offset minus the batch's `base_offset`.
+    /// The record's offset minus the batch's `base_offset`.
     pub offset_delta: i32,
 }
 
-/// Appends one record to a body.
+/// Appends one record to a batch body.
 ///
-/// - `headers` are walked twice.
-/// - A key, value or header beyond 2^31 - 1 bytes is our own fault.
+/// `headers` is iterated twice. A key, value or header longer than 2^31 - 1 bytes causes a panic.
 pub fn write_record<'a>(
     body: &mut Writer,
     place: RecordPlace,
@@ -233,8 +232,8 @@ pub fn write_record<'a>(
     value: Option<&[u8]>,
     headers: impl Iterator<Item = Header<'a>> + Clone,
 ) {
-    // The length stands in front and is only known behind: the fields go into place first, the
-    // prefix is inserted by moving them by at most five bytes.
+    // The length prefix is known only after the fields are written. Space is reserved for it, and
+    // the fields are then moved by at most five bytes.
     let start = body.len();
     body.raw(&[0; VARINT_BYTES_MAX]);
     body.i8(0);

@@ -1,29 +1,26 @@
-//! Opening a log: from a checkpoint without touching a file, or from its folder.
+//! Opens a log, either from a checkpoint without reading any file, or by recovering its directory.
 //!
 //! ```text
-//!  list folder ──▶ it is what the checkpoint of a clean stop describes ──▶ Ready
-//!              │
-//!              └ else: ─▶ epochs ─▶ newest producer snapshot ─▶ index of the first segment to scan
-//!              │                                                           │
-//!              └ orphans removed                                           ▼
-//!         Ready ◀─ finish ◀── scan of every batch from the recovery point on, CRC and all
-//!                  (cut the tail, drop what lies behind a cut, write what was rebuilt)
+//! list directory ─▶ matches a clean shutdown's checkpoint ─▶ Ready
+//! otherwise: remove orphans ─▶ epochs ─▶ newest producer snapshot ─▶ first segment's index
+//! ─▶ verify every batch from the recovery point ─▶ truncate, rewrite indexes ─▶ Ready
 //! ```
 //!
-//! - The scan starts at the recovery point, or at the newest producers' state if that is older,
-//!   never at the start of the log: at the last index entry before it.
-//! - At or above the recovery point the first bytes that are no whole, right batch end the log: the
-//!   file is cut there and later segments go. [`RecoveryReport`] says what went.
-//! - Below it such bytes were promised to be durable. They are never cut: a batch with a wrong
-//!   CRC puts its segment into quarantine from there; where no batch can be found at all the log
-//!   fails, and the operator decides.
-//! - After a kill the page cache still has what was written, so on the same boot of the machine the
-//!   checkpoint's written end counts as the recovery point.
-//! - Where descriptors or memory are short, the recovery begins anew a second later, as if the process
-//!   had been killed there: what it has changed by then is what another one would have changed.
-//! - After a sync that failed, or whose end nobody saw, it may show what the disk does not have, and a
-//!   second sync would seem to work. Then, and always where only durable records count, all that is not known to be durable
-//!   is written once more, as it is read, and synced before the log is open.
+//! - The scan starts at the last index entry before the recovery point, or before the newest
+//!   producer state if that is older. It does not read the whole log.
+//! - At or above the recovery point, the first incomplete or invalid batch ends the log. The file
+//!   is truncated there and later segments are deleted. [`RecoveryReport`] lists what was removed.
+//! - Data below the recovery point was reported durable and is never truncated. A CRC mismatch
+//!   there quarantines the rest of the segment. If no batch can be found at all, the log fails and
+//!   the operator must decide.
+//! - The page cache survives a process crash. Within the same boot of the machine, the checkpoint's
+//!   written end therefore counts as the recovery point.
+//! - If file descriptors or memory run out, recovery restarts a second later as if the process had
+//!   been killed at that point. Any changes that it has already made are safe to repeat.
+//! - After an fsync that failed or whose result is unknown, the page cache may hold data that the
+//!   disk lacks, and another fsync would appear to succeed. In that case, and always under a
+//!   contract that requires fsync, all data not known to be durable is rewritten as it is read, and
+//!   synced before the log opens.
 
 pub(crate) mod damage;
 pub(crate) mod doubt;
@@ -60,17 +57,19 @@ pub use report::{RecoveryReport, TailTruncated};
 pub use scan::{SCAN_BYTES, TruncationReason};
 pub use search::{Hit, find_batch};
 
-/// The largest epoch or snapshot file that is read, bytes. A producer takes up to 230 bytes of a snapshot.
+/// The size in bytes of the largest epoch or snapshot file that is read. A producer takes up to 230
+/// bytes of a snapshot.
 const SMALL_FILE_BYTES_MAX: u32 = 1 << 30;
-/// The largest index file that is read, bytes; Kafka's default is 10 MiB.
+/// The size in bytes of the largest index file that is read. Kafka's default size is 10 MiB.
 const INDEX_BYTES_MAX: u32 = 256 << 20;
-/// Offsets that a segment may hold: its indexes have 31 bits for them.
+/// The maximum offset range of a segment, whose indexes store 31-bit relative offsets.
 const SEGMENT_OFFSETS_MAX: i64 = 1 << 31;
-/// A segment above this size has index entries: twice Kafka's default interval.
+/// A segment larger than this is expected to have index entries. It is well above Kafka's default
+/// index interval.
 const INDEXED_FROM_BYTES: u64 = 16 << 10;
 
 impl Log {
-    /// Looks at the folder: all else follows from what is in it.
+    /// Starts recovery by listing the directory, whose content determines all further steps.
     pub(crate) fn begin_recovery<M>(&mut self, opening: Opening, ops: &mut Vec<Op<M>>) {
         self.cleaned_to = opening.cleaned_to;
         self.aborted = AbortedTxns::unloaded();
@@ -90,11 +89,11 @@ impl Log {
         self.recovery_op(Step::Listed, ops, |token| Op::List { token, path, details });
     }
 
-    /// The active segment's file, opened for the first time since a clean stop, is not as long as it
-    /// was left: somebody else was at the folder. The log is opened as after a crash; what was on
-    /// its way is refused, and comes again.
+    /// Recovers the log as after a crash, because the active segment's length changed since the
+    /// clean shutdown. This is noticed when the file is first opened. Pending requests fail with a
+    /// retriable error.
     ///
-    /// While something else is under way, nothing is done: its completion leads here again.
+    /// It does nothing while another operation is in flight, whose completion calls it again.
     pub(crate) fn recover_again<M>(&mut self, length: u64, ops: &mut Vec<Op<M>>) {
         if self.wires.count() > 0 {
             return;
@@ -107,7 +106,7 @@ impl Log {
         let reason = "the file is not as long as at the last stop; the log is recovered";
         self.events.push(LogEvent::Corrupt { segment, position, reason });
         let opening = Opening {
-            // The segments below were left alone as far as is known.
+            // The earlier segments are assumed to be unchanged.
             recovery_point: segment.min(self.durable),
             log_start: self.log_start,
             high_watermark: self.high_watermark,
@@ -117,7 +116,7 @@ impl Log {
         self.open_again(opening, ops);
     }
 
-    /// Opens the log once more, of which nothing is under way.
+    /// Reopens the log. No operation may be in flight.
     pub(crate) fn open_again<M>(&mut self, opening: Opening, ops: &mut Vec<Op<M>>) {
         self.reader.forget_recent();
         self.reader.rebuilds.clear();
@@ -126,7 +125,7 @@ impl Log {
         self.begin_recovery(opening, ops);
     }
 
-    /// Opens the log by the checkpoint of a clean stop, if the folder is as that stop left it.
+    /// Opens the log from the checkpoint of a clean shutdown, if the directory still matches it.
     fn open_as_left(&mut self, now: Now, recovery: &mut Recovery, entries: &[DirEntry]) -> bool {
         let Some(checkpoint) = &recovery.opening.checkpoint else { return false };
         if !recovery.opening.is_clean || checkpoint.segments.is_empty() || has_swap(entries) {
@@ -145,7 +144,7 @@ impl Log {
         true
     }
 
-    /// Takes a clean checkpoint over; false if it contradicts itself.
+    /// Adopts the state in a clean checkpoint. Returns false if the checkpoint is inconsistent.
     fn install(&mut self, checkpoint: &PartitionCheckpoint) -> bool {
         let bases = checkpoint.segments.iter().map(|segment| segment.base_offset);
         let is_sane = !checkpoint.segments.is_empty()
@@ -169,7 +168,8 @@ impl Log {
         self.log_end = self.written;
         self.producers_stored = self.written;
         self.durable = Offset(checkpoint.recovery_point).min(self.written);
-        // The stop may have left the folder to sync: it had no descriptor for it, or nothing else to sync.
+        // The shutdown may have skipped the directory sync, for lack of a file descriptor or
+        // because nothing else needed a sync.
         self.sync.is_directory_dirty = true;
         self.install_epochs(&checkpoint.epochs);
         true
@@ -195,7 +195,7 @@ impl Log {
         ops.push(op(token));
     }
 
-    /// An answer of the world to one of the steps.
+    /// Handles the completion of a recovery step.
     pub(crate) fn on_recovery<M>(
         &mut self,
         now: Now,
@@ -204,7 +204,7 @@ impl Log {
         ops: &mut Vec<Op<M>>,
     ) {
         if !matches!(self.phase, Phase::Opening(_)) {
-            // Failed or deleted meanwhile: the answer is of no interest.
+            // The log failed or was deleted in the meantime, so the result is ignored.
             return;
         }
         let Phase::Opening(mut recovery) = std::mem::replace(&mut self.phase, Phase::Failed) else {
@@ -272,8 +272,8 @@ impl Log {
 }
 
 impl Log {
-    /// Lets go of what a recovery holds that ran out of descriptors or memory, once nothing of it is
-    /// under way. True if it did, or waits already.
+    /// Pauses a recovery that ran out of file descriptors or memory, and releases its resources
+    /// once nothing is in flight. Returns whether the recovery is paused.
     fn pause_recovery(&mut self, now: Now) -> bool {
         let Phase::Opening(recovery) = &mut self.phase else { return false };
         if recovery.is_exhausted && recovery.retry_at.is_none() && self.wires.count() == 0 {
@@ -284,7 +284,7 @@ impl Log {
         recovery.is_exhausted
     }
 
-    /// Begins a recovery anew that ran out of descriptors or memory, once its time has come.
+    /// Restarts a paused recovery once its retry time has passed.
     pub(crate) fn maybe_recover_again<M>(&mut self, now: Now, ops: &mut Vec<Op<M>>) {
         let Phase::Opening(recovery) = &mut self.phase else { return };
         if recovery.retry_at.is_none_or(|retry_at| now.mono < retry_at) {
@@ -298,19 +298,19 @@ impl Log {
         self.epochs = LeaderEpochs::new();
         self.is_epochs_dirty = false;
         self.loose_snapshot = None;
-        // Names that were changed are not durable.
+        // Changes to directory entries by the previous attempt are not durable yet.
         self.sync = SyncPass::default();
         self.sync.is_directory_dirty = true;
         self.begin_recovery(opening, ops);
         if let Phase::Opening(recovery) = &mut self.phase {
-            // What was cut, dropped and removed is not found again.
+            // Keep the report, because the new attempt will not see what was already removed.
             recovery.report = report;
         }
     }
 }
 
-/// A device's failure ends the recovery; anything else is as if the file were not there. Want of
-/// descriptors or memory never comes here.
+/// Turns a device error into a recovery failure. Callers treat other errors as a missing file.
+/// Exhaustion of file descriptors or memory is handled before this.
 fn unless_device_failed<T>(result: Result<T, IoError>) -> Result<Result<T, IoError>, Failure> {
     match result {
         Err(error) if error.kind == IoErrorKind::Device => Err(Failure::Io(error)),
@@ -325,16 +325,16 @@ impl Log {
         result: Result<Bytes, IoError>,
         ops: &mut Vec<Op<M>>,
     ) -> Progress {
-        // An unreadable epoch file is rebuilt as far as the scan reaches; older epochs come from
-        // the checkpoint, if there is one. A file that may be read another time is not that.
+        // An invalid epoch file is rebuilt from the scanned batches and the checkpoint, if there is
+        // one. A device error fails recovery instead, because the file may be readable later.
         let result = unless_device_failed(result)?;
         let read = result.ok().and_then(|bytes| read_epochs(&bytes).ok());
         match (read, &recovery.opening.checkpoint) {
-            // The log was open a moment ago, and its file may lag.
+            // The log is being reopened, and the epochs in memory may be newer than the file.
             _ if recovery.opening.truncated_at.is_some() && self.epochs.latest().is_some() => {}
             (Some(epochs), checkpoint) => {
                 self.epochs = epochs;
-                // No checkpoint waits for the file, and the scan does not go below what one vouches for.
+                // A checkpoint can be newer than the file, and the scan skips what it covers.
                 let known = self.epochs.latest().map_or(-1, |latest| latest.epoch.0);
                 for (epoch, start) in checkpoint.iter().flat_map(|it| &it.epochs) {
                     if *epoch > known && *start >= 0 {
@@ -351,15 +351,15 @@ impl Log {
         self.choose_producers(recovery, ops)
     }
 
-    /// Finds the newest producers' state that may count: the checkpoint's or a snapshot file's.
+    /// Selects the newest usable producer state, from the checkpoint or a snapshot file.
     fn choose_producers<M>(&mut self, recovery: &mut Recovery, ops: &mut Vec<Op<M>>) -> Progress {
         let limit = recovery.producers_limit;
         self.producers = ProducerState::default();
         self.aborted = AbortedTxns::unloaded();
         recovery.snapshots.retain(|offset| *offset <= limit);
         let newest_file = recovery.snapshots.last().copied();
-        // A snapshot file may be the newer one, and then perhaps the only one that counts: the
-        // records between the checkpoint and it may have been deleted since.
+        // A snapshot newer than the checkpoint may be the only usable state, because the records
+        // between the two may have been deleted.
         if let Some(checkpoint) = &recovery.opening.checkpoint
             && let Some(offset) = recovery.checkpointed_producers()
             && newest_file.is_none_or(|newest| offset >= newest)
@@ -378,8 +378,8 @@ impl Log {
             });
             return Ok(());
         }
-        // No state at all. Only a folder that was left in order is believed to need none; else it is
-        // built from every record there is, as Kafka does.
+        // No stored state exists. After a clean shutdown none is assumed to be needed. Otherwise it
+        // is rebuilt from all records, as in Kafka.
         let segment =
             if recovery.opening.is_clean { self.segments.last() } else { self.segments.first() };
         let base = segment.map_or(Offset(0), |segment| segment.base_offset);
@@ -393,7 +393,7 @@ impl Log {
         result: Result<Bytes, IoError>,
         ops: &mut Vec<Op<M>>,
     ) -> Progress {
-        // What may be readable another time is not to be removed for good.
+        // A device error must not delete a snapshot that may be readable later.
         let result = unless_device_failed(result)?;
         let offset = recovery.snapshots.pop().unwrap_or_default();
         let decoded = result.ok().and_then(|bytes| producer_snapshot::decode(&bytes).ok());

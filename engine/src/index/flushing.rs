@@ -1,15 +1,15 @@
-//! Index entries on their way to their files.
+//! Flushes index entries to their files.
 //!
 //! ```text
 //!  flush ──▶ open .timeindex ─▶ (cut, sync) ─▶ write ─▶ (sync) ──▶ the same with .index ──▶ settled
 //! ```
 //!
-//! - The time index goes first, so that after a kill the offset index never knows of batches that the
-//!   time index does not.
-//! - What recovery cuts off a file is synced before anything is written in its place: a power loss
-//!   would else bring back entries of batches that are not there any more.
-//! - Recovery takes what lies below the recovery point for settled and goes by its indexes. So the
-//!   recovery point passes a sealed segment only when its indexes were synced.
+//! - The time index is written first, so that after a process crash the offset index never covers
+//!   batches that the time index does not.
+//! - When recovery truncates an index, the truncation is synced before new entries are written.
+//!   Otherwise a power loss could restore entries of batches that no longer exist.
+//! - Recovery trusts the indexes below the recovery point. The recovery point therefore passes a
+//!   sealed segment only after its indexes are synced.
 
 use std::cmp::Ordering;
 
@@ -22,13 +22,13 @@ use crate::segment::{OFFSET_INDEX_SUFFIX, TIME_INDEX_SUFFIX, file_name};
 use crate::wires::{IndexKind, Pending, may_pass};
 
 impl Log {
-    /// Up to where recovery may take the log for settled: all below is durable, indexes included.
+    /// Returns the recovery point: the offset below which records and indexes are durable.
     pub fn recovery_point(&self) -> Offset {
         let unsettled = self.segments.iter().find(|segment| segment.is_index_unsynced);
         unsettled.map_or(self.durable, |segment| segment.base_offset.min(self.durable))
     }
 
-    /// Starts bringing a segment's new index entries to their files.
+    /// Starts writing a segment's new index entries to their files.
     pub(crate) fn flush_indexes<M>(&mut self, base: Offset, ops: &mut Vec<Op<M>>) {
         let Some(segment) = self.segment_mut(base) else {
             return;
@@ -47,7 +47,7 @@ impl Log {
         }
     }
 
-    /// Recovery knows what the index files should hold: what lies behind is cut, the rest written.
+    /// Truncates the index files to the entries that recovery validated, and writes the rest.
     pub(crate) fn truncate_indexes<M>(&mut self, base: Offset, ops: &mut Vec<Op<M>>) {
         let is_sealed = self.segments.last().is_some_and(|active| active.base_offset != base);
         if let Some(segment) = self.segment_mut(base) {
@@ -57,7 +57,7 @@ impl Log {
         }
     }
 
-    /// Tries again what a full disk did not take.
+    /// Retries the index flushes of sealed segments that failed on a full disk.
     pub(crate) fn flush_sealed_indexes<M>(&mut self, ops: &mut Vec<Op<M>>) {
         let unsettled = self.segments.iter().filter(|segment| segment.is_index_unsynced);
         let bases: Vec<Offset> = unsettled.map(|segment| segment.base_offset).collect();
@@ -76,16 +76,16 @@ impl Log {
         ops.push(Op::Open { token, path, mode: OpenMode::Create });
     }
 
-    /// A flush ended, well or not: what could not be written stays in memory for the next.
+    /// Ends a flush. Entries that could not be written stay in memory for the next one.
     fn end_index_flush<M>(&mut self, base: Offset, ops: &mut Vec<Op<M>>) {
         if let Some(segment) = self.segment_mut(base) {
             segment.is_flushing = false;
         }
-        // A read may wait for the flush to end, to load what was flushed.
+        // A read may be waiting for the flush to end so that it can load the index.
         self.drive_jobs(ops);
     }
 
-    /// The index file is open: cut what is not known to be entries, or write at once.
+    /// Handles an opened index file: truncates any unknown trailing data, or writes immediately.
     pub(crate) fn on_index_opened<M>(
         &mut self,
         base: Offset,
@@ -96,7 +96,7 @@ impl Log {
         let (file, length) = match result {
             Ok(opened) => opened,
             Err(error) => {
-                // Where there is no room to make it there is none that holds anything.
+                // If there is no space to create the file, no file with stale entries exists.
                 if error.kind != IoErrorKind::NoSpace {
                     self.keep_recovery_from_ending(error);
                 }
@@ -118,7 +118,7 @@ impl Log {
                 ops.push(Op::Truncate { token, file, length: u64::from(stored) });
             }
             Ordering::Equal => self.write_index(base, kind, file, ops),
-            // Entries are missing from the file: reading it finds out and rebuilds the index.
+            // The file lacks entries. Loading it detects that and rebuilds the index.
             Ordering::Less => {
                 let is_unsettled = segment.is_index_unsynced;
                 self.end_index_flush(base, ops);
@@ -160,9 +160,8 @@ impl Log {
         }
     }
 
-    /// An index file could not be cut to what recovery has found. Entries of batches that are gone
-    /// would look right again, at wrong positions, once as many bytes are written as before: the log
-    /// is not open before they are cut.
+    /// Keeps the log from opening because an index file could not be truncated. Entries of removed
+    /// batches would look valid again, with wrong positions, once the segment grew to its old size.
     fn keep_recovery_from_ending(&mut self, error: IoError) {
         let Phase::Opening(recovery) = &mut self.phase else {
             return;
@@ -228,7 +227,7 @@ impl Log {
         }
     }
 
-    /// The index of a segment that is sealed, or of a log that closes, is synced.
+    /// Syncs an index if its segment is sealed or the log is closing.
     fn maybe_sync_index<M>(
         &mut self,
         base: Offset,
@@ -264,13 +263,13 @@ impl Log {
         self.next_index(base, kind, ops);
     }
 
-    /// After the time index the offset index.
+    /// Continues with the offset index after the time index, or ends the flush.
     fn next_index<M>(&mut self, base: Offset, kind: IndexKind, ops: &mut Vec<Op<M>>) {
         match kind {
             IndexKind::Time => self.open_index(base, IndexKind::Offset, ops),
             IndexKind::Offset => {
                 self.end_index_flush(base, ops);
-                // It was sealed meanwhile: the last entries follow.
+                // If the segment was sealed during the flush, its last entries are flushed next.
                 if self.segment_mut(base).is_some_and(|segment| segment.is_index_unsynced) {
                     self.flush_indexes(base, ops);
                 }

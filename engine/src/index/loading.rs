@@ -1,4 +1,4 @@
-//! Brings a segment's indexes into memory, or builds them anew from the batches.
+//! Loads a segment's indexes into memory, or rebuilds them from the batches.
 
 use bytes::Bytes;
 use millrace_io::{IoError, IoErrorKind, Op};
@@ -13,15 +13,15 @@ use crate::segment::{
 };
 use crate::wires::{IndexKind, Pending, may_pass};
 
-/// Segments whose indexes stay in memory beside the active one's.
+/// The maximum number of sealed segments per log whose indexes stay in memory.
 pub const LOADED_SEGMENTS_MAX: usize = 4;
-/// Segments whose files stay open beside the active one's.
+/// The maximum number of sealed segments per log whose files stay open.
 pub const OPEN_SEGMENTS_MAX: usize = 8;
-/// The largest index file that is read, bytes; Kafka's default is 10 MiB.
+/// The size in bytes of the largest index file that is read. Kafka's default size is 10 MiB.
 const INDEX_FILE_BYTES_MAX: u32 = 256 << 20;
 
 impl Log {
-    /// Has both indexes of segment `index` loaded. The jobs that need them go on afterwards.
+    /// Starts loading both indexes of segment `index`. Waiting read jobs resume afterwards.
     pub(crate) fn load_indexes<M>(&mut self, index: usize, ops: &mut Vec<Op<M>>) {
         let segment = &mut self.segments[index];
         let is_known = segment.is_indexed() && segment.max_timestamp.is_some();
@@ -31,7 +31,7 @@ impl Log {
         segment.is_loading = true;
         let base = segment.base_offset;
         if segment.bytes > 0 && segment.times.bytes_total() == 0 {
-            // A sealed segment has an entry for its largest timestamp, if it has any.
+            // A sealed segment with timestamps has at least one time index entry.
             self.begin_rebuild(base, ops);
             return;
         }
@@ -75,7 +75,7 @@ impl Log {
         }
     }
 
-    /// Both indexes are in memory.
+    /// Finishes loading once both indexes are in memory.
     fn end_loading<M>(&mut self, base: Offset, ops: &mut Vec<Op<M>>) {
         if let Some(segment) = self.segment_mut(base) {
             segment.is_loading = false;
@@ -90,7 +90,7 @@ impl Log {
         self.drive_jobs(ops);
     }
 
-    /// Keeps the memory and the descriptors of a log with many segments bounded.
+    /// Unloads the least recently used segments, to limit memory and file descriptors.
     fn unload_others(&mut self, base: Offset) {
         let active = self.segments.len() - 1;
         let mut order: Vec<(u32, usize)> = self.segments[..active]
@@ -116,7 +116,7 @@ impl Log {
         }
     }
 
-    /// Builds the indexes of a segment anew, whatever its files hold.
+    /// Rebuilds a segment's indexes regardless of what their files contain.
     pub(crate) fn rebuild_indexes<M>(&mut self, base: Offset, ops: &mut Vec<Op<M>>) {
         if let Some(segment) = self.segment_mut(base)
             && !segment.is_loading
@@ -137,7 +137,7 @@ impl Log {
         self.pursue_rebuilds(ops);
     }
 
-    /// Asks for the next bytes of the rebuildings that wait for their file.
+    /// Submits the next read for each index rebuild that has none in flight.
     pub(crate) fn pursue_rebuilds<M>(&mut self, ops: &mut Vec<Op<M>>) {
         let bases: Vec<Offset> = self.reader.rebuilds.iter().map(|(base, _)| *base).collect();
         for base in bases {
@@ -192,7 +192,8 @@ impl Log {
                     built.take_in(found.header, interval);
                 };
                 rebuild.scanner.feed(&bytes, &mut take);
-                // A wrong CRC is for clients to find; what lies behind it is served.
+                // Clients detect a CRC mismatch themselves, so the batches after it are still
+                // served.
                 while let Some((position, header)) =
                     rebuild.scanner.skip_bad_batch(Offset(i64::MAX))
                 {
@@ -208,7 +209,7 @@ impl Log {
         }
     }
 
-    /// Gives a rebuilding up; the next that needs it begins anew.
+    /// Abandons a rebuild. The next job that needs the index restarts it.
     pub(crate) fn drop_rebuild(&mut self, base: Offset) {
         self.reader.rebuilds.retain(|(other, _)| *other != base);
         if let Some(segment) = self.segment_mut(base) {
@@ -216,7 +217,7 @@ impl Log {
         }
     }
 
-    /// The scan of a rebuilding is over: its result takes the place of what was there.
+    /// Replaces a segment's indexes with the result of a finished rebuild.
     fn end_rebuild<M>(&mut self, base: Offset, ops: &mut Vec<Op<M>>) {
         let Some(at) = self.reader.rebuilds.iter().position(|(other, _)| *other == base) else {
             return;
@@ -245,7 +246,7 @@ impl Log {
     }
 }
 
-/// Takes a file's bytes in as the stored part of an index; false if they are not what it should be.
+/// Loads a file's content as the stored part of an index. Returns false if it is invalid.
 fn take_index(segment: &mut Segment, kind: IndexKind, bytes: &[u8]) -> bool {
     match kind {
         IndexKind::Offset => {

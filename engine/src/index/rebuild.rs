@@ -1,12 +1,12 @@
-//! An index that is being built anew.
+//! The state of an index rebuild.
 
 use crate::recovery::scan::Scanner;
 use crate::segment::Segment;
 
-/// A rebuilding of one segment's indexes.
+/// A scan that rebuilds one segment's indexes.
 #[derive(Debug)]
 pub(crate) struct Rebuild {
     pub(crate) scanner: Scanner,
-    /// Collects what the batches say; takes the real segment's place for indexes and timestamps.
+    /// A scratch segment that collects the index entries and timestamps for the real one.
     pub(crate) built: Segment,
 }

@@ -1,10 +1,10 @@
-//! What a later start is told of a log.
+//! Captures a log's state for the shard checkpoint.
 
 use crate::checkpoint::{PartitionCheckpoint, SegmentCheckpoint};
 use crate::log::Log;
 
 impl Log {
-    /// What a later start needs to open this log without reading it.
+    /// Returns the state that a later startup needs to open this log without reading it.
     pub fn checkpoint(&self) -> PartitionCheckpoint {
         PartitionCheckpoint::of(self)
     }
@@ -20,7 +20,7 @@ impl PartitionCheckpoint {
             written: log.written.0,
             recovery_point: log.recovery_point().0,
             epochs: log.epoch_entries(),
-            // Not the assigned end: what is on its way may fail, and others take its offsets.
+            // This excludes unwritten batches, which may fail and have their offsets reused.
             producers_offset: log.written.0,
             producers: log.written_producers(),
         }

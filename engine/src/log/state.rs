@@ -1,7 +1,7 @@
-//! What a log knows besides its records: producers, leader epochs, and the small files of both.
+//! A log's derived state: producer state, leader epochs, and the files that store them.
 //!
-//! All of it can be built from the records; the files save the reading. They are written as a whole
-//! (aside, synced, renamed), beside the appends and never in their way.
+//! This state can be rebuilt from the records, so the files only speed up recovery. They are
+//! replaced atomically (write, sync, rename) and never delay appends.
 
 use std::borrow::Cow;
 
@@ -23,7 +23,7 @@ use crate::wires::Pending;
 use crate::{LeaderEpoch, Offset, producer_snapshot};
 
 impl Log {
-    /// The producers, for DescribeProducers.
+    /// Returns the producer state, which DescribeProducers reports.
     pub const fn producers(&self) -> &ProducerState {
         &self.producers
     }
@@ -48,8 +48,9 @@ impl Log {
         self.epochs.epoch_of(offset)
     }
 
-    /// End of what read_committed consumers may read: the high watermark, or the first record whose
-    /// transaction is undecided; never below where the log starts.
+    /// Returns the last stable offset, below which `read_committed` consumers may read. It is the
+    /// smaller of the high watermark and the first offset of an undecided transaction, and never
+    /// below the log start offset.
     pub fn last_stable_offset(&self) -> Offset {
         let unstable = self.producers.first_unstable_offset();
         unstable.map_or(self.high_watermark, |offset| {
@@ -57,14 +58,14 @@ impl Log {
         })
     }
 
-    /// Forgets producers that were idle longer than `producer.id.expiration.ms`. Kafka looks every
-    /// ten minutes.
+    /// Removes producers that have been idle for longer than `producer.id.expiration.ms`, and
+    /// returns their number. Kafka checks every ten minutes.
     pub fn expire_producers(&mut self, now: Now) -> usize {
         let expiration = self.spec.config.producer_id_expiration_ms;
         self.producers.expire(now.wall, i64::try_from(expiration).unwrap_or(i64::MAX))
     }
 
-    /// Notes the epoch of a batch that goes in; a new one is written down.
+    /// Records the leader epoch of an appended batch, and marks the file dirty if the epoch is new.
     pub(crate) fn note_epoch(&mut self, epoch: LeaderEpoch, start_offset: Offset) {
         if epoch.0 < 0 {
             return;
@@ -74,7 +75,7 @@ impl Log {
         }
     }
 
-    /// Brings the epochs to their file if they changed.
+    /// Writes the leader epoch file if the epochs have changed.
     pub(crate) fn maybe_write_epochs<M>(&mut self, ops: &mut Vec<Op<M>>) {
         let is_writing = self.wires.has(|pending| matches!(pending, Pending::EpochsWritten));
         if !self.is_epochs_dirty || is_writing || self.appender.is_directory_missing {
@@ -100,7 +101,7 @@ impl Log {
         }
     }
 
-    /// Segments went off the front: epochs that ended below the start go too.
+    /// Drops the epochs and aborted transactions of segments that were deleted from the start.
     pub(crate) fn on_front_dropped<M>(&mut self, ops: &mut Vec<Op<M>>) {
         if self.epochs.truncate_from_start(self.log_start) == EpochChange::Changed {
             self.is_epochs_dirty = true;
@@ -111,7 +112,7 @@ impl Log {
         }
     }
 
-    /// Judges a batch by what is known of its producer, before it is appended.
+    /// Checks a batch against its producer's state before it is appended.
     pub(crate) fn judge(&self, batch: &ValidatedBatch) -> Result<Admission, ProducerError> {
         let header = &batch.header;
         match (end_txn(header, Some(&batch.bytes)), batch.producer_rules) {
@@ -132,9 +133,10 @@ impl Log {
         }
     }
 
-    /// Takes a batch that goes into the log, or was found there, into the producers' state.
+    /// Updates the producer state for a batch that was appended or recovered.
     ///
-    /// - `header`: as it stands in the log. `bytes`: the whole batch; a marker without is passed over.
+    /// `header` is the header as stored, and `bytes` is the whole batch. A transaction marker is
+    /// skipped if `bytes` is `None`.
     pub(crate) fn note_producer(&mut self, header: &BatchHeader, bytes: Option<&[u8]>) {
         if !header.is_control() {
             self.producers.record(header);
@@ -145,8 +147,9 @@ impl Log {
         }
     }
 
-    /// A snapshot of the producers without what is on its way. After a crash that loses it, a batch would else be
-    /// acknowledged as a duplicate, and a marker find its own epoch there and end nothing.
+    /// Encodes a producer snapshot that excludes unwritten batches. If a crash lost them, a retry
+    /// would otherwise be acknowledged as a duplicate, and a repeated marker would find its own
+    /// epoch and end no transaction.
     pub(crate) fn written_producers(&self) -> Vec<u8> {
         let queued = self.appender.queue.iter().map(|it| (&it.stamped.header, &it.before));
         let in_flight = self.appender.in_flight.iter().map(|(header, before)| (header, before));
@@ -157,7 +160,7 @@ impl Log {
         producer_snapshot::encode(&producers)
     }
 
-    /// Writes the producers' state at `offset`, behind which nothing is written yet.
+    /// Writes a producer snapshot at `offset`, which must be the written end of the log.
     pub(crate) fn write_snapshot<M>(&mut self, offset: Offset, ops: &mut Vec<Op<M>>) {
         let content = Bytes::from(self.written_producers());
         let name = file_name(offset, SNAPSHOT_SUFFIX);
@@ -170,7 +173,7 @@ impl Log {
         result: Result<(), IoError>,
         ops: &mut Vec<Op<M>>,
     ) {
-        // A snapshot that belongs to no segment served a clean stop; the next one replaces it.
+        // A snapshot that is not at a segment base came from a clean shutdown and is now obsolete.
         if result.is_ok()
             && let Some(old) = self.loose_snapshot.replace(offset)
             && old != offset
@@ -180,8 +183,7 @@ impl Log {
             let token = self.wires.token(Pending::Housekeeping);
             ops.push(Op::Remove { token, path });
         }
-        // One that could not be written holds nothing up either: on a full disk what is deleted has
-        // to go.
+        // A failed snapshot does not block deletion, which must be able to free a full disk.
         self.producers_stored = self.producers_stored.max(offset);
         self.snapshot_retry = SnapshotRetry::None;
         if self.is_running() {
@@ -193,13 +195,13 @@ impl Log {
         self.on_small_file(result);
     }
 
-    /// The small files of a clean stop.
+    /// Writes the epoch file, transaction index and producer snapshot for a clean shutdown.
     pub(crate) fn write_closing_state<M>(&mut self, ops: &mut Vec<Op<M>>) {
         self.maybe_write_epochs(ops);
         if !self.aborted.is_stored() {
             self.store_aborted(self.active().base_offset..Offset(i64::MAX), ops);
         }
-        // What was not appended to since its last snapshot has no new one to write.
+        // A log without appends since its last snapshot needs no new one.
         let is_new = self.loose_snapshot != Some(self.log_end) && self.is_touched;
         if is_new && !self.appender.is_directory_missing {
             self.write_snapshot(self.log_end, ops);
@@ -224,7 +226,7 @@ impl Log {
     }
 }
 
-/// What a batch says about its producer's transaction, if it ends one.
+/// Returns the transaction marker in a batch, if it is one.
 fn end_txn(header: &BatchHeader, bytes: Option<&[u8]>) -> Option<EndTxn> {
     let view = bytes.filter(|_| header.is_control()).map(BatchView::first)?.ok()?;
     end_txn_of(&view).ok()?

@@ -1,4 +1,5 @@
-//! The table of verdicts, the bound, expiry, transactions, and a naive model.
+//! Tests of batch classification, the producer limit, expiry and transactions, and a comparison
+//! with a naive model.
 
 use super::*;
 use crate::ids::LeaderEpoch;
@@ -25,7 +26,7 @@ fn transactional(header: BatchHeader) -> BatchHeader {
     BatchHeader { attributes: 0b1_0000, ..header }
 }
 
-/// A log of one partition: offsets count up, what is refused is not appended.
+/// A minimal partition log that assigns offsets to the batches that pass the checks.
 #[derive(Default)]
 struct Log {
     state: ProducerState,
@@ -96,14 +97,14 @@ fn an_unknown_producer_may_start_anywhere() {
 #[test]
 fn behind_a_refused_batch_an_unknown_producer_starts_with_that_one() {
     let mut log = Log::default();
-    // The first batch finds no room; the second was sent before the answer came.
+    // The first batch is rejected, and the second was sent before that response arrived.
     log.state.note_refused(&batch((7, 0), 0, 5));
     log.state.note_refused(&batch((7, 0), 5, 5));
     let error = log.produce(batch((7, 0), 5, 5)).unwrap_err();
     assert!(matches!(error, ProducerError::OutOfOrder { base_sequence: 5, .. }), "{error:?}");
     assert_eq!(log.produce(batch((7, 0), 0, 5)), Ok((true, 0)));
     assert_eq!(log.produce(batch((7, 0), 5, 5)), Ok((true, 5)));
-    // Others are not concerned: another producer, or the same one in a new epoch.
+    // Another producer, or the same producer in a new epoch, is not affected.
     log.state.note_refused(&batch((8, 0), 0, 1));
     assert_eq!(log.produce(batch((9, 0), 41, 1)), Ok((true, 10)));
     assert_eq!(log.produce(batch((8, 1), 0, 1)), Ok((true, 11)));
@@ -130,7 +131,7 @@ fn a_lower_epoch_is_fenced_and_a_higher_one_starts_at_zero() {
     let late = log.produce(batch((1, 4), 2, 1));
     assert!(matches!(late, Err(ProducerError::NewEpochNotAtZero { .. })));
     assert_eq!(log.produce(batch((1, 4), 0, 1)), Ok((true, 2)));
-    // The old epoch's batches are no duplicates any more, they are fenced.
+    // Batches of the old epoch are fenced instead of being treated as duplicates.
     let old = log.produce(batch((1, 3), 0, 2));
     assert!(matches!(old, Err(ProducerError::InvalidEpoch { .. })));
 }

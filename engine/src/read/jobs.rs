@@ -1,4 +1,4 @@
-//! Reads that wait, and the recent batches that need not.
+//! Pending read jobs, and the ring of recent batches that serves tail reads without I/O.
 
 use std::collections::VecDeque;
 
@@ -8,42 +8,42 @@ use crate::index::rebuild::Rebuild;
 use crate::read::request::{ReadError, ReadOutcome, ReadPlan, ReadRequest, TimestampOutcome};
 use crate::segment::Segment;
 
-/// Recent batches remembered per partition, 8 bytes each, and none once it is idle: 64 MB of tail in
-/// 64 KiB batches, which a consumer that lags a little then reads without a search on disk.
+/// The number of recent batches tracked per active partition, at 8 bytes each. With 64 KiB batches
+/// this covers 64 MB, so a slightly lagging consumer needs no search on disk.
 pub(crate) const RECENT_BATCHES_MAX: usize = 1024;
 
-/// Reads that may wait in one partition.
+/// The maximum number of pending reads per partition.
 pub(crate) const JOBS_MAX: usize = 4096;
 
-/// The base offset of no segment.
+/// A base offset that matches no segment.
 const NO_SEGMENT: Offset = Offset(-1);
 
-/// The reading half of a log.
+/// The state of a log's read path.
 #[derive(Debug, Default)]
 pub(crate) struct Reader {
     pub(crate) jobs: Vec<Job>,
     pub(crate) next_job: u32,
-    /// Batches at the end of the active segment: base offset relative to the segment's, position.
-    /// Contiguous, and the last one ends at the written end.
+    /// The relative base offset and position of the last batches in the active segment. The batches
+    /// are contiguous, and the last one ends at the written end.
     pub(crate) recent: VecDeque<(u32, u32)>,
-    /// See [`Log::set_hot_mark`].
+    /// The offset from which data is assumed to be cached. See [`Log::set_hot_mark`].
     pub(crate) hot_from: Offset,
     pub(crate) prefetching_bytes: u64,
-    /// Indexes being built anew, by the segment's base.
+    /// The index rebuilds in progress, with their segments' base offsets.
     pub(crate) rebuilds: Vec<(Offset, Rebuild)>,
 }
 
-/// A read or a lookup that waits.
+/// A pending read or timestamp lookup.
 #[derive(Debug)]
 pub(crate) struct Job {
     pub(crate) id: u32,
     pub(crate) ticket: u64,
     pub(crate) goal: Goal,
-    /// Where the walk over headers stands, if it began: segment and position.
+    /// The segment and position of the header scan, if it has started.
     pub(crate) walk: Option<Walk>,
-    /// An op of its own is under way; others' completions do not move it.
+    /// Whether the job has its own operation in flight, so other completions do not advance it.
     pub(crate) is_waiting: bool,
-    /// The range it found is resident.
+    /// The result to return once the prefetch of its range has finished.
     pub(crate) warmed: Option<ReadPlan>,
 }
 
@@ -57,11 +57,11 @@ pub(crate) enum Goal {
 pub(crate) struct Walk {
     pub(crate) segment: Offset,
     pub(crate) position: u64,
-    /// Of a read: where the first batch starts, its base offset, and its bytes.
+    /// For a read, the first batch's position, base offset and length, once it is found.
     pub(crate) found: Option<(u64, Offset, u64)>,
 }
 
-/// What a job came to in one go.
+/// The result of advancing a job.
 pub(crate) enum Step {
     Wait,
     Read(ReadOutcome),
@@ -69,7 +69,7 @@ pub(crate) enum Step {
 }
 
 impl Reader {
-    /// Remembers a batch that was just written at the end of `active`, before it is taken in.
+    /// Adds a batch that was just written. Call this before the batch is added to `active`.
     pub(crate) fn remember(&mut self, active: &Segment, header: &BatchHeader) {
         if self.recent.len() == RECENT_BATCHES_MAX {
             self.recent.pop_front();
@@ -82,7 +82,7 @@ impl Reader {
         self.recent.clear();
     }
 
-    /// Segments from `base` to `end` are others now: jobs that were walking through them begin anew.
+    /// Restarts the jobs that were scanning segments from `base` to `end`, which were replaced.
     pub(crate) fn forget_walks(&mut self, base: Offset, end: Offset) {
         for walk in self.jobs.iter_mut().filter_map(|job| job.walk.as_mut()) {
             if walk.segment >= base && walk.segment < end {
@@ -110,7 +110,7 @@ impl Reader {
         self.recent.capacity() * size_of::<(u32, u32)>() + self.jobs.capacity() * size_of::<Job>()
     }
 
-    /// Position and bytes of the recent batch that holds `offset`, its base, if it is recent.
+    /// Returns the position, base offset and length of the recent batch that contains `offset`.
     pub(crate) fn recent_batch(
         &self,
         active: &Segment,
@@ -124,7 +124,7 @@ impl Reader {
         Some((position, active.base_offset.plus(i64::from(base)), end - position))
     }
 
-    /// Where the first recent batch at or behind `limit` starts, if that is known.
+    /// Returns the position of the first recent batch at or after `limit`, if it is known.
     pub(crate) fn recent_end(&self, active: &Segment, limit: Offset) -> Option<u64> {
         let relative = active.relative(limit);
         let index = self.recent.partition_point(|(base, _)| *base < relative);
@@ -134,14 +134,14 @@ impl Reader {
         })
     }
 
-    /// The base offset of the first recent batch at `position` or behind it.
+    /// Returns the base offset of the first recent batch at or after `position`.
     pub(crate) fn recent_base_from(&self, active: &Segment, position: u64) -> Option<Offset> {
         let index = self.recent.partition_point(|(_, at)| u64::from(*at) < position);
         let (base, _) = *self.recent.get(index)?;
         Some(active.base_offset.plus(i64::from(base)))
     }
 
-    /// The end, not beyond `position + bytes`, of a recent batch that starts behind `position`.
+    /// Returns the last recent batch boundary after `position` and within `bytes` of it.
     pub(crate) fn recent_truncation(&self, position: u64, bytes: u64) -> Option<u64> {
         let limit = position + bytes;
         let index =
@@ -152,7 +152,7 @@ impl Reader {
 }
 
 impl Goal {
-    /// The job's outcome when it cannot be served.
+    /// Returns the job's outcome for an error.
     pub(crate) const fn failed(&self, error: ReadError) -> Step {
         match self {
             Self::Read(_) => Step::Read(ReadOutcome::Failed(error)),
@@ -160,7 +160,7 @@ impl Goal {
         }
     }
 
-    /// The job's outcome when what it looks for is not there (any more).
+    /// Returns the job's outcome when its target does not exist or was deleted.
     pub(crate) const fn gone(&self) -> Step {
         match self {
             Self::Read(_) => Step::Read(ReadOutcome::Empty),
@@ -169,10 +169,10 @@ impl Goal {
     }
 }
 
-/// What is looked for.
+/// The target of a timestamp lookup.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Search {
-    /// The first record with a timestamp of at least this, ms.
+    /// The first record with at least this timestamp, in milliseconds.
     AtLeast(i64),
     /// The first record with the largest timestamp of the log.
     Largest,

@@ -1,4 +1,5 @@
-//! From a found batch to the range of a file that answers a read: where it ends, and whether it is cached.
+//! Computes the file range of a read from its first batch: where the range ends, and whether it
+//! must be prefetched.
 
 use millrace_io::{FileRef, Op};
 
@@ -9,7 +10,7 @@ use crate::read::jobs::{Job, Step, Walk};
 use crate::read::request::{ReadError, ReadOutcome, ReadPlan, ReadRequest};
 
 impl Log {
-    /// True if the end of a read is known without walking there.
+    /// Returns whether the end of a read is known without scanning headers.
     pub(crate) fn end_is_known(
         &self,
         base: Offset,
@@ -19,8 +20,8 @@ impl Log {
         self.read_end(self.segment_index_of(base), request, found).is_some()
     }
 
-    /// Where the bytes below the limit end in segment `index`, if that is known: it need not be
-    /// exact once it lies beyond what the read may take.
+    /// Returns the position in segment `index` where the data below the limit ends, if it is known.
+    /// The position need not be exact if it lies beyond the read's size limit.
     pub(crate) fn read_end(
         &self,
         index: usize,
@@ -35,14 +36,14 @@ impl Log {
         if is_active && let Some(end) = self.reader.recent_end(segment, request.limit) {
             return Some(end.min(segment.readable_bytes()));
         }
-        // The batch at this position ends at or before the limit, so all before it is below.
+        // The batch at this position ends at or before the limit, so all earlier data is below it.
         let relative = segment.relative(request.limit).saturating_sub(1);
         let below = u64::from(segment.offsets.position_before(relative));
         let wanted = position + u64::from(request.bytes_max).max(first_bytes);
         (segment.is_indexed() && below >= wanted).then(|| below.min(segment.readable_bytes()))
     }
 
-    /// The first batch is found and the end is known, or is walked to.
+    /// Completes a read whose first batch was found, or scans on if its end is not known yet.
     pub(crate) fn end_read<M>(
         &mut self,
         job: &mut Job,
@@ -61,7 +62,7 @@ impl Log {
         }
     }
 
-    /// Bounds the answer and, if it may not be resident, has it brought in first.
+    /// Applies the size limit to the range, and prefetches it if it may not be cached.
     pub(crate) fn plan<M>(
         &mut self,
         job: &mut Job,
@@ -99,8 +100,8 @@ impl Log {
         Step::Wait
     }
 
-    /// The answer of `length` bytes of segment `index`, from a found batch on. `end`: where in it the
-    /// bytes below the limit end, as far as that is known.
+    /// Builds the result for `length` bytes of segment `index`, starting at the found batch. `end`
+    /// is the position where the data below the limit ends, as far as it is known.
     pub(crate) fn read_plan(
         &self,
         request: ReadRequest,
@@ -121,8 +122,8 @@ impl Log {
         ReadPlan { file, position, length, base_offset, readable, aborted }
     }
 
-    /// An offset at or above those of all batches of segment `index` that start before `position`, and
-    /// not far above.
+    /// Returns a close upper bound on the offsets of the batches that start before `position` in
+    /// segment `index`.
     fn offset_behind(&self, index: usize, position: u64) -> Offset {
         let segment = &self.segments[index];
         let is_active = index + 1 == self.segments.len();
@@ -134,8 +135,8 @@ impl Log {
         recent.or_else(indexed).unwrap_or_else(|| self.segment_end(index))
     }
 
-    /// How many bytes of segment `index` from a found batch on are the answer; none if not even that
-    /// batch is.
+    /// Returns the number of bytes to serve from the found batch on, or `None` if not even that
+    /// batch can be served.
     pub(crate) fn bound(
         &self,
         request: ReadRequest,

@@ -1,4 +1,4 @@
-//! What is asked of a log to read, and what comes of it.
+//! The request and result types of log reads.
 
 use millrace_io::{FileRef, IoError};
 
@@ -6,58 +6,58 @@ use crate::Offset;
 use crate::ids::LeaderEpoch;
 use crate::txn_index::AbortedTxn;
 
-/// What is to be read.
+/// The parameters of a read.
 #[derive(Clone, Copy, Debug)]
 pub struct ReadRequest {
-    /// The batch that holds this offset comes first.
+    /// The read starts with the batch that contains this offset.
     pub offset: Offset,
-    /// Nothing at or behind this: the high watermark or the last stable offset. Batches end there.
+    /// The exclusive upper bound: the high watermark or last stable offset, at a batch boundary.
     pub limit: Offset,
-    /// Bound on the answer, bytes.
+    /// The maximum size of the result in bytes.
     pub bytes_max: u32,
-    /// The first batch comes whole even if it is larger than `bytes_max`.
+    /// Whether to return the whole first batch even if it exceeds `bytes_max`.
     pub at_least_one_batch: bool,
-    /// The reader skips aborted transactions, and is to be told of them.
+    /// Whether the reader uses `read_committed` and needs the list of aborted transactions.
     pub skips_aborted: bool,
-    /// Names the read in [`LogEvent::ReadReady`].
+    /// Identifies the read in [`LogEvent::ReadReady`].
     pub ticket: u64,
 }
 
-/// A range of a file that holds the answer.
+/// The file range that holds the result of a read.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReadPlan {
-    /// The segment's file; stays readable while this is held, even if retention removes it.
+    /// The segment file. The handle keeps it readable even if retention deletes the segment.
     pub file: FileRef,
-    /// First byte.
+    /// The byte position at which the range starts.
     pub position: u64,
-    /// Bytes; the last batch may be cut off.
+    /// The length of the range in bytes. The last batch may be incomplete.
     pub length: u32,
-    /// Base offset of the first batch: at most the offset asked for, unless that was compacted.
+    /// The first batch's base offset. It exceeds the requested offset only after compaction.
     pub base_offset: Offset,
-    /// Bytes that the reader could have from `position` on, were it not for the bounds of one read: at
-    /// least as many as it asked for if there are so many, and all there can be if the next segment has
+    /// The number of bytes available from `position`, ignoring the limits of a single read. It is
+    /// at least the requested size if that much exists, and `u64::MAX` if the next segment has
     /// more.
     pub readable: u64,
     /// Aborted transactions that overlap the range, if the reader skips them.
     pub aborted: Vec<AbortedTxn>,
 }
 
-/// What a read gives.
+/// The outcome of a read.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ReadOutcome {
-    /// Serve this.
+    /// The data is ready to be served from this range.
     Ready(ReadPlan),
-    /// Nothing below the limit, or not even one byte of budget.
+    /// There is no data below the limit, or the size limit allows none.
     Empty,
-    /// An event with the ticket follows.
+    /// The operation needs I/O, and an event with the ticket follows.
     Pending,
-    /// Below the log's start or above its end. Kafka: 1 OFFSET_OUT_OF_RANGE.
+    /// The offset is outside the log. Kafka: 1 OFFSET_OUT_OF_RANGE.
     OutOfRange,
     /// The bytes cannot be served. Kafka: 56 KAFKA_STORAGE_ERROR.
     Failed(ReadError),
 }
 
-/// Why bytes cannot be served.
+/// The reason that a read failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReadError {
     /// The log is not open.
@@ -66,32 +66,32 @@ pub enum ReadError {
     Closed,
     /// A file could not be opened or read.
     Io(IoError),
-    /// They are no batches; see [`LogEvent::Corrupt`].
+    /// The data is corrupt. See [`LogEvent::Corrupt`].
     Corrupt,
-    /// Too many reads wait ([`JOBS_MAX`]).
+    /// The number of pending reads has reached [`JOBS_MAX`].
     Busy,
 }
 
-/// A record by its time.
+/// The record that a timestamp lookup found.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TimestampedOffset {
     /// The record's offset.
     pub offset: Offset,
-    /// Its timestamp, ms.
+    /// The record's timestamp in milliseconds.
     pub timestamp: i64,
     /// Epoch of the leader that appended it.
     pub leader_epoch: LeaderEpoch,
 }
 
-/// What a lookup by timestamp gives.
+/// The outcome of a timestamp lookup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TimestampOutcome {
-    /// This record. It may lie at or above the high watermark: the caller looks.
+    /// A record was found. The caller must check whether it is below the high watermark.
     Found(TimestampedOffset),
-    /// No record is that young.
+    /// No record has a timestamp at or above the target.
     None,
-    /// An event with the ticket follows.
+    /// The operation needs I/O, and an event with the ticket follows.
     Pending,
-    /// The log cannot say.
+    /// The lookup failed.
     Failed(ReadError),
 }

@@ -1,8 +1,9 @@
-//! Timestamp to offset: which record is the first with a timestamp at or above a target.
+//! Timestamp lookups, which find the first record with a timestamp at or above a target.
 //!
-//! Segments are asked in order for their largest timestamp, then the time index, then batch
-//! headers; only the one batch that can hold the record is opened. With LogAppendTime not even
-//! that one: all its records carry the same time. Source: Kafka's `fetchOffsetByTimestamp`.
+//! A lookup checks each segment's largest timestamp in order, then the time index, then batch
+//! headers. It decompresses only the batch that can contain the record. With LogAppendTime even
+//! that is unnecessary, because all records of a batch share one timestamp. Source: Kafka's
+//! `fetchOffsetByTimestamp`.
 
 use millrace_io::{Now, Op};
 
@@ -17,13 +18,13 @@ use crate::read::request::{ReadError, TimestampOutcome, TimestampedOffset};
 use crate::segment::MaxTimestamp;
 use crate::wires::Pending;
 
-/// A batch that unpacks to more than this is not searched, bytes.
+/// The maximum decompressed size in bytes of a batch that is searched.
 const BATCH_PLAIN_BYTES_MAX: usize = 256 << 20;
 
 impl Log {
-    /// Finds the first record whose timestamp is at least `timestamp`, ms since 1970.
+    /// Finds the first record whose timestamp is at least `timestamp`, in Unix milliseconds.
     ///
-    /// `ticket` names the lookup in [`crate::LogEvent::TimestampReady`] if it is left pending.
+    /// If the lookup needs I/O, `ticket` identifies it in [`crate::LogEvent::TimestampReady`].
     pub fn offset_for_timestamp<M>(
         &mut self,
         now: Now,
@@ -85,7 +86,7 @@ impl Log {
                     };
                     largest = largest.max(max.timestamp);
                 }
-                // Where no record has a timestamp, the first is as new as any.
+                // If no record has a timestamp, the first record matches.
                 largest
             }
         };
@@ -101,7 +102,7 @@ impl Log {
         Step::Timestamp(TimestampOutcome::None)
     }
 
-    /// The largest timestamp of segment `index`; has its index loaded if that is not known.
+    /// Returns the largest timestamp of segment `index`, or starts loading its index to find it.
     pub(crate) fn max_timestamp_of<M>(
         &mut self,
         index: usize,
@@ -126,8 +127,8 @@ impl Log {
             return Step::Wait;
         }
         let segment = &self.segments[index];
-        // Everything up to the entry's offset is older than or as old as its timestamp; equal ones
-        // may lie before it, so only entries strictly below the target lead the way.
+        // Records up to an entry's offset have at most its timestamp, and may equal it. The search
+        // must therefore start from an entry strictly below the target.
         let entry = segment.times.entry_before(target.saturating_sub(1));
         let relative = entry.map_or(0, |entry| entry.relative);
         let relative = relative.max(segment.relative(self.log_start.max(segment.base_offset)));
@@ -136,7 +137,7 @@ impl Log {
         self.walk_on(job, walk, ops)
     }
 
-    /// Looks through the batches in the bytes at the walk's position.
+    /// Searches the batch headers in `bytes`, which were read at the scan's position.
     pub(super) fn search_headers<M>(
         &mut self,
         job: &mut Job,
@@ -176,7 +177,7 @@ impl Log {
         self.walk_on(job, walk, ops)
     }
 
-    /// Reads the whole batch at the walk's position, to open it.
+    /// Reads the whole batch at the scan's position, so that its records can be searched.
     fn read_batch<M>(
         &mut self,
         job: &mut Job,
@@ -196,14 +197,15 @@ impl Log {
     }
 }
 
-/// Whether the records have to be looked at: each has a time of its own, or compaction took some.
+/// Returns whether the records must be decoded, because they have individual timestamps or
+/// compaction removed some.
 fn must_open(header: &BatchHeader) -> bool {
     header.timestamp_type() == TimestampType::CreateTime
         || i64::from(header.record_count) != i64::from(header.last_offset_delta) + 1
 }
 
-/// The first record of a batch with a timestamp of at least `target` that is not below the log's
-/// start. A batch that cannot be opened has none.
+/// Finds a batch's first record at or after `log_start` with a timestamp of at least `target`. A
+/// batch that cannot be decoded has no match.
 fn find_in(
     header: &BatchHeader,
     bytes: &[u8],

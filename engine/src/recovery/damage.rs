@@ -1,16 +1,19 @@
-//! What becomes of bytes that are no right batch.
+//! Decides how recovery handles data that is not a valid batch.
 //!
-//! | What was found | Behind it | Then |
+//! | Finding | Followed by | Result |
 //! | --- | --- | --- |
-//! | a wrong CRC, every sector was written | right batches, or the next segment | it stays, and clients find it by its CRC, as with Kafka |
-//! | no batch, every sector was written | the same | the segment is not served from there on; the log goes on behind it |
-//! | the same, of a format of later versions | anything | nothing is changed, and the log is not opened |
-//! | a torn batch, a hole | anything that was not promised | the log ends here |
-//! | any of these, promised to be durable | the next segment | as in the second line |
-//! | the same | nothing | nothing is changed, and the log is not opened |
+//! | CRC mismatch, all sectors written | valid batches or a segment | kept, as in Kafka |
+//! | invalid header, all sectors written | valid batches or a segment | quarantined |
+//! | a future batch format | anything | the log is not opened |
+//! | a torn batch or a hole | data not reported durable | truncated |
+//! | any damage to durable data | another segment | quarantined |
+//! | any damage to durable data | nothing | the log is not opened |
 //!
-//! So what a power loss or a kill leaves is cut as ever, and a byte that went bad takes nothing with it,
-//! whatever is known of the folder.
+//! Clients detect a kept batch by its CRC. A quarantined segment is not served from the damage on,
+//! and the log continues after it. A log that is not opened is left unchanged.
+//!
+//! The remains of a power loss or a crash are thus truncated, while later corruption never causes
+//! other data to be deleted, whatever is known about the directory.
 
 use millrace_io::DirEntry;
 
@@ -21,25 +24,25 @@ use crate::recovery::state::{Failure, Recovery};
 use crate::segment::{LOG_SUFFIX, parse_file_name};
 use crate::sync::BACKGROUND_SYNC_BYTES;
 
-/// Segments behind which there is as much as this were synced, even where no checkpoint says so: syncs
-/// begin when half of it has gathered.
+/// A segment followed by this much data must have been synced, even without a checkpoint, because
+/// background syncs start at half this amount.
 const UNSYNCED_BYTES_MAX: u64 = 2 * BACKGROUND_SYNC_BYTES;
 
-/// What follows from the end of a segment's scan.
+/// The action to take where a segment scan stopped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Verdict {
-    /// The scan goes on behind the bad bytes.
+    /// The scan continues after the invalid data.
     ReadOn,
-    /// A failed write's remains, of which nothing counts.
+    /// The data is left over from a failed write and is discarded.
     Remains,
-    /// They stay, and the next segment follows.
+    /// The invalid data is kept, and recovery continues with the next segment.
     Keep,
-    /// The log ends before them.
+    /// The log is truncated before the invalid data.
     Truncation,
 }
 
 impl Log {
-    /// Judges what a scan stopped at.
+    /// Decides how to handle the data at which a scan stopped.
     pub(super) fn judge_end(
         &mut self,
         recovery: &mut Recovery,
@@ -74,7 +77,7 @@ impl Log {
             self.written = expected;
             return Ok(Verdict::ReadOn);
         }
-        // What was promised lies at or above the log's start.
+        // Only data at or above the log start offset has to be durable.
         let is_promised = end < recovery.point && self.log_start < recovery.point;
         if !is_promised && scanner.is_torn() {
             let is_sought = scanner.search(Scope::WholeBatch);
@@ -109,7 +112,7 @@ impl Log {
 }
 
 impl Recovery {
-    /// Takes for durable what must be, by what lies behind it.
+    /// Raises the recovery point past segments that must be synced, given the data after them.
     pub(super) fn infer_point(&mut self, entries: &[DirEntry]) {
         let mut behind = 0;
         for entry in entries.iter().rev().filter(|entry| !entry.is_dir) {
@@ -122,7 +125,7 @@ impl Recovery {
         }
     }
 
-    /// Notes a batch that stays although its CRC is wrong.
+    /// Records a batch that is kept despite a CRC mismatch.
     pub(super) fn on_damaged(&mut self, offset: Offset) {
         self.report.damaged_batches += 1;
         self.report.damaged_from.get_or_insert(offset);

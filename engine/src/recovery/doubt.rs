@@ -1,18 +1,15 @@
-//! Whether a folder still is what the checkpoint describes, and what counts where it is not.
+//! Checks that a partition directory still matches its checkpoint, and handles differences.
 //!
-//! A clean stop leaves a checkpoint that says all there is to know of a log. But people are at folders,
-//! too: they remove old segments to free a disk, put a copy back, move files. So the folder is listed
-//! at every start, which costs one operation for each log, and the names and lengths of its segments
-//! are compared. Where they are others, the folder is right: the log is opened from it.
+//! A clean shutdown leaves a checkpoint that fully describes the log. However, operators also
+//! change directories: they delete old segments, restore copies and move files. Every startup
+//! therefore lists each directory, at one operation per log, and compares segment names and
+//! lengths. If they differ, the log is recovered from the directory.
 //!
-//! ```text
-//!  what was found                     what still counts of the checkpoint
-//!  ─────────────────────────────────────────────────────────────────────────────────────────
-//!  the last segment is as it was      where the log ends, its producers, what was synced
-//!  another one is the last            nothing of that: the end is looked for
-//!  either                             a log start that lies within a segment: records that
-//!                                     somebody had deleted do not come back
-//! ```
+//! - If the last segment is unchanged, the checkpoint's end offset, producer state and synced range
+//!   still apply.
+//! - If the last segment differs, none of those apply, and recovery scans for the end.
+//! - In both cases, a log start offset inside a segment still applies, so that deleted records do
+//!   not reappear.
 
 use millrace_io::DirEntry;
 
@@ -22,7 +19,7 @@ use crate::recovery::report::DirectoryChange;
 use crate::recovery::state::Recovery;
 use crate::segment::{LOG_SUFFIX, SWAP_SUFFIX, parse_file_name};
 
-/// What differs between a folder and the checkpoint of a clean stop; `None` if nothing does.
+/// Compares a directory with a clean shutdown's checkpoint. Returns `None` if they match.
 pub(super) fn change_since(
     checkpoint: &PartitionCheckpoint,
     entries: &[DirEntry],
@@ -47,12 +44,12 @@ pub(super) fn change_since(
     (change != DirectoryChange::default()).then_some(change)
 }
 
-/// True if a compaction was not finished: no clean stop leaves that.
+/// Returns whether a compaction swap is unfinished, which never follows a clean shutdown.
 pub(super) fn has_swap(entries: &[DirEntry]) -> bool {
     entries.iter().any(|entry| entry.name.ends_with(SWAP_SUFFIX))
 }
 
-/// Base offset and length of each `.log`, ascending.
+/// Returns the base offset and length of each `.log` file, in ascending order.
 pub(super) fn logs(entries: &[DirEntry]) -> impl DoubleEndedIterator<Item = (Offset, u64)> {
     entries.iter().filter(|entry| !entry.is_dir).filter_map(|entry| {
         let (base, suffix) = parse_file_name(&entry.name)?;
@@ -61,7 +58,7 @@ pub(super) fn logs(entries: &[DirEntry]) -> impl DoubleEndedIterator<Item = (Off
 }
 
 impl Recovery {
-    /// Somebody was at the folder since the last clean stop.
+    /// Handles a directory that was modified since the last clean shutdown.
     pub(super) fn on_changed(&mut self, change: DirectoryChange, entries: &[DirEntry]) {
         self.report.change = Some(change);
         self.opening.is_clean = false;
@@ -76,8 +73,9 @@ impl Recovery {
         self.forget_start(entries);
     }
 
-    /// After a kill the folder has all that the checkpoint tells of, and more. One that ends before
-    /// is another one: a copy that was put back, or files that somebody cut or removed.
+    /// Detects a modified directory after a crash. The directory should hold at least what the
+    /// checkpoint describes. If it ends earlier, a copy was restored or files were truncated or
+    /// removed.
     pub(super) fn maybe_doubt(&mut self, entries: &[DirEntry]) {
         let Some(checkpoint) = &self.opening.checkpoint else { return };
         let Some(last) = checkpoint.segments.last().filter(|last| last.bytes > 0) else { return };
@@ -103,8 +101,8 @@ impl Recovery {
         self.forget_start(entries);
     }
 
-    /// The end of the log is another one than the checkpoint's. All but the last segment is taken for
-    /// whole; the copy may have been made in the middle of a write.
+    /// Discards the checkpoint's view of the log's end. Only the last segment is scanned, because a
+    /// copy may have been taken during a write.
     fn forget_end(&mut self, entries: &[DirEntry]) {
         let last = logs(entries).rfind(|(_, length)| *length > 0);
         self.point = last.map_or(Offset(0), |(base, _)| base);
@@ -114,12 +112,12 @@ impl Recovery {
         }
     }
 
-    /// A log start that retention moved is that of the first segment, which may be an older one now.
-    /// One within a segment was asked for: what lies below it was deleted, and stays so.
+    /// Discards a log start offset that retention set, because an older segment may have been
+    /// restored. A start offset inside a segment was requested explicitly, and is kept.
     fn forget_start(&mut self, entries: &[DirEntry]) {
         let Some(checkpoint) = &mut self.opening.checkpoint else { return };
         let first = checkpoint.segments.first().map_or(0, |first| first.base_offset);
-        // Where nothing is left the log goes on at its start: no deleted offset is given out again.
+        // If no data is left, the start offset is kept so that deleted offsets are not reused.
         let is_left = logs(entries).any(|(_, length)| length > 0);
         if is_left && checkpoint.log_start <= first {
             checkpoint.log_start = 0;

@@ -1,4 +1,4 @@
-//! The end of a recovery: cutting, dropping, and writing down what was found.
+//! The last phase of recovery: truncating the log, deleting stale files and storing the state.
 
 use std::path::PathBuf;
 
@@ -16,7 +16,7 @@ use crate::segment::{LazyFile, SEGMENT_SUFFIXES, SNAPSHOT_SUFFIX, Segment, file_
 use crate::txn_index::AbortedTxns;
 
 impl Recovery {
-    /// The end of the last batch that the offset index of the segment being scanned knew.
+    /// Returns the end offset of the last indexed batch in the segment being scanned.
     fn indexed_end(&self, base: Offset) -> Offset {
         let length = self.lengths.iter().find(|(other, _)| *other == base);
         let bytes = &self.offset_index[..];
@@ -28,8 +28,8 @@ impl Recovery {
 }
 
 impl Log {
-    /// Cuts what follows the last batch of a sealed segment. The next segment starts at its very end,
-    /// so nothing of the log is there: a failed write left it, and a power loss undid its cutting.
+    /// Truncates the data after the last batch of a sealed segment. The next segment starts exactly
+    /// at that batch's end, so the data is from a failed write whose truncation a power loss undid.
     pub(super) fn trim_sealed<M>(
         &mut self,
         recovery: &mut Recovery,
@@ -46,7 +46,7 @@ impl Log {
         }
     }
 
-    /// Cuts the segment being scanned at `position` and drops those behind it.
+    /// Truncates the segment being scanned at `position` and deletes all later segments.
     pub(super) fn truncate_tail<M>(
         &mut self,
         recovery: &mut Recovery,
@@ -58,7 +58,7 @@ impl Log {
         let segment = &mut self.segments[recovery.index];
         let length = recovery.lengths.iter().find(|(base, _)| *base == segment.base_offset);
         let mut bytes = length.map_or(0, |(_, length)| length.saturating_sub(position));
-        // Nobody reads what goes, but headers, names and the index tell of some of it.
+        // The removed data is not read, but headers, file names and the index show its extent.
         let last = dropped.iter().rfind(|segment| segment.bytes > 0);
         let reported = last.map_or(Offset(0), |last| last.base_offset);
         let reported = reported.max(recovery.scanner.as_ref().map_or(Offset(0), Scanner::torn_end));
@@ -85,14 +85,14 @@ impl Log {
         }
     }
 
-    /// The end of the log is known.
+    /// Finishes the scan once the end of the log is known.
     pub(super) fn end_scan<M>(
         &mut self,
         recovery: &mut Recovery,
         ops: &mut Vec<Op<M>>,
     ) -> Progress {
         if recovery.producers_from > self.written {
-            // The producers' state is of batches that did not survive: an older one, once more.
+            // The producer state covers batches that were lost, so retry with an older state.
             recovery.producers_limit = self.written;
             for segment in &mut self.segments {
                 segment.file = LazyFile::Closed;
@@ -124,7 +124,7 @@ impl Log {
             }
         }
         if !recovery.opening.is_clean {
-            // A process that died may have reserved blocks behind the end: they go when the log rests.
+            // A crashed process may have preallocated blocks, which are freed when the log is idle.
             let active = self.active_mut();
             (active.reserved_bytes, active.reserved_from) = (active.bytes + 1, active.bytes + 1);
         }
@@ -136,8 +136,8 @@ impl Log {
         Ok(())
     }
 
-    /// The log lost its end below its start: it goes on, empty, where it starts, so that no offset
-    /// that was deleted is given out again.
+    /// Restarts the log empty at its start offset, because its data now ends below that offset.
+    /// This keeps deleted offsets from being reused.
     fn restart_at_log_start<M>(&mut self, recovery: &mut Recovery, ops: &mut Vec<Op<M>>) {
         let gone: Vec<Segment> = self.segments.drain(..).collect();
         recovery.report.dropped_segments += u32::try_from(gone.len()).unwrap_or(u32::MAX);
@@ -151,14 +151,14 @@ impl Log {
         self.written = self.log_start;
         self.producers.clear();
         if recovery.opening.truncated_at.is_some() {
-            // A leader would look for where this log parted from its own in epochs that are gone.
+            // Otherwise the leader would search for the divergence point in epochs that are gone.
             self.epochs = LeaderEpochs::new();
         }
         self.aborted = AbortedTxns::unloaded();
         recovery.first_scanned = 0;
     }
 
-    /// Removes snapshots of offsets that the log does not reach any more.
+    /// Removes the producer snapshots beyond the log end offset.
     pub(super) fn drop_stale_files<M>(&mut self, recovery: &Recovery, ops: &mut Vec<Op<M>>) {
         for offset in &recovery.snapshots_all {
             let is_stale = *offset > self.log_end;
@@ -173,13 +173,13 @@ impl Log {
         }
     }
 
-    /// Removes a file that must not be found again: the folder is synced before the log is open.
+    /// Removes a file that must not reappear. The directory is synced before the log opens.
     fn remove_for_good<M>(&mut self, path: PathBuf, ops: &mut Vec<Op<M>>) {
         self.sync.is_directory_dirty = true;
         self.recovery_op(Step::Ended, ops, |token| Op::Remove { token, path });
     }
 
-    /// Once everything that recovery writes is written, the log is open.
+    /// Opens the log once all of recovery's writes have completed.
     pub(crate) fn maybe_end_recovery<M>(&mut self, now: Now, ops: &mut Vec<Op<M>>) {
         if self.pause_recovery(now) {
             return;
@@ -202,15 +202,16 @@ impl Log {
         if recovery.is_finishing && self.wires.count() == 0 {
             let (report, is_directory_synced) =
                 (recovery.report.clone(), recovery.is_directory_synced);
-            // Else a power loss brings back what was cut off, once others have taken its offsets.
+            // Otherwise a power loss could restore removed data after its offsets were reused.
             if std::mem::take(&mut self.sync.is_directory_dirty) {
                 let path = self.spec.dir.clone();
                 self.recovery_op(Step::Ended, ops, |token| Op::SyncDir { token, path });
                 self.with_recovery(|_, recovery| recovery.is_directory_synced = true);
                 return;
             }
-            // Where only durable records count, those that a killed process acknowledged are synced
-            // before anybody asks: else the high watermark would go back for a moment.
+            // If the contract requires fsync, records that a crashed process acknowledged are
+            // synced before the log opens. Otherwise the high watermark would briefly move
+            // backwards.
             let is_strict =
                 recovery.is_sync_pending || self.appender.contract != Durability::PageCache;
             if is_strict && self.durable < self.written {
@@ -224,15 +225,16 @@ impl Log {
                     return;
                 }
                 if self.sync.retry_at.is_some() {
-                    // Out of descriptors: as anywhere else in a recovery.
+                    // File descriptors ran out, so recovery restarts later as it does for other
+                    // steps.
                     self.with_recovery(|_, recovery| recovery.restart_later());
                     self.pause_recovery(now);
                     return;
                 }
             }
             self.become_ready(now, report);
-            // A file that a killed process made may be there and not be durable: what is acknowledged
-            // from it needs its name, too.
+            // The directory entry of a file that a crashed process created may not be durable. It
+            // must be synced before data in that file is acknowledged.
             self.sync.is_directory_dirty |= !is_directory_synced;
             self.drop_what_producers_needed(ops);
             self.sync.is_wanted =
@@ -240,7 +242,7 @@ impl Log {
         }
     }
 
-    /// Drops segments below the log's start that were kept for the producers' state alone.
+    /// Deletes the segments below the log start that were kept only to rebuild producer state.
     fn drop_what_producers_needed<M>(&mut self, ops: &mut Vec<Op<M>>) {
         let is_below = self.segments.get(1).is_some_and(|next| next.base_offset <= self.log_start);
         if is_below && self.producers_stored < self.log_start {
@@ -249,7 +251,7 @@ impl Log {
         self.drop_below_start(ops);
     }
 
-    /// Runs a step with the recovery taken out of the log.
+    /// Runs a step with the recovery state temporarily taken out of the log.
     fn with_recovery(&mut self, step: impl FnOnce(&mut Self, &mut Recovery)) {
         let phase = std::mem::replace(&mut self.phase, Phase::Failed);
         if let Phase::Opening(mut recovery) = phase {

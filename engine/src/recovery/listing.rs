@@ -1,4 +1,4 @@
-//! What a folder holds, and what of it does not belong there any more.
+//! Finds the segments in a partition directory and removes leftover files.
 
 use millrace_io::{DirEntry, IoError, IoErrorKind, Now, Op};
 
@@ -19,7 +19,7 @@ use crate::txn_index::{self, AbortedTxns};
 use crate::wires::Pending;
 
 impl Log {
-    /// The folder's entries: what is there, and what is left over.
+    /// Handles the directory listing: collects the segments and removes leftovers.
     pub(super) fn on_listed<M>(
         &mut self,
         now: Now,
@@ -76,9 +76,10 @@ impl Log {
         Ok(())
     }
 
-    /// Drops segments that end at or below the log's start: their removal was not made durable.
+    /// Deletes segments that end at or below the log start offset, whose earlier deletion was not
+    /// durable.
     ///
-    /// Those that the producers' state is still to be built from stay until the log is open.
+    /// Segments that are needed to rebuild the producer state are kept until the log is open.
     fn drop_below_log_start<M>(&mut self, recovery: &Recovery, ops: &mut Vec<Op<M>>) {
         let newest = recovery.snapshots_all.iter().max().copied();
         let newest = newest.max(recovery.checkpointed_producers()).unwrap_or_default();
@@ -90,15 +91,15 @@ impl Log {
         }
     }
 
-    /// Drops segments without a byte, unless nothing else is there.
+    /// Deletes empty segments, unless no other segment exists.
     ///
-    /// One may be the next segment of a roll that never happened, whose removal a power loss undid:
-    /// its name then lies within the segment before it. If it was the active one, the log simply
-    /// goes on in the segment before it.
+    /// An empty segment may come from an abandoned roll whose removal a power loss undid. Its base
+    /// offset then lies inside the previous segment. If it was the active segment, the log
+    /// continues in the previous one.
     ///
-    /// The first one stays where compaction may have emptied it: the log starts there. Elsewhere its
-    /// bytes were lost, and it stays too: what comes behind it lies beyond a gap, unless all of that
-    /// was promised to be durable.
+    /// An empty first segment is kept in a compacted log, because the log starts there. In other
+    /// logs it means lost data. It is then kept so that recovery sees the gap after it, unless the
+    /// whole gap is below the recovery point.
     fn drop_empty_segments<M>(&mut self, recovery: &mut Recovery, ops: &mut Vec<Op<M>>) {
         if recovery.opening.is_clean {
             return;
@@ -124,12 +125,12 @@ impl Log {
         }
     }
 
-    /// Drops indexes without their segment: a power loss may have taken its bytes, or undone the
-    /// indexes' removal. A new segment of that name would otherwise have an index that is not its own,
-    /// once a kill comes between the sync of its records and the writing of its indexes.
+    /// Deletes index files that have no segment. A power loss may have lost the segment or undone
+    /// the indexes' removal. A new segment with the same name would otherwise inherit a wrong index
+    /// if the process crashed between syncing its records and writing its indexes.
     ///
-    /// The removals need no sync of their own: the folder is synced before a record of that new segment
-    /// counts as durable, and until then the segment is scanned and its indexes are written anew.
+    /// The removals need no sync of their own. The directory is synced before any record of the new
+    /// segment counts as durable, and until then recovery scans it and rebuilds its indexes.
     fn drop_orphan_indexes<M>(
         &mut self,
         recovery: &mut Recovery,
@@ -148,8 +149,8 @@ impl Log {
         }
     }
 
-    /// Removes what an interrupted deletion or compaction left, or a stop before the files of removed
-    /// segments had to go. Returns how many files.
+    /// Removes the files left by an interrupted deletion or compaction, or by a shutdown before a
+    /// delayed deletion. Returns their number.
     pub(super) fn remove_leftovers<M>(
         &mut self,
         entries: &[DirEntry],
@@ -158,7 +159,7 @@ impl Log {
         let mut count = 0;
         for entry in entries.iter().filter(|entry| !entry.is_dir) {
             let Some((_, suffix)) = parse_file_name(&entry.name) else { continue };
-            // What compaction did not finish writing never replaced anything.
+            // Incomplete compaction output never replaced a segment, so it is safe to remove.
             let is_aside = suffix.strip_suffix(ASIDE_SUFFIX).is_some_and(is_cleaned);
             if suffix.ends_with(DELETED_SUFFIX) || is_cleaned(suffix) || is_aside {
                 count += 1;
@@ -170,7 +171,7 @@ impl Log {
         count
     }
 
-    /// A folder without a segment: the log starts empty where its checkpoint says.
+    /// Starts an empty log at the checkpointed start offset, for a directory without segments.
     fn begin_empty<M>(
         &mut self,
         now: Now,
@@ -181,7 +182,7 @@ impl Log {
         self.segments = vec![Segment::empty(start, now.wall.0)];
         (self.log_end, self.written, self.durable) = (start, start, start);
         self.high_watermark = start;
-        // Of a history that a power loss has brought back: others will have those offsets.
+        // A power loss may have restored snapshots of offsets that will now be reused.
         self.drop_stale_files(recovery, ops);
         self.appender.is_directory_missing = true;
         self.aborted = AbortedTxns::none();
@@ -193,13 +194,13 @@ impl Log {
     }
 }
 
-/// Indexes of a segment, on the disk.
+/// The file suffixes of a segment's indexes.
 const INDEX_SUFFIXES: [&str; 3] = [OFFSET_INDEX_SUFFIX, TIME_INDEX_SUFFIX, TXN_INDEX_SUFFIX];
 
-/// What a file that is written as a whole has behind its name until it is.
+/// The suffix of the temporary file that is used to replace a file atomically.
 const ASIDE_SUFFIX: &str = ".tmp";
 
-/// Offsets of the producers' snapshots, ascending.
+/// Returns the offsets of the producer snapshots, in ascending order.
 fn snapshots(entries: &[DirEntry]) -> impl Iterator<Item = Offset> {
     let files = entries.iter().filter(|entry| !entry.is_dir);
     let parsed = files.filter_map(|entry| parse_file_name(&entry.name));
@@ -210,7 +211,7 @@ fn is_cleaned(suffix: &str) -> bool {
     suffix.ends_with(CLEANED_SUFFIX)
 }
 
-/// The segments of a folder, ascending, with what the checkpoint knows about them.
+/// Returns the directory's segments in ascending order, with their state from the checkpoint.
 fn found_segments(entries: &[DirEntry], recovery: &mut Recovery) -> Vec<Segment> {
     let length_of = |base: Offset, suffix: &str| {
         let name = file_name(base, suffix);

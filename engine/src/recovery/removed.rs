@@ -32,7 +32,8 @@ pub(super) fn check_not_missing(opening: &Opening, entries: &[DirEntry]) -> Prog
     if is_needed && !is_there { Err(Failure::Missing { end }) } else { Ok(()) }
 }
 
-/// The offsets of the checkpoint's last segments, if exactly those files were removed or emptied.
+/// Returns the offset range of the checkpoint's last segments, if exactly those files were removed
+/// or emptied.
 fn removed_tail(
     opening: &Opening,
     entries: &[DirEntry],
@@ -80,7 +81,7 @@ impl Log {
             return false;
         };
         let Some(checkpoint) = &mut recovery.opening.checkpoint else { return false };
-        // The producers are rebuilt from the records that are left: a removed marker ends no transaction.
+        // Producer state is rebuilt from the remaining records, since a marker may be gone.
         checkpoint.producers_offset = -1;
         let epoch = checkpoint.epochs.last().map_or(self.spec.leader_epoch.0, |(epoch, _)| *epoch);
         let step = i64::from(i32::MAX);

@@ -1,56 +1,57 @@
-//! What opening a log came to, and what of it people should know.
+//! The result of opening a log, and the messages that describe it to the operator.
 
 use crate::Offset;
 use crate::recovery::scan::TruncationReason;
 
-/// What opening a log came to.
+/// The result of opening a log.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RecoveryReport {
-    /// Where the log starts.
+    /// The log start offset after recovery.
     pub log_start: Offset,
-    /// Where the log ends.
+    /// The log end offset after recovery.
     pub log_end: Offset,
-    /// Bytes read and checked.
+    /// The number of bytes that were read and verified.
     pub scanned_bytes: u64,
-    /// Batches found whole.
+    /// The number of complete batches that were found.
     pub scanned_batches: u64,
-    /// What was cut off the end, if anything was.
+    /// The truncation of the log's tail, if there was one.
     pub truncation: Option<TailTruncated>,
-    /// Segments behind the cut that went with it.
+    /// The number of segments that were deleted after the truncation point.
     pub dropped_segments: u32,
-    /// Leftovers (`.deleted`, `.cleaned`) that were removed.
+    /// The number of leftover files (`.deleted`, `.cleaned`) that were removed.
     pub orphan_files: u32,
-    /// Records from here to the recovery point were promised to be durable and are gone.
+    /// The records from this offset to the recovery point were reported durable but are missing.
     pub missing_from: Option<Offset>,
     /// The segments with these offsets were removed. The log continues after them.
     pub skipped: Option<std::ops::Range<Offset>>,
-    /// The folder was not there: whatever the log held is gone, or it never held anything.
+    /// Whether the directory was missing, so that the log either was lost or never had data.
     pub is_directory_missing: bool,
-    /// Batches with a wrong CRC that stay where they are: right ones follow them.
+    /// The number of batches with a CRC mismatch that were kept because valid batches follow them.
     pub damaged_batches: u32,
-    /// Base offset of the first of them.
+    /// The base offset of the first such batch.
     pub damaged_from: Option<Offset>,
-    /// Somebody changed the folder since the last process had it; the log is what is there now.
+    /// External changes to the directory since the last process used it, which the log now
+    /// reflects.
     pub change: Option<DirectoryChange>,
 }
 
-/// A tail that was cut off.
+/// A truncation of the log's tail during recovery.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TailTruncated {
     /// Base offset of the segment.
     pub segment: Offset,
-    /// New length of its file, bytes.
+    /// The new length of the segment file in bytes.
     pub position: u64,
-    /// Bytes cut off, those of dropped segments included.
+    /// The number of bytes removed, including those of deleted segments.
     pub bytes: u64,
-    /// Records that are known to have been among them; there may have been more.
+    /// A lower bound on the number of records removed.
     pub records: u64,
-    /// Why the batch there does not count.
+    /// The reason that the batch at the truncation point was rejected.
     pub reason: TruncationReason,
 }
 
 impl RecoveryReport {
-    /// What an operator should read in the log of the process, a line each.
+    /// Returns the lines that the broker should log for the operator.
     pub fn remarks(&self) -> Vec<String> {
         let mut lines = Vec::new();
         let (start, end) = (self.log_start, self.log_end);
@@ -111,16 +112,16 @@ impl std::fmt::Display for TruncationReason {
     }
 }
 
-/// What somebody did to a log's folder while no broker had it open.
+/// The changes made to a partition directory while no broker had it open.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct DirectoryChange {
-    /// Segments that are gone.
+    /// The number of segments that were removed.
     pub missing: u32,
-    /// Segments of another length.
+    /// The number of segments whose length changed.
     pub resized: u32,
-    /// Segments that were not there.
+    /// The number of segments that were added.
     pub added: u32,
-    /// Base offset of the first of them.
+    /// The base offset of the first affected segment.
     pub first: Offset,
 }
 

@@ -1,17 +1,15 @@
-//! Reads a segment batch by batch, checking every CRC, in pieces of bounded size.
+//! Scans a segment batch by batch in chunks of limited size, and verifies every CRC.
 //!
-//! Pure: it says which bytes it wants, is fed them, and tells the batches it finds. A batch that is
-//! larger than a piece is summed up as it streams by, so memory does not depend on what a corrupt
-//! length field claims.
+//! The scanner does no I/O: it requests byte ranges, is fed the data, and reports the batches that
+//! it finds. A batch larger than a chunk is checksummed incrementally, so a corrupt length field
+//! cannot increase memory use.
 //!
-//! ```text
-//!  right ──▶ right ──▶ wrong CRC ──▶ right        the wrong one is told too, as damaged
-//!                          └───────▶ anything else: the scan ends at the wrong one
-//!  right ──▶ a hole, or a batch that is not there as a whole: the scan ends there
-//!  right ──▶ no batch: the scan ends there, and may search for the next one
-//! ```
+//! - A batch with a CRC mismatch is reported as damaged if a valid batch follows. Otherwise the
+//!   scan ends at it.
+//! - A hole or an incomplete batch ends the scan.
+//! - An invalid header ends the scan, which may then search for the next valid batch.
 //!
-//! What a torn write or a power loss leaves ends a log; what went bad later does not (`search.rs`).
+//! A torn write or a power loss ends the log, but later corruption does not (see `search.rs`).
 
 use super::search::{Hit, Holes, find_batch};
 use crate::Offset;
@@ -19,91 +17,92 @@ use crate::batch::{ATTRIBUTES_AT, BatchError, BatchHeader, HEADER_BYTES, MAGIC_A
 use crate::crc;
 use crate::legacy::{checksum, is_header_truncated, is_message, later_format, stored_header};
 
-/// Bytes asked for at a time.
+/// The size in bytes of each read during a scan.
 pub const SCAN_BYTES: u32 = 1 << 20;
-/// A batch up to this size that is cut off by the end of a piece is read again as a whole.
+/// A batch up to this size that crosses the end of a chunk is read again as a whole.
 const REREAD_BYTES_MAX: u64 = SCAN_BYTES as u64 / 4;
 
 /// Why a scan stopped before the end of the segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TruncationReason {
-    /// The last batch is not there as a whole: a torn write.
+    /// The last batch is incomplete, which indicates a torn write.
     Torn,
-    /// Zeros: space that was reserved or grown, and never written.
+    /// The data is all zeros, which indicates space that was allocated but never written.
     Blank,
-    /// The CRC is not that of the bytes.
+    /// A batch's CRC does not match its data.
     Crc,
-    /// No batch header.
+    /// The data is not a valid batch header.
     Header,
-    /// A batch of a format that is not known here.
+    /// A batch has an unknown format version.
     Format(i8),
-    /// A batch that does not follow the one before it.
+    /// A batch's offset does not follow the previous batch.
     Order,
-    /// The next segment starts further on: what lay between was never made durable.
+    /// The next segment starts at a later offset, so the records in between never became durable.
     Gap,
-    /// What follows is to go: the leader of the partition has not got it.
+    /// The caller requested the truncation, because the partition leader lacks the following
+    /// records.
     Requested,
 }
 
-/// A batch, or a message of an older format.
+/// A batch or legacy message that a scan found.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Found<'a> {
     pub(crate) header: BatchHeader,
-    /// Where it starts, bytes from the start of the file.
+    /// The batch's byte position in the file.
     pub(crate) position: u64,
-    /// Its bytes, if it lay in one piece. Small batches always do.
+    /// The batch's bytes, if it fit in one chunk. Small batches always do.
     pub(crate) bytes: Option<&'a [u8]>,
-    /// Its CRC is wrong, and right batches follow it.
+    /// Whether the batch has a CRC mismatch but is followed by valid batches.
     pub(crate) is_damaged: bool,
-    /// From here to its start lies something that is no batch.
+    /// The start of a range of invalid data that directly precedes the batch.
     pub(crate) gap_from: Option<u64>,
 }
 
-/// What a scan wants or has come to.
+/// The data that a scan needs next, or its result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Want {
-    /// These bytes.
+    /// The scan needs this byte range.
     Read { position: u64, length: u32 },
-    /// Nothing: it ended at `position`, the end of the last whole batch.
+    /// The scan ended at `position`, which is the end of the last complete batch.
     End { position: u64, truncation: Option<TruncationReason> },
 }
 
 /// A scan over one segment's file.
 #[derive(Debug)]
 pub(crate) struct Scanner {
-    /// The next byte to look at: where a batch starts, unless `body` streams by.
+    /// The next position to process. It is a batch boundary unless `body` is set.
     position: u64,
-    /// Length of the file, bytes.
+    /// The length of the file in bytes.
     end: u64,
-    /// The end of the last right batch.
+    /// The end offset of the last valid batch.
     next_offset: Offset,
-    /// No batch may start below this.
+    /// The lowest offset at which the next batch may start.
     expected: Offset,
-    /// No batch may reach beyond this: the next segment starts there.
+    /// The next segment's base offset, which no batch may extend beyond.
     limit: Offset,
-    /// The scan ends at the first batch that reaches beyond this.
+    /// The scan ends at the first batch that extends beyond this offset.
     truncated_at: Offset,
     body: Option<Body>,
     truncation: Option<(u64, TruncationReason)>,
-    /// Batches with a wrong CRC at the end of what was read, and where they start.
+    /// The positions and headers of the trailing batches that have a CRC mismatch.
     doubted: Vec<(u64, BatchHeader)>,
-    /// What it stopped at was never written as a whole.
+    /// Whether the data at which the scan stopped was never completely written.
     is_torn: bool,
-    /// The last header that was seen of a batch that is not right.
+    /// The header of the most recent invalid batch.
     torn: Option<BatchHeader>,
     search: Option<Search>,
     /// Where the last search began.
     searched_from: Option<u64>,
     gap_from: Option<u64>,
-    /// The last batch left offsets out: where it starts, and what was expected there.
+    /// If the last batch skipped offsets, its position and the offset that was expected.
     jump: Option<(u64, Offset)>,
-    /// Whether it is known what offset comes next: not where a scan begins within a segment.
+    /// Whether the next offset is known. It is not when a scan starts inside a segment.
     is_in_step: bool,
     /// The first offset of the batch that was out of order.
     out_of_order: Offset,
 }
 
-/// A large batch that streams by.
+/// A large batch that is being checksummed chunk by chunk.
 #[derive(Clone, Copy, Debug)]
 struct Body {
     header: BatchHeader,
@@ -114,7 +113,7 @@ struct Body {
     holes: Holes,
 }
 
-/// A search for the next right batch.
+/// A search for the next valid batch after invalid data.
 #[derive(Clone, Copy, Debug)]
 struct Search {
     from: u64,

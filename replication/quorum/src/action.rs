@@ -1,12 +1,12 @@
-//! What the quorum wants done, and the order that this keeps.
+//! The actions that the quorum asks its owner to perform, and their ordering guarantee.
 //!
 //! ```text
-//!  Send  Append  Store ┃ Reply  Send ...      everything up to the first barrier is given out,
-//!                      ┃                      the rest when `on_done` says that it is on disk
+//!  Send  Append  Store ┃ Reply  Send ...   actions are released up to the first barrier;
+//!                      ┃                   the rest wait until the barrier is durable
 //! ```
 //!
-//! So whoever carries actions out as they come cannot let a vote leave before it is stored, or append to a log
-//! that is still to be cut.
+//! An owner that executes actions in order therefore cannot send a vote before it is persisted, or
+//! append to a log that still has to be truncated.
 
 use std::collections::VecDeque;
 
@@ -16,73 +16,77 @@ use millrace_replication::BrokerId;
 use crate::election::ElectionState;
 use crate::message::{Address, Batch, Control, Known, LogEnd, Request, Response};
 
-/// Something for the owner of the log and of the connections to do, at once and in this order.
+/// An action for the owner of the log and the connections. Actions must be executed immediately and
+/// in order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
-    /// Store this and sync it, in the place of the last one. A barrier.
+    /// Replace the stored election state and fsync it. This action is a barrier.
     Store(ElectionState),
-    /// Cut the log: its end is this offset. A barrier; behind it the owner tells anew what is synced.
+    /// Truncate the log so that it ends at this offset. This action is a barrier, after which the
+    /// owner must report the synced offset again.
     TruncateTo(i64),
-    /// The snapshot's pieces are whole. Check them, sync them, begin the log anew behind them. A barrier that
-    /// [`crate::Quorum::on_loaded`] ends.
+    /// Verify and fsync the fully received snapshot, and restart the log at its end offset. This
+    /// action is a barrier that [`crate::Quorum::on_loaded`] completes.
     LoadSnapshot(LogEnd),
-    /// Put a piece behind those that are there; at position 0, begin anew.
+    /// Append a chunk to the snapshot being received. Position 0 starts a new snapshot.
     KeepPiece {
-        /// Which snapshot.
+        /// The snapshot's id.
         snapshot: LogEnd,
-        /// Where in it.
+        /// The chunk's byte position in the snapshot.
         position: u64,
-        /// The piece.
+        /// The chunk's contents.
         bytes: Bytes,
     },
-    /// Append a batch of the leader's as it is, and sync it.
+    /// Append a batch from the leader unchanged, and fsync it.
     Append(Batch),
-    /// Append records of this node's own as one batch, and sync it.
+    /// Append this node's control records as one batch, and fsync it.
     AppendControls {
-        /// The offset that the first of them gets.
+        /// The offset of the first record.
         base_offset: i64,
-        /// Their epoch.
+        /// The leader epoch of the batch.
         epoch: i32,
-        /// One record each.
+        /// The control records to append.
         controls: Vec<Control>,
     },
-    /// Ask a node.
+    /// Send a request to another node.
     Send {
-        /// Names the request in [`crate::Quorum::on_response`] and [`crate::Quorum::on_lost`].
+        /// Identifies the request in [`crate::Quorum::on_response`] and [`crate::Quorum::on_lost`].
         call: u64,
-        /// Whom; `None` if only its address is known.
+        /// The destination's node id, or `None` if only its address is known.
         to: Option<BrokerId>,
-        /// Where.
+        /// The destination's address.
         address: Address,
-        /// What.
+        /// The request to send.
         request: Request,
     },
-    /// Answer a request.
+    /// Send the response to a request.
     Reply {
-        /// The one it was given with.
+        /// The ticket that was passed in with the request.
         ticket: u64,
-        /// Whom we believe to lead, and what is wrong.
+        /// The error, if any, and the leader as far as this node knows.
         known: Known,
-        /// What was asked for.
+        /// The response body.
         response: Response,
     },
-    /// Records below this offset are there for good: they may be believed.
+    /// All records below this offset are committed and may be applied.
     Committed(i64),
-    /// This node leads. It may decide once all below `offset` is committed.
+    /// This node is now the leader. It may make decisions once all records below `offset` are
+    /// committed.
     Lead {
-        /// Its epoch.
+        /// The epoch that this node leads.
         epoch: i32,
-        /// Behind what other leaders have left.
+        /// The end offset of the records from earlier leaders.
         offset: i64,
     },
-    /// This node does not lead, and whatever it has proposed and not seen committed may be gone.
+    /// This node is not the leader. Records that it proposed and has not seen committed may be
+    /// lost.
     Follow {
-        /// The epoch that it is in.
+        /// The node's current epoch.
         epoch: i32,
-        /// Who leads, if somebody does.
+        /// The leader, if one is known.
         leader: Option<BrokerId>,
     },
-    /// End the process: going on would lose what is committed.
+    /// Terminate the process with this message, because continuing would lose committed records.
     End(String),
 }
 
@@ -103,11 +107,11 @@ impl Action {
     }
 }
 
-/// Actions that are not given out yet.
+/// The queue of actions that have not been released to the owner yet.
 #[derive(Debug, Default)]
 pub(crate) struct Outbox {
     queue: VecDeque<Action>,
-    /// The barrier that was given out and is not done.
+    /// The barrier that was released and has not completed.
     barrier: Option<Action>,
 }
 
@@ -116,7 +120,7 @@ impl Outbox {
         self.queue.push_back(action);
     }
 
-    /// The next action, unless it stands behind a barrier.
+    /// Returns the next action, unless a barrier is in flight.
     pub(crate) fn take(&mut self) -> Option<Action> {
         if self.barrier.is_some() {
             return None;
@@ -128,17 +132,17 @@ impl Outbox {
         Some(action)
     }
 
-    /// The barrier is done.
+    /// Completes the barrier in flight and returns it.
     pub(crate) fn pass(&mut self) -> Option<Action> {
         self.barrier.take()
     }
 
-    /// Nothing waits.
+    /// Whether no action is queued and no barrier is in flight.
     pub(crate) fn is_clear(&self) -> bool {
         self.barrier.is_none() && self.queue.is_empty()
     }
 
-    /// Whether the log is about to be cut, or to be begun anew.
+    /// Whether a truncation or a snapshot load is queued or in flight.
     pub(crate) fn changes_log(&self) -> bool {
         let mut all = self.barrier.iter().chain(&self.queue);
         all.any(|action| matches!(action, Action::TruncateTo(_) | Action::LoadSnapshot(_)))

@@ -1,32 +1,32 @@
-//! Requests under way: one to each node at a time, given up when it takes too long.
+//! Tracks outgoing requests: at most one in flight per node, with timeouts and retry backoff.
 
 use std::collections::BTreeMap;
 
 use millrace_io::Mono;
 use millrace_replication::BrokerId;
 
-/// How often the pause after a failure doubles: from 20 ms to 640 ms.
+/// How many times the retry backoff can double. By default it grows from 20 ms to 640 ms.
 const DOUBLINGS_MAX: u32 = 5;
 
-/// Who is asked.
+/// The destination of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Target {
     Node(BrokerId),
-    /// One of the configured addresses, by its place.
+    /// A bootstrap server, by its index in the configuration.
     Server(usize),
 }
 
 #[derive(Clone, Copy, Debug, Default)]
 struct Line {
-    /// The request, and when it is given up.
+    /// The id and deadline of the request in flight.
     call: Option<(u64, Mono)>,
-    /// No request before that.
+    /// The earliest time at which the next request may be sent.
     not_before: Mono,
-    /// In a row.
+    /// The number of consecutive failures.
     failures: u32,
 }
 
-/// See the file's head.
+/// The in-flight request and the backoff state of each destination.
 #[derive(Debug, Default)]
 pub(crate) struct Calls {
     last: u64,
@@ -34,7 +34,7 @@ pub(crate) struct Calls {
 }
 
 impl Calls {
-    /// Whether a node can be asked.
+    /// Whether a request may be sent to the node now.
     pub(crate) fn is_free(&self, now: Mono, target: Target) -> bool {
         let line = self.lines.get(&target);
         line.is_none_or(|line| line.call.is_none() && line.not_before <= now)
@@ -46,7 +46,7 @@ impl Calls {
         self.last
     }
 
-    /// A request has ended. `None` if nobody waits for it any more.
+    /// Completes a request and returns its destination, or `None` if the request was abandoned.
     pub(crate) fn end(&mut self, call: u64) -> Option<Target> {
         let mut lines = self.lines.iter_mut();
         let (target, line) = lines.find(|(_, line)| line.call.is_some_and(|it| it.0 == call))?;
@@ -54,29 +54,30 @@ impl Calls {
         Some(*target)
     }
 
-    /// A node has answered.
+    /// Resets the node's backoff after a response.
     pub(crate) fn note_response(&mut self, target: Target) {
         self.lines.entry(target).or_default().failures = 0;
     }
 
-    /// Another process may have that id now: it can be asked at once.
+    /// Clears the node's state so that it can be contacted at once. Another process may have its id
+    /// now.
     pub(crate) fn forget(&mut self, target: Target) {
         self.lines.remove(&target);
     }
 
-    /// A node is left alone for a while.
+    /// Sends no requests to the node before `until`.
     pub(crate) fn pause(&mut self, target: Target, until: Mono) {
         self.lines.entry(target).or_default().not_before = until;
     }
 
-    /// A node did not answer: it is left alone for longer each time.
+    /// Applies exponential backoff after a failed request.
     pub(crate) fn back_off(&mut self, now: Mono, target: Target, backoff_ms: u64) {
         let line = self.lines.entry(target).or_default();
         line.not_before = now.plus_ms(backoff_ms << line.failures.min(DOUBLINGS_MAX));
         line.failures += 1;
     }
 
-    /// Ends requests that take too long.
+    /// Abandons the requests that have timed out.
     pub(crate) fn give_up(&mut self, now: Mono, backoff_ms: u64) {
         for line in self.lines.values_mut() {
             if line.call.is_some_and(|(_, until)| until <= now) {
@@ -86,7 +87,7 @@ impl Calls {
         }
     }
 
-    /// The role has changed: answers to what it asked mean nothing any more, and it asks other things.
+    /// Abandons all requests after a role change, because their responses no longer apply.
     pub(crate) fn clear(&mut self) {
         for line in self.lines.values_mut() {
             line.call = None;
@@ -96,12 +97,12 @@ impl Calls {
         }
     }
 
-    /// When a request is to be given up.
+    /// Returns the earliest deadline of a request in flight.
     pub(crate) fn next_deadline(&self) -> Option<Mono> {
         self.lines.values().filter_map(|line| line.call.map(|(_, until)| until)).min()
     }
 
-    /// When a node can be asked, if only time is in the way.
+    /// Returns when the node's backoff ends, or `None` if a request to it is in flight.
     pub(crate) fn free_at(&self, target: Target) -> Option<Mono> {
         let line = self.lines.get(&target).copied().unwrap_or_default();
         line.call.is_none().then_some(line.not_before)

@@ -1,11 +1,13 @@
-//! Changing who votes: one voter at a time, so that any majority of the old set and any of the new one have a
-//! node in common. The new set counts as soon as the leader has appended it. Source: KIP-853.
+//! Changes to the voter set. Source: KIP-853.
 //!
-//! ```text
-//!  AddVoter ─▶ is nothing else under way? ─▶ can it be reached, does it know how? ─▶ has it caught up? ─┐
-//!  RemoveVoter, UpdateVoter ─▶ is nothing else under way? ────────────────────────────────────────────┴▶ append
-//!                                                        answer ◀── committed ◀──────────────────────────┘
-//! ```
+//! Only one voter changes at a time, so every majority of the old set overlaps every majority of
+//! the new set. The new set takes effect as soon as the leader appends it. A change has these
+//! steps:
+//!
+//! 1. The leader checks that no other change is in progress.
+//! 2. For AddVoter, it checks that the node is reachable, supports the KRaft version and has caught
+//!    up.
+//! 3. It appends the new set, and responds when the record is committed.
 
 use millrace_io::Mono;
 use millrace_replication::control::Voter;
@@ -17,17 +19,17 @@ use crate::role::{Cause, Role};
 use crate::voters::key_of;
 use crate::{Joining, Quorum};
 
-/// How long a change may take until its asker is told that it is not known how it went, ms.
+/// How long a change may take before the requester gets a timeout with an unknown outcome, in ms.
 const CHANGE_MS: u64 = 10_000;
-/// A new voter has had all there was at most so long ago, ms.
+/// A new voter must have been fully caught up within this time, in ms.
 const CAUGHT_UP_MS: u64 = 3_600_000;
 
-/// A change of the voters that is under way.
+/// A voter set change in progress.
 #[derive(Clone, Debug)]
 pub(crate) enum Change {
-    /// Somebody wants a vote, and is asked what it can do.
+    /// The leader is asking the new voter which KRaft versions it supports.
     Requesting { ticket: u64, voter: Voter, ack: Ack, until: Mono },
-    /// It is in the log up to `end`.
+    /// The change has been appended, ends at offset `end`, and is waiting to be committed.
     Committing { ticket: Option<u64>, end: i64, until: Mono },
 }
 
@@ -47,7 +49,8 @@ impl Change {
 }
 
 impl Quorum {
-    /// Why the voters cannot be changed; `level`: the lowest `kraft.version` that knows how.
+    /// Returns the error that prevents a voter change now, if any. `level` is the minimum
+    /// `kraft.version` that the change needs.
     fn no_change(&self, level: i16) -> Option<Fault> {
         let Role::Leader(leading) = &self.role else { return Some(Fault::NotLeaderOrFollower) };
         let committed = self.high_watermark.unwrap_or(0);
@@ -66,7 +69,7 @@ impl Quorum {
         }
     }
 
-    /// Appends a new set, and answers when it is committed.
+    /// Appends a new voter set, and responds when it is appended or committed, as `ack` selects.
     fn append_voters(&mut self, now: Mono, ticket: u64, ack: Ack, mut all: Vec<Voter>) {
         all.sort_by_key(|voter| voter.id);
         let end = self.append_controls(now, vec![Control::Voters(all)]);
@@ -101,7 +104,7 @@ impl Quorum {
         self.set_change(Some(Change::Requesting { ticket, voter, ack, until }));
     }
 
-    /// Who wants a vote has said which versions it knows.
+    /// Handles the ApiVersions response of the node being added.
     pub(crate) fn on_versions(&mut self, now: Mono, from: Target, versions: Option<(i16, i16)>) {
         let level = self.voters().kraft_version;
         let Role::Leader(leading) = &mut self.role else { return };
@@ -124,7 +127,7 @@ impl Quorum {
         }
     }
 
-    /// Who wants a vote cannot be reached.
+    /// Fails the change in progress if the node being added is unreachable.
     pub(crate) fn on_unreachable(&mut self, _now: Mono, target: Target) {
         let Role::Leader(leading) = &mut self.role else { return };
         if let Some(Change::Requesting { ticket, voter, .. }) = &leading.change
@@ -151,8 +154,8 @@ impl Quorum {
         self.append_voters(now, ticket, Ack::Committed, rest);
     }
 
-    /// Whether a voter is heard, and so is another process with its id. That one takes itself for the voter's new
-    /// disk, and asks for its vote.
+    /// Whether a voter is alive while another process uses its id. That process assumes that it is
+    /// the voter with a replaced disk, and asks to replace it in the voter set.
     fn has_living_twin(&self, now: Mono, key: VoterKey) -> bool {
         let Role::Leader(leading) = &self.role else { return false };
         let is_recent = |at: Mono| at.plus_ms(self.config.fetch_timeout_ms) > now;
@@ -187,8 +190,10 @@ impl Quorum {
         self.append_voters(now, ticket, Ack::Committed, all);
     }
 
-    /// Moves the voters from the configuration into the log: `kraft.version` 1. There is no way back.
-    /// Returns the offset behind the records.
+    /// Upgrades to `kraft.version` 1, which moves the voter set from the configuration into the
+    /// log. The upgrade cannot be undone.
+    ///
+    /// Returns the offset after the appended records.
     pub fn raise_kraft_version(&mut self, now: Mono) -> Result<i64, Fault> {
         if let Some(fault) = self.no_change(0) {
             return Err(fault);
@@ -204,7 +209,8 @@ impl Quorum {
             all.push(reported.ok_or(Fault::UnsupportedVersion)?.clone());
         }
         all.sort_by_key(|voter| voter.id);
-        // From here on voters are known by their directories, too: what they have told stays theirs.
+        // Voter keys include the directory id from now on, so move each voter's progress to its new
+        // key.
         let ends: Vec<_> =
             all.iter().map(|it| (key_of(it), self.voters().key_of(key_of(it)))).collect();
         if let Role::Leader(leading) = &mut self.role {
@@ -222,7 +228,7 @@ impl Quorum {
         Ok(end)
     }
 
-    /// The high watermark may have passed the change under way.
+    /// Completes the change in progress if the high watermark has passed it.
     pub(crate) fn end_change(&mut self, now: Mono) {
         let committed = self.high_watermark.unwrap_or(0);
         let Role::Leader(leading) = &mut self.role else { return };
@@ -234,13 +240,14 @@ impl Quorum {
                 self.reply(ticket, None, Response::Nothing);
             }
         }
-        // A leader without a vote has seen its own removal through, and is done.
+        // A leader that removed itself resigns once the removal is committed.
         if !self.is_voter() && self.voters.changed_at() <= committed {
             self.turn(now, Cause::Resigns);
         }
     }
 
-    /// A change that takes too long is answered: the record stays, and may yet be committed.
+    /// Responds with a timeout to an overdue change. Its record stays in the log and may still be
+    /// committed.
     pub(crate) fn end_late_change(&mut self, now: Mono) {
         let Role::Leader(leading) = &mut self.role else { return };
         if leading.change.as_ref().is_some_and(|change| change.until() <= now) {
@@ -251,12 +258,13 @@ impl Quorum {
         }
     }
 
-    /// Whether this node has no vote, and asks for one.
+    /// Whether this node is not a voter and is asking to become one.
     pub fn wants_vote(&self) -> bool {
         matches!(self.introduction(), Some(Request::AddVoter { .. } | Request::RemoveVoter(_)))
     }
 
-    /// What this follower has to tell its leader about itself, if anything.
+    /// Returns the request, if any, with which this follower updates its voter record or joins the
+    /// voter set.
     pub(crate) fn introduction(&self) -> Option<Request> {
         let voters = self.voters();
         let own = &self.config.own;
@@ -264,7 +272,7 @@ impl Quorum {
             let is_news = voters.kraft_version == 0 || recorded != own;
             return is_news.then(|| Request::UpdateVoter { epoch: self.epoch, voter: own.clone() });
         }
-        // Who had a vote and lost it was removed by somebody who meant it.
+        // A former voter does not rejoin automatically, because it was removed deliberately.
         let joins = self.config.joining == Joining::ByItself
             && voters.kraft_version > 0
             && !self.voters.has_known(self.me)

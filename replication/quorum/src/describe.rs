@@ -1,4 +1,4 @@
-//! What a quorum says of itself when tools ask (`DescribeQuorum`).
+//! The quorum status that `DescribeQuorum` reports.
 
 use millrace_io::Mono;
 use millrace_replication::BrokerId;
@@ -12,33 +12,33 @@ use crate::voters::key_of;
 /// The quorum as its leader sees it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Description {
-    /// The leader.
+    /// The leader's node id.
     pub leader: BrokerId,
-    /// Its epoch.
+    /// The leader's epoch.
     pub epoch: i32,
-    /// Offset below which all is committed; -1 if it does not know.
+    /// The offset below which all records are committed, or -1 if the leader does not know it yet.
     pub high_watermark: i64,
-    /// Who votes.
+    /// The state of each voter.
     pub voters: Vec<ReplicaDescription>,
-    /// Who else copies the log.
+    /// The state of each observer, which replicates the log without voting.
     pub observers: Vec<ReplicaDescription>,
 }
 
-/// One node of it.
+/// The replication state of one voter or observer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ReplicaDescription {
-    /// Which one.
+    /// The replica's node id and directory id.
     pub key: VoterKey,
-    /// Where its log ends; -1 if it has not said so.
+    /// The replica's log end offset, or -1 if it has not fetched yet.
     pub log_end_offset: i64,
-    /// Its last request, if there was one.
+    /// The time of the replica's last fetch, if any.
     pub last_fetch: Option<Mono>,
-    /// When it last had all that there was, if it ever had.
+    /// The last time at which the replica was fully caught up, if ever.
     pub last_caught_up: Option<Mono>,
 }
 
 impl Quorum {
-    /// Describes the quorum; only its leader can.
+    /// Describes the quorum. It fails unless this node is the leader.
     pub fn describe(&self, now: Mono) -> Result<Description, Fault> {
         let Role::Leader(leading) = &self.role else { return Err(Fault::NotLeaderOrFollower) };
         let me = self.voters().key_of(self.me);

@@ -1,7 +1,7 @@
-//! What a node has to remember of elections, in the file that Kafka has for it: `quorum-state`.
+//! The persistent election state, stored in Kafka's `quorum-state` file.
 //!
-//! One object of JSON. Version 0 belongs to configured voters, version 1 to voters in the log; Kafka reads
-//! both. Source: KIP-595, KIP-853.
+//! The file is one JSON object. Version 0 is used with static voters, and version 1 with voters in
+//! the log. Kafka reads both. Source: KIP-595, KIP-853.
 
 use millrace_replication::BrokerId;
 use millrace_wire::Uuid;
@@ -10,22 +10,22 @@ use serde_json::{Value, json};
 use crate::message::VoterKey;
 use crate::voters::Voters;
 
-/// Name of the file, in the folder of the metadata log.
+/// The name of the file in the metadata log directory.
 pub const FILE_NAME: &str = "quorum-state";
 
 /// The last election that a node knows of.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ElectionState {
-    /// Its epoch.
+    /// The election's epoch.
     pub epoch: i32,
-    /// Who won it.
+    /// The leader of the epoch, if it is known.
     pub leader: Option<BrokerId>,
-    /// Whom this node voted for.
+    /// The candidate that this node voted for in the epoch, if any.
     pub voted: Option<VoterKey>,
 }
 
 impl ElectionState {
-    /// The file's content.
+    /// Serializes the state as the contents of the file.
     pub fn to_json(&self, voters: &Voters) -> String {
         let leader = self.leader.map_or(-1, |id| id.0);
         let voted = self.voted.map_or(-1, |key| key.id.0);
@@ -54,7 +54,7 @@ impl ElectionState {
         .to_string()
     }
 
-    /// Reads the file's content. The error says what is wrong with it.
+    /// Parses the contents of the file. The error describes what is invalid.
     pub fn from_json(text: &str) -> Result<Self, String> {
         let value: Value = serde_json::from_str(text).map_err(|error| error.to_string())?;
         let number = |name: &str| {
@@ -88,7 +88,7 @@ mod tests {
 
     #[test]
     fn the_file_is_the_one_that_kafka_writes() {
-        // From Apache Kafka 4.3.1.
+        // Apache Kafka 4.3.1 wrote this text.
         let first = r#"{"clusterId":"","leaderId":1,"leaderEpoch":1,"votedId":-1,"appliedOffset":0,"currentVoters":[],"data_version":0}"#;
         let second = r#"{"leaderId":1,"leaderEpoch":1,"votedId":-1,"votedDirectoryId":"AAAAAAAAAAAAAAAAAAAAAA","data_version":1}"#;
         let state = ElectionState { epoch: 1, leader: Some(BrokerId(1)), voted: None };

@@ -1,4 +1,5 @@
-//! The log as the quorum sees it: where it begins and ends, which epoch has which offsets, what is synced.
+//! The quorum's view of the log: its start and end, the offsets of each epoch, and the synced
+//! offset.
 //!
 //! ```text
 //!        start            epoch 3         epoch 7     synced   end
@@ -7,19 +8,19 @@
 
 use crate::message::LogEnd;
 
-/// An epoch of the log, and the offset of its first record.
+/// A leader epoch and the offset of its first record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct EpochStart {
-    /// The epoch.
+    /// The leader epoch.
     pub epoch: i32,
-    /// Its first offset.
+    /// The offset of the epoch's first record.
     pub start_offset: i64,
 }
 
-/// See the file's head.
+/// The offset range, leader epochs and synced offset of the metadata log.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Epochs {
-    /// Where the log begins, and the epoch of the last record before that.
+    /// The log start offset, and the epoch of the last record before it.
     start: LogEnd,
     starts: Vec<EpochStart>,
     end: i64,
@@ -27,28 +28,28 @@ pub struct Epochs {
 }
 
 impl Epochs {
-    /// A log as a start finds it.
+    /// Describes the log that was found at startup.
     ///
-    /// - `start`: where it begins: the end of a snapshot, or zeros.
-    /// - `starts`: its epochs, growing.
-    /// - `end`: behind its last record; all below it is synced.
+    /// - `start`: the log start, which is the end of a snapshot or all zeros.
+    /// - `starts`: the log's epochs in ascending order.
+    /// - `end`: the log end offset. All records below it must be synced.
     pub fn new(start: LogEnd, starts: Vec<EpochStart>, end: i64) -> Self {
         assert!(end >= start.offset, "a log that ends at {end} begins at {}", start.offset);
         assert!(starts.is_sorted_by(|a, b| a.epoch < b.epoch && a.start_offset < b.start_offset));
         Self { start, starts, end, synced: end }
     }
 
-    /// Where it begins.
+    /// Returns the log start offset and the epoch before it.
     pub const fn start(&self) -> LogEnd {
         self.start
     }
 
-    /// Where it ends.
+    /// Returns the log end offset and the epoch of the last record.
     pub fn end(&self) -> LogEnd {
         self.position(self.end)
     }
 
-    /// Where what is synced ends.
+    /// Returns the end of the synced part of the log.
     pub fn synced(&self) -> LogEnd {
         self.position(self.synced)
     }
@@ -58,8 +59,8 @@ impl Epochs {
         LogEnd { epoch: below.map_or(self.start.epoch, |it| it.epoch), offset }
     }
 
-    /// The newest epoch that is not above `epoch`, and where it ends: the last place up to which a log with that
-    /// epoch as its last can be the same. Source: KIP-279.
+    /// Returns the latest epoch that is not greater than `epoch`, and its end offset. A log whose
+    /// last epoch is `epoch` can match this log at most up to there. Source: KIP-279.
     pub fn end_of(&self, epoch: i32) -> LogEnd {
         let count = self.starts.partition_point(|it| it.epoch <= epoch);
         let offset = self.starts.get(count).map_or(self.end, |next| next.start_offset);
@@ -88,7 +89,7 @@ impl Epochs {
         self.synced = self.synced.min(end);
     }
 
-    /// The log begins later: what a snapshot has went.
+    /// Advances the log start after the records in a snapshot were deleted.
     pub(crate) fn begin_at(&mut self, start: LogEnd) {
         if start.offset <= self.start.offset || start.offset > self.end {
             return;

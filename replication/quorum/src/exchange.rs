@@ -1,4 +1,4 @@
-//! Requests and answers, in both directions: what each means is in the files of the roles.
+//! Sends requests, and routes incoming requests and responses to the module of the current role.
 
 use millrace_io::Mono;
 
@@ -8,11 +8,11 @@ use crate::role::{Role, RoleName};
 use crate::vote::VoteRequested;
 use crate::{Action, Quorum};
 
-/// How often a node is asked who leads while it does not know, ms.
+/// How often to poll a node that does not know the leader either, in ms.
 const LEADERLESS_MS: u64 = 100;
 
 impl Quorum {
-    /// A request has come. Its answer is an [`Action::Reply`] with the same ticket, now or later.
+    /// Handles a request. The response is an [`Action::Reply`] with the same ticket, now or later.
     pub fn on_request(&mut self, now: Mono, ticket: u64, request: Request) {
         match request {
             Request::Vote { receiver, candidate, epoch, last, kind } => {
@@ -56,13 +56,14 @@ impl Quorum {
             Request::AddVoter { voter, ack } => self.add_voter(now, ticket, voter, ack),
             Request::RemoveVoter(key) => self.remove_voter(now, ticket, key),
             Request::UpdateVoter { epoch, voter } => self.update_voter(now, ticket, epoch, voter),
-            // Who serves connections answers that.
+            // The network layer responds to ApiVersions itself.
             Request::Versions => self.refuse(ticket, Fault::InvalidRequest),
         }
         self.settle(now);
     }
 
-    /// Asks a node, if it is reachable and has no request of ours.
+    /// Sends a request if the node's address is known and no request or backoff is pending. Returns
+    /// whether it was sent.
     pub(crate) fn request(&mut self, now: Mono, target: Target, request: Request) -> bool {
         if !self.calls.is_free(now, target) {
             if let Some(at) = self.calls.free_at(target) {
@@ -80,7 +81,7 @@ impl Quorum {
         true
     }
 
-    /// An answer has come.
+    /// Handles the response to the request `call`.
     pub fn on_response(&mut self, now: Mono, call: u64, known: Known, response: ResponseBody) {
         if let Some(target) = self.calls.end(call) {
             self.calls.note_response(target);
@@ -92,7 +93,7 @@ impl Quorum {
             }
             let before = (self.role.name(), self.epoch);
             if known.epoch < 0 {
-                // Not all answers name one.
+                // Some response types carry no epoch.
                 self.take_response(now, target, known.fault, response);
             } else if !self.hear(now, known.epoch, known.leader) {
                 self.pause(now, target);
@@ -136,7 +137,7 @@ impl Quorum {
         self.calls.pause(target, now.plus_ms(self.config.retry_backoff_ms));
     }
 
-    /// A request cannot be answered: the connection ended, or could not be made.
+    /// Handles a request that failed because its connection closed or could not be established.
     pub fn on_lost(&mut self, now: Mono, call: u64) {
         if let Some(target) = self.calls.end(call) {
             self.calls.back_off(now, target, self.config.retry_backoff_ms);

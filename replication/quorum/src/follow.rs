@@ -1,12 +1,13 @@
-//! Following: one request to the leader after the other, each sent when the log is on disk up to where it asks.
+//! The follower role. A follower has one request to the leader in flight, and sends it only when
+//! its log is synced up to the fetch offset.
 //!
 //! ```text
-//!  Fetch(end) ─▶ records ─▶ append, sync ─▶ Fetch(new end)
-//!             ─▶ diverging ─▶ cut ─▶ Fetch(new end)
-//!             ─▶ snapshot ─▶ FetchSnapshot ... ─▶ load it, begin the log behind it ─▶ Fetch(its end)
+//!  Fetch(end) ─▶ records ─▶ append, fsync ─▶ Fetch(new end)
+//!             ─▶ diverging epoch ─▶ truncate ─▶ Fetch(new end)
+//!             ─▶ snapshot id ─▶ FetchSnapshot ... ─▶ load it, restart the log ─▶ Fetch(its end)
 //! ```
 //!
-//! A node that knows no leader asks everybody whom it knows in turn, with the same Fetch.
+//! A node that knows no leader sends the same Fetch to all voters and bootstrap servers.
 
 use millrace_io::Mono;
 
@@ -15,12 +16,13 @@ use crate::message::{Batch, Control, Fault, Fetch, LogEnd, Request, ResponseBody
 use crate::role::{Cause, Role};
 use crate::{Action, Epochs, Quorum, is_same_voter};
 
-/// How long a leader may hold an answer back, ms.
+/// How long the leader may delay a Fetch response, in ms.
 const WAIT_MS: u64 = 500;
-/// Bytes of a snapshot in one answer.
+/// The maximum number of snapshot bytes in one response.
 const PIECE_BYTES: u32 = 1 << 20;
-/// How soon a follower whose connection to the leader broke wants another one, ms: by chance, from one to
-/// twice that. Less than others take to notice only costs them a question.
+/// The minimum delay before a follower that lost its leader connection starts an election, in ms.
+/// The actual delay is random, up to twice this. Starting before the other voters notice costs them
+/// only a pre-vote.
 const MISSED_MS: u64 = 100;
 
 /// What a follower knows of its leader.
@@ -29,11 +31,11 @@ pub(crate) struct Following {
     until: Mono,
     since: Mono,
     hears_leader: bool,
-    /// The snapshot that is being read, and how many bytes of it are there.
+    /// The snapshot being fetched, and the number of bytes received so far.
     reading: Option<(LogEnd, u64)>,
-    /// It has told the leader what it is.
+    /// Whether this node has sent its voter information to the leader.
     has_introduced_itself: bool,
-    /// The leader's high watermark, as it last said; below 0 if it knew none.
+    /// The last high watermark that the leader reported, or a negative value if it had none.
     mark: i64,
 }
 
@@ -57,7 +59,7 @@ impl Following {
         self.until
     }
 
-    /// Whether the leader has answered since it leads.
+    /// Whether the leader has responded in this epoch and is still believed to be reachable.
     pub(crate) const fn hears_leader(&self) -> bool {
         self.hears_leader
     }
@@ -87,12 +89,12 @@ impl Quorum {
         })
     }
 
-    /// Whether the log is as far as a Fetch would say.
+    /// Whether the log is synced up to its end, which a Fetch implies.
     fn may_fetch(&self) -> bool {
         !self.outbox.changes_log() && self.log.synced() == self.log.end()
     }
 
-    /// Asks everybody in turn who leads.
+    /// Sends a Fetch to every voter and bootstrap server to discover the leader.
     pub(crate) fn look_for_leader(&mut self, now: Mono) {
         if !self.may_fetch() {
             return;
@@ -105,7 +107,7 @@ impl Quorum {
         }
     }
 
-    /// Asks the leader for what comes next.
+    /// Sends the next request to the leader.
     pub(crate) fn follow(&mut self, now: Mono) {
         let update_at_ms = self.config.introduction_ms;
         let Some(leader) = self.leader else { return };
@@ -137,7 +139,7 @@ impl Quorum {
         self.request(now, target, request);
     }
 
-    /// The leader says that it leads.
+    /// Handles BeginQuorumEpoch, in which the leader announces itself.
     pub(crate) fn on_begin_epoch(&mut self, now: Mono) {
         let until = now.plus_ms(self.config.fetch_timeout_ms);
         if matches!(self.role, Role::Prospective { .. }) && self.leader_address().is_some() {
@@ -147,7 +149,8 @@ impl Quorum {
         }
     }
 
-    /// The leader says that it leads no longer, and who should. Source: KIP-595.
+    /// Handles EndQuorumEpoch, in which the leader resigns and lists its preferred successors.
+    /// Source: KIP-595.
     pub(crate) fn on_end_epoch(&mut self, now: Mono, successors: &[VoterKey]) {
         let most = self.config.election_backoff_ms_max;
         let place = successors.iter().position(|key| is_same_voter(*key, self.me));
@@ -167,7 +170,8 @@ impl Quorum {
         }
     }
 
-    /// The connection to the leader broke, which is what others see if it died.
+    /// Shortens the election timeout after the leader connection closed, since the leader may have
+    /// crashed.
     pub(crate) fn miss_leader(&mut self, now: Mono) {
         let until = now.plus_ms(MISSED_MS + self.random.u64() % MISSED_MS);
         if let Some(following) = self.following()
@@ -178,7 +182,7 @@ impl Quorum {
         }
     }
 
-    /// The leader has answered.
+    /// Handles a response from the leader.
     pub(crate) fn on_followers_response(
         &mut self,
         now: Mono,
@@ -228,7 +232,7 @@ impl Quorum {
             Fault::UnsupportedVersion | Fault::InvalidRequest => {
                 following.has_introduced_itself = true;
             }
-            // Not now: the voters change, or this node's copy of them is old.
+            // Retry later: the voter set is changing, or this node's copy of it is stale.
             Fault::VoterNotFound | Fault::DuplicateVoter | Fault::RequestTimedOut => {
                 following.since = now;
             }
@@ -240,11 +244,11 @@ impl Quorum {
         }
     }
 
-    /// Appends what the leader has sent, as far as it follows on the log. Returns false if some does not.
+    /// Appends the leader's batches while they continue the log. Returns `false` if one does not.
     fn append_all(&mut self, batches: Vec<Batch>) -> bool {
         for batch in batches {
             let end = self.log.end();
-            // A batch of a newer epoch is another leader's: that one has to say so itself.
+            // A batch of a newer epoch is from another leader, which must announce itself first.
             let follows = batch.base_offset == end.offset
                 && batch.next_offset > batch.base_offset
                 && (end.epoch..=self.epoch).contains(&batch.epoch);
@@ -258,7 +262,7 @@ impl Quorum {
         true
     }
 
-    /// The leader's log is another one behind `end`.
+    /// Truncates the log because it diverges from the leader's log after `end`.
     fn part(&mut self, end: LogEnd) {
         let own = self.log.end_of(end.epoch);
         let to = if own.epoch == end.epoch { own.offset.min(end.offset) } else { own.offset };
@@ -293,10 +297,10 @@ impl Quorum {
         }
     }
 
-    /// The last [`Action::LoadSnapshot`] is done.
+    /// Completes the last [`Action::LoadSnapshot`].
     ///
-    /// - `controls`: what the snapshot says of the quorum, once it is synced and the log begins behind it;
-    ///   `None` if it is damaged, and the log is what it was.
+    /// `controls` holds the snapshot's control records, once the snapshot is synced and the log
+    /// starts at its end. It is `None` if the snapshot is corrupt and the log is unchanged.
     pub fn on_loaded(&mut self, now: Mono, controls: Option<&[Control]>) {
         let done = self.outbox.pass();
         let Some(Action::LoadSnapshot(snapshot)) = done else {
@@ -311,7 +315,7 @@ impl Quorum {
         self.settle(now);
     }
 
-    /// Records below `offset` are there for good.
+    /// Advances the high watermark to `offset`.
     pub(crate) fn commit_to(&mut self, offset: i64) {
         if offset > self.high_watermark.unwrap_or(0) {
             self.high_watermark = Some(offset);
@@ -319,7 +323,7 @@ impl Quorum {
         }
     }
 
-    /// The state up to `snapshot` is written down: a follower that is behind can be given that.
+    /// Records that a snapshot has been written, so that lagging followers can fetch it.
     pub fn on_snapshot_made(&mut self, snapshot: LogEnd) {
         assert!(
             Some(snapshot.offset) <= self.high_watermark,
@@ -329,7 +333,7 @@ impl Quorum {
         self.snapshot = self.snapshot.max(Some(snapshot));
     }
 
-    /// The log begins at the end of a snapshot from here on.
+    /// Records that the log now starts at `start`, the end of a snapshot.
     pub fn on_log_start(&mut self, start: LogEnd) {
         assert!(self.snapshot >= Some(start), "the log begins where no snapshot ends");
         self.log.begin_at(start);

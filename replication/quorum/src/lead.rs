@@ -1,7 +1,9 @@
-//! Leading: what followers have, what is therefore committed, and whether enough of them are still there.
+//! The leader role: tracks follower progress, advances the high watermark, and checks that a
+//! majority still follows.
 //!
-//! A record counts once a majority has it on disk, and only behind a record of this leader's own epoch: an older
-//! one could still lose against a log that knows more (Raft, section 5.4.2). Source: KIP-595.
+//! A record is committed once a majority has it on disk together with a record of this leader's
+//! epoch. Until then, a record of an older epoch could still be overwritten by a more recent log
+//! (Raft, section 5.4.2). Source: KIP-595.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
@@ -17,42 +19,42 @@ use crate::role::{Cause, Farewell, Role};
 use crate::voters::key_of;
 use crate::{Action, Quorum};
 
-/// The longest that a Fetch may ask to wait, ms.
+/// The upper limit on the wait time of a Fetch, in ms.
 const WAIT_MS_MAX: u64 = 5000;
-/// After that time an observer is forgotten, ms.
+/// How long the leader remembers an observer that has stopped fetching, in ms.
 const OBSERVER_MS: u64 = 300_000;
 
-/// What a leader knows.
+/// The state of the leader role.
 #[derive(Debug)]
 pub(crate) struct Leading {
-    /// Offset of the first record of its epoch.
+    /// The offset of the first record of the leader's epoch.
     pub(crate) epoch_start: i64,
     pub(crate) since: Mono,
     pub(crate) replicas: BTreeMap<VoterKey, Progress>,
     parked: Vec<Parked>,
     pub(crate) change: Option<Change>,
-    /// What voters have said that they are, where the log does not say it.
+    /// The information that voters sent with UpdateVoter while the voter set is not in the log.
     pub(crate) reported: BTreeMap<BrokerId, Voter>,
 }
 
-/// What a leader knows of another node.
+/// The replication progress of a voter or observer.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Progress {
-    /// All below is on its disk.
+    /// The offset below which the replica has all records on disk.
     pub(crate) end: i64,
-    /// Its last request.
+    /// The time of the replica's last request.
     pub(crate) contact: Option<Mono>,
-    /// When it last had all that there was.
+    /// The last time at which the replica was fully caught up.
     pub(crate) caught_up: Option<Mono>,
-    /// Where the log ended at its last Fetch, and when that was.
+    /// The leader's log end offset at the replica's last Fetch, and the time of that Fetch.
     requested: Option<(i64, Mono)>,
-    /// When it was last told who leads.
+    /// When the leader last sent BeginQuorumEpoch to the replica.
     reported: Option<Mono>,
     /// When it began to fetch without knowing a high watermark, as a starting broker does.
     starting_since: Option<Mono>,
 }
 
-/// A Fetch that waits for news.
+/// A Fetch that is waiting for new records or a new high watermark.
 #[derive(Clone, Copy, Debug)]
 struct Parked {
     ticket: u64,
@@ -65,7 +67,7 @@ struct Parked {
 }
 
 impl Quorum {
-    /// The election is won.
+    /// Becomes the leader after winning an election.
     pub(crate) fn begin_leading(&mut self, now: Mono) {
         let Role::Candidate { votes, .. } = &self.role else {
             panic!("{:?} won an election", self.role.name())
@@ -96,7 +98,7 @@ impl Quorum {
         self.append_controls(now, controls);
     }
 
-    /// Appends records of the quorum's own. Returns the offset behind them.
+    /// Appends control records and returns the offset after them.
     pub(crate) fn append_controls(&mut self, now: Mono, controls: Vec<Control>) -> i64 {
         let base_offset = self.log.end().offset;
         let next_offset = base_offset + controls.len() as i64;
@@ -107,13 +109,15 @@ impl Quorum {
         next_offset
     }
 
-    /// Whether this node leads that epoch and takes records.
+    /// Whether this node leads `epoch` and currently accepts records.
     pub fn may_propose(&self, epoch: i32) -> bool {
         matches!(self.role, Role::Leader(_)) && epoch == self.epoch && self.outbox.is_clear()
     }
 
-    /// Takes `count` records of the owner's in, who appends them as one batch before it does anything else.
-    /// Returns the offset of the first, or `None` if this node does not lead that epoch.
+    /// Reserves offsets for `count` records, which the owner must append as one batch before it
+    /// does anything else.
+    ///
+    /// Returns the first offset, or `None` if this node does not lead `epoch`.
     pub fn propose(&mut self, now: Mono, epoch: i32, count: u32) -> Option<i64> {
         if count == 0 || !self.may_propose(epoch) {
             return None;
@@ -136,7 +140,8 @@ impl Quorum {
         }
     }
 
-    /// Why a request for the leader of `epoch` is not for this node; `None` if it is.
+    /// Returns the error for a request to the leader of `epoch`, or `None` if this node is that
+    /// leader.
     pub(crate) fn not_leading(&self, epoch: i32) -> Option<Fault> {
         match epoch.cmp(&self.epoch) {
             Ordering::Less => Some(Fault::FencedLeaderEpoch),
@@ -147,7 +152,7 @@ impl Quorum {
         }
     }
 
-    /// A Fetch has come.
+    /// Handles a Fetch request.
     pub(crate) fn on_fetch(&mut self, now: Mono, ticket: u64, fetch: Fetch) {
         if let Some(fault) = self.not_leading(fetch.epoch) {
             return self.refuse(ticket, fault);
@@ -162,7 +167,7 @@ impl Quorum {
         }
         self.note_progress(now, fetch.replica, last.offset);
         self.advance(now);
-        // The answer may be that this leader has just been voted out.
+        // This fetch may have committed the leader's own removal, which makes it resign.
         if let Some(fault) = self.not_leading(fetch.epoch) {
             return self.refuse(ticket, fault);
         }
@@ -190,7 +195,8 @@ impl Quorum {
         self.release(now);
     }
 
-    /// Where a log that ends like this is another one than ours, or too short for it.
+    /// Returns the response for a follower whose log diverges from this log or ends before its
+    /// start.
     fn parts_at(&self, last: LogEnd) -> Option<Response> {
         let start = self.log.start();
         let is_before_start = last.offset == 0
@@ -204,7 +210,7 @@ impl Quorum {
         (own.epoch != last.epoch || own.offset < last.offset).then_some(Response::Diverging(own))
     }
 
-    /// A node that copies the log is there.
+    /// Records that a request from a replica has arrived.
     pub(crate) fn note_contact(&mut self, now: Mono, replica: VoterKey) {
         let key = self.voters().key_of(replica);
         if let Some(leading) = self.leading() {
@@ -228,7 +234,7 @@ impl Quorum {
         progress.requested = Some((log_end, now));
     }
 
-    /// Moves the high watermark to what a majority has on disk.
+    /// Advances the high watermark to the offset that a majority has on disk.
     pub(crate) fn advance(&mut self, now: Mono) {
         let Role::Leader(leading) = &self.role else { return };
         let end_of = |voter: &Voter| {
@@ -248,14 +254,15 @@ impl Quorum {
         }
     }
 
-    /// Answers what waits and has waited enough.
+    /// Responds to parked fetches that have new data or have timed out.
     fn release(&mut self, now: Mono) {
         let end = self.log.end().offset;
         let known = self.high_watermark;
         let Role::Leader(leading) = &self.role else { return };
         let followed_at = self.majority_contact(leading);
         let Some(leading) = self.leading() else { return };
-        // Until a record of its own is committed it may know less than the asker did, who would take that for all.
+        // Until a record of this epoch is committed, the high watermark may be lower than one that
+        // the replica saw earlier. The replica would mistake it for the current one.
         let high_watermark = known.filter(|mark| *mark > leading.epoch_start).unwrap_or(-1);
         let mark_for = |it: &Parked| {
             let is_confirmed =
@@ -272,8 +279,8 @@ impl Quorum {
         }
     }
 
-    /// When this leader gives up unless it hears from more voters: a majority has to copy its log, or it
-    /// would go on promising what cannot be committed. Source: KIP-595, KAFKA-15489.
+    /// Returns when this leader resigns unless more voters fetch. Without a majority it would keep
+    /// accepting records that cannot be committed. Source: KIP-595, KAFKA-15489.
     pub(crate) fn quorum_deadline(&self, leading: &Leading) -> Option<Mono> {
         Some(self.majority_contact(leading)?.plus_ms(self.config.fetch_timeout_ms * 3 / 2))
     }
@@ -290,7 +297,7 @@ impl Quorum {
         contacts.get(needed.checked_sub(1)?).copied()
     }
 
-    /// Tells voters that do not copy the log who leads, and ends what waits too long.
+    /// Sends BeginQuorumEpoch to voters that are not fetching, and expires overdue requests.
     pub(crate) fn lead(&mut self, now: Mono) {
         self.release(now);
         self.end_late_change(now);
@@ -331,7 +338,7 @@ impl Quorum {
         }
     }
 
-    /// A node that this leader asked has answered.
+    /// Handles a response to one of the leader's requests.
     pub(crate) fn on_leaders_response(
         &mut self,
         now: Mono,
@@ -344,7 +351,8 @@ impl Quorum {
         }
     }
 
-    /// Lets go of what only a leader has. Returns the other voters, the one with the longest log first.
+    /// Drops the leader state and fails its pending requests. Returns the other voters, longest log
+    /// first.
     pub(crate) fn stop_leading(&mut self) -> Vec<VoterKey> {
         if !matches!(self.role, Role::Leader(_)) {
             return Vec::new();
@@ -366,7 +374,7 @@ impl Quorum {
         others.into_iter().map(|(_, key)| key).collect()
     }
 
-    /// Tells the voters that nobody leads them.
+    /// Sends EndQuorumEpoch to the voters that have not acknowledged the resignation.
     pub(crate) fn say_farewell(&mut self, now: Mono) {
         let Role::Resigned { farewell, .. } = &self.role else { return };
         let successors = farewell.successors.clone();
@@ -378,11 +386,11 @@ impl Quorum {
         }
     }
 
-    /// A node that a leader, or one that was, has asked is not there.
+    /// Handles a failed request of a current or resigned leader.
     pub(crate) fn on_lost_by(&mut self, now: Mono, target: Target) {
         let is_stopping = self.is_stopping;
         match (&mut self.role, target) {
-            // Nobody is there to hear it.
+            // A stopping node does not wait for an unreachable voter.
             (Role::Resigned { farewell, .. }, Target::Node(id)) if is_stopping => {
                 farewell.reported.insert(id);
             }
@@ -398,7 +406,7 @@ impl Quorum {
         }
     }
 
-    /// Gives the leadership up, because the owner of the log cannot go on with it.
+    /// Resigns as leader because the owner of the log cannot continue.
     pub fn resign(&mut self, now: Mono) {
         if matches!(self.role, Role::Leader(_)) {
             self.turn(now, Cause::Resigns);

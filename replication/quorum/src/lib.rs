@@ -1,19 +1,22 @@
-//! The metadata quorum of one node: Kafka's KRaft protocol as a state machine without clock, files or sockets.
+//! One node of the metadata quorum: Kafka's KRaft protocol as a state machine without a clock,
+//! files or sockets.
 //!
 //! ```text
-//!  requests, answers, time ──▶ Quorum ──▶ actions: store, append, cut, send, reply, "committed up to here"
-//!  "synced up to here" ───────▶
+//!  requests, responses, time ──▶ Quorum ──▶ actions: store, append, truncate, send, reply, commit
+//!  synced offset ──────────────▶
 //! ```
 //!
-//! - Followers pull. A Fetch at an offset says that all below it is synced, so it leaves no earlier, and a leader
-//!   counts its own log by the same rule. A committed record is on a majority of disks.
-//! - Whatever leaves the node stands behind the store of the election that it follows from ([`Action`]).
-//! - What is to be asked of whom follows from the state alone and is looked at after every event, so nothing
-//!   that is lost has to be remembered.
-//! - The log itself is not here: the quorum knows where it ends and which epochs it has ([`Epochs`]).
+//! - Followers pull records. A Fetch at an offset confirms that all earlier records are synced, so
+//!   it is sent only after the fsync. The leader counts its own log by the same rule. A committed
+//!   record is therefore on a majority of disks.
+//! - A message is sent only after the election state that it depends on is persisted (see
+//!   [`Action`]).
+//! - The requests to send are derived from the state after every event, so lost requests need no
+//!   retry bookkeeping.
+//! - The quorum does not hold the log. It knows only the log's offsets and epochs ([`Epochs`]).
 //!
-//! After every call the owner carries out what [`Quorum::next_action`] gives, and calls [`Quorum::on_time`] at
-//! [`Quorum::next_deadline`]. Source: KIP-595, KIP-630, KIP-853, KIP-996.
+//! After every call, the owner executes the actions from [`Quorum::next_action`]. It calls
+//! [`Quorum::on_time`] at [`Quorum::next_deadline`]. Source: KIP-595, KIP-630, KIP-853, KIP-996.
 
 #![forbid(unsafe_code)]
 
@@ -59,41 +62,44 @@ pub use voters::{History, Voters};
 /// How far an offline recovery raises the epoch: more than the old voters can reach by elections.
 pub const RECOVERY_EPOCHS: i32 = 1 << 24;
 
-/// Whether a controller that has no vote asks for one by itself.
+/// Whether a controller that is not a voter joins the voter set automatically.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Joining {
-    /// `controller.quorum.auto.join.enable`.
+    /// The node asks to be added (`controller.quorum.auto.join.enable`).
     ByItself,
-    /// Somebody adds it.
+    /// The node waits until an operator adds it.
     WhenAdded,
 }
 
-/// What a quorum is configured with. Times in ms; the names are those of Kafka's settings.
+/// The quorum's configuration. Times are in ms, and the names follow Kafka's settings.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// This node, with its listeners for controllers.
+    /// This node's identity and controller listeners.
     pub own: Voter,
-    /// Where somebody may know the leader.
+    /// The addresses to contact to discover the leader.
     pub bootstrap_servers: Vec<Address>,
-    /// See [`Joining`].
+    /// Whether this node joins the voter set automatically.
     pub joining: Joining,
-    /// `controller.quorum.election.timeout.ms`; up to as much again is added by chance.
+    /// The minimum election timeout (`controller.quorum.election.timeout.ms`). Random jitter can
+    /// double it.
     pub election_timeout_ms: u64,
-    /// `controller.quorum.election.backoff.max.ms`.
+    /// The maximum delay before an election after the leader resigns
+    /// (`controller.quorum.election.backoff.max.ms`).
     pub election_backoff_ms_max: u64,
-    /// `controller.quorum.fetch.timeout.ms`.
+    /// How long a follower waits for the leader before it starts an election
+    /// (`controller.quorum.fetch.timeout.ms`).
     pub fetch_timeout_ms: u64,
-    /// `controller.quorum.request.timeout.ms`.
+    /// How long to wait for a response (`controller.quorum.request.timeout.ms`).
     pub request_timeout_ms: u64,
-    /// `controller.quorum.retry.backoff.ms`.
+    /// The initial delay before a failed request is retried (`controller.quorum.retry.backoff.ms`).
     pub retry_backoff_ms: u64,
-    /// How long it follows a leader before it says what it is, or that it wants a vote; and how long it waits
-    /// before it says so again.
+    /// How long a node follows a leader before it sends UpdateVoter or asks to join. It is also the
+    /// retry interval for those requests.
     pub introduction_ms: u64,
 }
 
 impl Config {
-    /// Kafka's defaults for this node.
+    /// Returns a configuration with Kafka's defaults.
     pub const fn new(own: Voter) -> Self {
         Self {
             own,
@@ -109,50 +115,48 @@ impl Config {
     }
 }
 
-/// What a start finds on the disk.
+/// The persistent state that was found on disk at startup.
 #[derive(Clone, Debug)]
 pub struct Found {
-    /// The file [`election::FILE_NAME`]; `None` if there is none.
+    /// The contents of the file [`election::FILE_NAME`], or `None` if it does not exist.
     pub election: Option<ElectionState>,
-    /// The log, all of it synced.
+    /// The log, which must be fully synced.
     pub log: Epochs,
-    /// The newest snapshot that is whole.
+    /// The latest complete snapshot.
     pub snapshot: Option<LogEnd>,
-    /// Who votes.
+    /// The voter sets from the configuration, the snapshot and the log.
     pub voters: History,
 }
 
-/// See the file's head.
+/// The KRaft state machine of one node. The crate documentation describes how to drive it.
 #[derive(Debug)]
 pub struct Quorum {
     config: Config,
     me: VoterKey,
     epoch: i32,
-    /// Who leads the epoch, even if it cannot be reached or has resigned.
+    /// The leader of the epoch, even if it is unreachable or has resigned.
     leader: Option<BrokerId>,
     voted: Option<VoterKey>,
     role: Role,
-    /// What the last [`Action::Store`] has.
+    /// The election state in the last [`Action::Store`].
     stored: ElectionState,
     log: Epochs,
     snapshot: Option<LogEnd>,
     voters: History,
     high_watermark: Option<i64>,
-    /// Where nodes listen that told so themselves.
+    /// The addresses that were learned from requests and responses.
     addresses: BTreeMap<BrokerId, Address>,
     calls: Calls,
     outbox: Outbox,
     random: Random,
     is_stopping: bool,
-    /// What the owner was told last: the epoch, and who leads it.
+    /// The epoch and leader that were last reported to the owner.
     reported: (i32, Option<BrokerId>),
     wake: Option<Mono>,
 }
 
 impl Quorum {
-    /// A node that starts.
-    ///
-    /// - `seed`: decides how long it waits before it wants to be elected.
+    /// Starts a node from its persistent state. `seed` determines its random election timeouts.
     pub fn start(now: Mono, config: Config, seed: u64, found: Found) -> Self {
         let election = found.election.unwrap_or_default();
         let me = VoterKey { id: config.own.id, directory_id: config.own.directory_id };
@@ -181,7 +185,8 @@ impl Quorum {
         quorum
     }
 
-    /// Goes on where the last process ended, but never as a leader: what that had promised is not known.
+    /// Restores the role of the previous process. A former leader restarts as resigned, because its
+    /// leader state was not persisted.
     fn take_role_up(&mut self, now: Mono) {
         let log_epoch = self.log.end().epoch;
         let until = self.election_time(now);
@@ -191,7 +196,7 @@ impl Quorum {
         let has_voted_for_itself =
             self.voted.is_some_and(|key| is_same_voter(key, self.me)) && self.is_voter();
         self.role = if self.is_alone() {
-            // Nobody else has to be waited for.
+            // The only voter does not need to wait for an election timeout.
             Role::Unattached { until: now }
         } else if self.leader == Some(self.me.id) {
             Role::Resigned { until, farewell: Farewell::default() }
@@ -206,22 +211,22 @@ impl Quorum {
         };
     }
 
-    /// The next thing to do; `None` until something happens.
+    /// Returns the next action to execute, or `None` if there is none until the next event.
     pub fn next_action(&mut self) -> Option<Action> {
         self.outbox.take()
     }
 
-    /// When [`Self::on_time`] is to be called, whatever else happens.
+    /// Returns when [`Self::on_time`] must be called next.
     pub const fn next_deadline(&self) -> Option<Mono> {
         self.wake
     }
 
-    /// Time has passed.
+    /// Processes the timeouts that have expired.
     pub fn on_time(&mut self, now: Mono) {
         self.settle(now);
     }
 
-    /// The last [`Action::Store`] or [`Action::TruncateTo`] is done, and on disk.
+    /// Reports that the last [`Action::Store`] or [`Action::TruncateTo`] is complete and durable.
     pub fn on_done(&mut self, now: Mono) {
         let done = self.outbox.pass();
         assert!(
@@ -231,9 +236,9 @@ impl Quorum {
         self.settle(now);
     }
 
-    /// All of the log below `offset` is synced.
+    /// Reports that the log is synced up to `offset`, exclusive.
     pub fn on_synced(&mut self, now: Mono, offset: i64) {
-        // While the log is about to be cut, this may be about what goes.
+        // While a truncation is pending, the offset may refer to records that are being removed.
         if !self.outbox.changes_log() {
             self.log.sync(offset);
             self.advance(now);
@@ -241,7 +246,8 @@ impl Quorum {
         self.settle(now);
     }
 
-    /// Stops taking part: a leader says farewell first. The process may end when [`Self::may_stop`].
+    /// Begins a graceful shutdown, in which a leader resigns first. The process may exit once
+    /// [`Self::may_stop`] returns `true`.
     pub fn stop(&mut self, now: Mono) {
         self.is_stopping = true;
         match self.role.name() {
@@ -252,7 +258,7 @@ impl Quorum {
         self.settle(now);
     }
 
-    /// Nobody waits for a word from this node.
+    /// Whether the node has nothing left to send, so that the process may exit.
     pub fn may_stop(&self) -> bool {
         let is_quiet = match &self.role {
             Role::Leader(_) => false,
@@ -267,32 +273,33 @@ impl Quorum {
         is_quiet && self.outbox.is_clear()
     }
 
-    /// What this node is.
+    /// Returns the node's current role.
     pub const fn role(&self) -> RoleName {
         self.role.name()
     }
 
-    /// The epoch that it is in.
+    /// Returns the node's current epoch.
     pub const fn epoch(&self) -> i32 {
         self.epoch
     }
 
-    /// Offset below which records are there for good; `None` if this process has not heard of one.
+    /// Returns the offset below which all records are committed, or `None` if this process has not
+    /// learned one.
     pub const fn high_watermark(&self) -> Option<i64> {
         self.high_watermark
     }
 
-    /// The log as it will be when all actions are done.
+    /// Returns the log's state as it will be once all pending actions are complete.
     pub const fn log(&self) -> &Epochs {
         &self.log
     }
 
-    /// Who votes.
+    /// Returns the latest voter set.
     pub fn voters(&self) -> &Voters {
         self.voters.latest()
     }
 
-    /// Who leads, as far as is known, and not if it has resigned.
+    /// Returns the current leader, if one is known. A resigned leader returns `None`.
     pub fn leader(&self) -> Option<BrokerId> {
         match self.role {
             Role::Resigned { .. } => None,
@@ -304,16 +311,17 @@ impl Quorum {
         }
     }
 
-    /// The same with its address, if that is known.
+    /// Returns the current leader and its address, if both are known.
     pub fn known_leader(&self) -> Option<(BrokerId, Address)> {
         let leader = self.leader()?;
         Some((leader, self.address_of(leader)?))
     }
 
-    /// Whether this node knows all that was committed when its leader last answered.
+    /// Whether this node has all records that were committed when the leader last responded.
     ///
-    /// A new leader learns what is committed with the first record of its own epoch, so one of that epoch has to
-    /// be among it: before, the leader itself may know less than this node's last process did.
+    /// The committed records must include one of the current epoch. A new leader learns the high
+    /// watermark only when such a record commits, and until then may know less than this node's
+    /// previous process did.
     pub fn is_caught_up(&self) -> bool {
         let committed = self.high_watermark.unwrap_or(0);
         let mark = match &self.role {
@@ -327,7 +335,7 @@ impl Quorum {
         mark > 0 && committed >= mark && self.log.position(committed).epoch == self.epoch
     }
 
-    /// Whether this node has a vote.
+    /// Whether this node is in the voter set.
     pub fn is_voter(&self) -> bool {
         // A gap this large means that a survivor was made the only voter. The voters in this log are obsolete.
         let is_superseded = self.epoch - self.log.end().epoch >= RECOVERY_EPOCHS / 2;
@@ -338,13 +346,13 @@ impl Quorum {
         self.is_voter() && self.voters().all.len() == 1
     }
 
-    /// The voters without this node.
+    /// Returns the voters other than this node.
     fn others(&self) -> impl Iterator<Item = &Voter> {
         let me = self.voters().find(self.me).map(|voter| voter.id);
         self.voters().all.iter().filter(move |voter| Some(voter.id) != me)
     }
 
-    /// Where a node listens for others of the quorum.
+    /// Returns the address of a node's controller listener.
     fn address_of(&self, id: BrokerId) -> Option<Address> {
         if let Some(address) = self.addresses.get(&id) {
             return Some(address.clone());
@@ -361,7 +369,7 @@ impl Quorum {
         self.address_of(self.leader?)
     }
 
-    /// What every answer says.
+    /// Builds the error and leader information that every response carries.
     fn known(&self, fault: Option<Fault>) -> Known {
         let leader = self.leader();
         let address = leader.and_then(|id| self.address_of(id));
@@ -379,13 +387,13 @@ impl Quorum {
         }
     }
 
-    /// When it is time to want to be elected: not the same for all.
+    /// Returns a randomized election deadline, so that voters do not time out together.
     fn election_time(&mut self, now: Mono) -> Mono {
         let least = self.config.election_timeout_ms;
         now.plus_ms(least + self.random.u64() % least.max(1))
     }
 
-    /// Asks for something to be done, behind the store of what it follows from.
+    /// Queues an action, preceded by a store of the election state if that has changed.
     fn emit(&mut self, action: Action) {
         let election = ElectionState { epoch: self.epoch, leader: self.leader, voted: self.voted };
         if election != self.stored {
@@ -404,14 +412,14 @@ impl Quorum {
         self.reply(ticket, Some(fault), Response::Nothing);
     }
 
-    /// Somebody is in a higher epoch.
+    /// Moves to a higher epoch that another node has reported.
     fn enter_epoch(&mut self, now: Mono, epoch: i32) {
         assert!(epoch > self.epoch, "from epoch {} to {epoch}", self.epoch);
         (self.epoch, self.leader, self.voted) = (epoch, None, None);
         self.turn(now, Cause::NewEpoch);
     }
 
-    /// Somebody says who leads an epoch. Returns false if that epoch is over.
+    /// Processes the epoch and leader from a message. Returns `false` if the epoch is stale.
     fn hear(&mut self, now: Mono, epoch: i32, leader: Option<BrokerId>) -> bool {
         if epoch < self.epoch {
             return false;
@@ -419,7 +427,7 @@ impl Quorum {
         if epoch > self.epoch {
             self.enter_epoch(now, epoch);
         }
-        // Nobody else knows better whether this node leads.
+        // Ignore claims that this node is the leader: it knows its own role.
         let Some(leader) = leader.filter(|id| *id != self.me.id) else { return true };
         let known = self.leader.replace(leader);
         if let Some(other) = known.filter(|known| *known != leader) {
@@ -432,7 +440,8 @@ impl Quorum {
         }
         let turns = match self.role.name() {
             RoleName::Unattached | RoleName::Candidate => true,
-            // It asks because it does not hear from the leader that it knows.
+            // A prospective node has lost contact with the leader it knows, so only a new leader
+            // counts.
             RoleName::Prospective => known.is_none(),
             RoleName::Leader | RoleName::Resigned | RoleName::Follower => false,
         };
@@ -442,7 +451,7 @@ impl Quorum {
         true
     }
 
-    /// The one place where a role changes; see [`role`] for the table.
+    /// Performs a role transition. All role changes go through here; [`role`] has the table.
     fn turn(&mut self, now: Mono, cause: Cause) {
         let before = self.role.name();
         let next = role::next(before, cause, self.standing());
@@ -456,7 +465,7 @@ impl Quorum {
         match next {
             RoleName::Unattached => {
                 if before == RoleName::Resigned && cause == Cause::TimedOut {
-                    // It cannot vote in the epoch that it has led.
+                    // A former leader cannot vote in the epoch that it led.
                     (self.epoch, self.leader, self.voted) = (self.epoch + 1, None, None);
                 }
                 let until = if self.is_alone() { now } else { until };
@@ -483,8 +492,8 @@ impl Quorum {
         }
     }
 
-    /// Brings everything that follows from the state up to date: roles whose time is over, what is to be asked
-    /// of others, what the owner does not know yet.
+    /// Runs after every event: applies role timeouts, sends the requests that are due, and reports
+    /// leader changes to the owner.
     fn settle(&mut self, now: Mono) {
         self.wake = None;
         if let Some(until) = self.role_deadline() {
@@ -523,7 +532,8 @@ impl Quorum {
         self.wake = Some(self.wake.map_or(at, |wake| wake.min(at)));
     }
 
-    /// When the role ends by itself. Not while a snapshot takes the log's place.
+    /// Returns when the current role times out. A follower does not time out while its log is being
+    /// truncated or replaced by a snapshot.
     fn role_deadline(&self) -> Option<Mono> {
         match &self.role {
             Role::Prospective { until, .. }
@@ -540,7 +550,8 @@ impl Quorum {
     }
 }
 
-/// Whether a vote was given to this voter. Version 0 of the file does not remember directories.
+/// Whether `voted` identifies the voter `key`. Version 0 of `quorum-state` has no directory ids, so
+/// a zero id matches any directory.
 fn is_same_voter(voted: VoterKey, key: VoterKey) -> bool {
     let is_known = voted.directory_id != millrace_wire::Uuid::ZERO;
     voted.id == key.id && (!is_known || voted.directory_id == key.directory_id)

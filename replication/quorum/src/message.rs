@@ -1,282 +1,286 @@
-//! What nodes of a quorum say to each other, as values: requests, answers, and what an answer refuses.
+//! The quorum's requests, responses and errors as plain values.
 //!
-//! Which cluster and which topic a request is about is judged by who decodes it; here there is one log.
+//! The decoder checks a request's cluster id and topic, so these types refer to a single log.
 
 use bytes::Bytes;
 use millrace_replication::BrokerId;
 use millrace_replication::control::Voter;
 use millrace_wire::Uuid;
 
-/// A voter, or who wants to be one: a node that comes back without its disk is another one (KIP-853).
+/// Identifies a voter or observer. A node that returns with a new disk has a different key
+/// (KIP-853).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct VoterKey {
-    /// `node.id`.
+    /// The node's `node.id`.
     pub id: BrokerId,
-    /// Id of the directory with its metadata log; zero when not known.
+    /// The id of the directory that holds the node's metadata log, or zero if it is unknown.
     pub directory_id: Uuid,
 }
 
-/// The end of a log: the offset behind its last record, and the epoch of that.
+/// The end of a log: the log end offset and the epoch of the last record.
 ///
-/// The order is the one by which logs are compared in elections: by epoch, then by offset.
+/// Values are ordered as elections compare logs: by epoch, then by offset.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct LogEnd {
-    /// Epoch of the last record below `offset`; 0 where there is none.
+    /// The epoch of the last record below `offset`, or 0 if there is none.
     pub epoch: i32,
-    /// Exclusive.
+    /// The offset after the last record.
     pub offset: i64,
 }
 
-/// Where a node listens.
+/// The network address of a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Address {
-    /// Name or number.
+    /// The host name or IP address.
     pub host: String,
     /// TCP port.
     pub port: u16,
 }
 
-/// Whether a vote binds.
+/// Whether a vote is binding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum VoteKind {
-    /// "Would you vote for me?": changes nothing (KIP-996).
+    /// A pre-vote asks whether the voter would grant its vote, and changes no state (KIP-996).
     Pre,
-    /// One for each voter and epoch.
+    /// A binding vote. Each voter grants at most one per epoch.
     Standard,
 }
 
-/// A request between nodes, or of somebody who changes the quorum.
+/// A request from another quorum node, or from an administrator who changes the voter set.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Request {
     /// Asks for a vote.
     Vote {
-        /// Whom the asker believes to ask; `None` if it does not say.
+        /// The intended recipient, or `None` if the request does not name one.
         receiver: Option<VoterKey>,
-        /// Who asks.
+        /// The node that asks for the vote.
         candidate: VoterKey,
-        /// The epoch that it wants to lead, or for a pre-vote the one that it is in.
+        /// The epoch that the candidate wants to lead or, in a pre-vote, its current epoch.
         epoch: i32,
-        /// Where its log ends.
+        /// The end of the candidate's log.
         last: LogEnd,
-        /// Whether the vote binds.
+        /// Whether this is a pre-vote or a binding vote.
         kind: VoteKind,
     },
-    /// A leader tells that it leads.
+    /// BeginQuorumEpoch: a leader announces its epoch.
     BeginEpoch {
-        /// Whom the leader believes to tell; `None` if it does not say.
+        /// The intended recipient, or `None` if the request does not name one.
         receiver: Option<VoterKey>,
-        /// The leader.
+        /// The leader's node id.
         leader: BrokerId,
-        /// Its epoch.
+        /// The leader's epoch.
         epoch: i32,
-        /// Where it listens, if it says so.
+        /// The leader's address, if the request includes it.
         address: Option<Address>,
     },
-    /// A leader tells that it leads no longer.
+    /// EndQuorumEpoch: a leader announces that it has resigned.
     EndEpoch {
-        /// The leader.
+        /// The resigning leader's node id.
         leader: BrokerId,
-        /// Its epoch.
+        /// The epoch that it led.
         epoch: i32,
-        /// Who should follow it, the best first.
+        /// The preferred successors, best first.
         successors: Vec<VoterKey>,
     },
-    /// Asks for records, and says that all before them is stored and synced.
+    /// Asks for records, and confirms that all earlier records are synced.
     Fetch(Fetch),
-    /// Asks for a piece of a snapshot.
+    /// Asks for a chunk of a snapshot.
     FetchSnapshot {
-        /// Who asks.
+        /// The fetching replica.
         replica: VoterKey,
-        /// The epoch that it is in.
+        /// The replica's current epoch.
         epoch: i32,
-        /// Which snapshot.
+        /// The snapshot's id.
         snapshot: LogEnd,
-        /// Bytes that it has.
+        /// The byte position to read from.
         position: u64,
-        /// Most bytes that it takes.
+        /// The maximum number of bytes to return.
         bytes_max: u32,
     },
     /// Adds a voter.
     AddVoter {
-        /// The new one.
+        /// The voter to add.
         voter: Voter,
-        /// When the asker wants its answer.
+        /// When the leader should respond.
         ack: Ack,
     },
-    /// Takes a voter out.
+    /// Removes a voter.
     RemoveVoter(VoterKey),
-    /// A voter tells its listeners and versions.
+    /// Updates a voter's listeners and supported KRaft versions.
     UpdateVoter {
-        /// The epoch that it is in.
+        /// The voter's current epoch.
         epoch: i32,
-        /// What it is.
+        /// The voter's current information.
         voter: Voter,
     },
-    /// Asks which versions of the quorum's protocol a node knows; an ApiVersions on the wire.
+    /// Asks which KRaft versions a node supports. It is sent as an ApiVersions request.
     Versions,
 }
 
-/// See [`Request::Fetch`].
+/// The fields of a [`Request::Fetch`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Fetch {
-    /// Who asks.
+    /// The fetching replica.
     pub replica: VoterKey,
-    /// The epoch that it is in.
+    /// The replica's current epoch.
     pub epoch: i32,
-    /// Where its log ends.
+    /// The end of the replica's log.
     pub last: LogEnd,
-    /// The high watermark that it knows, -1 for none; `i64::MAX`: a new one alone is no news.
+    /// The high watermark that the replica knows, or -1. With `i64::MAX`, a new high watermark
+    /// alone does not trigger a response.
     pub high_watermark: i64,
-    /// How long the answer may wait for news, ms.
+    /// How long the leader may wait for new data before it responds, in ms.
     pub wait_ms: u64,
 }
 
-/// When a change of the voters is answered.
+/// When the leader responds to a voter set change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Ack {
-    /// When it can no longer be lost.
+    /// The leader responds once the change is committed.
     Committed,
-    /// When it is in the leader's log.
+    /// The leader responds once the change is appended to its own log.
     Appended,
 }
 
-/// Why a request is refused. The names are those of Kafka's error codes.
+/// Why a request is rejected. The variants are named after Kafka's error codes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {
-    /// The asker's epoch is over.
+    /// The request's epoch is older than this node's.
     FencedLeaderEpoch,
-    /// The asker's epoch has not been heard of here.
+    /// The request's epoch is newer than this node's.
     UnknownLeaderEpoch,
-    /// Another node leads, or none.
+    /// This node is not the leader.
     NotLeaderOrFollower,
     /// The node is about to stop.
     BrokerNotAvailable,
-    /// The request contradicts itself.
+    /// The request is malformed or inconsistent.
     InvalidRequest,
     /// The request was meant for another voter.
     InvalidVoterKey,
-    /// There is no such snapshot, or no longer.
+    /// The snapshot does not exist or has been deleted.
     SnapshotNotFound,
-    /// The snapshot is shorter.
+    /// The position is beyond the end of the snapshot.
     PositionOutOfRange,
-    /// There is no such voter, or it is the only one.
+    /// The node is not a voter, or is the only voter and cannot be removed.
     VoterNotFound,
-    /// Somebody with that id has a vote.
+    /// A voter with this id already exists.
     DuplicateVoter,
-    /// Not done in time, or not at this time.
+    /// The request timed out or cannot be processed at the moment.
     RequestTimedOut,
-    /// The quorum, or the node, does not know how.
+    /// The quorum or the node does not support the required version.
     UnsupportedVersion,
 }
 
-/// What every answer says: whom the sender believes to lead.
+/// The fields that every response carries: an error and the sender's view of the leader.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Known {
-    /// Why the request is refused.
+    /// The error, if the request was rejected.
     pub fault: Option<Fault>,
-    /// The sender's epoch; -1 in answers that do not name it.
+    /// The sender's epoch, or -1 if the response has none.
     pub epoch: i32,
-    /// The leader of that.
+    /// The leader of that epoch, if it is known.
     pub leader: Option<BrokerId>,
-    /// Where that listens.
+    /// The leader's address, if it is known.
     pub address: Option<Address>,
 }
 
-/// An answer as it leaves.
+/// The body of an outgoing response.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Response {
-    /// To a Vote.
+    /// The response to a Vote request.
     Vote {
-        /// Whether the asker has the vote.
+        /// Whether the vote is granted.
         granted: bool,
     },
-    /// To a Fetch: the asker's log is another one from here on.
+    /// A Fetch response: the replica's log diverges from the leader's at this point.
     Diverging(LogEnd),
-    /// To a Fetch: the log begins later, read this snapshot.
+    /// A Fetch response: the leader's log starts later, so the replica must fetch this snapshot.
     Snapshot(LogEnd),
-    /// To a Fetch. Who sends the answer puts in the records from `from` on, as many as fit.
+    /// A Fetch response with records. The owner adds as many records as fit, starting at `from`.
     Records {
-        /// Offset of the first of them; the log's end if there are none.
+        /// The offset of the first record, or the log end offset if there are none.
         from: i64,
-        /// The leader's; -1 if it knows none.
+        /// The leader's high watermark, or -1 if it is unknown.
         high_watermark: i64,
     },
-    /// To a FetchSnapshot. Who sends the answer puts in the piece, or that the position is out of range.
+    /// A FetchSnapshot response. The owner adds the chunk, or an error if the position is out of
+    /// range.
     Piece {
-        /// Which snapshot.
+        /// The snapshot's id.
         snapshot: LogEnd,
-        /// Where in it.
+        /// The chunk's byte position in the snapshot.
         position: u64,
-        /// Most bytes.
+        /// The maximum size of the chunk in bytes.
         bytes_max: u32,
     },
-    /// To all else, and to all that is refused.
+    /// An empty body, used for all other requests and for errors.
     Nothing,
 }
 
-/// An answer as it came.
+/// The body of a received response.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ResponseBody {
-    /// To a Vote.
+    /// The response to a Vote request.
     Vote {
-        /// Whether we have the vote.
+        /// Whether the vote was granted.
         granted: bool,
     },
-    /// To a Fetch: our log is another one from here on.
+    /// A Fetch response: this node's log diverges from the leader's at this point.
     Diverging(LogEnd),
-    /// To a Fetch: read this snapshot.
+    /// A Fetch response: this node must fetch this snapshot.
     Snapshot(LogEnd),
-    /// To a Fetch.
+    /// A Fetch response with records.
     Records {
-        /// Whole batches, their checksums looked at.
+        /// The complete batches, with verified checksums.
         batches: Vec<Batch>,
-        /// The leader's; -1 if it knows none.
+        /// The leader's high watermark, or -1 if it is unknown.
         high_watermark: i64,
     },
-    /// To a FetchSnapshot.
+    /// A FetchSnapshot response.
     Piece {
-        /// Bytes of the whole snapshot.
+        /// The size of the whole snapshot in bytes.
         size: u64,
-        /// Where this piece begins.
+        /// The chunk's byte position in the snapshot.
         position: u64,
-        /// The piece.
+        /// The chunk's contents.
         bytes: Bytes,
     },
-    /// To a Versions: the lowest and highest `kraft.version`, if it has any.
+    /// An ApiVersions response: the node's lowest and highest `kraft.version`, if it supports the
+    /// feature.
     Versions(Option<(i16, i16)>),
-    /// To all else, and to all that is refused.
+    /// An empty body, used for all other requests and for errors.
     Nothing,
 }
 
 /// One batch of the log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Batch {
-    /// Offset of its first record.
+    /// The offset of the first record.
     pub base_offset: i64,
-    /// Offset behind its last one.
+    /// The offset after the last record.
     pub next_offset: i64,
-    /// The leader's that appended it.
+    /// The epoch of the leader that appended the batch.
     pub epoch: i32,
-    /// What it says of the quorum.
+    /// The quorum's control records in the batch.
     pub controls: Vec<Control>,
-    /// As it stands in the log.
+    /// The batch as it is stored in the log.
     pub bytes: Bytes,
 }
 
-/// A record of the quorum's own.
+/// A control record that the quorum itself writes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Control {
-    /// A leader begins its epoch.
+    /// Marks the start of a leader's epoch.
     LeaderChange {
-        /// Who leads.
+        /// The new leader.
         leader: BrokerId,
-        /// Who may vote.
+        /// All voters.
         voters: Vec<BrokerId>,
-        /// Who voted for the leader.
+        /// The voters that voted for the leader.
         granting: Vec<BrokerId>,
     },
-    /// The level of `kraft.version`.
+    /// Sets the level of `kraft.version`.
     KraftVersion(i16),
-    /// Who votes.
+    /// Sets the voter set.
     Voters(Vec<Voter>),
 }

@@ -1,14 +1,16 @@
-//! The metadata log of one node: the quorum's actions carried out on a log, and told to whoever works by it.
+//! One node's metadata log: executes the quorum's actions on a log and emits events to the owner.
 //!
 //! ```text
-//!  requests, answers ─▶ Quorum ─▶ actions ─▶ Log, quorum-state, snapshots
-//!                         ▲                    │ synced, cut, read
-//!                         └────────────────────┘
-//!  events: Send, Reply (to the network)   Lead, Follow, Loaded, Committed (to the state that the log makes)
+//!  requests, responses ─▶ Quorum ─▶ actions ─▶ Log, quorum-state, snapshots
+//!                           ▲                    │ synced, truncated, read
+//!                           └────────────────────┘
+//!  events for the network:        Send, Reply
+//!  events for the metadata state: Lead, Follow, Loaded, Committed
 //! ```
 //!
-//! What is above the high watermark is held in memory, and given out as it is committed: state never has to be
-//! taken back. Like a log it takes completions and gives operations, and knows no sockets.
+//! Batches above the high watermark are held in memory and emitted when they commit, so the owner
+//! never has to roll state back. Like a partition log, this type consumes completions and emits
+//! operations. It does not handle sockets.
 
 mod start;
 
@@ -30,84 +32,86 @@ use crate::{Action, Config, Quorum, Voters, records};
 
 pub use start::{Starting, snapshot_id, snapshot_name};
 
-/// Bytes of the log in one answer.
+/// The maximum number of log bytes in one response.
 const READ_BYTES: u32 = 1 << 20;
-/// The largest snapshot that is taken, bytes.
+/// The maximum size of a snapshot that is accepted from the leader, in bytes.
 const SNAPSHOT_BYTES_MAX: u64 = 1 << 30;
-/// Numbers of the operations of this file's own; reads of the log follow on them.
+/// The token sequence numbers of this module's file operations. Log reads use `SEQ_READS` and
+/// above.
 const SEQ_ELECTION: u32 = 1;
 const SEQ_SNAPSHOT_MADE: u32 = 2;
 const SEQ_SNAPSHOT_LOADED: u32 = 3;
 const SEQ_SNAPSHOT_REMOVED: u32 = 4;
 const SEQ_READS: u32 = 16;
 
-/// What a metadata log is opened with.
+/// The parameters for opening a metadata log.
 #[derive(Clone, Debug)]
 pub struct Spec {
-    /// Its folder.
+    /// The directory of the metadata log.
     pub directory: PathBuf,
-    /// Owner of the log's operations.
+    /// The token owner for the log's operations.
     pub log_owner: u32,
-    /// Owner of those on the files beside it.
+    /// The token owner for operations on the other files in the directory.
     pub files_owner: u32,
-    /// How it is kept; what is committed must be synced.
+    /// The log's configuration. Its durability contract must sync records before they count as
+    /// committed.
     pub log: LogConfig,
-    /// This node in the quorum.
+    /// This node's quorum configuration.
     pub quorum: Config,
-    /// `controller.quorum.voters`.
+    /// The static voters from `controller.quorum.voters`.
     pub configured: Voters,
-    /// Decides when it wants to be elected.
+    /// The seed for random election timeouts.
     pub seed: u64,
 }
 
-/// What the owner has to do or to know.
+/// An action or notification for the owner of the metadata log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event {
-    /// Ask a node; see [`Action::Send`].
+    /// Send a request to another node; see [`Action::Send`].
     Send {
-        /// Names the request in [`MetadataLog::on_response`] and [`MetadataLog::on_lost`].
+        /// Identifies the request in [`MetadataLog::on_response`] and [`MetadataLog::on_lost`].
         call: u64,
-        /// Whom, if that is known.
+        /// The destination's node id, if it is known.
         to: Option<BrokerId>,
-        /// Where.
+        /// The destination's address.
         address: Address,
-        /// What.
+        /// The request to send.
         request: Request,
     },
-    /// Answer a request.
+    /// Send the response to a request.
     Reply {
-        /// The one it was given with.
+        /// The ticket that was passed in with the request.
         ticket: u64,
-        /// Who leads.
+        /// The error, if any, and the leader as far as this node knows.
         known: Known,
-        /// What was asked for.
+        /// The response body.
         response: Response,
-        /// The bytes of it.
+        /// The records or the snapshot chunk to include.
         content: Content,
     },
-    /// The state is the one in this snapshot, whatever it was; what is committed from here on follows on it.
+    /// Replace the whole state with this snapshot. Later committed batches continue from it.
     Loaded(LogEnd, Bytes),
-    /// This batch is there for good. Each comes once, in order.
+    /// This batch is committed. Each batch is emitted once, in offset order.
     Committed(Batch),
-    /// See [`Action::Lead`].
+    /// This node is now the leader; see [`Action::Lead`].
     Lead {
-        /// The epoch.
+        /// The epoch that this node leads.
         epoch: i32,
-        /// All below this has to be known before anything is decided.
+        /// The owner must apply all records below this offset before it makes decisions.
         offset: i64,
     },
-    /// See [`Action::Follow`].
+    /// This node is not the leader; see [`Action::Follow`].
     Follow {
-        /// The epoch.
+        /// The node's current epoch.
         epoch: i32,
-        /// Its leader.
+        /// The leader, if one is known.
         leader: Option<BrokerId>,
     },
-    /// The process cannot go on.
+    /// A fatal error occurred. The process must terminate with this message.
     End(String),
 }
 
-/// An answer that waits for its bytes.
+/// A response that is waiting for its records to be read.
 #[derive(Clone, Debug)]
 struct Reading {
     ticket: u64,
@@ -115,33 +119,35 @@ struct Reading {
     response: Response,
 }
 
-/// What is done to the log until it can go on.
+/// A log operation that must finish before the quorum can continue.
 #[derive(Debug)]
 enum Change {
-    /// It is cut.
+    /// The log is being truncated.
     Cutting,
-    /// A snapshot takes its place: written, then the log ends there, then it begins there.
+    /// A snapshot is replacing the log: first the snapshot is written, then the log is truncated
+    /// and restarted at its end offset.
     Writing(LogEnd, Bytes),
     Restarting(LogEnd, Bytes),
 }
 
-/// See the file's head.
+/// A [`Quorum`] together with the log, snapshots and election file that it runs on.
 #[derive(Debug)]
 pub struct MetadataLog {
     spec: Spec,
     log: Log,
     quorum: Quorum,
-    /// Appended, and not committed as far as is known.
+    /// The batches that are appended but not yet known to be committed.
     held: VecDeque<Batch>,
-    /// All below is committed.
+    /// The offset below which all records are committed.
     committed: i64,
     change: Option<Change>,
-    /// The snapshot that followers are given.
+    /// The snapshot that is served to followers.
     snapshot: Option<(LogEnd, Bytes)>,
-    /// One that is being written, and one that is being received.
+    /// The snapshot being written. `receiving` holds the one being fetched from the leader.
     making: Option<(LogEnd, Bytes)>,
     receiving: Vec<u8>,
-    /// Answers whose records are read, by number, and those whose records are not written yet.
+    /// The responses whose records are being read, by read number. `unwritten` holds those whose
+    /// records are not in the file yet.
     reading: BTreeMap<u32, Reading>,
     unwritten: Vec<(i64, Reading)>,
     last_read: u32,
@@ -149,27 +155,27 @@ pub struct MetadataLog {
 }
 
 impl MetadataLog {
-    /// What there is to do and to know.
+    /// Returns and clears the pending events.
     pub fn take_events(&mut self) -> Vec<Event> {
         std::mem::take(&mut self.events)
     }
 
-    /// The quorum, to look at.
+    /// Returns the quorum's state for inspection.
     pub const fn quorum(&self) -> &Quorum {
         &self.quorum
     }
 
-    /// The log, to look at.
+    /// Returns the underlying log for inspection.
     pub const fn log(&self) -> &Log {
         &self.log
     }
 
-    /// When [`Self::on_time`] is to be called.
+    /// Returns when [`Self::on_time`] must be called next.
     pub fn next_deadline(&self) -> Option<Mono> {
         self.quorum.next_deadline().into_iter().chain(self.log.next_deadline()).min()
     }
 
-    /// Time has passed.
+    /// Processes the timeouts that have expired.
     pub fn on_time<M>(&mut self, now: Now, ops: &mut Vec<Op<M>>) {
         self.log.on_timer(now, ops);
         let mut events = Vec::new();
@@ -179,7 +185,7 @@ impl MetadataLog {
         self.carry_out(now, ops);
     }
 
-    /// A request has come; a reply with its ticket follows.
+    /// Handles a request. The response is an [`Event::Reply`] with the same ticket.
     pub fn on_request<M>(
         &mut self,
         now: Now,
@@ -190,7 +196,7 @@ impl MetadataLog {
         self.carry_out(now, ops);
     }
 
-    /// An answer has come.
+    /// Handles the response to a request that this node sent.
     pub fn on_response<M>(
         &mut self,
         now: Now,
@@ -201,33 +207,35 @@ impl MetadataLog {
         self.carry_out(now, ops);
     }
 
-    /// A request will not be answered.
+    /// Handles a request that failed without a response.
     pub fn on_lost<M>(&mut self, now: Now, ops: &mut Vec<Op<M>>, call: u64) {
         self.quorum.on_lost(now.mono, call);
         self.carry_out(now, ops);
     }
 
-    /// Gives the leadership up; see [`Quorum::resign`].
+    /// Resigns as leader; see [`Quorum::resign`].
     pub fn resign<M>(&mut self, now: Now, ops: &mut Vec<Op<M>>) {
         self.quorum.resign(now.mono);
         self.carry_out(now, ops);
     }
 
-    /// See [`Quorum::raise_kraft_version`].
+    /// Upgrades to `kraft.version` 1; see [`Quorum::raise_kraft_version`].
     pub fn raise_kraft_version<M>(&mut self, now: Now, ops: &mut Vec<Op<M>>) -> Result<i64, Fault> {
         let raised = self.quorum.raise_kraft_version(now.mono);
         self.carry_out(now, ops);
         raised
     }
 
-    /// Leaves the quorum; see [`Quorum::may_stop`].
+    /// Begins a graceful shutdown; see [`Quorum::may_stop`].
     pub fn stop<M>(&mut self, now: Now, ops: &mut Vec<Op<M>>) {
         self.quorum.stop(now.mono);
         self.carry_out(now, ops);
     }
 
-    /// Appends a batch of the leader's state, if this node leads `epoch`. Returns the offset of its first
-    /// record. An error other than [`AppendError::Closed`], which means that it does not, is the log's.
+    /// Appends a batch of metadata records as the leader of `epoch`, and returns its first offset.
+    ///
+    /// [`AppendError::Closed`] means that this node does not lead `epoch`. Other errors come from
+    /// the log.
     pub fn append<M>(
         &mut self,
         now: Now,
@@ -246,7 +254,8 @@ impl MetadataLog {
         Ok(base_offset)
     }
 
-    /// Writes the state up to a committed offset down, so that the log before it may go.
+    /// Writes a snapshot of the state at a committed offset, so that the log before it can be
+    /// deleted.
     pub fn keep_snapshot<M>(&mut self, ops: &mut Vec<Op<M>>, id: LogEnd, bytes: Bytes) {
         if self.making.is_none() {
             let path = self.spec.directory.join(snapshot_name(id));
@@ -259,7 +268,7 @@ impl MetadataLog {
         Op::WriteWhole { token: Token { owner: self.spec.files_owner, seq }, path, content }
     }
 
-    /// Something that this log asked for is done. Other completions are not to come here.
+    /// Handles the completion of one of this log's operations. No other completions may be passed.
     pub fn on_completion<M>(&mut self, now: Now, ops: &mut Vec<Op<M>>, completion: Completion<M>) {
         let files = self.spec.files_owner;
         if let Completion::Done { token, result } = &completion
@@ -288,7 +297,7 @@ impl MetadataLog {
         match (seq, result) {
             (SEQ_ELECTION, Ok(())) => self.quorum.on_done(now.mono),
             (SEQ_ELECTION, Err(error)) => {
-                // A vote that is forgotten may be given twice.
+                // This is fatal, because a node that forgets its vote could vote twice.
                 self.events.push(Event::End(format!("{FILE_NAME} cannot be written: {error}")));
             }
             (SEQ_SNAPSHOT_MADE, result) => {
@@ -300,9 +309,11 @@ impl MetadataLog {
                     if let Some((last, _)) = self.snapshot.replace((id, bytes)) {
                         self.remove_snapshot(ops, last);
                     }
-                    // Only whole segments go; what cannot go now goes with the next snapshot.
+                    // Only whole segments are deleted. The remainder is deleted after the next
+                    // snapshot.
                     let _ = self.log.advance_log_start(now, Offset(id.offset), ops);
-                    // Nothing below is read any more, and whoever asks for it has to be told so.
+                    // Earlier offsets are no longer served, so followers that fetch them need the
+                    // snapshot.
                     self.quorum.on_log_start(id);
                 }
             }
@@ -320,13 +331,13 @@ impl MetadataLog {
         }
     }
 
-    /// Removes a snapshot that a newer one replaces. If that fails, it only takes room.
+    /// Deletes a superseded snapshot. A failure only wastes disk space.
     fn remove_snapshot<M>(&self, ops: &mut Vec<Op<M>>, id: LogEnd) {
         let token = Token { owner: self.spec.files_owner, seq: SEQ_SNAPSHOT_REMOVED };
         ops.push(Op::Remove { token, path: self.spec.directory.join(snapshot_name(id)) });
     }
 
-    /// Begins the log anew behind a snapshot. What it has beyond that goes first.
+    /// Restarts the log at the end of a snapshot. Records beyond that offset are truncated first.
     fn restart<M>(&mut self, ops: &mut Vec<Op<M>>) {
         let Some(Change::Restarting(id, _)) = &self.change else { return };
         let offset = Offset(id.offset);
@@ -380,7 +391,7 @@ impl MetadataLog {
         self.events.push(Event::End(reason));
     }
 
-    /// The log is open again, cut or begun anew.
+    /// Continues after the log was truncated or restarted.
     fn on_log_changed<M>(&mut self, now: Now, ops: &mut Vec<Op<M>>) {
         match self.change.take() {
             None => {}
@@ -408,7 +419,7 @@ impl MetadataLog {
         }
     }
 
-    /// Does what the quorum wants done.
+    /// Executes the quorum's pending actions.
     fn carry_out<M>(&mut self, now: Now, ops: &mut Vec<Op<M>>) {
         while let Some(action) = self.quorum.next_action() {
             self.act(now, ops, action);
@@ -477,7 +488,7 @@ impl MetadataLog {
         }
     }
 
-    /// Keeps a batch of this node's own as it will stand in the log.
+    /// Holds a batch that this node appended, with its header as it will be stored in the log.
     fn hold_own(&mut self, now: Now, base_offset: i64, epoch: i32, batch: &ValidatedBatch) {
         let stamped = batch.stamp(Offset(base_offset), LeaderEpoch(epoch), now.wall);
         let rest = batch.bytes.get(stamped.resume_at()..).unwrap_or_default();
@@ -493,7 +504,8 @@ impl MetadataLog {
         self.raise_mark();
     }
 
-    /// The log's own mark goes no further than its file does: others may have more on disk.
+    /// Advances the log's high watermark, capped at the written offset. A majority may have
+    /// committed records that this node has not written yet.
     fn raise_mark(&mut self) {
         let mark = Offset(self.committed).min(self.log.written_offset());
         if self.log.is_running() && mark > self.log.high_watermark() {
@@ -501,7 +513,7 @@ impl MetadataLog {
         }
     }
 
-    /// Answers a request, once the bytes are there that belong to it.
+    /// Responds to a request once the records or snapshot bytes for the response are available.
     fn reply<M>(&mut self, now: Now, ops: &mut Vec<Op<M>>, reading: Reading) {
         let mut content = Content::default();
         let Reading { ticket, mut known, response } = reading;
@@ -531,7 +543,7 @@ impl MetadataLog {
         self.events.push(Event::Reply { ticket, known, response, content });
     }
 
-    /// Reads what answers wait for, as far as it is in the file.
+    /// Starts the reads for waiting responses whose records have been written to the file.
     fn read_written<M>(&mut self, now: Now, ops: &mut Vec<Op<M>>) {
         let written = self.log.written_offset();
         let waiting = std::mem::take(&mut self.unwritten);
@@ -565,7 +577,8 @@ impl MetadataLog {
                 position: plan.position,
                 length: plan.length,
             }),
-            // The log was cut meanwhile: the answer says nothing, and the next question is about what is there.
+            // The log was truncated in the meantime. Respond without records; the follower fetches
+            // again.
             ReadOutcome::Empty | ReadOutcome::OutOfRange | ReadOutcome::Failed(_) => {
                 self.respond_to_read(number, Bytes::new());
             }
@@ -580,7 +593,7 @@ impl MetadataLog {
     }
 }
 
-/// Whether a snapshot is there to its end: only whole batches, the last of them the quorum's.
+/// Whether a snapshot is complete: it consists entirely of valid batches, and has more than one.
 fn is_whole(bytes: &Bytes) -> bool {
     let batches = records::read(bytes);
     let length: usize = batches.iter().map(|batch| batch.bytes.len()).sum();

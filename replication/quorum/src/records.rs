@@ -1,4 +1,4 @@
-//! The quorum's own records in the batches of its log.
+//! Reads and writes the quorum's control records in log batches.
 
 use bytes::Bytes;
 use millrace_engine::{
@@ -9,7 +9,7 @@ use millrace_replication::control::{self, ControlRecord, ControlType};
 
 use crate::message::{Batch, Control};
 
-/// The batches at the front of `bytes` that are whole and have the right checksums.
+/// Returns the leading batches of `bytes` that are complete and have valid checksums.
 pub fn read(bytes: &Bytes) -> Vec<Batch> {
     let whole = BatchIter::new(bytes).take_while(millrace_engine::BatchView::is_crc_right);
     let batch = |view: millrace_engine::BatchView<'_>| {
@@ -27,7 +27,8 @@ pub fn read(bytes: &Bytes) -> Vec<Batch> {
     whole.map(batch).collect()
 }
 
-/// What a control batch says of who votes. Records that say nothing of it, or cannot be read, are left out.
+/// Returns the KRaft version and voters records of a control batch. Other records and malformed
+/// ones are skipped.
 fn read_controls(records: &[u8], count: i32) -> Vec<Control> {
     let read = |key: &[u8], value: &[u8]| match control::control_type(key).ok()?? {
         ControlType::KraftVersion => {
@@ -44,7 +45,7 @@ fn read_controls(records: &[u8], count: i32) -> Vec<Control> {
         .collect()
 }
 
-/// Records of the quorum's own as one batch, ready to append.
+/// Encodes control records as one batch that is ready to append.
 pub fn write(now: WallMs, controls: &[Control]) -> ValidatedBatch {
     let flags = BatchFlags { control: true, ..BatchFlags::default() };
     let mut builder = BatchBuilder::new(BatchSpec { flags, ..BatchSpec::default() });

@@ -1,21 +1,22 @@
-//! What a node is in an epoch, and what makes it something else.
+//! The roles of a quorum node and the transitions between them.
 //!
 //! ```text
-//!               new epoch   leader found  timed out      won        refused       voted       resigns
-//!  Unattached   Unattached  Follower      Prospective*   -          -             Unattached  -
-//!  Prospective  Unattached  Follower      back**         Candidate  back**        Unattached  -
-//!  Candidate    Unattached  Follower      Prospective*   Leader     Candidate     -           -
-//!  Leader       Unattached  -             Resigned       -          -             -           Resigned
-//!  Resigned     Unattached  -             Unattached     -          -             -           -
-//!  Follower     Unattached  Follower      Prospective*   -          -             -           -
+//!               new epoch   leader found  timed out     won        refused    voted       resigns
+//!  Unattached   Unattached  Follower      Prospective*  -          -          Unattached  -
+//!  Prospective  Unattached  Follower      back**        Candidate  back**     Unattached  -
+//!  Candidate    Unattached  Follower      Prospective*  Leader     Candidate  -           -
+//!  Leader       Unattached  -             Resigned      -          -          -           Resigned
+//!  Resigned     Unattached  -             Unattached    -          -          -           -
+//!  Follower     Unattached  Follower      Prospective*  -          -          -           -
 //!
-//!  *  an observer, which is no voter, becomes Unattached and looks for a leader
-//!  ** Follower of the leader that it still knows, else Unattached
+//!  *  an observer cannot be elected, so it becomes Unattached and looks for a leader
+//!  ** Follower if the node still knows a leader, otherwise Unattached
 //!  -  cannot happen
 //! ```
 //!
-//! `refused` means that a majority has become impossible. A candidate then waits its time out, so that two of
-//! them do not run after each other. Source: KIP-595, KIP-996.
+//! `refused` means that too many voters have rejected the node for it to win a majority. A
+//! candidate then waits for its election timeout, so that two candidates do not keep interrupting
+//! each other. Source: KIP-595, KIP-996.
 
 use std::collections::BTreeSet;
 
@@ -26,24 +27,24 @@ use crate::follow::Following;
 use crate::lead::Leading;
 use crate::message::VoterKey;
 
-/// What a node is in an epoch.
+/// A node's role in the current epoch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum RoleName {
-    /// It knows no leader.
+    /// The node knows no leader.
     Unattached,
-    /// It asks whether it would get votes, before it raises the epoch.
+    /// The node is collecting pre-votes before it increments the epoch.
     Prospective,
-    /// It has voted for itself and asks for votes.
+    /// The node has voted for itself and is requesting votes.
     Candidate,
-    /// It has the log that counts.
+    /// The node leads the epoch, and its log is authoritative.
     Leader,
-    /// It was the leader of this epoch and has given it up.
+    /// The node was the leader of this epoch and has resigned.
     Resigned,
-    /// It copies its leader's log.
+    /// The node replicates the leader's log.
     Follower,
 }
 
-/// What happens to a role.
+/// An event that causes a role transition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Cause {
     NewEpoch,
@@ -55,17 +56,18 @@ pub(crate) enum Cause {
     Resigns,
 }
 
-/// What a node may become.
+/// The node's voter status, which determines the roles that it can take.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Standing {
-    /// It has no vote.
+    /// The node is not a voter.
     Observer,
     Voter,
     /// A voter that knows the leader of its epoch, and where to reach it.
     VoterWithLeader,
 }
 
-/// The table in this file's head; `None` for what cannot happen.
+/// Returns the next role according to the table in the module documentation, or `None` for an
+/// impossible transition.
 pub(crate) const fn next(role: RoleName, cause: Cause, standing: Standing) -> Option<RoleName> {
     use RoleName::{Candidate, Follower, Leader, Prospective, Resigned, Unattached};
     let bid = match standing {
@@ -92,7 +94,7 @@ pub(crate) const fn next(role: RoleName, cause: Cause, standing: Standing) -> Op
     }
 }
 
-/// Votes, or what would be votes.
+/// The votes or pre-votes that have been received.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Votes {
     pub(crate) granted: BTreeSet<BrokerId>,
@@ -105,7 +107,7 @@ impl Votes {
     }
 }
 
-/// A role with what it needs to know. `until`: when it ends, if nothing happens.
+/// A role with its state. `until` is the time at which the role times out.
 #[derive(Debug)]
 pub(crate) enum Role {
     Unattached { until: Mono },
@@ -116,12 +118,12 @@ pub(crate) enum Role {
     Follower(Following),
 }
 
-/// What a leader says that resigns.
+/// The state of a resigning leader's EndQuorumEpoch requests.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Farewell {
-    /// Who should follow it: the voter with the longest log first.
+    /// The preferred successors, longest log first.
     pub(crate) successors: Vec<VoterKey>,
-    /// Voters that have heard it.
+    /// The voters that have acknowledged the resignation.
     pub(crate) reported: BTreeSet<BrokerId>,
 }
 
@@ -160,7 +162,7 @@ mod tests {
         Cause::Resigns,
     ];
 
-    /// The lines of the table in the file's head.
+    /// Returns the rows of the table in the module documentation.
     fn documented() -> Vec<Vec<String>> {
         let text = include_str!("role.rs");
         let rows = text.lines().filter_map(|line| line.strip_prefix("//!  "));

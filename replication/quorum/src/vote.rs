@@ -1,7 +1,7 @@
-//! Elections: who gets a vote, and who has won.
+//! Elections: granting votes and counting them.
 //!
-//! A node tells the end of what it has synced, and not of what it has: what it promises when it asks for a vote
-//! must still be there after a power loss, since it may then ask the same voters again.
+//! A candidate advertises the end of its synced log instead of its log end offset. Its claim must
+//! still hold after a power loss, because it may then ask the same voters again.
 
 use millrace_io::Mono;
 use millrace_replication::BrokerId;
@@ -12,7 +12,7 @@ use crate::role::{Cause, Role, RoleName};
 use crate::{Quorum, is_same_voter};
 
 impl Quorum {
-    /// A Vote has come.
+    /// Handles a Vote request.
     pub(crate) fn on_vote(&mut self, now: Mono, ticket: u64, vote: VoteRequested) {
         let is_sound = vote.last.offset >= 0
             && vote.last.epoch >= 0
@@ -33,7 +33,7 @@ impl Quorum {
         if !self.is_me(vote.receiver) {
             return self.reply(ticket, Some(Fault::InvalidVoterKey), no);
         }
-        // Who has no vote by its own log may have one by the candidate's, which is newer.
+        // Voter status is not checked: the candidate's newer log may list this node as a voter.
         let is_up_to_date = vote.last >= self.log.end();
         let granted = match vote.kind {
             VoteKind::Pre => is_up_to_date && self.would_vote(),
@@ -46,7 +46,7 @@ impl Quorum {
         self.reply(ticket, None, Response::Vote { granted });
     }
 
-    /// Whether a new leader would be welcome: not while the one that is there is heard.
+    /// Whether this node would grant a pre-vote. It does not while it is in contact with a leader.
     const fn would_vote(&self) -> bool {
         match &self.role {
             Role::Unattached { .. }
@@ -70,12 +70,12 @@ impl Quorum {
         }
     }
 
-    /// Whether a request is meant for this node, as far as it says.
+    /// Whether a request is addressed to this node. A request without a recipient always is.
     pub(crate) fn is_me(&self, receiver: Option<VoterKey>) -> bool {
         receiver.is_none_or(|key| is_same_voter(key, self.me))
     }
 
-    /// Asks all voters that have not answered.
+    /// Sends a Vote request to every voter that has not responded.
     pub(crate) fn request_votes(&mut self, now: Mono) {
         let (kind, votes) = match &self.role {
             Role::Prospective { votes, .. } => (VoteKind::Pre, votes),
@@ -100,7 +100,7 @@ impl Quorum {
         }
     }
 
-    /// Somebody has said whether we have its vote, or would have it.
+    /// Counts a vote or pre-vote, and changes role if the election is decided.
     pub(crate) fn count_vote(&mut self, now: Mono, from: BrokerId, granted: bool) {
         let voters = self.voters();
         let (majority, count) = (voters.majority(), voters.all.len());
@@ -122,7 +122,7 @@ impl Quorum {
         }
     }
 
-    /// A voter does not know pre-votes: it can only be asked for real.
+    /// Starts a real election at once because a voter does not support pre-votes.
     pub(crate) fn skip_pre_vote(&mut self, now: Mono) {
         if matches!(self.role, Role::Prospective { .. }) {
             self.turn(now, Cause::Won);
@@ -130,7 +130,7 @@ impl Quorum {
     }
 }
 
-/// A Vote, as [`Request::Vote`] has it.
+/// The fields of a [`Request::Vote`].
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct VoteRequested {
     pub(crate) receiver: Option<VoterKey>,

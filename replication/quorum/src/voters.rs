@@ -1,7 +1,8 @@
-//! Who votes, by the log: the newest record counts as soon as it is in the log, committed or not, and goes
-//! away when the log is cut.
+//! The voter set and its history in the log.
 //!
-//! Below `kraft.version` 1 the voters are configured, and have no directory ids. Source: KIP-853.
+//! The latest voters record takes effect as soon as it is appended, even before it is committed,
+//! and truncation reverts it. Below `kraft.version` 1, the voters are configured statically and
+//! have no directory ids. Source: KIP-853.
 
 use millrace_replication::BrokerId;
 use millrace_replication::control::Voter;
@@ -9,12 +10,12 @@ use millrace_wire::Uuid;
 
 use crate::message::{Control, VoterKey};
 
-/// The voters, and the version of the protocol by which they are changed.
+/// A voter set and its KRaft version.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Voters {
-    /// The level of `kraft.version`: 0 has configured voters, 1 has them in the log.
+    /// The level of `kraft.version`. Level 0 has static voters, and level 1 stores them in the log.
     pub kraft_version: i16,
-    /// Each id once.
+    /// The voters. Each node id appears once.
     pub all: Vec<Voter>,
 }
 
@@ -24,24 +25,25 @@ impl Voters {
         self.all.iter().find(|voter| voter.id == id)
     }
 
-    /// The voter that this node is; a configured voter is known by its id alone.
+    /// Returns the voter that matches `key`. A static voter is matched by its node id alone.
     pub fn find(&self, key: VoterKey) -> Option<&Voter> {
         self.by_id(key.id).filter(|voter| {
             voter.directory_id == Uuid::ZERO || voter.directory_id == key.directory_id
         })
     }
 
-    /// The key by which a node is kept in mind: that of its vote, if it has one.
+    /// Returns the key under which a node is tracked: its key in the voter set if it is a voter,
+    /// otherwise `key`.
     pub(crate) fn key_of(&self, key: VoterKey) -> VoterKey {
         self.find(key).map_or(key, key_of)
     }
 
-    /// How many make a majority.
+    /// Returns the number of voters that form a majority.
     pub fn majority(&self) -> usize {
         self.all.len() / 2 + 1
     }
 
-    /// This set without the one of that id.
+    /// Returns the voters other than `id`.
     pub(crate) fn without(&self, id: BrokerId) -> Vec<Voter> {
         self.all.iter().filter(|voter| voter.id != id).cloned().collect()
     }
@@ -52,7 +54,7 @@ pub(crate) const fn key_of(voter: &Voter) -> VoterKey {
     VoterKey { id: voter.id, directory_id: voter.directory_id }
 }
 
-/// Voters as of an offset.
+/// The voter set as of one batch in the log.
 #[derive(Clone, Debug)]
 struct Version {
     base_offset: i64,
@@ -60,25 +62,25 @@ struct Version {
     voters: Voters,
 }
 
-/// The voters with what the log says of them, from its start on.
+/// The voter sets from the start of the log to its end.
 #[derive(Clone, Debug)]
 pub struct History {
     configured: Voters,
-    /// Those before the log's first record.
+    /// The voter set before the log's first record.
     first: Voters,
-    /// Where the log begins, if somebody read there who votes; 0 if no snapshot says so, or only the one that
-    /// a node was formatted with.
+    /// The offset of the snapshot that `first` came from. It is 0 if `first` came from the
+    /// configuration or from the bootstrap snapshot.
     first_offset: i64,
     versions: Vec<Version>,
 }
 
 impl History {
-    /// The voters of an empty log.
+    /// Creates the history of an empty log, with the configured voters.
     pub fn new(configured: Voters) -> Self {
         Self { first: configured.clone(), configured, first_offset: 0, versions: Vec::new() }
     }
 
-    /// The log begins behind a snapshot that says this.
+    /// Resets the history to a snapshot that ends at `offset` and has these control records.
     pub fn restart(&mut self, offset: i64, controls: &[Control]) {
         self.versions.clear();
         self.first = self.configured.clone();
@@ -89,7 +91,7 @@ impl History {
         }
     }
 
-    /// Takes in what a batch says. Batches that say nothing of voters need not come here.
+    /// Applies the control records of a batch. Batches without control records may be skipped.
     pub fn read(&mut self, base_offset: i64, next_offset: i64, controls: &[Control]) {
         let mut voters = self.latest().clone();
         let mut is_new = false;
@@ -105,17 +107,17 @@ impl History {
         }
     }
 
-    /// Who votes.
+    /// Returns the current voter set.
     pub fn latest(&self) -> &Voters {
         self.versions.last().map_or(&self.first, |version| &version.voters)
     }
 
-    /// Behind the last record that changed the voters; 0 if none did.
+    /// Returns the offset after the last voter set change in the log, or 0 if there is none.
     pub(crate) fn changed_at(&self) -> i64 {
         self.versions.last().map_or(0, |version| version.next_offset)
     }
 
-    /// No record says who votes that others could read.
+    /// Whether no record that other nodes can fetch contains the voter set.
     pub(crate) const fn is_unwritten(&self) -> bool {
         self.versions.is_empty() && self.first_offset == 0
     }
@@ -124,7 +126,7 @@ impl History {
         self.versions.retain(|version| version.base_offset < end);
     }
 
-    /// The log begins later: what it said before is only needed as a whole.
+    /// Advances the log start, keeping only the last voter set before it.
     pub(crate) fn begin_at(&mut self, start: i64) {
         while let Some(version) = self.versions.first()
             && version.next_offset <= start
@@ -133,7 +135,7 @@ impl History {
         }
     }
 
-    /// Whether a node with this key had a vote, as far back as the log goes.
+    /// Whether this key has been a voter at any point since the start of the log.
     pub(crate) fn has_known(&self, key: VoterKey) -> bool {
         let all = self.versions.iter().map(|version| &version.voters);
         all.chain([&self.first]).any(|voters| voters.all.iter().any(|it| key_of(it) == key))

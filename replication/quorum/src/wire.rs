@@ -1,6 +1,7 @@
-//! The quorum's requests and answers in Kafka's words, and back: [`requests`] and [`responses`].
+//! Converts the quorum's [`requests`] and [`responses`] to and from Kafka protocol messages.
 //!
-//! There is one partition of one topic, so what is a list in the messages has one item here.
+//! The metadata log is one partition of one topic, so each topic and partition list has exactly one
+//! item.
 
 pub mod requests;
 pub mod responses;
@@ -15,11 +16,11 @@ use crate::message::{Address, Fault, Known, VoterKey};
 /// Name and id of the metadata log's topic; its partition is 0.
 pub const TOPIC: (&str, Uuid) = (CLUSTER_METADATA_TOPIC, Uuid(1));
 
-/// The first version of Vote that knows pre-votes. A voter without it has not got them: its answer is
-/// [`Fault::UnsupportedVersion`], and it is asked for its vote at once.
+/// The first Vote version that supports pre-votes. A pre-vote to an older voter fails with
+/// [`Fault::UnsupportedVersion`], and the sender starts a real election at once.
 pub const PRE_VOTE_FROM: i16 = 2;
 
-/// Kafka's code for a fault.
+/// Returns Kafka's error code for a fault.
 pub const fn error_code(fault: Option<Fault>) -> ErrorCode {
     match fault {
         None => ErrorCode::None,
@@ -38,7 +39,8 @@ pub const fn error_code(fault: Option<Fault>) -> ErrorCode {
     }
 }
 
-/// The fault that a code means. One that no node of a quorum sends is taken for a node that cannot serve now.
+/// Returns the fault for an error code. A code that quorum nodes do not send is treated as
+/// `BrokerNotAvailable`.
 pub fn fault(code: i16) -> Option<Fault> {
     const ALL: [Fault; 12] = [
         Fault::FencedLeaderEpoch,
@@ -61,7 +63,7 @@ pub fn fault(code: i16) -> Option<Fault> {
     Some(known.unwrap_or(Fault::BrokerNotAvailable))
 }
 
-/// An id of a message's: -1 is none.
+/// Converts a node id from a message, where -1 means none.
 fn node(id: i32) -> Option<BrokerId> {
     (id >= 0).then_some(BrokerId(id))
 }
@@ -70,10 +72,10 @@ fn key(id: i32, directory_id: Uuid) -> VoterKey {
     VoterKey { id: BrokerId(id), directory_id }
 }
 
-/// What an answer says of the leader.
+/// Extracts the error and leader information from a response.
 ///
-/// - `errors`: of the whole answer, and of its partition.
-/// - `nodes`: who is where.
+/// - `errors`: the top-level error code and the partition's error code.
+/// - `nodes`: the node endpoints in the response.
 fn known(
     errors: (i16, i16),
     (leader, epoch): (i32, i32),
@@ -81,7 +83,7 @@ fn known(
 ) -> Known {
     let (whole, part) = errors;
     if whole != 0 {
-        // What stands beside it means nothing.
+        // With a top-level error, the other fields are meaningless.
         return Known { fault: fault(whole), epoch: -1, leader: None, address: None };
     }
     let leader = node(leader);

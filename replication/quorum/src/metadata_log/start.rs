@@ -1,10 +1,11 @@
-//! A start: what the folder holds becomes a quorum and its log.
+//! Startup: builds the quorum and its log from the metadata log directory.
 //!
-//! ```text
-//!  quorum-state, names ─▶ newest snapshot ─▶ log open, all of it synced ─▶ records behind the snapshot ─▶ Quorum
-//! ```
+//! 1. Read `quorum-state` and list the directory.
+//! 2. Read the latest snapshot.
+//! 3. Open the log and sync all of it.
+//! 4. Read the records after the snapshot, and start the quorum.
 //!
-//! Nothing of the log is believed to be committed: the leader will say it.
+//! No record in the log is assumed to be committed until the leader says so.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -25,20 +26,20 @@ const SEQ_ELECTION: u32 = 1;
 const SEQ_NAMES: u32 = 2;
 const SEQ_SNAPSHOT: u32 = 3;
 const SEQ_RECORDS: u32 = 4;
-/// Bounds on the files, bytes.
+/// The maximum sizes of the files that are read whole, in bytes.
 const ELECTION_BYTES_MAX: u32 = 64 << 10;
 const SNAPSHOT_BYTES_MAX: u32 = 1 << 30;
-/// Bytes of the log that are read at once.
+/// The maximum number of log bytes in one read.
 const READ_BYTES: u32 = 4 << 20;
-/// What the names of snapshots end with.
+/// The file name suffix of snapshots.
 const SNAPSHOT_ENDING: &str = ".checkpoint";
 
-/// The name of a snapshot's file, which is Kafka's.
+/// Returns a snapshot's file name, in Kafka's format.
 pub fn snapshot_name(id: LogEnd) -> String {
     format!("{:020}-{:010}{SNAPSHOT_ENDING}", id.offset, id.epoch)
 }
 
-/// The snapshot that a file is, by its name.
+/// Parses a snapshot's id from its file name.
 pub fn snapshot_id(name: &str) -> Option<LogEnd> {
     let (offset, epoch) = name.strip_suffix(SNAPSHOT_ENDING)?.split_once('-')?;
     Some(LogEnd { offset: offset.parse().ok()?, epoch: epoch.parse().ok()? })
@@ -48,7 +49,7 @@ pub fn snapshot_id(name: &str) -> Option<LogEnd> {
 #[derive(Debug)]
 pub struct Starting {
     spec: Spec,
-    /// Files that are being read.
+    /// The number of file operations in flight.
     pending: u32,
     election: Option<ElectionState>,
     snapshot: Option<LogEnd>,
@@ -57,17 +58,18 @@ pub struct Starting {
     log: Option<Log>,
     is_reading: bool,
     held: VecDeque<Batch>,
-    /// Behind the last record read.
+    /// The offset after the last record that was read.
     next_offset: i64,
 }
 
 impl Starting {
-    /// Begins with a log that is open and at rest: that of a node that was alone until now.
+    /// Starts from a log that is already open and idle, when a single node becomes part of a
+    /// quorum.
     pub fn adopt<M>(spec: Spec, log: Log, ops: &mut Vec<Op<M>>) -> Self {
         Self { log: Some(log), ..Self::open(spec, ops) }
     }
 
-    /// Begins to read the folder.
+    /// Starts reading the metadata log directory.
     pub fn open<M>(spec: Spec, ops: &mut Vec<Op<M>>) -> Self {
         let token = |seq| Token { owner: spec.files_owner, seq };
         ops.push(Op::ReadWhole {
@@ -93,8 +95,9 @@ impl Starting {
         }
     }
 
-    /// Something that this asked for is done. Returns the log once it is open. An error is for the operator:
-    /// the node cannot take part with this folder.
+    /// Handles the completion of a startup operation, and returns the log once it is open.
+    ///
+    /// An error is a message for the operator: the node cannot join the quorum with this directory.
     pub fn on_completion<M>(
         &mut self,
         now: Now,
@@ -127,7 +130,7 @@ impl Starting {
         self.go_on(now, ops)
     }
 
-    /// Time has passed; see [`Log::on_timer`].
+    /// Processes the timeouts that have expired; see [`Log::on_timer`].
     pub fn on_time<M>(
         &mut self,
         now: Now,
@@ -142,7 +145,7 @@ impl Starting {
         self.go_on(now, ops)
     }
 
-    /// When [`Self::on_time`] is to be called.
+    /// Returns when [`Self::on_time`] must be called next.
     pub fn next_deadline(&self) -> Option<millrace_io::Mono> {
         self.log.as_ref().and_then(Log::next_deadline)
     }
@@ -254,7 +257,7 @@ impl Starting {
         }
     }
 
-    /// Takes the next step that nothing is in the way of.
+    /// Performs the next startup step if no earlier one is still in flight.
     fn go_on<M>(&mut self, now: Now, ops: &mut Vec<Op<M>>) -> Result<Option<MetadataLog>, String> {
         if self.pending > 0 || self.is_reading {
             return Ok(None);
@@ -278,12 +281,13 @@ impl Starting {
         if log.written_offset().0 > start
             && last_epoch.zip(fetched).is_some_and(|(last, id)| last.0 < id.epoch)
         {
-            // A leader's snapshot was to take the place of a log that had parted from the leader's.
+            // The process stopped while the leader's snapshot was replacing a diverged log.
             log.truncate_to(Offset(start), ops);
             return Ok(None);
         }
         if log.written_offset().0 < start {
-            // The process died between writing a snapshot and beginning the log behind it.
+            // The process stopped after writing a snapshot and before restarting the log at its
+            // end.
             log.restart_at(Offset(start), ops);
             return Ok(None);
         }
@@ -336,7 +340,8 @@ impl Starting {
         let starts = epochs.into_iter();
         let starts =
             starts.map(|(epoch, start_offset)| EpochStart { epoch, start_offset }).collect();
-        // What a folder was formatted with is nobody else's state.
+        // The bootstrap snapshot from formatting is local to this node and is never served to
+        // others.
         let snapshot = Some(start).filter(|id| id.offset > 0);
         let found = Found {
             election: self.election,

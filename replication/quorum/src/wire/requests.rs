@@ -1,4 +1,4 @@
-//! Requests between nodes of a quorum, as messages and as what they ask.
+//! Converts quorum requests to and from Kafka protocol messages.
 
 use millrace_net::ErrorCode;
 use millrace_net::messages::add_raft_voter::{AddRaftVoterRequest, Listener};
@@ -21,12 +21,12 @@ use millrace_wire::Uuid;
 use super::{TOPIC, key};
 use crate::message::{Ack, Address, Fetch, LogEnd, Request, VoteKind, VoterKey};
 
-/// Bytes of the log in one answer.
+/// The maximum number of log bytes that a Fetch asks for.
 const FETCH_BYTES: i32 = 1 << 20;
 /// How long a leader may take to add a voter, ms.
 const ADD_MS: i32 = 30_000;
 
-/// A request in Kafka's words.
+/// A quorum request as a Kafka protocol message.
 #[derive(Clone, Debug, PartialEq)]
 #[expect(missing_docs, reason = "each has the name of its API")]
 pub enum Message {
@@ -41,10 +41,10 @@ pub enum Message {
     ApiVersions(ApiVersionsRequest),
 }
 
-/// Puts a request into words.
+/// Converts a request to a Kafka protocol message.
 ///
-/// - `cluster_id`: empty as long as it is not known.
-/// - `listener`: the name of the listener on which the sender's quorum speaks.
+/// - `cluster_id`: the cluster id, or an empty string if it is not known yet.
+/// - `listener`: the name of the sender's controller listener.
 #[expect(clippy::too_many_lines, reason = "one arm for each message")]
 pub fn write(cluster_id: &str, listener: &str, request: Request) -> Message {
     let cluster_id = Some(cluster_id.to_owned()).filter(|id| !id.is_empty());
@@ -186,8 +186,9 @@ fn write_fetch(cluster_id: Option<String>, fetch: &Fetch) -> FetchRequest {
     }
 }
 
-/// Reads what a request asks. The error belongs to the whole answer: the request is another cluster's, or
-/// about another log.
+/// Converts a Kafka protocol message to a request.
+///
+/// An error is the response's top-level error: the request is for another cluster or another log.
 #[expect(clippy::too_many_lines, reason = "one arm for each message")]
 pub fn read(cluster_id: &str, message: Message) -> Result<Request, ErrorCode> {
     let is_ours = |id: &Option<String>| match id {
@@ -253,7 +254,7 @@ pub fn read(cluster_id: &str, message: Message) -> Result<Request, ErrorCode> {
                 replica: key(body.replica_id, part.replica_directory_id),
                 epoch: part.current_leader_epoch,
                 snapshot: LogEnd { epoch, offset },
-                // One below 0 is as far out of range.
+                // A negative position is out of range too.
                 position: u64::try_from(part.position).unwrap_or(u64::MAX),
                 bytes_max: u32::try_from(body.max_bytes).unwrap_or(0),
             })
@@ -265,7 +266,7 @@ pub fn read(cluster_id: &str, message: Message) -> Result<Request, ErrorCode> {
                 id: BrokerId(body.voter_id),
                 directory_id: body.voter_directory_id,
                 endpoints: listeners.map(|it| (it.name, it.host, it.port)).collect(),
-                // The leader asks it.
+                // The leader gets the actual range with ApiVersions.
                 kraft_versions: (0, 1),
             };
             let ack = if body.ack_when_committed { Ack::Committed } else { Ack::Appended };
@@ -295,7 +296,8 @@ fn receiver(id: i32, directory_id: Uuid) -> Option<VoterKey> {
     (id >= 0).then(|| key(id, directory_id))
 }
 
-/// The one partition that a request is about.
+/// Returns the request's only partition, or an error unless it names exactly one of the metadata
+/// topic.
 fn only<T, P>(topics: Vec<T>, split: impl Fn(T) -> (bool, Vec<P>)) -> Result<P, ErrorCode> {
     let mut topics = topics.into_iter().map(split);
     let (Some((true, partitions)), None) = (topics.next(), topics.next()) else {

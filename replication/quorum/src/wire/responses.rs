@@ -1,4 +1,4 @@
-//! Answers between nodes of a quorum, as messages and as what they say.
+//! Converts quorum responses to and from Kafka protocol messages.
 
 use bytes::Bytes;
 use millrace_net::messages::add_raft_voter::{AddRaftVoterRequest, AddRaftVoterResponse};
@@ -32,12 +32,12 @@ use crate::records;
 /// The name of the feature whose levels are the versions of the quorum's protocol.
 const KRAFT_VERSION: &str = "kraft.version";
 
-/// What an answer carries that the quorum does not have.
+/// The payload of a response, which the owner supplies because the quorum does not hold the log.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Content {
-    /// Batches of the log, or a piece of a snapshot.
+    /// Log batches, or a chunk of a snapshot.
     pub bytes: Bytes,
-    /// The snapshot's size, bytes.
+    /// The size of the whole snapshot in bytes.
     pub size: u64,
 }
 
@@ -45,11 +45,11 @@ struct Said {
     error_code: i16,
     leader_id: i32,
     leader_epoch: i32,
-    /// Where the leader is.
+    /// The leader's node id, host and port.
     node: Option<(i32, String, u16)>,
 }
 
-/// Writes the body of an answer to a request of `key` in `version`.
+/// Encodes the body of the response to a request with API `key` and `version`.
 pub fn write(
     writer: &mut Writer,
     (key, version): (ApiKey, i16),
@@ -158,7 +158,7 @@ fn write_fetch(writer: &mut Writer, version: i16, said: Said, reply: &Response, 
     response.encode(writer, version);
 }
 
-/// What has no content, or has none because it is refused.
+/// Encodes a response without a payload, including an error response of any API.
 fn write_rest(writer: &mut Writer, (key, version): (ApiKey, i16), said: Said) {
     let topic_name = TOPIC.0.to_owned();
     let Said { error_code, leader_id, leader_epoch, node } = said;
@@ -216,12 +216,13 @@ fn write_rest(writer: &mut Writer, (key, version): (ApiKey, i16), said: Said) {
     }
 }
 
-/// An answer that says nothing but an error.
+/// Builds a response that has only an error code.
 fn of_error(code: ErrorCode) -> (Known, ResponseBody) {
     (known((code.code(), 0), (-1, -1), std::iter::empty()), ResponseBody::Nothing)
 }
 
-/// Reads the answer to a request of `key` in `version`, from a frame without its length.
+/// Decodes the response to a request with API `key` and `version`. `frame` excludes the length
+/// prefix.
 pub fn read(
     frame: &[u8],
     (key, version): (ApiKey, i16),
@@ -335,7 +336,8 @@ fn code(code: i16) -> ErrorCode {
     ErrorCode::from_code(code).unwrap_or(ErrorCode::UnknownServerError)
 }
 
-/// The error of an answer without its partition, which has one whatever it says.
+/// Returns the error for a response that lacks its partition. Such a response fails even if its
+/// error code is 0.
 fn refused(error_code: i16) -> ErrorCode {
     if error_code == 0 { ErrorCode::UnknownServerError } else { code(error_code) }
 }

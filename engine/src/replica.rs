@@ -1,16 +1,15 @@
-//! A log that follows another: it takes batches as they stand there, and gives up what the other has not got.
+//! The follower's side of a log: appending the leader's batches, and truncating to match it.
 //!
-//! ```text
-//!  append_replica   offsets, epochs and producers stay as the leader wrote them; sequences were judged there
-//!  cut_to           the end goes, from an offset on: the log is opened anew, as after a crash, and ends there
-//!  restart_at       all of it goes, and it begins again, empty, at an offset
-//! ```
+//! - `append_replica` keeps the leader's offsets, epochs and producer fields. The leader has
+//!   already checked the sequence numbers.
+//! - `truncate_to` removes the records from an offset on, by reopening the log as after a crash.
+//! - `restart_at` removes all records and restarts the log empty at an offset.
 //!
-//! A leader whose records were deleted up to the middle of a batch sends the whole of it. So an empty log may
-//! begin with a batch that its start lies in.
+//! If the leader's log start offset lies inside a batch, the leader sends the whole batch. An empty
+//! log may therefore begin with a batch that spans its start offset.
 //!
-//! Cutting is what recovery does with a torn tail, so a crash in the middle leaves what recovery can open: the
-//! old end, which is cut again, or the new one. Until it is done nothing is appended.
+//! Truncation uses the code that recovery uses for a torn tail. A crash during it leaves either the
+//! old end, which is truncated again, or the new one. Appends are rejected until it is complete.
 //! Source: KIP-101, KIP-279.
 
 use millrace_io::{Now, Op};
@@ -25,17 +24,17 @@ use crate::validate::ValidatedBatch;
 use crate::{BatchHeader, LeaderEpoch, Offset};
 
 impl Log {
-    /// Whether a batch of the leader's is the next one: it begins at or behind the end, since compaction
-    /// leaves gaps, or the log is empty and its start lies in the batch.
+    /// Returns whether a batch from the leader can be appended next. It must start at or after the
+    /// log end, since compaction leaves gaps, or span the start offset of an empty log.
     pub fn takes(&self, header: &BatchHeader) -> bool {
         let is_empty = || self.segments.len() == 1 && self.appender.tip.bytes == 0;
         header.base_offset >= self.log_end || header.next_offset() > self.log_end && is_empty()
     }
 
-    /// Queues a batch of the leader's, as it stands there; [`Self::end_turn`] writes.
+    /// Queues a batch from the leader unchanged. [`Self::end_turn`] starts the write.
     ///
-    /// - `batch`: its CRC was checked, and [`Self::takes`] says yes.
-    /// - `ticket`: names the append in the event that follows.
+    /// - `batch` has a verified CRC and satisfies [`Self::takes`].
+    /// - `ticket` identifies the append in the event that follows.
     pub fn append_replica<M>(
         &mut self,
         now: Now,
@@ -68,7 +67,8 @@ impl Log {
         Ok(())
     }
 
-    /// The segment of an empty log begins lower, so that it can hold a batch that does; the log does not.
+    /// Lowers the base offset of an empty log's segment, so that it can hold a batch that starts
+    /// below the log start offset. The log start offset does not change.
     fn begin_below<M>(
         &mut self,
         base_offset: Offset,
@@ -84,13 +84,14 @@ impl Log {
         self.appender.reset_tip(&self.segments);
         self.appender.on_switched();
         self.reader.forget_recent();
-        // It may have got a file already.
+        // The replaced segment may already have a file.
         self.janitor.leaving.push_back((before.base_offset, Doom::Remove));
         self.doom_next(ops);
         Ok(())
     }
 
-    /// Leads from here on, by an election that others may ask about before a record tells of it.
+    /// Starts a leader epoch after an election. The epoch is recorded immediately, because
+    /// followers may query it before it has any records.
     pub fn begin_epoch<M>(&mut self, epoch: LeaderEpoch, ops: &mut Vec<Op<M>>) {
         self.become_leader(epoch);
         if self.is_running() {
@@ -100,19 +101,20 @@ impl Log {
         }
     }
 
-    /// Gives up what lies at or behind `offset`. [`crate::LogEvent::Ready`] follows once it is gone; until
-    /// then, [`Self::is_running`] may say no.
+    /// Removes the records at and after `offset`. [`crate::LogEvent::Ready`] follows when that is
+    /// done, and [`Self::is_running`] may return false until then.
     pub fn truncate_to<M>(&mut self, offset: Offset, ops: &mut Vec<Op<M>>) {
         self.begin_cutting_to(Cutting::To(offset), ops);
     }
 
-    /// Gives up everything and begins again at `offset`, which lies behind the end. As [`Self::truncate_to`].
+    /// Removes all records and restarts the log at `offset`, which must not be below the written
+    /// end. It completes like [`Self::truncate_to`].
     pub fn restart_at<M>(&mut self, offset: Offset, ops: &mut Vec<Op<M>>) {
         assert!(offset >= self.written, "{offset} lies within the log");
         self.begin_cutting_to(Cutting::Restart(offset), ops);
     }
 
-    /// Whether it is about to be cut, or is being opened anew.
+    /// Returns whether a truncation is pending or the log is being reopened.
     pub const fn is_being_truncated(&self) -> bool {
         self.cutting.is_some() || matches!(self.phase, Phase::Opening(_))
     }
@@ -127,7 +129,7 @@ impl Log {
         self.maybe_truncate(ops);
     }
 
-    /// Begins to cut once nothing else of the log is under way.
+    /// Starts a pending truncation once no other operation is in flight.
     pub(crate) fn maybe_truncate<M>(&mut self, ops: &mut Vec<Op<M>>) {
         let is_idle = self.wires.count() == 0 && matches!(self.phase, Phase::Running);
         let Some(cutting) = self.cutting.filter(|_| is_idle) else { return };

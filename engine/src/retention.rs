@@ -1,9 +1,9 @@
-//! What goes away: old segments, records below the log's start, the whole log.
+//! Deletes old segments, records below the log start offset, and whole logs.
 //!
-//! - Only whole segments go, oldest first, and never what the high watermark has not passed.
-//! - A removed segment's files get `.deleted` behind their names at once and are removed
-//!   `file.delete.delay.ms` later; readers that hold the file finish undisturbed.
-//! - The rules of time and size are Kafka's (`UnifiedLog.deleteOldSegments`).
+//! - Only whole segments below the high watermark are deleted, oldest first.
+//! - A deleted segment's files are renamed to `.deleted` immediately and removed after
+//!   `file.delete.delay.ms`. Readers that hold the file open are not affected.
+//! - The time and size rules are Kafka's (`UnifiedLog.deleteOldSegments`).
 
 pub(crate) mod janitor;
 
@@ -19,23 +19,24 @@ use crate::retention::janitor::Doom;
 use crate::segment::{DELETED_SUFFIX, LOG_SUFFIX, LazyFile, SEGMENT_SUFFIXES, Segment, file_name};
 use crate::wires::Pending;
 
-/// Segments removed in one go; the rest follows with the next call.
+/// The maximum number of segments deleted per retention check. The next check continues.
 pub const RETENTION_SEGMENTS_MAX: usize = 1024;
 
-/// Why the log's start was not moved.
+/// The reason that the log start offset could not be advanced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LogStartError {
-    /// Above the high watermark. Kafka: 1 OFFSET_OUT_OF_RANGE.
+    /// The offset is above the high watermark. Kafka: 1 OFFSET_OUT_OF_RANGE.
     OutOfRange,
     /// The log is not open. Kafka: 56 KAFKA_STORAGE_ERROR.
     NotReady,
 }
 
 impl Log {
-    /// Moves the log's start (DeleteRecords) and removes the segments that lie below it as a whole.
+    /// Advances the log start offset (DeleteRecords) and deletes the segments entirely below it.
     ///
-    /// - `offset`: at most the high watermark. Below the start there is nothing to do.
-    /// - Returns where the log starts now. The caller writes it to the log-start checkpoint.
+    /// - `offset` must not exceed the high watermark. An offset below the current start has no
+    ///   effect.
+    /// - Returns the new log start offset, which the caller must write to the checkpoint.
     pub fn advance_log_start<M>(
         &mut self,
         now: Now,
@@ -66,9 +67,9 @@ impl Log {
         self.drop_front(count, ops);
     }
 
-    /// Removes what `retention.ms` and `retention.bytes` do not keep any more.
+    /// Deletes the segments that exceed `retention.ms` or `retention.bytes`.
     ///
-    /// It may have to load the index of a segment first; then it goes on by itself.
+    /// If a segment's index has to be loaded first, the check resumes automatically afterwards.
     pub fn enforce_retention<M>(&mut self, now: Now, ops: &mut Vec<Op<M>>) {
         if !matches!(self.phase, Phase::Running) || !self.spec.config.cleanup_delete {
             return;
@@ -92,7 +93,7 @@ impl Log {
         self.check();
     }
 
-    /// Goes on with a pass that waited for an index, or for a sync.
+    /// Resumes a retention check that was waiting for an index or a sync.
     pub(crate) fn maybe_resume_retention<M>(&mut self, now: Now, ops: &mut Vec<Op<M>>) {
         let is_loading = |segment: &Segment| segment.is_loading || segment.is_flushing;
         if self.janitor.is_retention_waiting && !self.segments.iter().any(is_loading) {
@@ -100,7 +101,7 @@ impl Log {
         }
     }
 
-    /// How many segments at the front are older than `retention.ms`.
+    /// Counts the leading segments that are older than `retention.ms`.
     fn expired_count<M>(&mut self, now: Now, ops: &mut Vec<Op<M>>) -> usize {
         let Some(retention_ms) = self.spec.config.retention_ms else {
             return 0;
@@ -123,7 +124,7 @@ impl Log {
         self.segments.len()
     }
 
-    /// How many segments at the front have to go until `retention.bytes` are left.
+    /// Counts the leading segments that can be deleted while keeping `retention.bytes`.
     fn oversize_count(&self) -> usize {
         let Some(retention_bytes) = self.spec.config.retention_bytes else {
             return 0;
@@ -140,14 +141,15 @@ impl Log {
         count
     }
 
-    /// True if nothing of a segment lies above the high watermark and it is not the empty end.
+    /// Returns whether a segment is below the high watermark and is not an empty active segment.
     fn is_removable(&self, index: usize) -> bool {
         let is_active = index + 1 == self.segments.len();
         let segment = &self.segments[index];
         self.segment_end(index) <= self.high_watermark && !(is_active && segment.bytes == 0)
     }
 
-    /// The active segment is to go too: an empty one takes its place. False if it is in use.
+    /// Rolls to an empty segment so that the active one can be deleted. Returns false if it is in
+    /// use.
     fn maybe_roll_for_retention<M>(&mut self, now: Now, ops: &mut Vec<Op<M>>) -> bool {
         let is_quiet = self.appender.is_idle()
             && self.appender.next.is_none()
@@ -171,8 +173,8 @@ impl Log {
         true
     }
 
-    /// Takes `count` segments off the front and dooms their files; fewer, or none, if the producers'
-    /// state at the start of the next one is still on its way to the disk: the others follow it.
+    /// Deletes up to `count` leading segments. A segment is deleted only once the producer state at
+    /// its end offset is stored, and the remaining ones follow when it is.
     fn drop_front<M>(&mut self, count: usize, ops: &mut Vec<Op<M>>) {
         let bases = self.segments.iter().skip(1).map(|segment| segment.base_offset);
         let stored = bases.take_while(|base| *base <= self.producers_stored).count();
@@ -204,8 +206,7 @@ impl Log {
         self.drive_jobs(ops);
     }
 
-    /// Renames the files of a segment that another one has taken the place of, and notes when they
-    /// may go.
+    /// Renames the files of a replaced segment to `.deleted` and schedules their removal.
     pub(crate) fn doom<M>(&mut self, now: Now, base: Offset, ops: &mut Vec<Op<M>>) {
         let deadline = now.mono.plus_ms(self.spec.config.file_delete_delay_ms);
         for suffix in SEGMENT_SUFFIXES {
@@ -217,22 +218,23 @@ impl Log {
         }
     }
 
-    /// Lets a segment's files go without notice: recovery found it below the log's start.
+    /// Removes a segment's files without delay, because recovery found it below the log start
+    /// offset.
     pub(crate) fn doom_found<M>(&mut self, base: Offset, ops: &mut Vec<Op<M>>) {
         self.janitor.leaving.push_back((base, Doom::Remove));
-        // Whatever the phase: within a step of recovery it is that of a log that failed.
+        // This skips the phase check, because the phase is `Failed` during a recovery step.
         self.doom_first(ops);
     }
 
-    /// Goes on with the segments that are to go, unless the log is over.
+    /// Continues deleting queued segments, unless the log has failed or is being deleted.
     pub(crate) fn doom_next<M>(&mut self, ops: &mut Vec<Op<M>>) {
         if !matches!(self.phase, Phase::Failed | Phase::Deleting | Phase::Deleted) {
             self.doom_first(ops);
         }
     }
 
-    /// Takes the next segment's `.log` away, one after the other: what a crash leaves has no gap,
-    /// before which the log would seem to end.
+    /// Renames or removes the `.log` file of the next queued segment. Segments go one at a time so
+    /// that a crash leaves no gap, which recovery would take for the end of the log.
     fn doom_first<M>(&mut self, ops: &mut Vec<Op<M>>) {
         if self.janitor.is_dooming {
             return;
@@ -249,10 +251,10 @@ impl Log {
         });
     }
 
-    /// A segment's `.log` is gone: its other files follow, and the next segment.
+    /// Deletes a segment's other files after its `.log` file, and continues with the next segment.
     ///
-    /// One that could not be renamed is removed at once: on a full disk the longer name may need a
-    /// block that is not to be had, and the file that stays would keep the disk full.
+    /// A file that cannot be renamed is removed immediately. On a full disk the longer name may
+    /// need a new directory block, and keeping the file would keep the disk full.
     pub(crate) fn on_log_doomed<M>(
         &mut self,
         now: Now,
@@ -262,7 +264,7 @@ impl Log {
         ops: &mut Vec<Op<M>>,
     ) {
         self.janitor.is_dooming = false;
-        // One that lay behind the active segment would be taken for the last if a power loss brought it back.
+        // If a power loss restored a segment above the active one, it would become the active one.
         self.sync.is_directory_dirty |=
             self.segments.last().is_some_and(|it| it.base_offset < base);
         if result.is_err() && how != Doom::Remove {
@@ -291,8 +293,8 @@ impl Log {
         self.doom_next(ops);
     }
 
-    /// A file that could not be renamed is removed at once; what is not there cannot be renamed
-    /// either, and removing it is no error.
+    /// Removes a file immediately if renaming it failed. That includes a missing file, whose
+    /// removal succeeds.
     pub(crate) fn on_doomed<M>(
         &mut self,
         file: PathBuf,
@@ -319,11 +321,12 @@ impl Log {
         self.janitor.doomed = VecDeque::new();
     }
 
-    /// Deletes the log: the folder is renamed to Kafka's `<topic>-<partition>.<id>-delete`, so that
-    /// its name is free at once, and then removed. [`LogEvent::Deleted`] follows.
+    /// Deletes the log. Its directory is first renamed to Kafka's
+    /// `<topic>-<partition>.<id>-delete`, which frees the name, and then removed.
+    /// [`LogEvent::Deleted`] follows.
     ///
-    /// - `unique`: a random number that makes the name unique.
-    /// - Legal in every state but after itself. What waits fails.
+    /// - `unique` is a random number that makes the name unique.
+    /// - It may be called in any phase, and has no effect a second time. Pending work fails.
     pub fn delete<M>(&mut self, unique: u128, ops: &mut Vec<Op<M>>) {
         self.leave_as(&format!(".{unique:032x}-delete"), ops);
     }
@@ -356,8 +359,8 @@ impl Log {
         self.maybe_deleted();
     }
 
-    /// Lets the folder go once nothing else of the log is under way: the next topic of its name makes
-    /// it anew at once, and what is on its way to a path would end there.
+    /// Renames the directory once no operation is in flight. A new topic with the same name may
+    /// recreate it immediately, and an in-flight operation on a path would affect that one.
     pub(crate) fn maybe_leave_directory<M>(&mut self, ops: &mut Vec<Op<M>>) {
         if self.wires.count() > 0 {
             return;
@@ -366,7 +369,7 @@ impl Log {
             return;
         };
         if self.appender.is_directory_missing {
-            // It never had one: what is there is another log's.
+            // This log never had a directory, so any that exists belongs to another log.
             self.phase = Phase::Deleted;
             return;
         }
@@ -390,7 +393,7 @@ impl Log {
                 self.phase = Phase::Deleted;
                 return;
             }
-            // If the folder cannot be renamed it is removed where it is.
+            // A directory that cannot be renamed is removed under its current name.
             Err(_) => self.spec.dir.clone(),
         };
         let token = self.wires.token(Pending::DirectoryRemoved { path: path.clone() });
@@ -398,7 +401,7 @@ impl Log {
     }
 
     pub(crate) fn on_directory_removed(&mut self, path: PathBuf, result: Result<(), IoError>) {
-        // A folder that stays carries `-delete` in its name; the next start removes it.
+        // A remaining directory has the `-delete` suffix, so the next startup removes it.
         if let Err(error) = result
             && error.kind != IoErrorKind::NotFound
         {
@@ -407,8 +410,8 @@ impl Log {
         self.phase = Phase::Deleted;
     }
 
-    /// Tells that the log is gone once nothing of it is under way any more: only then may its
-    /// token owner serve another log.
+    /// Emits `Deleted` once no operation is in flight. Only then may another log reuse the token
+    /// owner.
     pub(crate) fn maybe_deleted(&mut self) {
         if matches!(self.phase, Phase::Deleted) && self.wires.count() == 0 {
             self.events.push(LogEvent::Deleted);
@@ -422,8 +425,8 @@ fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
     PathBuf::from(name)
 }
 
-/// Ends the name of a directory that is kept for the operator.
+/// The suffix of a directory that is kept for the operator to inspect.
 const STRAY_SUFFIX: &str = "-stray";
 
-/// The longest name a file system takes. Topic names are ASCII, so characters are bytes.
+/// The maximum length of a file name. Topic names are ASCII, so each character is one byte.
 const FILE_NAME_BYTES_MAX: usize = 255;

@@ -1,16 +1,16 @@
-//! Segments come and go: rolling, reserving blocks, opening their files.
+//! Rolls segments, preallocates their blocks and opens their files.
 //!
 //! ```text
 //!  append decides ──▶ next file is opened ──▶ last write to the old segment ends ──▶ switch ──▶ write
 //!  (offset known)     beside that write         (index flushed, blocks freed)
 //! ```
 //!
-//! - The next file is made in the turn that decides the roll, beside the old segment's last write,
-//!   so its cost is hidden; nothing goes into it before that write has ended. A crash in between
-//!   leaves an empty file whose name is the end of the log, or lies behind it: recovery drops it.
-//!   Where acknowledgements wait for syncs, it is made once the old segment is synced.
-//! - Blocks are reserved without changing the file's length: the length always bounds the data.
-//! - Indexes are flushed lazily; recovery builds what is missing from the batches.
+//! - The next file is created in the turn that decides to roll, concurrently with the old segment's
+//!   last write, which hides its cost. Nothing is written to it until that write completes. A crash
+//!   in between leaves an empty file at or beyond the log end, which recovery deletes. If the
+//!   durability contract requires fsync, the file is created only after the old segment is synced.
+//! - Preallocation does not change a file's length, so the length always bounds the data.
+//! - Indexes are flushed lazily, and recovery rebuilds missing entries from the batches.
 
 use millrace_io::{FileRef, IoError, IoErrorKind, Now, Op};
 
@@ -23,19 +23,21 @@ use crate::segment::{LazyFile, Segment, log_name};
 use crate::wires::{Pending, may_pass};
 use crate::{Offset, index};
 
-/// Bytes of unflushed index entries that start a flush.
+/// The size in bytes of unflushed index entries that triggers a flush.
 pub const INDEX_FLUSH_BYTES: usize = 4096;
-/// The smallest and the largest reservation, bytes. In between as much as the segment holds, so
-/// that a small partition costs little and a large one does not stop often.
+/// The minimum preallocation in bytes. Between the limits it equals the segment's current size, so
+/// small partitions waste little space and large ones rarely preallocate.
 pub const RESERVE_BYTES_MIN: u64 = 1 << 20;
-/// See [`RESERVE_BYTES_MIN`].
+/// The maximum preallocation in bytes. See [`RESERVE_BYTES_MIN`].
 pub const RESERVE_BYTES_MAX: u64 = 64 << 20;
-/// A segment with fewer bytes reserves nothing; or this much, if its writes could then be held.
+/// A segment below this size preallocates nothing, or this much if that lets its writes be held for
+/// a write-ahead log.
 pub const RESERVE_FROM_BYTES: u64 = 256 << 10;
-/// Where acknowledgements wait for syncs, a flush of the indexes also starts once the segment has grown by so many
-/// bytes and so many ms have passed since the last. A start after a crash reads on from the last entry on disk.
+/// If the contract requires fsync, indexes are also flushed once the segment has grown by this many
+/// bytes and this many milliseconds have passed. Crash recovery scans from the last stored entry.
 const INDEX_LAG_MAX: (u64, u64) = (512 << 10, 5_000);
-/// The window of early writeback while a write-ahead log stands in, bytes: its next sync stands behind each.
+/// The early writeback window in bytes while a write-ahead log covers the writes. It is small
+/// because the write-ahead log's next sync queues behind each writeback.
 const WAL_WRITEBACK_BYTES: u32 = 256 << 10;
 
 impl Log {
@@ -49,7 +51,7 @@ impl Log {
         let bytes = header.bytes_total() as u64;
         let is_full = tip.bytes + bytes > u64::from(config.segment_bytes);
         let is_far = header.last_offset().0 - tip.base.0 > i64::from(i32::MAX);
-        // Nothing would be served of what came behind bytes that are no batches.
+        // Batches appended after corrupt data in the same segment would never be served.
         let active = self.active();
         let is_bad = active.base_offset == tip.base && active.quarantined_from.is_some();
         is_full || is_far || is_bad || self.is_old(now, header) || self.is_index_full()
@@ -69,7 +71,7 @@ impl Log {
         u64::try_from(age_ms).unwrap_or(0) > config.segment_ms - jitter
     }
 
-    /// A number that differs between segments and partitions and is the same after a restart.
+    /// Returns a hash that differs between segments and partitions, and is stable across restarts.
     pub(crate) fn jitter(&self, base: Offset) -> u64 {
         let mut mixed = base.0 as u64
             ^ u64::try_from(self.spec.topic_id.0 >> 64).unwrap_or(0)
@@ -89,10 +91,10 @@ impl Log {
             || active.times.bytes_total() + queued * index::TIME_ENTRY_BYTES > bytes_max
     }
 
-    /// Has the file of the next segment made as soon as its offset is known.
+    /// Starts creating the next segment's file as soon as its base offset is known.
     pub(crate) fn prepare_next<M>(&mut self, ops: &mut Vec<Op<M>>) {
-        // A second segment before the first one is there would fail for want of a folder, or be
-        // taken for the log's beginning after a crash. Both were found by the simulator.
+        // A second segment created before the first would fail for lack of the directory, or be
+        // taken for the start of the log after a crash.
         let active = self.active();
         let is_first_missing = active.bytes == 0 && active.file.get().is_none();
         if self.appender.next.is_some() || self.appender.is_directory_missing || is_first_missing {
@@ -101,8 +103,9 @@ impl Log {
         let Some(base) = self.appender.next_base() else {
             return;
         };
-        // A power loss could else keep the producers' snapshot of the roll and lose batches before it. In a
-        // compacted log nothing tells that gap from others, and who sent them again would hear that they are there.
+        // Without a sync, a power loss could keep the roll's producer snapshot but lose earlier
+        // batches. In a compacted log that gap looks normal, and retries of the lost batches would
+        // be acknowledged as duplicates.
         let is_synced = self.durable == self.written
             && self.appender.in_flight.is_empty()
             && self.appender.queue.front().is_some_and(|front| front.rolls);
@@ -132,7 +135,7 @@ impl Log {
         }
     }
 
-    /// Makes the next segment the active one, if its file is there. No write is in flight.
+    /// Makes the next segment the active one if its file is open. No write may be in flight.
     pub(crate) fn maybe_switch_segment<M>(&mut self, now: Now, ops: &mut Vec<Op<M>>) -> bool {
         let Some(next) = self.appender.next.take() else {
             return false;
@@ -162,7 +165,7 @@ impl Log {
         true
     }
 
-    /// Closes the active segment for writing: its indexes are complete, its reserve goes back.
+    /// Seals the active segment: completes its indexes and frees its preallocated blocks.
     fn seal_active<M>(&mut self, ops: &mut Vec<Op<M>>) {
         let active = self.active_mut();
         active.index_time();
@@ -172,7 +175,7 @@ impl Log {
         self.maybe_trim(base, ops);
     }
 
-    /// Frees the blocks reserved behind a segment's end.
+    /// Frees the blocks preallocated after a segment's end.
     pub(crate) fn maybe_trim<M>(&mut self, base: Offset, ops: &mut Vec<Op<M>>) {
         let Some(segment) = self.segment_mut(base) else {
             return;
@@ -190,19 +193,20 @@ impl Log {
         }
     }
 
-    /// Blocks that stay reserved do no harm: what came of it is of no interest.
+    /// Finishes a trim. The result is ignored, because leftover preallocated blocks are harmless.
     pub(crate) fn on_trimmed(&mut self, base: Offset) {
         if let Some(segment) = self.segment_mut(base) {
             segment.is_trimming = false;
         }
     }
 
-    /// What a write leaves to do: reserve more, write back early, flush a full index tail.
+    /// Starts the follow-up work of a write: preallocation, early writeback and index flushes.
     pub(crate) fn after_write<M>(&mut self, now: Now, ops: &mut Vec<Op<M>>) {
         self.maybe_reserve(now, ops);
         self.maybe_write_back(ops);
-        // A first epoch is found again in the batches above the recovery point, so its file can wait for the
-        // log's own first sync: two syncs for each of many new logs would hold up the write-ahead log.
+        // Recovery finds a first epoch in the batches above the recovery point, so its file can
+        // wait for the log's own first sync. Two syncs for each of many new logs would delay the
+        // write-ahead log.
         if self.has_synced(self.written) || self.epochs.entries().len() > 1 {
             self.maybe_write_epochs(ops);
         }
@@ -253,8 +257,8 @@ impl Log {
         ops.push(Op::Allocate { token, file, position, length: end - position });
     }
 
-    /// A reservation ended. Without room it is not repeated before the next window: the write
-    /// itself tells whether the disk is full.
+    /// Handles a finished preallocation. One that failed for lack of space is not retried until the
+    /// next window, because the write itself shows whether the disk is full.
     pub(crate) fn on_reserved<M>(
         &mut self,
         base: Offset,
@@ -272,14 +276,14 @@ impl Log {
         if result.is_err() {
             segment.reserved_from = segment.reserved_bytes;
         }
-        // The active one of a log that closes is trimmed when nothing is written to it any more.
+        // A closing log trims its active segment later, once writes have stopped.
         if !is_active || !is_healthy {
             self.maybe_trim(base, ops);
         }
     }
 
-    /// Sends the window before the current one to the device, so that the kernel's own write-back
-    /// never finds so much that it stops the writer.
+    /// Starts writeback of the data before the current window, so that the kernel never accumulates
+    /// enough dirty pages to throttle the writer.
     fn maybe_write_back<M>(&mut self, ops: &mut Vec<Op<M>>) {
         let most = if self.has_synced(self.log_end) { u32::MAX } else { WAL_WRITEBACK_BYTES };
         let window = u64::from(self.spec.config.writeback_bytes.min(most));
@@ -296,7 +300,7 @@ impl Log {
         self.appender.writeback_from = from + length;
     }
 
-    /// A segment's file is open, or not.
+    /// Handles the result of opening a segment's file.
     pub(crate) fn on_segment_opened<M>(
         &mut self,
         now: Now,
@@ -313,13 +317,13 @@ impl Log {
         match result {
             Ok((file, length)) if length == segment.bytes => {
                 segment.file = LazyFile::Open(file);
-                // It may have been made just now: then its name is not durable.
+                // An empty file may have just been created, so its directory entry is not durable.
                 self.sync.is_directory_dirty |= is_active && length == 0;
-                // Before the first record comes, which can then do without a sync of its own.
+                // Syncing before the first record arrives lets that record use the write-ahead log.
                 self.sync.is_wanted |= is_active && length == 0 && self.wants_wal();
             }
             Ok((file, length)) if !is_active => {
-                // What is behind its batches is never read; what is missing is not served.
+                // Extra data after the batches is never read, and missing data is not served.
                 let bytes = segment.bytes;
                 segment.file = LazyFile::Open(file);
                 if length < bytes {
@@ -327,7 +331,7 @@ impl Log {
                 }
             }
             Ok((_, length)) => self.recover_again(length, ops),
-            // Somebody took the folder away since the last stop.
+            // The directory was removed since the last shutdown.
             Err(error) if is_active && error.kind == IoErrorKind::NotFound => {
                 self.recover_again(0, ops);
             }
@@ -348,7 +352,7 @@ impl Log {
     }
 
     pub(crate) fn on_small_file(&mut self, result: Result<(), IoError>) {
-        // Metadata, epochs and snapshots are rebuilt or written again; a device error is not that.
+        // These files can be rebuilt or rewritten later, but a device error is fatal.
         if let Err(error) = result
             && !may_pass(error)
         {

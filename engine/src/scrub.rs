@@ -1,8 +1,8 @@
-//! Finds corrupt batches in a sealed segment, and works out how another replica's batches repair them.
+//! Finds corrupt batches in a sealed segment, and computes a repair from another replica's batches.
 //!
-//! Both are pure functions of pieces of the file; the caller does the I/O. A repair overwrites the corrupt
-//! bytes in place, so every batch keeps its position and the indexes stay valid. A crash in the middle leaves
-//! the same range corrupt, and the next scrub finds it again.
+//! Both are pure functions over chunks of the file, and the caller does the I/O. A repair
+//! overwrites the corrupt bytes in place, so every batch keeps its position and the indexes stay
+//! valid. A crash during a repair leaves the same range corrupt, and the next scrub finds it again.
 
 use bytes::Bytes;
 use millrace_io::Op;
@@ -13,7 +13,7 @@ use crate::batch::walk::{BatchEnd, BatchIter, BatchView};
 use crate::legacy::{is_message, stored_header};
 use crate::log::Log;
 
-/// Bytes that are read at a time, unless a batch is larger.
+/// The size of each read in bytes, unless a batch is larger.
 const PIECE_BYTES: u32 = 512 << 10;
 /// A batch length above this is treated as corrupt and not read.
 const BATCH_BYTES_MAX: u32 = 256 << 20;
@@ -21,18 +21,18 @@ const BATCH_BYTES_MAX: u32 = 256 << 20;
 /// A segment that is no longer written to. Compaction and truncation change this description.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SealedSegment {
-    /// Its base offset.
+    /// The segment's base offset.
     pub base: Offset,
     /// The base offset of the next segment.
     pub end: Offset,
-    /// Its length in bytes.
+    /// The segment's length in bytes.
     pub bytes: u64,
 }
 
 /// A boundary between batches.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Boundary {
-    /// Bytes from the start of the file.
+    /// The byte position in the segment file.
     pub position: u64,
     /// The offset after the preceding batch.
     pub offset: Offset,
@@ -43,11 +43,11 @@ pub struct Boundary {
 pub struct Damage {
     /// Everything before this boundary is intact.
     pub from: Boundary,
-    /// What is wrong.
+    /// A description of the corruption.
     pub reason: &'static str,
 }
 
-/// How far a segment is verified.
+/// The progress of verifying one segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Scrub {
     segment: SealedSegment,
@@ -133,11 +133,12 @@ pub struct Repair {
     pub from: Boundary,
     /// What a fetch at `from.offset` returned.
     pub fetched: Bytes,
-    /// The file from `from.position` on: a header more than was fetched, if the segment has that much.
+    /// The local file from `from.position` on. It is one header longer than `fetched`, if the
+    /// segment has that much data.
     pub local: Bytes,
     /// The local high watermark. Replicas may differ above it.
     pub high_watermark: Offset,
-    /// The log was never compacted, so its batches are byte for byte those of other replicas.
+    /// Whether the log was never compacted, so that its batches are identical on all replicas.
     pub is_uncompacted: bool,
 }
 
@@ -178,7 +179,7 @@ impl Repair {
         self.local.get(..length) != self.fetched.get(..length)
     }
 
-    /// How many local bytes [`Self::patch`] needs for that many fetched ones.
+    /// Returns how many local bytes [`Self::patch`] needs for `fetched` bytes from the replica.
     pub fn local_bytes(fetched: usize) -> u32 {
         u32::try_from(fetched + HEADER_BYTES).unwrap_or(u32::MAX)
     }
@@ -210,7 +211,7 @@ impl Log {
         !self.spec.config.cleanup_compact && self.cleaned_to == Offset(0)
     }
 
-    /// Serves all of a segment again that was corrupt and is now verified to its end.
+    /// Lifts the quarantine of a segment that has been repaired and verified to its end.
     pub fn lift_quarantine<M>(&mut self, base: Offset, ops: &mut Vec<Op<M>>) {
         if self.segment_mut(base).and_then(|segment| segment.quarantined_from.take()).is_some() {
             // The indexes may have been rebuilt from the readable part only.

@@ -1,4 +1,4 @@
-//! One segment: a `.log` file, its indexes, and what is known about it without reading either.
+//! One segment: a `.log` file, its indexes, and the metadata that is known without reading them.
 //!
 //! ```text
 //!  base_offset                                                     base_offset of the next segment
@@ -7,9 +7,9 @@
 //!  └─────────────────────────────────────┴──────────────┘
 //! ```
 //!
-//! Everything here is about *written* bytes; what is assigned but still in flight is `append.rs`'s.
-//! Opening files and indexes is lazy, so an untouched segment is this struct and nothing else.
-//! Source for the names: Kafka's `LogFileUtils`.
+//! This module describes only *written* data. `append.rs` tracks batches that are still in flight.
+//! Files and indexes are opened lazily, so an unused segment costs only its struct. File names
+//! follow Kafka's `LogFileUtils`.
 
 use std::path::{Path, PathBuf};
 
@@ -19,17 +19,17 @@ use crate::Offset;
 use crate::batch::BatchHeader;
 use crate::index::{OffsetEntry, OffsetIndex, TimeEntry, TimeIndex};
 
-/// The file name of a segment's log, without folder: 20 digits.
+/// Returns the name of a segment's `.log` file, which is its base offset in 20 digits.
 pub fn log_name(base_offset: Offset) -> String {
     file_name(base_offset, LOG_SUFFIX)
 }
 
-/// The file name of `base_offset` with one of the suffixes below.
+/// Returns the name of the segment file with this base offset and suffix.
 pub fn file_name(base_offset: Offset, suffix: &str) -> String {
     format!("{:020}{suffix}", base_offset.0)
 }
 
-/// The offset and the suffix (the first dot and all behind it) of a segment's file name.
+/// Splits a segment file name into its offset and its suffix, which starts at the first dot.
 pub fn parse_file_name(name: &str) -> Option<(Offset, &str)> {
     let (digits, suffix) = name.split_at_checked(20)?;
     if !digits.bytes().all(|byte| byte.is_ascii_digit()) || !suffix.starts_with('.') {
@@ -38,7 +38,7 @@ pub fn parse_file_name(name: &str) -> Option<(Offset, &str)> {
     digits.parse().ok().map(|offset| (Offset(offset), suffix))
 }
 
-/// Suffix of the records.
+/// The suffix of the file that holds a segment's batches.
 pub const LOG_SUFFIX: &str = ".log";
 /// Suffix of the offset index.
 pub const OFFSET_INDEX_SUFFIX: &str = ".index";
@@ -46,16 +46,16 @@ pub const OFFSET_INDEX_SUFFIX: &str = ".index";
 pub const TIME_INDEX_SUFFIX: &str = ".timeindex";
 /// Suffix of the index of aborted transactions.
 pub const TXN_INDEX_SUFFIX: &str = ".txnindex";
-/// Suffix of the producers' state at an offset.
+/// The suffix of a producer state snapshot.
 pub const SNAPSHOT_SUFFIX: &str = ".snapshot";
-/// An empty file of this name says that a sync was begun since the machine was started and is not
-/// known to have worked.
+/// An empty marker file, which shows that an fsync was started during this boot and is not known to
+/// have succeeded.
 pub(crate) const SYNC_PENDING_FILE: &str = "sync-pending";
-/// Added to the files of a segment that was removed and is deleted later.
+/// The extra suffix of a deleted segment's files until they are removed.
 pub const DELETED_SUFFIX: &str = ".deleted";
-/// Added to the files that compaction is writing.
+/// The extra suffix of files that compaction is writing.
 pub const CLEANED_SUFFIX: &str = ".cleaned";
-/// Added to the files that compaction has written and that replace others.
+/// The extra suffix of complete compaction output that is about to replace other files.
 pub const SWAP_SUFFIX: &str = ".swap";
 
 /// The files a segment may have.
@@ -65,12 +65,12 @@ pub(crate) const SEGMENT_SUFFIXES: [&str; 5] =
 /// A lazily opened file.
 #[derive(Debug, Default)]
 pub(crate) enum LazyFile {
-    /// Not open.
+    /// The file is not open.
     #[default]
     Closed,
-    /// An open is under way.
+    /// An open operation is in flight.
     Opening,
-    /// Open.
+    /// The file is open.
     Open(FileRef),
 }
 
@@ -87,9 +87,9 @@ impl LazyFile {
 /// The largest timestamp of a segment and the last offset of the batch that has it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MaxTimestamp {
-    /// Ms since 1970; -1 if no record has one.
+    /// The timestamp in Unix milliseconds, or -1 if no record has one.
     pub timestamp: i64,
-    /// Last offset of the first batch that has it; -1 with it.
+    /// The last offset of the first batch with that timestamp, or -1 if there is none.
     pub offset: Offset,
 }
 
@@ -98,59 +98,59 @@ impl MaxTimestamp {
     pub const NONE: Self = Self { timestamp: -1, offset: Offset(-1) };
 }
 
-/// One segment.
+/// The in-memory state of one segment.
 #[derive(Debug)]
 pub(crate) struct Segment {
-    /// Offset in its name; no batch in it is below.
+    /// The offset in the segment's file name. No batch in the segment starts below it.
     pub(crate) base_offset: Offset,
-    /// Whole batches written, bytes.
+    /// The length in bytes of the complete batches that were written.
     pub(crate) bytes: u64,
-    /// Bytes of them known to be durable.
+    /// The number of those bytes that are known to be durable.
     pub(crate) synced_bytes: u64,
-    /// Its length was cut back since: that, too, has to be synced.
+    /// Whether the file was truncated since its last sync, which also requires a sync.
     pub(crate) is_truncated: bool,
-    /// End of the reserved blocks, bytes from the start; 0 if none were reserved.
+    /// The file position at which the preallocated blocks end, or 0 if there are none.
     pub(crate) reserved_bytes: u64,
-    /// End of the last reservation that failed: only from here on the blocks are certainly there.
+    /// The end of the last failed preallocation. Blocks are guaranteed only from this position on.
     pub(crate) reserved_from: u64,
-    /// A reservation is under way.
+    /// Whether a preallocation is in flight.
     pub(crate) is_reserving: bool,
-    /// Reserved blocks are being freed, by cutting the file at its end: nothing may be written there
-    /// meanwhile, or it would be cut off.
+    /// Whether preallocated blocks are being freed by a truncation at the file's end. A write
+    /// during that time could be truncated too.
     pub(crate) is_trimming: bool,
-    /// `None`: not known before the time index is loaded.
+    /// The largest timestamp, or `None` if it is unknown until the time index is loaded.
     pub(crate) max_timestamp: Option<MaxTimestamp>,
-    /// The last timestamp that went into the time index, -1 if none did.
+    /// The last timestamp added to the time index, or -1 if there is none.
     pub(crate) time_indexed: i64,
-    /// Largest timestamp of the first batch, if known: the age of the segment (`segment.ms`).
+    /// The first batch's largest timestamp, if known. `segment.ms` measures the age from it.
     pub(crate) first_timestamp: Option<i64>,
-    /// When it was made or, for an old one, last changed; ms since 1970.
+    /// The creation or modification time in Unix milliseconds.
     pub(crate) touched_ms: i64,
     /// The `.log` file.
     pub(crate) file: LazyFile,
-    /// `.index`.
+    /// The offset index, stored in `.index`.
     pub(crate) offsets: OffsetIndex,
-    /// `.timeindex`.
+    /// The time index, stored in `.timeindex`.
     pub(crate) times: TimeIndex,
-    /// Loading or rebuilding of the indexes is under way.
+    /// Whether the indexes are being loaded or rebuilt.
     pub(crate) is_loading: bool,
-    /// It was sealed, and its index files are not known to be durable as they stand.
+    /// Whether the segment is sealed but its index files are not known to be durable.
     pub(crate) is_index_unsynced: bool,
-    /// A flush of the indexes is under way.
+    /// Whether an index flush is in flight.
     pub(crate) is_flushing: bool,
     /// Bytes appended since the last index entry.
     pub(crate) unindexed_bytes: u64,
-    /// Its files do not have their final names yet: the open file and the indexes in memory are all
-    /// there is of it.
+    /// Whether the files lack their final names, so that the open file and the in-memory indexes
+    /// must not be released.
     pub(crate) is_pinned: bool,
-    /// From this position on the bytes were found to be no batches; nothing of it is served.
+    /// The position from which the data was found corrupt and is not served.
     pub(crate) quarantined_from: Option<u64>,
-    /// When it was last read, for closing what is idle; the log's own ticks.
+    /// The log's read counter when the segment was last read, used to close idle segments.
     pub(crate) last_use: u32,
 }
 
 impl Segment {
-    /// A segment without a byte.
+    /// Creates an empty segment.
     pub(crate) fn empty(base_offset: Offset, now_ms: i64) -> Self {
         Self {
             base_offset,
@@ -178,7 +178,7 @@ impl Segment {
         }
     }
 
-    /// A segment found on disk: `bytes` long, its index files as long as told.
+    /// Creates the state of a segment found on disk, from the lengths of its files.
     pub(crate) fn found(base_offset: Offset, bytes: u64, indexes: IndexBytes, now_ms: i64) -> Self {
         Self {
             bytes,
@@ -190,20 +190,19 @@ impl Segment {
         }
     }
 
-    /// Where one of its files lies.
+    /// Returns the path of the segment's file with this suffix.
     pub(crate) fn path(&self, dir: &Path, suffix: &str) -> PathBuf {
         dir.join(file_name(self.base_offset, suffix))
     }
 
-    /// Takes in a batch that lies at the end of what was known, and indexes it where due.
+    /// Adds a batch at the end of the segment, and indexes it if an entry is due.
     ///
-    /// - `interval_bytes`: `index.interval.bytes`.
-    /// - The rules are Kafka's (`LogSegment.append`): a batch gets an entry if more than that many
-    ///   bytes lie between it and the batch of the last entry.
+    /// As in Kafka's `LogSegment.append`, a batch gets an entry if more than `interval_bytes`
+    /// (`index.interval.bytes`) lie between it and the last indexed batch.
     pub(crate) fn take_in(&mut self, batch: BatchHeader, interval_bytes: u32) {
         let last_offset = batch.last_offset();
         let known = self.max_timestamp.unwrap_or(MaxTimestamp::NONE);
-        // A batch that compaction emptied still tells the time of records that are gone.
+        // A batch that compaction emptied still has the timestamp of its removed records.
         let max = if batch.max_timestamp > known.timestamp && batch.record_count > 0 {
             MaxTimestamp { timestamp: batch.max_timestamp, offset: last_offset }
         } else {
@@ -235,7 +234,8 @@ impl Segment {
         }
     }
 
-    /// `offset` relative to the base, 0 below it; the log rolls before it would not fit.
+    /// Returns `offset` relative to the base, or 0 if it is lower. The log rolls before this
+    /// overflows.
     pub(crate) fn relative(&self, offset: Offset) -> u32 {
         u32::try_from((offset.0 - self.base_offset.0).max(0)).unwrap_or(u32::MAX)
     }
@@ -245,12 +245,12 @@ impl Segment {
         self.offsets.is_loaded() && self.times.is_loaded()
     }
 
-    /// True if a sync has something to do for it.
+    /// Returns whether the segment has unsynced data or an unsynced truncation.
     pub(crate) const fn is_unsynced(&self) -> bool {
         self.is_truncated || self.synced_bytes < self.bytes
     }
 
-    /// Bytes that may be served: all, or those before the quarantine.
+    /// Returns the number of bytes that may be served, which excludes quarantined data.
     pub(crate) fn readable_bytes(&self) -> u64 {
         self.quarantined_from.map_or(self.bytes, |from| from.min(self.bytes))
     }

@@ -1,6 +1,6 @@
-//! Syncing: when, which files, and what is believed afterwards.
+//! Decides when to fsync a log, which files to sync, and what counts as durable afterwards.
 //!
-//! A failed sync is fatal and never retried: the kernel may have dropped the pages.
+//! A failed fsync is fatal and is never retried, because the kernel may have dropped the pages.
 
 pub(crate) mod pass;
 
@@ -14,28 +14,29 @@ use crate::segment::{SYNC_PENDING_FILE, Segment};
 use crate::sync::pass::Mark;
 use crate::wires::{Pending, is_exhausted, may_pass};
 
-/// Under the page-cache contract: unsynced bytes that start a sync by themselves, so that a
-/// recovery has a bounded tail to read.
+/// The unsynced bytes that trigger a background sync under the page-cache contract. This limits how
+/// much recovery has to scan.
 pub(crate) const BACKGROUND_SYNC_BYTES: u64 = 256 << 20;
 
-/// Under the page-cache contract: the longest that written bytes stay unsynced, ms.
+/// The longest time in milliseconds that data stays unsynced under the page-cache contract.
 pub(crate) const BACKGROUND_SYNC_MS: u64 = 60_000;
 
 impl Log {
-    /// The next record that is appended is committed only once it is synced, also under the page-cache contract.
-    /// Those behind it wait for that, too.
+    /// Requires the next appended record to be synced before it is committed, even under the
+    /// page-cache contract. Later records wait for that sync too.
     pub fn demand_sync(&mut self) {
         let (safe, demanded) = (self.safe_offset(), &mut self.cover.demanded);
         let start = if safe < demanded.end { demanded.start } else { self.log_end };
         *demanded = start.min(self.log_end)..self.log_end.next();
     }
 
-    /// Whether something is written that waits for such a sync.
+    /// Returns whether written data is waiting for a sync that `demand_sync` required.
     pub(crate) fn is_sync_demanded(&self) -> bool {
         self.cover.demanded.start < self.written && self.safe_offset() < self.cover.demanded.end
     }
 
-    /// Starts a round of syncs if the contract, `flush.*`, a roll or the bound on the tail asks.
+    /// Starts a sync pass if the contract, `flush.*`, a roll or the limit on unsynced data requires
+    /// it.
     pub(crate) fn maybe_sync<M>(&mut self, now: Now, ops: &mut Vec<Op<M>>) {
         let is_clean = self.durable == self.written
             && !self.sync.is_wanted
@@ -86,7 +87,7 @@ impl Log {
         self.maybe_end_sync();
     }
 
-    /// Syncs a file outside of a round, once the folder says that a sync is under way.
+    /// Syncs a file outside a sync pass, once the `sync-pending` marker exists.
     pub(crate) fn sync_file<M>(&mut self, pending: Pending, file: FileRef, ops: &mut Vec<Op<M>>) {
         if self.is_marked_for_sync(ops) {
             let token = self.wires.token(pending);
@@ -96,10 +97,10 @@ impl Log {
         }
     }
 
-    /// Whether the folder says that a sync is under way; else that is seen to.
+    /// Returns whether the `sync-pending` marker is in place, and starts creating it if not.
     ///
-    /// Only under the page-cache contract, where syncs are rare: the others distrust the page cache
-    /// after every unclean stop.
+    /// Only the page-cache contract, where syncs are rare, uses the marker. The other contracts
+    /// distrust the page cache after every unclean shutdown.
     pub(crate) fn is_marked_for_sync<M>(&mut self, ops: &mut Vec<Op<M>>) -> bool {
         if self.appender.contract != Durability::PageCache {
             return true;
@@ -131,12 +132,13 @@ impl Log {
             }
             Err(_) if matches!(self.phase, Phase::Closing) => self.sync.mark = Mark::Skipped,
             Err(_) => {
-                // Nothing more is written to a full disk, so that nothing more waits for the sync.
+                // A full disk accepts no more writes, so the delay cannot add unsynced data.
                 self.sync.mark = Mark::Absent;
                 self.sync.retry_at = Some(now.mono.plus_ms(SPACE_RETRY_MS));
             }
         }
-        // Those outside of rounds cannot wait for room: some lead out of a full disk.
+        // Syncs outside a pass cannot wait for space, because some of them recover from a full
+        // disk.
         self.sync_deferred(ops);
     }
 
@@ -152,14 +154,14 @@ impl Log {
     }
 
     pub(crate) fn on_sync_unmarked<M>(&mut self, ops: &mut Vec<Op<M>>) {
-        // One that stays costs the next unclean start some work.
+        // If the removal failed, the marker only causes extra work after an unclean shutdown.
         self.sync.mark = Mark::Absent;
         if !self.sync.deferred.is_empty() {
             self.is_marked_for_sync(ops);
         }
     }
 
-    /// Takes the note away once all syncs have worked.
+    /// Removes the `sync-pending` marker once all syncs have succeeded.
     fn maybe_unmark_sync<M>(&mut self, ops: &mut Vec<Op<M>>) {
         let is_needed = |pending: &Pending| pending.is_sync() || pending.is_of_cutting();
         if self.sync.mark == Mark::Made && !self.wires.has(is_needed) {
@@ -170,7 +172,8 @@ impl Log {
         }
     }
 
-    /// Asks for the files that the round needs and that are closed; true if it has to wait for them.
+    /// Opens the closed files that the sync pass needs. Returns true if the pass must wait for
+    /// them.
     fn opens_for_sync<M>(&mut self, ops: &mut Vec<Op<M>>) -> bool {
         let closed = |segment: &Segment| segment.is_unsynced() && segment.file.get().is_none();
         let waiting: Vec<usize> =
@@ -197,7 +200,7 @@ impl Log {
             || self.sync_deadline().is_some_and(|deadline| now.mono >= deadline)
     }
 
-    /// When what is written has to be synced at the latest.
+    /// Returns the deadline for syncing the written data.
     pub(crate) fn sync_deadline(&self) -> Option<Mono> {
         let ms = self.spec.config.flush_ms.min(BACKGROUND_SYNC_MS);
         if self.sync.is_running() || self.cover.held.written_bytes > 0 {
@@ -207,15 +210,15 @@ impl Log {
         due.max(self.sync.retry_at)
     }
 
-    /// A sync failed, for good: a second one would prove nothing, as the kernel may call the pages
-    /// clean that it could not write.
+    /// Fails the log after an fsync error. A retry would prove nothing, because the kernel may have
+    /// marked the unwritten pages as clean.
     pub(crate) fn fail_sync(&mut self, reason: String) {
         self.has_sync_failed = true;
         self.fail(reason);
     }
 
-    /// Leaves a word for the next opening that the page cache shows what the disk may not have. It
-    /// is for this boot of the machine only, and so needs no sync.
+    /// Leaves a marker that warns the next recovery that the page cache may hold data that the disk
+    /// lacks. It matters only during this boot, so it needs no sync.
     pub(crate) fn maybe_mark_sync_failed<M>(&mut self, ops: &mut Vec<Op<M>>) {
         if self.has_sync_failed && !matches!(self.sync.mark, Mark::Making | Mark::Removing) {
             self.has_sync_failed = false;
@@ -233,7 +236,7 @@ impl Log {
             return;
         }
         if let Some(segment) = self.segment_mut(base) {
-            // Compaction may have put a smaller one there since.
+            // Compaction may have replaced the segment with a smaller one in the meantime.
             segment.synced_bytes = segment.synced_bytes.max(bytes).min(segment.bytes);
         }
         self.sync.outstanding -= 1;
@@ -253,10 +256,11 @@ impl Log {
         self.maybe_end_sync();
     }
 
-    /// The folder could not be opened for its sync: nothing was tried, so nothing failed. What the
-    /// round was for is not durable before the names are.
+    /// Postpones a directory sync because the directory could not be opened. No fsync was
+    /// attempted, so this is not fatal. The pass's data is not durable until the directory is
+    /// synced.
     fn postponed_directory_sync(&mut self, now: Now, error: IoError) {
-        // A log that closes does without: its checkpoint says what is durable, and what is not.
+        // A closing log skips the retry, because its checkpoint records what is durable.
         self.note_exhausted("the sync of a folder", error);
         self.sync.target = self.durable;
         self.sync.is_directory_dirty = true;
@@ -272,8 +276,8 @@ impl Log {
         }
         self.durable = self.durable.max(self.sync.target);
         self.cover.advance(self.durable);
-        // What was written meanwhile is younger than it could be told here; syncing it a little
-        // later than asked would break `flush.ms`, a little earlier does not.
+        // Data written during the pass keeps the older timestamp. Syncing it early is harmless,
+        // whereas syncing it late would violate `flush.ms`.
         self.sync.dirty_since = self.sync.dirty_since.filter(|_| self.durable < self.cover.own_end);
     }
 }

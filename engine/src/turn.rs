@@ -1,6 +1,6 @@
-//! A log's turns: completions and time in, the parts that have something to do, operations out.
+//! Dispatches a log's completions and timers to its components, and collects their operations.
 //!
-//! The top of the log's parts: it knows them all, and none of them knows it.
+//! This is the log's top layer. It depends on every component, and no component depends on it.
 
 use millrace_io::{Completion, Mono, Now, Op};
 
@@ -11,7 +11,7 @@ use crate::log::{Log, Phase};
 use crate::wires::{Outcome, Pending};
 
 impl Log {
-    /// Takes the completion of one of this log's ops.
+    /// Handles the completion of one of this log's operations.
     pub fn on_completion<M>(
         &mut self,
         now: Now,
@@ -25,7 +25,7 @@ impl Log {
         let Some(pending) = self.wires.take(token) else {
             panic!("a completion nobody waits for: {token:?}");
         };
-        // What happens goes into the caller's memory: each of many thousand logs would keep some else.
+        // Events use the caller's vector, so that thousands of logs do not each retain capacity.
         events.append(&mut self.events);
         std::mem::swap(events, &mut self.events);
         let committed = self.committed_offset();
@@ -113,14 +113,14 @@ impl Log {
         }
     }
 
-    /// What happened in calls without an `events` argument.
+    /// Moves the events from calls without an `events` argument into `events`.
     pub fn take_events(&mut self, events: &mut Vec<LogEvent>) {
         events.extend(std::mem::take(&mut self.events));
     }
 }
 
 impl Log {
-    /// When [`Self::on_timer`] has something to do, if ever.
+    /// Returns when [`Self::on_timer`] must next be called, if at all.
     pub fn next_deadline(&self) -> Option<Mono> {
         if let Phase::Opening(recovery) = &self.phase {
             return recovery.retry_at();
@@ -140,7 +140,7 @@ impl Log {
         deadlines.into_iter().flatten().min()
     }
 
-    /// Does what [`Self::next_deadline`] announced. Calling it at other times is harmless.
+    /// Runs the work that is due at [`Self::next_deadline`]. Calling it at other times is harmless.
     pub fn on_timer<M>(&mut self, now: Now, ops: &mut Vec<Op<M>>) {
         self.maybe_recover_again(now, ops);
         if !matches!(self.phase, Phase::Running) {
@@ -156,7 +156,8 @@ impl Log {
 }
 
 impl Log {
-    /// Ends a turn: emits the write of what gathered, if none is in flight; rolls; syncs.
+    /// Ends a turn. It submits the queued batches if no write is in flight, and starts any roll or
+    /// sync that is due.
     pub fn end_turn<M>(&mut self, now: Now, ops: &mut Vec<Op<M>>) {
         if !matches!(self.phase, Phase::Running | Phase::Closing) {
             return;

@@ -4,13 +4,13 @@
 //!  version i16 = 0 │ producer id i64 │ first offset i64 │ last offset i64 │ last stable offset i64
 //! ```
 //!
-//! Consumers that read committed records get the transactions that overlap what they fetch, and skip
-//! them. An entry lies in the file of the segment that holds its marker, the last offset. The files are
-//! read when somebody first asks; a log without transactions has none, and pays nothing.
+//! A `read_committed` consumer receives the aborted transactions that overlap its fetch, and skips
+//! their records. Each entry is stored in the index of the segment that holds its marker, which is
+//! its last offset. The files are loaded on first use, and a log without transactions has none.
 //!
-//! What the files say of offsets below the log's end is always true: an entry is stored **before** its
-//! marker is written, and one whose marker did not get into the log is taken out of its file before
-//! anything else gets that offset. So a crash at any point loses no entry, whatever the recovery reads.
+//! The files are always correct for offsets below the log end. An entry is stored **before** its
+//! marker is written. If the marker never reaches the log, the entry is removed before its offset
+//! is reused. A crash at any point therefore loses no entry, whichever range recovery scans.
 //!
 //! Source: Kafka's `TransactionIndex` and `AbortedTxn`.
 
@@ -27,26 +27,26 @@ use crate::ids::ProducerId;
 use crate::producer_state::{CompletedTxn, TxnOutcome};
 use crate::segment::{TXN_INDEX_SUFFIX, parse_file_name};
 
-/// Bytes of an entry.
+/// The size of an index entry in bytes.
 pub(crate) const ENTRY_BYTES: usize = 34;
-/// The only version there is.
+/// The only version of the entry format.
 const ENTRY_VERSION: i16 = 0;
 
 /// A transaction that was aborted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct AbortedTxn {
-    /// Whose it was.
+    /// The producer that ran the transaction.
     pub producer_id: ProducerId,
-    /// Its first record.
+    /// The offset of the transaction's first record.
     pub first_offset: Offset,
-    /// Its marker.
+    /// The offset of the abort marker.
     pub last_offset: Offset,
-    /// The last stable offset once it was aborted: transactions behind this entry begin there or later.
+    /// The last stable offset after the abort. Transactions in later entries start at or after it.
     pub last_stable_offset: Offset,
 }
 
 impl AbortedTxn {
-    /// The entry's bytes.
+    /// Encodes the entry in the file format.
     pub(crate) fn encode(&self) -> [u8; ENTRY_BYTES] {
         let mut bytes = [0; ENTRY_BYTES];
         bytes[..2].copy_from_slice(&ENTRY_VERSION.to_be_bytes());
@@ -62,7 +62,7 @@ impl AbortedTxn {
         bytes
     }
 
-    /// Reads an entry; none if it cannot be one.
+    /// Decodes an entry, or returns `None` if it is invalid.
     pub(crate) fn decode(bytes: &[u8; ENTRY_BYTES]) -> Option<Self> {
         let (version, fields) = bytes.split_first_chunk::<2>()?;
         let mut fields = fields.as_chunks::<8>().0.iter().map(|field| i64::from_be_bytes(*field));
@@ -78,15 +78,16 @@ impl AbortedTxn {
         is_one.then_some(entry)
     }
 
-    /// Whether it can stand behind another in a file. Zeros in its front or its end, as a power loss leaves
-    /// them, show here unless its last offset is whole; and then that is beyond the log's end.
+    /// Returns whether this entry can follow `before` in a file. This detects the zeros that a
+    /// power loss leaves at either end of an entry, unless its last offset is intact. In that case
+    /// the offset is beyond the log end.
     fn may_follow(&self, before: &Self) -> bool {
         let has_end = self.last_stable_offset > Offset(0) || before.last_stable_offset == Offset(0);
         has_end && self.last_offset > before.last_offset
     }
 }
 
-/// What an operation for the index was for.
+/// The purpose of a transaction index operation.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum TxnIndexStep {
     Listed,
@@ -94,7 +95,7 @@ pub(crate) enum TxnIndexStep {
     Stored {
         from: Offset,
     },
-    /// The same file is open, or has the new entries at its end; it is `Stored` once that is synced.
+    /// The file was opened or appended to. `Stored` follows once it is synced.
     Grown {
         from: Offset,
     },
@@ -104,53 +105,53 @@ pub(crate) enum TxnIndexStep {
 /// How much of the index is in memory.
 #[derive(Debug)]
 enum Presence {
-    /// What lies in the files is not.
+    /// The entries in the files are not in memory.
     Unloaded,
     Loading(Box<Loading>),
-    /// All of it.
+    /// All entries are in memory.
     Loaded,
 }
 
 #[derive(Debug, Default)]
 struct Loading {
-    /// Segments whose files are still to be read, the last first.
+    /// The segments whose files remain to be read, in reverse order.
     left: Vec<Offset>,
-    /// What was read, if it is to be compared with what should be there.
+    /// The file contents, kept if they must be compared with the expected entries.
     read: BTreeMap<Offset, Bytes>,
 }
 
-/// A file whose length is known.
+/// An index file whose length is known, so that entries can be appended to it.
 #[derive(Clone, Copy, Debug)]
 struct Tail {
     segment: Offset,
     bytes: u64,
 }
 
-/// Entries on their way to the end of a file.
+/// The state of appending entries to an index file.
 #[derive(Debug)]
 enum Growing {
     Opening { position: u64, entries: Bytes },
     Writing(FileRef),
 }
 
-/// The aborted transactions of one log. A log without any takes a pointer.
+/// The aborted transactions of one log. A log without any costs only a pointer.
 #[derive(Debug)]
 pub(crate) struct AbortedTxns(Option<Box<Known>>);
 
-/// What is known of them.
+/// The in-memory state of a log's transaction index.
 #[derive(Debug)]
 pub(crate) struct Known {
-    /// By last offset.
+    /// The entries, keyed by last offset.
     entries: BTreeMap<Offset, AbortedTxn>,
     presence: Presence,
-    /// Nothing may be written at or behind this offset before the file of its segment is.
+    /// The first offset that may not be written until its segment's index file is stored.
     unstored_from: Option<Offset>,
-    /// A file is on its way to the disk.
+    /// Whether an index file is being written.
     is_storing: bool,
-    /// The file that was stored last, as long as the next entries may go behind what it has.
+    /// The most recently stored file, while new entries can be appended to it.
     tail: Option<Tail>,
     growing: Option<Growing>,
-    /// A crash may have left files that say too much or too little.
+    /// Whether a crash may have left files with missing or extra entries.
     is_doubtful: bool,
 }
 
@@ -168,17 +169,17 @@ impl Known {
         }
     }
 
-    /// True if all are in memory.
+    /// Returns whether all entries are in memory.
     pub(crate) const fn is_loaded(&self) -> bool {
         matches!(self.presence, Presence::Loaded)
     }
 
-    /// True if the files have all that is known.
+    /// Returns whether all known entries are stored in the files.
     pub(crate) const fn is_stored(&self) -> bool {
         self.unstored_from.is_none() && !self.is_storing
     }
 
-    /// Those that overlap the offsets from `range.start` to `range.end`, in the order of their markers.
+    /// Returns the entries that overlap `range`, in marker order.
     pub(crate) fn within(&self, range: Range<Offset>) -> Vec<AbortedTxn> {
         let mut found = Vec::new();
         for entry in self.entries.range(range.start..).map(|(_, entry)| entry) {
@@ -192,14 +193,14 @@ impl Known {
         found
     }
 
-    /// The bytes of the file of a segment with these offsets.
+    /// Encodes the index file of the segment with this offset range.
     fn content(&self, range: Range<Offset>) -> Bytes {
         let entries = self.entries.range(range).flat_map(|(_, entry)| entry.encode());
         Bytes::from(entries.collect::<Vec<u8>>())
     }
 }
 
-/// There are none, and that is known.
+/// The shared state of logs that are known to have no aborted transactions.
 static NONE: Known = Known::new(Presence::Loaded);
 
 impl std::ops::Deref for AbortedTxns {
@@ -217,17 +218,17 @@ impl std::ops::DerefMut for AbortedTxns {
 }
 
 impl AbortedTxns {
-    /// Those of a log that is new.
+    /// Creates the empty index of a new log.
     pub(crate) const fn none() -> Self {
         Self(None)
     }
 
-    /// Those of a log that was there before.
+    /// Creates the index of an existing log, whose files are not loaded yet.
     pub(crate) fn unloaded() -> Self {
         Self(Some(Box::new(Known::new(Presence::Unloaded))))
     }
 
-    /// Notes a transaction that a marker ended.
+    /// Records a transaction that a marker ended, if it was aborted.
     pub(crate) fn note(&mut self, txn: &CompletedTxn) {
         if txn.outcome == TxnOutcome::Committed {
             return;
@@ -238,7 +239,7 @@ impl AbortedTxns {
         self.unstored_from.get_or_insert(last_offset);
     }
 
-    /// The log ends at `end` now: markers from there on did not get in.
+    /// Removes the entries whose markers are at or after `end`, the new end of the log.
     pub(crate) fn truncate(&mut self, end: Offset) {
         if self.entries.range(end..).next().is_some() {
             self.entries.split_off(&end);
@@ -247,14 +248,15 @@ impl AbortedTxns {
         }
     }
 
-    /// Segments below `start` are gone, and their files with them.
+    /// Removes the entries of the deleted segments below `start`.
     pub(crate) fn drop_below(&mut self, start: Offset) {
         if self.entries.first_key_value().is_some_and(|(last, _)| *last < start) {
             self.entries = self.entries.split_off(&start);
         }
     }
 
-    /// Compaction has rewritten a range: of the entries there, only those of `markers` (ascending) stay.
+    /// Keeps only the entries of `markers`, which is sorted, within a range that compaction
+    /// rewrote.
     pub(crate) fn retain_within(&mut self, range: Range<Offset>, markers: &[Offset]) {
         if self.is_holding() {
             self.entries
@@ -262,10 +264,11 @@ impl AbortedTxns {
         }
     }
 
-    /// Recovery has read the log's end. Where nothing says otherwise there were never transactions.
+    /// Updates the state after recovery. Without entries or files, the log has no aborted
+    /// transactions.
     ///
-    /// - `has_files`: the folder has index files with entries.
-    /// - `is_clean`: the last process left the files in order.
+    /// - `has_files` is true if the directory has non-empty index files.
+    /// - `is_clean` is true if the last process shut down cleanly.
     pub(crate) fn end_recovery(&mut self, has_files: bool, is_clean: bool) {
         if self.entries.is_empty() && !has_files {
             *self = Self::none();
@@ -274,20 +277,20 @@ impl AbortedTxns {
         }
     }
 
-    /// Gives the memory back of what the files hold.
+    /// Frees the in-memory entries if they are all stored.
     pub(crate) fn shrink(&mut self) {
         if self.is_holding() && self.is_loaded() && self.is_stored() {
             *self = Self::unloaded();
         }
     }
 
-    /// True if [`Self::shrink`] has something to give back.
+    /// Returns whether [`Self::shrink`] has memory to free.
     pub(crate) fn is_holding(&self) -> bool {
         !self.entries.is_empty()
     }
 }
 
-/// Whether a file of the folder is an index with entries.
+/// Returns whether a directory entry is a non-empty transaction index.
 pub(crate) fn has_entries(entry: &DirEntry) -> bool {
     !entry.is_dir
         && entry.length > 0

@@ -1,21 +1,22 @@
-//! What a leader demands of a produced batch before it appends it.
+//! Validates a produced batch before the leader appends it.
 //!
-//! Two strictnesses. [`Strictness::Header`] checks the header, the CRC over everything, the counts
-//! and the window of timestamps as the header states them: work that does not depend on what the
-//! records are. [`Strictness::Full`] opens every batch and checks every record, as Kafka does.
-//! Some batches are opened in both: where the topic is compacted (each record needs a key), where
-//! it has a codec of its own, where packed records may have less than any size, and where the header
-//! looks wrong, so that the answer names records.
+//! There are two levels. [`Strictness::Header`] checks the header, the CRC of the whole batch, the
+//! counts and the header's timestamps, none of which requires decoding records.
+//! [`Strictness::Full`] decodes and checks every record, as Kafka does.
 //!
-//! The order of the checks is Kafka's, so that a batch with two faults gets Kafka's error:
+//! Both levels decode the records if the topic is compacted (every record needs a key), if it has
+//! its own codec, if it limits the size of decompressed records, or if the header looks wrong, so
+//! that the response can identify the bad records.
+//!
+//! The checks run in Kafka's order, so that a batch with two faults gets the same error:
 //!
 //! ```text
 //! one batch there ▸ magic ▸ zstd known to the client ▸ not two ▸ base offset 0 ▸ size ▸ CRC ▸ codec
 //!   ▸ offsets and count ▸ no control ▸ sequence ▸ records: readable, key, timestamp ▸ size again
 //! ```
 //!
-//! What needs the partition's state (duplicates, epochs) is [`crate::producer_state`]'s. This file
-//! allocates only where a batch is opened, and can run on any shard before the owner is asked.
+//! [`crate::producer_state`] makes the checks that need partition state (duplicates and epochs).
+//! This module allocates only when it decodes records, and can run on any shard.
 
 mod error;
 
@@ -37,41 +38,40 @@ use crate::record::{Record, RecordIter};
 
 pub use error::{ProduceError, REJECTIONS_MAX, Rejection, RejectionReason};
 
-/// Most bytes that a batch may unpack to when it is opened: about 100 times the largest batch
-/// that the default `max.message.bytes` lets in. Kafka streams and has no such limit.
+/// The maximum decompressed size of a batch, about 100 times the default `max.message.bytes`. Kafka
+/// decompresses as a stream and has no such limit.
 pub const UNPACKED_BYTES_MAX: usize = 128 << 20;
 
-/// The largest value of `max.decompressed.message.bytes`, and its default: no limit.
+/// The maximum and default value of `max.decompressed.message.bytes`, which means no limit.
 pub const RECORD_BYTES_UNLIMITED: usize = 2_147_483_639;
 
-/// The first Produce version whose clients know zstd (KIP-110).
+/// The first Produce version that supports zstd (KIP-110).
 const PRODUCE_VERSION_ZSTD: i16 = 7;
 
-/// The smallest `batch_length` of any format version; anything below is corrupt before the magic
-/// is looked at.
+/// The smallest `batch_length` of any format. A smaller value is corrupt regardless of the magic.
 const BATCH_LENGTH_ANY_MIN: i32 = 14;
 
-/// How deep a batch is looked into.
+/// How thoroughly a batch is validated.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Strictness {
-    /// Header, CRC, counts.
+    /// Checks the header, the CRC and the counts.
     #[default]
     Header,
-    /// Every record, as Kafka.
+    /// Also checks every record, as Kafka does.
     Full,
 }
 
 /// `compression.type` of the topic.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum CompressionPolicy {
-    /// `producer`: batches stay as they came.
+    /// `producer`: batches are stored as received.
     #[default]
     Producer,
-    /// Any other value: a batch in another codec is packed anew.
+    /// Any other value: a batch with a different codec is recompressed.
     Topic {
         /// The topic's codec; `Codec::None` for `uncompressed`.
         codec: Codec,
-        /// How hard it works.
+        /// The topic's compression level.
         level: Level,
     },
 }
@@ -79,32 +79,33 @@ pub enum CompressionPolicy {
 /// Whether the topic's `cleanup.policy` lists `compact`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Keys {
-    /// Records may have no key.
+    /// Records may have a null key.
     #[default]
     Optional,
-    /// The topic is compacted: every record has a key.
+    /// The topic is compacted, so every record must have a key.
     Required,
 }
 
-/// The topic's rules.
+/// The topic settings that apply to validation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ValidationRules {
-    /// How deep to look.
+    /// Whether to check only the header or every record.
     pub strictness: Strictness,
-    /// `max.message.bytes`: most bytes of one batch as it is stored.
+    /// `max.message.bytes`: the maximum size of a batch as stored.
     pub message_bytes_max: usize,
-    /// `max.decompressed.message.bytes`: most bytes of one record of a packed batch, its length in
-    /// front not counted. Records of a plain batch are bounded by [`Self::message_bytes_max`] alone.
+    /// `max.decompressed.message.bytes`: the maximum size of a record in a compressed batch,
+    /// without its length prefix. Uncompressed records are limited only by
+    /// [`Self::message_bytes_max`].
     pub record_bytes_max: usize,
-    /// `message.timestamp.type`.
+    /// `message.timestamp.type`: whether the producer or the broker sets timestamps.
     pub timestamp_type: TimestampType,
     /// `message.timestamp.before.max.ms`: how far a timestamp may lie in the past.
     pub timestamp_before_max_ms: i64,
     /// `message.timestamp.after.max.ms`: how far a timestamp may lie in the future.
     pub timestamp_after_max_ms: i64,
-    /// Whether keys are needed.
+    /// Whether every record must have a key.
     pub keys: Keys,
-    /// `compression.type`.
+    /// `compression.type`: the codec in which batches are stored.
     pub compression: CompressionPolicy,
 }
 
@@ -125,65 +126,66 @@ impl Default for ValidationRules {
     }
 }
 
-/// Who sent the batch.
+/// The sender of a batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Origin {
-    /// A client, with this version of Produce.
+    /// A client sent the batch in a Produce request.
     Client {
-        /// The request's version; 3 or more.
+        /// The Produce version, which is at least 3.
         produce_version: i16,
     },
-    /// A coordinator of this broker: control batches are its business, sequences are not.
+    /// A coordinator on this broker sent the batch. It may write control batches and needs no
+    /// sequence numbers.
     Coordinator,
 }
 
 /// What stamping does to a batch's timestamps.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TimestampPlan {
-    /// They stay; 16 bytes are stamped.
+    /// The timestamps are kept, and 16 bytes are stamped.
     Keep,
-    /// The header was wrong about them, 61 bytes are stamped.
+    /// The header's timestamp fields are corrected, and 61 bytes are stamped.
     Repair(Timestamps),
-    /// The time of the append, 61 bytes are stamped.
+    /// The append time is set, and 61 bytes are stamped.
     LogAppendTime,
 }
 
-/// How a log judges a batch by what it knows of the producer.
+/// The producer state checks that the log applies to a batch.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum ProducerRules {
-    /// By epoch and sequence; a marker by its epoch, which may be the known one.
+    /// The epoch and sequence number are checked. A marker may have the current epoch.
     #[default]
     Numbered,
-    /// By epoch alone: group coordinators begin each batch at sequence 0.
+    /// Only the epoch is checked, because group coordinators start every batch at sequence 0.
     Unnumbered,
-    /// A marker with an epoch that was raised for it. One of the known epoch ends no transaction, which is
-    /// a later one. Source: KIP-890.
+    /// The batch is a marker that bumps the epoch. If it has the current epoch, it must not end the
+    /// open transaction, which is a later one. Source: KIP-890.
     Raised,
 }
 
-/// A batch that may be appended, and what is known of it.
+/// A batch that passed validation and may be appended.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ValidatedBatch {
-    /// The header of [`Self::bytes`], not stamped.
+    /// The header of [`Self::bytes`], before stamping.
     pub header: BatchHeader,
-    /// The batch exactly: a slice of the frame, or a new batch if it was packed anew.
+    /// The batch's bytes: a slice of the request frame, or a new buffer if it was recompressed.
     pub bytes: Bytes,
     /// What stamping does to the timestamps.
     pub timestamps: TimestampPlan,
-    /// How its producer is judged.
+    /// The producer state checks that apply to the batch.
     pub producer_rules: ProducerRules,
 }
 
 impl ValidatedBatch {
-    /// A batch that this process has made itself.
+    /// Wraps a batch that this process built itself, without validating it.
     pub fn own(bytes: Bytes, producer_rules: ProducerRules) -> Self {
         let header = BatchHeader::parse(&bytes).expect("the builder makes whole batches");
         Self { header, bytes, timestamps: TimestampPlan::Keep, producer_rules }
     }
 
-    /// The header to write in place of the front of [`Self::bytes`].
+    /// Returns the header that replaces the start of [`Self::bytes`] when it is written.
     ///
-    /// - `appended`: the time of the append; used if the topic's timestamps are LogAppendTime.
+    /// `appended` is the append time, which is used if the topic uses LogAppendTime.
     pub fn stamp(
         &self,
         base_offset: Offset,
@@ -201,7 +203,7 @@ impl ValidatedBatch {
         }
     }
 
-    /// What Produce answers as `log_append_time`: the time, or -1 with CreateTime.
+    /// Returns the `log_append_time` of the Produce response, which is -1 with CreateTime.
     pub const fn log_append_time(&self, appended: WallMs) -> WallMs {
         match self.timestamps {
             TimestampPlan::Keep | TimestampPlan::Repair(_) => WallMs(NO_TIMESTAMP),
@@ -210,10 +212,10 @@ impl ValidatedBatch {
     }
 }
 
-/// Checks what a Produce request holds for one partition.
+/// Validates one partition's data in a Produce request.
 ///
-/// - `records`: the partition's bytes; a torn batch behind a whole one is cut off, as in Kafka.
-/// - `now`: the wall clock, for the window of timestamps.
+/// - `records` is that data. As in Kafka, a partial batch after a complete one is dropped.
+/// - `now` is the wall-clock time against which timestamps are checked.
 pub fn validate(
     records: &Bytes,
     origin: Origin,
@@ -254,14 +256,14 @@ pub fn validate(
     open(records, &view, (codec, target), rules, now)
 }
 
-/// The only batch in `records`.
+/// Returns the batch in `records`, which must hold exactly one.
 fn single_batch(records: &Bytes, origin: Origin) -> Result<BatchView<'_>, ProduceError> {
     let Some(length) = next_batch_bytes(records)? else { return Err(ProduceError::Empty) };
     let magic = i8::from_be_bytes([records[MAGIC_AT]]);
     if magic != MAGIC {
         return Err(ProduceError::OldMagic { magic });
     }
-    // A length between the smallest of any version and a header of this one.
+    // This fails for a length that is valid in an older format but shorter than a v2 header.
     let view = BatchView::first(&records[..length]).map_err(ProduceError::Corrupt);
     if let (Ok(view), Origin::Client { produce_version }) = (&view, origin)
         && produce_version < PRODUCE_VERSION_ZSTD
@@ -275,7 +277,8 @@ fn single_batch(records: &Bytes, origin: Origin) -> Result<BatchView<'_>, Produc
     view
 }
 
-/// Length of the whole batch of any version at the front of `bytes`; `None` if it is cut.
+/// Returns the length of the batch of any format at the start of `bytes`, or `None` if it is
+/// truncated.
 fn next_batch_bytes(bytes: &[u8]) -> Result<Option<usize>, ProduceError> {
     let Some(front) = bytes.first_chunk::<LOG_OVERHEAD_BYTES>() else { return Ok(None) };
     let [.., a, b, c, d] = *front;
@@ -318,7 +321,7 @@ fn check_client_header(header: &BatchHeader) -> Result<(), ProduceError> {
     Ok(())
 }
 
-/// The codec that the batch is to be stored in. Control batches stay unpacked if they came so.
+/// Returns the codec in which to store the batch. Uncompressed control batches stay uncompressed.
 fn target_of(header: &BatchHeader, codec: Codec, rules: &ValidationRules) -> (Codec, Level) {
     match rules.compression {
         CompressionPolicy::Topic { codec: target, level }
@@ -330,7 +333,7 @@ fn target_of(header: &BatchHeader, codec: Codec, rules: &ValidationRules) -> (Co
     }
 }
 
-/// True if the header says something about time that the records must confirm or be blamed for.
+/// Returns whether the header's timestamp fields look invalid, so the records must be checked.
 fn is_time_doubtful(header: &BatchHeader, rules: &ValidationRules, now: WallMs) -> bool {
     if header.timestamp_type() == TimestampType::LogAppendTime {
         return true;
@@ -349,7 +352,7 @@ fn is_outside(timestamp: i64, rules: &ValidationRules, now: WallMs) -> bool {
     age > rules.timestamp_before_max_ms || age.wrapping_neg() > rules.timestamp_after_max_ms
 }
 
-/// Checks every record of the batch, and packs it anew where the topic or the client asks for it.
+/// Checks every record, and rebuilds the batch if the topic's codec or its offsets require it.
 fn open(
     records: &Bytes,
     view: &BatchView<'_>,
@@ -375,8 +378,8 @@ fn open(
             if is_right { TimestampPlan::Keep } else { TimestampPlan::Repair(times) }
         }
     };
-    // Kafka counts the offsets inside a packed batch anew if a client left gaps, and looks at
-    // those of a plain batch never.
+    // Kafka renumbers the offsets in a compressed batch that has gaps, and never checks those of an
+    // uncompressed batch.
     let keeps_offsets = codec == Codec::None || found.offsets == InnerOffsets::Consecutive;
     if target.0 == codec && keeps_offsets {
         let bytes = records.slice(..view.bytes.len());
@@ -387,7 +390,7 @@ fn open(
     check_size(bytes.len(), rules)?;
     let header = BatchHeader::parse(&bytes).map_err(ProduceError::Corrupt)?;
     let timestamps = match timestamps {
-        // The new header was made from the records and is right.
+        // The new header was computed from the records, so it is correct.
         TimestampPlan::Keep => TimestampPlan::Keep,
         TimestampPlan::Repair(_) if header.max_timestamp == found.max_timestamp.0 => {
             TimestampPlan::Keep
@@ -404,7 +407,7 @@ enum InnerOffsets {
     Other,
 }
 
-/// What the records say about their batch.
+/// The facts about a batch that were collected from its records.
 struct Found {
     max_timestamp: WallMs,
     offsets: InnerOffsets,
@@ -470,7 +473,7 @@ fn rejection_of(
         .then_some(RejectionReason::LogAppendTime)
 }
 
-/// The same records at consecutive offsets in another codec.
+/// Rebuilds a batch with consecutive offsets and the given codec.
 fn rebuild(
     header: &BatchHeader,
     body: &[u8],

@@ -1,24 +1,26 @@
-//! A write-ahead log: one sync for what many logs have written.
+//! The write-ahead log (WAL), which makes the writes of many logs durable with one fsync.
 //!
-//! ```text
-//!  a log's write ends ─▶ a copy gathers ─▶ one write, one sync ─▶ Safe: its producers are answered
-//!  a half is full ─▶ on in the other ─▶ the logs of the full one sync themselves ─▶ a new head frees it
-//! ```
+//! When a log's write completes, a copy is added to the current group. Each group takes one write
+//! and one fsync, after which its logs get `Safe` and acknowledge their producers.
 //!
-//! - The file is filled once and then only written over: its syncs need nothing of the filesystem's journal,
-//!   and no room.
-//! - It is a shortcut and never in the way. A write that it does not take (it is being made, is full, has
-//!   failed) is synced by its own log.
-//! - One operation is under way at a time. Under load a group may wait for more (`wal/linger.rs`).
+//! The file has two halves. When one is full, writing continues in the other. The logs with data in
+//! the full half then sync their own files, and a new header marks that half as free.
+//!
+//! - The file is filled with zeros once and then only overwritten, so its syncs need neither the
+//!   file system's journal nor free space.
+//! - The WAL is only an optimization. If it rejects a write, because it is being created, is full
+//!   or has failed, the partition's log syncs that write itself.
+//! - One operation is in flight at a time. Under load, a group may wait for more writes
+//!   (`wal/linger.rs`).
+//!
 //!
 //! | Phase | Until | Then |
 //! | --- | --- | --- |
 //! | `Making` | the file is filled and durable | `Open`; after an error `Ending` |
 //! | `Open` | an error, or [`Wal::close`] | `Ending` |
-//! | `Ending` | its logs are synced, and the file is durably removed | `Gone`; after an error `Left` |
 //!
-//! Not here: a log's side of it (`wal/cover.rs`, `wal/held.rs`), the start after a crash (`wal/replay.rs`), and
-//! why no record is lost (FORMAT.md).
+//! `wal/cover.rs` and `wal/held.rs` implement the partition log's side, and `wal/replay.rs`
+//! implements crash recovery. `docs/FORMAT.md` explains why no record is lost.
 
 mod cover;
 pub mod format;
@@ -40,63 +42,65 @@ pub use crate::wal::held::HeldBatches;
 use crate::wal::linger::Linger;
 use crate::wires::Outcome;
 
-/// Where a write-ahead log is made, and how.
+/// The location and parameters of a new write-ahead log.
 #[derive(Clone, Debug)]
 pub struct WalSpec {
-    /// Of all its ops.
+    /// The token of all its operations.
     pub token: Token,
-    /// The log dir.
+    /// The log directory that holds the file.
     pub dir: PathBuf,
-    /// Makes its name one that no other has.
+    /// A number that makes the file name unique.
     pub unique: u64,
-    /// A number that no client can know.
+    /// A secret number that keeps clients from forging groups in record data.
     pub salt: u64,
-    /// Room for entries, bytes; at most [`WAL_BYTES_MAX`].
+    /// The capacity for entries in bytes, at most [`WAL_BYTES_MAX`].
     pub bytes: u64,
     /// The system's page size, in bytes. Writes are padded to the end of a page.
     pub page_bytes: u64,
 }
 
-/// What a log is told, by [`crate::Log::on_wal`].
+/// The write-ahead log's response to a partition log, delivered through [`crate::Log::on_wal`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WalResponse {
-    /// The write that ends at this offset is durable here.
+    /// The write that ends at this offset is durable in the write-ahead log.
     Safe(Offset),
-    /// It is not: the log has to sync it.
+    /// The write that ends at this offset was rejected, so the partition log must sync it.
     Refused(Offset),
-    /// No start will repeat any of its writes; or why that cannot be promised.
+    /// The log's writes will never be replayed, or the error that prevents this guarantee.
     Voided(Result<(), IoError>),
 }
 
-/// See the file's head.
+/// A shard's write-ahead log in one log directory. The module documentation describes it.
 #[derive(Debug)]
 pub struct Wal {
     spec: WalSpec,
     phase: Phase,
     step: Option<Step>,
     file: Option<FileRef>,
-    /// As it is durable.
+    /// The last header that is known to be durable.
     head: Head,
-    /// The one that is written: the head's oldest or the next.
+    /// The generation being written, which is the header's oldest generation or the next.
     generation: u64,
-    /// Bytes of its half that are taken.
+    /// The number of bytes used in the current half.
     used_bytes: u64,
-    /// That half had no room for a write.
+    /// Whether the current half has rejected a write for lack of space.
     has_refused: bool,
     gathered: Group,
     linger: Linger,
-    /// What is answered once the gathered group is durable, and once the one under way is.
+    /// The responses due when the collected group is durable. `in_flight` has those of the
+    /// in-flight group.
     waiting: Vec<(LogId, WalResponse)>,
     in_flight: Vec<(LogId, WalResponse)>,
     responses: Vec<(LogId, WalResponse)>,
-    /// The logs with writes in this generation, and in the one before it, and where those end.
+    /// The logs with writes in this generation and their end offsets. `previous` has the last
+    /// generation's.
     current: BTreeMap<LogId, Offset>,
     previous: BTreeMap<LogId, Offset>,
-    /// Logs that have to sync before a half, or the file, can go.
+    /// The logs that must sync before a half can be reused or the file removed.
     behind: BTreeMap<LogId, Offset>,
 }
 
-/// The table is in the file's head.
+/// The lifecycle phase of the file. The module documentation lists the transitions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Phase {
     Making,
@@ -106,28 +110,28 @@ enum Phase {
     Left(IoError),
 }
 
-/// The operation that is under way.
+/// The operation in flight.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Step {
     Create,
-    /// Zeros, up to this byte.
+    /// Writing zeros up to this position.
     Fill(u64),
     Head(Head),
     Group,
-    /// Of a head, or of a group.
+    /// Syncing a header, or a group if it is `None`.
     Sync(Option<Head>),
     SyncName,
     Remove,
     SyncRemoval,
 }
 
-/// Whether a file of a log dir is a write-ahead log.
+/// Returns whether a file name in a log directory is that of a write-ahead log.
 pub fn is_wal_name(name: &str) -> bool {
     name.starts_with(NAME_PREFIX) && name.ends_with(NAME_SUFFIX)
 }
 
 impl Wal {
-    /// Begins to make one. Completions with its token come to [`Self::on_completion`].
+    /// Starts creating the file. Completions with its token must go to [`Self::on_completion`].
     pub fn create<M>(spec: WalSpec, ops: &mut Vec<Op<M>>) -> Self {
         assert!(spec.bytes <= WAL_BYTES_MAX, "a write-ahead log of {} bytes", spec.bytes);
         let wal = Self {
@@ -152,47 +156,48 @@ impl Wal {
         wal
     }
 
-    /// Its file.
+    /// Returns the path of the file.
     pub fn path(&self) -> PathBuf {
         self.spec.dir.join(format!("{NAME_PREFIX}{:016x}{NAME_SUFFIX}", self.spec.unique))
     }
 
-    /// Its room for entries, bytes.
+    /// Returns the capacity for entries in bytes.
     pub const fn bytes(&self) -> u64 {
         self.spec.bytes
     }
 
-    /// About how many logs write to it.
+    /// Returns the approximate number of logs that write to it.
     pub fn log_count(&self) -> usize {
         self.current.len().max(self.previous.len())
     }
 
-    /// Whether it does not take writes yet.
+    /// Returns whether the file is still being created, so that writes are rejected.
     pub fn is_making(&self) -> bool {
         self.phase == Phase::Making
     }
 
-    /// Whether an operation is under way.
+    /// Returns whether an operation is in flight.
     pub const fn is_busy(&self) -> bool {
         self.step.is_some()
     }
 
-    /// Whether that is the write of a group, whose sync follows.
+    /// Returns whether a group is being written. Its sync follows.
     pub fn is_writing_group(&self) -> bool {
         self.step == Some(Step::Group)
     }
 
-    /// Whether that is the write of a group which has waited for more.
+    /// Returns whether the group being written waited for more writes first.
     pub fn is_writing_lingered(&self) -> bool {
         self.is_writing_group() && self.linger.has_waited()
     }
 
-    /// Whether its file is durably removed.
+    /// Returns whether the file has been durably removed.
     pub fn is_gone(&self) -> bool {
         self.phase == Phase::Gone
     }
 
-    /// Takes a copy of a write that ends at `end`; `Safe` or `Refused` follows. False if it is refused at once.
+    /// Adds a copy of a write that ends at `end`. `Safe` or `Refused` follows. Returns false if the
+    /// write is rejected immediately.
     pub fn append(
         &mut self,
         now: Mono,
@@ -219,7 +224,8 @@ impl Wal {
         is_taken
     }
 
-    /// Room is kept for a void of each log that has writes here: those cannot be refused.
+    /// Returns whether a write fits. Space is reserved for one void entry per log, because those
+    /// cannot be rejected.
     fn has_room_for(&self, bytes: u64) -> bool {
         let entries = self.current.len() + self.previous.len() + 2;
         let kept = (entries * (GROUP_FRONT_BYTES + ENTRY_FRONT_BYTES)) as u64;
@@ -231,7 +237,7 @@ impl Wal {
         (self.used_bytes, self.has_refused) = (0, false);
         self.previous = std::mem::take(&mut self.current);
         self.behind.clone_from(&self.previous);
-        // What has gathered goes into the new half.
+        // The collected group will be written to the new half.
         for (log, response) in &self.waiting {
             if let WalResponse::Safe(end) = response {
                 self.current.insert(*log, *end);
@@ -239,8 +245,8 @@ impl Wal {
         }
     }
 
-    /// Takes back all writes of a log that has synced them, or is deleted; `Voided` follows, and no other
-    /// answer that was due.
+    /// Invalidates all writes of a log that has synced them or is being deleted. `Voided` follows,
+    /// and the log's other pending responses are dropped.
     pub fn void(&mut self, log: LogId) {
         let is_named = self.current.remove(&log).or(self.previous.remove(&log)).is_some();
         self.behind.remove(&log);
@@ -261,7 +267,7 @@ impl Wal {
         }
     }
 
-    /// Takes nothing more; the file goes once its logs have synced all that is in it.
+    /// Stops accepting writes. The file is removed once its logs have synced all its content.
     pub fn close(&mut self) {
         if !matches!(self.phase, Phase::Making | Phase::Open) {
             return;
@@ -279,13 +285,15 @@ impl Wal {
         }
     }
 
-    /// Asks the logs whose turn it is to sync their own files.
+    /// Makes the logs that are due sync their own files.
     ///
-    /// - `has_synced`: whether a log has done so up to an offset; if not, it is to begin.
+    /// `has_synced` returns whether a log has synced up to an offset, and must start that sync if
+    /// not.
     ///
-    /// They keep step with the filling of the other half, and are through when a quarter of that is left: each
-    /// sync takes the disk from those who wait, and many in a row would stand in every answer of that time.
-    /// None is asked while a group is under way: the disk is free when one has ended.
+    /// The syncs are paced with the filling of the other half, and finish when a quarter of it is
+    /// left. Each sync competes with waiting producers for the disk, so a burst would delay every
+    /// response during that time. No sync is started while a group is in flight, because the disk
+    /// is idle right after one.
     pub fn urge(&mut self, mut has_synced: impl FnMut(LogId, Offset) -> bool) {
         if self.is_busy() {
             return;
@@ -307,8 +315,8 @@ impl Wal {
         }
     }
 
-    /// How many logs of the full half need not have synced yet. With many logs and little room the other one
-    /// refuses writes early, and fills no further.
+    /// Returns how many logs of the full half may still postpone their sync. With many logs and
+    /// little space, the other half rejects writes early and fills no further, so all are due.
     fn logs_not_due(&self) -> usize {
         let way = self.head.half_bytes / 4 * 3;
         let is_filling = self.phase == Phase::Open && !self.has_refused;
@@ -317,12 +325,12 @@ impl Wal {
         usize::try_from(logs).expect("no more than there are")
     }
 
-    /// When [`Self::end_turn`] is due, though nothing has happened.
+    /// Returns when [`Self::end_turn`] must be called even if nothing happens.
     pub fn next_deadline(&self) -> Option<Mono> {
         self.linger.deadline().filter(|_| self.phase == Phase::Open && !self.is_busy())
     }
 
-    /// Begins what is next, if nothing is under way.
+    /// Starts the next operation if none is in flight.
     pub fn end_turn<M>(&mut self, now: Mono, ops: &mut Vec<Op<M>>) {
         if self.is_busy() {
             return;
@@ -351,20 +359,21 @@ impl Wal {
         }
     }
 
-    /// Zeros up to the end of the page, within the half. To write a part of a page that has left the cache, the
-    /// kernel would read it first, and the shard stand still for that.
+    /// Returns zeros that pad a write to the end of its page, within the half. For a partial write
+    /// to an uncached page the kernel would read the page first, which would block the shard.
     fn padding_from(&self, end: u64) -> Bytes {
         let bytes = end.next_multiple_of(self.spec.page_bytes) - end;
         let bytes = bytes.min(self.head.half_bytes - self.used_bytes).min(ZEROS.len() as u64);
         Bytes::from_static(&ZEROS[..usize::try_from(bytes).expect("less than a page")])
     }
 
-    /// What logs are to be told, in order.
+    /// Moves the pending responses for partition logs into `responses`, in order.
     pub fn take_responses(&mut self, responses: &mut Vec<(LogId, WalResponse)>) {
         responses.append(&mut self.responses);
     }
 
-    /// Takes the completion of its operation. After an `Err`, which is for the operator, it takes nothing more.
+    /// Handles the completion of its operation. After an error, which the caller should log, it
+    /// accepts no more writes.
     pub fn on_completion<M>(
         &mut self,
         now: Mono,
@@ -406,7 +415,8 @@ impl Wal {
         result
     }
 
-    /// Reserved blocks would not do: the first write to each changes what the filesystem has to sync.
+    /// Writes the next block of zeros. Preallocation is not enough, because the first write to each
+    /// block would change metadata that the file system has to sync.
     fn fill<M>(&mut self, position: u64, ops: &mut Vec<Op<M>>) {
         let left = usize::try_from(self.head.file_bytes() - position).unwrap_or(usize::MAX);
         if left == 0 {
@@ -441,16 +451,16 @@ impl Wal {
     }
 }
 
-/// The largest write-ahead log, bytes: a start holds one in memory.
+/// The maximum size of a write-ahead log in bytes. Startup loads a whole file into memory.
 pub const WAL_BYTES_MAX: u64 = 1 << 30;
-/// Logs that sync at the same time to free a half, where there is a hurry.
+/// The maximum number of logs that sync concurrently to free a half.
 const SYNCING_LOGS_MAX: usize = 32;
 const NAME_PREFIX: &str = "millrace-";
 const NAME_SUFFIX: &str = ".wal";
-/// One write of the filling. The page cache keeps a file in pieces as large as its first writes were, and
-/// looks at all of a piece to sync a part of it.
+/// The size of each write that fills the file. The page cache uses folios as large as the first
+/// writes, and processes a whole folio to sync any part of it.
 const FILL_BYTES: usize = 32 << 10;
-/// Enough for one write of the filling, and to pad a page of 64 KiB.
+/// Enough zeros for one fill write, or to pad a 64 KiB page.
 static ZEROS: [u8; 64 << 10] = [0; 64 << 10];
 
 #[cfg(test)]
@@ -464,7 +474,7 @@ mod tests {
         LogId { topic: Uuid(7), index }
     }
 
-    /// With halves of 4,000 bytes, of which one is full with writes of 300 logs.
+    /// Creates a write-ahead log with 4,000-byte halves, one of them full with writes of 300 logs.
     fn half_full() -> Wal {
         let token = Token { owner: 0, seq: 0 };
         let spec = WalSpec {

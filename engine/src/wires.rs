@@ -1,7 +1,7 @@
-//! What a log has under way: tokens out, purposes back.
+//! Tracks a log's in-flight I/O by mapping each token to the purpose of its operation.
 //!
-//! Each part of the log asks for a token for what it wants done, and finds out by it what a completion
-//! is of. Not here: what follows from one, which `turn.rs` knows.
+//! Each component requests a token for an operation, and the token later identifies the completion.
+//! `turn.rs` dispatches the completion to its handler.
 
 use std::path::PathBuf;
 
@@ -11,11 +11,11 @@ use crate::Offset;
 use crate::retention::janitor::Doom;
 use crate::txn_index::TxnIndexStep;
 
-/// What an op was for; found again by its token.
+/// The purpose of an in-flight operation.
 #[derive(Clone, Debug)]
 pub(crate) enum Pending {
     DirectoryMade,
-    /// Whose the folder is that is there already.
+    /// Reading `partition.metadata` to find the owner of an existing directory.
     DirectoryLookedAt,
     MetadataWritten,
     EpochsWritten,
@@ -32,7 +32,7 @@ pub(crate) enum Pending {
         base: Offset,
     },
     Written,
-    /// What was held is in the segment.
+    /// Writing held batches to the segment.
     Followed,
     Truncation,
     TruncationSynced,
@@ -91,12 +91,12 @@ pub(crate) enum Pending {
     },
     Recovery(crate::recovery::state::Step),
     Compaction(crate::compaction::state::Step),
-    /// A segment's `.log` was renamed, or removed at once.
+    /// Renaming or removing a deleted segment's `.log` file.
     LogDoomed {
         base: Offset,
         how: Doom,
     },
-    /// Another of its files was renamed to be removed later.
+    /// Renaming another file of a deleted segment, for later removal.
     Doomed {
         file: PathBuf,
     },
@@ -110,12 +110,12 @@ pub(crate) enum Pending {
 }
 
 impl Pending {
-    /// True for the ops that end before a full disk is probed.
+    /// Returns whether this operation must complete before a full disk is probed.
     pub(crate) const fn is_of_cutting(&self) -> bool {
         matches!(self, Self::Truncation | Self::TruncationSynced | Self::NextRemoved { .. })
     }
 
-    /// True for syncs of what the log consists of.
+    /// Returns whether this operation syncs a segment, an index or the directory.
     pub(crate) const fn is_sync(&self) -> bool {
         matches!(
             self,
@@ -135,7 +135,7 @@ pub(crate) enum IndexKind {
     Time,
 }
 
-/// Tokens out, purposes back.
+/// The table of a log's in-flight operations, keyed by token.
 #[derive(Debug)]
 pub(crate) struct Wires {
     pub(crate) owner: u32,
@@ -144,11 +144,11 @@ pub(crate) struct Wires {
 }
 
 impl Wires {
-    /// A token for an op that is for `pending`.
+    /// Registers an operation with the purpose `pending` and returns its token.
     pub(crate) fn token(&mut self, pending: Pending) -> Token {
         self.seq = self.seq.wrapping_add(1);
         if self.pending.capacity() == 0 {
-            // Of many logs most have one op at a time.
+            // Most logs have only one operation in flight, so extra capacity would be wasted.
             self.pending.reserve_exact(1);
         }
         self.pending.push((self.seq, pending));
@@ -164,18 +164,18 @@ impl Wires {
         Some(pending)
     }
 
-    /// True if an op for which `is_it` holds is under way.
+    /// Returns whether an operation that satisfies `is_it` is in flight.
     pub(crate) fn has(&self, is_it: impl Fn(&Pending) -> bool) -> bool {
         self.pending.iter().any(|(_, pending)| is_it(pending))
     }
 
-    /// Ops under way.
+    /// Returns the number of operations in flight.
     pub(crate) fn count(&self) -> usize {
         self.pending.len()
     }
 }
 
-/// A completion's outcome, whatever op it was of.
+/// The result carried by a completion of any kind.
 #[derive(Debug)]
 pub(crate) enum Outcome {
     Opened(Result<(millrace_io::FileRef, u64), IoError>),
@@ -208,7 +208,7 @@ impl Outcome {
         }
     }
 
-    /// The error, if the op failed for want of descriptors or memory.
+    /// Returns the error if the operation failed for lack of file descriptors or memory.
     pub(crate) fn exhausted(&self) -> Option<IoError> {
         let error = match self {
             Self::Opened(result) => result.as_ref().err(),
@@ -273,15 +273,15 @@ impl Outcome {
     }
 }
 
-/// A driver answered an op with another op's completion.
+/// The error for a completion of the wrong kind, which indicates a driver bug.
 const WRONG_KIND: IoError = IoError { kind: IoErrorKind::Other, errno: 0 };
 
-/// True for want of descriptors or memory.
+/// Returns whether the error reports a lack of file descriptors or memory.
 pub(crate) const fn is_exhausted(error: IoError) -> bool {
     matches!(error.kind, IoErrorKind::Exhausted)
 }
 
-/// True for failures that end when somebody frees something.
+/// Returns whether the error is temporary: a lack of disk space, file descriptors or memory.
 pub(crate) const fn may_pass(error: IoError) -> bool {
     matches!(error.kind, IoErrorKind::NoSpace | IoErrorKind::Exhausted)
 }

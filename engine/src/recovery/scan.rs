@@ -118,17 +118,17 @@ struct Body {
 struct Search {
     from: u64,
     reason: TruncationReason,
-    /// Holes end it, unless what is sought was promised to be there.
+    /// The hole detector. A hole ends the search, unless the missing data was reported durable.
     holes: Option<Holes>,
-    /// The length of the batch that it begins at is in doubt: what lies before the next batch has to
-    /// have this CRC. The other one is that of what was passed.
+    /// The expected CRC and the CRC of the data passed so far, if the first batch's length is
+    /// suspect. They must match where the next batch starts.
     crcs: Option<(u32, u32)>,
 }
 
 impl Scanner {
-    /// A scan from `position`, where a batch starts, to `end`.
+    /// Creates a scan from `position`, which is a batch boundary, to `end`.
     ///
-    /// - `expected`: the smallest offset that may come first.
+    /// `expected` is the lowest offset that the first batch may have.
     pub(crate) const fn new(position: u64, end: u64, expected: Offset) -> Self {
         Self {
             position,
@@ -151,37 +151,38 @@ impl Scanner {
         }
     }
 
-    /// The same, of a segment behind which another one starts at `limit`.
+    /// Limits the scan to offsets below `limit`, the base offset of the next segment.
     pub(crate) fn until(self, limit: Offset) -> Self {
         Self { limit, ..self }
     }
 
-    /// The same, of a log that is to end at `truncated_at`.
+    /// Ends the scan at `truncated_at`, where the log is to be truncated.
     pub(crate) fn truncated_at(self, truncated_at: Offset) -> Self {
         Self { truncated_at, ..self }
     }
 
-    /// The offset behind the last batch found.
+    /// Returns the offset after the last batch found.
     pub(crate) const fn next_offset(&self) -> Offset {
         self.next_offset
     }
 
-    /// Whether what it stopped at was never written as a whole, as far as can be told.
+    /// Returns whether the data at which the scan stopped appears to be a torn write.
     pub(crate) const fn is_torn(&self) -> bool {
         self.is_torn
     }
 
-    /// The end of what it stopped at, as far as headers told one.
+    /// Returns the end offset of the invalid batch at which the scan stopped, or 0 if it is
+    /// unknown.
     pub(crate) fn torn_end(&self) -> Offset {
         self.torn.map_or(Offset(0), |header| header.next_offset())
     }
 
-    /// Whether it has seen the whole file.
+    /// Returns whether the scan has reached the end of the file.
     pub(crate) const fn is_at_end(&self) -> bool {
         self.position == self.end
     }
 
-    /// What it wants.
+    /// Returns the byte range that the scan needs next, or its result.
     pub(crate) fn want(&self) -> Want {
         if let Some((position, reason)) = self.truncation {
             return Want::End { position, truncation: Some(reason) };
@@ -194,9 +195,9 @@ impl Scanner {
         Want::Read { position: self.position, length }
     }
 
-    /// Steps over the batch at which the scan stopped for its CRC, if it ends at or below `point`.
+    /// Skips the batch whose CRC mismatch stopped the scan, if it ends at or below `point`.
     ///
-    /// - Returns where it starts and its header; `None` if the scan did not stop, or not for that reason.
+    /// Returns its position and header, or `None` if the scan did not stop for that reason.
     pub(crate) fn skip_bad_batch(&mut self, point: Offset) -> Option<(u64, BatchHeader)> {
         let Some((_, TruncationReason::Crc)) = self.truncation else { return None };
         let (position, header) = *self.doubted.first()?;
@@ -212,10 +213,10 @@ impl Scanner {
         Some((position, header))
     }
 
-    /// A batch is out of order because the one before it has a wrong offset, which no CRC covers: takes
-    /// that one back and goes on from what was expected there.
+    /// Handles a batch that is out of order because the previous batch has a corrupt base offset,
+    /// which no CRC covers. The scan resumes with the offset that was expected before that batch.
     ///
-    /// - Returns where the wrong one starts and what was expected.
+    /// Returns the position of the corrupt batch and the expected offset.
     pub(crate) fn take_jump_back(&mut self) -> Option<(u64, Offset)> {
         let Some((position, TruncationReason::Order)) = self.truncation else { return None };
         let (wrong, expected) = self.jump.filter(|(_, it)| self.out_of_order >= *it)?;
@@ -226,7 +227,8 @@ impl Scanner {
         Some((wrong, expected))
     }
 
-    /// Searches for the next right batch behind what it stopped at; false if that was done already.
+    /// Starts a search for the next valid batch after the point where the scan stopped. Returns
+    /// false if that point was already searched or `scope` does not apply.
     pub(crate) fn search(&mut self, scope: Scope) -> bool {
         let Some((from, reason)) = self.truncation else { return false };
         if self.searched_from.replace(from) == Some(from) {
@@ -244,15 +246,14 @@ impl Scanner {
         true
     }
 
-    /// The file has grown: the scan goes on to `end`.
+    /// Extends the scan to `end` because the file has grown.
     pub(crate) fn extend(&mut self, end: u64) {
         self.end = self.end.max(end);
     }
 
-    /// Takes the bytes asked for.
+    /// Processes the bytes that the scan requested, and calls `found` for each batch in order.
     ///
-    /// - `bytes`: from the position asked for on; fewer than asked for mean the file is shorter.
-    /// - `found`: told each batch, in order.
+    /// If `bytes` is shorter than requested, the file is taken to end there.
     pub(crate) fn feed(&mut self, bytes: &[u8], found: &mut impl FnMut(Found<'_>)) {
         let Want::Read { length, .. } = self.want() else {
             return;
@@ -286,13 +287,14 @@ impl Scanner {
         }
     }
 
-    /// Ends the scan here, or at the first batch with a wrong CRC that no right one followed.
+    /// Ends the scan here, or at the first batch with a CRC mismatch that no valid batch followed.
     fn stop(&mut self, position: u64, reason: TruncationReason) {
         let first = self.doubted.first().map(|(position, _)| (*position, TruncationReason::Crc));
         self.truncation = Some(first.unwrap_or((position, reason)));
     }
 
-    /// Looks at the batch at the front of `rest`. Returns the bytes used; 0: read again from here.
+    /// Processes the batch at the start of `rest`. Returns the bytes consumed, or 0 to read again
+    /// from this position.
     fn step(&mut self, rest: &[u8], found: &mut impl FnMut(Found<'_>)) -> usize {
         let left = self.end - self.position;
         let is_rest_all = rest.len() as u64 == left;
@@ -357,7 +359,7 @@ impl Scanner {
         rest.len()
     }
 
-    /// Takes in more of a large batch. Returns the bytes used.
+    /// Processes the next part of a large batch. Returns the bytes consumed.
     fn stream(&mut self, body: Body, rest: &[u8], found: &mut impl FnMut(Found<'_>)) -> usize {
         let used = usize::try_from(body.left).unwrap_or(usize::MAX).min(rest.len());
         let more = &rest[..used];
@@ -382,7 +384,8 @@ impl Scanner {
         used
     }
 
-    /// A right batch: those with a wrong CRC before it stand between right ones, so they stay.
+    /// Accepts a valid batch. Preceding batches with a CRC mismatch now lie between valid ones, so
+    /// they are kept.
     fn take(
         &mut self,
         header: BatchHeader,
@@ -401,8 +404,8 @@ impl Scanner {
         found(Found { header, position, bytes, is_damaged: false, gap_from });
     }
 
-    /// Tells the batches with a wrong CRC at the end of what was read, before which a right one stands
-    /// and behind which one starts at `next`. Their own counts may be what is wrong with them.
+    /// Reports the pending batches with a CRC mismatch as damaged, given that the next batch starts
+    /// at `next`. Their offset ranges are clamped, because those may be the corrupt part.
     pub(crate) fn report_doubted(&mut self, next: Offset, found: &mut impl FnMut(Found<'_>)) {
         let doubted = std::mem::take(&mut self.doubted);
         let nexts = doubted.iter().skip(1).map(|(_, header)| header.base_offset).chain([next]);
@@ -416,7 +419,7 @@ impl Scanner {
         }
     }
 
-    /// A batch with a wrong CRC. If it has a hole it was never written as a whole.
+    /// Records a batch with a CRC mismatch. If it contains a hole, it is a torn write.
     fn doubt(&mut self, header: BatchHeader, position: u64, holes: Holes) {
         self.doubted.push((position, header));
         self.expected = header.base_offset.next();
@@ -428,7 +431,7 @@ impl Scanner {
         }
     }
 
-    /// Takes more bytes of a search.
+    /// Continues a search with more data.
     fn search_on(&mut self, mut search: Search, bytes: &[u8]) {
         let is_all = self.position + bytes.len() as u64 == self.end;
         let mut skip = usize::from(self.position == search.from);
@@ -467,7 +470,7 @@ impl Scanner {
 }
 
 impl Search {
-    /// Takes in what lies between its beginning and a place where a batch may start.
+    /// Processes the data between the start of the search and a candidate batch boundary.
     fn pass(&mut self, position: u64, bytes: &[u8]) {
         if let Some(holes) = &mut self.holes {
             holes.feed(bytes);
@@ -480,25 +483,26 @@ impl Search {
         }
     }
 
-    /// Whether a batch that ends here would be right, as far as that matters.
+    /// Returns whether a batch ending here has the expected CRC, or true if no CRC is expected.
     fn is_matched(&self) -> bool {
         self.crcs.is_none_or(|(wanted, crc)| wanted == crc)
     }
 }
 
-/// How far a search goes.
+/// How far a search for the next valid batch extends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Scope {
-    /// To the first hole: what lies behind it may be of the same power loss.
+    /// The search ends at the first hole, because the same power loss may affect the data after it.
     UntilHole,
-    /// To the end: what is sought was promised to be there.
+    /// The search extends to the end of the file, because the data was reported durable.
     All,
-    /// Of a batch that seems torn: to where it would be whole, if only its length were another one.
+    /// The search looks for the real end of a batch that only seems torn because of a corrupt
+    /// length.
     WholeBatch,
 }
 
 fn reason_of(rest: &[u8], error: BatchError) -> TruncationReason {
-    // A batch at offset 0 starts with zeros, too; a whole header of them is none.
+    // A batch at offset 0 also starts with zeros, so only an all-zero header counts as blank.
     if rest.len() >= HEADER_BYTES && rest[..HEADER_BYTES].iter().all(|byte| *byte == 0) {
         return TruncationReason::Blank;
     }

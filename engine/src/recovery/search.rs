@@ -1,32 +1,32 @@
-//! What bytes tell that are no right batch: whether they ever reached the disk, and where the next batch
-//! begins.
+//! Analyzes invalid segment data: whether it ever reached the disk, and where the next batch
+//! starts.
 //!
-//! A segment is only written at its end, so what a power loss took reads as zeros, from some batch's
-//! start or from a sector's start to a sector's end, to where the next write began, or to the end of the
-//! file. A byte that went bad later leaves no such hole: what lies behind it was there, and still is.
+//! Segments are append-only, so data lost in a power failure reads as zeros. Such a *hole* starts
+//! at a batch or sector boundary, and ends at a sector boundary, at the start of the next write or
+//! at the end of the file. Later corruption leaves no hole, and the data after it is still intact.
 
 use crate::batch::{ATTRIBUTES_AT, BatchHeader, HEADER_BYTES, MAGIC, MAGIC_AT, STAMP_BYTES};
 use crate::{Offset, crc};
 
-/// What a disk writes as a whole, bytes.
+/// The size in bytes of the unit that a disk writes atomically.
 const SECTOR_BYTES: u64 = 512;
-/// So many zeros at the end of a sector are a hole; records rarely end one with as many.
+/// This many zeros at the end of a sector count as a hole. Real records rarely have that many.
 const HOLE_BYTES: u64 = 16;
-/// Attributes that have a meaning in format 2.
+/// The attribute bits that are defined in format 2.
 const ATTRIBUTES: i16 = 0b0111_1111;
 
-/// Looks for holes in bytes that pass by.
+/// Detects holes in a stream of segment data.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Holes {
     from: u64,
     at: u64,
-    /// Zeros right before `at`.
+    /// The number of consecutive zeros directly before `at`.
     zeros: u64,
     has_any: bool,
 }
 
 impl Holes {
-    /// From this byte of the file on.
+    /// Creates a detector that starts at this file position.
     pub(super) const fn from(position: u64) -> Self {
         Self { from: position, at: position, zeros: 0, has_any: false }
     }
@@ -46,13 +46,14 @@ impl Holes {
         }
     }
 
-    /// So many zeros before `at` are a hole. Right behind the start of a batch, or behind the leader's
-    /// stamp, which is written as a piece of its own, fewer are enough: something else belongs there.
+    /// Returns how many zeros before `at` count as a hole. Fewer are enough directly after the
+    /// start of a batch or after the leader's stamp, which is written as a separate chunk, because
+    /// valid data is not zero there.
     fn hole_bytes(&self) -> u64 {
         HOLE_BYTES.min(self.unstamped_bytes())
     }
 
-    /// What has passed, without the leader's stamp.
+    /// Returns the number of bytes seen, excluding the leader's stamp.
     fn unstamped_bytes(&self) -> u64 {
         let passed = self.at - self.from;
         let stamp = STAMP_BYTES as u64;
@@ -63,41 +64,42 @@ impl Holes {
         self.has_any
     }
 
-    /// Whether there is a hole if the file ends here, within a sector: then all of it is one. A last record
-    /// may well end with zeros.
+    /// Returns whether there is a hole if the file ends here, inside a sector. The whole range must
+    /// then be zeros, because a valid last record may end in zeros.
     pub(super) fn has_any_before_end(&self) -> bool {
         self.has_any || self.zeros >= self.unstamped_bytes()
     }
 
-    /// Whether the sector that has begun is nothing but zeros. One alone is how most records end.
+    /// Returns whether the current partial sector is all zeros. One zero does not count, because
+    /// most records end with one.
     pub(super) const fn is_last_sector_blank(&self) -> bool {
         let begun = self.at % SECTOR_BYTES;
         begun > 1 && self.zeros >= begun
     }
 
-    /// Whether there is a hole if the next batch starts here: where a sync failed, the next write may
-    /// have been made into a page that had lost what was to be synced.
+    /// Returns whether there is a hole if the next batch starts here. After a failed fsync, the
+    /// next write may have gone into a page that had lost its unsynced data.
     pub(super) const fn has_any_before_batch(&self) -> bool {
         self.has_any || self.zeros >= HOLE_BYTES
     }
 }
 
-/// What a search came to in some bytes.
+/// The result of searching a buffer for a batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Hit {
-    /// No batch starts in them.
+    /// No batch starts in the buffer.
     None,
-    /// One may start here; it takes more bytes to tell.
+    /// A batch may start at this position, but more data is needed to verify it.
     Perhaps(usize),
-    /// A right one starts here.
+    /// A valid batch starts at this position.
     Batch(usize),
 }
 
-/// Looks for the first right batch in `bytes`, from `skip` on.
+/// Finds the first valid batch in `bytes`, starting at position `skip`.
 ///
-/// - `wanted`: no batch may start below the first of these offsets, or reach beyond the second.
-/// - `is_all`: nothing follows `bytes`.
-/// - A batch that is larger than what is read at once is not found; the one behind it is.
+/// - `wanted` is the offset range within which the batch must lie.
+/// - `is_all` is true if no data follows `bytes`.
+/// - A batch larger than one read is not found, but the batch after it is.
 pub fn find_batch(bytes: &[u8], skip: usize, wanted: (Offset, Offset), is_all: bool) -> Hit {
     let magic = MAGIC.to_be_bytes()[0];
     let mut at = skip;

@@ -1,4 +1,4 @@
-//! The scan of the segments behind the recovery point, one after the other.
+//! Scans the segments from the recovery point on, one at a time.
 
 use bytes::Bytes;
 use millrace_io::{FileRef, IoError, Op, OpenMode};
@@ -20,7 +20,7 @@ use crate::segment::{
 use crate::wires::may_pass;
 
 impl Log {
-    /// Finds the segment to start in, and reads its indexes.
+    /// Selects the first segment to scan and starts reading its indexes.
     pub(crate) fn begin_scan<M>(
         &mut self,
         recovery: &mut Recovery,
@@ -28,8 +28,8 @@ impl Log {
     ) -> Progress {
         let first = self.segments.first().map_or(Offset(0), |segment| segment.base_offset);
         if recovery.producers_from < first {
-            // What producers did in between is gone. To take them for unknown lets them go on; to
-            // go by what was known before would refuse their next batches.
+            // The records since the stored producer state are gone. Stale state would reject the
+            // producers' next batches, whereas unknown producers can continue.
             self.producers.clear();
             recovery.producers_from = first;
         }
@@ -69,7 +69,8 @@ impl Log {
         Ok(())
     }
 
-    /// Both indexes are read: what lies before the scan stays, the scan starts at the last entry.
+    /// Continues once both indexes are read. Earlier entries are kept, and the scan starts at the
+    /// last of them.
     pub(crate) fn on_time_index<M>(
         &mut self,
         recovery: &mut Recovery,
@@ -132,7 +133,7 @@ impl Log {
         self.scan_on(recovery, ops)
     }
 
-    /// Asks for the next bytes, or ends the scan of a segment.
+    /// Submits the next read, or ends the scan of the segment.
     fn scan_on<M>(&mut self, recovery: &mut Recovery, ops: &mut Vec<Op<M>>) -> Progress {
         let (Some(scanner), Some(file)) = (&recovery.scanner, recovery.file.clone()) else {
             return Ok(());
@@ -179,7 +180,7 @@ impl Log {
         result: Result<(), IoError>,
         ops: &mut Vec<Op<M>>,
     ) -> Progress {
-        // A filesystem that never writes in place may have no room for it; the sync tells the rest.
+        // A copy-on-write file system may lack space for the rewrite. The fsync has the last word.
         result.or_else(|error| if may_pass(error) { Ok(()) } else { Err(Failure::Io(error)) })?;
         let bytes = std::mem::take(&mut recovery.rewriting);
         self.scan_bytes(recovery, &bytes, ops)
@@ -199,7 +200,7 @@ impl Log {
         self.scan_on(recovery, ops)
     }
 
-    /// A whole batch.
+    /// Adds a complete batch that the scan found to the log's state.
     pub(crate) fn on_found(&mut self, recovery: &mut Recovery, found: &Found<'_>) {
         let header = &found.header;
         let interval = self.spec.config.index_interval_bytes;
@@ -216,7 +217,7 @@ impl Log {
             return;
         }
         recovery.report.scanned_batches += 1;
-        // With later ones still known, this batch would be taken for the first of its epoch.
+        // If later epochs stayed cached, this batch would be taken for the first of its epoch.
         self.epochs.truncate_from_end(header.base_offset.next());
         self.note_epoch(header.leader_epoch, header.base_offset);
         if header.base_offset >= recovery.producers_from {
@@ -225,7 +226,7 @@ impl Log {
         self.written = self.written.max(header.next_offset());
     }
 
-    /// The scan of one segment ended: on to the next, or cut here.
+    /// Continues with the next segment after a scan has ended, or truncates the log here.
     fn end_segment<M>(
         &mut self,
         recovery: &mut Recovery,
@@ -234,7 +235,7 @@ impl Log {
         ops: &mut Vec<Op<M>>,
     ) -> Progress {
         if truncation.is_some() && position == recovery.start && position > 0 {
-            // The index led astray: without it.
+            // The index entry was wrong, so the segment is scanned again from its start.
             self.scan_again(recovery, ops);
             return Ok(());
         }
@@ -264,7 +265,7 @@ impl Log {
             self.truncate_tail(recovery, position, TruncationReason::Requested, ops);
             return self.end_scan(recovery, ops);
         }
-        // Compaction may leave gaps; elsewhere one above the recovery point is a tail that was lost.
+        // Only compaction leaves gaps. Any other gap above the recovery point is a lost tail.
         if self.written < next
             && self.written >= recovery.point
             && !self.spec.config.cleanup_compact
@@ -272,8 +273,8 @@ impl Log {
             self.truncate_tail(recovery, position, TruncationReason::Gap, ops);
             return self.end_scan(recovery, ops);
         }
-        // A sealed segment has its largest timestamp in the index, and no gap behind it that a
-        // lost tail would leave: the next one starts at or behind its end.
+        // The segment is sealed, so its largest timestamp goes into the index. The next segment
+        // starts at or after its end, and any gap is not a lost tail.
         self.segments[recovery.index].index_time();
         recovery.index += 1;
         self.written = self.written.max(self.segments[recovery.index].base_offset);
@@ -281,7 +282,7 @@ impl Log {
         Ok(())
     }
 
-    /// Scans the whole of the current segment and builds its indexes from nothing.
+    /// Scans the current segment from its start and rebuilds its indexes.
     fn scan_again<M>(&mut self, recovery: &mut Recovery, ops: &mut Vec<Op<M>>) {
         let segment = &mut self.segments[recovery.index];
         let length = recovery.lengths.iter().find(|(base, _)| *base == segment.base_offset);

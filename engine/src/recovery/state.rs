@@ -1,4 +1,4 @@
-//! A recovery under way, and what it begins with.
+//! The inputs and the state of a recovery.
 
 use bytes::Bytes;
 use millrace_io::{FileRef, IoError, Mono};
@@ -9,28 +9,28 @@ use crate::config::Durability;
 use crate::recovery::report::RecoveryReport;
 use crate::recovery::scan::Scanner;
 
-/// What is known before a log is opened.
+/// The information that the caller has about a log before opening it.
 #[derive(Clone, Debug, Default)]
 pub struct Opening {
-    /// The last process stopped cleanly: everything in the folder can be trusted.
+    /// Whether the last process shut down cleanly, so that the directory can be trusted.
     pub is_clean: bool,
-    /// From the shard checkpoint, if there is one.
+    /// The log's entry in the shard checkpoint, if there is one.
     pub checkpoint: Option<PartitionCheckpoint>,
-    /// The machine was not restarted since the checkpoint was written.
+    /// Whether the machine has not rebooted since the checkpoint was written.
     pub is_same_boot: bool,
-    /// From `recovery-point-offset-checkpoint`; 0 if it is not there.
+    /// The offset from `recovery-point-offset-checkpoint`, or 0 if there is none.
     pub recovery_point: Offset,
-    /// From `log-start-offset-checkpoint`; 0 if it is not there.
+    /// The offset from `log-start-offset-checkpoint`, or 0 if there is none.
     pub log_start: Offset,
-    /// From `replication-offset-checkpoint`; 0 if it is not there.
+    /// The offset from `replication-offset-checkpoint`, or 0 if there is none.
     pub high_watermark: Offset,
-    /// From `cleaner-offset-checkpoint`; 0 if it is not there.
+    /// The offset from `cleaner-offset-checkpoint`, or 0 if there is none.
     pub cleaned_to: Offset,
-    /// What lies at or behind this offset is to go: a leader has not got it.
+    /// The offset at which to truncate the log, because the leader lacks the later records.
     pub truncated_at: Option<Offset>,
-    /// Why it could not be given what a write-ahead log has of it: it is not to be opened without.
+    /// The error from replaying a write-ahead log into this log. If it is set, opening fails.
     pub replay_error: Option<IoError>,
-    /// What other brokers have of the partition. It decides how a log is opened that has lost files.
+    /// The state of the other replicas, which decides how a log with missing files is opened.
     pub other_replicas: OtherReplicas,
 }
 
@@ -47,17 +47,17 @@ pub enum OtherReplicas {
 }
 
 impl Opening {
-    /// The offset up to which the directory must have records according to the checkpoint, whatever crash
-    /// happened since. 0 without a checkpoint.
+    /// Returns the offset up to which the checkpoint guarantees records, despite any crash since.
+    /// It is 0 without a checkpoint.
     pub fn expected_end(&self) -> Offset {
         let Some(checkpoint) = &self.checkpoint else { return Offset(0) };
         let is_intact = self.is_clean || self.is_same_boot;
         Offset(if is_intact { checkpoint.written } else { checkpoint.recovery_point })
     }
 
-    /// What a later start is to be told of a log that was not opened with this: what was known of it
-    /// stays, for it may yet be mended. But that start takes the checkpoint for one of this boot, so
-    /// what was only written on an earlier one does not count any more.
+    /// Returns the checkpoint to store for a log that could not be opened, which may still be
+    /// repaired. The next startup takes it for a checkpoint of this boot, so data that an earlier
+    /// boot wrote but did not sync is excluded.
     pub fn carried(&self) -> Option<PartitionCheckpoint> {
         let mut checkpoint = self.checkpoint.clone()?;
         if !self.is_same_boot {
@@ -67,22 +67,21 @@ impl Opening {
     }
 }
 
-/// How a log that follows another is to go on.
+/// A pending truncation of a follower's log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Cutting {
-    /// Without what lies at or behind this offset.
+    /// Removes the records at and after this offset.
     To(Offset),
-    /// Without anything, from this offset on.
+    /// Removes all records and restarts the log at this offset.
     Restart(Offset),
 }
 
-/// Which answer of the world recovery waits for.
+/// The operation whose completion recovery is waiting for.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Step {
-    /// The names of the folder and the lengths of its segments: all that the checkpoint of a clean stop
-    /// needs to be believed.
+    /// A listing with segment lengths only, which is enough to verify a clean checkpoint.
     Looked,
-    /// The folder with everything.
+    /// A listing with the details of all files.
     Listed,
     Epochs,
     Snapshot,
@@ -97,53 +96,54 @@ pub(crate) enum Step {
     Ended,
 }
 
-/// A recovery under way.
+/// The state of a recovery in progress.
 #[derive(Debug)]
 pub(crate) struct Recovery {
     pub(crate) opening: Opening,
     pub(crate) report: RecoveryReport,
     /// Offsets of the snapshot files that may still be tried, ascending.
     pub(crate) snapshots: Vec<Offset>,
-    /// All of them.
+    /// The offsets of all snapshot files.
     pub(crate) snapshots_all: Vec<Offset>,
     /// Lengths of the `.log` files.
     pub(crate) lengths: Vec<(Offset, u64)>,
-    /// The producers count up to here; the scan goes on from there.
+    /// The offset up to which the producer state is loaded. The scan rebuilds the rest.
     pub(crate) producers_from: Offset,
-    /// The end of the log turned out to lie below the producers' state: start over with one that
-    /// is at most this.
+    /// The highest usable offset for producer state. It is lowered if the log turns out to end
+    /// below the state that was loaded.
     pub(crate) producers_limit: Offset,
-    /// Everything below must be there: it is durable, or in the page cache of this very boot.
+    /// The offset below which all data must exist, on disk or in this boot's page cache.
     pub(crate) point: Offset,
-    /// Everything below was synced.
+    /// The offset below which all data was synced.
     pub(crate) durable: Offset,
-    /// What is read is written once more: its pages may be clean and yet not on the disk.
+    /// Whether scanned data is rewritten, because its pages may be clean but not on disk.
     pub(crate) rewrites: bool,
-    /// A sync was begun on this boot and is not known to have worked; a file says so.
+    /// Whether the `sync-pending` file shows an fsync of this boot that is not known to have
+    /// succeeded.
     pub(crate) is_sync_pending: bool,
-    /// Bytes that were read and are being written once more.
+    /// The data that was read and is being rewritten.
     pub(crate) rewriting: Bytes,
-    /// The first segment that was scanned, and the one being scanned.
+    /// The index of the first scanned segment. `index` is the current one.
     pub(crate) first_scanned: usize,
     pub(crate) index: usize,
-    /// Where its scan began.
+    /// The position at which the current segment's scan began.
     pub(crate) start: u64,
     pub(crate) offset_index: Bytes,
     pub(crate) file: Option<FileRef>,
     pub(crate) scanner: Option<Scanner>,
     pub(crate) has_metadata: bool,
-    /// The folder has indexes of aborted transactions.
+    /// Whether the directory has transaction indexes.
     pub(crate) has_txn_indexes: bool,
     pub(crate) is_finishing: bool,
-    /// The folder was synced, or is being: all names that are there are durable then.
+    /// Whether a directory sync has been started, which makes all its current entries durable.
     pub(crate) is_directory_synced: bool,
-    /// Swap files that are put into their places first.
+    /// The `.swap` files that must be installed before the scan.
     pub(crate) swap: Option<Box<Swap>>,
-    /// Files are being replaced; the directory is listed again afterwards.
+    /// Whether files are being replaced, so that the directory must be listed again.
     pub(crate) lists_again: bool,
-    /// Descriptors or memory are short: what is under way is let end.
+    /// Whether file descriptors or memory ran out, so that in-flight operations are draining.
     pub(crate) is_exhausted: bool,
-    /// It has ended: when the recovery begins anew.
+    /// When recovery restarts. It is set once those operations have completed.
     pub(crate) retry_at: Option<Mono>,
 }
 
@@ -155,7 +155,7 @@ impl Recovery {
         let synced = checkpoint.map_or(0, |known| known.recovery_point);
         let durable = opening.recovery_point.max(Offset(synced));
         let point = durable.max(Offset(written));
-        // Without a checkpoint nobody knows whether the machine was started anew since.
+        // Without a checkpoint, it is unknown whether the machine has rebooted.
         let is_other_boot = checkpoint.is_some() && !opening.is_same_boot;
         let rewrites = contract != Durability::PageCache && !opening.is_clean && !is_other_boot;
         Self {
@@ -188,8 +188,8 @@ impl Recovery {
         }
     }
 
-    /// Something has to wait for descriptors, memory or room: once nothing is under way it is let go
-    /// of, and the recovery begins anew a second later.
+    /// Schedules a restart for lack of file descriptors, memory or disk space. Recovery releases
+    /// its resources once nothing is in flight, and starts again a second later.
     pub(crate) fn restart_later(&mut self) {
         self.is_exhausted = true;
     }
@@ -199,14 +199,14 @@ impl Recovery {
         segments.iter().find(|segment| segment.base_offset == base.0)
     }
 
-    /// How much of a segment is known to be on the disk, bytes.
+    /// Returns the number of bytes of a segment that are known to be on disk.
     pub(crate) fn synced_bytes(&self, base: Offset) -> u64 {
         let known = self.known_segment(base).filter(|_| self.durable > base);
         known.map_or(0, |known| known.synced_bytes)
     }
 }
 
-/// Why a recovery cannot go on.
+/// The reason that a recovery failed.
 pub(crate) enum Failure {
     Io(IoError),
     Missing { end: Offset },
@@ -217,25 +217,26 @@ pub(crate) enum Failure {
 pub(crate) type Progress = Result<(), Failure>;
 
 impl Recovery {
-    /// When it begins anew, if it waits for descriptors or memory.
+    /// Returns when a paused recovery restarts.
     pub(crate) const fn retry_at(&self) -> Option<Mono> {
         self.retry_at
     }
 
-    /// The offset of the checkpoint's producers, if it has some that may count.
+    /// Returns the offset of the checkpoint's producer state, if that state is usable.
     pub(crate) fn checkpointed_producers(&self) -> Option<Offset> {
         let offset = Offset(self.opening.checkpoint.as_ref()?.producers_offset);
         (offset >= Offset(0) && offset <= self.producers_limit).then_some(offset)
     }
 
-    /// The page cache of this boot proves nothing.
+    /// Stops trusting this boot's page cache, because an fsync may have failed.
     pub(crate) fn on_sync_pending(&mut self) {
         self.is_sync_pending = true;
         self.rewrites = true;
         self.point = self.durable;
     }
 
-    /// Where the scan has to begin: at the older of what is durable and what the producers know.
+    /// Returns where the scan must start: at the recovery point, or at the producer state if that
+    /// is older.
     pub(crate) fn scan_from(&self) -> Offset {
         if self.opening.is_clean {
             return self.producers_from;
@@ -247,16 +248,16 @@ impl Recovery {
     }
 }
 
-/// Swap files that wait for their places.
+/// The state of installing the `.swap` files of an interrupted compaction.
 #[derive(Debug, Default)]
 pub(crate) struct Swap {
     /// Base offsets of the `.log.swap` files that are still to be read, with their lengths.
     pub(crate) unread: Vec<(Offset, u64)>,
-    /// All swap files that count.
+    /// The names of all complete `.swap` files.
     pub(crate) names: Vec<String>,
-    /// Segments that are there.
+    /// The base offsets of the existing segments.
     pub(crate) existing: Vec<Offset>,
-    /// Those of them that start within a swap file.
+    /// The existing segments that start within the offset range of a `.swap` file.
     pub(crate) covered: Vec<Offset>,
     pub(crate) scan: Option<(Offset, FileRef, Scanner)>,
     /// Offsets of the markers in the file that is being read, ascending.

@@ -1,13 +1,13 @@
-//! Finishes what a compaction, our own or Apache Kafka's, left half done.
+//! Completes a compaction that Millrace or Apache Kafka left unfinished.
 //!
-//! Compaction writes `.cleaned` files, renames them to `.swap` once they are whole and synced, and
-//! then puts them in the place of the segments they were made of. So `.swap` beside `.cleaned` of
-//! the same or a lower offset is not whole yet and goes; any other `.swap` replaces every segment
-//! that starts within it. Removal comes before renaming, and both may be done twice: a crash in
-//! between leaves what the next start finishes. Source: Kafka's `LogLoader`.
+//! Compaction writes `.cleaned` files, renames them to `.swap` once they are complete and synced,
+//! and then replaces the source segments with them. A `.swap` file next to a `.cleaned` file with
+//! the same or a lower offset is therefore incomplete and is removed. Any other `.swap` file
+//! replaces every segment that starts within its range. Removal precedes renaming and both are
+//! idempotent, so the next startup can finish after a crash. Source: Kafka's `LogLoader`.
 //!
-//! Of the `.txnindex` under a swap file's own name the entries stay whose markers it has: ours is written in its
-//! place, and Kafka's may be renamed already.
+//! The `.txnindex` with a swap file's base offset keeps only the entries whose markers that file
+//! contains. Millrace writes this index in place, and Kafka may already have renamed its own.
 
 use bytes::Bytes;
 use millrace_io::{DirEntry, FileRef, IoError, IoErrorKind, Op, OpenMode};
@@ -24,7 +24,7 @@ use crate::txn_index::files::FILE_BYTES_MAX;
 use crate::txn_index::{AbortedTxn, ENTRY_BYTES};
 
 impl Log {
-    /// Begins to put swap files into their places; false if there are none.
+    /// Starts installing the `.swap` files. Returns false if there are none.
     pub(super) fn begin_swap<M>(
         &mut self,
         recovery: &mut Recovery,
@@ -64,7 +64,7 @@ impl Log {
         has_any
     }
 
-    /// The next step, once nothing is under way.
+    /// Starts the next step once no operation is in flight.
     pub(super) fn swap_on<M>(&mut self, recovery: &mut Recovery, ops: &mut Vec<Op<M>>) {
         let Some(swap) = recovery.swap.as_mut() else {
             return;
@@ -97,7 +97,7 @@ impl Log {
         }
     }
 
-    /// Removes the files of covered segments that no swap file takes the name of.
+    /// Removes the files of replaced segments, except those that a `.swap` file will overwrite.
     fn remove_covered<M>(
         &mut self,
         covered: &[Offset],
@@ -156,7 +156,7 @@ impl Log {
         self.scan_swap(recovery, ops)
     }
 
-    /// The `.txnindex` of the swap file that was read last.
+    /// Handles the `.txnindex` that belongs to the most recently scanned `.swap` file.
     pub(super) fn on_swap_txn_index<M>(
         &mut self,
         recovery: &mut Recovery,
@@ -180,7 +180,7 @@ impl Log {
         Ok(())
     }
 
-    /// Reads on in a swap file, to learn where it ends.
+    /// Continues scanning a `.swap` file to find its end offset.
     fn scan_swap<M>(&mut self, recovery: &mut Recovery, ops: &mut Vec<Op<M>>) -> Progress {
         let Some(swap) = recovery.swap.as_mut() else {
             return Ok(());
@@ -209,7 +209,7 @@ impl Log {
                 self.recovery_op(Step::SwapTxnIndex(base), ops, read);
                 Ok(())
             }
-            // It was synced before it got its name.
+            // A `.swap` file is synced before it is renamed, so this cannot be a torn write.
             Want::End { position, truncation: Some(_) } => {
                 Err(Failure::Corrupt { segment: base, position })
             }

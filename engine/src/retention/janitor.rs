@@ -1,4 +1,4 @@
-//! What is on its way out: segments, their files, the folder.
+//! Tracks the segments, files and directory that are waiting to be deleted.
 
 use std::collections::VecDeque;
 use std::path::PathBuf;
@@ -7,22 +7,22 @@ use millrace_io::Mono;
 
 use crate::Offset;
 
-/// What is to be removed, and the end of the log's life.
+/// The state of a log's pending deletions and of its shutdown.
 #[derive(Debug, Default)]
 pub(crate) struct Janitor {
-    /// Segments off the front whose files are still to go, oldest first.
+    /// The dropped segments whose files remain to be deleted, oldest first.
     pub(crate) leaving: VecDeque<(Offset, Doom)>,
-    /// The first of them is on its way.
+    /// Whether the deletion of a segment's `.log` file is in flight.
     pub(crate) is_dooming: bool,
-    /// Files renamed to `.deleted`, and when they may be removed. Ascending.
+    /// The files renamed to `.deleted` and their removal times, in ascending order of time.
     pub(crate) doomed: VecDeque<(Mono, PathBuf)>,
-    /// A retention pass waits for an index to be loaded.
+    /// Whether a retention check is waiting for an index to load or for a sync.
     pub(crate) is_retention_waiting: bool,
-    /// Segments below the log's start stay until a swap is over.
+    /// Whether the deletion of segments below the log start is waiting for a compaction swap.
     pub(crate) is_drop_waiting: bool,
-    /// The flushes of a clean stop were emitted.
+    /// Whether the flushes of a clean shutdown have been submitted.
     pub(crate) is_flushed: bool,
-    /// What the folder of a log that is deleted is to be called, once nothing else is under way.
+    /// The name to give a deleted log's directory once no operation is in flight.
     pub(crate) removed_as: Option<PathBuf>,
 }
 
@@ -31,20 +31,21 @@ impl Janitor {
         self.doomed.front().map(|(deadline, _)| *deadline)
     }
 
-    /// Notes a file to be removed later. The delay may be another one than it was for those before.
+    /// Schedules a file's removal. It inserts in order, because the configured delay may have
+    /// changed.
     pub(crate) fn put_aside(&mut self, deadline: Mono, path: PathBuf) {
         let at = self.doomed.partition_point(|(other, _)| *other <= deadline);
         self.doomed.insert(at, (deadline, path));
     }
 }
 
-/// How a segment's files go.
+/// How a segment's files are deleted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Doom {
-    /// Renamed to `.deleted`, and removed later.
+    /// The files are renamed to `.deleted` and removed later.
     Rename,
-    /// The same of one that never had a byte: there is its `.log` alone.
+    /// Like `Rename`, for an empty segment, which has only a `.log` file.
     RenameEmpty,
-    /// Removed at once.
+    /// The files are removed immediately.
     Remove,
 }

@@ -1,4 +1,4 @@
-//! A round of syncs, as far as it is, and what a write-ahead log spares it.
+//! The state of a log's sync pass, and of the writes that a write-ahead log covers instead.
 
 use std::ops::{Deref, DerefMut, Range};
 
@@ -8,48 +8,50 @@ use millrace_io::{FileRef, Mono};
 use crate::Offset;
 use crate::wires::Pending;
 
-/// A round of syncs: of every file that holds unsynced bytes, and of the folder if it changed.
+/// A sync pass, which syncs every file with unsynced data, and the directory if it changed.
 #[derive(Debug, Default)]
 pub(crate) struct SyncPass {
-    /// The written end when the round began; durable once it has ended.
+    /// The written end when the pass began, which is durable once the pass ends.
     pub(crate) target: Offset,
-    /// Syncs under way; 0: no round.
+    /// The number of syncs in flight. It is 0 if no pass is running.
     pub(crate) outstanding: u32,
     /// When the oldest unsynced byte was written.
     pub(crate) dirty_since: Option<Mono>,
-    /// Entries of the folder changed since it was synced.
+    /// Whether the directory's entries changed since it was last synced.
     pub(crate) is_directory_dirty: bool,
-    /// A file for the round could not be opened for want of descriptors: not before this.
+    /// When to retry after a file could not be opened for lack of file descriptors.
     pub(crate) retry_at: Option<Mono>,
-    /// When the round under way began.
+    /// When the current pass began.
     pub(crate) began: Mono,
-    /// How long the last round took, ns, until somebody asks.
+    /// The duration of the last pass in nanoseconds, until the caller takes it.
     took: Option<u64>,
-    /// A round was asked for whatever the contract says (roll, close).
+    /// Whether a pass was requested regardless of the contract, for a roll or a shutdown.
     pub(crate) is_wanted: bool,
-    /// The round under way was asked for so, or has names to sync.
+    /// Whether the current pass was requested in that way, or syncs the directory.
     pub(crate) is_settling: bool,
-    /// Whether the folder says that a sync is under way.
+    /// The state of the `sync-pending` marker file.
     pub(crate) mark: Mark,
-    /// Syncs outside of rounds that wait for that, or for the round to end; and cuts, for that.
+    /// Syncs outside a pass that wait for the marker or for the pass to end, and truncations that
+    /// wait for the marker.
     pub(crate) deferred: Vec<(Pending, FileRef)>,
 }
 
-/// The file that says that a sync was begun and is not known to have worked. A process may be killed
-/// before it hears that a sync failed; the next one would take the page cache for what it is not, and
-/// a sync that then succeeds, and proves nothing, for the truth.
+/// The state of the marker file for an fsync that is not known to have succeeded.
+///
+/// A process may be killed before it learns that an fsync failed. Without the marker, the next
+/// process would trust the page cache and a later fsync that succeeds but proves nothing.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Mark {
-    /// It is not there.
+    /// The marker does not exist.
     #[default]
     Absent,
-    /// It is being made.
+    /// The marker is being created.
     Making,
-    /// It is there.
+    /// The marker exists.
     Made,
-    /// There is no room for it, and the log closes: the round goes on without.
+    /// There is no space for the marker and the log is closing, so the pass runs without it.
     Skipped,
-    /// It is being removed.
+    /// The marker is being removed.
     Removing,
 }
 
@@ -58,7 +60,8 @@ impl SyncPass {
         self.outstanding > 0
     }
 
-    /// Whether nothing but appended bytes is left to sync: no name, no cut, no other segment.
+    /// Returns whether only appended data remains to be synced, and no directory entry, truncation
+    /// or other segment.
     pub(crate) const fn is_only_behind(&self) -> bool {
         !(self.is_directory_dirty || self.is_wanted || self.is_running() && self.is_settling)
     }
@@ -67,7 +70,7 @@ impl SyncPass {
         self.took.take()
     }
 
-    /// A completion was taken; `was_running` tells whether a round was under way before.
+    /// Records a pass's duration if a completion ended it. `was_running` is the state before that.
     pub(crate) const fn note_end(&mut self, was_running: bool, now: Mono) {
         if was_running && !self.is_running() {
             self.took = Some(now.since(self.began));
@@ -75,51 +78,51 @@ impl SyncPass {
     }
 }
 
-/// What a write-ahead log stands in for; `wal/cover.rs` has the rules.
+/// Tracks which of a log's writes a write-ahead log (WAL) makes durable. See `wal/cover.rs`.
 #[derive(Debug, Default)]
 pub(crate) struct Cover {
-    /// There may be one.
+    /// Whether the caller offers a WAL.
     pub(crate) is_offered: bool,
     pub(crate) handed: Handed,
-    /// End of the last write that was handed over, and of the last one that is durable there.
+    /// The end of the last write passed to the WAL. `confirmed_end` is the last one durable there.
     pub(crate) handed_end: Offset,
     pub(crate) confirmed_end: Offset,
-    /// End of the last write that it does not have: only the log's own sync commits that one.
+    /// The end of the last write that the WAL lacks, which only the log's own sync commits.
     pub(crate) own_end: Offset,
-    /// The log is to sync up to here, though no producer waits for it.
+    /// The offset up to which the log must sync, although no producer is waiting for it.
     pub(crate) requested_end: Offset,
-    /// What counts only once it is synced, whatever the contract.
+    /// The offsets that are committed only once synced, regardless of the contract.
     pub(crate) demanded: Range<Offset>,
-    /// Everything below is durable, there or in the log.
+    /// The offset below which all data is durable, in the WAL or in the log's own files.
     pub(crate) safe: Offset,
-    /// The filesystem keeps what it has reserved, so the segment may follow later.
+    /// Whether the file system guarantees preallocated blocks, so segment writes may be deferred.
     pub(crate) keeps_reservations: bool,
     pub(crate) held: LazyHeld,
 }
 
-/// What the active segment's file has not got yet; `wal/held.rs` has the rules.
+/// Batches held in memory that the active segment's file does not have yet. See `wal/held.rs`.
 #[derive(Debug, Default)]
 pub(crate) struct Held {
     pub(crate) state: Holding,
-    /// The batches, those in flight last; empty while some follow.
+    /// The held batches, ending with those in flight. Empty while a segment write is in flight.
     pub(crate) bytes: Vec<u8>,
-    /// The same meanwhile, and how many bytes of them are being written.
+    /// The held batches during a segment write, and the number of bytes being written.
     pub(crate) following: Option<(Bytes, usize)>,
-    /// So many bytes of them count as written, and in the segment's length.
+    /// The number of held bytes that count as written and are included in the segment's length.
     pub(crate) written_bytes: usize,
-    /// So many are enough for a write.
+    /// The number of held bytes that justifies a segment write.
     pub(crate) bytes_max: u64,
-    /// Logs that share the write-ahead log.
+    /// The number of logs that share the write-ahead log.
     pub(crate) logs: u64,
-    /// When the first of them came, and when they follow at the latest.
+    /// When the first batch was held. `until` is the deadline for writing it to the segment.
     pub(crate) since: Mono,
     pub(crate) until: Mono,
-    /// Till when the log counts as one that is written often, and as one that is read.
+    /// Until when the log counts as frequently written. `read_until` is the same for reads.
     pub(crate) busy_until: Mono,
     pub(crate) read_until: Mono,
 }
 
-/// The same, with memory only once it is changed: most logs have no write-ahead log.
+/// A `Held` that is allocated on first mutation, because most logs have no write-ahead log.
 #[derive(Debug, Default)]
 pub(crate) struct LazyHeld(Option<Box<Held>>);
 
@@ -149,14 +152,14 @@ impl DerefMut for LazyHeld {
     }
 }
 
-/// Whether batches in flight are among them.
+/// Whether the held batches include any that are in flight to the write-ahead log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Holding {
     #[default]
     Resting,
-    /// They are with the write-ahead log.
+    /// The write-ahead log has batches that it has not confirmed yet.
     Ahead,
-    /// It has not taken them.
+    /// The write-ahead log rejected the in-flight batches.
     Refused,
 }
 
@@ -170,25 +173,26 @@ impl Held {
     }
 }
 
-/// What a write-ahead log may have of a log.
+/// Whether a write-ahead log may contain writes of this log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Handed {
     #[default]
     Nothing,
     Writes,
-    /// Writes that are being taken back.
+    /// The writes in the write-ahead log are being invalidated.
     Voiding,
 }
 
 impl Cover {
-    /// What is confirmed counts once the log has synced all before it that was not handed over.
+    /// Advances the safe offset to the confirmed end, once the log has synced all earlier writes
+    /// that the write-ahead log lacks.
     pub(crate) fn advance(&mut self, durable: Offset) {
         if durable >= self.own_end {
             self.safe = self.safe.max(self.confirmed_end);
         }
     }
 
-    /// The log is opened anew: its offsets may be others.
+    /// Resets the offsets because the log is being reopened, which may change them.
     pub(crate) fn forget_offsets(&mut self) {
         assert!(self.held.is_empty(), "a log is opened anew from its files");
         let Self { is_offered, handed, keeps_reservations, .. } = *self;

@@ -15,11 +15,11 @@ use crate::txn_index::{
 };
 use crate::wires::{Outcome, Pending, is_exhausted};
 
-/// The longest file that is read, bytes; a segment's batches are no more than 2 GiB, and each aborted
-/// transaction takes a marker among them.
+/// The size in bytes of the largest file that is read. A segment is at most 2 GiB, and each entry
+/// corresponds to a larger marker batch in it.
 pub(crate) const FILE_BYTES_MAX: u32 = 1 << 30;
 
-/// The segments that have an index file with entries, the last first.
+/// Returns the base offsets of the segments with a non-empty index file, in descending order.
 fn files_of(entries: &[DirEntry]) -> Vec<Offset> {
     let files = entries.iter().filter(|entry| has_entries(entry));
     let mut bases: Vec<Offset> =
@@ -29,7 +29,7 @@ fn files_of(entries: &[DirEntry]) -> Vec<Offset> {
 }
 
 impl Log {
-    /// Whether all aborted transactions are in memory; else that is seen to.
+    /// Returns whether all aborted transactions are in memory, and starts loading them if not.
     pub(crate) fn load_aborted<M>(&mut self, ops: &mut Vec<Op<M>>) -> bool {
         match self.aborted.presence {
             Presence::Loaded => return true,
@@ -43,10 +43,10 @@ impl Log {
         false
     }
 
-    /// Whether the aborted transactions are stored whose markers the next write may bring; else that is
-    /// seen to, and the write has to wait.
+    /// Returns whether the entries for the markers in the next write are stored. If not, it starts
+    /// storing them and the write must wait.
     ///
-    /// - `range`: the offsets of the segment that is written to.
+    /// `range` is the offset range of the segment being written.
     pub(crate) fn store_aborted<M>(&mut self, range: Range<Offset>, ops: &mut Vec<Op<M>>) -> bool {
         if self.aborted.is_storing {
             return false;
@@ -54,14 +54,14 @@ impl Log {
         let Some(from) = self.aborted.unstored_from.filter(|from| *from < range.end) else {
             return true;
         };
-        // The file may hold older ones.
+        // The file may hold older entries, which must be loaded first.
         if !self.load_aborted(ops) {
             return false;
         }
         let tail = self.aborted.tail.take().filter(|tail| tail.segment == range.start);
         let (position, first) = tail.map_or((0, range.start), |tail| (tail.bytes, from));
         let content = self.aborted.content(first..range.end);
-        // Only behind such an entry can a torn one be told.
+        // A torn append can be detected only after an entry with a non-zero stable offset.
         let last = self.aborted.entries.range(range.clone()).next_back();
         if last.is_some_and(|(_, last)| last.last_stable_offset > Offset(0)) {
             let bytes = position + content.len() as u64;
@@ -123,7 +123,7 @@ impl Log {
         }
     }
 
-    /// Before a recovered log is open: makes its files say what it holds. True once they do.
+    /// Makes a recovered log's index files match its markers. Returns true once they do.
     pub(crate) fn repair_txn_indexes<M>(&mut self, ops: &mut Vec<Op<M>>) -> bool {
         if self.aborted.is_doubtful {
             self.load_aborted(ops);
@@ -131,7 +131,7 @@ impl Log {
         !self.aborted.is_doubtful
     }
 
-    /// One of the index's operations ended.
+    /// Handles the completion of a transaction index operation.
     pub(crate) fn on_txn_index<M>(
         &mut self,
         now: Now,
@@ -155,7 +155,7 @@ impl Log {
                     self.read_txn_indexes(now, ops);
                 }
                 Err(error) if error.kind == IoErrorKind::NotFound => {
-                    // Retention took it, or compaction, and then another file has its entries now.
+                    // Retention deleted the file, or compaction merged its entries into another.
                     self.aborted.presence = Presence::Unloaded;
                     self.load_aborted(ops);
                 }
@@ -169,7 +169,7 @@ impl Log {
             TxnIndexStep::Stored { from } => {
                 self.on_txn_index_stored(now, from, outcome.done(), ops);
             }
-            // One that could not be written is written before the log is.
+            // A file that could not be repaired is written again before the next append.
             TxnIndexStep::Fixed => {
                 if outcome.done().is_err() {
                     self.aborted.unstored_from = Some(self.log_end);
@@ -178,7 +178,7 @@ impl Log {
         }
     }
 
-    /// Takes in the file that was just read.
+    /// Adds the entries of the file that was just read.
     fn take_txn_index(&mut self, bytes: Bytes) {
         let Known { entries: known, presence, is_doubtful, .. } = &mut *self.aborted;
         let Presence::Loading(loading) = presence else { return };
@@ -189,8 +189,8 @@ impl Log {
             entries.truncate(last + 1);
         }
         let is_whole = rest.is_empty() && entries.len() == chunks.len();
-        // Markers from the end on did not get into the log. Those of later segments are in their own files,
-        // and are here only because a compaction was interrupted.
+        // Markers at or after the log end were never written. Entries of later segments are in
+        // their own files, and appear here only after an interrupted compaction.
         let next = self.segments.partition_point(|it| it.base_offset <= segment);
         let end = self.segments.get(next).map_or(self.log_end, |next| next.base_offset);
         for entry in entries.iter().filter(|entry| entry.last_offset < end) {
@@ -205,7 +205,7 @@ impl Log {
         }
     }
 
-    /// Reads the next file, or goes on with what waited for them.
+    /// Reads the next file, or resumes the work that was waiting for the index.
     fn read_txn_indexes<M>(&mut self, now: Now, ops: &mut Vec<Op<M>>) {
         let Presence::Loading(loading) = &mut self.aborted.presence else { return };
         if let Some(base) = loading.left.last() {
@@ -230,7 +230,7 @@ impl Log {
         self.on_aborted_known(now, Ok(()), ops);
     }
 
-    /// Writes the files that are not what the log's markers say.
+    /// Rewrites the index files that do not match the log's markers.
     fn write_what_differs<M>(&mut self, read: &BTreeMap<Offset, Bytes>, ops: &mut Vec<Op<M>>) {
         let bases: Vec<Offset> = self.segments.iter().map(|segment| segment.base_offset).collect();
         let ends = bases.iter().skip(1).copied().chain([Offset(i64::MAX)]);
@@ -245,7 +245,8 @@ impl Log {
         }
     }
 
-    /// The files cannot be read: who waits for them is told so, and the next one tries again.
+    /// Fails the work that waits for the index, which cannot be read. The next use retries the
+    /// load.
     fn on_txn_index_lost<M>(&mut self, now: Now, error: IoError, ops: &mut Vec<Op<M>>) {
         self.aborted.presence = Presence::Unloaded;
         self.note_exhausted("reading a .txnindex", error);

@@ -1,41 +1,41 @@
-//! Why a produced batch is refused, with Kafka's error code for each case.
+//! The reasons for rejecting a produced batch, with Kafka's error code for each.
 //!
-//! The code itself is chosen in one place of the broker; the docs here are what it follows.
+//! The broker maps these errors to codes in one place, following the documentation here.
 
 use crate::batch::{BatchError, MAGIC};
 use crate::compression::CompressionError;
 use crate::ids::{Offset, ProducerId};
 use crate::record::RecordError;
 
-/// Rejected records that one answer names; a hostile batch would otherwise be answered with more
-/// bytes than it has. Kafka names all.
+/// The maximum number of rejected records listed in a response, which could otherwise be larger
+/// than the batch. Kafka lists all of them.
 pub const REJECTIONS_MAX: usize = 1_000;
 
-/// Why a record is refused. Together they make 87 INVALID_RECORD, or 32 INVALID_TIMESTAMP if one
-/// of them is about time.
+/// The reason that a record is rejected. The batch's error is 32 INVALID_TIMESTAMP if any reason
+/// concerns a timestamp, and otherwise 87 INVALID_RECORD.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RejectionReason {
-    /// No key, on a compacted topic.
+    /// The record has no key, but the topic is compacted.
     NoKey,
     /// The timestamp is outside the topic's window.
     Timestamp {
-        /// The record's, ms.
+        /// The record's timestamp in milliseconds.
         timestamp: i64,
-        /// The earliest allowed, ms.
+        /// The earliest allowed timestamp in milliseconds.
         earliest: i64,
-        /// The latest allowed, ms.
+        /// The latest allowed timestamp in milliseconds.
         latest: i64,
     },
-    /// The client claims LogAppendTime, which is the broker's to set.
+    /// The client set the timestamp type LogAppendTime, which only the broker may set.
     LogAppendTime,
 }
 
-/// A refused record; `record_errors` of Produce 8 and later.
+/// A rejected record, as listed in `record_errors` from Produce v8 on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Rejection {
-    /// 0-based index in the batch.
+    /// The zero-based index of the record in its batch.
     pub index: i32,
-    /// Why.
+    /// The reason that the record was rejected.
     pub reason: RejectionReason,
 }
 
@@ -56,102 +56,105 @@ impl std::fmt::Display for RejectionReason {
 /// Why a batch is refused, with Kafka's error code for each.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ProduceError {
-    /// No whole batch is there. 87 INVALID_RECORD.
+    /// The data holds no complete batch. 87 INVALID_RECORD.
     Empty,
-    /// More than one batch is there. 87 INVALID_RECORD.
+    /// The data holds more than one batch. 87 INVALID_RECORD.
     ManyBatches,
-    /// A format before version 2. 87 INVALID_RECORD.
+    /// The batch has a format older than version 2. 87 INVALID_RECORD.
     OldMagic {
-        /// 0 or 1.
+        /// The format version, 0 or 1.
         magic: i8,
     },
-    /// Not a batch: an unknown magic, or a length that no batch has. 2 CORRUPT_MESSAGE.
+    /// The data has an unknown magic or an impossible length. 2 CORRUPT_MESSAGE.
     Corrupt(BatchError),
-    /// zstd from a client that asks with a version from before it. 76 UNSUPPORTED_COMPRESSION_TYPE.
+    /// The batch uses zstd with a Produce version that predates it. 76
+    /// UNSUPPORTED_COMPRESSION_TYPE.
     ZstdTooEarly {
         /// The request's version.
         produce_version: i16,
     },
-    /// The client chose an offset. 87 INVALID_RECORD.
+    /// The batch's base offset is not 0. 87 INVALID_RECORD.
     BaseOffset {
-        /// As read.
+        /// The base offset in the header.
         base_offset: Offset,
     },
-    /// Larger than the topic takes, as it came or as it would be stored. 10 MESSAGE_TOO_LARGE.
+    /// The batch exceeds the topic's limit, as received or after recompression. 10
+    /// MESSAGE_TOO_LARGE.
     TooLarge {
-        /// The batch, bytes.
+        /// The size of the batch in bytes.
         bytes: usize,
-        /// `max.message.bytes`.
+        /// The topic's `max.message.bytes`.
         bytes_max: usize,
     },
-    /// A record of a packed batch is larger than the topic takes. 87 INVALID_RECORD.
+    /// A record in a compressed batch exceeds the topic's limit. 87 INVALID_RECORD.
     RecordTooLarge {
-        /// 0-based index in the batch.
+        /// The zero-based index of the record in its batch.
         index: i32,
-        /// The record, bytes.
+        /// The size of the record in bytes.
         bytes: usize,
-        /// `max.decompressed.message.bytes`.
+        /// The topic's `max.decompressed.message.bytes`.
         bytes_max: usize,
     },
-    /// The CRC is not that of the bytes. 2 CORRUPT_MESSAGE.
+    /// The CRC does not match the data. 2 CORRUPT_MESSAGE.
     Crc {
-        /// As read.
+        /// The CRC in the header.
         stored: u32,
-        /// Of the bytes.
+        /// The CRC computed from the data.
         computed: u32,
     },
-    /// A codec that does not exist. Kafka fails inside and answers -1 UNKNOWN_SERVER_ERROR;
-    /// 76 UNSUPPORTED_COMPRESSION_TYPE is what it means.
+    /// The codec is unknown. Kafka fails internally and returns -1 UNKNOWN_SERVER_ERROR, although
+    /// 76 UNSUPPORTED_COMPRESSION_TYPE describes the error.
     UnknownCodec {
-        /// 5 to 7.
+        /// The codec ID, from 5 to 7.
         id: i16,
     },
     /// The last offset lies before the first. 87 INVALID_RECORD.
     OffsetRange {
-        /// As read.
+        /// The last offset delta in the header.
         last_offset_delta: i32,
     },
-    /// No record, or fewer. 87 INVALID_RECORD.
+    /// The record count is zero or negative. 87 INVALID_RECORD.
     RecordCount {
-        /// As read.
+        /// The record count in the header.
         record_count: i32,
     },
-    /// Offsets and count disagree. 87 INVALID_RECORD.
+    /// The offset range does not match the record count. 87 INVALID_RECORD.
     CountMismatch {
-        /// As read.
+        /// The last offset delta in the header.
         last_offset_delta: i32,
-        /// As read.
+        /// The record count in the header.
         record_count: i32,
     },
     /// A client may not write control records. 87 INVALID_RECORD.
     Control,
-    /// A producer id without a sequence. 87 INVALID_RECORD.
+    /// The batch has a producer ID but no sequence number. 87 INVALID_RECORD.
     Sequence {
-        /// As read.
+        /// The producer ID in the header.
         producer_id: ProducerId,
-        /// As read.
+        /// The base sequence in the header.
         base_sequence: i32,
     },
-    /// The body cannot be unpacked. Kafka answers -1, or 87 if it ends early; 87 here.
-    /// [`CompressionError::TooLarge`] is 10 MESSAGE_TOO_LARGE, `Unsupported` is 76.
+    /// The records cannot be decompressed. The code is 87 INVALID_RECORD, where Kafka returns -1
+    /// unless the data ends early. [`CompressionError::TooLarge`] is 10 MESSAGE_TOO_LARGE, and
+    /// `Unsupported` is 76.
     Compression(CompressionError),
-    /// The body is not the records that the header declares. 87 INVALID_RECORD.
+    /// The records are malformed or do not match the header. 87 INVALID_RECORD.
     Body(RecordError),
-    /// Some records are refused, and so the batch is. 32 INVALID_TIMESTAMP if one of `rejections`
-    /// is about time, else 87 INVALID_RECORD.
+    /// Some records are invalid, so the whole batch is rejected. 32 INVALID_TIMESTAMP if any
+    /// rejection concerns a timestamp, and otherwise 87 INVALID_RECORD.
     Rejected {
-        /// The first of them, at most [`REJECTIONS_MAX`].
+        /// The first rejected records, at most [`REJECTIONS_MAX`].
         rejections: Vec<Rejection>,
-        /// How many there are.
+        /// The total number of rejected records.
         count: usize,
-        /// True if any of all of them is about time.
+        /// Whether any rejection, listed or not, concerns a timestamp.
         is_about_time: bool,
     },
 }
 
 impl ProduceError {
-    /// Whether Kafka's log is who finds this, so that its answer tells where the log starts. The
-    /// rest is found before the log is asked, or while its size is looked at.
+    /// Returns whether Kafka's log layer detects this error, in which case the response includes
+    /// the log start offset. Kafka detects the others earlier, or during its size check.
     pub const fn is_found_by_the_log(&self) -> bool {
         match self {
             Self::Empty

@@ -1,4 +1,5 @@
-//! Each fault gets its error, two faults get Kafka's first, and what is accepted is right.
+//! Tests that each fault gets its error, that two faults get the error that Kafka checks first, and
+//! that accepted batches are correct.
 
 use super::*;
 use crate::batch::{
@@ -31,7 +32,7 @@ fn batch(spec: BatchSpec) -> Bytes {
     builder.build().expect("all codecs are in")
 }
 
-/// The batch with bytes replaced at `at`, and the CRC made right again.
+/// Replaces the batch's bytes at `at` and recomputes its CRC.
 fn patched(batch: &Bytes, at: usize, with: &[u8]) -> Bytes {
     let mut bytes = batch.to_vec();
     bytes[at..at + with.len()].copy_from_slice(with);
@@ -42,7 +43,7 @@ fn patched(batch: &Bytes, at: usize, with: &[u8]) -> Bytes {
 
 fn verdict(records: &Bytes) -> Result<ValidatedBatch, ProduceError> {
     let header = validate(records, CLIENT, &ValidationRules::default(), NOW);
-    // Whatever is refused for its header is refused in the same words by the full check.
+    // The full check must reject a batch with the same error as the header check.
     if let Err(error) = &header {
         assert_eq!(validate(records, CLIENT, &full(), NOW).as_ref(), Err(error));
     }
@@ -73,7 +74,7 @@ fn what_is_not_one_whole_batch_is_refused() {
     assert_eq!(verdict(&one.slice(..10)), Err(ProduceError::Empty));
     let two = Bytes::from([one.as_ref(), one.as_ref()].concat());
     assert_eq!(verdict(&two), Err(ProduceError::ManyBatches));
-    // A torn second batch is cut off.
+    // A partial second batch is dropped.
     let torn = two.slice(..two.len() - 1);
     assert_eq!(verdict(&torn).map(|valid| valid.bytes), Ok(one.clone()));
     let garbage = Bytes::from([one.as_ref(), &[9; 30]].concat());
@@ -191,7 +192,7 @@ fn timestamps_outside_the_window_are_named_in_both_modes() {
         );
         let rules = ValidationRules { timestamp_before_max_ms: HOUR_MS, ..base };
         assert!(validate(&one, CLIENT, &rules, WallMs(NOW.0 + HOUR_MS)).is_ok());
-        // With LogAppendTime the window does not count.
+        // With LogAppendTime, the timestamp window does not apply.
         let rules = ValidationRules {
             timestamp_type: TimestampType::LogAppendTime,
             timestamp_after_max_ms: 0,
@@ -230,7 +231,7 @@ fn a_client_may_not_claim_log_append_time_where_it_is_the_brokers() {
         Err(ProduceError::Rejected { count: 3, is_about_time: true, ref rejections })
             if rejections[2].reason == RejectionReason::LogAppendTime
     ));
-    // Where timestamps are the clients', the claim is taken back.
+    // If the topic uses CreateTime, the batch's timestamp type is corrected.
     let one = batch(claim);
     let valid = verdict(&one).expect("mended");
     let stamp = valid.stamp(Offset(0), LeaderEpoch(0), NOW);
@@ -324,7 +325,7 @@ fn a_wrong_largest_timestamp_is_mended_by_the_full_check() {
         let stamp = valid.stamp(Offset(0), LeaderEpoch(0), NOW);
         assert_eq!(stamp.header.max_timestamp, NOW.0 + 5);
         assert_stamped_right(&valid, &stamp);
-        // One that lies outside the window is mended by both: the records are asked.
+        // Both levels correct a header timestamp outside the window, using the records.
         let far = patched(&one, MAX_TIMESTAMP_AT, &(NOW.0 + 2 * HOUR_MS).to_be_bytes());
         let valid = verdict(&far).expect("mended");
         assert_eq!(valid.stamp(Offset(0), LeaderEpoch(0), NOW).header.max_timestamp, NOW.0 + 5);
@@ -404,7 +405,7 @@ proptest! {
         version in 0_i16..13,
     ) {
         let _ = verdict(&bytes.clone().into());
-        // The same bytes over a good batch, CRC right, so that the depths are reached.
+        // The bytes are also patched into a valid batch with a correct CRC, to reach later checks.
         let codec = [Codec::None, Codec::Gzip, Codec::Snappy, Codec::Lz4, Codec::Zstd][codec];
         let mut builder = BatchBuilder::new(spec(codec));
         for step in 0..20 {

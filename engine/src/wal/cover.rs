@@ -1,10 +1,13 @@
-//! A log's side of a write-ahead log: which writes it hands over, and what counts as committed then.
+//! A partition log's side of the write-ahead log (WAL): which writes it passes to the WAL, and when
+//! they are committed.
 //!
-//! A start repeats those writes in the last segment of the folder, and knows nothing else. Hence the rules:
-//! - a write is handed over only while its segment's name, and any cut, is durable;
-//! - it counts only once all writes before it do;
-//! - no next segment is made before they are all synced in the log itself;
-//! - the log is not cut before they are, and are taken back.
+//! After a crash, startup simply replays those writes into the directory's last segment. That
+//! requires these rules:
+//! - A write goes to the WAL only while its segment's directory entry and any truncation are
+//!   durable.
+//! - A write is committed only after all earlier writes are.
+//! - The log rolls only after all such writes are synced in its own files.
+//! - The log is truncated only after they are synced and invalidated in the WAL.
 
 use bytes::Bytes;
 use millrace_io::Now;
@@ -17,47 +20,52 @@ use crate::sync::pass::{Handed, Holding};
 use crate::wal::WalResponse;
 use crate::wal::format::Place;
 
-/// Larger writes are synced where they are, bytes: to write them twice takes longer than a sync of their own.
+/// The size in bytes of the largest write that goes to the WAL. Writing a larger one twice takes
+/// longer than syncing its segment.
 const HANDED_BYTES_MAX: u64 = 64 << 10;
 
 impl Log {
-    /// From now on the caller takes [`LogEvent::Wrote`], [`LogEvent::Held`] and [`LogEvent::Void`], and answers
-    /// them by [`Self::on_wal`].
+    /// Enables the write-ahead log for this log. The caller must then handle [`LogEvent::Wrote`],
+    /// [`LogEvent::Held`] and [`LogEvent::Void`], and respond through [`Self::on_wal`].
     ///
-    /// - `keeps_reservations`: a write into reserved blocks finds room on this filesystem, so segments may follow later.
+    /// `keeps_reservations` is true if writes to preallocated blocks cannot run out of space on
+    /// this file system, which allows segment writes to be deferred.
     pub const fn offer_wal(&mut self, keeps_reservations: bool) {
         self.cover.is_offered = true;
         self.cover.keeps_reservations = keeps_reservations;
     }
 
-    /// Whether it would hand its writes over.
+    /// Returns whether the log would pass its writes to a write-ahead log.
     pub fn wants_wal(&self) -> bool {
         self.cover.is_offered && self.appender.contract == Durability::GroupCommit
     }
 
-    /// Whether a first record would have to wait for files that are being made.
+    /// Returns whether a first append would have to wait for the log's files to be created.
     pub fn is_being_made(&self) -> bool {
         self.is_running() && !self.is_touched && self.wires.count() > 0
     }
 
-    /// End of what outlives a power loss, in the log's own files or in a write-ahead log.
+    /// Returns the end offset of the data that survives a power loss, in the log's own files or in
+    /// a write-ahead log.
     pub fn safe_offset(&self) -> Offset {
         self.durable.max(self.cover.safe)
     }
 
-    /// Whether what it has handed over below `end` is synced in its own files.
+    /// Returns whether the writes below `end` that went to the WAL are synced in the log's own
+    /// files.
     pub fn has_synced(&self, end: Offset) -> bool {
         self.durable >= end.min(self.cover.handed_end)
     }
 
-    /// Has the next turn see to [`Self::has_synced`]. False if that was asked before.
+    /// Requests a sync in the next turn, so that [`Self::has_synced`] becomes true for `end`.
+    /// Returns false if it was already requested.
     pub fn request_sync(&mut self, end: Offset) -> bool {
         let before = self.cover.requested_end;
         self.cover.requested_end = before.max(end.min(self.cover.handed_end));
         self.cover.requested_end > before
     }
 
-    /// Takes an answer of the write-ahead log; [`Self::end_turn`] has to follow.
+    /// Handles a response from the write-ahead log. The caller must then call [`Self::end_turn`].
     pub fn on_wal(&mut self, now: Now, response: WalResponse) {
         if !self.phase_takes_writes() {
             return;
@@ -87,8 +95,8 @@ impl Log {
         self.settle_acks(committed);
     }
 
-    /// The active segment was written from `position` to its end: that is handed over, or left to the log's
-    /// own next sync.
+    /// Passes the write from `position` to the end of the active segment to the WAL, or leaves it
+    /// to the log's own next sync.
     pub(crate) fn cover_write(&mut self, now: Now, position: u64, chunks: &mut Vec<Bytes>) {
         let active = self.active();
         if active.bytes - position <= HANDED_BYTES_MAX && self.may_hand_over() {
@@ -102,7 +110,7 @@ impl Log {
         }
     }
 
-    /// Whether the rules let a write be handed over now.
+    /// Returns whether the rules currently allow a write to go to the WAL.
     pub(crate) fn may_hand_over(&self) -> bool {
         self.wants_wal()
             && self.is_running()
@@ -112,19 +120,21 @@ impl Log {
             && self.appender.next_base().is_none()
     }
 
-    /// What is written counts once the log has synced it.
+    /// Marks the written data as committed only after the log's own sync.
     pub(crate) fn leave_to_own_sync(&mut self, now: Now) {
         self.cover.own_end = self.written;
         self.sync.dirty_since.get_or_insert(now.mono);
     }
 
-    /// Whether all that was handed over is synced in the log's own files; else that is seen to.
+    /// Returns whether all writes in the WAL are synced in the log's own files, and requests that
+    /// if not.
     pub(crate) fn stands_alone(&mut self) -> bool {
         self.request_sync(self.log_end);
         self.has_synced(self.log_end)
     }
 
-    /// Whether no start will repeat any write; else that is seen to.
+    /// Returns whether no write can be replayed from the WAL, and starts invalidating them if some
+    /// can.
     pub(crate) fn is_voided(&mut self) -> bool {
         if self.stands_alone() {
             self.void_writes();
@@ -132,7 +142,7 @@ impl Log {
         self.cover.handed == Handed::Nothing
     }
 
-    /// Takes back what was handed over, if anything was.
+    /// Invalidates this log's writes in the WAL, if there are any.
     pub(crate) fn void_writes(&mut self) {
         if self.cover.handed == Handed::Writes {
             self.cover.handed = Handed::Voiding;

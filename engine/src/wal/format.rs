@@ -1,4 +1,4 @@
-//! The bytes of a write-ahead log. Numbers are big-endian.
+//! The file format of a write-ahead log. Integers are big-endian.
 //!
 //! ```text
 //!  file    head | head | half | half            a head has a page of its own; generation g lies in half g % 2
@@ -8,8 +8,9 @@
 //!  entry   topic id u128, partition i32, segment i64, position u64, length u32, batches
 //! ```
 //!
-//! An entry without batches takes back all earlier ones of its log. Behind a generation's last group lie bytes
-//! that clients once sent; they cannot make a group of them, for they do not know the salt.
+//! An entry without batches invalidates all earlier entries of its log. A generation's last group
+//! is followed by stale data that clients once sent. Clients cannot forge a group in that data,
+//! because they do not know the salt.
 
 use std::collections::BTreeMap;
 
@@ -19,21 +20,21 @@ use millrace_wire::Uuid;
 use crate::Offset;
 use crate::crc::crc32c;
 
-/// A partition's log, by what never changes.
+/// Identifies a partition's log by values that never change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct LogId {
-    /// Its topic.
+    /// The ID of the partition's topic.
     pub topic: Uuid,
-    /// Its index in the topic, 0-based.
+    /// The zero-based partition index.
     pub index: i32,
 }
 
-/// Where a write belongs.
+/// The destination of a write within a partition's log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Place {
     /// Base offset of the segment.
     pub segment: Offset,
-    /// Where in its file, bytes.
+    /// The byte position in the segment file.
     pub position: u64,
 }
 
@@ -42,19 +43,19 @@ pub struct Place {
 pub struct Write {
     /// Base offset of the segment.
     pub segment: Offset,
-    /// Where in its file, bytes.
+    /// The byte position in the segment file.
     pub position: u64,
-    /// Whole batches, in pieces.
+    /// The data, which consists of complete batches.
     pub chunks: Vec<Bytes>,
 }
 
 impl Write {
-    /// Its length, bytes.
+    /// Returns the length of the write in bytes.
     pub fn bytes(&self) -> u64 {
         bytes_of(&self.chunks)
     }
 
-    /// Where it belongs.
+    /// Returns the segment and position of the write.
     pub const fn place(&self) -> Place {
         Place { segment: self.segment, position: self.position }
     }
@@ -64,24 +65,25 @@ pub(crate) fn bytes_of(chunks: &[impl AsRef<[u8]>]) -> u64 {
     chunks.iter().map(|chunk| chunk.as_ref().len() as u64).sum()
 }
 
-/// What a write-ahead log has of each log: writes to one segment, ascending.
+/// The writes to replay for each log. They all go to one segment, in ascending order.
 pub type Tails = BTreeMap<LogId, Vec<Write>>;
 
-/// What counts of a file.
+/// The valid content of a write-ahead log file.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Content {
-    /// The writes of its whole groups.
+    /// The writes in the file's complete groups.
     pub tails: Tails,
-    /// Groups that went bad on the disk. One that has another behind it was synced, and so is not torn.
+    /// The number of corrupt groups. A group that is followed by another was synced, so it cannot
+    /// be a torn write.
     pub damaged_groups: u32,
 }
 
-/// Why a file is not read.
+/// The reason that a write-ahead log cannot be decoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FormatError {
-    /// It has groups, and no head that says which of them count.
+    /// The file has groups but no valid header that says which of them are current.
     Heads,
-    /// A later version wrote it.
+    /// The file has a newer format version.
     Version(u32),
 }
 
@@ -94,22 +96,23 @@ impl std::fmt::Display for FormatError {
     }
 }
 
-/// Which groups of a file count.
+/// The file header, which determines the groups that are current.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Head {
     pub(crate) salt: u64,
     pub(crate) half_bytes: u64,
-    /// All that came before this generation is synced in its own logs.
+    /// The oldest current generation. All earlier writes are synced in their own logs.
     pub(crate) oldest: u64,
 }
 
 impl Head {
-    /// Where it is written: the two places take turns, so that a torn head leaves the one before it.
+    /// Returns the header's position. Two slots alternate, so a torn write leaves the previous
+    /// header.
     pub(crate) const fn position(self) -> u64 {
         self.oldest % 2 * HEAD_BYTES
     }
 
-    /// Where a generation's first group lies.
+    /// Returns the position of a generation's first group.
     pub(crate) const fn start_of(self, generation: u64) -> u64 {
         (generation % 2 * self.half_bytes).saturating_add(2 * HEAD_BYTES)
     }
@@ -142,7 +145,7 @@ impl Head {
     }
 }
 
-/// Entries that go down together.
+/// A group of entries that are written and synced together.
 #[derive(Debug)]
 pub(crate) struct Group(Vec<u8>);
 
@@ -161,7 +164,8 @@ impl Group {
         self.0.len() as u64
     }
 
-    /// Leaves an empty one with room for a little more: groups that follow each other are about alike.
+    /// Takes the group and leaves an empty one with slightly more capacity, because consecutive
+    /// groups have similar sizes.
     pub(crate) fn take(&mut self) -> Self {
         let mut next = Vec::with_capacity(self.0.len() + self.0.len() / 4);
         next.resize(GROUP_FRONT_BYTES, 0);
@@ -195,7 +199,7 @@ impl Group {
     }
 }
 
-/// Reads a whole file.
+/// Decodes a complete write-ahead log file.
 pub fn decode(file: &Bytes) -> Result<Content, FormatError> {
     let from = |position: u64| {
         file.slice(usize::try_from(position).map_or(file.len(), |at| at.min(file.len()))..)
@@ -208,7 +212,7 @@ pub fn decode(file: &Bytes) -> Result<Content, FormatError> {
         let is_unused = from(2 * HEAD_BYTES).iter().all(|byte| *byte == 0);
         return if is_unused { Ok(content) } else { Err(FormatError::Heads) };
     };
-    // If the other head went bad it may have been the newer one.
+    // If the other header is corrupt, it may have been the newer one.
     let newest = head.oldest.saturating_add(if is_sure { 1 } else { 2 });
     for generation in head.oldest..=newest {
         let mut half = from(head.start_of(generation));
@@ -230,7 +234,7 @@ pub fn decode(file: &Bytes) -> Result<Content, FormatError> {
     Ok(content)
 }
 
-/// A file that has these writes and no room for more.
+/// Encodes a file that holds exactly these writes and has no free space.
 pub fn encode(tails: &Tails) -> Bytes {
     let mut group = Group::default();
     for (log, writes) in tails {
@@ -245,7 +249,7 @@ pub fn encode(tails: &Tails) -> Bytes {
     Bytes::from(file)
 }
 
-/// - `mark`: salt and generation.
+/// Splits the next valid group off `half`. `mark` is the expected salt and generation.
 fn next_group(half: &mut Bytes, mark: [u8; 16]) -> Option<Bytes> {
     let mut front = half.get(..GROUP_FRONT_BYTES)?;
     let crc = front.get_u32();
@@ -266,7 +270,8 @@ fn next_entry(entries: &mut Bytes) -> Option<(LogId, Write)> {
     })
 }
 
-/// A log goes on in another segment, or further in front, only once all before was synced in it.
+/// Adds a write to a log's replay list. A write to another segment or an earlier position clears
+/// the list, because the log synced all earlier writes first.
 fn join(writes: &mut Vec<Write>, write: Write) {
     let goes_on = writes.last().is_some_and(|last| {
         last.segment == write.segment && last.position + last.bytes() <= write.position
@@ -284,9 +289,9 @@ const VERSION: u32 = 1;
 const HEAD_BYTES: u64 = 4096;
 const HEAD_CHECKED_BYTES: usize = 36;
 const CRC_BYTES: usize = 4;
-/// What a group takes besides its entries, bytes.
+/// The size of a group's header in bytes.
 pub(crate) const GROUP_FRONT_BYTES: usize = 24;
-/// What an entry takes besides its batches, bytes.
+/// The size of an entry's header in bytes.
 pub(crate) const ENTRY_FRONT_BYTES: usize = 40;
 
 #[cfg(test)]

@@ -1,15 +1,18 @@
-//! The end of a busy log that a write-ahead log has and the segment has not yet: many small writes follow as one.
+//! Holds a busy log's newest batches in memory while the write-ahead log (WAL) keeps them durable,
+//! so that many small appends become one segment write.
 //!
 //! ```text
 //!  queue ─▶ Ahead ── Safe ──▶ written, and held ── much, old, or the file is needed ──▶ in the segment
 //!             └───── Refused ──▶ in the segment at once, and synced there
 //! ```
 //!
-//! - A batch is in flight until the write-ahead log has synced it. So all that counts as written outlives the
-//!   process, and a checkpoint may tell of it. More may join meanwhile; if any is refused, all in flight are.
-//! - Only what has its blocks reserved is held: a full disk shows before an acknowledgement, never behind it.
-//! - Nobody is served from here. Who needs the file waits for that write and for no sync, and a log that is
-//!   read holds nothing.
+//! - A batch is in flight until the WAL has synced it. All data that counts as written therefore
+//!   survives a crash, and a checkpoint may include it. More batches may join meanwhile, and if one
+//!   is rejected, all in-flight batches are.
+//! - A batch is held only if its blocks are preallocated, so a full disk is detected before the
+//!   acknowledgement.
+//! - Reads are never served from held batches. A reader waits for the segment write but not for a
+//!   sync, and a log that is being read holds nothing.
 
 use std::ops::RangeInclusive;
 
@@ -24,38 +27,39 @@ use crate::sync::pass::{Handed, Holding};
 use crate::wal::format::Place;
 use crate::wires::{Outcome, Pending};
 
-/// More than this at once is not held, bytes: it gains nothing from others.
+/// The size in bytes of the largest write that is held. A larger one gains nothing from merging.
 const WRITE_BYTES_MAX: u64 = 128 << 10;
-/// What is held follows once it is this much at the latest, bytes.
+/// The number of held bytes that forces a segment write.
 const HELD_BYTES_MAX: u64 = 96 << 10;
-/// The longest time for which it is held, ms: so much for each log that shares the write-ahead log, within these bounds.
-/// Files that are always dirty are written back by the kernel all at once, and no sync ends meanwhile.
+/// The maximum holding time in milliseconds per log that shares the WAL, clamped to `HELD_MS`. The
+/// kernel writes back permanently dirty files all at once, which stalls every sync.
 const HELD_MS_A_LOG: u64 = 20;
 const HELD_MS: RangeInclusive<u64> = 1_000..=20_000;
-/// A log is busy if so many writes come in that time. Of slower ones too few would gather. So many reads
-/// make it one that is read.
+/// A log is busy if it gets this many writes within the holding time. Slower logs would merge too
+/// few. The same rate of reads marks a log as being read.
 const BUSY_WRITES: u64 = 4;
-/// What was held for longer than this is sent on to the device at once, ms. The rest comes too often for that.
+/// Data held for longer than this many milliseconds is written back immediately. Other segment
+/// writes are too frequent for that.
 const WRITEBACK_FROM_MS: u64 = 2_000;
 
 /// Whole batches that the active segment's file may not have yet.
 #[derive(Clone, Copy, Debug)]
 pub struct HeldBatches<'a> {
-    /// Those that count as written: the segment ends with them.
+    /// The batches that count as written, which form the end of the segment.
     pub written: &'a [u8],
-    /// Those behind them, which the write-ahead log has not synced yet.
+    /// The following batches, which the write-ahead log has not synced yet.
     pub in_flight: &'a [u8],
 }
 
 impl Log {
-    /// What is held; `None` if nothing is.
+    /// Returns the batches that are held in memory, if any.
     pub fn held(&self) -> Option<HeldBatches<'_>> {
         let held = &self.cover.held;
         let (written, in_flight) = held.all().split_at(held.written_bytes);
         (!held.is_empty()).then_some(HeldBatches { written, in_flight })
     }
 
-    /// The batches of a [`LogEvent::Held`] that has not been answered.
+    /// Returns the batches of a [`LogEvent::Held`] event that has had no response yet.
     pub fn held_at(&self, place: Place, length: usize) -> &[u8] {
         let held = &self.cover.held;
         let behind =
@@ -63,19 +67,21 @@ impl Log {
         &held.all()[held.written_bytes + behind..][..length]
     }
 
-    /// Whether it holds enough for a write of its own; [`Self::follow_soon`] chooses the moment.
+    /// Returns whether enough is held for a segment write. The caller starts it with
+    /// [`Self::follow_soon`].
     pub fn holds_much(&self) -> bool {
         self.cover.held.all().len() as u64 >= self.cover.held.bytes_max
     }
 
-    /// Has the next turn write what is held: nobody waits for the shard now.
+    /// Makes the next turn write the held batches. Call it when no request is waiting for the
+    /// shard.
     pub fn follow_soon(&mut self, now: Now) {
         if self.follow_deadline().is_some() {
             self.cover.held.until = now.mono;
         }
     }
 
-    /// Whether it would hold what is queued if blocks were reserved for it.
+    /// Returns whether the log would hold its queued batches if their blocks were preallocated.
     pub(crate) fn wants_to_hold(&self, now: Now) -> bool {
         let held = &self.cover.held;
         self.cover.keeps_reservations
@@ -84,7 +90,7 @@ impl Log {
             && now.mono >= held.read_until
     }
 
-    /// Whether what is queued goes to the write-ahead log alone.
+    /// Returns whether the queued batches can go to the write-ahead log without a segment write.
     pub(crate) fn may_hold(&self, now: Now) -> bool {
         let active = self.active();
         let is_plain = self.wants_to_hold(now)
@@ -98,7 +104,7 @@ impl Log {
         is_plain && self.appender.tip.bytes <= end
     }
 
-    /// Takes what is queued into flight, for the write-ahead log.
+    /// Moves the queued batches into flight and passes them to the write-ahead log.
     pub(crate) fn hold<M>(&mut self, now: Now, ops: &mut Vec<Op<M>>) {
         if self.cover.held.is_empty() {
             self.begin_piece(now);
@@ -120,7 +126,8 @@ impl Log {
         self.note_busy(now);
     }
 
-    /// Sets when what is held from now on follows. Logs that began together do not follow together.
+    /// Sets the time and size limits for newly held batches. Jitter spreads the writes of logs that
+    /// started together.
     fn begin_piece(&mut self, now: Now) {
         let (jitter, ms) = (self.jitter(self.log_end), self.held_ms());
         let half_to_all = |all: u64| all / 2 + jitter % (all / 2);
@@ -138,7 +145,8 @@ impl Log {
         }
     }
 
-    /// Tells how many logs share its write-ahead log: the more, the longer each holds its writes.
+    /// Sets the number of logs that share the write-ahead log. With more logs, each holds its
+    /// batches longer.
     pub fn note_wal_logs(&mut self, logs: usize) {
         self.cover.held.logs = logs as u64;
     }
@@ -154,7 +162,8 @@ impl Log {
         }
     }
 
-    /// Whether the file of a segment has all that is written; else that is seen to, and jobs are driven then.
+    /// Returns whether a segment's file has all written data. If not, it starts the write, after
+    /// which read jobs resume.
     pub(crate) fn is_readable<M>(&mut self, index: usize, ops: &mut Vec<Op<M>>) -> bool {
         if index + 1 < self.segments.len() {
             return true;
@@ -166,21 +175,21 @@ impl Log {
         self.cover.held.written_bytes == 0
     }
 
-    /// The active segment is being read, and probably soon again.
+    /// Records a read of the active segment, which is likely to be read again soon.
     pub(crate) fn note_read(&mut self) {
         if self.wants_wal() {
             self.cover.held.read_until = self.last_activity.plus_ms(self.held_ms() / BUSY_WRITES);
         }
     }
 
-    /// When what is held has to follow; `None` while it does.
+    /// Returns the deadline for writing the held batches, or `None` if that write is in flight.
     pub(crate) fn follow_deadline(&self) -> Option<Mono> {
         let held = &self.cover.held;
         (held.following.is_none() && held.written_bytes > 0)
             .then_some(held.until.min(held.busy_until))
     }
 
-    /// Writes what is held into the segment, if the time has come or anything else is to be done with the file.
+    /// Writes the held batches to the segment if they are due or other work needs the file.
     pub(crate) fn maybe_follow<M>(&mut self, now: Now, ops: &mut Vec<Op<M>>) {
         let is_due = |until| {
             now.mono >= until
@@ -212,7 +221,7 @@ impl Log {
         ops.push(Op::Write { token, file, position, chunks });
     }
 
-    /// Sends the last `length` bytes of the file on to the device.
+    /// Starts writeback of the last `length` bytes of the file.
     fn write_back<M>(&mut self, length: u64, ops: &mut Vec<Op<M>>) {
         let active = self.active();
         let position = active.bytes - self.cover.held.written_bytes as u64 - length;
@@ -224,7 +233,8 @@ impl Log {
 
     pub(crate) fn on_followed<M>(&mut self, now: Now, outcome: Outcome, ops: &mut Vec<Op<M>>) {
         if let Err(error) = outcome.done() {
-            // It was acknowledged and cannot be taken back: the write-ahead log keeps it for the next start.
+            // The data was already acknowledged, so the write-ahead log keeps it for the next
+            // startup.
             let dir = self.spec.dir.display();
             return self.fail(format!("write into reserved blocks in {dir} failed: {error}"));
         }

@@ -1,47 +1,49 @@
-//! How long a group waits for the producers whom the one before it has answered.
+//! Decides how long a group waits for the producers that the previous group acknowledged.
 //!
 //! ```text
 //!  at once    sync of A │ sync of B │ sync of A │ …     each waits for the other half's sync, then for its own
 //!  lingering  sync of A and B │ they return │ sync of A and B │ …
 //! ```
 //!
-//! Producers that send again when they are answered are served as fast with half the syncs. To all others the wait
-//! is a loss, so each is judged, and after one that did not pay ever more groups go at once.
+//! Producers that send again after each acknowledgement get the same latency with half the syncs.
+//! For all others the wait only adds latency. Each wait is therefore evaluated, and after an
+//! unproductive one the number of groups that skip waiting grows exponentially.
 
 use millrace_io::Mono;
 
-/// After a group of fewer bytes the next one does not wait: a broker with little to do answers at once.
+/// After a group smaller than this, the next one does not wait, so an idle broker responds at once.
 const GROUP_BYTES_MIN: u64 = 8 << 10;
-/// Groups that go at once after waits that did not pay, at most.
+/// The maximum number of groups that skip waiting after unproductive waits.
 const REST_GROUPS_MAX: u32 = 1023;
-/// When most have come, the wait ends with a pause of one part in so many of a sync.
+/// Once most of the expected data has arrived, a pause of the sync time divided by this ends the
+/// wait.
 const PAUSE_PARTS: u64 = 8;
 
-/// See the file's head. Bytes are those of batches.
+/// The state of the linger heuristic. All byte counts refer to batch data.
 #[derive(Debug, Default)]
 pub(crate) struct Linger {
-    /// A moving mean of the time from a group's write to the end of its sync, ns.
+    /// The moving average of the time from a group's write to the end of its sync, in nanoseconds.
     sync_ns: u64,
-    /// Bytes that have gathered, and when the last of them came.
+    /// The bytes collected for the next group. `came_at` is when the last of them arrived.
     bytes: u64,
     came_at: Mono,
-    /// The next group goes with so many, or at that time.
+    /// The next group is written when it reaches this size, or at `until`.
     expected_bytes: u64,
     until: Mono,
-    /// Its bytes when it first had to wait.
+    /// The group's size when it started waiting.
     waits_from: Option<u64>,
     sent: Sent,
-    /// The length of the last rest, and what is left of it, in groups.
+    /// The length of the last backoff in groups. `rest_left` is the part that remains.
     rest: u32,
     rest_left: u32,
 }
 
-/// The group that is under way.
+/// The group that is in flight.
 #[derive(Clone, Copy, Debug, Default)]
 struct Sent {
     at: Mono,
     bytes: u64,
-    /// `None` if it has not waited; else whether batches came all the while.
+    /// Whether the group grew while it waited, or `None` if it did not wait.
     has_grown: Option<bool>,
 }
 
@@ -51,7 +53,7 @@ impl Linger {
         self.came_at = now;
     }
 
-    /// Whether the gathered group, which could go now, waits.
+    /// Returns whether the collected group should wait, although it could be written now.
     pub(crate) fn waits(&mut self, now: Mono) -> bool {
         let waits = now < self.end();
         if waits {
@@ -60,7 +62,7 @@ impl Linger {
         waits
     }
 
-    /// When the group that waits goes, unless more comes.
+    /// Returns when the waiting group is written, unless more data arrives.
     pub(crate) fn deadline(&self) -> Option<Mono> {
         self.waits_from.map(|_| self.end())
     }
@@ -88,10 +90,11 @@ impl Linger {
     }
 
     pub(crate) fn on_synced(&mut self, now: Mono) {
-        // A stall of the disk says little about its next sync.
+        // The sample is capped, because one disk stall says little about the next sync.
         let took_ns = now.since(self.sent.at).min(self.sync_ns * 2 + 100_000);
         self.sync_ns = (self.sync_ns * 7 + took_ns) / 8;
-        // Much that comes during the sync is of producers who wait for no answer, or of more than a wait can gather.
+        // Much data during the sync means that producers do not wait for responses, or that there
+        // are too many for a wait to collect.
         match self.sent.has_grown.map(|has_grown| has_grown && self.bytes <= self.sent.bytes / 3) {
             Some(true) => self.rest /= 2,
             Some(false) => {
@@ -115,7 +118,7 @@ mod tests {
     const SYNC_US: u64 = 1_000;
     const RUN_US: u64 = 4_000_000;
 
-    /// Syncs, requests, and the mean time to an answer, us.
+    /// The number of syncs and requests, and the mean response time in microseconds.
     #[derive(Debug)]
     struct Served {
         syncs: u64,
@@ -123,7 +126,8 @@ mod tests {
         mean_us: u64,
     }
 
-    /// Plays requests, given as times and bytes, against a disk. `again`: what follows the answer to the n-th of a group.
+    /// Simulates `(time, bytes)` requests against a disk. `again` returns the request that follows
+    /// the response to a group's n-th request.
     fn play(
         requests: impl Iterator<Item = (u64, u64)>,
         mut again: impl FnMut(u64) -> Option<(u64, u64)>,

@@ -1,13 +1,12 @@
-//! After a crash: what a write-ahead log has of one log is written there once more, before that is opened.
+//! Replays a write-ahead log's writes into one partition log after a crash, before it is opened.
 //!
 //! ```text
-//!  list the folder ─▶ open the segment ─▶ read a range ─▶ write it ─▶ sync
-//!                                            ▲               │
-//!                                            └───────────────┘
+//! list the directory ─▶ open the segment ─▶ read and rewrite each range ─▶ sync
 //! ```
 //!
-//! The same bytes go to the same places, so it may be done any number of times. They are written also where
-//! they seem to be there: after a failed sync the page cache shows what the disk does not have.
+//! Replay is idempotent, because it writes the same bytes to the same positions. It also rewrites
+//! data that appears to be present, because after a failed fsync the page cache may hold data that
+//! the disk lacks.
 
 use std::collections::VecDeque;
 use std::path::PathBuf;
@@ -22,25 +21,25 @@ use crate::segment::{LOG_SUFFIX, log_name, parse_file_name};
 use crate::wal::format::Write;
 use crate::wires::Outcome;
 
-/// What a replay came to.
+/// The result of a replay.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Replayed {
-    /// Batches that the segment had lost, wholly or in part.
+    /// The number of batches that the segment had lost in whole or in part.
     pub restored: u64,
-    /// From this offset on the segment has other batches, and was left as it is: another program has served
-    /// the folder since the crash.
+    /// The offset from which the segment holds different batches and was left unchanged. Another
+    /// program has used the directory since the crash.
     pub foreign_from: Option<Offset>,
-    /// Neither the segment is there nor a later one: somebody has removed it.
+    /// Whether the segment was removed externally, so that neither it nor a later one exists.
     pub is_segment_gone: bool,
 }
 
-/// See the file's head.
+/// The state of replaying one log's writes.
 #[derive(Debug)]
 pub struct Replay {
     token: Token,
     dir: PathBuf,
     segment: Offset,
-    /// Positions and bytes that are still to be written, ascending.
+    /// The positions and data that remain to be written, in ascending order.
     ranges: VecDeque<(u64, Vec<u8>)>,
     /// The segment's file and its length.
     file: Option<(FileRef, u64)>,
@@ -48,9 +47,10 @@ pub struct Replay {
 }
 
 impl Replay {
-    /// Begins. Completions with `token` come to [`Self::on_completion`].
+    /// Starts a replay. Completions with `token` must go to [`Self::on_completion`].
     ///
-    /// - `dir`: the partition's folder. `writes`: to one segment, ascending, at least one.
+    /// `dir` is the partition directory. `writes` must be non-empty, ascending and all for one
+    /// segment.
     pub fn begin<M>(token: Token, dir: PathBuf, writes: &[Write], ops: &mut Vec<Op<M>>) -> Self {
         let mut ranges: VecDeque<(u64, Vec<u8>)> = VecDeque::new();
         for write in writes {
@@ -66,7 +66,7 @@ impl Replay {
         Self { token, dir, segment, ranges, file: None, outcome: Replayed::default() }
     }
 
-    /// Takes the next step. `Ok(None)`: another operation is under way; else none is.
+    /// Takes the next step. It returns `Ok(None)` exactly if another operation is in flight.
     pub fn on_completion<M>(
         &mut self,
         completion: Completion<M>,
@@ -74,7 +74,7 @@ impl Replay {
     ) -> Result<Option<Replayed>, IoError> {
         let (token, outcome) = Outcome::of(completion).expect("it is of a file");
         let next = match outcome {
-            // A segment with another behind it was synced, and may have been compacted or removed since.
+            // A segment with a successor was synced, and may since have been compacted or deleted.
             Outcome::Listed(entries) => {
                 let last = last_segment(&entries?);
                 self.outcome.is_segment_gone = last < Some(self.segment);
@@ -96,7 +96,8 @@ impl Replay {
         Ok(ended)
     }
 
-    /// A range beyond the file's end follows a write that was lost, so nobody was told of it.
+    /// Returns the next read, or the final sync. A range beyond the end of the file follows a lost
+    /// write, so it was never acknowledged and is skipped.
     fn read_or_sync<M>(&self) -> Option<Op<M>> {
         let (token, (file, end)) = (self.token, self.file.clone()?);
         Some(match self.ranges.front().filter(|(position, _)| *position <= end) {
@@ -134,8 +135,8 @@ fn last_segment(entries: &[DirEntry]) -> Option<Offset> {
     names.filter(|(_, suffix)| *suffix == LOG_SUFFIX).map(|(base, _)| base).max()
 }
 
-/// A power loss leaves a batch's own bytes or zeros, and a bad disk one wrong byte; another batch has another
-/// CRC at least.
+/// Returns whether the segment holds a different batch. A power loss leaves the original bytes or
+/// zeros, and a bad disk one wrong byte, whereas another batch differs at least in its CRC.
 fn is_foreign(there: &[u8], ours: &[u8]) -> bool {
     let header = there.iter().zip(ours).take(HEADER_BYTES);
     header.filter(|(there, ours)| **there != 0 && there != ours).count() > 1

@@ -13,11 +13,11 @@
 //! - One operation is in flight at a time. Under load, a group may wait for more writes
 //!   (`wal/linger.rs`).
 //!
-//!
 //! | Phase | Until | Then |
 //! | --- | --- | --- |
 //! | `Making` | the file is filled and durable | `Open`; after an error `Ending` |
 //! | `Open` | an error, or [`Wal::close`] | `Ending` |
+//! | `Ending` | its logs are synced and the file is removed | `Gone`; after an error `Left` |
 //!
 //! `wal/cover.rs` and `wal/held.rs` implement the partition log's side, and `wal/replay.rs`
 //! implements crash recovery. `docs/FORMAT.md` explains why no record is lost.

@@ -1,9 +1,9 @@
-//! The API keys of the protocol, their names and their first flexible versions.
+//! The protocol's API keys, with their names and first flexible versions.
 //!
-//! All keys that were ever assigned are here, whether or not this codec has their messages.
-//! Source: Kafka protocol guide, "Api Keys".
+//! Every key that was ever assigned is listed, even if this codec lacks its messages. Source: Kafka
+//! protocol guide, "Api Keys".
 
-/// What a request asks for; the first field of its header.
+/// The type of a request, which is the first field of its header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[repr(i16)]
 pub enum ApiKey {
@@ -200,7 +200,7 @@ pub enum ApiKey {
 }
 
 impl ApiKey {
-    /// All keys in order; the index is the key.
+    /// All keys in order, so that each key's number is its index.
     pub const ALL: [Self; 95] = [
         Self::Produce,
         Self::Fetch,
@@ -328,10 +328,10 @@ impl ApiKey {
     }
 }
 
-/// Stands for APIs without flexible versions.
+/// The first flexible version of an API that has none.
 const NEVER: i16 = i16::MAX;
 
-/// Name and first flexible version, by key.
+/// Each API's name and first flexible version, indexed by key.
 const TABLE: [(&str, i16); 95] = [
     ("Produce", 9),
     ("Fetch", 12),

@@ -1,9 +1,9 @@
-//! The versions a broker tells its clients, as data.
+//! The table of API versions that a broker advertises.
 //!
-//! The table holds every API of the codec; a broker advertises those it has a handler for, which
-//! it passes as a predicate. What is advertised and what is served are one thing, but for Produce:
-//! versions 0 to 2 are advertised and refused, because librdkafka turns compression off where
-//! they are missing. Source: KIP-35; KAFKA-18659.
+//! The table lists every API of the codec. A broker advertises those for which it has a handler,
+//! which it passes as a predicate. Advertised and served versions are identical except for Produce:
+//! versions 0 to 2 are advertised but rejected, because librdkafka disables compression without
+//! them. Source: KIP-35; KAFKA-18659.
 
 use crate::api_key::ApiKey;
 use crate::messages::api_versions::ApiVersion;
@@ -11,29 +11,29 @@ use crate::messages::api_versions::ApiVersion;
 /// On which listeners an API is served.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Listeners {
-    /// Brokers' alone.
+    /// The API is served only on broker listeners.
     Broker,
-    /// Brokers' and controllers'.
+    /// The API is served on broker and controller listeners.
     All,
-    /// Controllers' alone: brokers send it.
+    /// The API is served only on controller listeners, and is sent by brokers.
     Controller,
 }
 
 /// One API and its versions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Advertised {
-    /// The API.
+    /// The key that identifies the API.
     pub key: ApiKey,
-    /// The first version that is told.
+    /// The lowest advertised version.
     pub min: i16,
-    /// The last version that is told and served.
+    /// The highest version that is advertised and served.
     pub max: i16,
-    /// Where it is served.
+    /// The listeners on which the API is served.
     pub listeners: Listeners,
 }
 
 impl Advertised {
-    /// True when a request in `version` is served; any other is UNSUPPORTED_VERSION.
+    /// Returns whether `version` is served. Any other version gets UNSUPPORTED_VERSION.
     pub fn serves(&self, version: i16) -> bool {
         let min = if self.key == ApiKey::Produce { PRODUCE_SERVED_MIN } else { self.min };
         (min..=self.max).contains(&version)

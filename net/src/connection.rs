@@ -1,12 +1,13 @@
-//! One connection: bytes into frames, replies out in request order.
+//! The state of one connection: it splits incoming bytes into frames and sends replies in request
+//! order.
 //!
-//! Not here: what a frame means, time-outs, quotas. Imports the seam only.
+//! The caller interprets frames and handles timeouts and quotas. This module depends only on
+//! `millrace_io`.
 //!
-//! Receiving has two modes. Small frames are cut out of what the driver's receive pool delivers,
-//! without a copy where a frame lies in one piece. A frame that is larger than
-//! [`BULK_BYTES_MIN`] and not whole yet is received straight into a buffer of its own size, plus
-//! four bytes: those are the next frame's length, so a stream of large frames never goes through
-//! the pool again.
+//! Receiving has two modes. Small frames are sliced out of the driver's pooled buffers, without a
+//! copy if they are contiguous. An incomplete frame larger than [`BULK_BYTES_MIN`] is received
+//! directly into a buffer of its own size plus four bytes. Those bytes hold the next frame's
+//! length, so a stream of large frames bypasses the pool entirely.
 //!
 //! ```text
 //!            Received               partial, larger than BULK_BYTES_MIN
@@ -16,50 +17,49 @@
 //!                                                    next length large ─┴─▶ Bulk
 //! ```
 //!
-//! Sending: each request that owes a reply takes a slot, in order. The longest prefix of slots that
-//! are ready leaves in one send; one send is under way at a time.
+//! Each request that needs a reply reserves a slot, in order. The longest prefix of ready slots
+//! goes out in one send, and only one send is in flight at a time.
 //!
-//! Invariants: frames come out in the order of the bytes; replies go out in the order of the slots;
-//! memory held for a partial frame is at most the frame, and for frames above
-//! [`BULK_STEP_BYTES`] at most twice what has arrived.
+//! Frames are delivered in arrival order, and replies are sent in slot order. A partial frame never
+//! holds more memory than its length, and one above [`BULK_STEP_BYTES`] holds at most twice what
+//! has arrived.
 
 use std::collections::VecDeque;
 
 use bytes::{Buf as _, Bytes};
 use millrace_io::{BufferPool, Chunk, Op, PooledBuffer, SocketId};
 
-/// A frame's length prefix, bytes.
+/// The size of a frame's length prefix in bytes.
 const PREFIX_BYTES: usize = 4;
 
-/// A partial frame that is larger than this gets a buffer of its own, and those that follow it are
-/// received without a copy. Below it, the copy out of the pool is cheaper than a receive operation.
+/// A partial frame larger than this gets its own buffer, and following frames are received without
+/// a copy. For smaller frames, copying from the pool is cheaper than a receive operation.
 const BULK_BYTES_MIN: usize = 16 * 1024;
 
-/// A frame larger than this gets its memory in steps, as its bytes arrive: a peer must send bytes
-/// to make us hold memory. Ordinary batches (`max.message.bytes` is 1 MiB) fit in one step.
+/// A frame larger than this gets memory in steps as data arrives, so a peer cannot claim memory
+/// without sending data. Ordinary batches (`max.message.bytes` is 1 MiB) fit in one step.
 const BULK_STEP_BYTES: usize = 4 * 1024 * 1024;
 
-/// The same for a connection that has not finished a large frame yet. Where memory comes in huge
-/// pages, the first byte of a buffer may cost 2 MiB, so a claim alone must get a small buffer.
+/// The step size for a connection that has not completed a large frame yet. With huge pages, a
+/// buffer's first byte can cost 2 MiB, so a length prefix alone must get only a small buffer.
 const BULK_STEP_BYTES_UNPROVEN: usize = 128 * 1024 - PREFIX_BYTES;
 
-/// Replies whose bytes together are at most this are copied into one buffer and leave as one
-/// piece; above it each stays where it is.
+/// Replies up to this total size are copied into one buffer. Larger ones are sent in place.
 const COALESCE_BYTES_MAX: usize = 64 * 1024;
 
-/// Replies handed to one send, at most: bounds the vector the driver has to walk.
+/// The maximum number of replies per send, which limits the driver's chunk vector.
 const SEND_REPLIES_MAX: usize = 1024;
 
-/// Why a connection's bytes cannot be frames. The connection is closed.
+/// A framing error, after which the connection must be closed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FrameError {
     /// The length is negative.
     Negative(i32),
     /// The length exceeds `socket.request.max.bytes`.
     TooLarge {
-        /// The length as claimed, bytes.
+        /// The length in the frame's prefix, in bytes.
         length: usize,
-        /// The bound, bytes.
+        /// The maximum length in bytes.
         length_max: usize,
     },
 }
@@ -68,7 +68,7 @@ impl std::fmt::Display for FrameError {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             Self::Negative(length) => write!(f, "frame length {length} is negative"),
-            // A record of a handshake begins with 22 and 3 (RFC 8446 section 5.1).
+            // A TLS handshake record starts with the bytes 22 and 3 (RFC 8446 section 5.1).
             Self::TooLarge { length, .. } if length >> 16 == 0x1603 => {
                 f.write_str("it speaks TLS where none is expected")
             }
@@ -85,42 +85,44 @@ pub struct ReplySlot(pub u64);
 
 #[derive(Debug)]
 enum Slot {
-    /// The request is being worked on.
+    /// The request is still being processed.
     Waiting,
-    /// The reply, prefix and header included.
+    /// The reply is ready, including its length prefix and header.
     Ready(Vec<Chunk>),
-    /// The same in one piece of memory, which small replies behind it can join.
+    /// The reply is ready in one buffer, to which later small replies can be appended.
     Frame(Vec<u8>),
 }
 
-/// How the connection receives at the moment.
+/// The connection's current receive mode.
 #[derive(Debug)]
 enum Receiving {
-    /// From the pool; holds the start of a frame that is not whole yet, prefix included.
+    /// Data comes from the pool. The buffer holds the start of an incomplete frame, with its
+    /// prefix.
     Pooled(Option<PooledBuffer>),
-    /// Into a buffer of its own; `frame_bytes` is the frame's whole length. The buffer itself is
-    /// with the driver.
+    /// Data goes into a dedicated buffer, which the driver holds. `frame_bytes` is the frame's
+    /// length.
     Bulk { frame_bytes: usize },
 }
 
-/// One connection's state. The owner passes what arrives in, and emits the ops that come out.
+/// The state of one connection. Its owner passes in received data and submits the resulting
+/// operations.
 #[derive(Debug)]
 pub struct Connection {
     socket: SocketId,
     receiving: Receiving,
-    /// Whether the driver has been told to deliver, and nothing stopped it since.
+    /// Whether the driver is currently delivering data for the socket.
     armed: bool,
-    /// Whether the owner wants no more requests for now.
+    /// Whether the owner has paused receiving.
     paused: bool,
-    /// A large frame has come whole: the peer means the lengths that it claims.
+    /// Whether the peer has completed a large frame, so that its length prefixes are credible.
     is_proven: bool,
-    /// What to do once the pause ends: a bulk receive that was held back.
+    /// The buffer of a bulk receive that is deferred until the pause ends.
     held_back: Option<PooledBuffer>,
     slots: VecDeque<Slot>,
     /// Number of the first slot in `slots`.
     first_slot: u64,
     sending: bool,
-    /// Bytes in memory of replies that are ready, and of those in the send under way.
+    /// The in-memory bytes of ready replies. `sending_bytes` counts those in the in-flight send.
     ready_bytes: usize,
     sending_bytes: usize,
     frame_bytes_max: usize,
@@ -145,32 +147,32 @@ impl Connection {
         }
     }
 
-    /// The driver's name for it.
+    /// Returns the ID of the connection's socket.
     pub const fn socket(&self) -> SocketId {
         self.socket
     }
 
-    /// The largest frame that it accepts, bytes.
+    /// Returns the maximum frame size in bytes.
     pub const fn frame_bytes_max(&self) -> usize {
         self.frame_bytes_max
     }
 
-    /// Accepts frames up to another size from now on.
+    /// Changes the maximum frame size for subsequent frames.
     pub const fn set_frame_bytes_max(&mut self, frame_bytes_max: usize) {
         self.frame_bytes_max = frame_bytes_max;
     }
 
-    /// Requests that are being worked on or whose reply has not left.
+    /// Returns the number of requests that are being processed or whose reply is not sent yet.
     pub fn in_flight(&self) -> usize {
         self.slots.len()
     }
 
-    /// Bytes of replies that are held in memory because the peer has not taken them.
+    /// Returns the in-memory size of the replies that have not been sent yet.
     pub const fn unsent_bytes(&self) -> usize {
         self.ready_bytes + self.sending_bytes
     }
 
-    /// True while a send is under way.
+    /// Returns whether a send is in flight.
     pub const fn is_sending(&self) -> bool {
         self.sending
     }
@@ -187,7 +189,8 @@ impl Connection {
         ops.push(Op::Receive { socket: self.socket });
     }
 
-    /// Takes what the pool delivered; whole frames, without their prefix, are appended to `frames`.
+    /// Handles data from the driver's pool. Complete frames are appended to `frames` without their
+    /// prefix.
     pub fn on_received<M>(
         &mut self,
         data: Bytes,
@@ -209,8 +212,8 @@ impl Connection {
         self.cut(rest, pool, frames, ops)
     }
 
-    /// Completes a partial frame with the front of `data`. Returns what follows the frame, or
-    /// nothing if the frame is still partial.
+    /// Completes a partial frame from the start of `data`. Returns the remaining data, or `None` if
+    /// the frame is still incomplete.
     fn join<M>(
         &mut self,
         mut partial: PooledBuffer,
@@ -226,7 +229,7 @@ impl Connection {
         if let Some(length) = self.frame_length(&partial)? {
             let whole = PREFIX_BYTES + length;
             if partial.len() == PREFIX_BYTES && length > BULK_BYTES_MIN {
-                // Only a part of the prefix was there. Now the size is known, and is but a claim.
+                // The prefix is now complete, but the length that it claims is not trusted yet.
                 if data.len() >= length {
                     frames.push(data.split_to(length));
                     return Ok(Some(data));
@@ -251,7 +254,7 @@ impl Connection {
         Ok(None)
     }
 
-    /// Cuts whole frames off the front of `data` and keeps, or receives in bulk, what is left.
+    /// Splits complete frames off `data`. The remainder is buffered or starts a bulk receive.
     fn cut<M>(
         &mut self,
         mut data: Bytes,
@@ -274,14 +277,15 @@ impl Connection {
             self.receive_bulk(&data[PREFIX_BYTES..], length, pool, ops);
             return Ok(());
         }
-        // The whole frame's size if it is known, so that the rest is appended without moving.
+        // Allocate for the whole frame if its size is known, so that the rest needs no
+        // reallocation.
         let mut partial = pool.take(length.map_or(data.len(), |length| PREFIX_BYTES + length));
         partial.as_mut_vec().extend_from_slice(&data);
         self.receiving = Receiving::Pooled(Some(partial));
         Ok(())
     }
 
-    /// Takes a filled bulk buffer; the frame it completes is appended to `frames`.
+    /// Handles a filled bulk buffer, and appends the frame to `frames` if it is complete.
     pub fn on_filled<M>(
         &mut self,
         buffer: PooledBuffer,
@@ -293,7 +297,7 @@ impl Connection {
             unreachable!("a bulk buffer arrives without a bulk receive")
         };
         if buffer.len() < frame_bytes {
-            // A step of a very large frame: what has arrived pays for twice as much.
+            // A very large frame's buffer grows to twice the data that has arrived.
             let mut larger = pool.take((buffer.len() * 2).min(frame_bytes + PREFIX_BYTES));
             larger.as_mut_vec().extend_from_slice(&buffer);
             drop(buffer);
@@ -321,7 +325,7 @@ impl Connection {
         Ok(())
     }
 
-    /// Receives a frame of `frame_bytes` into its own buffer; `head` is what has arrived of it.
+    /// Starts receiving a frame of `frame_bytes` into its own buffer. `head` has already arrived.
     fn receive_bulk<M>(
         &mut self,
         head: &[u8],
@@ -336,7 +340,7 @@ impl Connection {
         self.receive_rest(buffer, frame_bytes, ops);
     }
 
-    /// Goes on receiving a frame into `buffer`, as far as the buffer's capacity and the frame go.
+    /// Continues receiving a frame into `buffer`, up to the buffer's capacity or the frame's end.
     fn receive_rest<M>(&mut self, buffer: PooledBuffer, frame_bytes: usize, ops: &mut Vec<Op<M>>) {
         self.receiving = Receiving::Bulk { frame_bytes };
         self.armed = false;
@@ -366,7 +370,7 @@ impl Connection {
         }
     }
 
-    /// Stops taking requests in: nothing more is received, apart from what was under way.
+    /// Pauses receiving. Data that is already in flight may still arrive.
     pub fn pause<M>(&mut self, ops: &mut Vec<Op<M>>) {
         if !self.paused {
             self.paused = true;
@@ -377,7 +381,7 @@ impl Connection {
         }
     }
 
-    /// Goes on after [`Self::pause`].
+    /// Resumes receiving after [`Self::pause`].
     pub fn resume<M>(&mut self, ops: &mut Vec<Op<M>>) {
         if !self.paused {
             return;
@@ -392,7 +396,7 @@ impl Connection {
         }
     }
 
-    /// The length that `data` starts with, if its four bytes are there.
+    /// Parses the length prefix at the start of `data`, if all four bytes are present.
     fn frame_length(&self, data: &[u8]) -> Result<Option<usize>, FrameError> {
         let Some(prefix) = data.first_chunk::<PREFIX_BYTES>() else {
             return Ok(None);
@@ -407,19 +411,20 @@ impl Connection {
         Ok(Some(length))
     }
 
-    /// Takes the next place in the order of replies.
+    /// Reserves the next slot in the reply order.
     pub fn expect_reply(&mut self) -> ReplySlot {
         self.slots.push_back(Slot::Waiting);
         ReplySlot(self.first_slot + self.slots.len() as u64 - 1)
     }
 
-    /// Puts a reply, prefix included, in its place. An empty one sends nothing and frees the place.
+    /// Stores a reply, including its length prefix, in its slot. An empty reply only frees the
+    /// slot.
     pub fn reply(&mut self, slot: ReplySlot, chunks: Vec<Chunk>) {
         self.ready_bytes += memory_bytes(&chunks);
         *self.waiting_place(slot) = Slot::Ready(chunks);
     }
 
-    /// The same for a reply that is one piece of memory.
+    /// Stores a reply that is a single buffer, including its length prefix, in its slot.
     pub fn reply_frame(&mut self, slot: ReplySlot, frame: Vec<u8>) {
         self.ready_bytes += frame.len();
         *self.waiting_place(slot) = Slot::Frame(frame);
@@ -433,7 +438,8 @@ impl Connection {
         place.unwrap_or_else(|| panic!("reply to {slot:?} which does not wait"))
     }
 
-    /// Sends the longest ready prefix of replies, unless a send is under way. True if it sent.
+    /// Sends the longest prefix of ready replies, unless a send is in flight. Returns whether it
+    /// sent.
     pub fn flush<M>(&mut self, pool: &BufferPool, ops: &mut Vec<Op<M>>) -> bool {
         if self.sending {
             return false;
@@ -476,7 +482,7 @@ impl Connection {
         true
     }
 
-    /// The send ended; more may go with [`Self::flush`].
+    /// Handles a completed send, after which [`Self::flush`] can send again.
     pub fn on_sent(&mut self) {
         assert!(self.sending, "a send ends that never began");
         self.sending = false;
@@ -484,12 +490,12 @@ impl Connection {
     }
 }
 
-/// Bytes of a reply that lie in memory; ranges of files take none.
+/// Returns the in-memory size of a reply, which excludes file ranges.
 fn memory_bytes(chunks: &[Chunk]) -> usize {
     chunks.iter().filter(|chunk| matches!(chunk, Chunk::Bytes(_))).map(Chunk::len).sum()
 }
 
-/// Joins neighbouring chunks of bytes while they are small, so that a send has few pieces.
+/// Merges adjacent small in-memory chunks, so that a send has fewer pieces.
 fn coalesce(chunks: &mut Vec<Chunk>, pool: &BufferPool) {
     let mut joined: Vec<Chunk> = Vec::with_capacity(chunks.len());
     let mut run: Vec<Bytes> = Vec::new();
@@ -540,7 +546,8 @@ mod tests {
         bytes
     }
 
-    /// Plays the driver: `stream` arrives in pieces of `piece` bytes, pooled or bulk as asked.
+    /// Simulates the driver: delivers `stream` in `piece`-byte parts, pooled or in bulk as
+    /// requested.
     fn receive_all(stream: &[u8], piece: usize) -> Vec<Bytes> {
         let pool = BufferPool::new(1 << 24);
         let mut connection = Connection::new(SOCKET, 100 << 20);
@@ -693,7 +700,7 @@ mod tests {
         connection.start(&mut ops);
         connection.pause(&mut ops);
         assert!(matches!(ops.pop(), Some(Op::ReceiveStop { .. })));
-        // Bytes that were on their way start a bulk frame: held back.
+        // Data that was already in flight starts a bulk frame, whose receive is deferred.
         ops.clear();
         let head = Bytes::copy_from_slice(&frame(100_000, 1)[..1000]);
         connection.on_received(head, &pool, &mut Vec::new(), &mut ops).unwrap();

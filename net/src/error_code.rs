@@ -1,4 +1,4 @@
-//! Kafka's error codes: number, name, and whether a client is to try again.
+//! Kafka's error codes, with their numbers, names and whether they are retriable.
 //!
 //! Source: Kafka protocol guide, "Error Codes".
 
@@ -449,7 +449,7 @@ impl ErrorCode {
         self.row().0
     }
 
-    /// True when a client is expected to try again.
+    /// Returns whether a client is expected to retry.
     pub const fn is_retriable(self) -> bool {
         self.row().1
     }
@@ -472,7 +472,7 @@ impl std::fmt::Display for ErrorCode {
     }
 }
 
-/// Name and whether retriable, by code + 1.
+/// Each code's name and whether it is retriable, indexed by code + 1.
 const TABLE: [(&str, bool); 138] = [
     ("UNKNOWN_SERVER_ERROR", false),
     ("NONE", false),

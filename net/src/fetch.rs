@@ -1,8 +1,8 @@
-//! A Fetch response written around what is not in memory.
+//! Encodes a Fetch response whose records are not in memory.
 //!
-//! The numbers go into one buffer; each partition's records are chunks, ranges of files as a rule,
-//! that are announced by their length alone. [`FetchResponseWriter::finish`] gives the frame as
-//! chunks in the order of the wire, the buffer cut where records belong:
+//! All other fields go into one buffer. Each partition's records are chunks, usually file ranges,
+//! of which only the length is encoded. [`FetchResponseWriter::finish`] splits the buffer where the
+//! records belong and returns the frame as chunks in wire order:
 //!
 //! ```text
 //! | length, header, topic, partition 0, records' length | file range | partition 1, … | file range | tags |
@@ -25,26 +25,26 @@ pub struct FetchResponseWriter {
     writer: Writer,
     version: i16,
     form: Form,
-    /// Where in the buffer chunks belong, ascending.
+    /// The record chunks and their insertion points in the buffer, in ascending order.
     holes: Vec<(usize, Chunk)>,
     holes_bytes: usize,
     topics_due: usize,
     partitions_due: usize,
 }
 
-/// What stands at the front of a Fetch response.
+/// The top-level fields at the start of a Fetch response.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct FetchResponseHead {
-    /// How long the client is asked to wait, ms.
+    /// The throttle time for the client, in milliseconds.
     pub throttle_time_ms: i32,
-    /// The outcome of the whole request; told from version 7.
+    /// The error code of the whole request. It is encoded from version 7 on.
     pub error_code: i16,
-    /// The fetch session, 0 for none; told from version 7.
+    /// The fetch session ID, or 0 for none. It is encoded from version 7 on.
     pub session_id: i32,
 }
 
 impl FetchResponseWriter {
-    /// A response in `version` that will name `topic_count` topics.
+    /// Starts a response in `version` with `topic_count` topics.
     pub fn new(
         correlation_id: i32,
         version: i16,
@@ -74,8 +74,8 @@ impl FetchResponseWriter {
         }
     }
 
-    /// Begins a topic of `partition_count` partitions. The name is told before version 13, the id
-    /// from then on.
+    /// Starts a topic with `partition_count` partitions. It encodes the name before version 13, and
+    /// the ID from then on.
     pub fn topic(&mut self, name: &str, topic_id: Uuid, partition_count: usize) {
         assert!(self.topics_due > 0, "more topics than announced");
         let due = self.partitions_due;
@@ -93,7 +93,7 @@ impl FetchResponseWriter {
         }
     }
 
-    /// Writes a partition: all of `partition` but its records, which are `records`, in order.
+    /// Writes a partition. The chunks in `records` replace the records field of `partition`.
     pub fn partition(
         &mut self,
         partition: &PartitionData,
@@ -125,7 +125,7 @@ impl FetchResponseWriter {
         }
     }
 
-    /// The frame, in the order of the wire. `node_endpoints` is told from version 16.
+    /// Returns the frame's chunks in wire order. `node_endpoints` is encoded from version 16 on.
     pub fn finish(mut self, node_endpoints: &[NodeEndpoint]) -> Vec<Chunk> {
         let (topics, partitions) = (self.topics_due, self.partitions_due);
         assert!(topics == 0, "{topics} announced topics are missing");
@@ -163,13 +163,13 @@ impl FetchResponseWriter {
         chunks
     }
 
-    /// Announces the chunks' length and keeps their place.
+    /// Encodes the total length of the chunks and records their insertion point.
     fn records(&mut self, records: impl IntoIterator<Item = Chunk>) {
         let first = self.holes.len();
         let filled = records.into_iter().filter(|chunk| !chunk.is_empty());
         self.holes.extend(filled.map(|chunk| (0, chunk)));
         let length = self.holes[first..].iter().map(|(_, chunk)| chunk.len()).sum();
-        // The length of bytes is written as the count of an array is.
+        // A byte string's length is encoded like an array count.
         field::write_count(&mut self.writer, self.form, Some(length));
         let at = self.writer.len();
         for hole in &mut self.holes[first..] {
@@ -185,7 +185,7 @@ impl FetchResponseWriter {
     }
 }
 
-/// The tagged fields that end a partition.
+/// Writes the tagged fields at the end of a partition.
 fn partition_tags(writer: &mut Writer, partition: &PartitionData, version: i16) {
     let mut tagged = TaggedFields::new();
     if partition.diverging_epoch != EpochEndOffset::default() {
@@ -254,7 +254,7 @@ mod tests {
             for topic in &plain.responses {
                 writer.topic(&topic.topic, topic.topic_id, topic.partitions.len());
                 for partition in &topic.partitions {
-                    // Two chunks, to see that several make up one partition's records.
+                    // Splitting checks that several chunks can form one partition's records.
                     let mut records = partition.records.clone().unwrap();
                     let first = records.split_to(records.len() / 2);
                     writer.partition(partition, [Chunk::Bytes(first), Chunk::Bytes(records)]);

@@ -1,6 +1,6 @@
-//! A Fetch request read in place: no allocation however many partitions it names.
+//! Decodes a Fetch request in place, without allocating for any number of partitions.
 //!
-//! [`FetchRequestView::decode`] walks the whole request once; walking the view afterwards cannot
+//! [`FetchRequestView::decode`] validates the whole request once, so iterating over the view cannot
 //! fail.
 
 use crate::messages::fetch::{FetchPartition, FetchRequest, ReplicaState};
@@ -9,43 +9,43 @@ use millrace_wire::{Reader, Uuid, WireError};
 
 /// The first version with a fetch session.
 const SESSION_FROM: i16 = 7;
-/// The first version that tells the client's rack.
+/// The first version that includes the client's rack.
 const RACK_FROM: i16 = 11;
 /// The first version that names topics by id.
 const TOPIC_ID_FROM: i16 = 13;
-/// The last version with the replica id at its front; later ones tag it.
+/// The last version that starts with the replica ID. Later versions put it in a tagged field.
 const REPLICA_ID_UNTIL: i16 = 14;
-/// The least a topic takes: a name's length, an array's count.
+/// The minimum encoded size of a topic: the name's length and the array count.
 const TOPIC_BYTES_MIN: usize = 3;
-/// The least a partition takes: in version 4, its index, an offset and a size.
+/// The minimum encoded size of a partition: in version 4, an index, an offset and a size.
 const PARTITION_BYTES_MIN: usize = 16;
 
 /// A Fetch request, versions 4 to 18, borrowed from its frame.
 #[derive(Clone, Debug)]
 pub struct FetchRequestView<'a> {
-    /// The follower that asks; -1 for a consumer.
+    /// The fetching follower. Its ID is -1 for a consumer.
     pub replica: ReplicaState,
-    /// The cluster the client takes us for, from version 12.
+    /// The cluster ID that the client expects, from version 12 on.
     pub cluster_id: Option<&'a str>,
-    /// How long to wait for `min_bytes`, ms.
+    /// The maximum time to wait for `min_bytes`, in milliseconds.
     pub max_wait_ms: i32,
-    /// The least record bytes worth an answer.
+    /// The minimum number of record bytes to wait for.
     pub min_bytes: i32,
-    /// The most record bytes over all partitions.
+    /// The maximum number of record bytes across all partitions.
     pub max_bytes: i32,
-    /// 0 reads uncommitted records, 1 committed ones alone.
+    /// 0 for `read_uncommitted`, or 1 for `read_committed`.
     pub isolation_level: i8,
     /// The fetch session, 0 for none.
     pub session_id: i32,
-    /// The session's epoch: -1 ends it or asks for none, 0 begins one.
+    /// The session epoch. 0 starts a session, and -1 closes it or requests none.
     pub session_epoch: i32,
     /// The client's rack; empty for none.
     pub rack_id: &'a str,
-    /// Topics named.
+    /// The number of topics in the request.
     pub topic_count: usize,
-    /// Partitions over all topics.
+    /// The total number of partitions across all topics.
     pub partition_count: usize,
-    /// Topics to drop from the session.
+    /// The number of topics with partitions to remove from the session.
     pub forgotten_topic_count: usize,
     version: i16,
     topics: Reader<'a>,
@@ -59,29 +59,29 @@ pub struct FetchTopicView<'a> {
     pub name: &'a str,
     /// The topic's id; zero before version 13.
     pub topic_id: Uuid,
-    /// Partitions of this topic.
+    /// The number of this topic's partitions in the request.
     pub partition_count: usize,
     version: i16,
     partitions: Reader<'a>,
 }
 
-/// One topic to drop from the session, or some of its partitions.
+/// A topic with partitions to remove from the fetch session.
 #[derive(Clone, Debug)]
 pub struct ForgottenTopicView<'a> {
     /// The topic's name; empty from version 13.
     pub name: &'a str,
     /// The topic's id; zero before version 13.
     pub topic_id: Uuid,
-    /// Partitions to drop.
+    /// The number of partitions to remove.
     pub partition_count: usize,
     partitions: Reader<'a>,
 }
 
 impl<'a> FetchRequestView<'a> {
-    /// Reads the body of a Fetch request and checks all of it.
+    /// Decodes and validates the body of a Fetch request.
     ///
-    /// - `reader`: over the frame, at the body; left behind the body.
-    /// - An unknown version is [`WireError::Invalid`].
+    /// - `reader` must be at the start of the body, and is left at its end.
+    /// - An unknown version causes [`WireError::Invalid`].
     pub fn decode(reader: &mut Reader<'a>, version: i16) -> Result<Self, WireError> {
         if !(FetchRequest::VERSION_MIN..=FetchRequest::VERSION_MAX).contains(&version) {
             return Err(WireError::Invalid("FetchRequest has no such version"));
@@ -134,11 +134,11 @@ impl<'a> FetchRequestView<'a> {
     /// The topics in the order of the request.
     pub fn topics(&self) -> impl Iterator<Item = FetchTopicView<'a>> + use<'a> {
         let (mut reader, version) = (self.topics.clone(), self.version);
-        // All of it was read once, so every topic is there.
+        // The request was already validated, so decoding a topic cannot fail.
         (0..self.topic_count).map_while(move |_| topic(&mut reader, version).ok())
     }
 
-    /// What is to be dropped from the session, in the order of the request.
+    /// Iterates over the topics to remove from the session, in request order.
     pub fn forgotten_topics(&self) -> impl Iterator<Item = ForgottenTopicView<'a>> + use<'a> {
         let (mut reader, version) = (self.forgotten.clone(), self.version);
         (0..self.forgotten_topic_count).map_while(move |_| forgotten(&mut reader, version).ok())
@@ -213,7 +213,7 @@ fn name_or_id<'a>(reader: &mut Reader<'a>, version: i16) -> Result<(&'a str, Uui
     Ok((name, Uuid::ZERO))
 }
 
-/// Reads over the tagged fields that end a flexible struct.
+/// Skips the tagged fields at the end of a flexible struct.
 fn end(reader: &mut Reader<'_>, form: Form) -> Result<(), WireError> {
     match form {
         Form::Classic => Ok(()),
@@ -222,7 +222,7 @@ fn end(reader: &mut Reader<'_>, form: Form) -> Result<(), WireError> {
 }
 
 impl FetchRequestView<'_> {
-    /// The request as a plain struct.
+    /// Copies the view into an owned request struct.
     pub fn to_plain(&self) -> FetchRequest {
         use crate::messages::fetch::{FetchTopic, ForgottenTopic};
         let tagged_replica = self.version > REPLICA_ID_UNTIL;

@@ -1,6 +1,7 @@
-//! A Fetch response as a follower reads it: the batches stay where they arrived.
+//! Decodes a Fetch response for a follower, without copying the batches.
 //!
-//! Only what replication needs is kept. Topics go by their ids, as among brokers since Kafka 3.1.
+//! Only the fields that replication needs are kept. Topics are identified by ID, as they have been
+//! between brokers since Kafka 3.1.
 
 use bytes::Bytes;
 use millrace_wire::{Reader, Uuid, WireError};
@@ -12,45 +13,45 @@ use crate::messages::fetch::FetchResponse;
 /// The first version with topic ids.
 pub const TOPIC_IDS_FROM: i16 = 13;
 
-/// What a leader answers.
+/// A leader's response to a follower's fetch.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ReplicaResponse {
-    /// Of the whole request.
+    /// The error code of the whole request.
     pub error_code: i16,
-    /// The leader remembers what was asked under this number; 0 if it does not.
+    /// The fetch session ID, or 0 if the leader keeps no session.
     pub session_id: i32,
-    /// Each partition that it speaks of.
+    /// The partitions in the response, across all topics.
     pub partitions: Vec<ReplicaData>,
 }
 
-/// What it has of one partition.
+/// The leader's response for one partition.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReplicaData {
-    /// The topic.
+    /// The ID of the partition's topic.
     pub topic_id: Uuid,
-    /// 0-based within it.
+    /// The zero-based partition index.
     pub index: i32,
-    /// Kafka's code.
+    /// The partition's Kafka error code.
     pub error_code: i16,
-    /// Consumers read below it.
+    /// The leader's high watermark, below which consumers may read.
     pub high_watermark: i64,
     /// Where the leader's log starts.
     pub log_start_offset: i64,
-    /// Where the logs part: the leader's largest epoch at or below the follower's last, and its end.
+    /// Set if the logs diverge: the leader's largest epoch up to the follower's last, and its end
+    /// offset.
     pub diverging: Option<(i32, i64)>,
-    /// Batches: a slice of the frame.
+    /// The record batches, as a slice of the response frame.
     pub records: Bytes,
 }
 
-/// The fewest bytes that an element of the array can have.
+/// The minimum encoded size of a topic entry.
 const TOPIC_BYTES_MIN: usize = 18;
 const PARTITION_BYTES_MIN: usize = 34;
 const ABORTED_BYTES: usize = 17;
 
 impl ReplicaResponse {
-    /// Reads a whole frame, without its length.
-    ///
-    /// - `version`: from [`TOPIC_IDS_FROM`] on.
+    /// Decodes a response frame without its length prefix. `version` must be at least
+    /// [`TOPIC_IDS_FROM`].
     pub fn read(frame: &Bytes, version: i16) -> Result<Self, WireError> {
         if !(TOPIC_IDS_FROM..=FetchResponse::VERSION_MAX).contains(&version) {
             return Err(WireError::Invalid("FetchResponse has no such version"));

@@ -1,8 +1,8 @@
-//! The limits of a frame. Reading frames from a socket is the connection's work.
+//! The size limits of frames. The `connection` module reads frames from a socket.
 
-/// The length before each frame, bytes; it does not count itself.
+/// The size of the length prefix in bytes. The length does not include the prefix.
 pub const LENGTH_BYTES: usize = 4;
 
-/// The largest frame that is accepted unless configured otherwise, bytes, without its length.
-/// Source: Kafka's `socket.request.max.bytes`.
+/// The default maximum frame size in bytes, excluding the prefix. Source: Kafka's
+/// `socket.request.max.bytes`.
 pub const FRAME_BYTES_MAX: usize = 104_857_600;

@@ -1,13 +1,14 @@
-//! What stands before a body, and whole frames around one.
+//! Request and response headers, and helpers that encode and decode complete frames.
 //!
 //! ```text
 //! request:  length i32 | api_key i16 | api_version i16 | correlation_id i32 | client_id | (tags) | body
 //! response: length i32 | correlation_id i32 | (tags) | body
 //! ```
 //!
-//! The tags are there when the API's version is flexible, except before an ApiVersions response,
-//! whose reader cannot know the version yet. The client id keeps its classic form in both request
-//! headers. Source: Kafka protocol guide, "Request Header", "Response Header"; KIP-482, KIP-511.
+//! Tagged fields are present if the API version is flexible. The exception is an ApiVersions
+//! response, whose reader cannot know the version yet. The client ID uses the non-compact encoding
+//! in both request header versions. Source: Kafka protocol guide, "Request Header", "Response
+//! Header"; KIP-482, KIP-511.
 
 use crate::api_key::ApiKey;
 use crate::frame::LENGTH_BYTES;
@@ -27,20 +28,20 @@ pub const fn response_header_version(key: ApiKey, version: i16) -> i16 {
 /// A request's header, borrowed from its frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RequestHeader<'a> {
-    /// What is asked for.
+    /// The API that is requested.
     pub key: ApiKey,
-    /// In which version. Any number the client chose; not checked against what we serve.
+    /// The API version that the client chose. It has not been checked against the supported ones.
     pub version: i16,
-    /// What the response must repeat.
+    /// The ID that the response must echo.
     pub correlation_id: i32,
     /// The name the client gives itself.
     pub client_id: Option<&'a str>,
 }
 
 impl<'a> RequestHeader<'a> {
-    /// Reads a header from the front of a frame and leaves `reader` at the body.
+    /// Decodes the header at the start of a frame and leaves `reader` at the body.
     ///
-    /// A key that was never assigned is [`WireError::Invalid`]; nothing behind it can be read.
+    /// An unassigned API key causes [`WireError::Invalid`], because the rest cannot be decoded.
     pub fn decode(reader: &mut Reader<'a>) -> Result<Self, WireError> {
         let key = reader.i16()?;
         let key = ApiKey::from_code(key).ok_or(WireError::Invalid("no such API key"))?;
@@ -65,8 +66,7 @@ impl<'a> RequestHeader<'a> {
     }
 }
 
-/// Reads a response's header, for an answer to a request of `key` in `version`, and gives its
-/// correlation id.
+/// Decodes the header of a response to `key` in `version`, and returns its correlation ID.
 pub fn decode_response_header(
     reader: &mut Reader<'_>,
     key: ApiKey,
@@ -79,8 +79,8 @@ pub fn decode_response_header(
     Ok(correlation_id)
 }
 
-/// A frame with room for its length and a response's header, ready for the body.
-/// [`finish_frame`] ends it.
+/// Starts a response frame with a length placeholder and the header. The caller appends the body
+/// and then calls [`finish_frame`].
 pub fn begin_response(key: ApiKey, version: i16, correlation_id: i32) -> Writer {
     let mut writer = Writer::over(Vec::with_capacity(128));
     writer.i32(0);
@@ -91,7 +91,7 @@ pub fn begin_response(key: ApiKey, version: i16, correlation_id: i32) -> Writer 
     writer
 }
 
-/// Fills in the length of a frame whose first four bytes were left for it.
+/// Fills in the length placeholder in a frame's first four bytes.
 pub fn finish_frame(writer: Writer) -> Vec<u8> {
     let mut frame = writer.into_vec();
     let length = i32::try_from(frame.len().saturating_sub(LENGTH_BYTES));
@@ -100,14 +100,14 @@ pub fn finish_frame(writer: Writer) -> Vec<u8> {
     frame
 }
 
-/// A whole response frame, length included.
+/// Encodes a complete response frame, including the length prefix.
 pub fn response_frame<M: Message>(message: &M, version: i16, correlation_id: i32) -> Vec<u8> {
     let mut writer = begin_response(M::KEY, version, correlation_id);
     message.encode(&mut writer, version);
     finish_frame(writer)
 }
 
-/// A whole request frame, length included.
+/// Encodes a complete request frame, including the length prefix.
 pub fn request_frame<R: Request>(
     request: &R,
     version: i16,
@@ -122,7 +122,8 @@ pub fn request_frame<R: Request>(
     finish_frame(writer)
 }
 
-/// Reads the answer to a request `R` from a frame without its length: correlation id and body.
+/// Decodes the response to `R` from a frame without its prefix. Returns the correlation ID and
+/// body.
 pub fn read_response<R: Request>(
     frame: &[u8],
     version: i16,

@@ -1,17 +1,17 @@
-//! The Kafka protocol, without a socket: messages, headers, error codes, and what is advertised.
+//! The Kafka protocol without I/O: messages, headers, error codes and advertised versions.
 //!
-//! - [`messages`]: every request and response as a plain struct with `decode` and `encode` for all
-//!   its versions, generated from the schemas in `net/schema` by `net/codegen`.
-//! - [`header`]: what stands before a body, and whole frames.
-//! - [`produce`], [`fetch_request`]: Produce and Fetch requests read in place; [`fetch`]: a Fetch
-//!   response written around the file ranges that are sent without being read.
-//! - [`api_versions`]: the versions a broker tells its clients.
-//! - [`Connection`]: bytes into frames, and replies in order.
-//! - [`quota`]: what clients may use, and how long they wait when they used more.
+//! - [`messages`] has every request and response as a struct with `decode` and `encode` for all
+//!   versions. `net/codegen` generates it from the schemas in `net/schema`.
+//! - [`header`] handles headers and complete frames.
+//! - [`produce`] and [`fetch_request`] decode Produce and Fetch requests in place.
+//! - [`fetch`] encodes a Fetch response around file ranges, which are sent without being read.
+//! - [`api_versions`] lists the versions that a broker advertises.
+//! - [`Connection`] splits bytes into frames and orders replies.
+//! - [`quota`] computes client quotas and throttle times.
 //!
-//! Invariants: decoding never panics and never reserves more than the frame's bytes justify;
-//! encoding a message in a version it does not have is our own fault. This crate knows nothing of
-//! logs, topics or shards.
+//! Decoding never panics and never allocates more than the frame's size justifies. Encoding a
+//! message in an unsupported version is a bug and panics. This crate knows nothing about logs,
+//! topics or shards.
 
 #![forbid(unsafe_code)]
 

@@ -1,37 +1,37 @@
-//! What all messages have in common, and the catalogue entry of an API.
+//! The traits that all messages implement, and the catalogue entry of an API.
 
 use crate::api_key::ApiKey;
 use millrace_wire::{Reader, WireError, Writer};
 
 /// A request or a response of one API.
 pub trait Message: Sized {
-    /// The API.
+    /// The key that identifies the API.
     const KEY: ApiKey;
     /// The first version that can be read and written.
     const VERSION_MIN: i16;
     /// The last version that can be read and written.
     const VERSION_MAX: i16;
 
-    /// Reads the message in `version`; what follows it is left unread, as Kafka does.
+    /// Decodes the message in `version`. As in Kafka, trailing bytes are left unread.
     fn decode(reader: &mut Reader<'_>, version: i16) -> Result<Self, WireError>;
 
-    /// Appends the message in `version`. An unknown version is our own fault.
+    /// Appends the message in `version`. An unsupported version causes a panic.
     fn encode(&self, writer: &mut Writer, version: i16);
 }
 
-/// A request, and what answers it.
+/// A request message, linked to its response type.
 pub trait Request: Message {
-    /// What answers it.
+    /// The type of the response to this request.
     type Response: Message;
 }
 
-/// Reads a body in `version` and writes it again.
+/// A function that decodes a body in `version` and encodes it again.
 pub type Rewrite = fn(body: &[u8], version: i16) -> Result<Vec<u8>, WireError>;
 
 /// One API in [`crate::messages::CATALOGUE`].
 #[derive(Clone, Copy, Debug)]
 pub struct Entry {
-    /// The API.
+    /// The key that identifies the API.
     pub key: ApiKey,
     /// The first version that can be read and written.
     pub version_min: i16,

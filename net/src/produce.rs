@@ -1,37 +1,37 @@
-//! A Produce request read in place: nothing is copied, record data stays in its frame.
+//! Decodes a Produce request in place, so that record data stays in its frame.
 //!
-//! [`ProduceRequestView::decode`] walks the whole request once, so a malformed one is refused
-//! before any of it is appended; walking the view afterwards cannot fail.
+//! [`ProduceRequestView::decode`] validates the whole request once. A malformed request is
+//! therefore rejected before anything is appended, and iterating over the view cannot fail.
 
 use millrace_wire::field::{self, Form};
 use millrace_wire::{Reader, Uuid, WireError};
 use std::ops::Range;
 
-/// The first version of a Produce request that can be read.
+/// The lowest supported Produce version.
 const VERSION_MIN: i16 = 3;
-/// The last one.
+/// The highest supported Produce version.
 const VERSION_MAX: i16 = 13;
-/// The first one with compact lengths.
+/// The first version with compact lengths.
 const FLEXIBLE_FROM: i16 = 9;
-/// The first one that names topics by id.
+/// The first version that identifies topics by ID.
 const TOPIC_ID_FROM: i16 = 13;
-/// The least a topic takes: a name's length or an id, an array's count, tagged fields.
+/// The minimum encoded size of a topic: the name's length, the array count and tagged fields.
 const TOPIC_BYTES_MIN: usize = 3;
-/// The least a partition takes: its index, the records' length, tagged fields.
+/// The minimum encoded size of a partition: the index, the records' length and tagged fields.
 const PARTITION_BYTES_MIN: usize = 6;
 
 /// A Produce request, versions 3 to 13, borrowed from its frame.
 #[derive(Clone, Debug)]
 pub struct ProduceRequestView<'a> {
-    /// Set when the batches belong to a transaction.
+    /// The transactional ID, if the batches belong to a transaction.
     pub transactional_id: Option<&'a str>,
-    /// 0, 1 or -1 if the client keeps to the protocol; any number otherwise.
+    /// The required acknowledgements. Valid values are 0, 1 and -1, but this is not checked here.
     pub acks: i16,
-    /// How long the client lets replication take, ms.
+    /// The time that the client allows for replication, in milliseconds.
     pub timeout_ms: i32,
-    /// Topics named.
+    /// The number of topics in the request.
     pub topic_count: usize,
-    /// Partitions over all topics.
+    /// The total number of partitions across all topics.
     pub partition_count: usize,
     version: i16,
     topics: Reader<'a>,
@@ -44,7 +44,7 @@ pub struct ProduceTopicView<'a> {
     pub name: &'a str,
     /// The topic's id; zero before version 13.
     pub topic_id: Uuid,
-    /// Partitions of this topic.
+    /// The number of this topic's partitions in the request.
     pub partition_count: usize,
     form: Form,
     partitions: Reader<'a>,
@@ -53,18 +53,18 @@ pub struct ProduceTopicView<'a> {
 /// One partition of a Produce request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ProducePartitionView {
-    /// The partition.
+    /// The zero-based partition index.
     pub index: i32,
-    /// Where its record batches lie, bytes from the front of what the request was read from; for a
-    /// reader over the whole frame, the frame's. `None` for null.
+    /// The byte range of the record batches within the reader's input, which is normally the whole
+    /// frame. It is `None` if the records are null.
     pub records: Option<Range<usize>>,
 }
 
 impl<'a> ProduceRequestView<'a> {
-    /// Reads the body of a Produce request and checks all of it but the records.
+    /// Decodes the body of a Produce request and validates everything except the records.
     ///
-    /// - `reader`: over the frame, at the body; left behind the body.
-    /// - An unknown version is [`WireError::Invalid`].
+    /// - `reader` must be at the start of the body, and is left at its end.
+    /// - An unknown version causes [`WireError::Invalid`].
     pub fn decode(reader: &mut Reader<'a>, version: i16) -> Result<Self, WireError> {
         if !(VERSION_MIN..=VERSION_MAX).contains(&version) {
             return Err(WireError::Invalid("ProduceRequest has no such version"));
@@ -94,7 +94,7 @@ impl<'a> ProduceRequestView<'a> {
     /// The topics in the order of the request.
     pub fn topics(&self) -> impl Iterator<Item = ProduceTopicView<'a>> + use<'a> {
         let (mut reader, version) = (self.topics.clone(), self.version);
-        // All of it was read once, so every topic is there.
+        // The request was already validated, so decoding a topic cannot fail.
         (0..self.topic_count).map_while(move |_| topic(&mut reader, version).ok())
     }
 }
@@ -137,7 +137,7 @@ fn partition(reader: &mut Reader<'_>, form: Form) -> Result<ProducePartitionView
     Ok(ProducePartitionView { index, records })
 }
 
-/// Reads over the tagged fields that end a flexible struct.
+/// Skips the tagged fields at the end of a flexible struct.
 fn end(reader: &mut Reader<'_>, form: Form) -> Result<(), WireError> {
     match form {
         Form::Classic => Ok(()),
@@ -174,7 +174,7 @@ mod tests {
         }
     }
 
-    /// The view as a plain struct.
+    /// Copies the view into an owned request struct.
     fn copied(frame: &[u8], view: &ProduceRequestView<'_>) -> ProduceRequest {
         ProduceRequest {
             transactional_id: view.transactional_id.map(str::to_owned),

@@ -1,15 +1,16 @@
-//! Client quotas: who is held to what, how much was used, and how long somebody has to wait.
+//! Client quotas: which limit applies to a client, how much it has used, and its throttle time.
 //!
-//! Arithmetic and tables only; time is an argument, in ms of any clock that does not go back.
+//! This module reads no clock. Time is an argument, in milliseconds of any monotonic clock.
 //!
-//! - [`Rules`]: limits of users and client ids, and which one a client is held to.
-//! - [`Rate`]: use over a sliding window of samples, as Kafka measures it.
-//! - [`Buckets`]: tokens of clients that create and delete partitions, in the one place where they do.
-//! - [`Meters`]: one [`Rate`] for each client that is held to something, on one shard. What a
-//!   client uses on other shards arrives as [`Usage`] and counts like its use here.
+//! - [`Rules`] holds the limits of users and client IDs, and resolves the one that applies.
+//! - [`Rate`] measures usage over a sliding window of samples, as Kafka does.
+//! - [`Buckets`] holds the token buckets for partition creation and deletion, which happen in one
+//!   place.
+//! - [`Meters`] holds one shard's [`Rate`] for each limited client. Usage on other shards arrives
+//!   as [`Usage`] and counts like local usage.
 //!
-//! Integers throughout: limits are millionths of a unit per second, so that the same use leads to
-//! the same wait everywhere. Source: KIP-13, KIP-55, KIP-124, KIP-219, KIP-599.
+//! All arithmetic uses integers, with limits in millionths of a unit per second, so that throttle
+//! times are reproducible. Source: KIP-13, KIP-55, KIP-124, KIP-219, KIP-599.
 
 mod bucket;
 mod meters;
@@ -23,7 +24,7 @@ pub use rate::{Rate, WindowConfig};
 pub use rules::{EntityName, Limit, Rules};
 pub use spent::{Holder, Spent};
 
-/// What is limited.
+/// The resource that a quota limits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum QuotaKind {
     /// Bytes of Produce requests: `producer_byte_rate`.
@@ -37,10 +38,10 @@ pub enum QuotaKind {
 }
 
 impl QuotaKind {
-    /// All of them, in order.
+    /// All quota kinds, in declaration order.
     pub const ALL: [Self; 4] = [Self::Produce, Self::Fetch, Self::Request, Self::Mutation];
 
-    /// The configuration key that limits it.
+    /// Returns the configuration key of this quota.
     pub const fn key(self) -> &'static str {
         match self {
             Self::Produce => "producer_byte_rate",
@@ -50,8 +51,8 @@ impl QuotaKind {
         }
     }
 
-    /// Units per second that the value 1 of the key stands for: bytes, partitions, and 1 % of a
-    /// second in ns.
+    /// Returns the units per second that a configured value of 1 means: one byte, one partition, or
+    /// 1% of a second in nanoseconds.
     const fn units(self) -> u32 {
         match self {
             Self::Produce | Self::Fetch | Self::Mutation => 1,
@@ -59,7 +60,7 @@ impl QuotaKind {
         }
     }
 
-    /// The limit that a stored value means; none if it limits nothing that could be.
+    /// Converts a configured value to a limit, or returns `None` if it is not a usable limit.
     pub fn limit(self, value: f64) -> Option<Limit> {
         Limit::per_second(value * f64::from(self.units()))
     }

@@ -1,10 +1,10 @@
-//! Where a response says how long its client has to wait.
+//! Locates the throttle time field in responses.
 
 use crate::ApiKey;
 
-/// The version from which on a response's body begins with `throttle_time_ms`, four bytes.
+/// Returns the first version whose response body starts with the 4-byte `throttle_time_ms`.
 ///
-/// None for those that have it elsewhere (Produce, ApiVersions) or nowhere.
+/// It returns `None` if the field is elsewhere (Produce, ApiVersions) or absent.
 #[expect(
     clippy::wildcard_enum_match_arm,
     reason = "the keys are Kafka's; a test reads the schemas"

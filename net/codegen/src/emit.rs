@@ -1,12 +1,14 @@
-//! Rust for one schema file.
+//! Generates the Rust code for one schema file.
 //!
-//! The code is plain on purpose: structs, one reading and one writing function each, all shared
-//! work in `millrace_wire::field`. It is laid out as rustfmt would where that is easy.
+//! The output is deliberately simple: structs with one decode and one encode function each, which
+//! call the shared helpers in `millrace_wire::field`. It follows rustfmt's layout where that is
+//! easy.
 
 use crate::schema::{FIXED, Field, Kind, Schema, Struct, Type, Versions};
 use std::fmt::Write as _;
 
-/// The Rust of `schema`; `source` is the schema's path from the repository's top, for the header.
+/// Generates the code for `schema`. `source` is the schema's path from the repository root, which
+/// goes into the file header.
 pub(crate) fn rust(schema: &Schema, source: &str) -> String {
     let mut body = String::new();
     for message in &schema.messages {
@@ -37,7 +39,7 @@ fn header(schema: &Schema, source: &str, body: &str) -> String {
     );
     out.push_str("#![allow(\n");
     let records: &[&str] = match schema.kind {
-        // Who owns records may keep them to itself and use a part.
+        // A crate may keep its records private and use only some of their items.
         Kind::Record(_) => &["dead_code", "unreachable_pub"],
         Kind::Api(_) => &[],
     };
@@ -72,7 +74,7 @@ fn header(schema: &Schema, source: &str, body: &str) -> String {
     out
 }
 
-/// The struct itself and its default.
+/// Emits the struct definition and its `Default` implementation.
 fn structure(out: &mut String, schema: &Schema, item: &Struct) {
     let message = schema.messages.iter().any(|message| message.name == item.name);
     let what = match (&schema.kind, message) {
@@ -187,7 +189,7 @@ fn default(field: &Field) -> String {
     }
 }
 
-/// A number with its digits grouped, or the name of its type's bound.
+/// Formats an integer literal with digit separators, or as its type's `MIN` or `MAX`.
 fn number(width: &str, text: &str) -> String {
     for (value, name) in
         [(i64::from(i32::MAX), "MAX"), (i64::from(i32::MIN), "MIN"), (i64::MAX, "MAX")]
@@ -208,7 +210,7 @@ fn number(width: &str, text: &str) -> String {
     out
 }
 
-/// How a struct of these versions writes lengths.
+/// Returns the expression for the length encoding that a struct uses in its versions.
 fn form(schema: &Schema, item: &Struct) -> &'static str {
     match schema.flexible {
         Some(first) if first <= item.versions.min => "Form::Compact",
@@ -217,7 +219,7 @@ fn form(schema: &Schema, item: &Struct) -> &'static str {
     }
 }
 
-/// The test for `inner` where `outer` is known to hold; `None` if it always holds.
+/// Returns the version check for `inner`, given that `outer` holds, or `None` if none is needed.
 fn condition(inner: Versions, outer: Versions) -> Option<String> {
     let (low, high) = (inner.min > outer.min, inner.max < outer.max);
     match (low, high) {
@@ -229,7 +231,7 @@ fn condition(inner: Versions, outer: Versions) -> Option<String> {
     }
 }
 
-/// Reading and writing of a message: version constants, checks, and the body.
+/// Emits a message's version constants and its decode and encode functions.
 fn message_impl(out: &mut String, schema: &Schema, item: &Struct) {
     let Versions { min, max } = schema.versions;
     let flexible = schema.flexible.unwrap_or(i16::MAX);
@@ -305,7 +307,7 @@ fn struct_impl(out: &mut String, schema: &Schema, item: &Struct) {
     );
 }
 
-/// `let form = …` where the form depends on the version and `body` asks for it.
+/// Returns the `let form = …` line, if the form depends on the version and `body` uses it.
 fn form_line(schema: &Schema, item: &Struct, body: &str) -> String {
     match schema.flexible {
         Some(first) if form(schema, item) == "form" && body.contains("form") => {
@@ -363,7 +365,7 @@ fn flexible_part(schema: &Schema, item: &Struct) -> Versions {
     Versions { min: item.versions.min.max(first), max: item.versions.max }
 }
 
-/// Appends `text`, inside an `if` where there is a test, indented by `depth` levels.
+/// Appends `text`, indented by `depth` levels and wrapped in an `if` when `test` is given.
 fn conditional(out: &mut String, depth: usize, test: Option<String>, text: &str) {
     let (depth, close) = match test {
         Some(test) => {
@@ -380,7 +382,7 @@ fn conditional(out: &mut String, depth: usize, test: Option<String>, text: &str)
     }
 }
 
-/// The expression that reads `field`, question mark included.
+/// Returns the expression that reads `field`, including the `?` operator.
 fn read(schema: &Schema, item: &Struct, field: &Field) -> String {
     let form = form(schema, item);
     let nullable = if field.null.is_some() { "nullable_" } else { "" };
@@ -415,7 +417,7 @@ fn read(schema: &Schema, item: &Struct, field: &Field) -> String {
     }
 }
 
-/// The least bytes a value takes on the wire over `versions`.
+/// Returns the minimum encoded size of a value across `versions`.
 fn least(schema: &Schema, kind: &Type, versions: Versions) -> usize {
     let all = versions.min..=versions.max;
     all.map(|version| least_in(schema, kind, version, None)).min().unwrap_or(1)
@@ -534,7 +536,7 @@ fn write(schema: &Schema, item: &Struct, field: &Field) -> String {
     }
 }
 
-/// `Message` and, for a request, `Request`.
+/// Emits the `Message` implementation, and the `Request` implementation for a request.
 fn trait_impls(out: &mut String, schema: &Schema, item: &Struct) {
     let _ = write!(
         out,

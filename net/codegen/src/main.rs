@@ -1,4 +1,4 @@
-//! Rewrites the generated code below the folder given, or the current one.
+//! Regenerates the codecs under the given repository root, or under the current directory.
 
 #![forbid(unsafe_code)]
 
@@ -19,7 +19,7 @@ fn main() -> ExitCode {
     }
 }
 
-/// Writes what differs and removes nothing; gives the number of files written.
+/// Writes the files that changed and returns their number. It never removes a file.
 fn run(top: &Path) -> Result<usize, String> {
     let mut count = 0;
     for (path, text) in millrace_codegen::generate(top)? {

@@ -1,17 +1,16 @@
-//! Random message bodies made from a schema, for tests and as seeds of fuzzing.
+//! Generates random message bodies from a schema, for tests and fuzzing seeds.
 //!
-//! This writes the wire format a second time, on purpose without the codec's help: what it writes
-//! and what the codec reads must agree because both follow the schema. Source of the format: Kafka
-//! protocol guide, "Protocol Primitive Types"; KIP-482.
+//! This is deliberately a second encoder that does not use the codec, so that the two check each
+//! other against the schema. Source: Kafka protocol guide, "Protocol Primitive Types"; KIP-482.
 
 use crate::schema::{Field, Schema, Struct, Type};
 
-/// A small generator of random numbers (splitmix64): the same seed gives the same numbers.
+/// A small deterministic random number generator (splitmix64).
 #[derive(Clone, Debug)]
 pub struct Random(pub u64);
 
 impl Random {
-    /// Any 64 bits.
+    /// Returns 64 random bits.
     pub fn bits(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut mixed = self.0;
@@ -20,44 +19,44 @@ impl Random {
         mixed ^ (mixed >> 31)
     }
 
-    /// A number below `bound`, which is at least 1.
+    /// Returns a random number below `bound`. A bound of 0 is treated as 1.
     pub fn below(&mut self, bound: usize) -> usize {
         let bound = bound.max(1) as u64;
         usize::try_from(self.bits() % bound).unwrap_or(0)
     }
 
-    /// True once in `times`.
+    /// Returns true with a probability of one in `times`.
     pub fn one_in(&mut self, times: usize) -> bool {
         self.below(times) == 0
     }
 }
 
-/// Writes random bodies.
+/// Generates random encoded message bodies for one schema and version.
 #[derive(Clone, Debug)]
 pub struct Sampler<'a> {
-    /// The source of chance.
+    /// The random number generator that drives every choice.
     pub random: Random,
     schema: &'a Schema,
     version: i16,
     out: Vec<u8>,
-    /// Also writes tagged fields that no schema knows.
+    /// Whether to add tagged fields that are not in the schema.
     unknown_tags: bool,
 }
 
 impl<'a> Sampler<'a> {
-    /// A sampler of the messages of `schema` in `version`, from a seed.
+    /// Creates a seeded sampler for the messages of `schema` in `version`.
     pub fn new(schema: &'a Schema, version: i16, seed: u64) -> Self {
         let random = Random(seed);
         Self { random, schema, version, out: Vec::new(), unknown_tags: false }
     }
 
-    /// The same, with tagged fields strewn in that no schema knows.
+    /// Makes the sampler also add tagged fields that are not in the schema.
     #[must_use]
     pub fn with_unknown_tags(self) -> Self {
         Self { unknown_tags: true, ..self }
     }
 
-    /// One random body of `message`, which is one of the schema's.
+    /// Generates a random body for `message`, which must belong to the schema.
     pub fn body(&mut self, message: &Struct) -> Vec<u8> {
         self.out.clear();
         self.structure(message, 0);
@@ -142,7 +141,7 @@ impl<'a> Sampler<'a> {
     }
 
     fn fixed(&mut self, name: &str) {
-        // Bounds and small numbers meet more special cases than numbers from the middle.
+        // Boundary values and small numbers hit more special cases than uniform ones.
         let value = match self.random.below(4) {
             0 => i64::MAX,
             1 => -1,

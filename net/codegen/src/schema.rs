@@ -1,6 +1,6 @@
-//! The notation of a message schema, parsed and checked.
+//! Parses and checks the message schema language.
 //!
-//! One text file holds one API (a request and a response) or one record:
+//! Each text file describes one API (a request and a response) or one record:
 //!
 //! ```text
 //! api 2 ListOffsets            or: record 3 PartitionRecord, record OffsetCommitKey
@@ -13,26 +13,28 @@
 //!     field of the struct that TYPE introduces, two spaces deeper
 //! ```
 //!
-//! TYPE is `bool i8 i16 u16 i32 u32 i64 f64 uuid string bytes records`, a struct's name, or one of
-//! these in brackets for an array. A struct is described below the first field that names it, and
-//! may then be named again anywhere in the file. `TYPE?` may be null wherever the field exists,
-//! `TYPE?7+` in those versions alone. VERSIONS is `5+`, `0-8` or `3`; without it the field exists
-//! wherever its struct does. A tagged field is written only when it differs from its default. The
-//! default is zero, false or empty unless stated; `= null` for what may be null.
+//! TYPE is one of `bool i8 i16 u16 i32 u32 i64 f64 uuid string bytes records`, a struct name, or
+//! any of these in brackets for an array. A struct is defined below the first field that uses it,
+//! and can then be used anywhere in the file. `TYPE?` is nullable in all of the field's versions,
+//! and `TYPE?7+` only in those given.
+//!
+//! VERSIONS is `5+`, `0-8` or `3`, and defaults to the versions of the enclosing struct. A tagged
+//! field is written only if it differs from its default. The default is zero, false or empty unless
+//! one is given, and may be `= null` for a nullable field.
 
 use std::collections::BTreeMap;
 
 /// A closed range of versions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Versions {
-    /// The first one.
+    /// The lowest version in the range.
     pub min: i16,
-    /// The last one, included.
+    /// The highest version in the range, inclusive.
     pub max: i16,
 }
 
 impl Versions {
-    /// True for a version inside.
+    /// Returns whether the range contains `version`.
     pub fn holds(self, version: i16) -> bool {
         (self.min..=self.max).contains(&version)
     }
@@ -46,26 +48,26 @@ impl Versions {
     }
 }
 
-/// The empty range, narrower than any: what is not known yet.
+/// The empty range, which stands for versions that are not resolved yet.
 const NOWHERE: Versions = Versions { min: i16::MAX, max: i16::MIN };
 
-/// What a field holds.
+/// The type of a field.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Type {
-    /// A fixed-width number, a boolean or an identifier, by its name in the notation.
+    /// A fixed-width number, boolean or UUID, identified by its schema type name.
     Fixed(&'static str),
-    /// Text.
+    /// A UTF-8 string.
     Text,
-    /// Bytes, or record batches.
+    /// A byte string or record batches.
     Bytes,
-    /// A struct of this file, by name.
+    /// A struct that the same file defines, identified by its name.
     Struct(String),
-    /// An array of anything but arrays.
+    /// An array. Its elements cannot be arrays.
     Array(Box<Type>),
 }
 
 impl Type {
-    /// The struct this type is, or is an array of.
+    /// Returns the struct name if this type is a struct or an array of structs.
     pub fn structure(&self) -> Option<&str> {
         match self {
             Self::Struct(name) => Some(name),
@@ -80,28 +82,28 @@ impl Type {
 pub struct Field {
     /// Kafka's name in snake case.
     pub name: String,
-    /// What it holds.
+    /// The type of the field's value.
     pub kind: Type,
-    /// Where it exists, within its struct's versions.
+    /// The versions in which the field exists, within those of its struct.
     pub versions: Versions,
-    /// Where it may be null.
+    /// The versions in which the field is nullable.
     pub null: Option<Versions>,
-    /// Its tag, when it is a tagged field.
+    /// The tag number, if this is a tagged field.
     pub tag: Option<u32>,
-    /// Its default as written in the schema.
+    /// The default value as written in the schema.
     pub default: Option<String>,
-    /// A sentence for its documentation.
+    /// The text of the field's doc comment.
     pub note: Option<String>,
 }
 
 /// A struct, or the body of a message.
 #[derive(Clone, Debug)]
 pub struct Struct {
-    /// Its name in Rust.
+    /// The name of the generated Rust type.
     pub name: String,
-    /// Where it is used.
+    /// The versions in which the struct is used.
     pub versions: Versions,
-    /// Its fields in the order of the wire.
+    /// The fields in wire order.
     pub fields: Vec<Field>,
 }
 
@@ -114,18 +116,18 @@ pub enum Kind {
     Record(Option<i16>),
 }
 
-/// One file of the schema.
+/// A parsed schema file.
 #[derive(Clone, Debug)]
 pub struct Schema {
-    /// Kafka's name.
+    /// Kafka's name for the API or record.
     pub name: String,
-    /// What it is.
+    /// Whether the file describes an API or a record.
     pub kind: Kind,
-    /// One sentence.
+    /// A one-sentence description, used as the doc comment.
     pub about: String,
-    /// Versions the code handles.
+    /// The versions that the generated code supports.
     pub versions: Versions,
-    /// First flexible version.
+    /// The first flexible version, if there is one.
     pub flexible: Option<i16>,
     /// The messages: request and response, or the one record.
     pub messages: Vec<Struct>,
@@ -139,7 +141,7 @@ impl Schema {
         self.structs.iter().chain(&self.messages).find(|item| item.name == name)
     }
 
-    /// Parses one file. The error names the line.
+    /// Parses one schema file. An error message includes the line number.
     pub fn parse(text: &str) -> Result<Self, String> {
         let mut parser = Parser::default();
         for (index, line) in text.lines().enumerate() {
@@ -156,7 +158,7 @@ struct Parser {
     messages: Vec<Struct>,
     /// The structs whose fields are being read, outermost first.
     open: Vec<String>,
-    /// The struct that the latest field is the first to name.
+    /// The struct that the most recent field mentioned for the first time.
     introduced: Option<String>,
 }
 
@@ -255,7 +257,7 @@ impl Parser {
         Ok(())
     }
 
-    /// The struct that is to be described below this field, if this is its first mention.
+    /// Returns the struct that must be defined below this field, if this is its first use.
     fn introduces(&self, kind: &Type) -> Option<String> {
         let name = kind.structure()?;
         let known = self.structs.iter().any(|item| item.name == name);
@@ -295,8 +297,8 @@ impl Parser {
 }
 
 impl Schema {
-    /// Spreads versions from the messages to the structs, each as wide as all its mentions
-    /// together, and then gives fields that state none their struct's.
+    /// Propagates versions from messages to structs, so that each struct covers all its uses.
+    /// Fields without explicit versions then inherit their struct's.
     fn resolve(&mut self) {
         let mut open: Vec<(String, Versions)> = Vec::new();
         for message in &self.messages {
@@ -346,7 +348,7 @@ impl Schema {
     }
 }
 
-/// Parses `5+`, `0-8` or `3` within `outer`, whose maximum an open range takes.
+/// Parses `5+`, `0-8` or `3`. An open range ends at the maximum of `outer`.
 fn parse_versions(text: &str, outer: Versions) -> Result<Versions, String> {
     let number = |text: &str| text.parse::<i16>().map_err(|_| format!("bad versions {text}"));
     if let Some(min) = text.strip_suffix('+') {
@@ -359,7 +361,7 @@ fn parse_versions(text: &str, outer: Versions) -> Result<Versions, String> {
     }
 }
 
-/// The fixed-width types: name in the notation and width, bytes.
+/// The fixed-width types, with their schema names and widths in bytes.
 pub const FIXED: [(&str, usize); 9] = [
     ("bool", 1),
     ("i8", 1),

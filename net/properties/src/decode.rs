@@ -1,18 +1,18 @@
-//! The text of a file as people save it.
+//! Detects the encoding of a properties file and decodes it.
 //!
-//! Java writes properties files in ISO-8859-1, editors in UTF-8 with or without a byte-order mark,
-//! Windows in UTF-16. What a mark or the bytes themselves tell is believed; bytes that are no UTF-8
-//! are ISO-8859-1, in which every byte is a character.
+//! Java writes ISO-8859-1, editors write UTF-8 with or without a byte order mark, and Windows tools
+//! write UTF-16. The encoding is detected from the byte order mark or the content. Invalid UTF-8 is
+//! decoded as ISO-8859-1, in which every byte is a character.
 
-/// The text of a file's bytes, without a byte-order mark.
+/// Decodes a file's bytes as text, without the byte order mark.
 ///
-/// The error says what the file is instead.
+/// The error describes why the file is not valid text.
 pub fn decode(bytes: &[u8]) -> Result<String, &'static str> {
     let text = match bytes {
         [0xEF, 0xBB, 0xBF, rest @ ..] => utf8_or_latin1(rest),
         [0xFF, 0xFE, rest @ ..] => utf16(rest, u16::from_le_bytes)?,
         [0xFE, 0xFF, rest @ ..] => utf16(rest, u16::from_be_bytes)?,
-        // Without a mark, the first character of a text in UTF-16 is one of ASCII all the same.
+        // UTF-16 without a byte order mark is recognized by an ASCII first character.
         [first, 0, ..] if *first != 0 => utf16(bytes, u16::from_le_bytes)?,
         [0, second, ..] if *second != 0 => utf16(bytes, u16::from_be_bytes)?,
         _ => utf8_or_latin1(bytes),

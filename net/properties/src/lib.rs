@@ -1,31 +1,33 @@
-//! Java's `.properties` syntax, as a node's `server.properties` and a client's settings are written in.
+//! Parses Java's `.properties` syntax, which `server.properties` and client configuration files
+//! use.
 //!
-//! Source: `java.util.Properties.load` (documented behaviour): comments `#` and `!`, separators
-//! `=`, `:` or white space, backslash escapes, lines continued by a backslash at their end.
+//! It supports `#` and `!` comments, the separators `=`, `:` and whitespace, backslash escapes, and
+//! line continuation with a trailing backslash. Source: the documentation of
+//! `java.util.Properties.load`.
 
 #![forbid(unsafe_code)]
 
 pub mod decode;
 
-/// One key and its value, and where it stands.
+/// A key and its value, with their location in the file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Property {
-    /// The key, escapes resolved.
+    /// The key, with escapes decoded.
     pub key: String,
-    /// The value, escapes resolved; white space at its end is kept.
+    /// The value, with escapes decoded. Trailing whitespace is kept.
     pub value: String,
-    /// Line of the file that the key stands on, from 1.
+    /// The one-based line number of the key.
     pub line: usize,
 }
 
-/// A `\u` escape without four hex digits behind it.
+/// The error for a `\u` escape that is not followed by four hex digits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BadEscape {
-    /// Line of the file, from 1.
+    /// The one-based line number of the escape.
     pub line: usize,
 }
 
-/// Reads all properties in order; of a key that stands twice the caller takes the later.
+/// Parses all properties in file order. If a key is repeated, the caller should use the last value.
 pub fn parse(text: &str) -> Result<Vec<Property>, BadEscape> {
     let mut properties = Vec::new();
     let normal = text.replace("\r\n", "\n").replace('\r', "\n");
@@ -62,7 +64,7 @@ fn ends_in_open_backslash(line: &str) -> bool {
     backslashes % 2 == 1
 }
 
-/// Splits at the first separator that no backslash stands before; neither side holds it.
+/// Splits a line at its first unescaped separator, which is dropped.
 fn split_key(line: &str) -> (&str, &str) {
     let mut escaped = false;
     for (at, character) in line.char_indices() {
@@ -108,7 +110,7 @@ fn unescape(text: &str) -> Option<String> {
     Some(out)
 }
 
-/// Java escapes are UTF-16: two of them may make one character.
+/// Decodes the pending `\u` escapes. They are UTF-16 units, so two may form one character.
 fn flush_units(units: &mut Vec<u16>, out: &mut String) {
     if !units.is_empty() {
         out.push_str(&String::from_utf16_lossy(units));

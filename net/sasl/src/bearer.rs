@@ -1,4 +1,4 @@
-//! OAUTHBEARER: one message with a token in it. Source: RFC 7628.
+//! SASL/OAUTHBEARER, in which the client sends one message with a bearer token. Source: RFC 7628.
 //!
 //! ```text
 //!  client                                   server
@@ -10,22 +10,22 @@
 use crate::Secret;
 use crate::scram::unescape;
 
-/// What ends each part of a message, and is the whole answer to a refusal.
+/// The separator that ends each part of a message. Alone, it acknowledges an error.
 const END: char = '\u{1}';
 
-/// What a client is told whose token is not taken, before the login fails.
+/// The server's error message for an invalid token, sent before authentication fails.
 pub const REFUSAL: &str = "{\"status\":\"invalid_token\"}";
 
-/// What a client's message says.
+/// A parsed OAUTHBEARER client message.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Bearer<'a> {
-    /// The token, which is not read yet.
+    /// The bearer token, which has not been parsed or verified.
     pub token: &'a str,
     wanted: Option<String>,
 }
 
 impl<'a> Bearer<'a> {
-    /// Reads it; none if it is no such message.
+    /// Parses a client message, or returns `None` if it is malformed.
     pub fn read(message: &'a [u8]) -> Option<Self> {
         let message = str::from_utf8(message).ok()?;
         let (wanted, pairs) = message.strip_prefix("n,")?.split_once(',')?;
@@ -53,18 +53,18 @@ impl<'a> Bearer<'a> {
         (is_token && scheme.eq_ignore_ascii_case("bearer")).then_some(Self { token, wanted })
     }
 
-    /// Whether the client may want to be this user: it may only ask for who its token is about.
+    /// Returns whether the requested authorization ID, if any, matches `user`, the token's subject.
     pub fn wants(&self, user: &str) -> bool {
         self.wanted.as_ref().is_none_or(|wanted| wanted == user)
     }
 }
 
-/// The message of a client.
+/// Builds the client's message for a token.
 pub fn message(token: &Secret) -> Vec<u8> {
     format!("n,,{END}auth=Bearer {}{END}{END}", token.reveal()).into_bytes()
 }
 
-/// What a client says to a refusal.
+/// Returns the client's reply to the server's error message.
 pub const fn acknowledgement() -> [u8; 1] {
     [END as u8]
 }

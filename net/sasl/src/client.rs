@@ -1,4 +1,4 @@
-//! A client that logs in: what it sends, and whether the server knows it.
+//! The client side of SASL authentication, including verification of the server.
 
 use std::num::NonZeroU32;
 
@@ -7,10 +7,11 @@ use subtle::ConstantTimeEq;
 use crate::scram::{Attributes, Hash, ITERATIONS_MIN, Proof, decode, encode, escape};
 use crate::{Mechanism, Secret, bearer, plain};
 
-/// More iterations than this are no server's that means well: they would keep the client busy.
+/// The highest SCRAM iteration count accepted from a server, which could otherwise stall the
+/// client.
 const ITERATIONS_MAX: u32 = 10_000_000;
 
-/// A login under way.
+/// The client's state during a SASL exchange.
 #[derive(Debug)]
 pub struct Login {
     password: Secret,
@@ -19,24 +20,24 @@ pub struct Login {
 
 #[derive(Debug)]
 enum State {
-    /// All has been said.
+    /// The PLAIN message was sent, and nothing follows.
     Plain,
-    /// The token was sent. Whatever the server says to it is a refusal.
+    /// The token was sent. Any non-empty response is an error.
     Bearer,
-    /// Waits for salt and iterations.
+    /// The client is waiting for the salt and iteration count.
     First {
         hash: Hash,
         bare: String,
         nonce: String,
     },
-    /// Waits for the server's signature.
+    /// The client is waiting for the server's signature.
     Proven {
         signature: Vec<u8>,
     },
     Done,
 }
 
-/// Why a login ends, in words for people.
+/// A description of why authentication failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LoginError(pub &'static str);
 
@@ -51,10 +52,10 @@ impl std::error::Error for LoginError {}
 const UNREADABLE: LoginError = LoginError("the server's message is no answer to a login");
 
 impl Login {
-    /// Begins a login. Returns the first message.
+    /// Starts an exchange and returns the first message to send.
     ///
-    /// - `password`: of OAUTHBEARER the token, which has the user in it.
-    /// - `nonce`: random, without commas; another for each login.
+    /// - For OAUTHBEARER, `password` is the token, which also identifies the user.
+    /// - `nonce` must be random, unique to this exchange and free of commas.
     pub fn begin(
         mechanism: Mechanism,
         user: &str,
@@ -76,7 +77,8 @@ impl Login {
         (message, Self { password, state })
     }
 
-    /// Takes a message of the server. Returns the next one to send; none if the login is over.
+    /// Handles a server message. Returns the next message to send, or `None` if the exchange is
+    /// over.
     pub fn response(&mut self, message: &[u8]) -> Result<Option<Vec<u8>>, LoginError> {
         let text = str::from_utf8(message).map_err(|_| UNREADABLE)?;
         match std::mem::replace(&mut self.state, State::Done) {
@@ -100,13 +102,13 @@ impl Login {
         }
     }
 
-    /// True once the server has proven what it has to.
+    /// Returns whether the server has provided all the proof that the mechanism requires.
     pub const fn is_done(&self) -> bool {
         matches!(self.state, State::Plain | State::Bearer | State::Done)
     }
 }
 
-/// The second message, and the signature that is to follow.
+/// Builds the final SCRAM client message and the server signature to expect.
 fn prove(
     hash: Hash,
     password: &Secret,
@@ -143,7 +145,7 @@ mod tests {
         Credential::of_salted(hash, &salted, salt, iterations)
     }
 
-    /// Plays a whole login.
+    /// Runs a complete SCRAM exchange between a client and a server.
     fn play(hash: Hash, known: Option<Credential>) -> Result<(), &'static str> {
         let (first, mut client) =
             Login::begin(Mechanism::Scram(hash), "CN=a,O=b", Secret::new("pencil"), "abc");
@@ -193,8 +195,8 @@ mod tests {
         }
     }
 
-    /// CVE-2024-56128: the nonce of the last message was not compared. The proof fits the message here,
-    /// whatever the message says.
+    /// Covers CVE-2024-56128, in which the final message's nonce was not checked. The proof here is
+    /// always valid for the message that is sent.
     #[test]
     fn a_last_message_of_another_exchange_is_refused_whatever_it_proves() {
         let hash = Hash::Sha256;
@@ -214,8 +216,8 @@ mod tests {
         assert!(!finish("c=eSws,r=abcdef"), "a client that could have bound the channel");
     }
 
-    /// The proof leads to the key of the made-up credential only for who knows the secret; even then
-    /// nobody is let in.
+    /// Only a client that knows the server's secret could match the fake credential, and even that
+    /// client is rejected.
     #[test]
     fn an_unknown_user_is_led_to_the_end_and_refused_there() {
         for hash in HASHES {
@@ -230,7 +232,7 @@ mod tests {
         assert_ne!(challenge("alice"), challenge("bob"));
     }
 
-    /// CVE-2017-12610: one user logged in as another by asking for it.
+    /// Covers CVE-2017-12610, in which a user could authenticate as another by requesting that ID.
     #[test]
     fn nobody_becomes_somebody_else_by_asking() {
         assert!(ClientFirst::read(b"n,a=bob,n=alice,r=abc").is_err());

@@ -1,10 +1,11 @@
-//! Delegation tokens: what a token's secret is, and how somebody logs in with it by SCRAM.
+//! Delegation tokens: deriving a token's secret, and authenticating with it through SCRAM.
 //!
 //! ```text
-//!  secret = HMAC-SHA-512(the cluster's key, the token's id)      user: the id, password: the secret in base64
+//! secret = HMAC-SHA-512(cluster key, token ID)
 //! ```
 //!
-//! Nobody stores a secret: whoever has the cluster's key makes it anew. Source: KIP-48.
+//! The SCRAM user is the token ID, and the password is the secret in base64. Secrets are never
+//! stored, because any node with the cluster key can derive them. Source: KIP-48.
 
 use std::num::NonZeroU32;
 
@@ -13,7 +14,7 @@ use ring::hmac::{HMAC_SHA512, Key, sign, verify};
 use crate::Secret;
 use crate::scram::{Credential, Hash, ITERATIONS_MIN, encode};
 
-/// `delegation.token.secret.key`, ready for use.
+/// The HMAC key from `delegation.token.secret.key`.
 #[derive(Clone)]
 pub struct TokenKey {
     key: Key,
@@ -35,30 +36,30 @@ impl std::fmt::Debug for TokenKey {
 }
 
 impl TokenKey {
-    /// The key of a cluster.
+    /// Creates the key from the configured text.
     pub fn new(text: Secret) -> Self {
         Self { key: Key::new(HMAC_SHA512, text.reveal().as_bytes()), text }
     }
 
-    /// The secret of a token.
+    /// Derives the secret of the token with this ID.
     pub fn secret_of(&self, id: &str) -> Vec<u8> {
         sign(&self.key, id.as_bytes()).as_ref().to_vec()
     }
 
-    /// Whether it is that of a token. A microsecond, wherever they differ.
+    /// Verifies a token's secret in constant time. It takes about a microsecond.
     pub fn is_secret_of(&self, id: &str, secret: &[u8]) -> bool {
         verify(&self.key, id.as_bytes(), secret).is_ok()
     }
 }
 
-/// What a server checks a login with a token by: a millisecond of work and more.
+/// Derives the SCRAM credential for a token's secret. It takes a millisecond or more.
 pub fn credential(hash: Hash, secret: &[u8], salt: Vec<u8>) -> Credential {
     let iterations = NonZeroU32::new(ITERATIONS_MIN).unwrap_or(NonZeroU32::MIN);
     let salted = hash.salted(&password(secret), &salt, iterations);
     Credential::of_salted(hash, &salted, salt, ITERATIONS_MIN)
 }
 
-/// A token's secret as its password.
+/// Encodes a token's secret as its SCRAM password.
 pub fn password(secret: &[u8]) -> Secret {
     Secret::new(encode(secret))
 }
@@ -67,7 +68,7 @@ pub fn password(secret: &[u8]) -> Secret {
 mod tests {
     use super::*;
 
-    /// The HMAC is that of openssl: `printf id | openssl dgst -sha512 -hmac key`.
+    /// The expected HMAC comes from `printf id | openssl dgst -sha512 -hmac key`.
     #[test]
     fn a_secret_belongs_to_one_token_of_one_cluster() {
         let key = TokenKey::new(Secret::new("key"));

@@ -1,8 +1,10 @@
-//! JAAS strings: `CLASS FLAG key=value ... ;`, by which Java's login modules are configured.
+//! Parses JAAS configuration strings, `CLASS FLAG key=value ... ;`, which configure Java login
+//! modules.
 //!
-//! Read as Kafka reads them, with Java's tokenizer: a value is a word, or stands in quotes of either
-//! kind with `\n`, `\"` and the like; `//` and `/* */` begin comments; line ends are blanks. A value
-//! without quotes begins with a letter: `password=5` must be written `password="5"`.
+//! Parsing follows Kafka, which uses Java's tokenizer. A value is a word, or a string in single or
+//! double quotes with escapes such as `\n` and `\"`. `//` and `/* */` are comments, and line breaks
+//! are whitespace. An unquoted value must start with an alphabetic character, so `password=5` must
+//! be written `password="5"`.
 //!
 //! A JAAS file holds such entries in named sections: `NAME { ENTRY ... };`.
 
@@ -12,39 +14,39 @@ use std::str::Chars;
 
 use crate::Secret;
 
-/// One login module and what it is told.
+/// A login module and its options.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Entry {
     /// The Java class.
     pub module: String,
-    /// Its options, in the order written.
+    /// The module's options, in the order written.
     pub options: Vec<(String, Secret)>,
 }
 
 impl Entry {
-    /// The value of an option; of several, the last.
+    /// Returns the value of an option. If it is repeated, the last value applies.
     pub fn option(&self, name: &str) -> Option<&Secret> {
         self.options.iter().rev().find(|(key, _)| key == name).map(|(_, value)| value)
     }
 }
 
-/// Why a string is none. No message has a part of it: with a quote at the wrong place anything may be
-/// a piece of a password.
+/// A JAAS syntax error. Messages never quote the input, because a misplaced quote can turn any
+/// token into part of a password.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum JaasError {
-    /// There is nothing in it.
+    /// The input has no entries.
     Empty,
     /// The module's class is missing.
     Module,
-    /// What follows the class is none of the four flags.
+    /// The class is not followed by one of the four control flags.
     Flag,
     /// The text ends before the `;` of an entry.
     Unended,
-    /// The option of this number, from 1, has no `=`.
+    /// The option with this one-based index has no `=`.
     Key(usize),
-    /// Its value is neither a word nor in quotes.
+    /// The option with this one-based index has a value that is neither a word nor quoted.
     Value(usize),
-    /// The section of this number, from 1, is not `NAME { ... };`, or repeats a name.
+    /// The section with this one-based index is not `NAME { ... };`, or repeats a name.
     Section(usize),
 }
 
@@ -76,7 +78,7 @@ impl std::fmt::Display for JaasError {
 
 impl std::error::Error for JaasError {}
 
-/// Reads all entries of a string, at least one.
+/// Parses a JAAS string, which must have at least one entry.
 pub fn parse(text: &str) -> Result<Vec<Entry>, JaasError> {
     let mut tokens = Tokens { messages: text.chars().peekable() };
     let mut entries = Vec::new();
@@ -115,7 +117,7 @@ pub fn parse_file(text: &str) -> Result<BTreeMap<String, Vec<Entry>>, JaasError>
     Ok(sections)
 }
 
-/// The flag, the options, and the end of an entry.
+/// Parses an entry's control flag, options and closing semicolon.
 fn options(tokens: &mut Tokens<'_>) -> Result<Vec<(String, Secret)>, JaasError> {
     const FLAGS: [&str; 4] = ["required", "requisite", "sufficient", "optional"];
     match tokens.next() {
@@ -176,7 +178,7 @@ impl Tokens<'_> {
         }
     }
 
-    /// A single slash begins a comment, too: that is the tokenizer's own rule.
+    /// Skips a comment. In Java's tokenizer, a single slash also starts one.
     fn skip_comment(&mut self) {
         if self.messages.next_if_eq(&'*').is_none() {
             while self.messages.next().is_some_and(|message| message != '\n') {}
@@ -191,7 +193,7 @@ impl Tokens<'_> {
         }
     }
 
-    /// What stands up to the closing quote, or up to the end of the line.
+    /// Reads a string up to the closing quote or the end of the line.
     fn quoted(&mut self, quote: char) -> String {
         let mut text = String::new();
         while let Some(message) = self.messages.next_if(|message| !"\r\n".contains(*message)) {
@@ -215,7 +217,7 @@ impl Tokens<'_> {
             't' => '\t',
             'v' => '\u{b}',
             '0'..='7' => {
-                // Three digits at most, and no more than \377.
+                // An octal escape has at most three digits and a maximum of \377.
                 let digits_max = if message <= '3' { 3 } else { 2 };
                 let mut code = message.to_digit(8)?;
                 for _ in 1..digits_max {
@@ -311,7 +313,7 @@ mod tests {
         }
     }
 
-    /// CVE-2026-33558: what is printed to find a mistake had the passwords in it.
+    /// Covers CVE-2026-33558, in which debug output contained passwords.
     #[test]
     fn a_secret_is_not_printed() {
         let entries = parse("x.Y required a=hunter2;").unwrap();

@@ -1,12 +1,13 @@
-//! JSON Web Tokens: who somebody is, signed by whoever gave the token out.
+//! Validates JSON Web Tokens, which state a user's identity and are signed by an identity provider.
 //!
 //! ```text
-//!  header . claims . signature        each in base64url; what is signed is `header.claims`
+//! header.claims.signature
 //! ```
 //!
-//! [`Keys`] are those of a provider (a JWK set), [`Rules`] what a token has to say. A token is judged where it
-//! arrives: a signature by RSA costs some ten microseconds, one by P-384 half a millisecond. Nothing of a token is
-//! in any message. Sources: RFC 7515, 7517, 7518, 7519, KIP-768.
+//! Each part is base64url, and the signature covers `header.claims`. [`Keys`] holds a provider's
+//! JWK set, and [`Rules`] holds the requirements for the claims. A token is verified on the shard
+//! that receives it, which takes tens of microseconds with RSA and half a millisecond with P-384.
+//! Error messages never include any part of a token. Sources: RFC 7515, 7517, 7518, 7519, KIP-768.
 
 use base64::Engine;
 use base64::alphabet::URL_SAFE;
@@ -19,40 +20,41 @@ use ring::signature::{
 };
 use serde_json::{Map, Value};
 
-/// Some providers put padding where the standard has none.
+/// A base64url decoder that accepts padding, which some providers add despite the standard.
 const BASE64: GeneralPurpose = GeneralPurpose::new(
     &URL_SAFE,
     GeneralPurposeConfig::new().with_decode_padding_mode(DecodePaddingMode::Indifferent),
 );
-/// A set with more keys is none of a provider.
+/// The maximum number of keys in a JWK set. No real provider has more.
 const KEYS_MAX: usize = 256;
-/// So many keys are tried on a token that does not name its own: each costs a signature's check.
+/// The maximum number of keys tried for a token without a key ID. Each costs a signature check.
 const TRIED_MAX: usize = 4;
 
 type Object = Map<String, Value>;
 
-/// Why a token is refused: for the log.
+/// The reason that a token is rejected, for the broker's log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Refused {
-    /// It is not three parts of which the first two are JSON.
+    /// The token does not have three parts, or its header or claims are not JSON.
     Malformed,
-    /// It is signed in a way that is not served, or not at all.
+    /// The token is unsigned or uses an unsupported algorithm.
     Algorithm,
-    /// No key fits what it says it is signed with. The provider may have a new one.
+    /// No known key matches the token's key ID and algorithm. The provider may have rotated its
+    /// keys.
     NoKey,
-    /// The key did not sign it.
+    /// The signature is invalid.
     Signature,
-    /// It was good until some time ago.
+    /// The token has expired.
     Expired,
-    /// It will be good later.
+    /// The token is not valid yet.
     NotYet,
-    /// This claim is missing, or not what it has to be.
+    /// The named claim is missing or invalid.
     Claim(&'static str),
-    /// It is for others: `sasl.oauthbearer.expected.audience`.
+    /// The audience does not match `sasl.oauthbearer.expected.audience`.
     Audience,
-    /// Somebody else gave it out: `sasl.oauthbearer.expected.issuer`.
+    /// The issuer does not match `sasl.oauthbearer.expected.issuer`.
     Issuer,
-    /// It lacks a scope that is required.
+    /// The token lacks a required scope.
     Scope,
 }
 
@@ -76,33 +78,33 @@ impl std::fmt::Display for Refused {
     }
 }
 
-/// Who a token is about.
+/// The identity that a valid token proves.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Proven {
-    /// The name.
+    /// The user name from the subject claim.
     pub user: String,
-    /// When the token ends, ms since 1970.
+    /// The token's expiry time in Unix milliseconds.
     pub until_ms: i64,
 }
 
-/// What a token has to say.
+/// The requirements that a token's claims must meet.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Rules {
-    /// Of these it must be for one; none for any.
+    /// The accepted audiences, one of which the token must name. An empty list accepts any.
     pub audiences: Vec<String>,
-    /// Who must have given it out; none for anybody.
+    /// The required issuer, or `None` to accept any.
     pub issuer: Option<String>,
     /// The claim with the user's name.
     pub subject_claim: String,
-    /// The claim with its scope.
+    /// The claim that holds the token's scopes.
     pub scope_claim: String,
-    /// What its scope must have. Only unsigned tokens are held to that, as in Kafka.
+    /// The required scopes. As in Kafka, they are checked only for unsigned tokens.
     pub scopes: Vec<String>,
-    /// By how much clocks may differ, ms.
+    /// The allowed clock skew in milliseconds.
     pub skew_ms: i64,
 }
 
-/// The keys of a provider.
+/// The public signing keys of an identity provider.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Keys(Vec<Key>);
 
@@ -127,8 +129,8 @@ enum Curve {
 }
 
 impl Keys {
-    /// Reads a set as providers publish it. Keys that sign nothing, or by what is not served, are left out; a
-    /// set without any other is an error, in words for people.
+    /// Parses a JWK set, skipping keys that are not for signing or use unsupported algorithms. If
+    /// no key is left, it returns an error message for the operator.
     pub fn parse(text: &[u8]) -> Result<Self, &'static str> {
         let set: Value = serde_json::from_slice(text).map_err(|_| "it is not JSON")?;
         let keys = set.get("keys").and_then(Value::as_array).ok_or("it has no list called keys")?;
@@ -139,12 +141,12 @@ impl Keys {
         if keys.is_empty() { Err("it has no key that signs tokens") } else { Ok(Self(keys)) }
     }
 
-    /// How many there are.
+    /// Returns the number of usable keys.
     pub const fn len(&self) -> usize {
         self.0.len()
     }
 
-    /// True before the first were read.
+    /// Returns whether there are no keys, which is the case until a set has been loaded.
     pub const fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
@@ -182,7 +184,7 @@ impl Key {
         Some(Self { id, algorithm, numbers })
     }
 
-    /// Whether a token that says so may be signed with it.
+    /// Returns whether this key matches a token's key ID and algorithm.
     fn fits(&self, id: Option<&str>, algorithm: &str) -> bool {
         id.is_none_or(|id| self.id.as_deref() == Some(id))
             && self.algorithm.as_deref().is_none_or(|own| own == algorithm)
@@ -205,7 +207,7 @@ impl Key {
     }
 }
 
-/// Java's numbers often begin with a zero, for their sign.
+/// Strips leading zeros, which Java often adds to an integer as its sign byte.
 fn without_zeros(mut number: Vec<u8>) -> Vec<u8> {
     let zeros = number.iter().take_while(|byte| **byte == 0).count();
     number.drain(..zeros);
@@ -244,7 +246,7 @@ impl Curve {
     }
 }
 
-/// A token that was taken apart.
+/// The decoded parts of a token.
 struct Parts<'a> {
     header: Object,
     claims: Object,
@@ -266,16 +268,14 @@ impl<'a> Parts<'a> {
     }
 }
 
-/// Judges a token that a provider has signed.
-///
-/// - `now_ms`: since 1970.
+/// Verifies a signed token and its claims. `now_ms` is the time in Unix milliseconds.
 pub fn check(token: &str, keys: &Keys, rules: &Rules, now_ms: i64) -> Result<Proven, Refused> {
     let Parts { header, claims, signed, signature } =
         Parts::read(token).ok_or(Refused::Malformed)?;
     let algorithm = header.get("alg").and_then(Value::as_str).unwrap_or_default();
     let is_served = rsa(algorithm).is_some()
         || Curve::ALL.into_iter().any(|curve| curve.algorithm() == algorithm);
-    // What `crit` names changes the meaning of the rest, and none of it is known here.
+    // `crit` lists extensions that must be understood, and none are supported.
     if !is_served || header.contains_key("crit") {
         return Err(Refused::Algorithm);
     }
@@ -294,8 +294,8 @@ pub fn check(token: &str, keys: &Keys, rules: &Rules, now_ms: i64) -> Result<Pro
     rules.judge(&claims, now_ms)
 }
 
-/// Judges a token that nobody has signed: whoever can write JSON is let in. For tests, as Kafka's
-/// `OAuthBearerUnsecuredValidatorCallbackHandler` is.
+/// Checks the claims of an unsigned token, which any client can forge. Like Kafka's
+/// `OAuthBearerUnsecuredValidatorCallbackHandler`, it is meant only for testing.
 pub fn check_unsecured(token: &str, rules: &Rules, now_ms: i64) -> Result<Proven, Refused> {
     let Parts { header, claims, signature, .. } = Parts::read(token).ok_or(Refused::Malformed)?;
     let algorithm = header.get("alg").and_then(Value::as_str);
@@ -314,7 +314,7 @@ pub fn check_unsecured(token: &str, rules: &Rules, now_ms: i64) -> Result<Proven
     Ok(proven)
 }
 
-/// A time of a token, in whole seconds; none if it is not there.
+/// Returns a time claim in whole seconds, or `None` if it is absent.
 fn seconds(claims: &Object, claim: &'static str) -> Result<Option<i64>, Refused> {
     let Some(value) = claims.get(claim) else { return Ok(None) };
     let text = value.as_number().map(ToString::to_string).unwrap_or_default();
@@ -322,7 +322,7 @@ fn seconds(claims: &Object, claim: &'static str) -> Result<Option<i64>, Refused>
     whole.filter(|seconds| *seconds >= 0).map(Some).ok_or(Refused::Claim(claim))
 }
 
-/// The texts of a claim that is one or a list of them.
+/// Returns the strings of a claim that is a string or an array of strings.
 fn texts(value: &Value) -> Option<Vec<&str>> {
     match value {
         Value::String(text) => Some(vec![text]),
@@ -362,7 +362,7 @@ impl Rules {
         let wrong = Refused::Claim("of the scope");
         let scopes = match claims.get(&self.scope_claim) {
             Some(value @ (Value::String(_) | Value::Array(_))) => texts(value).ok_or(wrong)?,
-            // Kafka takes anything else for none.
+            // Kafka treats any other type as an empty scope.
             Some(_) | None => Vec::new(),
         };
         let is_twice =

@@ -1,16 +1,15 @@
-//! Logins, without a connection: what SASL's messages say, and whether they prove anything.
+//! The SASL mechanisms, as message parsing and verification without I/O.
 //!
-//! - [`plain`]: PLAIN, user and password as they are.
-//! - [`scram`]: SCRAM-SHA-256 and SCRAM-SHA-512: the server's and the client's half of an exchange,
-//!   and the keys that stand for a password.
-//! - [`bearer`]: OAUTHBEARER, a token of somebody else's; [`jwt`] says whether it is any good.
-//! - [`delegation`]: tokens of the cluster's own, by which somebody logs in for a while.
-//! - [`client`]: each of them as a client does it.
-//! - [`jaas`]: the strings that Java's login modules are configured by.
+//! - [`plain`] implements PLAIN, which sends the user and password unprotected.
+//! - [`scram`] implements both sides of SCRAM-SHA-256 and SCRAM-SHA-512, and derives credentials.
+//! - [`bearer`] implements OAUTHBEARER, and [`jwt`] validates its tokens.
+//! - [`delegation`] implements the temporary tokens that the cluster issues itself.
+//! - [`client`] implements the client side of each mechanism.
+//! - [`jaas`] parses the configuration strings of Java login modules.
 //!
-//! Not here: who the users are, how messages travel, what becomes of whoever fails. Nonces and
-//! secrets are arguments. Passwords and keys are compared in a time that says nothing about them,
-//! and never shown. Sources: RFC 4616, 5802, 7628, 7677.
+//! The caller stores users, transports messages, handles failures, and supplies nonces and secrets.
+//! Passwords and keys are compared in constant time and never printed. Sources: RFC 4616, 5802,
+//! 7628, 7677.
 
 #![forbid(unsafe_code)]
 
@@ -25,19 +24,19 @@ mod secret;
 
 pub use secret::Secret;
 
-/// How a client proves who it is.
+/// A SASL mechanism.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Mechanism {
-    /// User and password as they are.
+    /// PLAIN: the client sends its user name and password.
     Plain,
-    /// A proof that it knows the password.
+    /// SCRAM: the client proves that it knows the password without sending it.
     Scram(scram::Hash),
-    /// A token that somebody has signed whom the server trusts.
+    /// OAUTHBEARER: the client sends a token signed by a provider that the server trusts.
     Bearer,
 }
 
 impl Mechanism {
-    /// All that are served, as Kafka names them.
+    /// All supported mechanisms.
     pub const ALL: [Self; 4] = [
         Self::Plain,
         Self::Scram(scram::Hash::Sha256),
@@ -45,7 +44,7 @@ impl Mechanism {
         Self::Bearer,
     ];
 
-    /// Its name.
+    /// Returns the mechanism's name as used in Kafka's protocol and settings.
     pub const fn name(self) -> &'static str {
         match self {
             Self::Plain => "PLAIN",
@@ -55,7 +54,7 @@ impl Mechanism {
         }
     }
 
-    /// The mechanism of that name, in capitals as on the wire.
+    /// Looks up a mechanism by its upper-case protocol name.
     pub fn from_name(name: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|mechanism| mechanism.name() == name)
     }

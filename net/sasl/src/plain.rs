@@ -1,31 +1,33 @@
-//! PLAIN: one message with the user and the password in it. Source: RFC 4616.
+//! SASL/PLAIN, in which the client sends one message with its user name and password. Source:
+//! RFC 4616.
 
 use subtle::ConstantTimeEq;
 
 use crate::Secret;
 
-/// What a client's message says.
+/// A parsed PLAIN client message.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Login<'a> {
-    /// Who it says it is.
+    /// The user name that the client claims.
     pub user: &'a str,
     password: &'a str,
 }
 
-/// Why a login is refused, in Kafka's words. None tells an unknown user from a wrong password.
+/// The reason that authentication failed, displayed with Kafka's messages. An unknown user is
+/// indistinguishable from a wrong password.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Refused {
-    /// Not three texts with a NUL between them; so many.
+    /// The message has this many NUL-separated parts instead of three.
     Parts(usize),
-    /// Not UTF-8.
+    /// The message is not valid UTF-8.
     NoText,
     /// The user is empty.
     NoUser,
     /// The password is empty.
     NoPassword,
-    /// It wants to be somebody else than it proves to be.
+    /// The authorization ID differs from the user name.
     OtherUser,
-    /// There is no such user, or it has another password.
+    /// The user is unknown or the password is wrong.
     Credentials,
 }
 
@@ -48,7 +50,7 @@ impl std::fmt::Display for Refused {
 }
 
 impl<'a> Login<'a> {
-    /// Reads a client's message: the identity that it wants, its user, its password.
+    /// Parses a client message, which holds the authorization ID, user name and password.
     pub fn read(message: &'a [u8]) -> Result<Self, Refused> {
         let text = str::from_utf8(message).map_err(|_| Refused::NoText)?;
         let parts: Vec<&str> = text.splitn(4, '\0').collect();
@@ -66,9 +68,9 @@ impl<'a> Login<'a> {
         }
     }
 
-    /// Compares the password.
+    /// Compares the password in constant time.
     ///
-    /// - `known`: the user's; none if there is no such user, which takes as long.
+    /// `known` is the user's password, or `None` for an unknown user, which takes the same time.
     pub fn check(&self, known: Option<&Secret>) -> Result<(), Refused> {
         let right = known.map_or(self.password, Secret::reveal);
         let is_right: bool = right.as_bytes().ct_eq(self.password.as_bytes()).into();
@@ -76,7 +78,7 @@ impl<'a> Login<'a> {
     }
 }
 
-/// The message of a client.
+/// Builds the client's message for a user and password.
 pub fn message(user: &str, password: &Secret) -> Vec<u8> {
     format!("\0{user}\0{}", password.reveal()).into_bytes()
 }
@@ -96,7 +98,7 @@ mod tests {
         assert_eq!(login.check(None), Err(Refused::Credentials));
     }
 
-    /// CVE-2017-12610: one user logged in as another by asking for it.
+    /// Covers CVE-2017-12610, in which a user could authenticate as another by requesting that ID.
     #[test]
     fn nobody_becomes_somebody_else_by_asking() {
         assert_eq!(Login::read(b"bob\0alice\0pw"), Err(Refused::OtherUser));

@@ -1,5 +1,5 @@
-//! SCRAM: a client proves that it knows a password, a server that it knows the client. Neither
-//! sends the password, and what the server keeps lets nobody log in.
+//! SCRAM, in which the client proves that it knows a password and the server proves that it knows
+//! the credential. The password is never sent, and the stored credential is not enough to log in.
 //!
 //! ```text
 //!  client                                             server
@@ -9,8 +9,8 @@
 //!                    ◀──────── v=signature
 //! ```
 //!
-//! Hashing a password costs its thousands of iterations to whoever knows it: clients, and who makes
-//! credentials. A server only ever hashes a handful of times. Sources: RFC 5802, 7677, KIP-84.
+//! Only clients and the creation of credentials pay for the thousands of hash iterations. The
+//! server computes just a few hashes per exchange. Sources: RFC 5802, 7677, KIP-84.
 
 mod message;
 mod server;
@@ -25,22 +25,22 @@ pub use server::{Challenge, ClientFirst};
 
 use crate::Secret;
 
-/// The hash that an exchange is made with.
+/// The hash function of a SCRAM mechanism.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Hash {
-    /// SCRAM-SHA-256.
+    /// SHA-256, used by SCRAM-SHA-256.
     Sha256,
-    /// SCRAM-SHA-512.
+    /// SHA-512, used by SCRAM-SHA-512.
     Sha512,
 }
 
-/// Iterations that Kafka takes at the least, and that a made-up credential has.
+/// The lowest iteration count that Kafka accepts. Fake credentials use it too.
 pub const ITERATIONS_MIN: u32 = 4096;
-/// And at the most: more would let whoever logs in keep its clients busy.
+/// The highest iteration count that Kafka accepts. More would make logins slow for clients.
 pub const ITERATIONS_MAX: u32 = 16_384;
 
 impl Hash {
-    /// Bytes of what it gives.
+    /// Returns the size of the hash in bytes.
     pub const fn output_bytes(self) -> usize {
         match self {
             Self::Sha256 => digest::SHA256_OUTPUT_LEN,
@@ -64,7 +64,7 @@ impl Hash {
         digest(algorithm, data).as_ref().to_vec()
     }
 
-    /// The salted password: a millisecond of work and more, by the iterations.
+    /// Derives the salted password with PBKDF2. It takes a millisecond or more.
     pub fn salted(self, password: &Secret, salt: &[u8], iterations: NonZeroU32) -> Vec<u8> {
         let algorithm = match self {
             Self::Sha256 => pbkdf2::PBKDF2_HMAC_SHA256,
@@ -77,16 +77,16 @@ impl Hash {
     }
 }
 
-/// What a server keeps of a user's password.
+/// The SCRAM credential that a server stores for a user.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Credential {
-    /// Random, another for each user.
+    /// The random salt, which is unique to the user.
     pub salt: Vec<u8>,
-    /// How often the password is hashed.
+    /// The PBKDF2 iteration count.
     pub iterations: u32,
-    /// The hash of the key that the client's proof is made with.
+    /// The hash of the client key, against which the client's proof is verified.
     pub stored_key: Vec<u8>,
-    /// What the server proves itself with.
+    /// The key with which the server signs the exchange.
     pub server_key: Vec<u8>,
 }
 
@@ -97,7 +97,7 @@ impl std::fmt::Debug for Credential {
 }
 
 impl Credential {
-    /// The credential of a salted password.
+    /// Derives the credential from a salted password.
     pub fn of_salted(hash: Hash, salted: &[u8], salt: Vec<u8>, iterations: u32) -> Self {
         let client_key = hash.hmac(salted, b"Client Key");
         Self {
@@ -108,7 +108,7 @@ impl Credential {
         }
     }
 
-    /// The credential of somebody who is not known. It looks the same each time, as a real one does.
+    /// Derives a fake credential for an unknown user. Like a real one, it is the same every time.
     fn made_up(hash: Hash, user: &str, secret: &[u8]) -> Self {
         let salted = hash.hmac(secret, user.as_bytes());
         let salt = hash.hmac(&salted, b"salt");
@@ -116,24 +116,21 @@ impl Credential {
     }
 }
 
-/// A nonce that nobody can foretell who does not know the secret.
-///
-/// - `input`: never the same twice for one secret.
+/// Derives a nonce that is unpredictable without `secret`. `input` must never repeat for a secret.
 pub fn nonce(secret: &[u8], input: &str) -> String {
     encode(&Hash::Sha256.hmac(secret, input.as_bytes())[..18])
 }
 
-/// What a client proves that it has the password with: its key, hidden by a signature of the
-/// exchange.
+/// XORs two byte strings. A client's proof is its key XORed with a signature of the exchange.
 fn xor(one: &[u8], other: &[u8]) -> Vec<u8> {
     one.iter().zip(other).map(|(one, other)| one ^ other).collect()
 }
 
-/// The client's half of the last two messages, from the salted password.
+/// The values that a client derives from the salted password for the last two messages.
 pub(crate) struct Proof {
-    /// To be sent.
+    /// The proof to send to the server.
     pub(crate) proof: Vec<u8>,
-    /// What a server answers that knows the credential.
+    /// The signature that a server with the right credential returns.
     pub(crate) signature: Vec<u8>,
 }
 

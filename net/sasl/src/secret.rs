@@ -1,24 +1,23 @@
-//! Text that is shown to nobody.
+//! A string type for passwords that keeps them out of logs.
 
 use subtle::ConstantTimeEq;
 
-/// A password, or a text with one in it. It is never printed, and comparing it takes as long
-/// wherever the difference is.
+/// A password, or text that contains one. It is never printed, and is compared in constant time.
 #[derive(Clone)]
 pub struct Secret(Box<str>);
 
 impl Secret {
-    /// Keeps a text.
+    /// Wraps a string as a secret.
     pub fn new(text: impl Into<Box<str>>) -> Self {
         Self(text.into())
     }
 
-    /// The text, for whoever needs it.
+    /// Returns the plain text, which must not be logged or compared directly.
     pub fn reveal(&self) -> &str {
         &self.0
     }
 
-    /// Whether it is this text. Only the length may be learned from the time that it takes.
+    /// Compares with `text` in constant time. Timing can reveal only the length.
     pub fn is(&self, text: &str) -> bool {
         self.0.as_bytes().ct_eq(text.as_bytes()).into()
     }

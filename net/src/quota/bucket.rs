@@ -1,13 +1,10 @@
-//! Buckets of tokens, for what comes in bursts: topics are created many at once, and then not for days.
+//! Token buckets for bursty operations, such as creating many topics at once.
 //!
-//! ```text
-//!   ▲ burst = limit × window ─────────────┐  at first, and at the most
-//!   │  /│    /│   refilled by the limit   │
-//! 0 ├─/─┼───/─┼─────────────────────────────  whoever finds this much or more may take all it wants
-//!   │/  │  /  ▼  and pays afterwards: nobody takes anything before the debt is gone
-//! ```
+//! A bucket starts full, holds at most limit × window tokens, and refills at the limit. A client
+//! whose balance is not negative may take any number of tokens and go into debt. It then gets no
+//! more until the debt is repaid.
 //!
-//! Tokens are counted in billionths, so that a limit in millionths per second refills them exactly.
+//! Tokens are counted in billionths, so that a limit in millionths per second refills exactly.
 //! Source: KIP-599.
 
 use std::collections::BTreeMap;
@@ -24,10 +21,10 @@ const BILLION: i128 = 1_000_000_000;
 /// One client's tokens.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Bucket {
-    /// In billionths; negative is a debt.
+    /// The balance in billionths of a token. A negative balance is a debt.
     tokens: i128,
     filled_at_ms: u64,
-    /// For whoever watches.
+    /// The usage and throttling to report in metrics.
     spent: Spent,
 }
 
@@ -38,13 +35,13 @@ impl Bucket {
         self.filled_at_ms = self.filled_at_ms.max(now_ms);
     }
 
-    /// Time until the debt is gone, ms, rounded as Kafka does; 0 without one.
+    /// Returns the milliseconds until the debt is repaid, rounded as in Kafka, or 0 without a debt.
     fn wait_ms(&self, limit: i128) -> u64 {
         let debt = (-self.tokens).max(0);
         u64::try_from((debt + limit / 2) / limit).unwrap_or(u64::MAX)
     }
 
-    /// The time is 0 for less than half a ms of debt, which is one all the same.
+    /// Returns whether there is a debt, even one so small that its wait time rounds to 0.
     const fn has_debt(&self) -> bool {
         self.tokens < 0
     }
@@ -53,17 +50,17 @@ impl Bucket {
 /// What happens to a client in debt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum InDebt {
-    /// It gets nothing: it knows the error.
+    /// The request is rejected, because the client's version supports the quota error.
     Refused,
-    /// It gets what it wants, and is told to wait.
+    /// The request is accepted, and the client gets a throttle time.
     WaitReported,
 }
 
-/// A client that gets nothing before it has waited so long, ms.
+/// The error for a client that must wait this many milliseconds before it gets more tokens.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Overdrawn(pub u64);
 
-/// The buckets of all clients that are held to a limit.
+/// The token buckets of all clients that have a limit.
 #[derive(Debug, Default)]
 pub struct Buckets {
     window: WindowConfig,
@@ -72,12 +69,12 @@ pub struct Buckets {
 }
 
 impl Buckets {
-    /// Buckets that hold what is refilled within the whole window.
+    /// Creates buckets whose capacity is the amount refilled during one window.
     pub fn new(window: WindowConfig) -> Self {
         Self { window, ..Self::default() }
     }
 
-    /// Holds clients to other limits; debts stay.
+    /// Replaces the limits. Existing debts are kept.
     pub fn set_rules(&mut self, rules: Rules) {
         self.rules = rules;
         if self.rules.is_empty() {
@@ -85,7 +82,8 @@ impl Buckets {
         }
     }
 
-    /// A client takes `count` tokens. Returns the time it has to wait, ms, or that it gets none.
+    /// Takes `count` tokens for a client. Returns its throttle time in milliseconds, or an error if
+    /// the request is rejected.
     pub fn take(
         &mut self,
         (user, client): (&str, &str),
@@ -117,7 +115,7 @@ impl Buckets {
         })
     }
 
-    /// A client was told to wait so long, ms.
+    /// Records a throttle time in milliseconds that was sent to a client.
     pub fn note_wait(&mut self, (user, client): (&str, &str), wait_ms: u64) {
         let Some(held) = self.rules.find(user, client) else { return };
         let by_key = &mut self.by_key;
@@ -127,7 +125,7 @@ impl Buckets {
         }
     }
 
-    /// What clients took and were told to wait for, since the last time.
+    /// Returns each client's usage and throttling since the previous call.
     pub fn take_spent(&mut self) -> Vec<(Holder, Spent)> {
         let mut all = Vec::new();
         for (key, bucket) in &mut self.by_key {
@@ -140,9 +138,9 @@ impl Buckets {
         all
     }
 
-    /// Forgets clients whose buckets would be full: they begin with a full one.
+    /// Removes the buckets that would be full by now, since a new bucket starts full.
     fn sweep(&mut self, now_ms: u64) {
-        // The longest that any bucket takes to fill from nothing is the window.
+        // An empty bucket refills completely within one window.
         let window_ms = self.window.window_ms();
         self.by_key.retain(|_, bucket| {
             bucket.has_debt()
@@ -156,7 +154,7 @@ impl Buckets {
     }
 }
 
-/// Millionths per second are billionths per ms.
+/// Converts a limit to billionths per millisecond, which equals millionths per second.
 fn limit_of(limit: Limit) -> i128 {
     i128::try_from(limit.millionths_per_second()).unwrap_or(i128::MAX).max(1)
 }
@@ -176,7 +174,8 @@ mod tests {
         buckets
     }
 
-    /// Kafka: 11 samples of a second hold eleven times the limit, and who has any token takes all.
+    /// As in Kafka, 11 one-second samples hold 11 times the limit, and a client without debt may
+    /// take any amount.
     #[test]
     fn a_full_bucket_may_be_overdrawn_once_and_then_nothing_is_given_until_it_is_paid() {
         let mut buckets = buckets(2.0);

@@ -1,4 +1,4 @@
-//! Who has used how much on one shard, and on the others as far as is known.
+//! Tracks each client's usage on one shard, together with the usage that other shards report.
 
 use std::collections::BTreeMap;
 
@@ -7,48 +7,48 @@ use super::rules::{Held, Rules};
 use super::spent::{Holder, Spent};
 use super::{Limit, QuotaKind};
 
-/// Clients of one kind that are metered one by one; those that come when there are so many share a
-/// meter. A client that uses nothing for a window is forgotten.
+/// The maximum number of individually metered clients per quota kind. Further clients share one
+/// meter. A client that is idle for a window is removed.
 pub const METERS_MAX: usize = 65_536;
 
-/// What somebody used on one shard since it last told.
+/// A client's usage on one shard since that shard's last report.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Usage {
-    /// What was used.
+    /// The kind of quota.
     pub kind: QuotaKind,
-    /// Whose: the key of a meter.
+    /// The key of the client's meter.
     pub meter: Box<str>,
-    /// How much; negative if more was taken back than used.
+    /// The amount used. It is negative if more was refunded than used.
     pub amount: i64,
 }
 
 #[derive(Debug, Default)]
 struct Meter {
     rate: Rate,
-    /// Used here and not told to others.
+    /// The local usage that has not been reported to other shards.
     untold: i64,
-    /// The same, and waits, for whoever watches.
+    /// The usage and throttling to report in metrics.
     spent: Spent,
 }
 
-/// See the file's head.
+/// One shard's usage meters for all clients that have a quota.
 #[derive(Debug, Default)]
 pub struct Meters {
     config: WindowConfig,
     rules: [Rules; QuotaKind::ALL.len()],
     by_key: [BTreeMap<Box<str>, Meter>; QuotaKind::ALL.len()],
     has_news: bool,
-    /// The key under which a meter is looked up; kept to spare an allocation for each.
+    /// A buffer for lookup keys, reused to avoid an allocation per lookup.
     key: String,
 }
 
 impl Meters {
-    /// Meters that sample like this; nobody is held to anything yet.
+    /// Creates meters with this sampling window and no limits.
     pub fn new(config: WindowConfig) -> Self {
         Self { config, ..Self::default() }
     }
 
-    /// Holds clients to other limits; what they have used stays.
+    /// Replaces the limits of one kind. Recorded usage is kept.
     pub fn set_rules(&mut self, kind: QuotaKind, rules: Rules) {
         self.rules[kind.index()] = rules;
         if self.rules[kind.index()].is_empty() {
@@ -56,14 +56,14 @@ impl Meters {
         }
     }
 
-    /// Whether anybody is held to a limit of that kind.
+    /// Returns whether any limit of this kind is set.
     pub const fn limits(&self, kind: QuotaKind) -> bool {
         !self.rules[kind as usize].is_empty()
     }
 
-    /// Notes that a client used something, and gives the time it has to wait, ms.
+    /// Records a client's usage and returns its throttle time in milliseconds.
     ///
-    /// An amount of 0 only asks; a negative one takes back.
+    /// An amount of 0 only queries the time, and a negative amount is a refund.
     pub fn charge(
         &mut self,
         kind: QuotaKind,
@@ -94,19 +94,19 @@ impl Meters {
         meter.rate.throttle_ms(&self.config, now_ms, held.limit)
     }
 
-    /// A client was told to wait so long, ms.
+    /// Records a throttle time in milliseconds that was sent to a client.
     pub fn note_wait(&mut self, kind: QuotaKind, (user, client): (&str, &str), wait_ms: u64) {
         let Some(held) = self.rules[kind.index()].find(user, client) else { return };
         write_key(&mut self.key, held, (user, client));
         let meters = &mut self.by_key[kind.index()];
-        // Without a meter of its own it waits for what all the others without one used.
+        // A client without its own meter is throttled by the shared one.
         let key = if meters.contains_key(self.key.as_str()) { self.key.as_str() } else { SHARED };
         if let Some(meter) = meters.get_mut(key) {
             meter.spent.wait(wait_ms);
         }
     }
 
-    /// What clients used here and were told to wait for, since the last time.
+    /// Returns each client's usage and throttling since the previous call.
     pub fn take_spent(&mut self) -> Vec<(Holder, Spent)> {
         let mut all = Vec::new();
         for kind in QuotaKind::ALL {
@@ -119,20 +119,20 @@ impl Meters {
         all
     }
 
-    /// What a client may use within a window, but for the current sample; none without a limit.
-    /// A single reply that is larger could never be sent.
+    /// Returns the amount that a client may use in a window, excluding the current sample, or
+    /// `None` without a limit. A single reply larger than this could never be sent.
     pub fn window_units(&self, kind: QuotaKind, (user, client): (&str, &str)) -> Option<u64> {
         let limit: Limit = self.rules[kind.index()].limit(user, client)?;
         let samples = u64::from(self.config.samples.saturating_sub(1).max(1));
         Some(limit.units_in(self.config.sample_ms.saturating_mul(samples)))
     }
 
-    /// True if there is something that other shards do not know.
+    /// Returns whether there is usage that other shards have not been sent.
     pub const fn has_news(&self) -> bool {
         self.has_news
     }
 
-    /// What was used here since the last time, for the other shards.
+    /// Returns the local usage since the previous call, to send to the other shards.
     pub fn take_news(&mut self) -> Vec<Usage> {
         self.has_news = false;
         let mut news = Vec::new();
@@ -147,10 +147,10 @@ impl Meters {
         news
     }
 
-    /// Takes in what was used on another shard.
+    /// Adds the usage that another shard reported.
     pub fn on_news(&mut self, now_ms: u64, news: &[Usage]) {
         for usage in news {
-            // Whoever told it may not know yet that the limits are gone.
+            // The sender may not know yet that the limits were removed.
             if !self.limits(usage.kind) {
                 continue;
             }
@@ -162,7 +162,7 @@ impl Meters {
         }
     }
 
-    /// Forgets who has used nothing for a window.
+    /// Removes the meters of clients that have been idle for a window.
     pub fn sweep(&mut self, now_ms: u64) {
         let config = self.config;
         for meters in &mut self.by_key {
@@ -174,21 +174,21 @@ impl Meters {
         }
     }
 
-    /// How many meters there are.
+    /// Returns the number of meters across all quota kinds.
     pub fn len(&self) -> usize {
         self.by_key.iter().map(BTreeMap::len).sum()
     }
 
-    /// True without any.
+    /// Returns whether there are no meters.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 }
 
-/// The key of whoever a limit holds together with a client.
+/// Writes the meter key of the entity that shares the client's limit.
 fn write_key(key: &mut String, held: Held, (user, client): (&str, &str)) {
     key.clear();
-    // A user's name never holds the separator, so a client id may.
+    // A user name never contains the separator, so the key is unambiguous even if a client ID does.
     if held.by_user {
         key.push_str(user);
     }
@@ -198,7 +198,7 @@ fn write_key(key: &mut String, held: Held, (user, client): (&str, &str)) {
     }
 }
 
-/// The same; or, where there is no room for one that is not known, that of all who find none.
+/// Returns the client's meter key, or the shared key if there is no room for a new meter.
 pub(super) fn key_of(
     held: Held,
     client: (&str, &str),
@@ -213,7 +213,7 @@ pub(super) fn key_of(
     key
 }
 
-/// Between a user and a client id in a meter's key.
+/// The separator between the user and the client ID in a meter key.
 pub(super) const SEPARATOR: char = '\n';
-/// The key of the meter for those that found no place, and of a client that calls itself so.
+/// The key of the meter shared by clients beyond the limit, and by a client whose key equals it.
 pub(super) const SHARED: &str = "\n\n";

@@ -1,33 +1,33 @@
-//! How much was used lately, and how long it takes until that is within a limit again.
+//! Measures recent usage and computes the time until it is within a limit again.
 
 use std::collections::VecDeque;
 
 use super::rules::Limit;
 
-/// How use is sampled: `quota.window.num` samples of `quota.window.size.seconds` each.
+/// The sampling window: `quota.window.num` samples of `quota.window.size.seconds` each.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct WindowConfig {
-    /// Samples that are kept, at least 1.
+    /// The number of samples, at least 1.
     pub samples: u32,
-    /// Length of a sample, ms, at least 1.
+    /// The length of a sample in milliseconds, at least 1.
     pub sample_ms: u64,
 }
 
 impl Default for WindowConfig {
-    /// Kafka's: eleven of a second.
+    /// Returns Kafka's default of 11 one-second samples.
     fn default() -> Self {
         Self { samples: 11, sample_ms: 1000 }
     }
 }
 
 impl WindowConfig {
-    /// All samples together, ms.
+    /// Returns the total length of all samples in milliseconds.
     pub const fn window_ms(&self) -> u64 {
         self.sample_ms.saturating_mul(self.samples as u64)
     }
 
-    /// The samples before the last, together, ms: the least that use is divided by, so that the
-    /// first bytes of a client are not a high rate.
+    /// Returns the length of all samples but the last, in milliseconds. It is the minimum divisor
+    /// for usage, so that a client's first bytes do not look like a high rate.
     const fn window_ms_min(&self) -> u64 {
         self.sample_ms.saturating_mul(self.samples.saturating_sub(1) as u64)
     }
@@ -40,19 +40,17 @@ struct Sample {
     used: i64,
 }
 
-/// Use over a sliding window.
+/// Measures usage over a sliding window of samples.
 ///
-/// ```text
-///   │ sample │ sample │   …   │ sample │ current ▌ now
-///   ◀──── divided by this: whole samples that never were count, too ────▶
-/// ```
+/// The rate is the total usage divided by the window's length up to now. Whole samples from before
+/// the first use count towards that length.
 #[derive(Clone, Debug, Default)]
 pub struct Rate {
     samples: VecDeque<Sample>,
 }
 
 impl Rate {
-    /// Notes use; a negative amount takes back what was noted.
+    /// Records usage. A negative amount is a refund.
     pub fn record(&mut self, config: &WindowConfig, now_ms: u64, amount: i64) {
         self.purge(config, now_ms);
         match self.samples.back_mut() {
@@ -66,7 +64,7 @@ impl Rate {
         }
     }
 
-    /// Units used within the window, and its length, ms.
+    /// Returns the units used within the window, and the window's length in milliseconds.
     fn used(&mut self, config: &WindowConfig, now_ms: u64) -> (u64, u64) {
         self.purge(config, now_ms);
         let used: i64 = self.samples.iter().map(|sample| sample.used).sum();
@@ -77,20 +75,21 @@ impl Rate {
         (u64::try_from(used).unwrap_or(0), (elapsed_ms + missing_ms).max(1))
     }
 
-    /// How long nothing may be used until the rate is within the limit again, ms; 0 if it is.
+    /// Returns the milliseconds without usage after which the rate is within the limit, or 0 if it
+    /// already is.
     ///
-    /// That is (rate − limit) ÷ limit × window, rounded as Kafka does.
+    /// The formula is (rate − limit) ÷ limit × window, rounded as in Kafka.
     pub fn throttle_ms(&mut self, config: &WindowConfig, now_ms: u64, limit: Limit) -> u64 {
         let (used, window_ms) = self.used(config, now_ms);
         let limit = limit.millionths_per_second();
-        // used × 1000 ÷ window ÷ limit × window, in millionths.
+        // This is used × 1000 ÷ window ÷ limit × window, with the limit in millionths.
         let whole_ms = (u128::from(used) * 1_000_000_000 + limit / 2) / limit;
         u64::try_from(whole_ms.saturating_sub(window_ms.into())).unwrap_or(u64::MAX)
     }
 
-    /// How long until what was used is within so many units per second, ms; 0 if it is. Measured from the
-    /// first use on, so that nobody begins with a window's worth: as replication is held. Source: Kafka's
-    /// `SimpleRate`.
+    /// Returns the milliseconds until usage is within `units_per_second`, or 0 if it already is.
+    /// The window starts at the first use, so there is no initial burst allowance. Replication
+    /// throttles use this. Source: Kafka's `SimpleRate`.
     pub fn wait_ms_from_first(
         &mut self,
         config: &WindowConfig,
@@ -106,7 +105,7 @@ impl Rate {
         u64::try_from(whole_ms).unwrap_or(u64::MAX).saturating_sub(window_ms)
     }
 
-    /// True if nothing within the window was used: forgetting it changes nothing.
+    /// Returns whether the window has no usage, so that the rate can be discarded.
     pub fn is_idle(&mut self, config: &WindowConfig, now_ms: u64) -> bool {
         self.purge(config, now_ms);
         self.samples.is_empty()

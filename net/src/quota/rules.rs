@@ -1,4 +1,4 @@
-//! Limits of users and client ids, and which of them a client is held to.
+//! Quota limits for users and client IDs, and the precedence that selects a client's limit.
 
 use std::collections::BTreeMap;
 
@@ -7,9 +7,9 @@ use std::collections::BTreeMap;
 pub struct Limit(u128);
 
 impl Limit {
-    /// So many units per second; none where that is nothing or no number.
+    /// Creates a limit of `units` per second. Returns `None` for NaN or less than a millionth.
     pub fn per_second(units: f64) -> Option<Self> {
-        /// Beyond this a limit limits nothing: an exabyte per second.
+        /// The cap on limits, an exabyte per second, beyond which a limit has no effect.
         const UNITS_MAX: f64 = 1e18;
         if units.is_nan() {
             return None;
@@ -28,20 +28,20 @@ impl Limit {
         self.0
     }
 
-    /// What may be used in so many ms, units.
+    /// Returns the units that may be used in `ms` milliseconds.
     pub fn units_in(self, ms: u64) -> u64 {
         u64::try_from(self.0.saturating_mul(ms.into()) / 1_000_000_000).unwrap_or(u64::MAX)
     }
 }
 
-/// One half of the entity that a limit is set for.
+/// The user or client ID component of a quota entity.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum EntityName<'a> {
-    /// The limit does not look at it.
+    /// The entity does not have this component.
     Absent,
-    /// All that have no limit of their own.
+    /// The default, which applies to every name without its own limit.
     Default,
-    /// This one.
+    /// The entity applies to this name only.
     Named(&'a str),
 }
 
@@ -50,7 +50,7 @@ pub enum EntityName<'a> {
 struct ByClient {
     named: BTreeMap<Box<str>, Limit>,
     default: Option<Limit>,
-    /// Of the user, whatever the client.
+    /// The limit for the user as a whole, regardless of the client ID.
     absent: Option<Limit>,
 }
 
@@ -65,7 +65,7 @@ impl ByClient {
         }
     }
 
-    /// The limit, and whether it is for each client by itself.
+    /// Returns the limit for a client ID, and whether it applies to each client ID separately.
     fn find(&self, client: &str) -> Option<(Limit, bool)> {
         let own = self.named.get(client).or(self.default.as_ref()).map(|limit| (*limit, true));
         own.or_else(|| self.absent.map(|limit| (limit, false)))
@@ -81,7 +81,7 @@ pub struct Rules {
     is_empty_not: bool,
 }
 
-/// Whose use counts together under a limit.
+/// A resolved limit, and whether usage is tracked per user, per client ID or both.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Held {
     pub limit: Limit,
@@ -90,7 +90,7 @@ pub(super) struct Held {
 }
 
 impl Rules {
-    /// True if nobody is held to anything.
+    /// Returns whether no limit is set.
     pub const fn is_empty(&self) -> bool {
         !self.is_empty_not
     }
@@ -107,7 +107,7 @@ impl Rules {
         self.is_empty_not = true;
     }
 
-    /// The limit that a client is held to: the first of these that is set.
+    /// Returns the limit that applies to a client, which is the first of these that is set:
     ///
     /// ```text
     /// user + client, user + default client, user,

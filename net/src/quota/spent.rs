@@ -1,22 +1,22 @@
-//! What clients used and how long they were told to wait, for whoever watches: sums that are taken
-//! out now and then. They decide nothing.
+//! Totals of client usage and throttling, which are collected periodically for metrics. They do not
+//! affect enforcement.
 
 use super::QuotaKind;
 use super::meters::{SEPARATOR, SHARED};
 
-/// What somebody used, and was told to wait for, since that was taken out last.
+/// An entity's usage and throttling since the last collection.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Spent {
-    /// Units of the kind; what was taken back is not in it.
+    /// The units used, net of refunds.
     pub used: i64,
-    /// Answers that told it to wait.
+    /// The number of responses that had a throttle time.
     pub waits: u64,
-    /// The times that they told, together, ms.
+    /// The sum of those throttle times in milliseconds.
     pub wait_ms: u64,
 }
 
 impl Spent {
-    /// True if there is nothing to tell.
+    /// Returns whether there was no usage and no throttling.
     pub const fn is_nothing(&self) -> bool {
         self.used == 0 && self.waits == 0
     }
@@ -31,19 +31,19 @@ impl Spent {
     }
 }
 
-/// Whose use counts together under a limit: the half that the limit does not look at is empty.
+/// The entity whose usage counts against a limit. A component that the limit ignores is empty.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Holder {
-    /// What is limited.
+    /// The kind of quota.
     pub kind: QuotaKind,
-    /// The user.
+    /// The user name, or empty if the limit is not per user.
     pub user: Box<str>,
-    /// The client id.
+    /// The client ID, or empty if the limit is not per client ID.
     pub client: Box<str>,
 }
 
 impl Holder {
-    /// Whoever has this meter; none if it is that of all who found no room.
+    /// Returns the entity of a meter key, or `None` for the shared meter.
     pub(super) fn of_meter(kind: QuotaKind, key: &str) -> Option<Self> {
         let (user, client) = key.split_once(SEPARATOR)?;
         (key != SHARED).then(|| Self { kind, user: user.into(), client: client.into() })

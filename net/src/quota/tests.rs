@@ -1,4 +1,4 @@
-//! Limits are found as Kafka finds them, and use leads to Kafka's waits.
+//! Tests that limit precedence and throttle times match Kafka's.
 
 use super::EntityName::{Absent, Default as AnyOther, Named};
 use super::*;
@@ -23,7 +23,7 @@ fn the_most_specific_of_eight_levels_wins() {
     ];
     for first in 0..levels.len() {
         let mut rules = Rules::default();
-        // Set backwards, so that the order of setting cannot decide.
+        // The limits are set in reverse, so that insertion order cannot decide the result.
         for (index, (user, client)) in levels.iter().enumerate().skip(first).rev() {
             rules.set(*user, *client, limit(f64::from(u32::try_from(index).unwrap() + 1)));
         }
@@ -74,7 +74,7 @@ fn use_is_forgotten_after_the_window() {
     assert!(rate.is_idle(&CONFIG, 11_000));
 }
 
-/// A client that sends as fast as it may, and waits as it is told, gets what it is given.
+/// A client that sends as fast as its throttle times allow must achieve its limit.
 #[test]
 fn over_time_a_client_gets_its_limit() {
     for (limit_units, request) in
@@ -161,7 +161,7 @@ fn what_is_told_to_whoever_watches_is_what_was_used_here_and_waited_for() {
     meters.charge(kind, ("u", "a"), 0, 11_000);
     let wait_ms = meters.charge(kind, ("u", "b"), 0, 500);
     meters.note_wait(kind, ("u", "b"), wait_ms);
-    // Too much, so it is not sent, and was never used.
+    // The reply is over the limit, so it is not sent and its usage is refunded.
     meters.charge(kind, ("v", "b"), 0, 700);
     meters.charge(kind, ("v", "b"), 0, -700);
     meters.on_news(0, &[Usage { kind, meter: "\nelsewhere".into(), amount: 9 }]);
@@ -180,7 +180,7 @@ fn replication_is_measured_from_its_first_byte_on() {
     let mut rate = Rate::default();
     assert_eq!(rate.wait_ms_from_first(&config, 5_000, 1_000), 0);
     rate.record(&config, 5_000, 3_000);
-    // Three seconds' worth at once, of which the present second is one.
+    // Three seconds' worth was used at once, and the current second covers one of them.
     assert_eq!(rate.wait_ms_from_first(&config, 5_000, 1_000), 2_000);
     assert_eq!(rate.wait_ms_from_first(&config, 7_500, 1_000), 500);
     assert_eq!(rate.wait_ms_from_first(&config, 8_000, 1_000), 0);

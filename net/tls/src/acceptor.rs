@@ -1,4 +1,4 @@
-//! What a listener's connections begin with: certificate and key, who is trusted, versions, cipher suites.
+//! The TLS configuration of a listener: certificate, key, trusted CAs, versions and cipher suites.
 
 use std::sync::Arc;
 
@@ -13,23 +13,23 @@ use crate::keystore::KeyMaterial;
 use crate::session::{Failure, Session};
 use crate::verifier::ClientVerifier;
 
-/// Sessions that can be taken up again without another signature, of one listener.
+/// The number of sessions per listener that are cached for resumption, which avoids a signature.
 const SESSIONS_KEPT_MAX: usize = 16 * 1024;
 
-/// `ssl.client.auth`: whether clients show certificates.
+/// `ssl.client.auth`: whether clients must present a certificate.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum ClientAuth {
-    /// They are not asked.
+    /// No client certificate is requested.
     #[default]
     None,
-    /// They are asked; what they show must be good.
+    /// A client certificate is optional, but must be valid if presented.
     Requested,
-    /// Without a good one there is no connection.
+    /// A valid client certificate is required.
     Required,
 }
 
 impl ClientAuth {
-    /// The value of that name.
+    /// Parses a value of `ssl.client.auth`, ignoring case.
     pub fn from_name(name: &str) -> Option<Self> {
         match name.trim().to_ascii_lowercase().as_str() {
             "none" => Some(Self::None),
@@ -40,23 +40,23 @@ impl ClientAuth {
     }
 }
 
-/// What both sides may agree on.
+/// The enabled protocol versions and cipher suites.
 #[derive(Clone, Debug)]
 pub struct Settings {
     provider: Arc<CryptoProvider>,
     versions: Vec<&'static SupportedProtocolVersion>,
 }
 
-/// Why an acceptor cannot be made.
+/// The reason that a TLS configuration is invalid.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum AcceptorError {
-    /// `ssl.enabled.protocols` has a version that is not served.
+    /// `ssl.enabled.protocols` lists an unsupported version.
     Protocol(String),
-    /// `ssl.cipher.suites` has no suite that is served for the versions.
+    /// `ssl.cipher.suites` lists no suite that is supported for the enabled versions.
     Suites,
-    /// Clients are to show certificates, and nobody is trusted.
+    /// Client authentication is enabled, but no certificate is trusted.
     NobodyTrusted,
-    /// Anything else, in rustls' words.
+    /// Any other error, with the message from rustls.
     Other(String),
 }
 
@@ -78,7 +78,7 @@ impl std::fmt::Display for AcceptorError {
 
 impl std::error::Error for AcceptorError {}
 
-/// The suites served, by the names that Java and the standard give them.
+/// The supported cipher suites, with their standard names, which Java also uses.
 const SUITES: &[(CipherSuite, &str)] = &[
     (CipherSuite::TLS13_AES_256_GCM_SHA384, "TLS_AES_256_GCM_SHA384"),
     (CipherSuite::TLS13_AES_128_GCM_SHA256, "TLS_AES_128_GCM_SHA256"),
@@ -103,12 +103,12 @@ const SUITES: &[(CipherSuite, &str)] = &[
     ),
 ];
 
-/// A suite's name; all that are served have one.
+/// Returns the standard name of a supported suite.
 pub(crate) fn suite_name(suite: CipherSuite) -> &'static str {
     SUITES.iter().find(|(other, _)| *other == suite).map_or("", |(_, name)| name)
 }
 
-/// The cryptography itself: ring's.
+/// Returns the cryptography provider, which is ring.
 pub(crate) fn provider() -> CryptoProvider {
     #[expect(
         deprecated,
@@ -147,7 +147,7 @@ impl Settings {
         let is_of = |version: &&SupportedProtocolVersion| {
             provider.cipher_suites.iter().any(|suite| suite.version() == *version)
         };
-        // A version without suites would only fail each handshake.
+        // A version without any suite is disabled, because all its handshakes would fail.
         let versions: Vec<_> = versions.into_iter().filter(is_of).collect();
         if versions.is_empty() {
             return Err(AcceptorError::Suites);
@@ -166,24 +166,24 @@ impl Settings {
     }
 }
 
-/// Makes sessions, all with the same certificate and rules.
+/// Creates server sessions that share one certificate and configuration.
 #[derive(Clone)]
 pub struct Acceptor {
     config: Arc<ServerConfig>,
 }
 
 impl std::fmt::Debug for Acceptor {
-    /// Without the key.
+    /// Prints only the type name, so that the key is never logged.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("Acceptor")
     }
 }
 
 impl Acceptor {
-    /// An acceptor that shows `material`.
+    /// Creates an acceptor that presents `material`.
     ///
-    /// - `trusted`: by which the certificates of clients are judged.
-    /// - `clock`: by which they are valid or not; whoever drives the sessions keeps it set.
+    /// - `trusted` holds the certificates against which clients are verified.
+    /// - `clock` is used for validity periods. The caller must keep it up to date.
     pub fn new(
         material: &KeyMaterial,
         trusted: &[CertificateDer<'static>],
@@ -206,16 +206,16 @@ impl Acceptor {
                 builder.with_client_cert_verifier(Arc::new(verifier))
             }
         };
-        // Not `with_single_cert`: it refuses certificates of the first version, which openssl makes.
+        // `with_single_cert` would reject the X.509 v1 certificates that openssl can create.
         let mut config = builder.with_cert_resolver(Arc::new(SingleCertAndKey::from(shown)));
         config.session_storage = ServerSessionMemoryCache::new(SESSIONS_KEPT_MAX);
         config.send_tls13_tickets = 1;
-        // The keys are for our own records.
+        // `records.rs` needs the traffic keys, because it encrypts records itself.
         config.enable_secret_extraction = true;
         Ok(Self { config: Arc::new(config) })
     }
 
-    /// The session of a new connection.
+    /// Creates the session for a new connection.
     pub fn session(&self) -> Result<Session, Failure> {
         Session::new(Arc::clone(&self.config))
     }

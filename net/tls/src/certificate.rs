@@ -1,6 +1,6 @@
-//! What of an X.509 certificate matters here: whose it is, who signed it, until when, for which key.
+//! Parses the X.509 fields that Millrace uses: subject, issuer, validity and public key.
 //!
-//! Not here: whether it is to be trusted; that is rustls' work.
+//! Trust decisions are left to rustls and the verifier.
 
 use millrace_io::WallMs;
 use rustls::pki_types::CertificateDer;
@@ -9,38 +9,39 @@ use x509_parser::prelude::{FromDer, X509Certificate, X509Version};
 
 use crate::name;
 
-/// A certificate that could be read.
+/// The relevant fields of a parsed certificate.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Certificate {
     /// The subject as Java's `X500Principal.getName()` writes it: RFC 2253, the most specific part first.
     pub subject: String,
     /// The most specific CN of the subject.
     pub common_name: Option<String>,
-    /// Who signed it, in the same form.
+    /// The issuer, in the same format as the subject.
     pub issuer: String,
-    /// It is valid from then on.
+    /// The start of the validity period.
     pub not_before: WallMs,
-    /// It is valid until then.
+    /// The end of the validity period.
     pub not_after: WallMs,
-    /// The names in it that clients compare with the host they connect to: `DNS:host`, `IP:address`, sorted.
+    /// The subject alternative names for host verification, sorted, as `DNS:host` or `IP:address`.
     pub alternative_names: Vec<String>,
-    /// It is of the first version of X.509: no extensions, no names but the subject.
+    /// Whether this is an X.509 v1 certificate, which has no extensions or alternative names.
     pub is_v1: bool,
-    /// It may sign others: it says so, or it is of the first version, which cannot say it, and signed itself.
+    /// Whether the certificate may sign others. That holds for a CA certificate, and for a
+    /// self-signed v1 certificate, which has no CA flag.
     pub is_authority: bool,
-    /// The key that it is for, as DER of a SubjectPublicKeyInfo.
+    /// The public key as a DER-encoded SubjectPublicKeyInfo.
     pub(crate) public_key: Vec<u8>,
-    /// Subject and issuer as they stand in it, to follow a chain by.
+    /// The DER-encoded subject, which is compared with `issuer_der` to build a chain.
     subject_der: Vec<u8>,
     issuer_der: Vec<u8>,
 }
 
-/// The bytes are no certificate.
+/// The error for data that is not an X.509 certificate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CertificateError;
 
 impl Certificate {
-    /// Reads one.
+    /// Parses a DER-encoded certificate.
     pub fn read(der: &CertificateDer<'_>) -> Result<Self, CertificateError> {
         let (_, parsed) = X509Certificate::from_der(der).map_err(|_| CertificateError)?;
         let validity = parsed.validity();
@@ -68,12 +69,12 @@ impl Certificate {
         })
     }
 
-    /// Whether it names `other` as the one that signed it.
+    /// Returns whether this certificate's issuer is the subject of `other`.
     pub fn is_issued_by(&self, other: &Self) -> bool {
         self.issuer_der == other.subject_der
     }
 
-    /// Whether it signed itself, as the authority at the end of a chain does.
+    /// Returns whether the issuer equals the subject, as in a root CA certificate.
     pub fn is_self_issued(&self) -> bool {
         self.issuer_der == self.subject_der
     }
@@ -97,8 +98,8 @@ fn alternative_name(name: &GeneralName<'_>) -> Option<String> {
     }
 }
 
-/// Puts certificates in the order in which a server shows them: the one of the key `public_key`, who signed
-/// it, who signed that. What belongs to neither is left out. `None` if none is for the key.
+/// Builds the chain that a server presents: the certificate for `public_key`, then each issuer in
+/// turn. Unrelated certificates are dropped. Returns `None` if no certificate matches the key.
 pub(crate) fn chain_of(
     public_key: &[u8],
     certificates: &[CertificateDer<'static>],

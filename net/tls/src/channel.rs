@@ -1,23 +1,24 @@
-//! One secured connection: a driver to what is above it, a user of the driver below it.
+//! A TLS layer between a connection and the driver, which looks like a driver to the connection.
 //!
-//! Whoever owns the connection gives it the operations that it has for the socket ([`Channel::request`]) and the
-//! completions of those that come of it, and takes what happens to the plain bytes ([`Channel::next`]): the
-//! same as a driver would tell of a plain socket. So what cuts frames and orders replies knows nothing of TLS.
+//! The owner passes the connection's socket operations to [`Channel::request`], and passes in the
+//! completions of the channel's own operations. [`Channel::next`] then yields the same events that
+//! a driver would deliver for a plaintext socket, so framing and reply ordering are unaware of TLS.
 //!
 //! ```text
 //!  Received ─▶ incoming ─▶ (handshake: beside the shard, Op::ComputeAside) ─▶ plain ─▶ Event::Received, Filled
 //!  Op::Send ─▶ outgoing ─▶ window (ranges of files are read) ─▶ records ─▶ Op::Send ─▶ Event::Sent
 //! ```
 //!
-//! The records of a large frame are received into the frame's own buffer (`Op::ReceiveInto`), a piece at a time, and
-//! decrypted where they lie: there are more of them to come than the frame lacks bytes, so nobody is woken for each.
+//! The records of a large frame are received in pieces directly into the frame's buffer
+//! (`Op::ReceiveInto`) and decrypted in place. The remaining ciphertext is always longer than the
+//! missing plaintext, so the shard need not wake for each record.
 //!
-//! Where the kernel has TLS, it gets the key with the first large range of a file, and from then on all that is to
-//! be sent as it is (`records/kernel.rs`).
+//! If the kernel supports TLS, it gets the sending key with the first large file range, and
+//! encrypts all later output (`records/kernel.rs`).
 //!
-//! Invariants: one send is under way at a time; of what is to be sent at most [`WINDOW_BYTES`] lie here
-//! decrypted or encrypted, whatever the length of the answer; of what arrives at most a piece of the driver's
-//! and a record, and during the handshake [`ARRIVED_BYTES_MAX`] more.
+//! One send is in flight at a time. At most [`WINDOW_BYTES`] of output are buffered, whatever the
+//! size of the response. Buffered input is limited to one driver buffer and one record, plus
+//! [`ARRIVED_BYTES_MAX`] during the handshake.
 
 use std::collections::VecDeque;
 
@@ -28,36 +29,37 @@ use millrace_io::{BufferPool, Chunk, Computed, IoError, Op, PooledBuffer, Socket
 use crate::records::Records;
 use crate::session::{Failure, Phase, Session};
 
-/// So much of an answer is read, encrypted and sent at a time. Small enough to stay in a processor's cache
-/// from the one to the other.
+/// The number of response bytes that are read, encrypted and sent at a time. It is small enough to
+/// stay in the CPU cache between those steps.
 const WINDOW_BYTES: usize = 128 * 1024;
-/// So much of a large frame is received and decrypted at a time; it stays in a processor's cache, too.
+/// The number of bytes of a large frame that are received and decrypted at a time, which also fits
+/// in the CPU cache.
 const PIECE_BYTES: usize = 256 * 1024;
-/// A record's plain bytes.
+/// The maximum plaintext size of a record.
 const RECORD_BYTES: usize = 16 * 1024;
-/// Of a client that goes on sending while its handshake is worked on, so much is taken.
+/// The maximum input that is buffered while a handshake step runs on a worker thread.
 const ARRIVED_BYTES_MAX: usize = 64 * 1024;
-/// Operations of one shard's connections that can be under way: each has a few at most.
+/// The maximum number of in-flight operations per shard. Each connection has at most a few.
 const OPERATIONS_MAX: u32 = 1 << 24;
 
-/// What happens to the plain side of the connection.
+/// An event on the plaintext side of the connection.
 #[derive(Debug)]
 pub enum Event {
-    /// The handshake is over; [`Channel::session`] tells with whom.
+    /// The handshake is complete. [`Channel::session`] identifies the peer.
     Opened,
-    /// As [`millrace_io::Completion::Received`].
+    /// Plaintext arrived, as in [`millrace_io::Completion::Received`].
     Received(Bytes),
-    /// As [`millrace_io::Completion::Filled`].
+    /// A buffer was filled with plaintext, as in [`millrace_io::Completion::Filled`].
     Filled(PooledBuffer),
-    /// As [`millrace_io::Completion::Sent`].
+    /// A send finished, as in [`millrace_io::Completion::Sent`].
     Sent,
-    /// The peer has said that it sends no more.
+    /// The peer sent `close_notify`, so no more data will arrive.
     Closed,
-    /// The connection cannot go on; the peer has been told. It is to be closed.
+    /// The session failed and the peer was notified. The owner must close the connection.
     Failed(Failure),
 }
 
-/// Names of operations, by which their completions find the connection again. One for each shard.
+/// Maps the tokens of in-flight operations to their connections. Each shard has one.
 #[derive(Debug)]
 pub struct Names {
     owner: u32,
@@ -68,20 +70,20 @@ pub struct Names {
 #[derive(Clone, Copy, Debug)]
 enum Part {
     Handshake,
-    /// The range of a file at this place of the window.
+    /// Reading the file range at this index of the window.
     File(usize),
 }
 
-/// An operation of a connection has ended.
+/// Identifies the connection and purpose of a completed operation.
 #[derive(Clone, Copy, Debug)]
 pub struct Ended {
-    /// Of which.
+    /// The connection that submitted the operation.
     pub socket: SocketId,
     part: Part,
 }
 
 impl Names {
-    /// Names whose tokens all have this owner.
+    /// Creates an empty table whose tokens all have this owner.
     pub const fn new(owner: u32) -> Self {
         Self { owner, in_flight: Slab::new(OPERATIONS_MAX) }
     }
@@ -91,35 +93,35 @@ impl Names {
         Token { owner: self.owner, seq: slot }
     }
 
-    /// Whose operation has ended. The connection may be gone.
+    /// Resolves and releases a completed operation's token. The connection may have closed since.
     pub fn ended(&mut self, token: Token) -> Option<Ended> {
         let key = self.in_flight.key_at(token.seq)?;
         self.in_flight.remove(key).map(|(socket, part)| Ended { socket, part })
     }
 }
 
-/// How the connection above wants its bytes.
+/// The receive mode that the connection has requested.
 #[derive(Debug)]
 enum Receiving {
-    /// Not now.
+    /// Receiving is paused.
     Stopped,
-    /// As they come.
+    /// Plaintext is delivered as it arrives.
     Pooled,
-    /// In this buffer, until it has `full` bytes, and no more than `full_max`.
+    /// Plaintext goes into this buffer until it has at least `full` and at most `full_max` bytes.
     Into { buffer: PooledBuffer, full: usize, full_max: usize },
-    /// The same, while the driver has the buffer and puts records behind its `plain` bytes.
+    /// Like `Into`, while the driver holds the buffer and appends records after its `plain` bytes.
     Lent { plain: usize, full: usize, full_max: usize },
 }
 
-/// A part of what is about to be encrypted.
+/// A part of the output that is about to be encrypted.
 #[derive(Debug)]
 enum Ready {
     Bytes(Bytes),
-    /// It is being read, so many bytes.
+    /// A read of this many bytes is in flight.
     Reading(usize),
 }
 
-/// What the handshake's thread is given and gives back.
+/// The state that moves to a worker thread and back for one handshake step.
 struct Flight {
     session: Session,
     incoming: PooledBuffer,
@@ -128,38 +130,38 @@ struct Flight {
     result: Result<Phase, Failure>,
 }
 
-/// One connection's TLS between a driver and its user.
+/// The TLS layer of one connection, between the connection and the driver.
 #[derive(Debug)]
 pub struct Channel {
     socket: SocketId,
-    /// None while the handshake is worked on elsewhere.
+    /// The session, or `None` while a worker thread runs a handshake step.
     session: Option<Session>,
-    /// Records of the peer that are not taken yet.
+    /// The received records that have not been processed yet.
     incoming: Option<PooledBuffer>,
-    /// There are new ones since they were last looked at.
+    /// Whether data arrived since `incoming` was last processed.
     has_arrived: bool,
-    /// Plain bytes that the connection above has not asked for yet.
+    /// Decrypted data that the connection has not requested yet.
     rest: Option<PooledBuffer>,
     receiving: Receiving,
-    /// The driver delivers.
+    /// Whether the driver is delivering data for the socket.
     is_armed: bool,
-    /// What the connection above wants sent, in order, and whether it waits to hear that it was.
+    /// The plaintext chunks to send, in order. `is_requested` is true while a `Sent` event is owed.
     outgoing: VecDeque<Chunk>,
     is_requested: bool,
     window: Vec<Ready>,
-    /// Records to send; `is_sending` while others are with the driver.
+    /// The encrypted records to send next. `is_sending` is true while a send is in flight.
     records: Option<PooledBuffer>,
     is_sending: bool,
-    /// The shortest range of a file for which sending goes over to the kernel, bytes.
+    /// The size in bytes of the smallest file range that switches sending to kernel TLS.
     offload_bytes: Option<u32>,
     is_opened: bool,
-    /// The peer's last record has come.
+    /// Whether the peer has sent `close_notify`.
     is_closed: bool,
     failure: Option<Failure>,
 }
 
 impl Channel {
-    /// The channel of a connection of which nothing was received yet.
+    /// Creates the channel of a connection on which nothing has been received yet.
     pub const fn new(socket: SocketId, session: Session) -> Self {
         Self {
             socket,
@@ -181,14 +183,14 @@ impl Channel {
         }
     }
 
-    /// The same, which has the kernel encrypt from the first range of a file on that has so many bytes.
+    /// Enables kernel TLS from the first file range of at least `bytes`. `None` disables it.
     #[must_use]
     pub const fn offloading(mut self, bytes: Option<u32>) -> Self {
         self.offload_bytes = bytes;
         self
     }
 
-    /// The channel to a server: this side speaks first, when [`Self::next`] is called.
+    /// Creates a client channel, which sends its ClientHello on the first call of [`Self::next`].
     pub fn dialing(socket: SocketId, session: Session, pool: &BufferPool) -> Self {
         let mut channel = Self::new(socket, session);
         channel.incoming = Some(pool.take(0));
@@ -196,8 +198,8 @@ impl Channel {
         channel
     }
 
-    /// What is to be sent before the socket is closed, so that the peer can tell the end from a cut; none where
-    /// it would not get it.
+    /// Returns the final chunks with `close_notify`, which lets the peer distinguish a clean close
+    /// from truncation. Returns `None` if they cannot be sent.
     pub fn part(mut self) -> Option<Vec<Chunk>> {
         if self.is_sending || self.failure.is_some() || !self.is_opened {
             return None;
@@ -217,13 +219,14 @@ impl Channel {
         !self.is_opened
     }
 
-    /// Takes an operation that the connection above has for its socket. Those that are not about bytes are
-    /// none of its business. [`Self::next`] does what comes of it.
+    /// Handles a socket operation from the connection. Operations other than sends and receives are
+    /// passed through. [`Self::next`] does the resulting work.
     #[expect(clippy::wildcard_enum_match_arm, reason = "what is not about bytes goes on as it is")]
     pub fn request<M>(&mut self, op: Op<M>, ops: &mut Vec<Op<M>>) {
         let is_lent = matches!(self.receiving, Receiving::Lent { .. });
         match op {
-            // As with the driver, a bulk receive ends by being filled or with the connection.
+            // As in the driver, a bulk receive ends only when it is filled or the connection
+            // closes.
             Op::Receive { .. } | Op::ReceiveStop { .. } if is_lent => {}
             Op::Receive { .. } => self.receiving = Receiving::Pooled,
             Op::ReceiveStop { .. } => self.receiving = Receiving::Stopped,
@@ -240,14 +243,14 @@ impl Channel {
         }
     }
 
-    /// Bytes of the peer arrived.
+    /// Buffers ciphertext that arrived from the peer.
     pub fn on_received(&mut self, data: &[u8], pool: &BufferPool) {
         let incoming = self.incoming.get_or_insert_with(|| pool.take(data.len()));
         append(incoming, data, pool);
         self.has_arrived = true;
     }
 
-    /// The driver has filled the buffer that it was lent.
+    /// Decrypts the records that the driver received into the connection's buffer.
     pub fn on_filled(&mut self, mut buffer: PooledBuffer, pool: &BufferPool) {
         let (Receiving::Lent { plain, full, full_max }, Some(session)) =
             (&self.receiving, &mut self.session)
@@ -265,13 +268,13 @@ impl Channel {
         self.after_taking(&records, result, pool);
     }
 
-    /// The driver has sent what it was given.
+    /// Handles the completion of the channel's send.
     pub fn on_sent(&mut self) {
         assert!(self.is_sending, "a send ends that never began");
         self.is_sending = false;
     }
 
-    /// A range of a file was read.
+    /// Handles the completed read of a file range that is to be sent.
     pub fn on_read(&mut self, ended: Ended, result: Result<Bytes, IoError>) {
         let Part::File(place) = ended.part else { return };
         let Some(ready) = self.window.get_mut(place) else { return };
@@ -279,19 +282,19 @@ impl Channel {
             (Ready::Reading(length), Ok(bytes)) if bytes.len() == *length => {
                 *ready = Ready::Bytes(bytes);
             }
-            // The length was promised already.
+            // The peer already expects this length, so a short read is fatal.
             _ => self.fail("a range of a log could not be read"),
         }
     }
 
-    /// The handshake's next step was worked out.
+    /// Handles the result of a handshake step from the worker thread.
     pub fn on_computed(&mut self, result: Result<Computed, IoError>, pool: &BufferPool) {
         let Some(flight) = result.ok().and_then(Computed::take::<Flight>) else {
             return self.fail("the handshake could not be worked on");
         };
         let Flight { session, incoming, plain, records, result } = flight;
         self.session = Some(session);
-        // What came meanwhile follows what was left.
+        // Data that arrived in the meantime goes after the unprocessed remainder.
         let later = self.incoming.take();
         if !incoming.is_empty() || later.is_some() {
             let mut incoming = incoming;
@@ -324,9 +327,10 @@ impl Channel {
         }
     }
 
-    /// What happened above, one after the other; its operations for the driver go to `ops`. To be called until
-    /// there is nothing, after anything that was told to the channel; what an event makes the connection ask
-    /// for is to be asked before the next.
+    /// Returns the next plaintext event, and appends driver operations to `ops`.
+    ///
+    /// After any input to the channel, call it until it returns `None`. Operations that the
+    /// connection submits in response to an event must be passed in before the next call.
     pub fn next<M>(
         &mut self,
         pool: &BufferPool,
@@ -354,7 +358,7 @@ impl Channel {
         names: &mut Names,
         ops: &mut Vec<Op<M>>,
     ) -> Option<Event> {
-        // Nothing happens while the session is away.
+        // No progress is possible while a worker thread has the session.
         let phase = self.session.as_ref()?.phase();
         if phase == Phase::Opening {
             self.shake_hands(pool, names, ops);
@@ -383,7 +387,7 @@ impl Channel {
         None
     }
 
-    /// Sends the session away with what arrived: the next step may cost a signature.
+    /// Runs the next handshake step on a worker thread, because it may compute a signature.
     fn shake_hands<M>(&mut self, pool: &BufferPool, names: &mut Names, ops: &mut Vec<Op<M>>) {
         if !std::mem::take(&mut self.has_arrived) {
             return;
@@ -402,7 +406,7 @@ impl Channel {
         ops.push(Op::ComputeAside { token, work: Work::new(flight, Flight::step) });
     }
 
-    /// Decrypts what arrived, in the way that the connection above wants it.
+    /// Decrypts the received data and delivers it in the connection's receive mode.
     fn deliver(&mut self, pool: &BufferPool) -> Option<Event> {
         match &mut self.receiving {
             Receiving::Stopped | Receiving::Lent { .. } => None,
@@ -442,7 +446,7 @@ impl Channel {
         }
     }
 
-    /// Decrypts all whole records into `target`, up to its length, and what does not fit into `rest`.
+    /// Decrypts all complete records into `target` up to its limit, and the excess into `rest`.
     fn decrypt(&mut self, mut target: Option<(&mut Vec<u8>, usize)>, pool: &BufferPool) {
         if !std::mem::take(&mut self.has_arrived) {
             return;
@@ -452,7 +456,7 @@ impl Channel {
         };
         let bytes = incoming.len();
         let rest = &mut self.rest;
-        // Hardly ever is there anything to say while receiving.
+        // Receiving rarely produces records to send, so this vector rarely allocates.
         let mut records = Vec::new();
         let mut plain = |mut payload: &[u8]| {
             if let Some((buffer, length_max)) = &mut target {
@@ -477,7 +481,8 @@ impl Channel {
         self.outgoing.is_empty() && self.window.is_empty()
     }
 
-    /// Queues all that is to be sent for the kernel, if that encrypts it or is to from now on. True if it did.
+    /// Queues all output for the kernel if kernel TLS is active or should start now. Returns
+    /// whether it did.
     fn maybe_offload(&mut self) -> bool {
         let records = self.session.as_mut().and_then(Session::records);
         let Some((records, least)) = records.zip(self.offload_bytes) else { return false };
@@ -486,7 +491,7 @@ impl Channel {
             && !self.is_sending
             && (records.is_offloaded() || self.outgoing.iter().any(is_large) && records.offload());
         if is_due {
-            // The kernel would keep a record open for an empty one.
+            // An empty chunk would make the kernel keep a record open.
             let mut chunks = self.outgoing.drain(..).filter(|chunk| !chunk.is_empty());
             if let Err(error) = chunks.try_for_each(|chunk| records.pass(chunk)) {
                 self.failure = Some(Failure(error));
@@ -500,7 +505,7 @@ impl Channel {
         records.map(Records::take_offloaded).unwrap_or_default()
     }
 
-    /// Encrypts the next piece of what is to be sent, once the last one is with the kernel.
+    /// Encrypts the next window of output, once the previous one has been sent.
     fn seal<M>(&mut self, pool: &BufferPool, names: &mut Names, ops: &mut Vec<Op<M>>) {
         if self.is_sending || self.is_all_sealed() {
             return;
@@ -526,7 +531,7 @@ impl Channel {
         }
     }
 
-    /// Takes the next piece off what is to be sent; ranges of files begin to be read.
+    /// Moves the next window's worth of output from the queue, and starts reading its file ranges.
     fn fill_window<M>(&mut self, names: &mut Names, ops: &mut Vec<Op<M>>) {
         let mut room = WINDOW_BYTES;
         while room > 0
@@ -559,7 +564,7 @@ impl Channel {
         }
     }
 
-    /// Gives the driver what is encrypted, and behind it what the kernel is to encrypt.
+    /// Sends the encrypted records, followed by the chunks that the kernel encrypts.
     fn send<M>(&mut self, ops: &mut Vec<Op<M>>) {
         if self.is_sending {
             return;
@@ -572,7 +577,7 @@ impl Channel {
         }
     }
 
-    /// Tells the driver whether to deliver.
+    /// Starts or stops the driver's delivery of data as needed.
     fn arm<M>(&mut self, ops: &mut Vec<Op<M>>) {
         self.maybe_lend(ops);
         let is_wanted = match self.receiving {
@@ -591,11 +596,11 @@ impl Channel {
         }
     }
 
-    /// Has the driver receive the next piece of a large frame, if one is under way and much of it is missing.
+    /// Makes the driver receive the next piece of a large frame directly, if much of it is missing.
     fn maybe_lend<M>(&mut self, ops: &mut Vec<Op<M>>) {
         let Receiving::Into { buffer, full, full_max } = &self.receiving else { return };
         let (plain, full, full_max) = (buffer.len(), *full, *full_max);
-        // All whole records are decrypted: this is the beginning of one.
+        // All complete records are decrypted, so this is the start of a partial one.
         let begun = self.incoming.as_deref().unwrap_or_default();
         let piece = full.saturating_sub(plain).min(PIECE_BYTES);
         if piece < begun.len() + RECORD_BYTES || self.failure.is_some() || !self.is_opened {
@@ -623,7 +628,7 @@ impl Flight {
     }
 }
 
-/// Appends to a buffer of the pool; a larger one takes its place where it is too small.
+/// Appends to a pooled buffer, and replaces it with a larger one if necessary.
 fn append(buffer: &mut PooledBuffer, data: &[u8], pool: &BufferPool) {
     let bytes = buffer.len() + data.len();
     if buffer.as_mut_vec().capacity() < bytes {
@@ -634,13 +639,13 @@ fn append(buffer: &mut PooledBuffer, data: &[u8], pool: &BufferPool) {
     buffer.as_mut_vec().extend_from_slice(data);
 }
 
-/// What so many plain bytes take at most once they are encrypted.
+/// Returns an upper bound on the encrypted size of `plain_bytes` of data.
 const fn sealed_bytes(plain_bytes: usize) -> usize {
     plain_bytes + (plain_bytes / RECORD_BYTES + 2) * 64
 }
 
-/// Seals `parts` one behind the other in records that are full, apart from the last. What lies in one piece is
-/// not copied for it.
+/// Encrypts `parts` as consecutive records, all full except the last. Data that is contiguous
+/// within a record is not copied first.
 fn in_whole_records(
     parts: Vec<Bytes>,
     seal: &mut impl FnMut(&[u8]) -> Result<(), Failure>,

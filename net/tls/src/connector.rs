@@ -1,5 +1,4 @@
-//! The client's side: whom it trusts, and what it shows. For commands that talk to a broker, and for brokers that
-//! talk to each other.
+//! The client-side TLS configuration, used by command-line tools and for inter-broker connections.
 
 use std::sync::Arc;
 
@@ -21,25 +20,25 @@ use crate::keystore::KeyMaterial;
 use crate::session::{Failure, Session};
 use crate::verifier::{Judged, Signatures, authorities, judge, store};
 
-/// `ssl.endpoint.identification.algorithm`: whether a server's certificate must be for the host that was
-/// connected to.
+/// `ssl.endpoint.identification.algorithm`: whether the server's certificate must match its host
+/// name.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum HostCheck {
-    /// It must: `https`.
+    /// `https`: the certificate must match the host name.
     #[default]
     Https,
-    /// Any host's certificate is good that somebody trusted has signed: the empty text.
+    /// The empty string: any certificate from a trusted issuer is accepted.
     Off,
 }
 
-/// Begins connections.
+/// Creates client sessions that share one configuration.
 #[derive(Clone, Debug)]
 pub struct Connector {
     config: Arc<ClientConfig>,
 }
 
 impl Connector {
-    /// A connector that trusts who signed with `trusted`, and shows `own` if it is asked.
+    /// Creates a connector that trusts `trusted`, and presents `own` if the server requests it.
     pub fn new(
         trusted: &[CertificateDer<'static>],
         own: Option<&KeyMaterial>,
@@ -69,17 +68,17 @@ impl Connector {
                 builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(shown)))
             }
         };
-        // The keys are for our own records.
+        // `records.rs` needs the traffic keys, because it encrypts records itself.
         config.enable_secret_extraction = true;
         Ok(Self { config: Arc::new(config) })
     }
 
-    /// A connection to a host, before its first byte.
+    /// Creates a rustls client connection to `host`, for use with blocking I/O.
     pub fn connect(&self, host: &str) -> Result<ClientConnection, Error> {
         ClientConnection::new(Arc::clone(&self.config), name_of(host)?)
     }
 
-    /// The same as a session, for a channel.
+    /// Creates a client session to `host`, for use with a channel.
     pub fn session(&self, host: &str) -> Result<Session, Failure> {
         Session::dial(Arc::clone(&self.config), name_of(host).map_err(Failure)?)
     }

@@ -1,7 +1,7 @@
-//! Keystores and truststores as people have them: PEM, PKCS12, JKS.
+//! Reads keystores and truststores in the PEM, PKCS12 and JKS formats.
 //!
-//! Which of the three a file is, its first bytes say, as Java reads a PKCS12 file that is configured as JKS.
-//! Not here: where the bytes come from, and whether a certificate is to be trusted.
+//! The format is detected from the first bytes, because Java also reads a PKCS12 file that is
+//! configured as JKS. The caller reads the file, and the verifier decides what to trust.
 
 mod encrypted;
 mod jks;
@@ -12,12 +12,12 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
 use crate::certificate::{Certificate, chain_of};
 
-/// What a server or a client shows who it is with.
+/// The private key and certificate chain with which a server or client authenticates.
 #[derive(Debug)]
 pub struct KeyMaterial {
-    /// The private key; its `Debug` does not show it.
+    /// The private key, which `Debug` does not print.
     pub key: PrivateKeyDer<'static>,
-    /// The certificate of the key, then who signed it, and so on.
+    /// The key's certificate, followed by each issuer in turn.
     pub chain: Vec<CertificateDer<'static>>,
 }
 
@@ -27,26 +27,26 @@ impl Clone for KeyMaterial {
     }
 }
 
-/// Why a store cannot be used, in words for whoever configured it.
+/// The reason that a keystore or truststore cannot be used.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum KeystoreError {
-    /// It needs a password, and none was given.
+    /// The store needs a password, but none was given.
     NoPassword,
-    /// The password is another one.
+    /// The store password is wrong.
     WrongPassword,
-    /// The key in it has another password.
+    /// The password of the private key is wrong.
     WrongKeyPassword,
-    /// There is no private key in it.
+    /// The store has no private key.
     NoKey,
-    /// There is no certificate in it.
+    /// The store has no certificate.
     NoCertificate,
-    /// None of its certificates is for its key.
+    /// None of the certificates matches the private key.
     OtherKey,
-    /// Its certificates, so many, lack the mark by which Java knows the trusted ones.
+    /// The store has this many certificates, but none has Java's trusted-entry attribute.
     NotMarked(usize),
-    /// A key of this kind cannot be used.
+    /// The key's type or encryption is not supported.
     Unusable(String),
-    /// It is none of the three, or damaged.
+    /// The store has an unknown format or is corrupt.
     Damaged(&'static str),
 }
 
@@ -74,23 +74,23 @@ impl std::fmt::Display for KeystoreError {
 
 impl std::error::Error for KeystoreError {}
 
-/// What a store holds, before anything is asked of it.
+/// The entries of a store, before they are validated.
 #[derive(Debug, Default)]
 struct Contents {
     key: Option<PrivateKeyDer<'static>>,
-    /// Those that come with a key.
+    /// The certificates that belong to a key entry.
     certificates: Vec<CertificateDer<'static>>,
     /// Those that Java trusts if the store is a truststore: the trusted entries, and the certificate of
     /// each key, but not the rest of its chain.
     trusted: Vec<CertificateDer<'static>>,
 }
 
-/// The passwords of a store and of the key in it.
+/// The passwords of a store and of its private key.
 #[derive(Clone, Copy, Default)]
 pub struct Passwords<'a> {
-    /// `ssl.keystore.password` or `ssl.truststore.password`.
+    /// The value of `ssl.keystore.password` or `ssl.truststore.password`.
     pub store: Option<&'a str>,
-    /// `ssl.key.password`.
+    /// The value of `ssl.key.password`.
     pub key: Option<&'a str>,
 }
 
@@ -121,7 +121,7 @@ fn open(
     }
 }
 
-/// Reads a keystore: its key, and the certificates of the key in their order, however they stand in it.
+/// Reads a keystore's private key and its certificate chain, which may be stored in any order.
 pub fn read_key(bytes: &[u8], passwords: Passwords<'_>) -> Result<KeyMaterial, KeystoreError> {
     let contents = open(bytes, passwords, Purpose::Key)?;
     let key = contents.key.ok_or(KeystoreError::NoKey)?;
@@ -135,7 +135,7 @@ pub fn read_key(bytes: &[u8], passwords: Passwords<'_>) -> Result<KeyMaterial, K
     Ok(KeyMaterial { key, chain })
 }
 
-/// Reads a truststore: the certificates in it that are there to be trusted.
+/// Reads the trusted certificates of a truststore.
 pub fn read_trusted(
     bytes: &[u8],
     passwords: Passwords<'_>,

@@ -1,16 +1,12 @@
-//! TLS for the broker's connections: key material as people keep it, handshakes, records.
+//! TLS for the broker's connections: keystores, handshakes and record encryption.
 //!
-//! Bytes come in, plain bytes and records to send come out. Not here: sockets, files, clocks, threads,
-//! what the plain bytes mean. The protocol itself is rustls; this crate gives it Kafka's settings and the
-//! seam's vocabulary. Imports the seam only.
+//! This crate turns received bytes into plaintext and records to send. It uses no sockets, files,
+//! clocks or threads. rustls implements the protocol, and this crate adapts it to Kafka's settings
+//! and to the operations of `millrace_io`, its only Millrace dependency.
 //!
-//! ```text
-//!  keystore ─▶ KeyMaterial ─┐
-//!  truststore ─▶ certificates ─┴▶ Acceptor ─▶ Session   one connection's handshake and records
-//!                                                │
-//!                                             Channel   a driver to the connection above it,
-//!                                                       a user of the driver below it
-//! ```
+//! An `Acceptor` is built from a keystore's `KeyMaterial` and a truststore's certificates. It
+//! creates a `Session` for each connection's handshake and records. A `Channel` runs that session
+//! between the connection and the driver.
 
 #![forbid(unsafe_code)]
 
@@ -38,7 +34,7 @@ pub use rules::{RuleError, Rules};
 pub use rustls::{ClientConnection, StreamOwned};
 pub use session::{Failure, Phase, Session};
 
-/// The cryptography that all of this is done with, for others that speak TLS by themselves.
+/// Returns this crate's cryptography provider, for code that uses rustls directly.
 pub fn crypto_provider() -> std::sync::Arc<rustls::crypto::CryptoProvider> {
     std::sync::Arc::new(acceptor::provider())
 }

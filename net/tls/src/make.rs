@@ -1,6 +1,7 @@
-//! Certificates for a test cluster: an authority, and what it signs, as PEM and as PKCS12.
+//! Creates a CA and signed certificates for a test cluster, as PEM and PKCS12.
 //!
-//! Not for more than tests: the authority's key lies nowhere, so it signs nobody else, and takes nobody back.
+//! It is only suitable for tests. The CA's key is never stored, so it cannot sign or revoke
+//! certificates later.
 
 use std::time::Duration;
 
@@ -11,35 +12,36 @@ use rcgen::{
     ExtendedKeyUsagePurpose, IsCa, KeyPair, KeyUsagePurpose, date_time_ymd,
 };
 
-/// An authority that signs as long as it is here.
+/// A certificate authority whose key exists only in memory.
 pub struct Authority {
     issuer: CertifiedIssuer<'static, KeyPair>,
     from: WallMs,
     days: u32,
 }
 
-/// Whom a certificate is for.
+/// The intended use of a certificate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Purpose {
-    /// A broker. It can show its certificate to another one as well.
+    /// The certificate is for a broker, which can also use it as a client of other brokers.
     Broker,
-    /// A client.
+    /// The certificate is for client authentication only.
     Client,
 }
 
 /// A key with its certificate.
 pub struct Signed {
-    /// Key and certificates as PEM.
+    /// The key and certificates in PEM format.
     pub pem: String,
-    /// The same as PKCS12.
+    /// The key and certificates as a PKCS12 keystore.
     pub pkcs12: Vec<u8>,
 }
 
-/// Something could not be made, in words.
+/// A message that describes why a key or certificate could not be created.
 pub type MakeError = String;
 
 impl Authority {
-    /// A new authority. What it signs is valid from the day before `now`, clocks differ, for `days` days.
+    /// Creates a CA. Its certificates are valid for `days` days, starting one day before `now` to
+    /// allow for clock skew.
     pub fn new(name: &str, now: WallMs, days: u32) -> Result<Self, MakeError> {
         let from = WallMs(now.0 - DAY_MS);
         let mut params = params(name, &[], from, days)?;
@@ -51,12 +53,12 @@ impl Authority {
         Ok(Self { issuer, from, days })
     }
 
-    /// Its certificate as PEM: a truststore.
+    /// Returns the CA certificate as a PEM truststore.
     pub fn pem(&self) -> String {
         self.issuer.pem()
     }
 
-    /// Its certificate as a truststore in PKCS12.
+    /// Returns the CA certificate as a PKCS12 truststore.
     pub fn pkcs12(&self, password: &str) -> Result<Vec<u8>, MakeError> {
         let mut store = KeyStore::new();
         let certificate = p12_keystore::Certificate::from_der(self.issuer.der());
@@ -65,10 +67,10 @@ impl Authority {
         store.writer(password).write().map_err(|error| error.to_string())
     }
 
-    /// Makes a key and signs its certificate.
+    /// Generates a key and signs a certificate for it.
     ///
-    /// - `hosts`: names and addresses that clients connect to.
-    /// - `password`: of the PKCS12 form.
+    /// - `hosts` lists the host names and addresses that clients connect to.
+    /// - `password` protects the PKCS12 keystore.
     pub fn sign(
         &self,
         name: &str,

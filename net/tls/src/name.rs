@@ -1,12 +1,12 @@
-//! Names of certificates as Kafka's users know them from their rights and quotas: what Java's
-//! `X500Principal.getName()` writes.
+//! Formats distinguished names like Java's `X500Principal.getName()`, which is the form that
+//! Kafka's ACLs and quotas use.
 
 use std::fmt::Write as _;
 
 use x509_parser::asn1_rs::{Any, Tag};
 use x509_parser::x509::X509Name;
 
-/// The parts that have short names in RFC 2253; any other is written as its number.
+/// The attributes that have short names in RFC 2253. All others are written as their OID.
 const SHORT: &[(&str, &str)] = &[
     ("2.5.4.3", "CN"),
     ("2.5.4.6", "C"),
@@ -19,7 +19,7 @@ const SHORT: &[(&str, &str)] = &[
     ("0.9.2342.19200300.100.1.1", "UID"),
 ];
 
-/// A name, the most specific part first.
+/// Formats a distinguished name, with the most specific part first.
 pub(crate) fn rfc2253(name: &X509Name<'_>) -> String {
     let parts: Vec<String> = name
         .iter()
@@ -41,7 +41,7 @@ pub(crate) fn rfc2253(name: &X509Name<'_>) -> String {
     parts.into_iter().rev().collect::<Vec<_>>().join(",")
 }
 
-/// The value, if it is of a kind that has a text.
+/// Returns the value as text, if it has a string type.
 fn text(value: &Any<'_>) -> Option<String> {
     let bytes = value.data;
     match value.tag() {
@@ -73,9 +73,9 @@ fn escaped(text: &str) -> String {
     out
 }
 
-/// The value with its tag and length, in hexadecimal.
+/// Returns the value's DER encoding, with its tag and length, in hexadecimal.
 fn hex_of(value: &Any<'_>) -> String {
-    // Universal and of one byte, as all kinds of text are.
+    // The tag is universal and one byte long, as it is for all string types.
     let mut der = vec![u8::try_from(value.tag().0).unwrap_or(0)];
     let length = value.data.len();
     match u8::try_from(length) {

@@ -1,15 +1,16 @@
-//! Records once the handshake is over: encrypted and decrypted where they lie.
+//! Encrypts and decrypts TLS records in place after the handshake.
 //!
-//! rustls makes and renews the keys ([`KernelConnection`], made for kernels that do the rest). Its own records
-//! are copied four times on their way, which costs as much as the encryption; here each is copied once at most.
-//! Sources: RFC 8446 section 5, RFC 5246 section 6.2.3, RFC 5288, RFC 7905.
+//! rustls derives and updates the keys ([`KernelConnection`], which is designed for kernel TLS).
+//! Its own record layer copies data four times, which costs as much as the encryption, whereas this
+//! one copies at most once. Sources: RFC 8446 section 5, RFC 5246 section 6.2.3, RFC 5288,
+//! RFC 7905.
 //!
 //! ```text
 //!  TLS 1.3   type 23, 3 3, length │ plain bytes, real type 1 │ tag 16      nonce: IV xor number
 //!  TLS 1.2   type, 3 3, length │ number 8 (AES) │ plain bytes │ tag 16     nonce: salt 4, number (AES); as above
 //! ```
 //!
-//! Invariants: no number is used twice under a key; a record that is not as it should be ends the connection.
+//! A sequence number is never reused with a key, and an invalid record ends the connection.
 
 mod kernel;
 
@@ -32,43 +33,44 @@ pub use kernel::KernelSealer;
 const HEADER_BYTES: usize = 5;
 const NUMBER_BYTES: usize = 8;
 const TAG_BYTES: usize = 16;
-/// Plain bytes of a record, at most.
+/// The maximum plaintext size of a record.
 const PLAIN_BYTES_MAX: usize = 16 * 1024;
-/// What else a record may have behind its header: 256 bytes in TLS 1.3, 2,048 before.
+/// The maximum overhead of a record after its header: 256 bytes in TLS 1.3, and 2,048 before.
 const EXTRA_BYTES_MAX: usize = 2048;
 
 const ALERT: u8 = 21;
 const HANDSHAKE: u8 = 22;
 const DATA: u8 = 23;
-/// The alert that ends a direction in good order.
+/// The alert that closes one direction cleanly.
 const CLOSE_NOTIFY: u8 = 0;
-/// The body of a KeyUpdate message without its last byte, which asks for one of ours.
+/// A KeyUpdate message without its last byte, which says whether the peer must update too.
 const KEY_UPDATE: [u8; 4] = [24, 0, 0, 1];
 
-/// A key is good for 2^24 full records with AES-GCM; before that there is another, or an end.
+/// The number of records after which the key is updated or the connection ends. An AES-GCM key is
+/// safe for 2^24 full records.
 const RECORDS_MAX: u64 = 1 << 23;
-/// So many key updates without a byte between them are no client's.
+/// The maximum number of key updates without data in between. No legitimate peer sends more.
 const KEY_UPDATES_MAX: u32 = 32;
 
-/// Both directions of a connection.
+/// The record layer for both directions of a connection.
 pub(crate) struct Records {
     connection: Keys,
     sending: Half,
-    /// Once the kernel sends.
+    /// The kernel TLS state, once the kernel encrypts the output.
     offload: Option<kernel::Offload>,
     receiving: Half,
     key_updates: u32,
-    /// The peer has said that it sends no more.
+    /// Whether the peer has sent `close_notify`.
     is_closed: bool,
 }
 
-/// What makes the keys that follow, on either side.
+/// The rustls state that derives updated keys, for a server or a client.
 enum Keys {
     Server(KernelConnection<ServerConnectionData>),
     Client(KernelConnection<ClientConnectionData>),
 }
 
-/// The number of the first record, and its key.
+/// The first sequence number and the traffic key for one direction.
 type Secrets = (u64, ConnectionTrafficSecrets);
 
 impl Keys {
@@ -87,17 +89,17 @@ impl Keys {
     }
 }
 
-/// One direction.
+/// The cipher state of one direction.
 struct Half {
     key: LessSafeKey,
-    /// Its bytes, if it is one that kernels take.
+    /// The raw key, if it is an AES key that kernel TLS can use.
     aes_key: Option<Vec<u8>>,
     iv: [u8; NONCE_LEN],
     number: u64,
     form: Form,
 }
 
-/// How a record is built.
+/// The record format, which depends on the TLS version and the cipher.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Form {
     Tls13,
@@ -127,7 +129,7 @@ impl Half {
         Ok(Self { key: LessSafeKey::new(key), aes_key, iv, number, form })
     }
 
-    /// The IV with the record's number in it.
+    /// Returns the nonce, which is the IV XORed with the sequence number.
     fn nonce(&self) -> [u8; NONCE_LEN] {
         let mut nonce = self.iv;
         for (byte, number) in
@@ -138,7 +140,7 @@ impl Half {
         nonce
     }
 
-    /// What is signed beside the record: before TLS 1.3 its number, type and plain length.
+    /// Returns the TLS 1.2 additional data: the sequence number, type and plaintext length.
     fn beside(&self, kind: u8, plain_bytes: usize) -> [u8; 13] {
         let mut beside = [0; 13];
         beside[..8].copy_from_slice(&self.number.to_be_bytes());
@@ -146,7 +148,7 @@ impl Half {
         beside
     }
 
-    /// Appends one record.
+    /// Encrypts one record and appends it to `out`.
     fn seal(&mut self, kind: u8, plain: &[u8], out: &mut Vec<u8>) -> Result<(), Error> {
         let nonce = self.nonce();
         let (outer, extra) = match self.form {
@@ -175,9 +177,8 @@ impl Half {
         Ok(())
     }
 
-    /// Decrypts a record to the front of the bytes that it ends: its real type and its plain bytes.
-    ///
-    /// - `at`: where its header begins.
+    /// Decrypts the record that runs from `at` to the end of `bytes`, and moves its plaintext to
+    /// the start of `bytes`. Returns the inner content type and the plaintext.
     fn open<'a>(&mut self, bytes: &'a mut [u8], at: usize) -> Result<(u8, &'a [u8]), Error> {
         let header: [u8; HEADER_BYTES] = *bytes[at..].first_chunk().ok_or(Error::DecryptError)?;
         let (mut nonce, mut body) = (self.nonce(), at + HEADER_BYTES);
@@ -195,7 +196,7 @@ impl Half {
         let plain: &[u8] = plain.map_err(|_| Error::DecryptError)?;
         self.number += 1;
         let (kind, plain) = if self.form == Form::Tls13 {
-            // The real type is the last byte that is not zero; zeros behind it hide the length.
+            // The inner content type is the last non-zero byte. The zeros after it are padding.
             let end = plain.iter().rposition(|byte| *byte != 0);
             let end = end.ok_or(PeerMisbehaved::IllegalTlsInnerPlaintext)?;
             (plain[end], &plain[..end])
@@ -215,13 +216,13 @@ fn header(kind: u8, bytes: usize) -> [u8; HEADER_BYTES] {
 }
 
 impl Records {
-    /// Takes over from a handshake that is over and has nothing left to send.
+    /// Takes over from a completed server handshake that has nothing left to send.
     pub(crate) fn of_server(connection: UnbufferedServerConnection) -> Result<Self, Error> {
         let (secrets, connection) = connection.dangerous_into_kernel_connection()?;
         Self::new(secrets, connection.protocol_version(), Keys::Server(connection))
     }
 
-    /// The same at the other end.
+    /// Takes over from a completed client handshake that has nothing left to send.
     pub(crate) fn of_client(connection: UnbufferedClientConnection) -> Result<Self, Error> {
         let (secrets, connection) = connection.dangerous_into_kernel_connection()?;
         Self::new(secrets, connection.protocol_version(), Keys::Client(connection))
@@ -242,12 +243,12 @@ impl Records {
         })
     }
 
-    /// True once the peer has said that it sends no more.
+    /// Returns whether the peer has sent `close_notify`.
     pub(crate) const fn is_closed(&self) -> bool {
         self.is_closed
     }
 
-    /// See [`crate::Session::take`].
+    /// Implements [`crate::Session::take`] after the handshake.
     pub(crate) fn take(
         &mut self,
         incoming: &mut Vec<u8>,
@@ -262,7 +263,8 @@ impl Records {
         result
     }
 
-    /// See [`crate::Session::take_in_place`]. After an error the alert is in `out`, unless the kernel sends.
+    /// Implements [`crate::Session::take_in_place`]. After an error the alert is in `out`, unless
+    /// kernel TLS is active.
     pub(crate) fn take_in_place(
         &mut self,
         incoming: &mut [u8],
@@ -294,14 +296,15 @@ impl Records {
         let alert = match error {
             Error::DecryptError => AlertDescription::BadRecordMac,
             Error::PeerSentOversizedRecord => AlertDescription::RecordOverflow,
-            // Who sent one wants none.
+            // An alert from the peer is not answered with another alert.
             Error::AlertReceived(_) => return Ok(()),
             _ => AlertDescription::UnexpectedMessage,
         };
         self.emit(ALERT, &[2, alert.into()], out)
     }
 
-    /// Takes the record that begins `at`, and ends `bytes`. Tells how many bytes of the peer are at their front now.
+    /// Processes the record that runs from `at` to the end of `bytes`. Returns the number of
+    /// application bytes that are now at the start of `bytes`.
     fn take_record(
         &mut self,
         bytes: &mut [u8],
@@ -319,10 +322,10 @@ impl Records {
                 self.is_closed = true;
                 Ok(0)
             }
-            // What it means is said by the close_notify behind it.
+            // This alert is ignored, because a `close_notify` follows it.
             (ALERT, [_, USER_CANCELED]) => Ok(0),
             (ALERT, [_, alert]) => Err(Error::AlertReceived(AlertDescription::from(*alert))),
-            // Servers give tickets for the next connection; each begins anew here.
+            // Session tickets are ignored, because this client never resumes a session.
             (HANDSHAKE, [SESSION_TICKET, ..]) if matches!(self.connection, Keys::Client(_)) => {
                 Ok(0)
             }
@@ -344,13 +347,13 @@ impl Records {
         }
     }
 
-    /// Appends the record that says that nothing follows.
+    /// Appends a `close_notify` alert.
     pub(crate) fn part(&mut self, out: &mut Vec<u8>) -> Result<(), Error> {
         const WARNING: u8 = 1;
         self.emit(ALERT, &[WARNING, CLOSE_NOTIFY], out)
     }
 
-    /// Tells the peer that what follows has another key, and takes it.
+    /// Sends a KeyUpdate and switches to the next sending key.
     fn renew_key(&mut self, out: &mut Vec<u8>) -> Result<(), Error> {
         if self.sending.form != Form::Tls13 {
             return Err(Error::EncryptError);
@@ -371,7 +374,7 @@ impl Records {
         Ok(())
     }
 
-    /// Appends records with these bytes.
+    /// Encrypts `plain` as one or more records and appends them to `out`.
     pub(crate) fn seal(&mut self, plain: &[u8], out: &mut Vec<u8>) -> Result<(), Error> {
         for part in plain.chunks(PLAIN_BYTES_MAX) {
             if self.sending.number >= RECORDS_MAX {

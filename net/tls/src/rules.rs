@@ -1,15 +1,17 @@
-//! `ssl.principal.mapping.rules`: who a client is, by the subject of its certificate.
+//! `ssl.principal.mapping.rules`, which map the subject of a client certificate to a principal
+//! name.
 //!
 //! ```text
 //! rules := rule ("," rule)*     rule := "DEFAULT" | "RULE:" pattern "/" replacement "/" ["L" | "U"]
 //! ```
 //!
-//! The first rule whose pattern matches the whole subject gives the name; `DEFAULT` is the subject itself. In
-//! patterns and replacements a backslash takes the meaning off the character behind it, `/` and `,` included.
+//! The first rule whose pattern matches the whole subject produces the name, and `DEFAULT` uses the
+//! subject itself. In patterns and replacements, a backslash escapes the next character, including
+//! `/` and `,`.
 
 use regex::Regex;
 
-/// A list of rules.
+/// An ordered list of principal mapping rules.
 #[derive(Clone, Debug)]
 pub struct Rules(Vec<Rule>);
 
@@ -32,12 +34,12 @@ enum Case {
     Upper,
 }
 
-/// A rule that cannot be understood, and why.
+/// The error for a rule that cannot be parsed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RuleError {
-    /// The rule, as far as it was read.
+    /// The text of the rule, up to the first comma.
     pub rule: String,
-    /// What is wrong.
+    /// A description of the error.
     pub why: String,
 }
 
@@ -50,7 +52,7 @@ impl std::fmt::Display for RuleError {
 impl std::error::Error for RuleError {}
 
 impl Rules {
-    /// Reads the setting; an empty one is `DEFAULT`.
+    /// Parses the setting. An empty value means `DEFAULT`.
     pub fn parse(text: &str) -> Result<Self, RuleError> {
         let mut rules = Vec::new();
         let mut rest = text.trim();
@@ -68,13 +70,13 @@ impl Rules {
         Ok(Self(rules))
     }
 
-    /// No rule at all: nobody has a name.
+    /// Creates an empty list, which maps no subject and so rejects every client certificate.
     pub const fn nobody() -> Self {
         Self(Vec::new())
     }
 
-    /// The name of a client whose certificate has this subject. None if no rule matches: it is nobody, and is
-    /// not let in.
+    /// Maps a certificate subject to a principal name. If no rule matches, it returns `None` and
+    /// the client must be rejected.
     pub fn name(&self, subject: &str) -> Option<String> {
         self.0.iter().find_map(|rule| rule.name(subject))
     }
@@ -101,7 +103,7 @@ impl Rule {
     }
 }
 
-/// Reads the first rule, and gives what follows its comma.
+/// Parses the first rule, and returns it with the text after its comma.
 fn parse_rule(text: &str) -> Result<(Rule, &str), String> {
     let (rule, behind) = if let Some(behind) = text.strip_prefix("DEFAULT") {
         (Rule::Default, behind)
@@ -131,7 +133,7 @@ fn parse_rule(text: &str) -> Result<(Rule, &str), String> {
     Ok((rule, behind.trim_start()))
 }
 
-/// What stands before the first `/` without a backslash, and what behind it.
+/// Splits the text at its first unescaped `/`.
 fn until_slash(text: &str) -> Option<(&str, &str)> {
     let mut is_taken = false;
     let end = text.find(|message| {
@@ -142,7 +144,7 @@ fn until_slash(text: &str) -> Option<(&str, &str)> {
     Some((&text[..end], &text[end + 1..]))
 }
 
-/// Takes a replacement apart. A `$` with a number that no group has is text.
+/// Parses a replacement into text and group references. A `$` with a nonexistent group is literal.
 fn pieces(replacement: &str, groups: usize) -> Vec<Piece> {
     let mut pieces = Vec::new();
     let mut text = String::new();

@@ -1,19 +1,15 @@
-//! One connection's TLS: records in, plain bytes out, and the other way round.
+//! A TLS session, which converts between records and plaintext for one connection.
 //!
-//! ```text
-//!            take                    take                    take, or seal and close
-//!  Opening ────────▶ Opening ───────────────▶ Open ──────────────────────────────────▶ Open
-//!     │  the peer's certificate is there from here on ▲      │
-//!     └──────────────▶ Failure: the alert is in `records`, the connection is to be closed
-//!                                                            └─ close_notify ─▶ Closed
-//! ```
+//! A session goes from `Opening` to `Open` when the handshake completes, and to `Closed` on the
+//! peer's `close_notify`. The peer's certificate is available from `Open` on. After a `Failure`,
+//! the alert is in `records` and the connection must be closed.
 //!
-//! Taking bytes while [`Phase::Opening`] may cost a signature, up to some milliseconds; afterwards it costs
-//! what decryption costs. A session can be sent to another thread for the former. The handshake is rustls',
-//! the records behind it are made in `records.rs`.
+//! Processing input during [`Phase::Opening`] may compute a signature, which takes up to a few
+//! milliseconds, so a session can be moved to another thread for that. Later input costs only
+//! decryption. rustls performs the handshake, and `records.rs` handles the records after it.
 //!
-//! Invariants: plain bytes come out in the order of the records; what is sealed leaves in the order of the
-//! calls; of a peer's bytes only records that are not whole are kept.
+//! Plaintext is delivered in record order, and output is sent in call order. Only incomplete
+//! records are buffered.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -29,18 +25,18 @@ use rustls::{ClientConfig, Error, ProtocolVersion, ServerConfig};
 use crate::acceptor::suite_name;
 use crate::records::Records;
 
-/// How far a session is.
+/// The lifecycle phase of a session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Phase {
-    /// The handshake is under way: no plain bytes yet.
+    /// The handshake is in progress, so no application data can flow yet.
     Opening,
-    /// Plain bytes go both ways.
+    /// Application data flows in both directions.
     Open,
-    /// The peer has said that it sends no more.
+    /// The peer sent `close_notify`, so no more data will arrive.
     Closed,
 }
 
-/// Why a session ended: for the log, in rustls' words. What the peer is told is in the records.
+/// The rustls error that ended a session, for the log. The alert for the peer is in the records.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Failure(pub rustls::Error);
 
@@ -68,7 +64,7 @@ impl std::fmt::Display for Failure {
 
 impl std::error::Error for Failure {}
 
-/// One side of a connection, the server's nearly always.
+/// One side of a TLS connection, which is usually the server.
 pub struct Session {
     phase: Phase,
     stage: Stage,
@@ -78,10 +74,10 @@ pub struct Session {
 
 enum Stage {
     Handshake(Box<UnbufferedServerConnection>),
-    /// The same where the other side is the server.
+    /// The handshake is in progress, and this side is the client.
     Dialing(Box<UnbufferedClientConnection>),
     Records(Box<Records>),
-    /// It has failed.
+    /// The session has failed.
     Ended,
 }
 
@@ -92,7 +88,7 @@ impl Session {
         Ok(Self::of(Stage::Handshake(Box::new(connection))))
     }
 
-    /// A session with a server, whose first bytes come of taking none.
+    /// Creates a client session. Calling `take` without input produces its ClientHello.
     pub(crate) fn dial(
         config: Arc<ClientConfig>,
         server: ServerName<'static>,
@@ -105,27 +101,28 @@ impl Session {
         Self { phase: Phase::Opening, stage, peer_certificates: Vec::new(), agreed: None }
     }
 
-    /// How far it is.
+    /// Returns whether the session is opening, open or closed.
     pub const fn phase(&self) -> Phase {
         self.phase
     }
 
-    /// The certificates that the peer showed and that were found good, its own first. None during the
-    /// handshake, and where it showed none.
+    /// Returns the peer's verified certificate chain, starting with its own certificate. It is
+    /// empty during the handshake and if the peer presented none.
     pub fn peer_certificates(&self) -> &[CertificateDer<'static>] {
         &self.peer_certificates
     }
 
-    /// The version and the cipher suite that both agreed on, as Java names them; none during the handshake.
+    /// Returns the negotiated version and cipher suite by their Java names, once the handshake is
+    /// done.
     pub const fn agreed(&self) -> Option<(&'static str, &'static str)> {
         self.agreed
     }
 
-    /// Takes records off the front of `incoming`, whose bytes change on the way; what is left there are the
-    /// first bytes of one that is not whole.
+    /// Processes and removes the complete records in `incoming`, which is modified in place. Only a
+    /// partial record remains there.
     ///
-    /// - `plain`: is given the bytes of the client, in order.
-    /// - `records`: where that goes which is to be sent now, after a failure too.
+    /// - `plain` receives the peer's application data, in order.
+    /// - `records` receives the output that must be sent now, even after a failure.
     pub fn take(
         &mut self,
         incoming: &mut Vec<u8>,
@@ -147,8 +144,8 @@ impl Session {
         self.after_taking(result)
     }
 
-    /// As [`Self::take`] once the handshake is over, and without a copy. Tells a gap in `incoming`: before it are the
-    /// bytes of the client, behind it the first of a record that is not whole.
+    /// Like [`Self::take`] after the handshake, but without a copy. It returns a gap in `incoming`,
+    /// with the plaintext before the gap and any partial record after it.
     pub(crate) fn take_in_place(
         &mut self,
         incoming: &mut [u8],
@@ -174,7 +171,8 @@ impl Session {
         Ok(self.phase)
     }
 
-    /// Once the handshake is over, what it found out is kept, and its keys.
+    /// Stores the negotiated parameters and switches to the record layer once the handshake is
+    /// done.
     fn enter(&mut self, phase: Phase) -> Result<(), Error> {
         if phase == Phase::Opening {
             return Ok(());
@@ -205,7 +203,7 @@ impl Session {
         self.agreed = suite.map(|suite| (version, suite_name(suite.suite())));
     }
 
-    /// Encrypts `plain` at the end of `records`, once the handshake is over.
+    /// Encrypts `plain` and appends the records to `records`. The handshake must be complete.
     pub fn seal(&mut self, plain: &[u8], records: &mut Vec<u8>) -> Result<(), Failure> {
         match &mut self.stage {
             Stage::Records(both) => both.seal(plain, records).map_err(Failure),
@@ -215,12 +213,12 @@ impl Session {
         }
     }
 
-    /// Its records, from the end of the handshake until it fails.
+    /// Returns the record layer, which exists from the end of the handshake until a failure.
     pub(crate) fn records(&mut self) -> Option<&mut Records> {
         if let Stage::Records(both) = &mut self.stage { Some(both) } else { None }
     }
 
-    /// Says at the end of `records` that nothing follows, once the handshake is over.
+    /// Appends a `close_notify` alert to `records`. The handshake must be complete.
     pub(crate) fn part(&mut self, records: &mut Vec<u8>) -> Result<(), Failure> {
         match &mut self.stage {
             Stage::Records(both) => both.part(records).map_err(Failure),
@@ -231,7 +229,7 @@ impl Session {
     }
 }
 
-/// Either side of a handshake: rustls has one function for each.
+/// Abstracts over the client and server handshakes, which rustls exposes as separate functions.
 trait Handshake<Data> {
     fn process<'c, 'i>(&'c mut self, incoming: &'i mut [u8]) -> UnbufferedStatus<'c, 'i, Data>;
 }
@@ -254,7 +252,7 @@ impl Handshake<ClientConnectionData> for UnbufferedConnectionCommon<ClientConnec
     }
 }
 
-/// Goes on with a handshake as far as the bytes reach.
+/// Advances the handshake as far as the received data allows.
 fn shake_hands<Data>(
     connection: &mut UnbufferedConnectionCommon<Data>,
     incoming: &mut Vec<u8>,
@@ -267,8 +265,8 @@ where
     let mut phase = Phase::Opening;
     let mut taken = 0;
     let mut failure = None;
-    // After a failure what is left is the alert: rustls gives it as long as it has some, and must not be shown
-    // the bad record again.
+    // After a failure, the loop only drains the alert from rustls, which must not process the bad
+    // record again.
     while failure.is_none() || connection.wants_write() {
         let UnbufferedStatus { mut discard, state } = connection.process(&mut incoming[taken..]);
         let mut is_done = false;
@@ -296,9 +294,9 @@ where
                 }
                 is_done = true;
             }
-            // More must arrive first, or nothing will.
+            // The handshake needs more input, or the connection is closed.
             Ok(ConnectionState::Closed | ConnectionState::BlockedHandshake) => is_done = true,
-            // Early data is off, and states to come are none that were asked for.
+            // Early data is disabled, and any state that a future rustls adds is unexpected.
             Ok(_) => {
                 is_done = true;
                 failure = Some(Error::General("an unexpected state".to_owned()));

@@ -1,9 +1,9 @@
-//! Certificates of clients, judged as Java judges them.
+//! Verifies client certificates in the same way as Java.
 //!
-//! rustls does it, apart from two things that Java takes and it does not: a certificate that stands in the
-//! truststore itself, whatever signed it, and one of the first version of X.509, as the commonest recipe with
-//! openssl makes them. Of the latter only those are taken that an authority in the truststore has signed
-//! itself: they cannot say whether they are an authority, so they can be none.
+//! rustls does the verification, except for two cases that Java accepts and rustls rejects. One is
+//! a certificate that is itself in the truststore, whatever signed it. The other is an X.509 v1
+//! certificate, which the most common openssl recipe creates. A v1 certificate must be signed
+//! directly by a CA in the truststore. It has no CA flag, so it cannot act as an intermediate.
 
 use std::sync::Arc;
 
@@ -23,10 +23,10 @@ use x509_parser::asn1_rs::{BitString, FromDer as _, Sequence};
 use crate::acceptor::AcceptorError;
 use crate::certificate::Certificate;
 
-/// Judges the certificates of clients.
+/// Verifies client certificates against a truststore.
 #[derive(Debug)]
 pub(crate) struct ClientVerifier {
-    /// For those that an authority has signed; none if no authority is trusted.
+    /// The verifier for CA-signed certificates, or `None` if no CA is trusted.
     by_authorities: Option<Arc<dyn ClientCertVerifier>>,
     trusted: Vec<CertificateDer<'static>>,
     hints: Vec<DistinguishedName>,
@@ -63,15 +63,15 @@ impl ClientVerifier {
     }
 }
 
-/// As rustls keeps them; what it cannot read is left out.
+/// Builds a rustls root store, skipping certificates that rustls cannot parse.
 pub(crate) fn store(certificates: &[CertificateDer<'static>]) -> RootCertStore {
     let mut store = RootCertStore::empty();
     store.add_parsable_certificates(certificates.iter().cloned());
     store
 }
 
-/// Those of the trusted certificates that may sign others. A client's own, put there to be let in, may not:
-/// its owner could make itself a certificate of any name.
+/// Returns the trusted certificates that are CAs. A directly trusted client certificate is
+/// excluded, because its owner could otherwise issue a certificate for any name.
 pub(crate) fn authorities(trusted: &[CertificateDer<'static>]) -> Vec<CertificateDer<'static>> {
     let may_sign = |der: &&CertificateDer<'static>| {
         Certificate::read(der).is_ok_and(|certificate| certificate.is_authority)
@@ -129,15 +129,15 @@ impl ClientCertVerifier for ClientVerifier {
     }
 }
 
-/// What is known of a certificate before rustls looks at it.
+/// The result of the checks that run before rustls verifies a certificate.
 pub(crate) enum Judged {
-    /// It is to be taken.
+    /// The certificate is accepted.
     Good,
-    /// rustls knows.
+    /// The certificate needs normal verification by rustls.
     Ordinary,
 }
 
-/// Judges what rustls would refuse and Java takes.
+/// Verifies the certificates that Java accepts but rustls would reject.
 pub(crate) fn judge(
     der: &CertificateDer<'_>,
     trusted: &[CertificateDer<'static>],
@@ -175,7 +175,7 @@ pub(crate) fn judge(
     if is_signed { Ok(Judged::Good) } else { Err(CertificateError::BadSignature.into()) }
 }
 
-/// How rustls finds out whether the peer has the key of its certificate, in one version of TLS.
+/// The rustls function that verifies a handshake signature in one TLS version.
 type Verify = fn(
     &[u8],
     &CertificateDer<'_>,
@@ -183,7 +183,7 @@ type Verify = fn(
     &WebPkiSupportedAlgorithms,
 ) -> Result<HandshakeSignatureValid, Error>;
 
-/// Whether the peer has the key of its certificate, whichever side it is on.
+/// Verifies handshake signatures, which prove that a client or server owns its certificate's key.
 #[derive(Debug)]
 pub(crate) struct Signatures(pub(crate) WebPkiSupportedAlgorithms);
 
@@ -214,7 +214,7 @@ impl Signatures {
         self.check(verify_tls13_signature, message, certificate, signed)
     }
 
-    /// rustls knows, apart from certificates of the first version.
+    /// Verifies a handshake signature. rustls does this except for X.509 v1 certificates.
     fn check(
         &self,
         verify: Verify,
@@ -236,8 +236,8 @@ impl Signatures {
     }
 }
 
-/// Whether `signature` is that of `message` by the key, a SubjectPublicKeyInfo, if the key is of the
-/// algorithm's kind.
+/// Returns whether `key`, a SubjectPublicKeyInfo, matches the algorithm and verifies `signature`
+/// for `message`.
 fn is_valid(
     algorithm: &dyn SignatureVerificationAlgorithm,
     key: &[u8],
@@ -251,7 +251,7 @@ fn is_valid(
         && algorithm.verify_signature(bits.as_ref(), message, signature).is_ok()
 }
 
-/// A certificate taken apart as it was signed.
+/// A certificate's signed data, signature algorithm and signature.
 struct SignedParts {
     signed: Vec<u8>,
     algorithm: Vec<u8>,

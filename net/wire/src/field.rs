@@ -1,8 +1,8 @@
-//! What the generated codecs share: strings, bytes, arrays, nullable structs and tagged fields in
-//! their classic and their compact form.
+//! Helpers for the generated codecs: strings, bytes, arrays, nullable structs and tagged fields, in
+//! their classic and compact encodings.
 //!
-//! Invariants: reading never reserves more memory than the bytes that are left are long, whatever
-//! a count claims; an array grows as its elements are really read. Writing cannot fail.
+//! Decoding never preallocates more memory than the remaining input, whatever a count claims. An
+//! array grows only as its elements are decoded. Encoding cannot fail.
 
 use crate::{Reader, WireError, Writer};
 use bytes::Bytes;
@@ -16,15 +16,15 @@ pub enum Form {
     Compact,
 }
 
-/// The longest string Kafka accepts, bytes; the limit of the classic form holds for both.
+/// The maximum string length in bytes. Kafka applies the classic limit to both encodings.
 pub const STRING_BYTES_MAX: usize = 0x7fff;
 
-/// The form of `version` where `flexible` is the first flexible one.
+/// Returns the encoding of `version`, given the first flexible version.
 pub const fn form(version: i16, flexible: i16) -> Form {
     if version >= flexible { Form::Compact } else { Form::Classic }
 }
 
-/// A string that may be null.
+/// Reads a nullable string into an owned `String`.
 pub fn read_nullable_string(
     reader: &mut Reader<'_>,
     form: Form,
@@ -32,7 +32,7 @@ pub fn read_nullable_string(
     Ok(read_nullable_str(reader, form)?.map(str::to_owned))
 }
 
-/// A string that may be null, borrowed.
+/// Reads a nullable string, borrowed from the input.
 pub fn read_nullable_str<'a>(
     reader: &mut Reader<'a>,
     form: Form,
@@ -47,12 +47,12 @@ pub fn read_nullable_str<'a>(
     Ok(text)
 }
 
-/// A string.
+/// Reads a string and rejects null.
 pub fn read_string(reader: &mut Reader<'_>, form: Form) -> Result<String, WireError> {
     not_null(read_nullable_string(reader, form)?)
 }
 
-/// Bytes that may be null, copied out of the input.
+/// Reads nullable bytes and copies them from the input.
 pub fn read_nullable_bytes(
     reader: &mut Reader<'_>,
     form: Form,
@@ -64,12 +64,12 @@ pub fn read_nullable_bytes(
     Ok(bytes.map(Bytes::copy_from_slice))
 }
 
-/// Bytes, copied out of the input.
+/// Reads bytes, copies them from the input and rejects null.
 pub fn read_bytes(reader: &mut Reader<'_>, form: Form) -> Result<Bytes, WireError> {
     not_null(read_nullable_bytes(reader, form)?)
 }
 
-/// An array's count, null or at most what is left could hold.
+/// Reads an array count, or `None` for null. It rejects a count that the input cannot hold.
 pub fn read_count(
     reader: &mut Reader<'_>,
     form: Form,
@@ -81,7 +81,7 @@ pub fn read_count(
     }
 }
 
-/// An array that may be null. `element_bytes_min` is the least an element takes on the wire.
+/// Reads a nullable array. `element_bytes_min` is the minimum encoded size of an element.
 pub fn read_nullable_array<'a, T>(
     reader: &mut Reader<'a>,
     form: Form,
@@ -91,8 +91,8 @@ pub fn read_nullable_array<'a, T>(
     let Some(count) = read_count(reader, form, element_bytes_min)? else {
         return Ok(None);
     };
-    // An element in memory may be far larger than its least form on the wire, so what is reserved
-    // at once is bounded by the bytes that are left, not by the count.
+    // A decoded element may be far larger than its minimum encoding, so the initial capacity is
+    // limited by the remaining input rather than by the count.
     let reserved = reader.remaining() / size_of::<T>().max(1);
     let mut list = Vec::with_capacity(count.min(reserved));
     for _ in 0..count {
@@ -101,7 +101,7 @@ pub fn read_nullable_array<'a, T>(
     Ok(Some(list))
 }
 
-/// An array.
+/// Reads an array and rejects null.
 pub fn read_array<'a, T>(
     reader: &mut Reader<'a>,
     form: Form,
@@ -111,8 +111,8 @@ pub fn read_array<'a, T>(
     not_null(read_nullable_array(reader, form, element_bytes_min, element)?)
 }
 
-/// A struct that may be null: 1 and the struct, or else null. That is -1 in a field of its own, and 0 in
-/// a tagged one.
+/// Reads a nullable struct. The prefix is 1 if it is present. Null is -1 in a regular field and 0
+/// in a tagged one.
 pub fn read_nullable_struct<'a, T>(
     reader: &mut Reader<'a>,
     inner: impl FnOnce(&mut Reader<'a>) -> Result<T, WireError>,
@@ -123,12 +123,12 @@ pub fn read_nullable_struct<'a, T>(
     inner(reader).map(Some)
 }
 
-/// Refuses null.
+/// Unwraps a value, or returns an error if it is null.
 pub fn not_null<T>(value: Option<T>) -> Result<T, WireError> {
     value.ok_or(WireError::Invalid("null where no null may be"))
 }
 
-/// Refuses null in versions that know none.
+/// Rejects null unless `allowed` says that this version permits it.
 pub fn null_only_if<T>(value: Option<T>, allowed: bool) -> Result<Option<T>, WireError> {
     if value.is_none() && !allowed {
         return Err(WireError::Invalid("null where no null may be"));
@@ -136,12 +136,12 @@ pub fn null_only_if<T>(value: Option<T>, allowed: bool) -> Result<Option<T>, Wir
     Ok(value)
 }
 
-/// Null becomes the empty value in versions that know no null.
+/// Replaces null with the empty value unless `allowed` says that this version permits it.
 pub fn null_or_empty<T: Default>(value: Option<T>, allowed: bool) -> Option<T> {
     if allowed { value } else { Some(value.unwrap_or_default()) }
 }
 
-/// A string that may be null.
+/// Writes a nullable string in the given encoding.
 pub fn write_nullable_string(writer: &mut Writer, form: Form, value: Option<&str>) {
     match form {
         Form::Classic => writer.nullable_string(value),
@@ -149,12 +149,12 @@ pub fn write_nullable_string(writer: &mut Writer, form: Form, value: Option<&str
     }
 }
 
-/// A string.
+/// Writes a non-null string in the given encoding.
 pub fn write_string(writer: &mut Writer, form: Form, value: &str) {
     write_nullable_string(writer, form, Some(value));
 }
 
-/// Bytes that may be null.
+/// Writes nullable bytes in the given encoding.
 pub fn write_nullable_bytes(writer: &mut Writer, form: Form, value: Option<&[u8]>) {
     match form {
         Form::Classic => writer.nullable_bytes(value),
@@ -162,12 +162,12 @@ pub fn write_nullable_bytes(writer: &mut Writer, form: Form, value: Option<&[u8]
     }
 }
 
-/// Bytes.
+/// Writes non-null bytes in the given encoding.
 pub fn write_bytes(writer: &mut Writer, form: Form, value: &[u8]) {
     write_nullable_bytes(writer, form, Some(value));
 }
 
-/// An array's count, `None` for null.
+/// Writes an array count, or null for `None`.
 pub fn write_count(writer: &mut Writer, form: Form, count: Option<usize>) {
     match form {
         Form::Classic => writer.array_count(count),
@@ -175,7 +175,7 @@ pub fn write_count(writer: &mut Writer, form: Form, count: Option<usize>) {
     }
 }
 
-/// An array that may be null.
+/// Writes a nullable array, calling `element` for each item.
 pub fn write_nullable_array<T>(
     writer: &mut Writer,
     form: Form,
@@ -188,7 +188,7 @@ pub fn write_nullable_array<T>(
     }
 }
 
-/// An array.
+/// Writes a non-null array, calling `element` for each item.
 pub fn write_array<T>(
     writer: &mut Writer,
     form: Form,
@@ -198,7 +198,7 @@ pub fn write_array<T>(
     write_nullable_array(writer, form, Some(list), element);
 }
 
-/// A struct that may be null.
+/// Writes a nullable struct, with the prefix 1 if it is present and -1 if it is null.
 pub fn write_nullable_struct<T>(
     writer: &mut Writer,
     value: Option<&T>,
@@ -213,7 +213,7 @@ pub fn write_nullable_struct<T>(
     }
 }
 
-/// Gathers a section of tagged fields; empty until the first field, so the common case costs a byte.
+/// Builds a tagged-field section. An empty one allocates nothing and encodes as one byte.
 #[derive(Debug, Default)]
 pub struct TaggedFields {
     count: u32,
@@ -221,12 +221,12 @@ pub struct TaggedFields {
 }
 
 impl TaggedFields {
-    /// An empty section.
+    /// Creates an empty section.
     pub const fn new() -> Self {
         Self { count: 0, section: Writer::new() }
     }
 
-    /// Adds a field. Tags must rise.
+    /// Adds a field. Tags must be added in increasing order.
     pub fn add(&mut self, tag: u32, value: impl FnOnce(&mut Writer)) {
         let mut inner = Writer::new();
         value(&mut inner);
@@ -238,7 +238,7 @@ impl TaggedFields {
         self.section.raw(inner.as_slice());
     }
 
-    /// Writes the section.
+    /// Writes the field count, followed by the fields.
     pub fn finish(self, writer: &mut Writer) {
         writer.uvarint(self.count);
         writer.raw(self.section.as_slice());
@@ -249,15 +249,15 @@ impl TaggedFields {
 mod tests {
     use super::*;
 
-    /// CVE-2026-111108: a count that the bytes allow may still be one of elements that take a thousand times as
-    /// much in memory.
+    /// Covers CVE-2026-111108: a count that fits the input can still describe elements that are a
+    /// thousand times larger in memory.
     #[test]
     fn an_array_grows_as_its_elements_are_read() {
         let bytes = [&5_i32.to_be_bytes()[..], &[7; 5]].concat();
         let element = |reader: &mut Reader<'_>| Ok([reader.u8()?; 1000]);
         let list = read_array(&mut Reader::new(&bytes), Form::Classic, 1, element).unwrap();
         assert_eq!(list.len(), 5);
-        // Room made for what was announced would be room for five.
+        // Preallocating for the declared count would give a capacity of exactly five.
         assert!(list.capacity() > 5, "{}", list.capacity());
     }
 }

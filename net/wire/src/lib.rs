@@ -1,12 +1,12 @@
-//! Kafka's primitive types on the wire: a bounds-checked reader and a plain writer.
+//! Kafka's primitive wire types, with a bounds-checked reader and a writer.
 //!
-//! This is the leaf that `net` (requests and responses), `engine` (records) and `replication`
-//! (metadata records) share; it imports nothing of theirs. It is not a codec: it knows integers,
-//! varints, strings, byte blobs, arrays' counts and tagged fields, and no message.
+//! `net` (requests and responses), `engine` (records) and `replication` (metadata records) share
+//! this crate, and it depends on none of them. It handles integers, varints, strings, bytes, array
+//! counts and tagged fields, but no messages.
 //!
-//! Invariants: reading never panics and never allocates; every length and count is checked against
-//! the bytes that are left before it is believed. Source: Kafka protocol guide, "Protocol Primitive
-//! Types"; KIP-482 (compact types, tagged fields).
+//! The reader never panics or allocates, and checks every length and count against the remaining
+//! input. Source: Kafka protocol guide, "Protocol Primitive Types"; KIP-482 (compact types, tagged
+//! fields).
 
 #![forbid(unsafe_code)]
 
@@ -22,10 +22,10 @@ pub use write::Writer;
 pub struct Uuid(pub u128);
 
 impl Uuid {
-    /// The identifier that names nothing.
+    /// The zero UUID, which means "no ID".
     pub const ZERO: Self = Self(0);
 
-    /// True for the identifier that names nothing.
+    /// Returns whether this is the zero UUID.
     pub const fn is_zero(self) -> bool {
         self.0 == 0
     }

@@ -2,19 +2,19 @@
 
 use crate::Uuid;
 
-/// Why bytes could not be read as the type that was asked for. Always the peer's fault.
+/// A decoding error, which always means that the input is malformed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WireError {
-    /// The bytes end at `at`, where `needed` more were due.
+    /// The input ends at `at`, but `needed` more bytes were expected.
     Short {
-        /// Position in the reader's input, bytes.
+        /// The byte position at which the input ends.
         at: usize,
-        /// Bytes that were due from there.
+        /// The number of missing bytes.
         needed: usize,
     },
-    /// A length or count at `at` is negative, or larger than what is left could hold.
+    /// A length or count is negative or too large for the remaining input.
     Length {
-        /// Position just behind the length.
+        /// The position directly after the length field.
         at: usize,
         /// The length as read.
         length: i64,
@@ -29,7 +29,7 @@ pub enum WireError {
         /// Position where the string starts.
         at: usize,
     },
-    /// A value that its type allows and its meaning does not.
+    /// A value is well formed but not allowed, for the given reason.
     Invalid(&'static str),
 }
 
@@ -49,7 +49,7 @@ impl std::fmt::Display for WireError {
 
 impl std::error::Error for WireError {}
 
-/// Reads Kafka's primitive types from `bytes`, front to back. Copies nothing.
+/// Reads Kafka's primitive types sequentially from a byte slice, without copying.
 #[derive(Clone, Debug)]
 pub struct Reader<'a> {
     bytes: &'a [u8],
@@ -69,27 +69,27 @@ macro_rules! fixed {
 }
 
 impl<'a> Reader<'a> {
-    /// A reader at the front of `bytes`.
+    /// Creates a reader at the start of `bytes`.
     pub const fn new(bytes: &'a [u8]) -> Self {
         Self { bytes, at: 0 }
     }
 
-    /// Position of the next byte, from the front of the input.
+    /// Returns the position of the next byte in the input.
     pub const fn position(&self) -> usize {
         self.at
     }
 
-    /// Bytes that are left.
+    /// Returns the number of unread bytes.
     pub const fn remaining(&self) -> usize {
         self.bytes.len() - self.at
     }
 
-    /// What is left, without consuming it.
+    /// Returns the unread bytes without consuming them.
     pub fn rest(&self) -> &'a [u8] {
         &self.bytes[self.at..]
     }
 
-    /// The next `length` bytes.
+    /// Reads the next `length` bytes.
     pub fn raw(&mut self, length: usize) -> Result<&'a [u8], WireError> {
         let left = self.remaining();
         if length > left {
@@ -101,50 +101,50 @@ impl<'a> Reader<'a> {
     }
 
     fixed! {
-        /// A signed byte.
+        /// Reads a signed byte.
         i8 -> i8;
-        /// An unsigned byte.
+        /// Reads an unsigned byte.
         u8 -> u8;
-        /// A big-endian 16-bit integer.
+        /// Reads a big-endian 16-bit integer.
         i16 -> i16;
-        /// A big-endian unsigned 16-bit integer.
+        /// Reads a big-endian unsigned 16-bit integer.
         u16 -> u16;
-        /// A big-endian 32-bit integer.
+        /// Reads a big-endian 32-bit integer.
         i32 -> i32;
-        /// A big-endian unsigned 32-bit integer.
+        /// Reads a big-endian unsigned 32-bit integer.
         u32 -> u32;
-        /// A big-endian 64-bit integer.
+        /// Reads a big-endian 64-bit integer.
         i64 -> i64;
-        /// A big-endian IEEE 754 double.
+        /// Reads a big-endian IEEE 754 double.
         f64 -> f64;
     }
 
-    /// A boolean: zero is false, anything else true.
+    /// Reads a boolean. Any non-zero byte is true.
     pub fn bool(&mut self) -> Result<bool, WireError> {
         Ok(self.u8()? != 0)
     }
 
-    /// A 16-byte identifier.
+    /// Reads a 16-byte UUID.
     pub fn uuid(&mut self) -> Result<Uuid, WireError> {
         let mut array = [0; 16];
         array.copy_from_slice(self.raw(16)?);
         Ok(Uuid(u128::from_be_bytes(array)))
     }
 
-    /// An unsigned varint of at most 5 bytes.
+    /// Reads an unsigned varint of at most 5 bytes.
     pub fn uvarint(&mut self) -> Result<u32, WireError> {
         let start = self.at;
         let wide = self.varint_bits(5)?;
         u32::try_from(wide).map_err(|_| WireError::Varint { at: start })
     }
 
-    /// A zig-zag varint of at most 5 bytes (record fields).
+    /// Reads a zig-zag varint of at most 5 bytes, as used in record fields.
     pub fn varint(&mut self) -> Result<i32, WireError> {
         let raw = self.uvarint()?;
         Ok((raw >> 1).cast_signed() ^ -((raw & 1).cast_signed()))
     }
 
-    /// A zig-zag varint of at most 10 bytes (record timestamps).
+    /// Reads a zig-zag varint of at most 10 bytes, as used in record timestamps.
     pub fn varlong(&mut self) -> Result<i64, WireError> {
         let raw = self.varint_bits(10)?;
         Ok((raw >> 1).cast_signed() ^ -((raw & 1).cast_signed()))
@@ -168,7 +168,7 @@ impl<'a> Reader<'a> {
         Err(WireError::Varint { at: start })
     }
 
-    /// A length from the wire as one that fits what is left.
+    /// Checks that a decoded length fits the remaining input.
     fn length(&self, length: i64) -> Result<usize, WireError> {
         usize::try_from(length)
             .ok()
@@ -182,7 +182,7 @@ impl<'a> Reader<'a> {
         std::str::from_utf8(self.raw(length)?).map_err(|_| WireError::Utf8 { at })
     }
 
-    /// STRING or NULLABLE_STRING: 16-bit length, -1 for null.
+    /// Reads a STRING or NULLABLE_STRING, which has a 16-bit length that is -1 for null.
     pub fn nullable_string(&mut self) -> Result<Option<&'a str>, WireError> {
         match self.i16()? {
             -1 => Ok(None),
@@ -190,7 +190,8 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// COMPACT_STRING or COMPACT_NULLABLE_STRING: unsigned varint of length + 1, 0 for null.
+    /// Reads a COMPACT_STRING or COMPACT_NULLABLE_STRING. The varint prefix is the length plus 1,
+    /// or 0 for null.
     pub fn compact_nullable_string(&mut self) -> Result<Option<&'a str>, WireError> {
         match self.uvarint()? {
             0 => Ok(None),
@@ -198,7 +199,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// BYTES or NULLABLE_BYTES: 32-bit length, -1 for null.
+    /// Reads BYTES or NULLABLE_BYTES, which have a 32-bit length that is -1 for null.
     pub fn nullable_bytes(&mut self) -> Result<Option<&'a [u8]>, WireError> {
         match self.i32()? {
             -1 => Ok(None),
@@ -209,7 +210,8 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// COMPACT_BYTES or COMPACT_NULLABLE_BYTES: unsigned varint of length + 1, 0 for null.
+    /// Reads COMPACT_BYTES or COMPACT_NULLABLE_BYTES. The varint prefix is the length plus 1, or 0
+    /// for null.
     pub fn compact_nullable_bytes(&mut self) -> Result<Option<&'a [u8]>, WireError> {
         match self.uvarint()? {
             0 => Ok(None),
@@ -220,9 +222,10 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// An array's count: 32-bit, -1 for null. `element_bytes_min` is the least one element takes
-    /// on the wire (at least 1), so that a count which cannot be true is refused before anything
-    /// is reserved for it.
+    /// Reads a 32-bit array count, which is -1 for null.
+    ///
+    /// `element_bytes_min` is the minimum encoded size of an element, at least 1. It allows an
+    /// impossible count to be rejected before any memory is allocated.
     pub fn array_count(&mut self, element_bytes_min: usize) -> Result<Option<usize>, WireError> {
         match self.i32()? {
             -1 => Ok(None),
@@ -230,7 +233,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// A compact array's count: unsigned varint of count + 1, 0 for null.
+    /// Reads a compact array count. The varint is the count plus 1, or 0 for null.
     pub fn compact_array_count(
         &mut self,
         element_bytes_min: usize,
@@ -254,13 +257,13 @@ impl<'a> Reader<'a> {
         self.tagged_fields(|_, _| Ok(()))
     }
 
-    /// Walks a tagged-field section: `field` gets each tag and a reader over its bytes alone.
+    /// Reads a tagged-field section, and calls `field` with each tag and a reader over its bytes.
     pub fn tagged_fields(
         &mut self,
         mut field: impl FnMut(u32, &mut Reader<'a>) -> Result<(), WireError>,
     ) -> Result<(), WireError> {
         let count = self.uvarint()?;
-        // A field is a tag and a size, two bytes at least.
+        // Each field takes at least two bytes, for its tag and size.
         let count = self.count(count.into(), 2)?;
         for _ in 0..count {
             let tag = self.uvarint()?;
@@ -277,8 +280,8 @@ impl<'a> Reader<'a> {
 mod tests {
     use super::*;
 
-    /// CVE-2026-111108, CVE-2026-111115: a few bytes announced two billion elements or tagged fields, and room
-    /// was made for them.
+    /// Covers CVE-2026-111108 and CVE-2026-111115, in which a few bytes declared two billion
+    /// elements or tagged fields and memory was allocated for them.
     #[test]
     fn a_count_larger_than_the_bytes_left_is_refused() {
         let bytes = [0x7f, 0xff, 0xff, 0xff, 1, 2, 3];
@@ -287,7 +290,7 @@ mod tests {
         let bytes = [0xff, 0xff, 0xff, 0xff, 0x07, 1, 1, 1, 1];
         assert_eq!(Reader::new(&bytes).compact_array_count(1), Err(refused(5, 0x7fff_fffe)));
         assert_eq!(Reader::new(&bytes).skip_tagged_fields(), Err(refused(5, 0x7fff_ffff)));
-        // Two fields take four bytes, which there are, and three do not.
+        // The four remaining bytes can hold two fields, but not three.
         assert_eq!(Reader::new(&[2, 0, 0, 1, 0]).skip_tagged_fields(), Ok(()));
         assert_eq!(Reader::new(&[3, 0, 0, 1, 0]).skip_tagged_fields(), Err(refused(1, 3)));
     }

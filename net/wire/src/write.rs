@@ -18,17 +18,17 @@ macro_rules! fixed {
 }
 
 impl Writer {
-    /// An empty writer.
+    /// Creates a writer with an empty buffer.
     pub const fn new() -> Self {
         Self { bytes: Vec::new() }
     }
 
-    /// A writer that appends to `bytes`.
+    /// Creates a writer that appends to `bytes`.
     pub const fn over(bytes: Vec<u8>) -> Self {
         Self { bytes }
     }
 
-    /// Bytes written so far.
+    /// Returns the number of bytes written.
     pub const fn len(&self) -> usize {
         self.bytes.len()
     }
@@ -38,66 +38,66 @@ impl Writer {
         self.bytes.is_empty()
     }
 
-    /// What is written so far.
+    /// Returns the bytes written so far.
     pub fn as_slice(&self) -> &[u8] {
         &self.bytes
     }
 
-    /// What is written so far, for patching a length or a checksum in place.
+    /// Returns the written bytes mutably, for patching a length or checksum in place.
     pub fn as_mut_slice(&mut self) -> &mut [u8] {
         &mut self.bytes
     }
 
-    /// The finished bytes.
+    /// Consumes the writer and returns its buffer.
     pub fn into_vec(self) -> Vec<u8> {
         self.bytes
     }
 
-    /// Bytes as they are, without a length.
+    /// Writes bytes without a length prefix.
     pub fn raw(&mut self, bytes: &[u8]) {
         self.bytes.extend_from_slice(bytes);
     }
 
     fixed! {
-        /// A signed byte.
+        /// Writes a signed byte.
         i8(i8);
-        /// An unsigned byte.
+        /// Writes an unsigned byte.
         u8(u8);
-        /// A big-endian 16-bit integer.
+        /// Writes a big-endian 16-bit integer.
         i16(i16);
-        /// A big-endian unsigned 16-bit integer.
+        /// Writes a big-endian unsigned 16-bit integer.
         u16(u16);
-        /// A big-endian 32-bit integer.
+        /// Writes a big-endian 32-bit integer.
         i32(i32);
-        /// A big-endian unsigned 32-bit integer.
+        /// Writes a big-endian unsigned 32-bit integer.
         u32(u32);
-        /// A big-endian 64-bit integer.
+        /// Writes a big-endian 64-bit integer.
         i64(i64);
-        /// A big-endian IEEE 754 double.
+        /// Writes a big-endian IEEE 754 double.
         f64(f64);
     }
 
-    /// A boolean as one byte.
+    /// Writes a boolean as one byte.
     pub fn bool(&mut self, value: bool) {
         self.bytes.push(u8::from(value));
     }
 
-    /// A 16-byte identifier.
+    /// Writes a 16-byte UUID.
     pub fn uuid(&mut self, value: Uuid) {
         self.bytes.extend_from_slice(&value.0.to_be_bytes());
     }
 
-    /// An unsigned varint.
+    /// Writes an unsigned varint.
     pub fn uvarint(&mut self, value: u32) {
         self.varint_bits(value.into());
     }
 
-    /// A zig-zag varint (record fields).
+    /// Writes a zig-zag varint, as used in record fields.
     pub fn varint(&mut self, value: i32) {
         self.varint_bits(((value << 1) ^ (value >> 31)).cast_unsigned().into());
     }
 
-    /// A zig-zag varint of up to 10 bytes (record timestamps).
+    /// Writes a zig-zag varint of up to 10 bytes, as used in record timestamps.
     pub fn varlong(&mut self, value: i64) {
         self.varint_bits(((value << 1) ^ (value >> 63)).cast_unsigned());
     }
@@ -110,7 +110,7 @@ impl Writer {
         self.bytes.push((value & 0x7f) as u8);
     }
 
-    /// STRING or NULLABLE_STRING. A string longer than 32,767 bytes is our own fault.
+    /// Writes a STRING or NULLABLE_STRING. A string longer than 32,767 bytes causes a panic.
     pub fn nullable_string(&mut self, value: Option<&str>) {
         match value {
             None => self.i16(-1),
@@ -123,12 +123,12 @@ impl Writer {
         }
     }
 
-    /// COMPACT_STRING or COMPACT_NULLABLE_STRING.
+    /// Writes a COMPACT_STRING or COMPACT_NULLABLE_STRING.
     pub fn compact_nullable_string(&mut self, value: Option<&str>) {
         self.compact_nullable_bytes(value.map(str::as_bytes));
     }
 
-    /// BYTES or NULLABLE_BYTES.
+    /// Writes BYTES or NULLABLE_BYTES.
     pub fn nullable_bytes(&mut self, value: Option<&[u8]>) {
         match value {
             None => self.i32(-1),
@@ -139,7 +139,7 @@ impl Writer {
         }
     }
 
-    /// COMPACT_BYTES or COMPACT_NULLABLE_BYTES.
+    /// Writes COMPACT_BYTES or COMPACT_NULLABLE_BYTES.
     pub fn compact_nullable_bytes(&mut self, value: Option<&[u8]>) {
         self.compact_array_count(value.map(<[u8]>::len));
         if let Some(bytes) = value {
@@ -147,21 +147,21 @@ impl Writer {
         }
     }
 
-    /// An array's count, -1 for null.
+    /// Writes a 32-bit array count, or -1 for null.
     pub fn array_count(&mut self, count: Option<usize>) {
         let count = count.map_or(Ok(-1), i32::try_from);
         assert!(count.is_ok(), "a count exceeds 2^31 - 1");
         self.i32(count.unwrap_or_default());
     }
 
-    /// A compact array's count: count + 1 as an unsigned varint, 0 for null.
+    /// Writes a compact array count, which is the count plus 1 as a varint, or 0 for null.
     pub fn compact_array_count(&mut self, count: Option<usize>) {
         let count = count.map_or(Ok(0), |count| u32::try_from(count + 1));
         assert!(count.is_ok(), "a count exceeds 2^32 - 2");
         self.uvarint(count.unwrap_or_default());
     }
 
-    /// An empty tagged-field section.
+    /// Writes an empty tagged-field section.
     pub fn no_tagged_fields(&mut self) {
         self.bytes.push(0);
     }

@@ -1,4 +1,4 @@
-//! Tokens that are made here, and each way in which one can be wrong.
+//! Tests with locally signed tokens, covering each way in which a token can be invalid.
 
 use ring::rand::SystemRandom;
 use ring::rsa::PublicKeyComponents;
@@ -11,7 +11,7 @@ use super::*;
 
 const NOW_MS: i64 = 1_700_000_000_000;
 const NOW: i64 = NOW_MS / 1000;
-/// A key for tests alone, in PKCS#8.
+/// A PKCS#8 key that is used only in tests.
 const RSA: &[u8] = include_bytes!("../../testdata/rsa.der");
 
 fn encode(bytes: &[u8]) -> String {
@@ -46,7 +46,7 @@ fn claims() -> Value {
     json!({"sub": "alice", "iss": "https://issuer", "aud": ["kafka"], "iat": NOW - 10, "exp": NOW + 60})
 }
 
-/// The claims, with others in their place; null takes one away.
+/// Returns the default claims with `changes` applied. A null value removes a claim.
 fn but(changes: &Value) -> Value {
     let mut claims = claims();
     for (name, value) in changes.as_object().unwrap() {
@@ -132,7 +132,7 @@ fn only_the_providers_keys_count_and_only_for_what_they_are() {
     assert_eq!(judge(&good, &Keys::default()), Err(Refused::NoKey));
 }
 
-/// The public key taken as a password: a token "signed" with HMAC and what everybody knows.
+/// Covers algorithm confusion: a token "signed" by HMAC, with the public key as the secret.
 #[test]
 fn no_token_is_taken_that_needs_no_private_key() {
     let own = keys(&[rsa_set("a")]);
@@ -150,7 +150,7 @@ fn no_token_is_taken_that_needs_no_private_key() {
     }
 }
 
-/// Some providers write numbers as Java does, with a zero in front, and points without theirs.
+/// Some providers add a leading zero to integers, as Java does, or omit it from curve points.
 #[test]
 fn curves_are_served_and_numbers_are_taken_as_providers_write_them() {
     let random = SystemRandom::new();

@@ -1,9 +1,9 @@
-//! The notation of SCRAM's messages: `letter=value` between commas.
+//! The syntax of SCRAM messages: comma-separated `name=value` attributes.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 
-/// A message, attribute by attribute.
+/// Reads the attributes of a message in order.
 pub(crate) struct Attributes<'a>(std::str::Split<'a, char>);
 
 impl<'a> Attributes<'a> {
@@ -11,23 +11,23 @@ impl<'a> Attributes<'a> {
         Self(message.split(','))
     }
 
-    /// The value of the next attribute, which must be this one.
+    /// Returns the value of the next attribute, which must have this name.
     pub(crate) fn take(&mut self, name: char) -> Option<&'a str> {
         self.0.next()?.strip_prefix(name)?.strip_prefix('=')
     }
 
-    /// The value of an attribute that may follow somewhere.
+    /// Returns the value of an optional attribute among the remaining ones.
     pub(crate) fn find(&self, name: &str) -> Option<&'a str> {
         self.0.clone().find_map(|it| it.strip_prefix(name)?.strip_prefix('='))
     }
 }
 
-/// A name as it may stand in a message.
+/// Escapes `=` and `,` in a user name.
 pub(crate) fn escape(name: &str) -> String {
     name.replace('=', "=3D").replace(',', "=2C")
 }
 
-/// The name that was meant; none if `=` stands for nothing.
+/// Unescapes a user name, or returns `None` if it has an invalid escape.
 pub(crate) fn unescape(text: &str) -> Option<String> {
     let mut name = String::new();
     let mut parts = text.split('=');

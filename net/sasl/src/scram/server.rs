@@ -1,31 +1,31 @@
-//! The server's half of an exchange.
+//! The server side of a SCRAM exchange.
 
 use subtle::ConstantTimeEq;
 
 use super::{Attributes, Credential, Hash, decode, encode, unescape, xor};
 
-/// The exchange failed: no such user, another password, or a message that is none. Who asks learns
-/// no more.
+/// The exchange failed because of an unknown user, a wrong password or a malformed message. The
+/// client does not learn which.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Refused;
 
 /// A client's first message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClientFirst {
-    /// Who it says it is.
+    /// The user name that the client claims.
     pub user: String,
-    /// The user is the id of a delegation token.
+    /// Whether `user` is the ID of a delegation token.
     pub is_token: bool,
-    /// The message without what stands before the first attribute.
+    /// The message without its GS2 header.
     bare: String,
-    /// What stands before: repeated in the last message, in base64.
+    /// The GS2 header, which the final message repeats in base64.
     header: String,
     nonce: String,
 }
 
 impl ClientFirst {
-    /// Reads it. A client that binds the exchange to its channel, or would, is refused: this server
-    /// said that it cannot.
+    /// Parses the message. A client that requires or offers channel binding is rejected, because
+    /// this server does not support it.
     pub fn read(message: &[u8]) -> Result<Self, Refused> {
         Self::parse(message).ok_or(Refused)
     }
@@ -36,7 +36,7 @@ impl ClientFirst {
         let mut attributes = Attributes::new(bare);
         let user = unescape(attributes.take('n')?)?;
         let nonce = attributes.take('r').filter(|nonce| !nonce.is_empty())?;
-        // It may only want to be who it proves to be.
+        // The authorization ID, if given, must equal the user name.
         if !wanted.is_empty() && unescape(wanted.strip_prefix("a=")?)? != user {
             return None;
         }
@@ -49,11 +49,11 @@ impl ClientFirst {
         })
     }
 
-    /// Answers with what the client needs to prove itself.
+    /// Builds the server's first message, with the salt and iteration count.
     ///
-    /// - `credential`: the user's; without one the exchange goes on all the same, and fails at its end.
-    /// - `more`: what this server adds to the nonce; never the same twice.
-    /// - `secret`: makes up the credentials of those who have none.
+    /// - `credential` is the user's. Without one, the exchange continues and fails at the end.
+    /// - `more` is the server's part of the nonce, and must never repeat.
+    /// - `secret` is used to derive fake credentials for unknown users.
     pub fn challenge(
         self,
         hash: Hash,
@@ -80,7 +80,7 @@ impl ClientFirst {
 /// An exchange that waits for the client's proof.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Challenge {
-    /// Who the client says it is.
+    /// The user name that the client claims.
     pub user: String,
     hash: Hash,
     credential: Credential,
@@ -91,7 +91,7 @@ pub struct Challenge {
 }
 
 impl Challenge {
-    /// Checks the proof. What is returned proves to the client that this server knows it.
+    /// Verifies the client's proof and returns the final message with the server's signature.
     pub fn finish(&self, message: &[u8]) -> Result<Vec<u8>, Refused> {
         self.check(message).ok_or(Refused)
     }

@@ -15,7 +15,7 @@ use rustls::pki_types::{PrivateKeyDer, PrivatePkcs8KeyDer};
 use super::KeystoreError;
 
 const DAMAGED: KeystoreError = KeystoreError::Damaged("the encrypted private key in it is damaged");
-/// A higher iteration count is taken for damage: it would delay the start for minutes.
+/// A higher iteration count is treated as corruption, because it would delay startup for minutes.
 const ITERATIONS_MAX: i32 = 5_000_000;
 
 /// Decrypts an `EncryptedPrivateKeyInfo`.
@@ -47,7 +47,7 @@ fn unsupported() -> KeystoreError {
     KeystoreError::Unusable(why.to_owned())
 }
 
-/// The algorithm and the encrypted bytes.
+/// Splits an `EncryptedPrivateKeyInfo` into its algorithm and encrypted data.
 fn split(der: &[u8]) -> der::Result<(AlgorithmIdentifierRef<'_>, &[u8])> {
     AnyRef::from_der(der)?.sequence(|reader| {
         let algorithm = AlgorithmIdentifierRef::decode(reader)?;

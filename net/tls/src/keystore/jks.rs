@@ -1,4 +1,4 @@
-//! JKS, Java's own form until version 9 and the one that old guides make.
+//! Reads JKS, which was Java's default keystore format before version 9 and which older guides use.
 //!
 //! ```text
 //!  FEEDFEED  version 2  count  entries...  SHA-1 of password, "Mighty Aphrodite" and all before
@@ -7,7 +7,7 @@
 //!  wrapped key:  salt 20, key XOR a chain of SHA-1s that begins with password and salt, SHA-1 20
 //! ```
 //!
-//! Lengths are big-endian; a name has two bytes of length, anything else four.
+//! Lengths are big-endian. A name has a 2-byte length, and everything else a 4-byte length.
 
 use ring::digest::{Context, SHA1_FOR_LEGACY_USE_ONLY};
 use rustls::pki_types::{CertificateDer, PrivatePkcs8KeyDer};
@@ -25,7 +25,7 @@ pub(super) fn read(
 ) -> Result<Contents, KeystoreError> {
     let (body, hash) =
         bytes.split_at_checked(bytes.len().saturating_sub(HASH_BYTES)).ok_or(DAMAGED)?;
-    // Without a password nobody can say whether it is whole, but Java reads its certificates.
+    // Integrity cannot be checked without the password, but Java still reads the certificates.
     if let Some(store) = passwords.store
         && sha1(&[&utf16(store), b"Mighty Aphrodite", body]) != hash
     {
@@ -34,7 +34,7 @@ pub(super) fn read(
     let mut reader = Reader(body.get(MAGIC.len()..).ok_or(DAMAGED)?);
     let version = reader.int()?;
     let mut contents = Contents::default();
-    // The count is a claim; every entry takes bytes.
+    // An inflated count is harmless, because every entry consumes input.
     for _ in 0..reader.int()? {
         let tag = reader.int()?;
         let alias_bytes = u16::from_be_bytes(*reader.take(2)?.first_chunk().ok_or(DAMAGED)?);
@@ -88,7 +88,7 @@ impl<'a> Reader<'a> {
     }
 }
 
-/// Opens a key: the PKCS#8 form of an encrypted one around Sun's own way of encryption.
+/// Decrypts a private key, which is an `EncryptedPrivateKeyInfo` with Sun's proprietary cipher.
 fn unwrap(wrapped: &[u8], password: &str) -> Result<Vec<u8>, KeystoreError> {
     use x509_parser::asn1_rs::{FromDer as _, OctetString, Sequence};
     // SEQUENCE { SEQUENCE { OID 1.3.6.1.4.1.42.2.17.1.1, NULL }, OCTET STRING }

@@ -1,5 +1,5 @@
-//! PEM, as `openssl` and others write it and as people paste it: in any order, with text between the blocks,
-//! with lines of any length, or all of a block in one.
+//! Reads PEM leniently. Blocks may be in any order, with other text between them, and with lines of
+//! any length or no line breaks at all.
 
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{
@@ -47,13 +47,13 @@ pub(super) fn read(
                 contents.key = Some(key.map_err(|_| damaged)?);
             }
             "ENCRYPTED PRIVATE KEY" if wants_key => {
-                // The same bytes under the label of an open key: only the text is decoded here.
+                // The block is relabeled as an unencrypted key only to decode its base64.
                 let der = PrivatePkcs8KeyDer::from_pem_slice(&clean("PRIVATE KEY", body));
                 let der = der.map_err(|_| damaged)?;
                 let password = passwords.key.ok_or(KeystoreError::NoPassword)?;
                 contents.key = Some(decrypt(der.secret_pkcs8_der(), password)?);
             }
-            // Parameters of curves, requests and the like.
+            // Other blocks, such as curve parameters and signing requests, are ignored.
             _ => {}
         }
     }
@@ -64,7 +64,7 @@ pub(super) fn read(
     Ok(contents)
 }
 
-/// The next block: its label, what stands between its two lines, and what follows.
+/// Returns the next block's label and body, and the text after it.
 fn next_block(text: &str) -> Result<Option<(&str, &str, &str)>, KeystoreError> {
     let Some((_, begun)) = text.split_once("-----BEGIN ") else { return Ok(None) };
     let unended = KeystoreError::Damaged("a PEM block in it has no end");
@@ -74,7 +74,7 @@ fn next_block(text: &str) -> Result<Option<(&str, &str, &str)>, KeystoreError> {
     Ok(Some((label.trim(), body, behind)))
 }
 
-/// The block as a strict reader wants it: its text without blanks, in one line.
+/// Reformats a block for a strict parser, with its body on one line and without whitespace.
 fn clean(label: &str, body: &str) -> Vec<u8> {
     let text: String = body.split_whitespace().collect();
     format!("-----BEGIN {label}-----\n{text}\n-----END {label}-----\n").into_bytes()

@@ -1,4 +1,4 @@
-//! PKCS12, as `keytool` and `openssl pkcs12` write it, the old ways of encryption included.
+//! Reads PKCS12 as `keytool` and `openssl pkcs12` write it, including legacy encryption schemes.
 
 use p12_keystore::Pkcs12Archive;
 use p12_keystore::error::Error;

@@ -1,6 +1,8 @@
-//! The sending direction in the kernel's hands, so that ranges of files leave by `sendfile`. Receiving stays here.
+//! Offloads sending to kernel TLS, so that file ranges can use `sendfile`. Decryption stays in user
+//! space.
 //!
-//! Once the kernel has the key, nothing is sealed with it here: the kernel alone counts its records.
+//! Once the kernel has the key, this crate never encrypts with it again, because only the kernel
+//! knows the sequence number.
 
 use bytes::Bytes;
 use millrace_io::{Chunk, TlsKey, TlsStep};
@@ -9,10 +11,10 @@ use rustls::Error;
 
 use super::{DATA, Form, Half, PLAIN_BYTES_MAX, RECORDS_MAX, Records};
 
-/// What has to go to the kernel, and how much its key has been used.
+/// The chunks queued for the kernel, and the usage of its key.
 pub(super) struct Offload {
     chunks: Vec<Chunk>,
-    /// As far as the key's limit goes: the kernel does not watch that.
+    /// The bytes counted against the key's usage limit, which the kernel does not enforce.
     bytes: u64,
 }
 
@@ -26,11 +28,12 @@ impl Offload {
 }
 
 impl Half {
-    /// The key as a kernel takes it; none for ChaCha20, which many do not have.
+    /// Returns the key in the kernel's format, or `None` for ChaCha20, which many kernels lack.
     pub(super) fn for_kernel(&self) -> Option<TlsKey> {
         let (is_tls13, mut iv) = (self.form == Form::Tls13, self.iv);
         if !is_tls13 {
-            // Nonces so far were the IV xor small numbers. The kernel adds instead, and must never come upon one.
+            // Earlier nonces were the IV XOR a small number. The kernel increments instead, so
+            // flipping the top bit keeps it from repeating one.
             iv[4] ^= 0x80;
         }
         Some(TlsKey { is_tls13, key: self.aes_key.clone()?, iv, number: self.number })
@@ -38,7 +41,8 @@ impl Half {
 }
 
 impl Records {
-    /// Leaves sending to the kernel from now on, if the cipher allows. True if it is the kernel's.
+    /// Switches sending to kernel TLS if the cipher allows it. Returns whether kernel TLS is
+    /// active.
     pub(crate) fn offload(&mut self) -> bool {
         if self.offload.is_none()
             && let Some(key) = self.sending.for_kernel()
@@ -48,12 +52,12 @@ impl Records {
         self.offload.is_some()
     }
 
-    /// Whether [`Self::offload`] has done so.
+    /// Returns whether [`Self::offload`] has switched sending to the kernel.
     pub(crate) const fn is_offloaded(&self) -> bool {
         self.offload.is_some()
     }
 
-    /// Queues plain bytes for the kernel, behind the key that they need.
+    /// Queues plaintext for the kernel, after a key update if one is due.
     pub(crate) fn pass(&mut self, chunk: Chunk) -> Result<(), Error> {
         let is_worn = |it: &Offload| it.bytes >= RECORDS_MAX * PLAIN_BYTES_MAX as u64;
         if self.offload.as_ref().is_some_and(is_worn) {
@@ -65,23 +69,24 @@ impl Records {
         Ok(())
     }
 
-    /// What is queued for the kernel. It follows all that was sealed here.
+    /// Takes the chunks queued for the kernel, which must be sent after all records encrypted here.
     pub(crate) fn take_offloaded(&mut self) -> Vec<Chunk> {
         self.offload.as_mut().map(|it| std::mem::take(&mut it.chunks)).unwrap_or_default()
     }
 }
 
-/// What a kernel makes of a connection's sends, for kernels that are simulated.
+/// Emulates kernel TLS encryption for the simulator.
 #[derive(Default)]
 pub struct KernelSealer(Option<Half>);
 
 impl KernelSealer {
-    /// What goes on the wire for some data: as it is, until there is a key.
+    /// Returns the bytes that go on the wire for some data, which are plaintext until a key is set.
     pub fn data(&mut self, plain: Bytes) -> Bytes {
         if self.0.is_some() { self.seal(DATA, &plain) } else { plain }
     }
 
-    /// The same for what is no data. Panics where a kernel would refuse it.
+    /// Applies a kernel TLS instruction and returns its wire bytes. It panics where a kernel would
+    /// fail.
     pub fn step(&mut self, step: &TlsStep) -> Bytes {
         let TlsKey { is_tls13, key, iv, number } = match step {
             TlsStep::Record { kind, body } => return self.seal(*kind, body),

@@ -1,8 +1,9 @@
-//! What entries are made of. The numbers are the wire's and those of the metadata records.
+//! The enums that make up an access control entry. The discriminants are the ids in the Kafka
+//! protocol and in metadata records.
 
-/// The one name of the resource [`ResourceKind::Cluster`].
+/// The only valid name of the [`ResourceKind::Cluster`] resource.
 pub const CLUSTER_NAME: &str = "kafka-cluster";
-/// The name that stands for all, and behind `User:` for everybody.
+/// The wildcard. It matches all resource names, all hosts and, after `User:`, all principals.
 pub const WILDCARD: &str = "*";
 
 macro_rules! kinds {
@@ -15,20 +16,20 @@ macro_rules! kinds {
         }
 
         impl $name {
-            /// All of them, by number.
+            /// All variants, in id order.
             pub const ALL: &[Self] = &[$(Self::$kind,)*];
 
-            /// The wire's number.
+            /// Returns the id in the Kafka protocol.
             pub const fn id(self) -> i8 {
                 self as i8
             }
 
-            /// The one of that number, if it is one that an entry can have.
+            /// Returns the variant with this id, if the id is valid in an access control entry.
             pub fn from_id(id: i8) -> Option<Self> {
                 Self::ALL.iter().copied().find(|it| it.id() == id)
             }
 
-            /// Kafka's name.
+            /// Returns the name that Kafka uses.
             pub const fn name(self) -> &'static str {
                 match self {
                     $(Self::$kind => $text,)*
@@ -39,7 +40,7 @@ macro_rules! kinds {
 }
 
 kinds! {
-    /// What a right is about.
+    /// The type of resource that an access control entry applies to.
     ResourceKind {
         /// A topic.
         Topic = 2 "Topic",
@@ -51,67 +52,68 @@ kinds! {
         TransactionalId = 5 "TransactionalId",
         /// A delegation token.
         DelegationToken = 6 "DelegationToken",
-        /// A user whose tokens somebody else has to do with.
+        /// A user whose delegation tokens another principal creates or describes.
         User = 7 "User",
     }
 }
 
 kinds! {
-    /// What somebody may do.
+    /// An operation that an access control entry allows or denies.
     Operation {
-        /// Everything.
+        /// Matches every operation.
         All = 2 "All",
-        /// Read.
+        /// Consume from a topic, or join a group and commit its offsets.
         Read = 3 "Read",
-        /// Write.
+        /// Produce to a topic, or use a transactional id.
         Write = 4 "Write",
-        /// Create.
+        /// Create a topic.
         Create = 5 "Create",
-        /// Delete.
+        /// Delete a topic, its records or a group.
         Delete = 6 "Delete",
-        /// Alter.
+        /// Change a resource, for example by adding partitions or ACLs.
         Alter = 7 "Alter",
-        /// See that it exists, and what it is like.
+        /// See that a resource exists, and read its metadata.
         Describe = 8 "Describe",
-        /// What brokers do with each other.
+        /// Send inter-broker requests.
         ClusterAction = 9 "ClusterAction",
-        /// See configurations.
+        /// Read a resource's configurations.
         DescribeConfigs = 10 "DescribeConfigs",
-        /// Change configurations.
+        /// Change a resource's configurations.
         AlterConfigs = 11 "AlterConfigs",
-        /// Have a producer id.
+        /// Get a producer id for idempotent writes.
         IdempotentWrite = 12 "IdempotentWrite",
-        /// Make tokens for others.
+        /// Create delegation tokens for another user.
         CreateTokens = 13 "CreateTokens",
-        /// See the tokens of others.
+        /// Describe another user's delegation tokens.
         DescribeTokens = 14 "DescribeTokens",
-        /// Decide on a transaction's end from outside.
+        /// Let an external coordinator decide a transaction's outcome.
         TwoPhaseCommit = 15 "TwoPhaseCommit",
     }
 }
 
 kinds! {
-    /// Which names an entry is about.
+    /// How an entry's resource name is matched.
     PatternType {
-        /// The one of its own, or all if that is `*`.
+        /// Matches exactly that name, or every name if it is `*`.
         Literal = 3 "Literal",
-        /// Those that begin with its own.
+        /// Matches every name that starts with it.
         Prefixed = 4 "Prefixed",
     }
 }
 
 kinds! {
-    /// What an entry says.
+    /// Whether an entry allows or denies its operation.
     Permission {
-        /// No.
+        /// The operation is denied, regardless of entries that allow it.
         Deny = 2 "Deny",
-        /// Yes.
+        /// The operation is allowed unless another entry denies it.
         Allow = 3 "Allow",
     }
 }
 
 impl ResourceKind {
-    /// The operations that clients are told of, by number.
+    /// Returns the operations that can be reported to clients as authorized for this resource type,
+    /// in id order.
     pub const fn operations(self) -> &'static [Operation] {
         use Operation::{
             Alter, AlterConfigs, ClusterAction, Create, Delete, Describe, DescribeConfigs,
@@ -139,7 +141,7 @@ impl ResourceKind {
 }
 
 impl Operation {
-    /// Whether an entry that allows this allows the other, too.
+    /// Whether an entry that allows this operation also allows `other`.
     pub const fn includes(self, other: Self) -> bool {
         use Operation::{Alter, AlterConfigs, Delete, Describe, DescribeConfigs, Read, Write};
         match (self, other) {

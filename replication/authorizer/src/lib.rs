@@ -1,17 +1,19 @@
-//! Who may do what: access control entries, as Apache Kafka's `StandardAuthorizer` reads them.
+//! Authorization by access control entries (ACLs), with the rules of Apache Kafka's
+//! `StandardAuthorizer`.
 //!
-//! An [`Authorizer`] is made of the entries in the metadata and never changes; after a change of them
-//! there is a new one. One decision looks at the entries of one resource name, of its prefixes and of
-//! `*`, whatever others there are:
+//! An [`Authorizer`] is built from the entries in the metadata and is immutable. When the entries
+//! change, a new one is built. A decision examines only the entries for the resource's name, its
+//! prefixes and `*`:
 //!
-//! 1. Who is in `super.users` may do everything.
-//! 2. An entry counts if it is for the principal or for `User:*`, and for its address or for `*`.
-//! 3. One that denies the operation, or all, decides, however general it is.
-//! 4. One that allows it, or all, decides next. Who may read, write, delete or alter may describe,
-//!    and who may alter configurations may describe them.
-//! 5. Where no entry is about the resource, `allow.everyone.if.no.acl.found` decides.
+//! 1. A principal in `super.users` may do everything.
+//! 2. An entry applies if it names the principal or `User:*`, and the client's address or `*`.
+//! 3. An entry that denies the operation or `All` wins, even if it is less specific.
+//! 4. Otherwise, an entry that allows the operation or `All` grants access. Read, Write, Delete and
+//!    Alter imply Describe, and AlterConfigs implies DescribeConfigs.
+//! 5. If the resource has no entries, `allow.everyone.if.no.acl.found` decides.
 //!
-//! Not here: which right a request needs, where entries are kept. Source: KIP-290, KIP-801.
+//! This crate neither stores the entries nor knows which permission a request needs. Source:
+//! KIP-290, KIP-801.
 
 #![forbid(unsafe_code)]
 
@@ -27,25 +29,25 @@ use millrace_replication::image::AccessControlEntry;
 pub use kinds::{CLUSTER_NAME, Operation, PatternType, Permission, ResourceKind, WILDCARD};
 use rules::{Rules, Verdict};
 
-/// Who asks, and from where.
+/// The client whose request is being authorized.
 #[derive(Clone, Copy, Debug)]
 pub struct Requester<'a> {
-    /// Who.
+    /// The client's authenticated principal.
     pub principal: &'a Principal,
-    /// From where.
+    /// The client's IP address.
     pub host: IpAddr,
 }
 
 /// Settings of an authorizer.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct AuthorizerConfig {
-    /// `super.users`, each as `Type:Name`.
+    /// The principals in `super.users`, each as `Type:Name`.
     pub super_users: BTreeSet<String>,
-    /// `allow.everyone.if.no.acl.found`.
+    /// Whether resources without entries are open to everyone (`allow.everyone.if.no.acl.found`).
     pub allows_if_no_entry: bool,
 }
 
-/// See the file's head.
+/// An immutable set of ACLs that authorizes requests. The crate documentation lists the rules.
 #[derive(Debug)]
 pub struct Authorizer {
     config: AuthorizerConfig,
@@ -53,7 +55,7 @@ pub struct Authorizer {
 }
 
 impl Authorizer {
-    /// An authorizer of these entries.
+    /// Builds an authorizer from the given entries.
     pub fn new<'a>(
         config: AuthorizerConfig,
         entries: impl Iterator<Item = &'a AccessControlEntry>,
@@ -61,7 +63,7 @@ impl Authorizer {
         Self { config, rules: Rules::new(entries) }
     }
 
-    /// Whether somebody may do something with one resource.
+    /// Whether the requester may perform an operation on a resource.
     pub fn allows(
         &self,
         requester: Requester<'_>,
@@ -89,28 +91,29 @@ impl Authorizer {
             || matches!(self.rules.judge(requester, operation, kind, name), Verdict::Allowed)
     }
 
-    /// Whether somebody may do something with some resource of a kind, whatever it is called: who may
-    /// write to some topic may have a producer id.
+    /// Whether the requester may perform an operation on at least one resource of a type. For
+    /// example, a client that may write to any one topic may get a producer id.
     pub fn allows_some(
         &self,
         requester: Requester<'_>,
         operation: Operation,
         kind: ResourceKind,
     ) -> bool {
-        // As in Kafka: a name that nobody has shows super users and rights to everything.
+        // As in Kafka, checking a placeholder name detects super users and wildcard permissions.
         self.allows(requester, operation, (kind, "hardcode"))
             || self.rules.allows_some(requester, operation, kind)
     }
 
-    /// The operations that somebody may do with a resource, as clients are told them: one bit for each,
-    /// by its number.
+    /// Returns the requester's authorized operations on a resource as the protocol's bit field,
+    /// with one bit per operation id.
     pub fn operations(&self, requester: Requester<'_>, (kind, name): (ResourceKind, &str)) -> i32 {
         let allowed = kind.operations().iter();
         let allowed = allowed.filter(|operation| self.allows(requester, **operation, (kind, name)));
         allowed.fold(0, |bits, operation| bits | 1 << operation.id())
     }
 
-    /// An entry for people and for the log: `User:a is allowed Read on Topic t* from *`.
+    /// Formats an entry for users and log messages, such as `User:a is allowed Read on Topic t*
+    /// from *`.
     pub fn describe(entry: &AccessControlEntry) -> String {
         let operation = Operation::from_id(entry.operation).map_or("?", Operation::name);
         let kind = ResourceKind::from_id(entry.resource_type).map_or("?", ResourceKind::name);

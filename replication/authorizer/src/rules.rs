@@ -1,4 +1,4 @@
-//! Entries in the order in which decisions look for them.
+//! Access control entries, indexed by resource type and name for fast lookup.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -7,19 +7,19 @@ use millrace_replication::image::AccessControlEntry;
 
 use crate::{Operation, PatternType, Permission, Requester, ResourceKind, WILDCARD};
 
-/// Everybody, as an entry names them.
+/// The wildcard principal.
 const EVERYBODY: &str = "User:*";
 
-/// What the entries say.
+/// The result of evaluating the entries for a resource.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Verdict {
     Allowed,
     Denied,
-    /// None is about the resource.
+    /// The resource has no entries.
     NoEntry,
 }
 
-/// One entry, without the resource that it is about.
+/// An access control entry without its resource.
 #[derive(Clone, Debug)]
 struct Rule {
     principal: Box<str>,
@@ -32,7 +32,7 @@ struct Rule {
 enum Host {
     Any,
     One(IpAddr),
-    /// No address, so nobody comes from there.
+    /// The entry's host is not a valid IP address, so it matches no client.
     Nobody,
 }
 
@@ -49,14 +49,14 @@ impl Rule {
 
 type ByName = BTreeMap<Box<str>, Vec<Rule>>;
 
-/// All entries about one kind of resource.
+/// The entries for one resource type.
 #[derive(Debug, Default)]
 struct OfKind {
     literal: ByName,
     prefixed: ByName,
 }
 
-/// All entries.
+/// All entries, by resource type.
 #[derive(Debug, Default)]
 pub(crate) struct Rules(BTreeMap<ResourceKind, OfKind>);
 
@@ -64,8 +64,8 @@ impl Rules {
     pub(crate) fn new<'a>(entries: impl Iterator<Item = &'a AccessControlEntry>) -> Self {
         let mut rules = Self::default();
         for entry in entries {
-            // An entry of a newer Kafka that nobody here can read would allow or deny what nobody
-            // asks for here.
+            // Skip entries with ids from a newer Kafka. They cannot apply to any request that is
+            // served here.
             let kinds = ResourceKind::from_id(entry.resource_type)
                 .zip(PatternType::from_id(entry.pattern_type));
             let says =
@@ -89,7 +89,7 @@ impl Rules {
         rules
     }
 
-    /// What the entries say of somebody's operation on a resource.
+    /// Evaluates the entries for the requester's operation on a resource.
     pub(crate) fn judge(
         &self,
         requester: Requester<'_>,
@@ -117,7 +117,8 @@ impl Rules {
         if is_allowed { Verdict::Allowed } else { verdict }
     }
 
-    /// Whether some entry allows the operation on something that none denies as a whole.
+    /// Whether an entry allows the operation on a name or prefix that no other entry denies
+    /// entirely.
     pub(crate) fn allows_some(
         &self,
         requester: Requester<'_>,
@@ -148,11 +149,13 @@ impl Rules {
     }
 }
 
-/// The entries whose names a name begins with, the longest first. Each step goes straight to the next
-/// that can fit, so names that do not are passed over, however many there are.
+/// Iterates over the entries whose names are prefixes of a given name, longest first.
+///
+/// Each step seeks directly to the next possible match, so unrelated names are skipped without
+/// being visited.
 struct Prefixes<'a> {
     by_name: &'a ByName,
-    /// What the next one must be a prefix of.
+    /// The string that the next match must be a prefix of.
     left: Option<&'a str>,
 }
 
@@ -173,11 +176,11 @@ impl<'a> Iterator for Prefixes<'a> {
             let common = left.char_indices().zip(name.chars()).find(|((_, a), b)| a != b);
             let common = common.map_or(left.len().min(name.len()), |((at, _), _)| at);
             if common < name.len() {
-                // It parts from ours here; what is a prefix of both is no longer than that.
+                // The names differ here, so any remaining match is a prefix of their common part.
                 self.left = Some(&left[..common]);
                 continue;
             }
-            // Itself is done with: the next one is shorter.
+            // This name matched, so the next match must be shorter.
             let shorter = name.char_indices().next_back().map(|(at, _)| &left[..at]);
             self.left = shorter;
             return Some(rules);

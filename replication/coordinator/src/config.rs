@@ -1,68 +1,72 @@
-//! What the group coordinator is configured with, resolved to plain values.
+//! The group coordinator's configuration as plain values.
 
 use super::consumer::assignor::Assignor;
 
-/// Kafka's group configurations that matter to the classic protocol and to offsets.
+/// Kafka's settings for classic groups and committed offsets.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GroupConfig {
-    /// `group.max.size`: members of one group.
+    /// The maximum number of members in a classic group (`group.max.size`).
     pub size_max: usize,
-    /// `group.min.session.timeout.ms`.
+    /// The shortest session timeout that a member may request (`group.min.session.timeout.ms`).
     pub session_timeout_ms_min: i32,
-    /// `group.max.session.timeout.ms`.
+    /// The longest session timeout that a member may request (`group.max.session.timeout.ms`).
     pub session_timeout_ms_max: i32,
-    /// `group.initial.rebalance.delay.ms`.
+    /// How long an empty group's first rebalance waits for more members
+    /// (`group.initial.rebalance.delay.ms`).
     pub initial_rebalance_delay_ms: u64,
-    /// `offset.metadata.max.bytes`; Kafka counts UTF-16 units.
+    /// The maximum length of a commit's metadata (`offset.metadata.max.bytes`). Despite the name,
+    /// Kafka counts UTF-16 code units.
     pub offset_metadata_max: usize,
-    /// `offsets.retention.minutes`, in ms.
+    /// How long committed offsets are retained, in ms (`offsets.retention.minutes`).
     pub offsets_retention_ms: i64,
-    /// `offsets.retention.check.interval.ms`.
+    /// How often expired offsets are removed (`offsets.retention.check.interval.ms`).
     pub offsets_retention_check_ms: u64,
-    /// What concerns consumer groups (KIP-848).
+    /// The settings for consumer groups (KIP-848).
     pub consumer: ConsumerConfig,
 }
 
 /// Kafka's configurations of consumer groups.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ConsumerConfig {
-    /// `group.coordinator.rebalance.protocols` has `consumer`.
+    /// Whether `group.coordinator.rebalance.protocols` includes `consumer`.
     pub is_enabled: bool,
-    /// `group.consumer.max.size`: members of one group.
+    /// The maximum number of members in a consumer group (`group.consumer.max.size`).
     pub size_max: usize,
-    /// `group.consumer.session.timeout.ms`; a group may have its own.
+    /// The default session timeout (`group.consumer.session.timeout.ms`). A group may override it.
     pub session_timeout_ms: u64,
-    /// Bounds of a group's own session time-out, ms.
+    /// The minimum and maximum of a group's session timeout override, in ms.
     pub session_timeout_ms_bounds: (u64, u64),
-    /// `group.consumer.heartbeat.interval.ms`; a group may have its own.
+    /// The default heartbeat interval (`group.consumer.heartbeat.interval.ms`). A group may
+    /// override it.
     pub heartbeat_interval_ms: u64,
-    /// Bounds of a group's own heartbeat interval, ms.
+    /// The minimum and maximum of a group's heartbeat interval override, in ms.
     pub heartbeat_interval_ms_bounds: (u64, u64),
-    /// `group.consumer.assignment.interval.ms`; a group may have its own.
+    /// The default minimum time between assignments (`group.consumer.assignment.interval.ms`). A
+    /// group may override it.
     pub assignment_interval_ms: u64,
-    /// Bounds of a group's own assignment interval, ms.
+    /// The minimum and maximum of a group's assignment interval override, in ms.
     pub assignment_interval_ms_bounds: (u64, u64),
-    /// `group.consumer.assignors`: those that are offered, the default first.
+    /// The available assignors (`group.consumer.assignors`). The first is the default.
     pub assignors: Vec<Assignor>,
-    /// `group.consumer.migration.policy`.
+    /// The allowed online protocol changes (`group.consumer.migration.policy`).
     pub migration: Migration,
 }
 
-/// Which protocol a group may go over to while it has members.
+/// The protocol changes that a group may make while it has members.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Migration {
-    /// Neither.
+    /// A group with members cannot change its protocol.
     Disabled,
-    /// From classic to consumer.
+    /// A classic group may become a consumer group.
     Upgrade,
-    /// From consumer to classic.
+    /// A consumer group may become a classic group.
     Downgrade,
-    /// Both.
+    /// Both upgrades and downgrades are allowed.
     Bidirectional,
 }
 
 impl Migration {
-    /// The one of a name, in any case; Kafka's default for any other.
+    /// Parses a policy name, ignoring case. An unknown name gives Kafka's default, `Bidirectional`.
     pub fn from_name(name: &str) -> Self {
         let all = [Self::Disabled, Self::Upgrade, Self::Downgrade];
         let names = ["disabled", "upgrade", "downgrade"];
@@ -97,8 +101,9 @@ impl Default for ConsumerConfig {
     }
 }
 
-/// How long a member whose first join still waits is kept, ms: it has no id yet, so it cannot
-/// heartbeat, and a client that gave up must not hold the group for ever. Kafka's constant.
+/// How long a member is kept while its first JoinGroup is pending, in ms. It has no member id yet
+/// and cannot heartbeat, so this limit stops a client that gave up from blocking the group forever.
+/// Kafka uses the same value.
 pub(super) const NEW_MEMBER_JOIN_TIMEOUT_MS: u64 = 5 * 60 * 1000;
 
 impl Default for GroupConfig {

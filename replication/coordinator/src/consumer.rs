@@ -1,17 +1,19 @@
-//! A consumer group (KIP-848): members, their target, what they hold. Nothing changes here but by
-//! replaying records; what a request asks for is decided as records by the files below.
+//! The state of a consumer group (KIP-848): its members and their target and current assignments.
 //!
-//! ```text
-//!   subscription, topics ──▶ group epoch ──▶ target assignment (its epoch) ──▶ each member
-//!     change: epoch + 1        assignor, at most once per interval     reconcile, one at a time
-//! ```
+//! The state changes only by replaying records. The submodules turn requests into those records. A
+//! change of subscriptions or topics bumps the group epoch. The assignor then computes a target
+//! assignment for that epoch, at most once per interval, and each member reconciles to it
+//! separately.
 //!
-//! - `heartbeat.rs`: a member's request becomes records. `reconcile.rs`: one step of one member.
-//! - `assignor.rs`: who is to hold what. `pattern.rs`: regular expressions.
-//! - `classic.rs`: members that speak the classic protocol. `convert.rs`: whole groups that change
-//!   protocols. `lives.rs`: how a coordinator runs all this, one change of a group at a time.
+//! - `heartbeat.rs` turns a member's request into records.
+//! - `reconcile.rs` moves one member a step towards its target.
+//! - `assignor.rs` computes the target assignment.
+//! - `pattern.rs` matches regular expression subscriptions.
+//! - `classic.rs` supports members that use the classic protocol.
+//! - `convert.rs` converts whole groups between the protocols.
+//! - `lives.rs` runs these steps, one change per group at a time.
 //!
-//! Invariant (`verify`): a partition has at most one holder.
+//! Invariant (checked by `verify`): a partition has at most one owner.
 
 pub(crate) mod assignor;
 mod classic;
@@ -41,40 +43,40 @@ use super::context::{Context, Timer};
 use member::{target_of, target_record};
 use record::{ConsumerRecord, EpochValue, RegexValue, TargetEpochValue, TopicsValue};
 
-/// The epoch in which a group begins: nothing is assigned in it.
+/// The initial epoch of a group. No partitions are assigned in it.
 pub(crate) const EPOCH_FIRST: i32 = 1;
 
-/// What has a deadline for one member.
+/// The timeouts that remove a member from the group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum MemberTimer {
-    /// It was not heard of.
+    /// The member has stopped sending heartbeats.
     Session,
-    /// It does not give up what it has to.
+    /// The member has not revoked its partitions in time.
     Rebalance,
-    /// It speaks the classic protocol and does not join again.
+    /// A classic member has not rejoined in time.
     Join,
-    /// It speaks the classic protocol and does not sync.
+    /// A classic member has not sent SyncGroup in time.
     Sync,
 }
 
 const MEMBER_TIMERS: [MemberTimer; 4] =
     [MemberTimer::Session, MemberTimer::Rebalance, MemberTimer::Join, MemberTimer::Sync];
 
-/// Where a group stands. Kafka's names.
+/// The state of a consumer group, with Kafka's names.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ConsumerState {
-    /// No members.
+    /// The group has no members.
     Empty,
-    /// The target is older than the group's epoch.
+    /// The target assignment is older than the group epoch.
     Assigning,
-    /// Members are on their way to the target.
+    /// Some members have not reached their target assignment.
     Reconciling,
-    /// All members have what the target gives them.
+    /// All members own exactly their target assignment.
     Stable,
 }
 
 impl ConsumerState {
-    /// Kafka's name.
+    /// Returns the state's name in the Kafka protocol.
     pub(crate) const fn name(self) -> &'static str {
         match self {
             Self::Empty => "Empty",
@@ -85,30 +87,30 @@ impl ConsumerState {
     }
 }
 
-/// See the file's head.
+/// The replayed state of one consumer group, and its members' timers.
 #[derive(Clone, Debug)]
 pub(crate) struct ConsumerGroup {
     pub epoch: i32,
-    /// Over the subscribed topics as the epoch saw them.
+    /// The hash of the subscribed topics' metadata as of the group epoch.
     pub hash: i64,
     pub target_epoch: i32,
-    /// When the target was made, ms since 1970; 0 for never.
+    /// When the target assignment was computed, in ms since the Unix epoch, or 0 if there is none.
     pub target_at: i64,
     pub members: BTreeMap<Arc<str>, ConsumerMember>,
     pub targets: BTreeMap<Arc<str>, Target>,
-    /// Member ids by instance ids.
+    /// Maps the instance id of each static member to its member id.
     pub statics: BTreeMap<String, Arc<str>>,
-    /// Topics by regular expression.
+    /// The topics that each subscribed regular expression matches.
     pub regexes: BTreeMap<String, BTreeSet<String>>,
     holders: BTreeMap<(Uuid, i32), Arc<str>>,
-    /// The log has a record of the topics seen, which newer brokers do not write.
+    /// Whether the log has a partition metadata record, which only older Kafka versions write.
     has_old_topics: bool,
 
-    // What follows is not in the log.
+    // The remaining fields are not persisted.
     timers: BTreeMap<(Arc<str>, MemberTimer), Mono>,
-    /// The last image whose topics are known not to have changed the hash.
+    /// The offset of the last image that is known to leave the topic hash unchanged.
     pub image_checked: Option<i64>,
-    /// When, and by which image, the expressions were resolved last.
+    /// The time and image offset at which the regular expressions were last resolved.
     pub regexes_resolved: Option<(Mono, i64)>,
 }
 
@@ -135,7 +137,8 @@ impl Default for ConsumerGroup {
 impl ConsumerGroup {
     // Replay.
 
-    /// Takes in a record of the group. The tombstone of its epoch is the caller's business.
+    /// Applies one of the group's records. The caller handles the epoch tombstone, which deletes
+    /// the group.
     pub(crate) fn replay(&mut self, record: &ConsumerRecord) {
         match record {
             ConsumerRecord::Epoch(Some(value)) => {
@@ -239,7 +242,7 @@ impl ConsumerGroup {
         }
     }
 
-    // What holds of the group.
+    // Queries.
 
     pub(crate) fn state(&self) -> ConsumerState {
         if self.members.is_empty() {
@@ -253,22 +256,22 @@ impl ConsumerGroup {
         }
     }
 
-    /// Who holds a partition, or has yet to give it up.
+    /// Returns the member that owns a partition, even if it is still revoking it.
     pub(crate) fn holder(&self, topic: Uuid, partition: i32) -> Option<&Arc<str>> {
         self.holders.get(&(topic, partition))
     }
 
-    /// The member that an instance id stands for.
+    /// Returns the static member with this instance id.
     pub(crate) fn static_member(&self, instance: &str) -> Option<&ConsumerMember> {
         self.members.get(self.statics.get(instance)?)
     }
 
-    /// Members that subscribe to an expression.
+    /// Returns the number of members that subscribe to a regular expression.
     pub(crate) fn regex_count(&self, regex: &str) -> usize {
         self.members.values().filter(|member| member.regex == regex).count()
     }
 
-    /// True if a member subscribes to a topic, by name or by an expression.
+    /// Whether any member subscribes to a topic, by name or by regular expression.
     pub(crate) fn subscribes_to(&self, topic: &str) -> bool {
         self.members.values().any(|member| {
             let resolved = self.regexes.get(&member.regex);
@@ -276,7 +279,8 @@ impl ConsumerGroup {
         })
     }
 
-    /// The names that a member subscribes to; an expression that is not resolved is none.
+    /// Returns the topic names that a member subscribes to. An unresolved regular expression adds
+    /// none.
     pub(crate) fn names_of<'a>(
         &'a self,
         member: &'a ConsumerMember,
@@ -286,13 +290,14 @@ impl ConsumerGroup {
         member.topics.iter().chain(by_regex).map(String::as_str)
     }
 
-    /// The topics that a member subscribes to and that exist.
+    /// Returns the ids of the existing topics that a member subscribes to.
     pub(crate) fn topics_of(&self, member: &ConsumerMember, image: &Image) -> BTreeSet<Uuid> {
         let names = self.names_of(member);
         names.filter_map(|name| image.topic(name)).map(|topic| topic.id).collect()
     }
 
-    /// A number that changes when the topics of these members come, go or grow; 0 without topics.
+    /// Hashes the members' subscribed topics. The hash changes when one is created, deleted or gets
+    /// more partitions, and is 0 if none exist.
     pub(crate) fn hash_over<'a>(
         &'a self,
         members: impl Iterator<Item = &'a ConsumerMember>,
@@ -304,7 +309,7 @@ impl ConsumerGroup {
 
     // Records.
 
-    /// The record of a new epoch.
+    /// Builds the record that sets the group epoch.
     pub(crate) fn epoch_record(epoch: i32, hash: i64) -> ConsumerRecord {
         ConsumerRecord::Epoch(Some(EpochValue { epoch, metadata_hash: hash }))
     }
@@ -314,9 +319,8 @@ impl ConsumerGroup {
         ConsumerRecord::TargetEpoch(Some(value))
     }
 
-    /// All there is of the group, for a log without history.
-    ///
-    /// A member that gave its instance id away comes before the one that has it now.
+    /// Returns the group's complete state as records, for a snapshot. A former holder of an
+    /// instance id is written before its current holder, so that replay ends with the current one.
     pub(crate) fn snapshot_records(&self) -> Vec<ConsumerRecord> {
         let has_instance = |member: &&ConsumerMember| {
             let instance = member.instance.as_ref();
@@ -342,12 +346,12 @@ impl ConsumerGroup {
         records
     }
 
-    /// Buries the record of topics seen, if there is one.
+    /// Returns the tombstone for the obsolete partition metadata record, if the log has one.
     pub(crate) fn old_topics_tombstone(&self) -> Option<ConsumerRecord> {
         self.has_old_topics.then_some(ConsumerRecord::Topics(None))
     }
 
-    /// Tombstones for all there is of the group, its epoch last.
+    /// Returns tombstones for all of the group's records, with the epoch record last.
     pub(crate) fn tombstones(&self) -> Vec<ConsumerRecord> {
         let each = |make: fn(String) -> ConsumerRecord| {
             let ids = self.members.keys();
@@ -365,14 +369,14 @@ impl ConsumerGroup {
         records
     }
 
-    // Time.
+    // Timers.
 
     /// The deadline of a member's timer.
     pub(crate) fn timer(&self, id: &Arc<str>, timer: MemberTimer) -> Option<Mono> {
         self.timers.get(&(Arc::clone(id), timer)).copied()
     }
 
-    /// Sets a member's timer, or takes it away.
+    /// Sets or cancels a member's timer.
     pub(crate) fn set_timer(
         &mut self,
         cx: &mut Context,
@@ -389,7 +393,7 @@ impl ConsumerGroup {
         }
     }
 
-    /// The timer has fired, so the deadlines do not have it any more.
+    /// Forgets a timer that has fired and is no longer in the deadline queue.
     pub(crate) fn forget_timer(&mut self, id: &Arc<str>, timer: MemberTimer) {
         self.timers.remove(&(Arc::clone(id), timer));
     }
@@ -406,7 +410,7 @@ impl ConsumerGroup {
         }
     }
 
-    /// Checks what must always hold; our own fault if it does not.
+    /// Checks the group's invariants. A violation is a bug and panics.
     pub(crate) fn verify(&self, name: &str) {
         let mut seen = BTreeMap::new();
         for (id, member) in &self.members {
@@ -431,8 +435,8 @@ fn partitions(held: &Held) -> impl Iterator<Item = (Uuid, i32)> {
     held.iter().flat_map(|(topic, partitions)| partitions.keys().map(|index| (*topic, *index)))
 }
 
-/// See [`ConsumerGroup::hash_over`]; names come in their order. FNV-1a over the names, ids and
-/// partition counts of those that exist.
+/// Computes the hash for [`ConsumerGroup::hash_over`]: FNV-1a over the name, id and partition count
+/// of each existing topic. The names must be sorted.
 pub(crate) fn topics_hash<'a>(names: impl Iterator<Item = &'a str>, image: &Image) -> i64 {
     let mut hasher = Fnv(0xcbf2_9ce4_8422_2325);
     let mut count = 0;

@@ -1,4 +1,4 @@
-//! What every part of a coordinator works with: configuration, time, timers, output.
+//! The state that all parts of a group coordinator share: configuration, time, timers and outputs.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,77 +17,77 @@ use super::record::GroupRecord;
 use super::request::GroupResponse;
 use super::then::Then;
 
-/// Names one append that a coordinator asked for.
+/// Identifies an append that the coordinator requested.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct AppendId(pub u64);
 
-/// What a coordinator wants done.
+/// An action that the coordinator's owner must perform.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Output {
-    /// Append records to the coordinator's partition, as one batch, in the order of the outputs.
-    /// What came of it is told with `on_committed` or `on_append_failed`.
+    /// Append records to the coordinator's partition as one batch, in output order. Report the
+    /// result with `on_committed` or `on_append_failed`.
     Append {
-        /// Names the append.
+        /// Identifies the append when its result is reported.
         id: AppendId,
-        /// At least one.
+        /// The records, of which there is at least one.
         records: Arc<[GroupRecord]>,
-        /// The producer, id and epoch, in whose transaction they are.
+        /// The producer id and epoch, if the records belong to a transaction.
         producer: Option<(i64, i16)>,
     },
-    /// Find out what a consumer group's expressions stand for, by [`resolve`](super::resolve). What
-    /// came of it is told with `on_resolved`; the group waits for it.
+    /// Resolve a consumer group's regular expressions with [`resolve`](super::resolve), and report
+    /// the result with `on_resolved`. The group waits until then.
     Resolve {
-        /// Its name.
+        /// The group id.
         group: Arc<str>,
-        /// What is to be found out.
+        /// The expressions and the topics to match them against.
         requested: Resolving,
     },
-    /// Answer an ask.
+    /// Send the response to a request.
     Reply {
-        /// The ask's.
+        /// The ticket that was passed in with the request.
         ticket: Ticket,
-        /// Its answer.
+        /// The response to send.
         response: GroupResponse,
     },
 }
 
-/// What has a deadline in a coordinator.
+/// A timer of the group coordinator.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Timer {
-    /// A group's join phase ends, ready or not.
+    /// A classic group's join phase times out.
     Join(Arc<str>),
-    /// Members that have not synced are given up.
+    /// Members that have not sent SyncGroup are removed.
     Sync(Arc<str>),
-    /// A member has not been heard of.
+    /// A classic member's session expires.
     Session(Arc<str>, MemberNumber),
-    /// A member id that was handed out has not been used.
+    /// A member id that was issued but never used to join expires.
     Pending(Arc<str>, Arc<str>),
-    /// Something is due for a member of a consumer group, by its id.
+    /// A timer of a consumer group member fires. The fields are group id, timer and member id.
     Member(Arc<str>, MemberTimer, Arc<str>),
-    /// Expired offsets are looked for.
+    /// The periodic check for expired offsets runs.
     Expiry,
 }
 
-/// An append that is under way.
+/// An append in flight.
 #[derive(Debug)]
 pub(super) struct Appending {
     pub records: Arc<[GroupRecord]>,
     pub then: Then,
 }
 
-/// See the file's head.
+/// The configuration, time, timers and pending outputs of a group coordinator.
 #[derive(Debug)]
 pub(crate) struct Context {
     pub config: GroupConfig,
-    /// The cluster's topics, and what is configured for groups.
+    /// The metadata image, which has the topics and the group configurations.
     pub image: Arc<Image>,
-    /// The time of the call.
+    /// The time of the current call into the coordinator.
     pub now: Now,
     pub timers: Deadlines<Timer>,
     pub outputs: Vec<Output>,
     pub appends: BTreeMap<AppendId, Appending>,
     next_append: u64,
-    /// Appends that failed.
+    /// The number of appends that have failed.
     pub appends_failed: u64,
     random: Random,
 }
@@ -107,17 +107,17 @@ impl Context {
         }
     }
 
-    /// Appends that were asked for; the next one gets this number.
+    /// Returns the number of appends requested so far, which is also the id of the next one.
     pub(super) const fn appends_begun(&self) -> u64 {
         self.next_append
     }
 
-    /// Asks for an append; `then` happens when it is decided.
+    /// Requests an append. `then` is handled when the append commits or fails.
     pub(super) fn append(&mut self, records: Vec<GroupRecord>, then: Then) {
         self.append_as(None, records, then);
     }
 
-    /// The same in the transaction of a producer.
+    /// Like `append`, but optionally within a producer's transaction.
     pub(super) fn append_as(
         &mut self,
         producer: Option<(i64, i16)>,
@@ -136,7 +136,7 @@ impl Context {
         self.outputs.push(Output::Reply { ticket, response });
     }
 
-    /// Moves the timer that `place` remembers to `at`, or takes it away.
+    /// Reschedules the timer whose deadline is stored in `place` to `at`, or cancels it.
     pub(super) fn set_timer(&mut self, place: &mut Option<Mono>, at: Option<Mono>, timer: Timer) {
         match (place.take(), at) {
             (Some(old), Some(new)) => {
@@ -150,17 +150,17 @@ impl Context {
         *place = at;
     }
 
-    /// This call's time plus `ms`; a negative time-out is none.
+    /// Returns the current time plus `ms`. A negative timeout counts as zero.
     pub(super) fn in_ms(&self, ms: i32) -> Mono {
         self.now.mono.plus_ms(u64::try_from(ms).unwrap_or(0))
     }
 
-    /// A new member id: the client's name (or a static member's instance id), a dash, a uuid.
+    /// Generates a member id from the client id or instance id, a dash and a UUID.
     pub(super) fn member_id(&mut self, name: &str) -> Arc<str> {
         Arc::from(format!("{name}-{}", self.uuid()))
     }
 
-    /// A random uuid as Java writes it.
+    /// Generates a random UUID in Java's text format.
     pub(super) fn uuid(&mut self) -> String {
         let id = self.random.uuid().0;
         let group = |shift: u32, digits: u32| (id >> shift) & ((1 << (4 * digits)) - 1);

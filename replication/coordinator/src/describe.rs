@@ -8,14 +8,14 @@ use millrace_net::messages::list_groups::ListedGroup;
 use super::group::{Group, GroupState};
 use super::request::refuse_consumer_describe;
 
-/// Kafka's name of the kind of group.
+/// The group type's name in the Kafka protocol.
 const TYPE: &str = "classic";
-/// From this version of DescribeGroups on an unknown group is an error.
+/// The first DescribeGroups version in which an unknown group is an error.
 const NOT_FOUND_FROM: i16 = 6;
 
 impl Group {
     pub(super) fn describe(&self) -> DescribedGroup {
-        // Between generations there is no protocol that all metadata would be of.
+        // During a rebalance, no protocol is selected for which all members have metadata.
         let protocol = match self.state() {
             GroupState::Stable => self.protocol_name.as_deref(),
             GroupState::Empty
@@ -40,7 +40,7 @@ impl Group {
         }
     }
 
-    /// The group's line of a listing, if the filters let it through.
+    /// Returns the group's ListGroups entry if it matches the filters.
     pub(super) fn list(&self, states: &[String], types: &[String]) -> Option<ListedGroup> {
         if let Some(consumer) = &self.consumer {
             return consumer.list(&self.name, states, types);
@@ -58,13 +58,13 @@ impl Group {
     }
 }
 
-/// What ConsumerGroupDescribe says of a group that it is not for.
+/// Returns the ConsumerGroupDescribe result for a group that is missing or not a consumer group.
 pub(super) fn describe_no_consumer(group_id: &str) -> ConsumerDescribedGroup {
     let words = format!("Group {group_id} is not a consumer group, or does not exist.");
     refuse_consumer_describe(group_id, ErrorCode::GroupIdNotFound, Some(words))
 }
 
-/// What is said of a group that does not exist, or is no classic one.
+/// Returns the DescribeGroups result for a group that is missing or not a classic group.
 pub(super) fn describe_unknown(group_id: &str, version: i16) -> DescribedGroup {
     let mut described = DescribedGroup {
         group_id: group_id.to_owned(),

@@ -1,10 +1,10 @@
-//! Groups of protocols that are not served here: what Apache Kafka, or a newer broker, wrote of them.
+//! Preserves groups of unsupported types that Apache Kafka or a newer broker wrote.
 //!
-//! Share groups (KIP-932) and streams groups (KIP-1071) live in the same partitions as the others. Their
-//! records are kept to the byte, in memory and in snapshots, and never written anew, so that the groups
-//! are as they were when Kafka serves the partition again. Meanwhile nobody may make another group of
-//! such a name, which would stop Kafka from loading the partition, and what it has committed does not
-//! expire. Requests hear what Kafka says of a group that is of another kind and has members.
+//! Share groups (KIP-932) and streams groups (KIP-1071) use the same partitions as other groups.
+//! Their records are kept byte for byte, in memory and in snapshots, and are never rewritten, so
+//! the groups are intact if Kafka serves the partition again. Until then their offsets do not
+//! expire, and no other group may use their names, because Kafka could then not load the partition.
+//! Requests get the errors that Kafka returns for a non-empty group of another type.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -16,22 +16,22 @@ use millrace_wire::{Reader, WireError};
 
 use super::request::{GroupRequest, GroupResponse, refuse_consumer_heartbeat};
 
-/// Types of keys that tell of share groups; all behind them, up to the last known, of streams groups.
+/// The record types of share groups, followed by the known record types of streams groups.
 const SHARE: std::ops::RangeInclusive<i16> = 10..=15;
 const STREAMS: std::ops::RangeInclusive<i16> = 17..=23;
 
 /// The records of one group, by key.
 type Records = BTreeMap<Box<[u8]>, Box<[u8]>>;
 
-/// All such groups of a coordinator, by name.
+/// All groups of unsupported types in one coordinator, by group id.
 #[derive(Debug, Default)]
 pub(super) struct Foreign {
     groups: BTreeMap<Arc<str>, Records>,
 }
 
 impl Foreign {
-    /// Takes in a record as it lies in the log; no value for a tombstone. Every kind of key names its
-    /// group first.
+    /// Applies a raw record. A value of `None` is a tombstone. Every key type starts with the group
+    /// id.
     pub(super) fn replay(&mut self, key: &[u8], value: Option<&[u8]>) -> Result<(), WireError> {
         let mut reader = Reader::new(key);
         reader.i16()?;
@@ -47,23 +47,24 @@ impl Foreign {
         Ok(())
     }
 
-    /// True for the name of such a group.
+    /// Whether a group of an unsupported type has this id.
     pub(super) fn contains(&self, group_id: &str) -> bool {
         self.groups.contains_key(group_id)
     }
 
-    /// The names.
+    /// Returns the group ids.
     pub(super) fn names(&self) -> impl Iterator<Item = &Arc<str>> {
         self.groups.keys()
     }
 
-    /// The name and the records of the first group behind `after`.
+    /// Returns the id and records of the first group that sorts after `after`.
     pub(super) fn next_after(&self, after: Option<&Arc<str>>) -> Option<(&Arc<str>, &Records)> {
         let behind = after.map_or(Bound::Unbounded, Bound::Excluded);
         self.groups.range::<Arc<str>, _>((behind, Bound::Unbounded)).next()
     }
 
-    /// What is answered to an ask for such a group; none if it goes its usual way.
+    /// Returns the error response for a request to such a group, or `None` if the request is
+    /// handled normally.
     pub(super) fn refuse(&self, request: &GroupRequest) -> Option<GroupResponse> {
         let name = request.group_id()?;
         let kind = Kind::of(self.groups.get(name)?);
@@ -96,7 +97,7 @@ impl Foreign {
         Some(request.refuse(error))
     }
 
-    /// The groups' lines of a listing, as far as the filters let them through.
+    /// Returns the ListGroups entries of the groups that match the filters.
     pub(super) fn list(&self, states: &[String], types: &[String]) -> Vec<ListedGroup> {
         let passes = |filter: &[String], value: &str| {
             filter.is_empty() || filter.iter().any(|it| it.eq_ignore_ascii_case(value))
@@ -114,15 +115,15 @@ impl Foreign {
     }
 }
 
-/// The state that such a group is told to be in: whether its members live, nobody looks.
+/// The state that is reported for these groups, since their members' liveness is not tracked.
 const STATE: &str = "Unknown";
 
-/// What a group is.
+/// The type of an unsupported group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Kind {
     Share,
     Streams,
-    /// Of a broker that is newer than this one.
+    /// A group type that a newer broker introduced.
     Newer,
 }
 
@@ -136,7 +137,7 @@ impl Kind {
         }
     }
 
-    /// Kafka's name, of the group's type and of its protocol alike.
+    /// Returns Kafka's name for both the group type and its protocol type.
     const fn name(self) -> &'static str {
         match self {
             Self::Share => "share",

@@ -1,20 +1,21 @@
-//! A classic group: its members, its state, and what both demand of each other.
+//! A classic group: its members, its state and their invariants.
 //!
 //! ```text
-//!            first join                    all joined, or time is up
-//!   Empty ───────────────▶ PreparingRebalance ──────────────▶ CompletingRebalance
-//!     ▲                      ▲   │                │   ▲                │
-//!     └── nobody joined ─────┼───┘                │   └── join, leave, ┤ the leader's
-//!                            │                    │       expiry       │ assignments are
-//!                            └──── join, leave, expiry ── Stable ◀─────┘ committed
+//! From                  To                    Event
+//! Empty                 PreparingRebalance    the first member joins
+//! PreparingRebalance    CompletingRebalance   all members joined, or the join phase timed out
+//! PreparingRebalance    Empty                 no member joined
+//! CompletingRebalance   Stable                the leader's assignments are committed
+//! CompletingRebalance   PreparingRebalance    a member joins, leaves or expires
+//! Stable                PreparingRebalance    a member joins, leaves or expires
 //! ```
 //!
-//! A group that is deleted (Kafka's `Dead`) is not in the coordinator's map any more. How a
-//! rebalance goes is in `rebalance.rs`, what each request does in the file of its name.
+//! A deleted group (Kafka's `Dead` state) is removed from the coordinator's map. `rebalance.rs`
+//! implements rebalancing, and `join.rs` and `sync.rs` handle the requests.
 //!
-//! Invariants (`verify`): only `Empty` has no members; a member waits for a join only while
-//! the group prepares, for a sync only while it completes; the leader is a member; generations
-//! never go back.
+//! Invariants (see `verify`): an `Empty` group has no members; a JoinGroup waits only in
+//! `PreparingRebalance` and a SyncGroup only in `CompletingRebalance`; the leader is a member;
+//! generations never decrease.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -32,21 +33,21 @@ use super::record::{GroupRecord, GroupValue};
 use super::request::{GroupResponse, refuse_join, refuse_sync};
 use super::subscription;
 
-/// Where a group stands. Kafka's names.
+/// The state of a classic group, with Kafka's names.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum GroupState {
-    /// No members; perhaps offsets.
+    /// The group has no members but may have committed offsets.
     Empty,
-    /// Members are to join again.
+    /// The group is waiting for its members to rejoin.
     PreparingRebalance,
-    /// A generation has begun; its leader's assignments are awaited.
+    /// A new generation has begun and is waiting for the leader's assignments.
     CompletingRebalance,
     /// All members have their assignments.
     Stable,
 }
 
 impl GroupState {
-    /// Kafka's name.
+    /// Returns the state's name in the Kafka protocol.
     pub(super) const fn name(self) -> &'static str {
         match self {
             Self::Empty => "Empty",
@@ -57,22 +58,22 @@ impl GroupState {
     }
 }
 
-/// A member id that was handed out and not yet used to join.
+/// A member id that has been issued but not yet used to join.
 #[derive(Debug, Default)]
 pub(super) struct PendingMember {
     pub deadline: Option<Mono>,
 }
 
-/// The first rebalance of an empty group, which waits for more members than the first.
+/// The delay of an empty group's first rebalance, which lets more members join.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct InitialDelay {
-    /// Somebody joined since the delay began.
+    /// Whether a member has joined since the delay was last started.
     pub joined: bool,
-    /// Time by which it can still be extended, ms.
+    /// The time by which the delay can still be extended, in ms.
     pub left_ms: u64,
 }
 
-/// See the file's head.
+/// One group: its classic membership or consumer group state, and its committed offsets.
 #[derive(Debug)]
 pub(super) struct Group {
     pub name: Arc<str>,
@@ -81,33 +82,35 @@ pub(super) struct Group {
     pub protocol_type: Option<String>,
     pub protocol_name: Option<String>,
     pub generation: i32,
-    /// The first append that may be this generation's. A group that was deleted and begins anew has the
-    /// numbers of generations once more, and appends of before may be under way.
+    /// The first append that can belong to the current generation. The generation number alone is
+    /// ambiguous: a recreated group reuses numbers while appends of the deleted group may be in
+    /// flight.
     pub first_append: AppendId,
     pub leader: Option<MemberNumber>,
-    /// It was loaded as a consumer group had left it, before any leader assigned.
+    /// Whether the group was loaded from a downgrade record, before any leader assigned partitions.
     pub is_loaded_unassigned: bool,
     pub members: BTreeMap<MemberNumber, Member>,
     by_id: BTreeMap<Arc<str>, MemberNumber>,
     by_instance: BTreeMap<Arc<str>, MemberNumber>,
     pub pending: BTreeMap<Arc<str>, PendingMember>,
-    /// Members that have joined the generation and not synced.
+    /// The members of the current generation that have not sent SyncGroup.
     pub pending_sync: BTreeSet<MemberNumber>,
-    /// How many members speak each protocol.
+    /// The number of members that support each protocol.
     protocol_counts: BTreeMap<String, usize>,
     next_number: MemberNumber,
     awaiting_join: usize,
     pub initial_delay: Option<InitialDelay>,
     pub join_deadline: Option<Mono>,
     pub sync_deadline: Option<Mono>,
-    /// Topics that members subscribe to; none if that cannot be known.
+    /// The topics that the members subscribe to, or `None` if that cannot be determined.
     pub subscribed: Option<BTreeSet<String>>,
     pub offsets: Offsets,
-    /// Set for a group of the consumer protocol; all that is classic is blank then.
+    /// The consumer group state, if the group uses that protocol. The classic fields are then
+    /// empty.
     pub consumer: Option<Box<ConsumerGroup>>,
-    /// What waits for its turn.
+    /// The group's queue of pending work.
     pub line: Line,
-    /// The value of its last record in the log, as a classic group.
+    /// The value of the group's last committed classic group record.
     pub logged: Option<Box<[u8]>>,
 }
 
@@ -142,7 +145,7 @@ impl Group {
         }
     }
 
-    /// Forgets all that is classic. Timers are the caller's.
+    /// Resets all classic group state. The caller must cancel the timers.
     pub(super) fn blank(&mut self, since: WallMs) {
         let blank = Self::new(Arc::clone(&self.name), since);
         let before = std::mem::replace(self, blank);
@@ -152,13 +155,13 @@ impl Group {
         self.logged = before.logged;
     }
 
-    /// True without members of either kind.
+    /// Whether the group has no members of either protocol.
     pub(super) fn has_no_members(&self) -> bool {
         let consumer = self.consumer.as_ref();
         self.state == GroupState::Empty && consumer.is_none_or(|it| it.members.is_empty())
     }
 
-    /// Takes in what the log says of the group; offsets stay.
+    /// Replaces the classic group state with that of a record, and keeps the offsets.
     pub(super) fn load(&mut self, value: &GroupValue) {
         self.blank(WallMs(value.current_state_timestamp));
         self.generation = value.generation;
@@ -186,12 +189,12 @@ impl Group {
         self.state_since = now;
     }
 
-    /// True if nothing would be lost with it.
+    /// Whether the group has no state at all and can be dropped.
     pub(super) fn is_vacant(&self) -> bool {
         self.is_blank() && self.offsets.is_empty() && self.line.is_idle() && self.logged.is_none()
     }
 
-    /// True if it has no members and has had none, of either kind.
+    /// Whether the group has never had members of either protocol.
     pub(super) fn is_blank(&self) -> bool {
         self.state == GroupState::Empty
             && self.generation == 0
@@ -209,7 +212,7 @@ impl Group {
         self.by_instance.get(instance).copied()
     }
 
-    /// The member that a request speaks for, or why it cannot.
+    /// Validates a request's member id and instance id, and returns the member.
     pub(super) fn check_member(
         &self,
         member_id: &str,
@@ -224,7 +227,7 @@ impl Group {
         self.number_of(member_id).ok_or(ErrorCode::UnknownMemberId)
     }
 
-    /// Takes a member in. The first one leads.
+    /// Adds a member. The first member becomes the leader.
     pub(super) fn insert(&mut self, member: Member) -> MemberNumber {
         let number = self.next_number;
         self.next_number += 1;
@@ -238,7 +241,8 @@ impl Group {
         number
     }
 
-    /// Lets a member go; what it waits for is answered. Another one leads if it led.
+    /// Removes a member and fails its pending requests. If it was the leader, another member takes
+    /// over.
     pub(super) fn remove(&mut self, cx: &mut Context, number: MemberNumber) {
         self.refuse_waiting(cx, number, ErrorCode::UnknownMemberId);
         self.set_session(cx, number, None);
@@ -254,7 +258,8 @@ impl Group {
         }
     }
 
-    /// A static member returns under a new id: its number, its place and its assignment stay.
+    /// Gives a returning static member a new member id. It keeps its number, position and
+    /// assignment.
     pub(super) fn rename(&mut self, cx: &mut Context, number: MemberNumber, new_id: &Arc<str>) {
         self.refuse_waiting(cx, number, ErrorCode::FencedInstanceId);
         let Some(member) = self.members.get_mut(&number) else { return };
@@ -263,7 +268,7 @@ impl Group {
         self.by_id.insert(Arc::clone(new_id), number);
     }
 
-    /// Changes a member's protocols and time-outs.
+    /// Changes a member's protocols and timeouts.
     pub(super) fn update(&mut self, number: MemberNumber, change: impl FnOnce(&mut Member)) {
         let Some(mut member) = self.members.remove(&number) else { return };
         self.uncount_protocols(&member);
@@ -272,7 +277,7 @@ impl Group {
         self.members.insert(number, member);
     }
 
-    /// Hands out a member id that is to be used soon.
+    /// Records a newly issued member id, which must be used to join within the timeout.
     pub(super) fn expect_member(&mut self, cx: &mut Context, id: &Arc<str>, timeout_ms: i32) {
         let place = self.pending.entry(Arc::clone(id)).or_default();
         let timer = Timer::Pending(Arc::clone(&self.name), Arc::clone(id));
@@ -280,7 +285,7 @@ impl Group {
         cx.set_timer(&mut place.deadline, Some(at), timer);
     }
 
-    /// Forgets a member id that was handed out. True if it was one.
+    /// Removes a pending member id. Returns whether the id was pending.
     pub(super) fn forget_pending(&mut self, cx: &mut Context, id: &str) -> bool {
         let Some((id, mut pending)) = self.pending.remove_entry(id) else { return false };
         let timer = Timer::Pending(Arc::clone(&self.name), id);
@@ -288,23 +293,24 @@ impl Group {
         true
     }
 
-    // Time.
+    // Timers.
 
-    /// Sets when a member is taken for dead.
+    /// Sets or cancels the expiry of a member's session.
     fn set_session(&mut self, cx: &mut Context, number: MemberNumber, at: Option<Mono>) {
         let Some(member) = self.members.get_mut(&number) else { return };
         let timer = Timer::Session(Arc::clone(&self.name), number);
         cx.set_timer(&mut member.deadline, at, timer);
     }
 
-    /// A member gave a sign of life.
+    /// Restarts a member's session timeout.
     pub(super) fn renew_session(&mut self, cx: &mut Context, number: MemberNumber) {
         let Some(member) = self.members.get(&number) else { return };
         let at = cx.in_ms(member.session_timeout_ms);
         self.set_session(cx, number, Some(at));
     }
 
-    /// A member's first join waits: it is kept for a long time without a sign of life.
+    /// Starts a session of `ms` for a new member, which cannot heartbeat while its first join is
+    /// pending.
     pub(super) fn begin_session(&mut self, cx: &mut Context, number: MemberNumber, ms: u64) {
         let at = cx.now.mono.plus_ms(ms);
         self.set_session(cx, number, Some(at));
@@ -320,7 +326,7 @@ impl Group {
         cx.set_timer(&mut self.sync_deadline, at, timer);
     }
 
-    /// Takes all timers of the classic part away.
+    /// Cancels all classic group timers.
     pub(super) fn cancel_timers(&mut self, cx: &mut Context) {
         self.set_join_deadline(cx, None);
         self.set_sync_deadline(cx, None);
@@ -334,14 +340,15 @@ impl Group {
         }
     }
 
-    /// The longest rebalance time-out of its members, ms.
+    /// Returns the longest rebalance timeout of the members, in ms.
     pub(super) fn rebalance_timeout_ms(&self) -> i32 {
         self.members.values().map(|member| member.rebalance_timeout_ms).max().unwrap_or(0)
     }
 
-    // What members wait for.
+    // Pending requests.
 
-    /// A member's join waits for the others; one of its own that waited before is answered.
+    /// Parks a member's JoinGroup until the join phase ends. Any earlier pending request of the
+    /// member fails.
     pub(super) fn await_join(
         &mut self,
         cx: &mut Context,
@@ -355,7 +362,7 @@ impl Group {
         }
     }
 
-    /// Takes a member's waiting join, to answer it.
+    /// Removes a member's pending JoinGroup and returns its ticket.
     pub(super) fn take_join(
         &mut self,
         number: MemberNumber,
@@ -365,12 +372,12 @@ impl Group {
         Some(ticket)
     }
 
-    /// Members whose join waits.
+    /// Returns the number of members with a pending JoinGroup.
     pub(super) const fn awaiting_join(&self) -> usize {
         self.awaiting_join
     }
 
-    /// Answers what a member waits for with an error.
+    /// Fails a member's pending JoinGroup or SyncGroup with `error`.
     pub(super) fn refuse_waiting(
         &mut self,
         cx: &mut Context,
@@ -388,7 +395,7 @@ impl Group {
         }
     }
 
-    /// Answers what all members wait for with an error.
+    /// Fails the pending requests of all members with `error`.
     pub(super) fn refuse_all_waiting(&mut self, cx: &mut Context, error: ErrorCode) {
         let numbers: Vec<MemberNumber> = self.members.keys().copied().collect();
         for number in numbers {
@@ -419,7 +426,7 @@ impl Group {
         self.protocol_counts.get(protocol).is_some_and(|count| *count == self.members.len())
     }
 
-    /// True if a member with these protocols can be in the group.
+    /// Whether a member with these protocols is compatible with the group.
     pub(super) fn supports(
         &self,
         protocol_type: &str,
@@ -432,8 +439,8 @@ impl Group {
             && protocols.iter().any(|protocol| self.is_spoken_by_all(&protocol.name))
     }
 
-    /// The protocol with the most votes: each member votes for its favourite among those that
-    /// all speak. Equal votes: the first by name, so that the choice can be repeated.
+    /// Selects the protocol with the most votes. Each member votes for its most preferred protocol
+    /// that all members support. Ties go to the first name, so that the result is deterministic.
     pub(super) fn select_protocol(&self) -> Option<String> {
         let mut votes: BTreeMap<&str, usize> = BTreeMap::new();
         for member in self.members.values() {
@@ -446,7 +453,7 @@ impl Group {
         votes.into_iter().find(|(_, count)| *count == most).map(|(name, _)| name.to_owned())
     }
 
-    /// Finds out what members subscribe to, for as long as this generation lasts.
+    /// Computes the members' subscribed topics, which stay fixed for the generation.
     pub(super) fn note_subscriptions(&mut self) {
         self.subscribed = self.subscriptions();
     }
@@ -463,9 +470,9 @@ impl Group {
         Some(topics)
     }
 
-    // The log.
+    // Records.
 
-    /// The group as the log shall have it; `assignments` replace what members have.
+    /// Builds the group's record. If `assignments` is given, it replaces the members' assignments.
     pub(super) fn record(
         &self,
         assignments: Option<&BTreeMap<MemberNumber, Bytes>>,
@@ -490,7 +497,7 @@ impl Group {
         GroupRecord::Group(self.name.to_string(), Some(value))
     }
 
-    /// Checks what must always hold; our own fault if it does not.
+    /// Checks the group's invariants. A violation is a bug and panics.
     pub(super) fn verify(&self) {
         let name = &self.name;
         if let Some(consumer) = &self.consumer {
@@ -523,7 +530,7 @@ impl Group {
     }
 }
 
-/// Protocols without those named before: a member that names one twice speaks it once.
+/// Removes duplicate protocol names, so that a member counts once for each protocol.
 fn distinct(protocols: &[(String, Bytes)]) -> impl Iterator<Item = &(String, Bytes)> {
     protocols.iter().enumerate().filter_map(|(index, protocol)| {
         let before = &protocols[..index];

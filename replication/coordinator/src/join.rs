@@ -1,7 +1,7 @@
-//! JoinGroup: how a member enters a classic group, or says that it goes on.
+//! JoinGroup: adds a member to a classic group, or lets it rejoin.
 //!
-//! Source: KIP-62 (time-outs), KIP-345 (static members), KIP-389 (group size), KIP-394 (the
-//! member-id-required step), KIP-814 (a static leader that skips assigning).
+//! Source: KIP-62 (timeouts), KIP-345 (static members), KIP-389 (group size), KIP-394 (the
+//! member-id-required step), KIP-814 (a static leader that skips assignment).
 
 use std::sync::Arc;
 
@@ -16,13 +16,13 @@ use super::member::{Member, MemberNumber};
 use super::request::{GroupResponse, Requester, refuse_join};
 use super::then::Then;
 
-/// From this version on a dynamic member gets its id before it joins.
+/// The first JoinGroup version in which a dynamic member must get its id before it joins.
 pub(super) const MEMBER_ID_REQUIRED_FROM: i16 = 4;
-/// From this version on a static leader can be told not to assign anew.
+/// The first JoinGroup version in which a static leader can be asked to skip the assignment.
 const SKIP_ASSIGNMENT_FROM: i16 = 9;
 
 impl Group {
-    /// Answers now, or when the others have joined.
+    /// Handles a JoinGroup request. The response is sent now, or when the join phase ends.
     pub(super) fn join(
         &mut self,
         cx: &mut Context,
@@ -89,7 +89,7 @@ impl Group {
         }
     }
 
-    /// Takes a new member in; the group rebalances.
+    /// Adds a new member and starts a rebalance.
     fn admit(
         &mut self,
         cx: &mut Context,
@@ -109,8 +109,8 @@ impl Group {
         self.maybe_prepare_rebalance(cx);
     }
 
-    /// A member joins again: because it was told to, because its protocols changed, or because
-    /// the answer to its last join was lost.
+    /// Handles a known member that rejoins because of a rebalance, changed protocols or a lost
+    /// response.
     fn rejoin(
         &mut self,
         cx: &mut Context,
@@ -122,7 +122,8 @@ impl Group {
         let goes_on = match self.state() {
             GroupState::Empty | GroupState::PreparingRebalance => false,
             GroupState::CompletingRebalance => is_same,
-            // A leader that joins again wants a rebalance: what it assigns may have changed.
+            // A rejoining leader triggers a rebalance, because its assignment inputs may have
+            // changed.
             GroupState::Stable => is_same && self.leader != Some(number),
         };
         if goes_on {
@@ -135,7 +136,7 @@ impl Group {
         self.maybe_prepare_rebalance(cx);
     }
 
-    /// A static member is back under a new id; whoever holds the old one is fenced.
+    /// Handles a static member that returns under a new member id, and fences the old id.
     fn replace(
         &mut self,
         cx: &mut Context,
@@ -164,7 +165,8 @@ impl Group {
         let response = if requester.version >= SKIP_ASSIGNMENT_FROM {
             JoinGroupResponse { skip_assignment: leads, ..self.joined(number) }
         } else {
-            // An old client that leads would assign; it is told that its old self does.
+            // An old client would reassign if it were the leader, so name its previous id as the
+            // leader.
             JoinGroupResponse {
                 leader: leader_before.unwrap_or_default(),
                 members: Vec::new(),

@@ -1,27 +1,27 @@
-//! The group coordinator of one partition of `__consumer_offsets`: groups, classic and of the
-//! consumer protocol (KIP-848), and their committed offsets, as a state machine without clock,
-//! files or sockets.
+//! The group coordinator for one partition of `__consumer_offsets`, as a state machine without a
+//! clock, files or sockets. It manages classic groups, consumer groups (KIP-848) and their
+//! committed offsets.
 //!
 //! ```text
-//!             ask                     Append ──▶ the caller's log ──┐
-//!   caller ─────────▶ GroupCoordinator                              │
-//!             Reply ◀─┘     ▲                                       │
-//!                           └── on_committed / on_append_failed ◀───┘
+//!            request                   Append ──▶ the caller's log ──┐
+//!   caller ─────────▶ GroupCoordinator                               │
+//!             Reply ◀─┘     ▲                                        │
+//!                           └── on_committed / on_append_failed ◀────┘
 //! ```
 //!
-//! - An ask is answered now, or when members have joined, or when its records are committed.
-//! - Offsets change by replaying their records, live as on load. A classic group's rebalance
-//!   lives in memory, ahead of the log, as in Kafka: the log has the last stable generation, and
-//!   members of one that was lost join again.
-//! - Until [`GroupCoordinator::loaded`] every ask is told to come back.
-//! - A consumer group is its records, live as on load: see `consumer.rs`.
-//! - Appends are decided in the order in which they were asked for: they go into one log.
+//! - A response is sent immediately, when the join phase ends, or when the request's records are
+//!   committed.
+//! - Offsets and consumer groups (`consumer.rs`) change only by replaying records, both while
+//!   loading and at run time.
+//! - A classic group rebalances in memory, ahead of the log, as in Kafka. The log has the last
+//!   stable generation, and the members of a lost generation rejoin.
+//! - Until [`GroupCoordinator::loaded`] is called, every request gets a retriable error.
+//! - Appends commit or fail in the order in which they were requested, because they go to one log.
+//! - Offsets committed in a transaction take effect when its marker is in the log (`undecided.rs`).
 //!
-//! - What producers commit in transactions counts when their markers are in the log: see `undecided.rs`.
-//!
-//! Not here: which partition a group belongs to beyond [`partition_of`], and who may commit in a transaction.
-//! Imports the wire's messages, the cluster's image and, for snapshots, the batches of a log; no part
-//! of the broker.
+//! The caller routes groups to partitions with [`partition_of`] and verifies that a producer may
+//! commit in a transaction. This crate depends on the protocol messages, the metadata image and,
+//! for snapshots, the batch format, but not on the broker.
 
 #![forbid(unsafe_code)]
 
@@ -85,34 +85,37 @@ use request::{leave_response, refuse_join};
 use then::{Then, append_error};
 use undecided::Undecided;
 
-/// The partition of `__consumer_offsets` that coordinates a group: the absolute value of Java's
-/// hash of its name, modulo the partitions. Every Kafka broker computes the same.
+/// Returns the partition of `__consumer_offsets` that coordinates a group.
+///
+/// As in Kafka, it is the absolute value of the group id's Java hash code, modulo the partition
+/// count.
 pub fn partition_of(group_id: &str, partitions: i32) -> i32 {
     let hash = group_id
         .encode_utf16()
         .fold(0_i32, |hash, unit| hash.wrapping_mul(31).wrapping_add(i32::from(unit)));
-    // Kafka's abs: the smallest integer, which has no positive twin, becomes 0.
+    // Kafka's `abs` maps `i32::MIN`, which has no positive counterpart, to 0.
     hash.checked_abs().unwrap_or(0) % partitions.max(1)
 }
 
-/// See the file's head.
+/// The groups and offsets of one `__consumer_offsets` partition. The crate documentation describes
+/// how to drive it.
 #[derive(Debug)]
 pub struct GroupCoordinator {
     groups: BTreeMap<Arc<str>, Group>,
     cx: Context,
     is_loaded: bool,
-    /// Topics that were deleted while it was loading.
+    /// The topics that were deleted while the partition was loading.
     deleted_early: Vec<(String, Uuid)>,
-    /// What is to delete something of a group that is being deleted: it waits until that is decided.
+    /// The delete requests that wait for an in-flight deletion of the same group to commit or fail.
     behind_deletions: Vec<(Ticket, GroupRequest)>,
-    /// Groups of protocols that are not served.
+    /// The groups of unsupported types.
     foreign: Foreign,
-    /// What was committed in transactions that are open.
+    /// The offsets that were committed in open transactions.
     undecided: Undecided,
 }
 
 impl GroupCoordinator {
-    /// A coordinator that has not loaded its partition. `seed` decides all member ids.
+    /// Creates a coordinator that has not loaded its partition. `seed` determines all member ids.
     pub fn new(config: GroupConfig, seed: u64) -> Self {
         Self {
             groups: BTreeMap::new(),
@@ -125,28 +128,29 @@ impl GroupCoordinator {
         }
     }
 
-    /// Works by another configuration from here on. What was decided by the old one stands until it
-    /// is decided again: a member's session until its next heartbeat.
+    /// Replaces the configuration. Running timers are not adjusted: for example, a member's session
+    /// keeps its deadline until its next heartbeat.
     pub fn set_config(&mut self, config: GroupConfig) {
         self.cx.config = config;
     }
 
-    /// Works by a new image of the cluster from here on.
+    /// Replaces the metadata image.
     pub fn set_image(&mut self, image: Arc<Image>) {
         self.cx.image = image;
     }
 
-    /// Takes in a record of the partition, in the order of the log, before [`Self::loaded`].
+    /// Applies a record while loading. Records must be passed in log order, before
+    /// [`Self::loaded`].
     pub fn replay(&mut self, record: &GroupRecord) {
         assert!(!self.is_loaded, "replay is for loading; what is appended replays itself");
         self.apply(record);
     }
 
-    /// Takes in a record as it lies in the log; as [`Self::replay`]. One of a kind that is not
-    /// served here is kept as it is.
+    /// Like [`Self::replay`], but takes the encoded record. A record of an unsupported type is kept
+    /// verbatim.
     pub fn replay_bytes(&mut self, key: &[u8], value: Option<&[u8]>) -> Result<(), WireError> {
         assert!(!self.is_loaded, "replay is for loading; what is appended replays itself");
-        // Nearly all are committed offsets: these are taken in without copying their keys.
+        // Nearly all records are offset commits, so they are applied without copying their keys.
         if let Some(key) = OffsetKeyRef::decode(key)? {
             let value = value.map(decode_offset).transpose()?;
             self.supersede(key);
@@ -163,7 +167,7 @@ impl GroupCoordinator {
         Ok(())
     }
 
-    /// Takes in a record of an open transaction as it lies in the log; as [`Self::replay`].
+    /// Like [`Self::replay`], but takes an encoded record that belongs to an open transaction.
     pub fn replay_undecided(
         &mut self,
         producer_id: i64,
@@ -178,14 +182,16 @@ impl GroupCoordinator {
         Ok(())
     }
 
-    /// An offset is in the log, and in a transaction: it is under way until that has ended.
+    /// Stores a transactional offset from the log. It counts as in flight until the transaction
+    /// ends.
     fn hold(&mut self, producer_id: i64, key: &OffsetKey, value: OffsetValue) {
         if self.undecided.add(producer_id, key, value) {
             self.let_go(key, 1);
         }
     }
 
-    /// So many commits for a partition count, or never will.
+    /// Marks `count` in-flight commits for a partition as finished, whether or not they took
+    /// effect.
     fn let_go(&mut self, key: &OffsetKey, count: usize) {
         if let Some(group) = self.groups.get_mut(key.group.as_str()) {
             for _ in 0..count {
@@ -194,8 +200,8 @@ impl GroupCoordinator {
         }
     }
 
-    /// A marker of a producer is in the partition's log: what it committed in its transaction counts, or
-    /// never will. While loading, in the order of the log.
+    /// Applies or discards a producer's transactional offsets once its marker is in the log. While
+    /// loading, call it in log order.
     pub fn on_transaction_ended(&mut self, now: Now, producer_id: i64, is_committed: bool) {
         self.cx.now = now;
         for (key, value, older) in self.undecided.end(producer_id, is_committed) {
@@ -256,8 +262,8 @@ impl GroupCoordinator {
         self.group_mut(name).consumer.get_or_insert_default().replay(record);
     }
 
-    /// The whole partition is replayed: asks are taken from here on. Members that the log knows
-    /// have their session's time to show themselves.
+    /// Finishes loading and starts accepting requests. Members from the log get a full session
+    /// timeout to reconnect.
     pub fn loaded(&mut self, now: Now) {
         self.cx.now = now;
         self.is_loaded = true;
@@ -285,27 +291,27 @@ impl GroupCoordinator {
         self.is_loaded
     }
 
-    /// Groups that the coordinator knows.
+    /// Returns the number of groups, excluding those of unsupported types.
     pub fn group_count(&self) -> usize {
         self.groups.len()
     }
 
-    /// Names of groups whose protocols are not served here; their records are kept.
+    /// Returns the ids of groups of unsupported types, whose records are preserved.
     pub fn foreign_groups(&self) -> impl Iterator<Item = &Arc<str>> {
         self.foreign.names()
     }
 
-    /// What is to be done since the last call, in order.
+    /// Returns and clears the pending outputs, in order.
     pub fn take_outputs(&mut self) -> Vec<Output> {
         std::mem::take(&mut self.cx.outputs)
     }
 
-    /// When [`Self::on_timer`] wants to be called.
+    /// Returns when [`Self::on_timer`] must be called next.
     pub fn next_deadline(&self) -> Option<Mono> {
         self.cx.timers.next()
     }
 
-    /// Takes up an ask; the answer comes as an output, now or later, exactly once.
+    /// Handles a request. Exactly one [`Output::Reply`] follows, now or later.
     pub fn on_request(&mut self, now: Now, ticket: Ticket, request: GroupRequest) {
         self.cx.now = now;
         if let Err(error) = self.check(&request) {
@@ -323,7 +329,8 @@ impl GroupCoordinator {
         let deletes =
             matches!(request, GroupRequest::Delete { .. } | GroupRequest::DeleteOffsets(_));
         if deletes && request.group_id().is_some_and(|name| self.deleting(name).next().is_some()) {
-            // That there is nothing left is not true yet: look-ups find it, and a crash brings it back.
+            // It is too early to report the group as gone: fetches still see it, and a crash
+            // restores it.
             self.behind_deletions.push((ticket, request));
         } else if request.is_ordered() {
             self.in_line(ticket, request);
@@ -332,14 +339,14 @@ impl GroupCoordinator {
         }
     }
 
-    /// The deletion of a group is decided: what waited for one is taken up, or waits for another one.
+    /// Retries the requests that waited for a group deletion, after it has committed or failed.
     fn take_up_behind_deletions(&mut self) {
         for (ticket, request) in std::mem::take(&mut self.behind_deletions) {
             self.take_up(ticket, request);
         }
     }
 
-    /// The offsets of groups of a name whose tombstones are not in the log yet.
+    /// Returns the offsets of deleted groups with this id whose tombstones are still in flight.
     fn deleting(&self, group_id: &str) -> impl Iterator<Item = &Offsets> {
         self.cx.appends.values().filter_map(move |append| {
             let Then::DeleteGroup { group, .. } = &append.then else { return None };
@@ -347,7 +354,7 @@ impl GroupCoordinator {
         })
     }
 
-    /// Takes up an ask whose turn it is.
+    /// Executes a request that does not have to wait in the group's queue any longer.
     fn run_request(&mut self, ticket: Ticket, query: GroupRequest) {
         let consumer = query.group_id().and_then(|name| self.groups.get(name));
         let consumer = consumer.filter(|it| it.consumer.is_some());
@@ -434,7 +441,7 @@ impl GroupCoordinator {
         self.cx.reply(ticket, GroupResponse::Fetched(response));
     }
 
-    /// SyncGroup, Heartbeat and LeaveGroup of a group that is classic, or does not exist.
+    /// Handles SyncGroup, Heartbeat and LeaveGroup for a classic or unknown group.
     fn request_classic(&mut self, ticket: Ticket, query: GroupRequest) {
         let Some(group) = query.group_id().and_then(|name| self.groups.get_mut(name)) else {
             let reply = if let GroupRequest::Leave(request) = &query {
@@ -469,7 +476,8 @@ impl GroupCoordinator {
         }
     }
 
-    /// - `unknown`: whether a group that does not exist may come to be by this.
+    /// Handles an offset commit. `unknown` is `Ok` if the commit may create the group, and
+    /// otherwise holds the error for a missing group.
     fn commit(
         &mut self,
         ticket: Ticket,
@@ -498,7 +506,7 @@ impl GroupCoordinator {
         }
     }
 
-    /// What holds for every ask of its kind, whatever the group.
+    /// Performs the checks that do not depend on the group's state.
     fn check(&self, query: &GroupRequest) -> Result<(), ErrorCode> {
         let needs_name = match query {
             GroupRequest::Join(..)
@@ -507,14 +515,14 @@ impl GroupCoordinator {
             | GroupRequest::Leave(_)
             | GroupRequest::DeleteOffsets(_)
             | GroupRequest::CommitInTransaction { .. } => true,
-            // Consumers without a group have always committed under the empty name.
+            // Consumers without a group commit under the empty group id.
             GroupRequest::Commit(..)
             | GroupRequest::Fetch(_)
             | GroupRequest::FetchStable(_)
             | GroupRequest::Describe { .. }
             | GroupRequest::Delete { .. }
             | GroupRequest::List { .. }
-            // These two have words of their own for it.
+            // These two requests have their own error messages for an empty id.
             | GroupRequest::ConsumerHeartbeat(..)
             | GroupRequest::ConsumerDescribe { .. } => false,
         };
@@ -566,8 +574,8 @@ impl GroupCoordinator {
         }
     }
 
-    /// What a group has committed. One that is being deleted has it until its tombstones are in the log;
-    /// a commit that was on its way when the deletion began comes before them.
+    /// Returns a group's committed offsets. A group that is being deleted keeps them until its
+    /// tombstones are committed, including commits that were in flight when the deletion began.
     fn committed_offsets(&self, group_id: &str) -> Option<Cow<'_, Offsets>> {
         let known = self.groups.get(group_id).map(|group| &group.offsets);
         match (known, self.deleting(group_id).next()) {
@@ -581,7 +589,7 @@ impl GroupCoordinator {
         }
     }
 
-    /// Lets an empty group go; its tombstones follow.
+    /// Removes an empty classic group from memory and appends its tombstones.
     fn delete_empty(&mut self, group_id: &str, ticket: Option<Ticket>) {
         let Some(mut group) = self.groups.remove(group_id) else { return };
         group.pending.clear();
@@ -589,11 +597,11 @@ impl GroupCoordinator {
         self.cx.append(records, Then::DeleteGroup { ticket, group: Box::new(group) });
     }
 
-    /// Topics are deleted: what groups have committed for them goes.
+    /// Deletes all groups' offsets for deleted topics.
     ///
-    /// While the partition is loading, nothing may be appended to it: the offsets of a topic are not all
-    /// known, and whoever loads takes the place of an append for the one up to which it has read, and
-    /// passes over all between. So it waits until all is loaded.
+    /// While the partition is loading, the deletion is deferred. Not all offsets are known yet, and
+    /// the loader would take the position of an append as its own read position and skip the
+    /// records in between.
     pub fn on_topics_deleted(&mut self, now: Now, topics: &[(&str, Uuid)]) {
         if !self.is_loaded {
             let topics = topics.iter().map(|(name, id)| ((*name).to_owned(), *id));
@@ -610,8 +618,8 @@ impl GroupCoordinator {
         }
     }
 
-    /// The records of an append are committed. Appends are decided in their order. Returns how many
-    /// they were.
+    /// Reports that an append is committed, and returns its record count. Results must be reported
+    /// in append order.
     pub fn on_committed(&mut self, now: Now, id: AppendId) -> usize {
         self.cx.now = now;
         let Some(Appending { records, then }) = self.cx.appends.remove(&id) else { return 0 };
@@ -626,7 +634,7 @@ impl GroupCoordinator {
                     self.end_commit(key, value.as_ref());
                     self.replay_offset(key, value.as_ref());
                 }
-                // It tells of a state that memory has had, or has left, already.
+                // The in-memory group is already at or beyond the state in this record.
                 (GroupRecord::Group(name, _), _) => {
                     if let Some(group) = self.groups.get_mut(name.as_str()) {
                         group.logged = logged(record);
@@ -664,9 +672,9 @@ impl GroupCoordinator {
         count
     }
 
-    /// The records of an append are not in the log and will never be.
+    /// Reports that an append has failed and its records will never be in the log.
     ///
-    /// - `error`: what the log said, as a produce request would hear it.
+    /// `error` is the log's error, as a Produce request would get it.
     pub fn on_append_failed(&mut self, now: Now, id: AppendId, error: ErrorCode) {
         self.cx.now = now;
         let error = append_error(error);
@@ -707,7 +715,7 @@ impl GroupCoordinator {
                 }
             }
             Then::Consumer { group, outcome } => self.on_consumer_failed(&group, *outcome, error),
-            // The member has its new id in memory only; it joins again and finds itself.
+            // The new member id exists only in memory, where the member finds it when it rejoins.
             Then::StaticJoin { ticket, mut response } => {
                 response = refuse_join(&response.member_id, error);
                 self.cx.reply(ticket, GroupResponse::Joined(response));
@@ -715,8 +723,9 @@ impl GroupCoordinator {
         }
     }
 
-    /// A group that was to be deleted stays. One of its name that has begun meanwhile goes on as it is
-    /// if it has members, and otherwise as the old one.
+    /// Restores a group whose deletion failed. If a group with the same id was created in the
+    /// meantime and has members, it keeps its own membership. Otherwise it continues as the old
+    /// group.
     fn put_back(&mut self, mut group: Group) {
         match self.groups.entry(Arc::clone(&group.name)) {
             Entry::Vacant(place) => {
@@ -727,7 +736,8 @@ impl GroupCoordinator {
                 if begun.is_blank() {
                     std::mem::swap(begun, &mut group);
                     std::mem::swap(&mut begun.line, &mut group.line);
-                    // Those begun since are the newer ones.
+                    // Offsets that were committed since the deletion began are newer and take
+                    // precedence.
                     std::mem::swap(&mut begun.offsets, &mut group.offsets);
                 }
                 begun.offsets.take_missing(group.offsets);
@@ -736,7 +746,7 @@ impl GroupCoordinator {
         }
     }
 
-    /// Does what is due.
+    /// Processes the timers that have expired.
     pub fn on_timer(&mut self, now: Now) {
         self.cx.now = now;
         while let Some(timer) = self.cx.timers.pop_due(now.mono) {
@@ -756,7 +766,7 @@ impl GroupCoordinator {
         }
     }
 
-    /// Drops offsets that have expired, and groups that have nothing left.
+    /// Removes expired offsets, and groups that have no members or offsets left.
     fn expire(&mut self) {
         let names: Vec<Arc<str>> = self.groups.keys().cloned().collect();
         for name in names {
@@ -784,7 +794,8 @@ impl GroupCoordinator {
         self.cx.timers.add(at, Timer::Expiry);
     }
 
-    /// The coordinator steps down: members that wait are to look for another one.
+    /// Resigns as coordinator. Waiting requests fail with NOT_COORDINATOR, so that clients find the
+    /// new one.
     pub fn resign(&mut self, now: Now) {
         self.cx.now = now;
         for (ticket, request) in std::mem::take(&mut self.behind_deletions) {
@@ -806,7 +817,7 @@ impl GroupCoordinator {
         }
     }
 
-    /// Checks the invariants of every group; our own fault if one does not hold.
+    /// Checks the invariants of every group. A violation is a bug and panics.
     pub fn verify(&self) {
         for group in self.groups.values() {
             group.verify();
@@ -821,7 +832,7 @@ impl GroupCoordinator {
         }
     }
 
-    /// Something was written for a partition outside of transactions.
+    /// Discards a partition's pending transactional offsets after a non-transactional write.
     fn supersede(&mut self, key: OffsetKeyRef<'_>) {
         if self.undecided.is_empty() {
             return;
@@ -855,7 +866,7 @@ impl GroupCoordinator {
         self.groups.entry(Arc::clone(&name)).or_insert_with(|| Group::new(name, wall))
     }
 
-    /// Forgets a group of which nothing is known.
+    /// Removes a group if it has no state left.
     fn drop_if_vacant(&mut self, group_id: &str) {
         if self.groups.get(group_id).is_some_and(Group::is_vacant) {
             self.groups.remove(group_id);
@@ -863,7 +874,7 @@ impl GroupCoordinator {
     }
 }
 
-/// What a classic group's record says, as it lies in the log.
+/// Returns the encoded value of a classic group record.
 fn logged(record: &GroupRecord) -> Option<Box<[u8]>> {
     record.encode_value().map(Vec::into_boxed_slice)
 }

@@ -10,30 +10,30 @@ use millrace_net::messages::join_group::JoinGroupRequest;
 use super::record::MemberValue;
 use super::request::Requester;
 
-/// Names a member within its group. Rises with every new member; a static member that returns
-/// under a new member id keeps its number.
+/// Identifies a member within its group. Numbers increase with each new member. A static member
+/// keeps its number when it returns under a new member id.
 pub(super) type MemberNumber = u32;
 
-/// See the file's head.
+/// The identity, protocols, assignment and pending requests of a classic group member.
 #[derive(Debug)]
 pub(super) struct Member {
     pub id: Arc<str>,
-    /// Set for a static member.
+    /// The instance id of a static member.
     pub instance: Option<Arc<str>>,
     pub client_id: String,
     pub client_host: String,
     pub session_timeout_ms: i32,
     pub rebalance_timeout_ms: i32,
-    /// Protocol names with their metadata, the member's favourite first.
+    /// The supported protocols with their metadata, in order of preference.
     pub protocols: Vec<(String, Bytes)>,
     pub assignment: Bytes,
-    /// It has not been answered yet, so it knows no member id and cannot heartbeat.
+    /// Whether the member's first JoinGroup is still pending, so that it cannot heartbeat yet.
     pub is_new: bool,
-    /// Its JoinGroup that waits for the others.
+    /// The member's JoinGroup request that is waiting for the join phase to end.
     pub awaiting_join: Option<Ticket>,
-    /// Its SyncGroup that waits for the leader's.
+    /// The member's SyncGroup request that is waiting for the leader's assignments.
     pub awaiting_sync: Option<Ticket>,
-    /// When it is taken for dead.
+    /// When the member's session expires.
     pub deadline: Option<Mono>,
 }
 
@@ -57,7 +57,8 @@ impl Member {
         member
     }
 
-    /// A member as the log has it. Its other protocols are lost until it joins again.
+    /// Restores a member from a group record. Only the selected protocol is known until the member
+    /// rejoins.
     pub(super) fn from_record(value: &MemberValue, protocol: &str) -> Self {
         Self {
             id: Arc::from(value.member_id.as_str()),
@@ -75,7 +76,8 @@ impl Member {
         }
     }
 
-    /// The member as the log shall have it; `assignment` may be ahead of its own.
+    /// Builds the member's entry in a group record. `assignment` may be newer than the member's
+    /// own.
     pub(super) fn to_record(&self, protocol: &str, assignment: Bytes) -> MemberValue {
         MemberValue {
             member_id: self.id.to_string(),
@@ -89,11 +91,11 @@ impl Member {
         }
     }
 
-    /// Takes protocols and time-outs from a join.
+    /// Updates the protocols and timeouts from a JoinGroup request.
     pub(super) fn set_protocols_of(&mut self, request: &JoinGroupRequest) {
         self.protocols = protocols_of(request);
         self.session_timeout_ms = request.session_timeout_ms;
-        // Version 0 has one time-out for both.
+        // Version 0 has no rebalance timeout and uses the session timeout instead.
         self.rebalance_timeout_ms = if request.rebalance_timeout_ms < 0 {
             request.session_timeout_ms
         } else {
@@ -101,13 +103,13 @@ impl Member {
         };
     }
 
-    /// Its metadata for a protocol; empty if it does not speak it.
+    /// Returns the member's metadata for a protocol, or empty bytes if it does not support it.
     pub(super) fn metadata(&self, protocol: &str) -> Bytes {
         let found = self.protocols.iter().find(|(name, _)| name == protocol);
         found.map(|(_, metadata)| metadata.clone()).unwrap_or_default()
     }
 
-    /// True if a join says nothing new about protocols.
+    /// Whether a JoinGroup request has the same protocols and metadata as the member.
     pub(super) fn matches(&self, request: &JoinGroupRequest) -> bool {
         self.protocols.len() == request.protocols.len()
             && self
@@ -117,13 +119,13 @@ impl Member {
                 .all(|((name, metadata), new)| *name == new.name && *metadata == new.metadata)
     }
 
-    /// A member whose request waits here is alive without heartbeats.
+    /// Whether the member has a pending request, which keeps it alive without heartbeats.
     pub(super) const fn is_waiting(&self) -> bool {
         self.awaiting_join.is_some() || self.awaiting_sync.is_some()
     }
 }
 
-/// A join's protocols, copied out of the request's frame.
+/// Returns the protocols of a JoinGroup request as names and metadata.
 fn protocols_of(request: &JoinGroupRequest) -> Vec<(String, Bytes)> {
     let protocols = request.protocols.iter();
     protocols.map(|it| (it.name.clone(), it.metadata.clone())).collect()

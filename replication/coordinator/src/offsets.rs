@@ -1,8 +1,8 @@
-//! What groups have committed: commits, look-ups, deletion, expiry.
+//! Committed offsets: commit, fetch, deletion and expiry.
 //!
-//! A commit is visible when its record is committed, never before; records are replayed in the
-//! order of the log, so the last commit in the log is the one that is read. Source: KIP-211
-//! (expiry), KIP-496 (deletion), KIP-848 and KIP-1160 (topic ids).
+//! An offset becomes visible only when its record is committed. Records are replayed in log order,
+//! so the last commit in the log wins. Source: KIP-211 (expiry), KIP-496 (deletion), KIP-848 and
+//! KIP-1160 (topic ids).
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
@@ -32,14 +32,14 @@ use super::request::{GroupResponse, Requester, commit_response};
 use super::subscription;
 use super::then::Then;
 
-/// From this version of OffsetCommit on a generation may be a member's epoch.
+/// The first OffsetCommit version in which the generation may be a member epoch.
 const MEMBER_EPOCHS_FROM: i16 = 9;
 
-/// One partition's place in a group's offsets.
+/// A group's offset state for one partition.
 #[derive(Clone, Debug, Default)]
 struct Slot {
     committed: Option<OffsetValue>,
-    /// Commits whose records are not committed yet.
+    /// The number of commits that have not taken effect yet.
     in_flight: u32,
 }
 
@@ -50,12 +50,12 @@ pub(super) struct Offsets {
 }
 
 impl Offsets {
-    /// True without any, and without commits under way.
+    /// Whether there are no committed offsets and no commits in flight.
     pub(super) fn is_empty(&self) -> bool {
         self.topics.is_empty()
     }
 
-    /// Partitions with an offset, or with one under way.
+    /// Returns the number of partitions with a committed or in-flight offset.
     pub(super) fn len(&self) -> usize {
         self.topics.values().map(BTreeMap::len).sum()
     }
@@ -86,17 +86,17 @@ impl Offsets {
         }
     }
 
-    /// Takes in what the log says.
+    /// Applies an offset record or tombstone.
     pub(super) fn replay(&mut self, key: &OffsetKey, value: Option<&OffsetValue>) {
         self.change(&key.topic, key.partition, |slot| slot.committed = value.cloned());
     }
 
-    /// Takes in what the log says, of a record that was not opened further than it had to be.
+    /// Like `replay`, but with a borrowed key, which avoids allocations while loading.
     pub(super) fn load(&mut self, key: &OffsetKeyRef<'_>, value: OffsetValue) {
         self.slot(key.topic, key.partition).committed = Some(value);
     }
 
-    /// Takes what another one has and this one has not.
+    /// Adds the offsets from `other` for partitions that have none here.
     pub(super) fn take_missing(&mut self, other: Self) {
         for (topic, partitions) in other.topics {
             let mine = self.topics.entry(topic).or_default();
@@ -107,14 +107,14 @@ impl Offsets {
         }
     }
 
-    /// Every committed offset behind a topic's partition, in order; from the first one on if none is
-    /// given.
+    /// Returns the committed offsets in order, starting after the given topic and partition, or
+    /// from the first if `after` is `None`.
     pub(super) fn committed_after<'a>(
         &'a self,
         after: Option<(&str, i32)>,
     ) -> impl Iterator<Item = (&'a Arc<str>, i32, &'a OffsetValue)> {
         let (topic, first) = match after {
-            // The greatest partition's successor is none: then this topic is over.
+            // If the partition index overflows, the topic has no more partitions.
             Some((topic, partition)) => (topic, partition.checked_add(1)),
             None => ("", Some(i32::MIN)),
         };
@@ -135,19 +135,20 @@ impl Offsets {
         rest.chain(others)
     }
 
-    /// A commit's record is on its way into the log, or in a transaction that is open.
+    /// Counts a commit as in flight: its record is being appended or belongs to an open
+    /// transaction.
     pub(super) fn begin(&mut self, key: &OffsetKey) {
         self.change(&key.topic, key.partition, |slot| slot.in_flight += 1);
     }
 
-    /// A commit's record counts, or never will.
+    /// Marks an in-flight commit as finished, whether or not it took effect.
     pub(super) fn end(&mut self, key: &OffsetKey) {
         self.change(&key.topic, key.partition, |slot| {
             slot.in_flight = slot.in_flight.saturating_sub(1);
         });
     }
 
-    /// Every partition with an offset, or with one under way.
+    /// Returns every partition with a committed or in-flight offset.
     fn keys(&self) -> impl Iterator<Item = (&Arc<str>, i32)> {
         self.topics.iter().flat_map(|(topic, partitions)| {
             partitions.keys().map(move |partition| (topic, *partition))
@@ -163,7 +164,7 @@ impl Offsets {
         })
     }
 
-    /// Partitions with an offset and none under way, with the offset.
+    /// Returns the committed offsets of the partitions that have no commit in flight.
     fn settled(&self) -> impl Iterator<Item = (&Arc<str>, i32, &OffsetValue)> {
         self.topics.iter().flat_map(|(topic, partitions)| {
             partitions.iter().filter_map(move |(partition, slot)| {
@@ -180,21 +181,22 @@ impl Group {
         GroupRecord::Offset(key, None)
     }
 
-    /// Tombstones for all there is of the group, its commits under way included: they come after
-    /// those in the log.
+    /// Returns tombstones for the group and all its offsets. They include in-flight commits, which
+    /// precede the tombstones in the log.
     pub(super) fn tombstones(&self) -> Vec<GroupRecord> {
         let mut records = self.offset_tombstones();
         records.push(GroupRecord::Group(self.name.to_string(), None));
         records
     }
 
-    /// Tombstones for all offsets of the group, those under way included.
+    /// Returns tombstones for all of the group's offsets, including in-flight commits.
     pub(super) fn offset_tombstones(&self) -> Vec<GroupRecord> {
         self.offsets.keys().map(|(topic, index)| self.tombstone(topic, index)).collect()
     }
 
-    /// Tombstones for the offsets of a topic that is gone, those under way included. What is committed
-    /// for a later topic of its name stays, so that it does not matter who hears of the two first.
+    /// Returns tombstones for a deleted topic's offsets, including in-flight commits. Offsets of a
+    /// newer topic with the same name are kept, so the order of the deletion and the new commit
+    /// does not matter.
     pub(super) fn topic_tombstones(
         &self,
         cx: &Context,
@@ -210,7 +212,7 @@ impl Group {
         partitions.map(|(index, _)| self.tombstone(topic, *index)).collect()
     }
 
-    /// The topic's id in the last commit for a partition that is on its way into the log.
+    /// Returns the topic id of the last commit for a partition that is being appended.
     fn last_in_flight(&self, cx: &Context, topic: &str, partition: i32) -> Option<Uuid> {
         let records = cx.appends.values().rev().flat_map(|append| append.records.iter().rev());
         records.into_iter().find_map(|record| match record {
@@ -224,7 +226,7 @@ impl Group {
         })
     }
 
-    /// Puts offsets in the log; answers when they are committed.
+    /// Appends offset records and responds when they are committed.
     pub(super) fn commit(
         &mut self,
         cx: &mut Context,
@@ -278,8 +280,8 @@ impl Group {
         }
     }
 
-    /// Who may commit in a transaction: members of the present generation, and who names no group's
-    /// member at all; during a rebalance, too. Source: KIP-447.
+    /// Validates a transactional commit. It must come from a member of the current generation or
+    /// name no member at all, and is allowed during a rebalance. Source: KIP-447.
     fn check_txn_commit(
         &mut self,
         cx: &mut Context,
@@ -315,7 +317,7 @@ impl Group {
         let generation = request.generation_id_or_member_epoch;
         let instance = request.group_instance_id.as_deref();
         if generation < 0 && self.state() == GroupState::Empty {
-            // An administrator, or a consumer that assigns partitions to itself.
+            // The commit is from an administrator or a consumer with manually assigned partitions.
             return Ok(());
         }
         if generation < 0 && request.member_id.is_empty() && instance.is_none() {
@@ -328,7 +330,7 @@ impl Group {
         match self.state() {
             GroupState::Empty => Err(ErrorCode::UnknownMemberId),
             GroupState::CompletingRebalance => Err(ErrorCode::RebalanceInProgress),
-            // While others join, those of the old generation commit what they have done.
+            // During the join phase, members of the old generation may still commit their progress.
             GroupState::PreparingRebalance | GroupState::Stable => {
                 self.renew_session(cx, number);
                 Ok(())
@@ -362,7 +364,7 @@ impl Group {
         GroupRecord::Offset(key, Some(value))
     }
 
-    /// Forgets offsets; answers when that is committed.
+    /// Handles OffsetDelete, and responds when the tombstones are committed.
     pub(super) fn delete_offsets(
         &mut self,
         cx: &mut Context,
@@ -407,7 +409,8 @@ impl Group {
         }
     }
 
-    /// True if members consume a topic, or may: what cannot be read may name it.
+    /// Whether any member subscribes to a topic. A subscription that cannot be parsed is assumed to
+    /// include it.
     fn subscribes_to(&self, topic: &str) -> bool {
         if let Some(consumer) = &self.consumer {
             return consumer.subscribes_to(topic);
@@ -416,11 +419,14 @@ impl Group {
         self.state() != GroupState::Empty && self.subscribed.as_ref().is_none_or(is_known)
     }
 
-    /// Tombstones for the offsets that have expired; none of a partition with a commit under way.
+    /// Returns tombstones for the expired offsets, skipping partitions with a commit in flight.
     ///
-    /// - A group that had members: from when the last one left, all offsets.
-    /// - A stable group of consumers: from the commit on, offsets of topics nobody subscribes to.
-    /// - A group that never had members: from the commit on.
+    /// The retention period starts as follows:
+    ///
+    /// - In an empty classic group that had members, it starts when the last member left.
+    /// - In a consumer group or a stable classic group of consumers, it starts at the commit, but
+    ///   only for topics that no member subscribes to.
+    /// - In a group that never had members, it starts at the commit.
     pub(super) fn expired(&self, cx: &Context) -> Vec<GroupRecord> {
         let had_members = self.protocol_type.is_some();
         let is_expired = |topic: &str, value: &OffsetValue| {
@@ -432,7 +438,7 @@ impl Group {
                     value.commit_timestamp
                 }
                 GroupState::Empty if !had_members => value.commit_timestamp,
-                // A state without a time comes from an old log.
+                // Group records from old versions have no state timestamp.
                 GroupState::Empty if self.state_since.0 < 0 => value.commit_timestamp,
                 GroupState::Empty => self.state_since.0,
                 GroupState::Stable if self.subscribed.is_some() && !self.subscribes_to(topic) => {
@@ -455,17 +461,17 @@ impl Group {
     }
 }
 
-/// Who commits.
+/// The sender of an offset commit.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Committer<'a> {
-    /// A consumer, for itself.
+    /// A consumer or administrator that sends OffsetCommit.
     Client(&'a Requester),
-    /// A producer, by id and epoch, in its transaction.
+    /// A transactional producer, identified by its id and epoch.
     Transaction((i64, i16)),
 }
 
 impl Committer<'_> {
-    /// Producers know one code for all epochs that are not the group's.
+    /// Maps an error for the sender. Producers get ILLEGAL_GENERATION for every wrong epoch.
     const fn reported(self, error: ErrorCode) -> ErrorCode {
         match (self, error) {
             (Self::Transaction(_), ErrorCode::StaleMemberEpoch) => ErrorCode::IllegalGeneration,
@@ -474,7 +480,7 @@ impl Committer<'_> {
     }
 }
 
-/// Checks nothing but the group: who may commit to a group that does not exist.
+/// Checks whether a commit may create a group that does not exist.
 pub(super) fn check_unknown_group(
     request: &OffsetCommitRequest,
     requester: &Requester,
@@ -488,8 +494,9 @@ pub(super) fn check_unknown_group(
     }
 }
 
-/// Who may commit to a consumer group. A member is given back whose epoch is behind: it may commit
-/// for partitions that it had in that epoch already. Source: KIP-848, KIP-1251.
+/// Validates a commit to a consumer group. If the request's epoch is stale, the member is returned,
+/// and may commit only for partitions that it already owned in that epoch. Source: KIP-848,
+/// KIP-1251.
 fn check_consumer_commit<'a>(
     group: &'a ConsumerGroup,
     request: &OffsetCommitRequest,
@@ -497,7 +504,7 @@ fn check_consumer_commit<'a>(
 ) -> Result<Option<&'a ConsumerMember>, ErrorCode> {
     let epoch = request.generation_id_or_member_epoch;
     if epoch < 0 && group.members.is_empty() {
-        // An administrator, or a consumer that assigns partitions to itself.
+        // The commit is from an administrator or a consumer with manually assigned partitions.
         return Ok(None);
     }
     let member = group.members.get(request.member_id.as_str());
@@ -512,7 +519,8 @@ fn check_consumer_commit<'a>(
     }
 }
 
-/// What is wrong with a commit of an old epoch for a partition, if anything.
+/// Returns the error for a commit with a stale epoch, unless the member already owned the partition
+/// in that epoch.
 fn stale(
     member: &ConsumerMember,
     (topic, partition): (Uuid, i32),
@@ -522,7 +530,7 @@ fn stale(
     since.is_none_or(|since| epoch < since).then(|| wrong_epoch(member))
 }
 
-/// The code for an epoch that is not the member's.
+/// Returns the error for a wrong member epoch, which depends on the member's protocol.
 fn wrong_epoch(member: &ConsumerMember) -> ErrorCode {
     if member.classic.is_some() {
         ErrorCode::IllegalGeneration
@@ -532,8 +540,8 @@ fn wrong_epoch(member: &ConsumerMember) -> ErrorCode {
 }
 
 impl Group {
-    /// Who may read a group's offsets: everybody who does not claim to be a member of a consumer
-    /// group, and its members in their epoch.
+    /// Validates an OffsetFetch request. A request that names a consumer group member must have
+    /// that member's current epoch.
     pub(super) fn check_fetch(&self, request: &OffsetFetchRequestGroup) -> Result<(), ErrorCode> {
         let Some(consumer) = &self.consumer else { return Ok(()) };
         let Some(id) = &request.member_id else {
@@ -544,7 +552,7 @@ impl Group {
     }
 }
 
-/// The answer to a look-up that is refused as a whole.
+/// Builds an OffsetFetch result with a group-level error.
 pub(super) fn refuse_fetch(
     request: &OffsetFetchRequestGroup,
     error: ErrorCode,
@@ -553,15 +561,17 @@ pub(super) fn refuse_fetch(
     OffsetFetchResponseGroup { group_id, topics: Vec::new(), error_code: error.code() }
 }
 
-/// Whether an offset was committed for the topic that is meant, and not for an earlier one of its name.
-/// Records of before topics had ids, and requests that name topics, may mean any.
+/// Whether an offset belongs to the requested topic and not to an earlier topic with the same name.
+/// A zero id, from an old record or a request by name, matches any topic.
 fn may_be(committed: Uuid, meant: Uuid) -> bool {
     committed == meant || committed.is_zero() || meant.is_zero()
 }
 
-/// What a group has committed; -1 where it has not. An unknown group has committed nothing.
+/// Returns a group's committed offsets, with -1 for partitions that have none. An unknown group has
+/// no offsets.
 ///
-/// - `is_unstable`: whether an open transaction is about to move an offset, and the reader has to know it.
+/// `is_unstable` returns whether a partition has an offset in an open transaction and the client
+/// requires stable offsets.
 pub(super) fn fetch(
     offsets: Option<&Offsets>,
     request: &OffsetFetchRequestGroup,
@@ -612,7 +622,8 @@ fn fetch_all(
     let mut topics: Vec<OffsetFetchResponseTopics> = Vec::new();
     let all = offsets.into_iter().flat_map(Offsets::keys);
     for (topic, index) in all {
-        // One that is only on its way is told where the reader has to know of it.
+        // A partition with only an in-flight commit is listed only if it must be reported as
+        // unstable.
         let value = offsets.and_then(|offsets| offsets.get(topic, index));
         let reported = read(topic, Uuid::ZERO, index);
         if value.is_none() && reported.error_code == ErrorCode::None.code() {

@@ -1,8 +1,10 @@
-//! How a classic group rebalances: all members join, the leader's assignments are handed out.
+//! The rebalance of a classic group: all members rejoin, and the leader's assignments are
+//! distributed.
 //!
-//! Timers: the join phase lasts the longest rebalance time-out of the members; the first one of an
-//! empty group waits `group.initial.rebalance.delay.ms` and as long again for every newcomer, up
-//! to that time-out; a generation's members have the same time to sync.
+//! The join phase lasts at most the members' longest rebalance timeout. The first rebalance of an
+//! empty group waits for `group.initial.rebalance.delay.ms`, and repeats that delay while new
+//! members arrive, up to the rebalance timeout. The members of a new generation then have the same
+//! timeout to send SyncGroup.
 
 use std::sync::Arc;
 
@@ -16,7 +18,7 @@ use super::request::{GroupResponse, refuse_sync};
 use super::then::Then;
 
 impl Group {
-    /// Something changed that needs a rebalance: begins one, or lets the one under way end.
+    /// Starts a rebalance, or completes the current join phase if all members have joined.
     pub(super) fn maybe_prepare_rebalance(&mut self, cx: &mut Context) {
         match self.state() {
             GroupState::Empty | GroupState::CompletingRebalance | GroupState::Stable => {
@@ -48,7 +50,7 @@ impl Group {
         }
     }
 
-    /// Ends the join phase if nobody is missing; an initial delay runs to its end all the same.
+    /// Ends the join phase if all members have joined. An initial delay always runs to its end.
     pub(super) fn maybe_complete_join(&mut self, cx: &mut Context) {
         let all_joined = self.awaiting_join() == self.members.len() && self.pending.is_empty();
         if self.state() == GroupState::PreparingRebalance
@@ -59,7 +61,7 @@ impl Group {
         }
     }
 
-    /// The join phase's time is up.
+    /// Handles the timeout of the join phase.
     pub(super) fn on_join_due(&mut self, cx: &mut Context) {
         self.join_deadline = None;
         if self.state() != GroupState::PreparingRebalance {
@@ -92,7 +94,8 @@ impl Group {
             self.remove(cx, number);
         }
         if !self.members.is_empty() && !self.elect_leader() {
-            // Static members alone, none of them back: they have their session's time.
+            // Only static members remain and none has rejoined. Wait until one does or their
+            // sessions expire.
             let at = cx.in_ms(self.rebalance_timeout_ms());
             self.set_join_deadline(cx, Some(at));
             return;
@@ -100,7 +103,7 @@ impl Group {
         self.begin_generation(cx);
     }
 
-    /// Sees to it that a member leads that has joined. False if none has.
+    /// Ensures that the leader is a member that has rejoined. Returns `false` if no member has.
     fn elect_leader(&mut self) -> bool {
         let has_joined = |number: &MemberNumber| {
             self.members.get(number).is_some_and(|member| member.awaiting_join.is_some())
@@ -123,7 +126,7 @@ impl Group {
             self.protocol_name = None;
             self.subscribed = None;
             self.enter(GroupState::Empty, cx.now.wall);
-            // The log learns that the members are gone; nobody waits for it.
+            // Persist the empty group. No request waits for this append.
             cx.append(vec![self.record(None)], Then::Nothing);
             return;
         }
@@ -146,7 +149,8 @@ impl Group {
         self.set_sync_deadline(cx, Some(at));
     }
 
-    /// The answer to a member that is in the current generation; the leader gets the members.
+    /// Builds the JoinGroup response for the current generation. Only the leader gets the member
+    /// list.
     pub(super) fn joined(&self, number: MemberNumber) -> JoinGroupResponse {
         let member = self.members.get(&number);
         let leader = self.leader.and_then(|leader| self.members.get(&leader));
@@ -161,10 +165,12 @@ impl Group {
         }
     }
 
-    /// All members with their metadata for the chosen protocol, as a leader gets them.
+    /// Returns the member list for the leader, with each member's metadata for the selected
+    /// protocol.
     ///
-    /// The order means nothing to the protocol, and Kafka's is that of a hash map. Here the static members
-    /// come first: the range assignor of kafka-python 3.0 overlooks members where the two kinds alternate.
+    /// The protocol does not define an order, and Kafka uses that of a hash map. Static members are
+    /// listed first here, because the range assignor of kafka-python 3.0 skips members when static
+    /// and dynamic ones alternate.
     pub(super) fn described(&self) -> Vec<JoinGroupResponseMember> {
         let protocol = self.protocol_name.as_deref().unwrap_or_default();
         let is_static = |member: &&Member| member.instance.is_some();
@@ -180,7 +186,7 @@ impl Group {
             .collect()
     }
 
-    /// The generation's assignments are void: those that wait for them hear why.
+    /// Discards the generation's assignments and fails the pending SyncGroup requests with `error`.
     pub(super) fn refuse_syncs(&mut self, cx: &mut Context, error: ErrorCode) {
         let mut waiting = Vec::new();
         for (number, member) in &mut self.members {
@@ -195,7 +201,7 @@ impl Group {
         }
     }
 
-    /// The time to sync is up: who has not is given up.
+    /// Handles the sync timeout by removing the members that have not sent SyncGroup.
     pub(super) fn on_sync_due(&mut self, cx: &mut Context) {
         self.sync_deadline = None;
         let missing: Vec<MemberNumber> = self.pending_sync.iter().copied().collect();
@@ -213,12 +219,12 @@ impl Group {
         }
     }
 
-    /// A member was not heard of in its session's time.
+    /// Handles the expiry of a member's session.
     pub(super) fn on_session_due(&mut self, cx: &mut Context, number: MemberNumber) {
         let Some(member) = self.members.get_mut(&number) else { return };
         member.deadline = None;
-        // Its session begins anew when it is answered. A newcomer cannot heartbeat at all: its
-        // time is longer, but it ends.
+        // A waiting member's session restarts when it gets its response. A new member has a longer
+        // timeout instead, and does expire.
         if member.is_waiting() && !member.is_new {
             return;
         }
@@ -226,14 +232,14 @@ impl Group {
         self.on_members_gone(cx);
     }
 
-    /// A member id was handed out and never used.
+    /// Expires a member id that was issued but never used to join.
     pub(super) fn on_pending_due(&mut self, cx: &mut Context, id: &Arc<str>) {
         if self.pending.remove(id).is_some() {
             self.maybe_complete_join(cx);
         }
     }
 
-    /// Members have left: the others share what they had.
+    /// Starts or advances a rebalance after members were removed.
     pub(super) fn on_members_gone(&mut self, cx: &mut Context) {
         match self.state() {
             GroupState::Empty => {}

@@ -1,8 +1,8 @@
-//! The records of `__consumer_offsets` that a coordinator writes and reads, as keys and values.
+//! Encodes and decodes the keys and values of `__consumer_offsets`.
 //!
-//! A key starts with the record's type (i16), a value with its version. Written are the versions
-//! that Kafka 4.3 writes: offset values in version 4 (1 when the client chose the retention),
-//! group values in version 3. Everything older is read. Source: KIP-211, KIP-345, KIP-848.
+//! A key starts with the record type (i16), and a value starts with its version. Millrace writes
+//! the same versions as Kafka 4.3: version 4 for offsets (version 1 if the client set a retention
+//! time) and version 3 for groups. It reads all older versions. Source: KIP-211, KIP-345, KIP-848.
 
 use millrace_wire::{Reader, WireError, Writer, field};
 
@@ -16,30 +16,30 @@ pub use super::consumer::record::ConsumerRecord;
 
 use super::records::group_metadata_key::GroupMetadataKey;
 
-/// Offset keys of Kafka before 0.9; laid out as those of today.
+/// The offset key type of Kafka before 0.9. Its layout is the same as the current one.
 const OFFSET_TYPE_OLD: i16 = 0;
-/// No key has a second version: their type is their version.
+/// Keys have only one version, because a new layout gets a new record type.
 const KEY_VERSION: i16 = 0;
 const OFFSET_VALUE_VERSION: i16 = 4;
-/// The only one that holds an expiry time.
+/// The only offset value version that has an expiry time.
 const OFFSET_VALUE_VERSION_EXPIRING: i16 = 1;
 const GROUP_VALUE_VERSION: i16 = 3;
-/// An [`OffsetValue::expire_timestamp`] that leaves expiry to the broker.
+/// The [`OffsetValue::expire_timestamp`] value that selects the broker's retention time.
 pub(super) const NEVER: i64 = -1;
 
-/// A record of the internal topic. A missing value is a tombstone.
+/// A record of `__consumer_offsets`. A value of `None` is a tombstone.
 #[derive(Clone, Debug, PartialEq)]
 pub enum GroupRecord {
-    /// What a group has committed for a partition.
+    /// A group's committed offset for one partition.
     Offset(OffsetKey, Option<OffsetValue>),
-    /// A classic group, by its name.
+    /// The metadata of a classic group, with its group id.
     Group(String, Option<GroupValue>),
-    /// Something about a consumer group, by its name.
+    /// A record of a consumer group, with its group id.
     Consumer(String, ConsumerRecord),
 }
 
 impl GroupRecord {
-    /// The record's key.
+    /// Encodes the record's key.
     pub fn encode_key(&self) -> Vec<u8> {
         let mut writer = Writer::new();
         match self {
@@ -53,7 +53,7 @@ impl GroupRecord {
         writer.into_vec()
     }
 
-    /// The record's value; `None` for a tombstone.
+    /// Encodes the record's value, or returns `None` for a tombstone.
     pub fn encode_value(&self) -> Option<Vec<u8>> {
         let mut writer = Writer::new();
         match self {
@@ -67,8 +67,8 @@ impl GroupRecord {
         Some(writer.into_vec())
     }
 
-    /// Reads a record. `Ok(None)` for types of records that this broker does not know: a newer
-    /// one may have written them.
+    /// Decodes a record. Returns `Ok(None)` for an unknown type, which a newer broker may have
+    /// written.
     pub fn decode(key: &[u8], value: Option<&[u8]>) -> Result<Option<Self>, WireError> {
         let mut reader = Reader::new(key);
         match reader.i16()? {
@@ -88,7 +88,7 @@ impl GroupRecord {
     }
 }
 
-/// An offset's key, in the bytes it was read from.
+/// An offset key that borrows from the bytes it was decoded from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct OffsetKeyRef<'a> {
     pub group: &'a str,
@@ -97,7 +97,7 @@ pub(super) struct OffsetKeyRef<'a> {
 }
 
 impl<'a> OffsetKeyRef<'a> {
-    /// Reads one; none if the key is another one's.
+    /// Decodes an offset key, or returns `None` if the key has another type.
     pub(super) fn decode(key: &'a [u8]) -> Result<Option<Self>, WireError> {
         let mut reader = Reader::new(key);
         if !matches!(reader.i16()?, OFFSET_TYPE_OLD | OffsetKey::TYPE) {
@@ -144,7 +144,7 @@ fn decode_group(bytes: &[u8]) -> Result<GroupValue, WireError> {
     let version = reader.i16()?;
     let mut group = GroupValue::decode(&mut reader, version)?;
     if version == 0 {
-        // Version 0 has one time-out for both.
+        // Version 0 has no rebalance timeout and uses the session timeout instead.
         for member in &mut group.members {
             member.rebalance_timeout = member.session_timeout;
         }

@@ -1,28 +1,29 @@
-//! What metrics tell of a coordinator's groups: state, members, committed offsets.
+//! Group data for metrics: state, member count and committed offsets.
 //!
-//! Bounded by whoever asks: a report costs time on the shard and labels in whoever stores them.
+//! The caller limits the size of a report, because it costs time on the shard and series in the
+//! monitoring system.
 
 use std::sync::Arc;
 
 use super::GroupCoordinator;
 use super::group::Group;
 
-/// One group, as metrics tell of it.
+/// The metrics data of one group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GroupReport {
-    /// Its name.
+    /// The group id.
     pub name: Arc<str>,
-    /// Its state, by Kafka's name.
+    /// The group's state, with Kafka's name.
     pub state: &'static str,
-    /// How many members it has.
+    /// The number of members.
     pub members: usize,
-    /// Topic, partition and committed offset, in that order.
+    /// The committed offsets, each as topic, partition and offset.
     pub offsets: Vec<(Arc<str>, i32, i64)>,
 }
 
 impl GroupCoordinator {
-    /// Adds groups to `reports`, by name, as long as `series_left` lasts: each group takes one of
-    /// them, and so does each of its partitions. Returns how many there was no room for.
+    /// Adds groups to `reports` in id order until `series_left` reaches zero. Each group and each
+    /// of its partitions uses one series. Returns the number of series that were omitted.
     pub fn report(&self, series_left: &mut usize, reports: &mut Vec<GroupReport>) -> usize {
         let mut left_out = 0;
         for group in self.groups.values() {

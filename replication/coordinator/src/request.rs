@@ -1,7 +1,7 @@
-//! What is asked of a group coordinator, and what it answers.
+//! The requests and responses of a group coordinator.
 //!
-//! An ask concerns one group (or, for listing, all groups of one partition); whoever takes a
-//! request apart into asks puts the answers together again.
+//! A request concerns one group or, for ListGroups, all groups of one partition. The caller splits
+//! a client request that names several groups, and merges the responses.
 
 use bytes::Bytes;
 use millrace_net::ErrorCode;
@@ -22,102 +22,106 @@ use millrace_net::messages::offset_delete::{OffsetDeleteRequest, OffsetDeleteRes
 use millrace_net::messages::offset_fetch::{OffsetFetchRequestGroup, OffsetFetchResponseGroup};
 use millrace_net::messages::sync_group::{SyncGroupRequest, SyncGroupResponse};
 
-/// Who a request comes from.
+/// The client that sent a request.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Requester {
-    /// The client's name for itself.
+    /// The client id from the request header.
     pub client_id: String,
-    /// Where it connects from, as Kafka writes it: `/127.0.0.1`.
+    /// The client's address in Kafka's format, such as `/127.0.0.1`.
     pub client_host: String,
     /// The request's version.
     pub version: i16,
 }
 
-/// One thing to do for one group.
+/// A request to the group coordinator.
 #[derive(Clone, Debug, PartialEq)]
 pub enum GroupRequest {
-    /// JoinGroup.
+    /// A JoinGroup request.
     Join(Box<JoinGroupRequest>, Requester),
-    /// SyncGroup.
+    /// A SyncGroup request.
     Sync(SyncGroupRequest),
-    /// Heartbeat.
+    /// A Heartbeat request.
     Heartbeat(HeartbeatRequest),
-    /// LeaveGroup; with `members` also where the request had a single member id (0 to 2).
+    /// A LeaveGroup request. The caller fills in `members` for versions 0 to 2, which have a single
+    /// member id.
     Leave(LeaveGroupRequest),
-    /// DescribeGroups, one group.
+    /// A DescribeGroups request for one group.
     Describe {
-        /// Which.
+        /// The group to describe.
         group_id: String,
-        /// The request's version: before 6 an unknown group is a dead one.
+        /// The request's version. Before version 6, an unknown group is reported as `Dead`.
         version: i16,
     },
-    /// ListGroups, of this coordinator; filters are applied.
+    /// A ListGroups request for this coordinator's groups.
     List {
-        /// State names, any case; none for all.
+        /// The states to list, ignoring case. An empty list selects all.
         states: Vec<String>,
-        /// Type names, any case; none for all.
+        /// The group types to list, ignoring case. An empty list selects all.
         types: Vec<String>,
     },
-    /// DeleteGroups, one group.
+    /// A DeleteGroups request for one group.
     Delete {
-        /// Which.
+        /// The group to delete.
         group_id: String,
     },
-    /// OffsetCommit, of topics that exist. Both name and id of a topic are set.
+    /// An OffsetCommit request for existing topics. Each topic must have both its name and its id
+    /// set.
     Commit(OffsetCommitRequest, Requester),
-    /// TxnOffsetCommit, as [`Self::Commit`]: what is committed counts when the transaction does.
+    /// A TxnOffsetCommit request. It is like [`Self::Commit`], but the offsets take effect when the
+    /// transaction commits.
     CommitInTransaction {
         /// The producer's id and epoch.
         producer: (i64, i16),
-        /// What is committed.
+        /// The offsets to commit.
         request: OffsetCommitRequest,
     },
-    /// OffsetFetch, one group. Names of topics are set, ids are handed through.
+    /// An OffsetFetch request for one group. Topic names must be set, and topic ids are copied to
+    /// the response.
     Fetch(OffsetFetchRequestGroup),
-    /// The same, for who cannot go on from an offset that an open transaction is about to move.
+    /// Like `Fetch`, but a partition with an offset in an open transaction returns an error.
     FetchStable(OffsetFetchRequestGroup),
-    /// OffsetDelete, of topics that exist.
+    /// An OffsetDelete request for existing topics.
     DeleteOffsets(OffsetDeleteRequest),
-    /// ConsumerGroupHeartbeat.
+    /// A ConsumerGroupHeartbeat request.
     ConsumerHeartbeat(Box<ConsumerGroupHeartbeatRequest>, Requester),
-    /// ConsumerGroupDescribe, one group.
+    /// A ConsumerGroupDescribe request for one group.
     ConsumerDescribe {
-        /// Which.
+        /// The group to describe.
         group_id: String,
     },
 }
 
-/// The answer to a [`GroupRequest`] of the same name.
+/// The response to a [`GroupRequest`].
 #[derive(Clone, Debug, PartialEq)]
 pub enum GroupResponse {
-    /// JoinGroup.
+    /// The JoinGroup response.
     Joined(JoinGroupResponse),
-    /// SyncGroup.
+    /// The SyncGroup response.
     Synced(SyncGroupResponse),
-    /// Heartbeat.
+    /// The Heartbeat response.
     Heartbeat(HeartbeatResponse),
-    /// LeaveGroup.
+    /// The LeaveGroup response.
     Left(LeaveGroupResponse),
-    /// DescribeGroups.
+    /// The DescribeGroups result for one group.
     Described(DescribedGroup),
-    /// ListGroups.
+    /// The ListGroups result for this coordinator.
     Listed(Result<Vec<ListedGroup>, ErrorCode>),
-    /// DeleteGroups.
+    /// The DeleteGroups result for one group.
     Deleted(ErrorCode),
-    /// OffsetCommit.
+    /// The OffsetCommit or TxnOffsetCommit response.
     Committed(OffsetCommitResponse),
-    /// OffsetFetch.
+    /// The OffsetFetch result for one group.
     Fetched(OffsetFetchResponseGroup),
-    /// OffsetDelete.
+    /// The OffsetDelete response.
     DeletedOffsets(OffsetDeleteResponse),
-    /// ConsumerGroupHeartbeat.
+    /// The ConsumerGroupHeartbeat response.
     ConsumerHeartbeat(ConsumerGroupHeartbeatResponse),
-    /// ConsumerGroupDescribe.
+    /// The ConsumerGroupDescribe result for one group.
     ConsumerDescribed(ConsumerDescribedGroup),
 }
 
 impl GroupResponse {
-    /// The answer, had the records it rests on failed with `error`.
+    /// Converts the response to an error response, because the append of its records failed.
     pub(super) fn failed(self, error: ErrorCode) -> Self {
         match self {
             Self::Joined(response) => Self::Joined(refuse_join(&response.member_id, error)),
@@ -134,7 +138,7 @@ impl GroupResponse {
             Self::ConsumerHeartbeat(_) => {
                 Self::ConsumerHeartbeat(refuse_consumer_heartbeat(error, None))
             }
-            // These rest on no records, or say of each partition what became of it.
+            // These responses either depend on no append or have an error code per partition.
             Self::Described(_)
             | Self::Listed(_)
             | Self::Committed(_)
@@ -146,7 +150,7 @@ impl GroupResponse {
 }
 
 impl GroupRequest {
-    /// The group; none for a listing.
+    /// Returns the group id, or `None` for ListGroups.
     pub fn group_id(&self) -> Option<&str> {
         match self {
             Self::Join(request, _) => Some(&request.group_id),
@@ -165,7 +169,7 @@ impl GroupRequest {
         }
     }
 
-    /// The answer that says only what went wrong.
+    /// Builds the error response to this request.
     pub fn refuse(&self, error: ErrorCode) -> GroupResponse {
         match self {
             Self::Join(request, _) => GroupResponse::Joined(refuse_join(&request.member_id, error)),
@@ -208,7 +212,7 @@ impl GroupRequest {
         }
     }
 
-    /// True for what may bring a group into being.
+    /// Whether the request can create a group.
     pub fn makes_groups(&self) -> bool {
         match self {
             Self::Join(..) | Self::Commit(..) | Self::CommitInTransaction { .. } => true,
@@ -226,8 +230,8 @@ impl GroupRequest {
         }
     }
 
-    /// True for what may change who is in a group: one after the other, each on the group that
-    /// the one before has left.
+    /// Whether the request can change a group's membership. Such requests are executed one at a
+    /// time per group.
     pub(super) const fn is_ordered(&self) -> bool {
         match self {
             Self::Join(..)
@@ -248,7 +252,7 @@ impl GroupRequest {
     }
 }
 
-/// A heartbeat's answer that says what went wrong, in Kafka's code and in words.
+/// Builds a ConsumerGroupHeartbeat error response with an error code and a message.
 pub(super) fn refuse_consumer_heartbeat(
     error: ErrorCode,
     words: Option<String>,
@@ -260,7 +264,7 @@ pub(super) fn refuse_consumer_heartbeat(
     }
 }
 
-/// What is said of a group that cannot be described.
+/// Builds a ConsumerGroupDescribe error result for one group.
 pub fn refuse_consumer_describe(
     group_id: &str,
     error: ErrorCode,
@@ -278,7 +282,7 @@ pub(super) fn refuse_join(member_id: &str, error: ErrorCode) -> JoinGroupRespons
     JoinGroupResponse {
         error_code: error.code(),
         member_id: member_id.to_owned(),
-        // Null where the version allows it: no protocol is meant.
+        // The protocol name is null in the versions that allow it.
         protocol_name: None,
         ..JoinGroupResponse::default()
     }
@@ -292,7 +296,7 @@ pub(super) fn refuse_sync(error: ErrorCode) -> SyncGroupResponse {
     }
 }
 
-/// A response to a commit with one code for all partitions.
+/// Builds an OffsetCommit response with the same error code for all partitions.
 pub fn commit_response(request: &OffsetCommitRequest, error: ErrorCode) -> OffsetCommitResponse {
     let topics = request.topics.iter().map(|topic| OffsetCommitResponseTopic {
         name: topic.name.clone(),
@@ -309,7 +313,7 @@ pub fn commit_response(request: &OffsetCommitRequest, error: ErrorCode) -> Offse
     OffsetCommitResponse { throttle_time_ms: 0, topics: topics.collect() }
 }
 
-/// A leave's response with one code for all members.
+/// Builds a LeaveGroup response with the same error code for all members.
 pub(super) fn leave_response(request: &LeaveGroupRequest, error: ErrorCode) -> LeaveGroupResponse {
     let members = request.members.iter().map(|member| MemberResponse {
         member_id: member.member_id.clone(),

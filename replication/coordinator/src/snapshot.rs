@@ -1,23 +1,25 @@
-//! What a coordinator knows, as the records of a log without history.
+//! Writes the coordinator's state as a snapshot: the records that a fully compacted log would have.
 //!
-//! A walk goes group by group, in pieces, while the coordinator works on: each piece tells what is
-//! committed at that moment. So a walk is of no single moment, and need not be. Every record says all
-//! there is to say about its key, so whoever takes in what a walk told, and then the log from the
-//! walk's beginning on, knows what the whole log would have told:
+//! A walk visits the groups in pieces while the coordinator keeps running, and each piece has the
+//! state that is committed at that moment. The snapshot therefore does not represent a single
+//! offset, and does not need to. Every record has the complete value of its key, so loading the
+//! snapshot and then replaying the log from the start of the walk gives the same state as replaying
+//! the whole log:
 //!
 //! ```text
 //!   log      ───────────────┬───────────────────────┬──────────▶
 //!                          from                   until
-//!   walk                    ├── a ─── b ─── c ─── d ┤     each tells some moment in between
-//!   loading  walk, then     ├───────────────────────────────▶
+//!   walk                    ├── a ─── b ─── c ─── d ┤     each piece is from a moment in between
+//!   loading  snapshot, then ├──────────────────────────────────▶
 //! ```
 //!
-//! It may tell nothing that the log lacks: it counts once all appends that were under way at its end
-//! are decided, and none of them has failed ([`GroupCoordinator::has_decided`]). A group that is
-//! being deleted is out of the map before its tombstones are in the log.
+//! A snapshot must not contain changes that the log lacks. For example, a group that is being
+//! deleted leaves the map before its tombstones are committed. A snapshot is therefore valid only
+//! once all appends that were in flight at its end have completed and none has failed
+//! ([`GroupCoordinator::has_decided`]).
 //!
-//! A classic group's memory is ahead of its log; so the walk tells the group's last record as it was
-//! committed.
+//! A classic group's in-memory state is ahead of the log, so the walk writes the group's last
+//! committed record instead.
 
 use std::ops::Bound;
 use std::sync::Arc;
@@ -27,23 +29,25 @@ use super::group::Group;
 use super::record::{GroupRecord, OffsetKey, OffsetValue, encode_offset_key, encode_offset_value};
 use super::records::group_metadata_key::GroupMetadataKey;
 
-/// How far a walk is. The default is its beginning.
+/// The position of a snapshot walk. The default value is the start.
 #[derive(Clone, Debug, Default)]
 pub struct SnapshotWalk {
-    /// The group that was begun last.
+    /// The group that is being written.
     group: Option<Arc<str>>,
-    /// The last of its offsets that was told; none if there are no more.
+    /// The last offset of that group that was written, if any.
     offset: Option<(Arc<str>, i32)>,
     has_more_offsets: bool,
-    /// All groups are told, and those of other protocols are next.
+    /// Whether only the groups of unsupported types remain.
     is_at_foreign: bool,
-    /// The last of those that was told.
+    /// The last group of an unsupported type that was written.
     foreign: Option<Arc<str>>,
 }
 
 impl GroupCoordinator {
-    /// Tells the next records of a walk as keys and values: about `records_max`, but all of one
-    /// consumer group's members together. False if that was the end.
+    /// Passes the next records of a walk to `take` as keys and values. Returns `false` when the
+    /// walk is complete.
+    ///
+    /// A piece has about `records_max` records, but a consumer group's membership is never split.
     pub fn snapshot_piece(
         &self,
         walk: &mut SnapshotWalk,
@@ -88,7 +92,7 @@ impl GroupCoordinator {
         true
     }
 
-    /// Names all appends up to now: see [`Self::has_decided`].
+    /// Returns the number of appends requested so far, for use with [`Self::has_decided`].
     pub const fn appends_begun(&self) -> u64 {
         self.cx.appends_begun()
     }
@@ -98,13 +102,13 @@ impl GroupCoordinator {
         self.cx.appends.first_key_value().is_none_or(|(id, _)| id.0 >= count)
     }
 
-    /// Appends that have failed.
+    /// Returns the number of appends that have failed.
     pub const fn appends_failed(&self) -> u64 {
         self.cx.appends_failed
     }
 }
 
-/// Tells a group's own records, and how many they were.
+/// Writes a group's records other than its offsets, and returns their count.
 fn notify_group(group: &Group, take: &mut impl FnMut(&[u8], &[u8])) -> usize {
     let mut count = 0;
     if let Some(value) = &group.logged {
@@ -121,7 +125,7 @@ fn notify_group(group: &Group, take: &mut impl FnMut(&[u8], &[u8])) -> usize {
     count
 }
 
-/// Tells the next of a group's offsets, at most `left`.
+/// Writes the group's next offsets, at most `left` of them.
 fn report_offsets(
     group: &Group,
     walk: &mut SnapshotWalk,

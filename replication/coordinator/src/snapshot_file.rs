@@ -1,25 +1,27 @@
-//! The snapshot of a group coordinator, beside the log of its partition: `coordinator.state`.
+//! The format of `coordinator.state`, the group coordinator's snapshot file in its partition's
+//! directory.
 //!
 //! ```text
 //! batch │ batch │ … │ trailer, 64 bytes
 //! ```
 //!
-//! The batches are Kafka's (magic 2) and hold the records that a log without history would have, their
-//! offsets count from 0. The trailer says which part of the log they stand for. Big-endian:
+//! The batches are in Kafka's format (magic 2) and hold the records that a fully compacted log
+//! would have, with offsets starting at 0. The trailer identifies the part of the log that the
+//! snapshot covers. All fields are big-endian:
 //!
 //! | At | Field |
 //! | --- | --- |
 //! | 0 | magic `MILLRGRP` |
 //! | 8 | version u32 = 1, zero u32 |
-//! | 16 | from i64: the log is to be read from here on |
-//! | 24 | until i64: the snapshot knows nothing that the log does not have below this |
-//! | 32 | log start i64 when it was begun |
-//! | 40 | when it was begun, ms since 1970, i64 |
-//! | 48 | records i64 |
+//! | 16 | from i64: the offset at which log replay starts |
+//! | 24 | until i64: the snapshot reflects only records below this offset |
+//! | 32 | log start offset i64 when the snapshot was started |
+//! | 40 | start time i64, in ms since the Unix epoch |
+//! | 48 | record count i64 |
 //! | 56 | zero u32 |
-//! | 60 | CRC-32C of the trailer up to here |
+//! | 60 | CRC-32C of the preceding trailer bytes |
 //!
-//! What a snapshot is and why one may be believed: `coordinator/snapshot.rs`, `docs/FORMAT.md`.
+//! `snapshot.rs` and `docs/FORMAT.md` explain when a snapshot is valid.
 
 use bytes::Bytes;
 use millrace_engine::BatchEnd;
@@ -28,33 +30,33 @@ use millrace_engine::{BatchBuilder, BatchIter, BatchSpec, Offset, RecordIter};
 use millrace_io::WallMs;
 use millrace_wire::{Reader, WireError, Writer};
 
-/// The file's name.
+/// The name of the snapshot file.
 pub const SNAPSHOT_FILE: &str = "coordinator.state";
-/// Its name until it is whole.
+/// The temporary name of a snapshot that is being written.
 pub const SNAPSHOT_ASIDE: &str = "coordinator.state.new";
-/// Bytes of a trailer.
+/// The size of the trailer in bytes.
 pub const TRAILER_BYTES: u32 = 64;
 
 const MAGIC: &[u8; 8] = b"MILLRGRP";
 const VERSION: u32 = 1;
 
-/// What stands at a snapshot's end.
+/// The trailer at the end of a snapshot file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Trailer {
-    /// Its log goes on here.
+    /// The offset from which the log must be replayed after the snapshot.
     pub from: i64,
-    /// The log must have everything below.
+    /// The snapshot is valid only if the log has all records below this offset.
     pub until: i64,
-    /// Where the log began then.
+    /// The log start offset when the snapshot was started.
     pub log_start: i64,
-    /// When it was begun.
+    /// When the snapshot was started.
     pub at: WallMs,
-    /// Records in it.
+    /// The number of records in the snapshot.
     pub records: u64,
 }
 
 impl Trailer {
-    /// The trailer's bytes.
+    /// Encodes the trailer.
     pub fn encode(&self) -> Bytes {
         let mut writer = Writer::new();
         writer.raw(MAGIC);
@@ -71,7 +73,7 @@ impl Trailer {
         Bytes::from(writer.into_vec())
     }
 
-    /// Reads one; in words what is wrong with it.
+    /// Decodes a trailer. The error describes what is invalid.
     pub fn decode(bytes: &[u8]) -> Result<Self, &'static str> {
         let Some((front, crc)) = bytes.split_last_chunk::<4>() else {
             return Err("it is too short");
@@ -103,7 +105,7 @@ impl Trailer {
     }
 }
 
-/// A batch that is being filled.
+/// A snapshot batch that is being built.
 #[derive(Debug)]
 pub struct Piece {
     builder: BatchBuilder,
@@ -111,7 +113,7 @@ pub struct Piece {
 }
 
 impl Piece {
-    /// An empty one, the first record of which is number `records` of its snapshot.
+    /// Creates an empty batch. `records` is the number of records that precede it in the snapshot.
     pub fn new(records: u64) -> Self {
         let base_offset = Offset(i64::try_from(records).unwrap_or(i64::MAX));
         let spec = BatchSpec { base_offset, ..BatchSpec::default() };
@@ -124,7 +126,7 @@ impl Piece {
         self.records += 1;
     }
 
-    /// The batch, if there is a record in it, and how many.
+    /// Returns the encoded batch and its record count, or `None` if it is empty.
     pub fn finish(self) -> Option<(Bytes, u64)> {
         if self.records == 0 {
             return None;
@@ -134,18 +136,19 @@ impl Piece {
     }
 }
 
-/// How far [`read_piece`] got.
+/// The progress that [`read_piece`] made.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Read {
-    /// Bytes of whole batches.
+    /// The number of bytes consumed, which are all complete batches.
     pub used: usize,
     /// The number of the next record.
     pub next: u64,
-    /// Bytes that the batch at `used` takes, if it is known.
+    /// The size of the incomplete batch at `used`, if it is known.
     pub wanted: Option<usize>,
 }
 
-/// Gives the records of whole batches to `take`; the first is number `next`. In words what is wrong.
+/// Passes the records of all complete batches to `take`. `next` is the expected number of the first
+/// record. The error describes what is invalid.
 pub fn read_piece(
     bytes: &[u8],
     mut next: u64,
@@ -175,7 +178,7 @@ pub fn read_piece(
     let wanted = match batches.end() {
         Some(BatchEnd::Torn { batch_bytes, .. }) => batch_bytes,
         Some(BatchEnd::Clean) | None => None,
-        // The first bytes of an offset may be zeros.
+        // A partial header can be all zeros, because a base offset starts with zero bytes.
         Some(BatchEnd::Blank { position }) if bytes.len() - position < FRONT_BYTES => None,
         Some(BatchEnd::Blank { .. } | BatchEnd::Corrupt { .. }) => {
             return Err("bytes that are no batch");
@@ -184,7 +187,7 @@ pub fn read_piece(
     Ok(Read { used: batches.position(), next, wanted })
 }
 
-/// A batch's header.
+/// The size of a batch header.
 const FRONT_BYTES: usize = 61;
 
 #[cfg(test)]

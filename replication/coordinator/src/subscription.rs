@@ -1,47 +1,47 @@
-//! What a coordinator reads and writes in the metadata that consumers of the classic protocol
-//! give each other: subscriptions and assignments of the protocol type `consumer`.
+//! The subscription and assignment formats of the classic protocol type `consumer`.
 //!
-//! Classic groups need it to know which offsets are still in use; what does not parse means
-//! "unknown" there. Members that speak the classic protocol within a consumer group, and groups
-//! that change their protocol, rest on it. Source: Kafka's `ConsumerProtocolSubscription` and
+//! Classic groups parse subscriptions to know which offsets are still in use, and treat a parse
+//! failure as an unknown subscription. Classic members of a consumer group and protocol conversions
+//! depend on these formats too. Source: Kafka's `ConsumerProtocolSubscription` and
 //! `ConsumerProtocolAssignment`, KIP-429, KIP-792, KIP-881.
 
 use bytes::Bytes;
 use millrace_wire::{Reader, WireError, Writer};
 
-/// The protocol type of consumers; that of others is opaque through and through.
+/// The protocol type of consumers. The metadata of all other protocol types is opaque.
 pub const CONSUMER: &str = "consumer";
 
-/// From these versions on a subscription has owned partitions, a generation, a rack.
+/// The first subscription versions with owned partitions, a generation and a rack.
 const OWNED_FROM: i16 = 1;
 const GENERATION_FROM: i16 = 2;
 const RACK_FROM: i16 = 3;
-/// Fewest bytes of a topic with its partitions.
+/// The minimum encoded size of a topic with its partition list.
 const TOPIC_BYTES_MIN: usize = 6;
 
-/// Partitions by topic name, as they were written.
+/// Partitions by topic name, in their encoded order.
 pub type Named = Vec<(String, Vec<i32>)>;
 
-/// What a consumer tells of itself when it joins.
+/// The metadata that a consumer sends in JoinGroup.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Subscription {
-    /// Of the layout it is written in.
+    /// The version of the encoding.
     pub version: i16,
-    /// What it wants to read, by name.
+    /// The names of the subscribed topics.
     pub topics: Vec<String>,
-    /// What it holds; nothing for one that gives everything up before it joins.
+    /// The partitions that the consumer owns. It is empty if the consumer revokes all of them
+    /// before it joins.
     pub owned: Named,
-    /// Where it runs.
+    /// The consumer's rack.
     pub rack: Option<String>,
 }
 
-/// The topics of a subscription; `None` if it is none.
+/// Parses only the topics of a subscription. Returns `None` if it is malformed.
 pub fn topics(metadata: &[u8]) -> Option<Vec<String>> {
     let mut reader = Reader::new(metadata);
     read_topics(&mut reader).ok().map(|(_, topics)| topics)
 }
 
-/// A subscription; `None` if it is none.
+/// Parses a subscription. Returns `None` if it is malformed.
 pub fn parse(metadata: &[u8]) -> Option<Subscription> {
     read(metadata).ok()
 }
@@ -95,8 +95,10 @@ fn read_named(reader: &mut Reader<'_>) -> Result<Named, WireError> {
     Ok(named)
 }
 
-/// The partitions of an assignment; `None` if it is none, or if an assignor put more into it than
-/// partitions, which a group without that assignor would lose. Nothing at all is no partitions.
+/// Parses the partitions of an assignment. Empty input has no partitions.
+///
+/// Returns `None` if the assignment is malformed or has assignor user data, which a group without
+/// that assignor would lose.
 pub fn assigned(assignment: &[u8]) -> Option<Named> {
     if assignment.is_empty() {
         return Some(Named::new());
@@ -111,7 +113,7 @@ pub fn assigned(assignment: &[u8]) -> Option<Named> {
     user_data.is_none_or(<[u8]>::is_empty).then_some(named)
 }
 
-/// An assignment as consumers read it, in a version that they wrote themselves.
+/// Encodes an assignment. `version` should be one that the consumer itself has sent.
 pub fn write_assignment(version: i16, named: &[(&str, Vec<i32>)]) -> Bytes {
     let mut writer = Writer::new();
     writer.i16(version);

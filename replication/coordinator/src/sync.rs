@@ -19,7 +19,8 @@ use super::request::{GroupResponse, refuse_sync};
 use super::then::Then;
 
 impl Group {
-    /// Answers with the member's assignment, now or when the leader's are committed.
+    /// Handles SyncGroup. It responds with the member's assignment, now or when the leader's
+    /// assignments are committed.
     pub(super) fn sync(&mut self, cx: &mut Context, ticket: Ticket, request: &SyncGroupRequest) {
         let number = match self.check_sync(request) {
             Ok(number) => number,
@@ -38,7 +39,7 @@ impl Group {
             cx.reply(ticket, GroupResponse::Synced(response));
             return;
         }
-        // A sync of the same member that waits already has lost its client.
+        // The client has abandoned any earlier SyncGroup that is still pending.
         self.refuse_waiting(cx, number, ErrorCode::RebalanceInProgress);
         if let Some(member) = self.members.get_mut(&number) {
             member.awaiting_sync = Some(ticket);
@@ -67,7 +68,7 @@ impl Group {
         }
     }
 
-    /// Puts the leader's assignments in the log; who is not mentioned gets nothing.
+    /// Appends the leader's assignments. A member that is not listed gets an empty assignment.
     fn assign(&mut self, cx: &mut Context, request: &SyncGroupRequest) {
         let assignments: BTreeMap<MemberNumber, Bytes> = request
             .assignments
@@ -82,7 +83,7 @@ impl Group {
         cx.append(vec![record], then);
     }
 
-    /// The assignments are committed: the generation is stable.
+    /// Makes the generation stable once its assignments are committed.
     pub(super) fn on_assigned(
         &mut self,
         cx: &mut Context,
@@ -90,12 +91,12 @@ impl Group {
         assignments: Vec<(MemberNumber, Bytes)>,
     ) {
         if !self.awaits(append) {
-            // Another rebalance was quicker; it has answered those who waited.
+            // A newer rebalance has started and has already failed the pending requests.
             return;
         }
         let mut assignments: BTreeMap<MemberNumber, Bytes> = assignments.into_iter().collect();
         for (number, member) in &mut self.members {
-            // Who is not mentioned has nothing, whatever it had before.
+            // A member that is not listed loses its previous assignment.
             member.assignment = assignments.remove(number).unwrap_or_default();
         }
         self.enter(GroupState::Stable, cx.now.wall);
@@ -110,12 +111,12 @@ impl Group {
         }
     }
 
-    /// Whether an append has assignments of the present generation, which waits for them.
+    /// Whether an append holds the assignments that the current generation is waiting for.
     fn awaits(&self, append: AppendId) -> bool {
         self.state() == GroupState::CompletingRebalance && append >= self.first_append
     }
 
-    /// The assignments could not be committed: the group tries again.
+    /// Starts a new rebalance because the assignments could not be committed.
     pub(super) fn on_assign_failed(
         &mut self,
         cx: &mut Context,
@@ -138,7 +139,7 @@ impl Group {
         }
     }
 
-    /// Notes that a member is alive, and tells it whether it is to join again.
+    /// Handles Heartbeat: renews the member's session and reports whether it must rejoin.
     pub(super) fn heartbeat(
         &mut self,
         cx: &mut Context,
@@ -164,7 +165,7 @@ impl Group {
         HeartbeatResponse { error_code: error.code(), throttle_time_ms: 0 }
     }
 
-    /// Lets members go; each has an answer of its own.
+    /// Handles LeaveGroup. Each member gets its own result.
     pub(super) fn leave(
         &mut self,
         cx: &mut Context,
@@ -176,7 +177,7 @@ impl Group {
             error_code: self.leave_one(cx, member).code(),
         });
         let members: Vec<MemberResponse> = members.collect();
-        // A stranger's leave must not make the others join again.
+        // A leave request for an unknown member must not trigger a rebalance.
         if members.iter().any(|member| member.error_code == ErrorCode::None.code()) {
             self.on_members_gone(cx);
         }
@@ -188,7 +189,7 @@ impl Group {
         if self.forget_pending(cx, &member.member_id) {
             return ErrorCode::None;
         }
-        // An administrator takes a static member out by its instance id alone.
+        // An administrator may remove a static member by its instance id alone.
         let found = match instance {
             Some(instance) if member.member_id.is_empty() => {
                 self.number_of_instance(instance).ok_or(ErrorCode::UnknownMemberId)

@@ -1,4 +1,4 @@
-//! What happens when an append of a coordinator's is decided.
+//! The continuations that run when one of the coordinator's appends commits or fails.
 
 use std::sync::Arc;
 
@@ -13,29 +13,30 @@ use super::consumer::Outcome;
 use super::group::Group;
 use super::member::MemberNumber;
 
-/// See the file's head.
+/// What to do when an append commits or fails.
 #[derive(Debug)]
 pub(super) enum Then {
-    /// Nothing more than replaying the records.
+    /// Only replay the records.
     Nothing,
-    /// Answer a commit.
+    /// Respond to an offset commit.
     Commit { ticket: Ticket, response: OffsetCommitResponse },
-    /// Answer a commit in a producer's transaction.
+    /// Respond to a transactional offset commit.
     CommitUndecided { ticket: Ticket, response: OffsetCommitResponse, producer_id: i64 },
-    /// Answer a deletion of offsets.
+    /// Respond to OffsetDelete.
     DeleteOffsets { ticket: Ticket, response: OffsetDeleteResponse },
-    /// Answer the deletion of a group, if somebody asked for it; it is put back if that fails.
+    /// Respond to DeleteGroups, if a client requested the deletion. The group is restored if the
+    /// append fails.
     DeleteGroup { ticket: Option<Ticket>, group: Box<Group> },
-    /// Hand out assignments, if the group is still in the generation they are for.
+    /// Distribute the assignments if the group is still in their generation.
     Sync { group: Arc<str>, assignments: Vec<(MemberNumber, Bytes)> },
-    /// Answer a static member that returned under a new member id.
+    /// Respond to a static member that returned under a new member id.
     StaticJoin { ticket: Ticket, response: JoinGroupResponse },
-    /// Go on with a consumer group, or with one that changes its kind.
+    /// Complete a change of a consumer group, or a protocol conversion.
     Consumer { group: Arc<str>, outcome: Box<Outcome> },
 }
 
-/// The code that clients get for an append that failed. Source: Kafka's coordinator, which maps
-/// what they could not act upon.
+/// Maps a log error to the code that clients get. Like Kafka's coordinator, it replaces codes that
+/// group clients cannot handle.
 pub(super) const fn append_error(error: ErrorCode) -> ErrorCode {
     #[expect(clippy::wildcard_enum_match_arm, reason = "the codes are Kafka's, most stand as is")]
     match error {

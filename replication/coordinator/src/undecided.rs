@@ -1,23 +1,23 @@
-//! Offsets that were committed in transactions of which nobody knows yet how they end.
+//! Offsets that were committed in transactions that are still open.
 //!
-//! They are in the log and count from their transaction's commit on, unless something newer was committed
-//! for the partition since: of two the one counts whose record lies further back in the log. Source: KIP-98.
+//! Their records are in the log, and take effect when the transaction commits. If several commits
+//! exist for a partition, the one whose record is later in the log wins. Source: KIP-98.
 
 use std::collections::BTreeMap;
 
 use super::record::{OffsetKey, OffsetValue};
 
-/// A group, a topic, and a partition of it.
+/// A group id, topic name and partition index.
 type Place = (String, String, i32);
 
 fn place_of(key: &OffsetKey) -> Place {
     (key.group.clone(), key.topic.clone(), key.partition)
 }
 
-/// See the file's head.
+/// The pending offsets of all open transactions.
 #[derive(Debug, Default)]
 pub(super) struct Undecided {
-    /// By producer: the newest of each place, with its number in the log.
+    /// For each producer, its latest offset per partition, with a sequence number in log order.
     producers: BTreeMap<i64, BTreeMap<Place, (u64, OffsetValue)>>,
     written: u64,
 }
@@ -28,15 +28,16 @@ impl Undecided {
         self.producers.is_empty()
     }
 
-    /// Takes in an offset of an open transaction. True if it took the place of one of the same.
+    /// Adds an offset of an open transaction. Returns whether it replaced one from the same
+    /// transaction.
     pub(super) fn add(&mut self, producer_id: i64, key: &OffsetKey, value: OffsetValue) -> bool {
         self.written += 1;
         let of_producer = self.producers.entry(producer_id).or_default();
         of_producer.insert(place_of(key), (self.written, value)).is_some()
     }
 
-    /// Something was committed outside of transactions, or deleted: what lies before it does not count any
-    /// more, however its transaction ends. Returns how many there were.
+    /// Discards a partition's pending offsets after a non-transactional commit or a deletion, which
+    /// supersedes them however their transactions end. Returns how many were discarded.
     pub(super) fn supersede(&mut self, key: &OffsetKey) -> usize {
         if self.producers.is_empty() {
             return 0;
@@ -56,8 +57,8 @@ impl Undecided {
         count
     }
 
-    /// A producer's transaction has ended: its offsets, each with how many others went with it that were
-    /// older, if it was committed.
+    /// Removes and returns the offsets of a transaction that has ended. On commit, each comes with
+    /// the number of older pending offsets that it superseded.
     pub(super) fn end(
         &mut self,
         producer_id: i64,

@@ -1,11 +1,11 @@
-//! The assignors of consumer groups: who is to hold which partition. Pure functions of who
-//! subscribes to what and who holds what.
+//! The server-side assignors of consumer groups. They are pure functions of the members'
+//! subscriptions and previous targets.
 //!
-//! - `uniform`: as many partitions to one as to another, and as few of them moved as that allows.
-//! - `range`: of each topic a range to each of its members, in the order of the members; topics
-//!   with the same members and counts are cut at the same places.
+//! - `uniform` gives all members about the same number of partitions, and moves as few as possible.
+//! - `range` gives each member a contiguous range of each topic, in member order. Topics with the
+//!   same members and partition count are split identically.
 //!
-//! Every partition of a subscribed topic goes to exactly one member. Source: KIP-848.
+//! Every partition of a subscribed topic is assigned to exactly one member. Source: KIP-848.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -17,14 +17,14 @@ use super::member::Target;
 /// One of the assignors that Kafka has built in.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Assignor {
-    /// Even loads, few moves.
+    /// Balances the partition counts and moves few partitions.
     Uniform,
-    /// Ranges of each topic.
+    /// Assigns each member a contiguous range of each topic.
     Range,
 }
 
 impl Assignor {
-    /// The one of a name; none if there is none.
+    /// Returns the assignor with this name, if there is one.
     pub fn from_name(name: &str) -> Option<Self> {
         match name {
             "uniform" => Some(Self::Uniform),
@@ -33,7 +33,7 @@ impl Assignor {
         }
     }
 
-    /// Kafka's name.
+    /// Returns the name that Kafka uses for the assignor.
     pub const fn name(self) -> &'static str {
         match self {
             Self::Uniform => "uniform",
@@ -42,14 +42,14 @@ impl Assignor {
     }
 }
 
-/// A member, as an assignor sees it.
+/// The assignor's input for one member.
 #[derive(Clone, Debug)]
 pub(crate) struct Subscriber<'a> {
-    /// Set for a static member.
+    /// The instance id of a static member.
     pub instance: Option<&'a str>,
-    /// Topics that exist.
+    /// The subscribed topics that exist.
     pub topics: BTreeSet<Uuid>,
-    /// What it is to hold so far.
+    /// The member's previous target assignment.
     pub target: Option<&'a Target>,
 }
 
@@ -59,7 +59,7 @@ pub(crate) type Subscribers<'a> = BTreeMap<Arc<str>, Subscriber<'a>>;
 /// Partition counts of topics.
 pub(crate) type Counts = BTreeMap<Uuid, i32>;
 
-/// What each member is to hold. `counts` knows every topic that somebody subscribes to.
+/// Computes each member's target assignment. `counts` must include every subscribed topic.
 pub(crate) fn assign(
     assignor: Assignor,
     members: &Subscribers<'_>,
@@ -85,7 +85,8 @@ pub(crate) fn assign(
 type Targets = BTreeMap<Arc<str>, Target>;
 
 fn range(members: &Subscribers<'_>, counts: &Counts, targets: &mut Targets) {
-    // Static members first, by their instance ids: their ranges outlive their member ids.
+    // Sort static members first, by instance id, so that they keep their ranges when their member
+    // ids change.
     let mut order: Vec<(&Arc<str>, &Subscriber<'_>)> = members.iter().collect();
     order.sort_by_key(|(id, member)| (member.instance.is_none(), member.instance, Arc::clone(id)));
     for (topic, count) in counts {
@@ -112,7 +113,7 @@ fn range(members: &Subscribers<'_>, counts: &Counts, targets: &mut Targets) {
     }
 }
 
-/// All members subscribe to the same topics.
+/// Runs the uniform assignor when all members subscribe to the same topics.
 fn uniform_alike(members: &Subscribers<'_>, counts: &Counts, targets: &mut Targets) {
     let Some(subscribed) = members.values().next().map(|member| &member.topics) else { return };
     let counts: Counts = counts
@@ -124,7 +125,8 @@ fn uniform_alike(members: &Subscribers<'_>, counts: &Counts, targets: &mut Targe
     let (quota, mut extra) = (total / members.len(), total % members.len());
     let mut free = all_partitions(&counts);
     let mut loads: BTreeMap<&Arc<str>, usize> = BTreeMap::new();
-    // First everybody keeps what it has, up to an even share; one more while there are extras.
+    // Each member first keeps its partitions up to the even share, plus one while a remainder is
+    // left.
     for (id, member) in members {
         let kept = member.target.into_iter().flatten();
         let mut load = 0;
@@ -155,7 +157,7 @@ fn uniform_alike(members: &Subscribers<'_>, counts: &Counts, targets: &mut Targe
     }
 }
 
-/// Members subscribe to different topics.
+/// Runs the uniform assignor when members subscribe to different topics.
 fn uniform_unlike(members: &Subscribers<'_>, counts: &Counts, targets: &mut Targets) {
     let mut takers: BTreeMap<Uuid, Vec<&Arc<str>>> = BTreeMap::new();
     for (id, member) in members {
@@ -175,7 +177,7 @@ fn uniform_unlike(members: &Subscribers<'_>, counts: &Counts, targets: &mut Targ
             }
         }
     }
-    // Topics with few takers first: they have the least choice.
+    // Assign topics with few subscribers first, because they have the fewest options.
     let mut free: Vec<(Uuid, i32)> = free.into_iter().collect();
     free.sort_by_key(|(topic, partition)| {
         (takers.get(topic).map_or(0, Vec::len), *topic, *partition)
@@ -189,8 +191,8 @@ fn uniform_unlike(members: &Subscribers<'_>, counts: &Counts, targets: &mut Targ
     balance(&takers, &mut loads, targets);
 }
 
-/// Moves partitions from who has two more to who has less, until nothing moves. Every move makes
-/// the sum of the squares of the loads smaller, so it ends.
+/// Moves partitions between members whose loads differ by two or more, until no move is possible.
+/// It terminates because every move reduces the sum of the squared loads.
 fn balance<'a>(
     takers: &BTreeMap<Uuid, Vec<&'a Arc<str>>>,
     loads: &mut BTreeMap<&'a Arc<str>, usize>,
@@ -252,7 +254,8 @@ mod tests {
 
     use millrace_replication::random::Random;
 
-    /// Members' loads, after checking that every partition somebody wants has one holder.
+    /// Checks that every subscribed partition has exactly one owner, and returns the members'
+    /// loads.
     fn checked(members: &Subscribers<'_>, counts: &Counts, targets: &Targets) -> Vec<usize> {
         let mut seen = BTreeSet::new();
         for (id, target) in targets {

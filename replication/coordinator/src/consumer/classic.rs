@@ -1,8 +1,9 @@
-//! Members of a consumer group that speak the classic protocol: JoinGroup is a heartbeat with all
-//! there is to say, SyncGroup tells what the join came to, Heartbeat says when to join again.
+//! Classic protocol members of a consumer group.
 //!
-//! No classic member leads: the assignor is the broker's. A member's generation is its member
-//! epoch. Source: KIP-848, "Supporting Online Consumer Group Upgrade".
+//! JoinGroup acts as a full heartbeat, SyncGroup returns the resulting assignment, and Heartbeat
+//! signals when to rejoin. No classic member is the leader, because the broker computes the
+//! assignment. A member's generation is its member epoch. Source: KIP-848, "Supporting Online
+//! Consumer Group Upgrade".
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -26,11 +27,11 @@ use crate::join::MEMBER_ID_REQUIRED_FROM;
 use crate::request::{Requester, refuse_join};
 use crate::subscription::{self, CONSUMER, Named, Subscription};
 
-/// What becomes of timers when a request is answered.
+/// The timer changes to apply when the response is sent.
 pub(crate) type Timers = Vec<(Arc<str>, MemberTimer, TimerChange)>;
 
 impl Planner<'_> {
-    /// Decides what comes of a JoinGroup. An error is the answer.
+    /// Plans the change for a JoinGroup request. An error holds the response to send.
     pub(crate) fn join(
         &self,
         request: &JoinGroupRequest,
@@ -51,7 +52,7 @@ impl Planner<'_> {
         let entering = self.find_classic(request, id).map_err(refuse)?;
         let metadata = request.protocols.first().map(|it| it.metadata.clone()).unwrap_or_default();
         let Some(subscription) = subscription::parse(&metadata) else {
-            // Kafka does not say whom it answers.
+            // Kafka leaves the member id empty in this response.
             return Err(Box::new(refuse_join("", ErrorCode::InconsistentGroupProtocol)));
         };
         let updated = joined(&entering.member, request, requester, &subscription);
@@ -83,8 +84,8 @@ impl Planner<'_> {
         Ok((change, response))
     }
 
-    /// The protocol type is that of consumers, and one of the protocols is spoken by all other
-    /// classic members.
+    /// Whether the protocol type is `consumer` and all classic members support one of the request's
+    /// protocols.
     fn supports(&self, request: &JoinGroupRequest) -> bool {
         let classic: Vec<&ClassicMemberMetadata> =
             self.group.members.values().filter_map(|member| member.classic.as_ref()).collect();
@@ -114,7 +115,7 @@ impl Planner<'_> {
         }
     }
 
-    /// Answers a SyncGroup.
+    /// Handles a SyncGroup request.
     pub(crate) fn sync(&self, request: &SyncGroupRequest) -> (SyncGroupResponse, Timers) {
         let instance = request.group_instance_id.as_deref();
         let found = self.classic_member(&request.member_id, instance, request.generation_id);
@@ -139,7 +140,7 @@ impl Planner<'_> {
         (response, vec![sync, session_timer(member)])
     }
 
-    /// Answers a Heartbeat.
+    /// Handles a Heartbeat request.
     pub(crate) fn beat(&self, request: &HeartbeatRequest) -> (HeartbeatResponse, Timers) {
         let instance = request.group_instance_id.as_deref();
         let response = |error: ErrorCode| HeartbeatResponse {
@@ -156,8 +157,8 @@ impl Planner<'_> {
         }
     }
 
-    /// The group went on without it, or there is something to give up, or what it waits for has
-    /// been given up.
+    /// Whether the member must rejoin: its epoch is behind the group's, it has partitions to
+    /// revoke, or the partitions that it waits for have been released.
     fn must_join_again(&self, member: &ConsumerMember) -> bool {
         let group = self.group;
         let is_free = |topic: Uuid, partition: i32| group.holder(topic, partition).is_none();
@@ -203,7 +204,7 @@ impl Planner<'_> {
         }
     }
 
-    /// Answers a LeaveGroup: the answer, and who goes.
+    /// Handles a LeaveGroup request. Returns the response and the members to remove.
     pub(crate) fn leave_classic(
         &self,
         request: &LeaveGroupRequest,
@@ -227,7 +228,8 @@ impl Planner<'_> {
         (LeaveGroupResponse { members, ..LeaveGroupResponse::default() }, gone)
     }
 
-    /// An administrator takes a static member out by its instance id alone.
+    /// Finds the leaving member. An administrator may identify a static member by its instance id
+    /// alone.
     fn leaving_classic(&self, member: &MemberIdentity) -> Result<&Arc<str>, ErrorCode> {
         let instance = member.group_instance_id.as_deref();
         let found = match instance {
@@ -240,7 +242,7 @@ impl Planner<'_> {
     }
 }
 
-/// What a sync says of the protocol is what the join's answer said.
+/// Checks that a SyncGroup request names the protocol from the JoinGroup response.
 fn check_protocol<'a>(
     member: &'a ConsumerMember,
     request: &SyncGroupRequest,
@@ -255,7 +257,7 @@ fn check_protocol<'a>(
     Ok(member)
 }
 
-/// A member as its join has it.
+/// Returns the member updated with the fields of its JoinGroup request.
 fn joined(
     before: &ConsumerMember,
     request: &JoinGroupRequest,
@@ -273,7 +275,7 @@ fn joined(
     if let Some(rack) = &subscription.rack {
         member.rack = Some(rack.clone());
     }
-    // Version 0 has one time-out for both.
+    // Version 0 has no rebalance timeout and uses the session timeout instead.
     member.rebalance_timeout_ms = if request.rebalance_timeout_ms < 0 {
         request.session_timeout_ms
     } else {
@@ -290,7 +292,7 @@ fn joined(
     member
 }
 
-/// Partitions by topic id; topics that are gone are left out.
+/// Converts topic names to ids, skipping topics that no longer exist.
 fn owned(named: &Named, image: &Image) -> Vec<TopicPartitions> {
     let topics = named.iter().filter_map(|(name, partitions)| {
         let topic_id = image.topic(name)?.id;
@@ -299,7 +301,8 @@ fn owned(named: &Named, image: &Image) -> Vec<TopicPartitions> {
     topics.collect()
 }
 
-/// The protocol that a classic member is told: its own favourite, as nobody else needs it.
+/// Returns the protocol to report to a classic member. It is the member's first choice, since no
+/// other member depends on it.
 fn protocol_of(member: &ConsumerMember) -> Option<&str> {
     let protocols = member.classic.as_ref()?.supported_protocols.first();
     protocols.map(|protocol| protocol.name.as_str())
@@ -316,7 +319,7 @@ fn join_timer(member: &ConsumerMember) -> (Arc<str>, MemberTimer, TimerChange) {
     (Arc::clone(&member.id), MemberTimer::Join, TimerChange::SetOnce(ms))
 }
 
-/// What a classic member holds, as consumers of its version read it.
+/// Encodes a classic member's assignment in the version of its subscription.
 pub(crate) fn assignment(member: &ConsumerMember, image: &Image) -> Bytes {
     let first = member.classic.as_ref().and_then(|it| it.supported_protocols.first());
     let version = first.and_then(|it| subscription::parse(&it.metadata)).map_or(0, |it| it.version);
@@ -331,7 +334,8 @@ pub(crate) fn assignment(member: &ConsumerMember, image: &Image) -> Bytes {
     subscription::write_assignment(version, &named)
 }
 
-/// Partitions by topic id and the epoch they were given in; none that another member has.
+/// Converts a classic assignment to topic ids with assignment epoch `epoch`, skipping partitions
+/// that another member owns.
 pub(crate) fn held(group: &ConsumerGroup, named: &Named, epoch: i32, image: &Image) -> Held {
     let mut held = Held::new();
     for (name, partitions) in named {

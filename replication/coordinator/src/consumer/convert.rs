@@ -1,14 +1,9 @@
-//! Groups that change their protocol while they have members.
+//! Online conversion between classic groups and consumer groups.
 //!
-//! ```text
-//!            a consumer joins: members stay, with what they have
-//!   classic ─────────────────────────────────────────────────────▶ consumer
-//!            ◀─────────────────────────────────────────────────────
-//!              the last member that speaks the new protocol leaves
-//! ```
-//!
-//! Either way is one batch of records: tombstones of the one kind, records of the other.
-//! Source: KIP-848.
+//! A classic group is upgraded when a member joins with the consumer protocol, and its members keep
+//! their assignments. A consumer group is downgraded when its last member with the consumer
+//! protocol leaves. Each conversion is one batch, with tombstones for the old group type and
+//! records for the new one. Source: KIP-848.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -25,9 +20,10 @@ use crate::group::Group;
 use crate::record::{GroupRecord, GroupValue, MemberValue};
 use crate::subscription::{self, CONSUMER};
 
-/// The consumer group that a classic group with members turns into; none if it may not, if its
-/// members' metadata are not those of consumers, or if their assignments hold user data of an
-/// assignor, which would be lost.
+/// Converts a non-empty classic group to a consumer group.
+///
+/// Returns `None` if the configuration forbids it, if the members' metadata is not in the consumer
+/// format, or if an assignment has assignor user data, which would be lost.
 pub(crate) fn upgraded(
     group: &Group,
     config: &GroupConfig,
@@ -77,7 +73,7 @@ pub(crate) fn upgraded(
 }
 
 impl ConsumerGroup {
-    /// All there is of the group, as records.
+    /// Returns the records that create the group after an upgrade.
     pub(crate) fn records(&self) -> Vec<ConsumerRecord> {
         let mut records = Vec::new();
         records.extend(self.members.values().map(ConsumerMember::metadata_record));
@@ -90,8 +86,11 @@ impl ConsumerGroup {
 }
 
 impl Planner<'_> {
-    /// The records that make a classic group of this one once `gone` have left; none if members
-    /// of the new protocol are left, or nobody, or if it may not be.
+    /// Returns the records that convert this group to a classic group once the members in `gone`
+    /// have left.
+    ///
+    /// Returns `None` if no member remains, if one still uses the consumer protocol, or if the
+    /// downgrade is not allowed.
     pub(crate) fn downgrade(&self, gone: &BTreeSet<Arc<str>>) -> Option<Vec<GroupRecord>> {
         let stay: Vec<&ConsumerMember> =
             self.group.members.values().filter(|member| !gone.contains(&member.id)).collect();
@@ -108,8 +107,9 @@ impl Planner<'_> {
             protocol_type: CONSUMER.to_owned(),
             generation: self.group.epoch,
             protocol: Some(protocol),
-            // None has assigned, and nobody has the partitions of those that are gone. So whoever loads this
-            // knows that a rebalance is due; Kafka takes the first member for the leader.
+            // No leader has assigned yet, and the departed members' partitions have no owner. A
+            // missing leader makes the loader start a rebalance. Kafka treats the first member as
+            // the leader.
             leader: None,
             current_state_timestamp: self.now.wall.0,
             members,
@@ -138,7 +138,7 @@ impl Planner<'_> {
     }
 }
 
-/// The first of the first member's protocols that all speak.
+/// Returns the first member's most preferred protocol that all members support.
 fn common_protocol(members: &[&ConsumerMember]) -> Option<String> {
     let protocols = |member: &ConsumerMember| {
         let classic = member.classic.as_ref();

@@ -15,9 +15,9 @@ use super::{ConsumerGroup, ConsumerMember};
 use crate::config::GroupConfig;
 use crate::subscription::CONSUMER;
 
-/// Kafka's name of the kind of group.
+/// The group type's name in the Kafka protocol.
 pub(crate) const TYPE: &str = "consumer";
-/// Member types as ConsumerGroupDescribe numbers them.
+/// The member type ids in ConsumerGroupDescribe.
 const MEMBER_CLASSIC: i8 = 0;
 const MEMBER_CONSUMER: i8 = 1;
 
@@ -42,7 +42,7 @@ impl ConsumerGroup {
     }
 
     fn describe_member(&self, member: &ConsumerMember, image: &Image) -> Member {
-        // What it has yet to give up it still has.
+        // A member still owns the partitions that it is revoking.
         let mut held: BTreeMap<Uuid, BTreeSet<i32>> = BTreeMap::new();
         for (topic, partitions) in member.assigned.iter().chain(&member.pending) {
             held.entry(*topic).or_default().extend(partitions.keys());
@@ -65,7 +65,7 @@ impl ConsumerGroup {
         }
     }
 
-    /// The group's line of a listing, if the filters let it through.
+    /// Returns the group's ListGroups entry if it matches the filters.
     pub(crate) fn list(
         &self,
         name: &Arc<str>,
@@ -85,7 +85,7 @@ impl ConsumerGroup {
     }
 }
 
-/// Partitions with the names of their topics; topics that are gone are left out.
+/// Adds topic names to an assignment, skipping topics that no longer exist.
 fn named(topics: impl Iterator<Item = (Uuid, Vec<i32>)>, image: &Image) -> Assignment {
     let topics = topics.filter_map(|(topic_id, partitions)| {
         let topic_name = image.topic_by_id(topic_id)?.name.to_string();

@@ -1,11 +1,13 @@
-//! ConsumerGroupHeartbeat: how a member enters a consumer group, stays, and moves to its target.
+//! ConsumerGroupHeartbeat: joins a member to a consumer group, keeps it alive and moves it to its
+//! target assignment.
 //!
-//! 1. The member is made or changed; a change of what is subscribed raises the group's epoch.
-//! 2. A group epoch above the target's asks for a new target, at most once per interval.
-//! 3. The member makes a step towards its part of the target.
+//! 1. The member is created or updated. A subscription change bumps the group epoch.
+//! 2. If the group epoch is ahead of the target's epoch, a new target is computed, at most once per
+//!    interval.
+//! 3. The member takes one reconciliation step towards its target.
 //!
-//! All of it is decided as records; `lives.rs` has them appended and replayed. Source: KIP-848,
-//! KIP-1263 (epoch 1 as the first, assignment intervals).
+//! The result is a list of records, which `lives.rs` appends and replays. Source: KIP-848, KIP-1263
+//! (initial epoch 1, assignment intervals).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -29,11 +31,11 @@ use super::{
 use crate::config::GroupConfig;
 use crate::request::Requester;
 
-/// Least time between two resolutions of a group's expressions, ms: each looks at every topic of
-/// the cluster. Kafka's constant.
+/// The minimum time between two resolutions of a group's regular expressions, in ms, because each
+/// one scans all topics. Kafka uses the same value.
 const REGEX_INTERVAL_MS: u64 = 10_000;
 
-/// Why a request is refused.
+/// The error code and message for a rejected request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Refusal {
     pub error: ErrorCode,
@@ -48,7 +50,7 @@ fn invalid(words: &str) -> Refusal {
     refusal(ErrorCode::InvalidRequest, words)
 }
 
-/// Checks what can be checked without the group.
+/// Validates the parts of a request that do not depend on the group's state.
 pub(crate) fn check(
     request: &ConsumerGroupHeartbeatRequest,
     version: i16,
@@ -101,7 +103,8 @@ pub(crate) fn check(
     Ok(())
 }
 
-/// What holds for one group: the broker's settings, or the group's own within the bounds.
+/// A group's effective settings: the broker's defaults, or the group's overrides clamped to their
+/// bounds.
 #[derive(Clone, Copy, Debug)]
 #[expect(clippy::struct_field_names, reason = "all are times, and units stand last")]
 pub(crate) struct Settings {
@@ -139,40 +142,40 @@ impl Settings {
     }
 }
 
-/// A group and what its changes are decided by.
+/// A group together with the inputs that are needed to plan a change to it.
 pub(crate) struct Planner<'a> {
     pub config: &'a GroupConfig,
     pub image: &'a Image,
     pub now: Now,
     pub name: &'a Arc<str>,
     pub group: &'a ConsumerGroup,
-    /// The log has no record of the group yet.
+    /// Whether the group has no record in the log yet.
     pub is_new: bool,
     pub settings: Settings,
 }
 
-/// A member that takes the place of another one, or of itself.
+/// The member that a request refers to, before the request is applied.
 #[derive(Clone, Debug)]
 pub(crate) struct Entering {
-    /// As it is so far; a new one is blank.
+    /// The member's current state, which is empty for a new member.
     pub member: ConsumerMember,
-    /// The id under which a static member was known before.
+    /// The previous member id, if a static member is returning with a new one.
     pub replaced: Option<Arc<str>>,
 }
 
-/// A change of one member, decided.
+/// The planned change of one member.
 #[derive(Clone, Debug)]
 pub(crate) struct Change {
     pub records: Vec<ConsumerRecord>,
-    /// The member afterwards.
+    /// The member's state after the change.
     pub member: ConsumerMember,
     pub timers: Vec<(Arc<str>, MemberTimer, TimerChange)>,
-    /// The group's expressions are to be resolved.
+    /// Whether the group's regular expressions must be resolved.
     pub resolves: bool,
 }
 
 impl Planner<'_> {
-    /// Decides what comes of a heartbeat that is neither a leave nor refused by [`check`].
+    /// Plans the change for a heartbeat that passed [`check`] and is not a leave.
     pub(crate) fn heartbeat(
         &self,
         request: &ConsumerGroupHeartbeatRequest,
@@ -193,7 +196,7 @@ impl Planner<'_> {
         Ok((change, response))
     }
 
-    /// True for a member of the group, false for a newcomer that fits in.
+    /// Rejects a new member if the group is full. Existing members always pass.
     pub(crate) fn check_room(&self, id: &str) -> Result<(), Refusal> {
         let max = self.config.consumer.size_max;
         if self.group.members.len() >= max && !self.group.members.contains_key(id) {
@@ -234,7 +237,7 @@ impl Planner<'_> {
         Err(refusal(error, words))
     }
 
-    /// The member of an id; a blank one if there is none and it may join.
+    /// Returns the member with this id, or an empty member if the id is unknown and is joining.
     pub(crate) fn member(&self, id: &str, joins: bool) -> Result<ConsumerMember, Refusal> {
         match self.group.members.get(id) {
             Some(member) => Ok(member.clone()),
@@ -246,9 +249,10 @@ impl Planner<'_> {
         }
     }
 
-    /// Decides everything that follows from a member's change to `updated`.
+    /// Plans all records and timers that result from changing a member to `updated`.
     ///
-    /// - `owned`: what it says it holds; none if it did not say.
+    /// `owned` holds the partitions that the member reports owning, or `None` if it reported
+    /// nothing.
     pub(crate) fn change(
         &self,
         entering: &Entering,
@@ -291,7 +295,7 @@ impl Planner<'_> {
         Ok(Change { records, member, timers, resolves })
     }
 
-    /// A static member goes on under a new id.
+    /// Returns the records that move a static member to its new member id.
     fn replacement(&self, entering: &Entering, updated: &ConsumerMember) -> Vec<ConsumerRecord> {
         let Some(old) = &entering.replaced else { return Vec::new() };
         let mut records = leave_records(old);
@@ -301,7 +305,8 @@ impl Planner<'_> {
         records
     }
 
-    /// Whether the expression changed, and whether what it stands for is known at once.
+    /// Returns whether the member's regular expression changed, and whether the new one is already
+    /// resolved.
     fn change_regex(
         &self,
         before: &ConsumerMember,
@@ -328,7 +333,7 @@ impl Planner<'_> {
         Ok((true, false))
     }
 
-    /// All members as they are once the change is made.
+    /// Returns all members as they will be after the change.
     fn members<'b>(
         &'b self,
         entering: &'b Entering,
@@ -361,7 +366,8 @@ impl Planner<'_> {
         epoch
     }
 
-    /// The epoch of the target, and the member's part of it.
+    /// Computes a new target assignment if one is due. Returns the target's epoch and the member's
+    /// target.
     fn change_target(
         &self,
         entering: &Entering,
@@ -372,7 +378,7 @@ impl Planner<'_> {
         let group = self.group;
         let now = self.now.wall.0;
         let interval = i64::try_from(self.settings.assignment_interval_ms).unwrap_or(i64::MAX);
-        // A clock that went back does not hold the group up.
+        // A wall clock that moved backwards must not delay the assignment.
         let since = now.saturating_sub(group.target_at);
         let is_early = group.target_at != 0 && (0..interval).contains(&since);
         if epoch <= group.target_epoch || is_early {
@@ -415,7 +421,7 @@ impl Planner<'_> {
         assignor::assign(assignor, &subscribers, &counts)
     }
 
-    /// Whether the group's expressions want to be looked at, `member` being one of them.
+    /// Whether the group's regular expressions need resolving, given the updated `member`.
     fn resolves(&self, member: &ConsumerMember) -> bool {
         let group = self.group;
         let others = group.members.values().filter(|it| it.id != member.id);
@@ -431,14 +437,14 @@ impl Planner<'_> {
             && (image != self.image.offset() || regexes.any(|it| !group.regexes.contains_key(it)))
     }
 
-    /// The group's expressions; each is to be resolved once, however many members have it.
+    /// Returns the group's distinct regular expressions, so that each is resolved only once.
     pub(crate) fn expressions(&self) -> BTreeSet<String> {
         let members = self.group.members.values();
         members.map(|it| &it.regex).filter(|it| !it.is_empty()).cloned().collect()
     }
 
-    /// Takes in what the group's expressions stand for. One that is not among them was given up since,
-    /// or is for another time.
+    /// Returns the records that store newly resolved regular expressions. Results that no member
+    /// needs any more are ignored, and missing ones are left for a later resolution.
     pub(crate) fn resolve(&self, found: &Resolved) -> Vec<ConsumerRecord> {
         let mut resolved = self.group.clone();
         let mut records = Vec::new();
@@ -497,7 +503,7 @@ impl Planner<'_> {
     }
 }
 
-/// The assignor with the most votes; equal votes go to the first that the broker offers.
+/// Returns the assignor that most members prefer. Ties go to the one that is configured first.
 pub(crate) fn preferred_assignor<'a>(
     members: impl Iterator<Item = &'a ConsumerMember>,
     config: &GroupConfig,
@@ -514,7 +520,7 @@ pub(crate) fn preferred_assignor<'a>(
     offered.get(at).copied().unwrap_or(Assignor::Uniform)
 }
 
-/// A static member's place, under a new id: it begins in epoch 0 with what it has.
+/// Moves a static member to a new member id. It restarts at epoch 0 and keeps its assignment.
 pub(crate) fn replacing(known: &ConsumerMember, id: &str) -> Entering {
     let mut member = known.clone();
     member.id = Arc::from(id);
@@ -525,7 +531,7 @@ pub(crate) fn replacing(known: &ConsumerMember, id: &str) -> Entering {
     Entering { member, replaced: Some(Arc::clone(&known.id)) }
 }
 
-/// The tombstones of a member that goes.
+/// Returns the tombstones that remove a member.
 pub(crate) fn leave_records(id: &Arc<str>) -> Vec<ConsumerRecord> {
     vec![
         ConsumerRecord::Current(id.to_string(), None),
@@ -534,7 +540,7 @@ pub(crate) fn leave_records(id: &Arc<str>) -> Vec<ConsumerRecord> {
     ]
 }
 
-/// Takes from a heartbeat what it says; the rest stays.
+/// Applies the fields that a heartbeat sets, and leaves the others unchanged.
 fn update(
     member: &mut ConsumerMember,
     request: &ConsumerGroupHeartbeatRequest,
@@ -563,7 +569,8 @@ fn update(
     member.classic = None;
 }
 
-/// Epoch 0 joins; an older epoch is heard once more if the answer that raised it may be lost.
+/// Validates the member epoch. Epoch 0 rejoins. The previous epoch is accepted if the response that
+/// bumped it may have been lost.
 fn check_epoch(
     member: &ConsumerMember,
     request: &ConsumerGroupHeartbeatRequest,
@@ -583,7 +590,8 @@ fn check_epoch(
     Err(refusal(ErrorCode::FencedMemberEpoch, words))
 }
 
-/// False if nothing is said: that may be anything.
+/// Whether `owned` is a subset of `held`. It is `false` if the member did not report its
+/// partitions.
 fn is_subset(owned: Option<&[TopicPartitions]>, held: &Held) -> bool {
     owned.is_some_and(|owned| {
         owned.iter().all(|topic| {
@@ -594,7 +602,7 @@ fn is_subset(owned: Option<&[TopicPartitions]>, held: &Held) -> bool {
 }
 
 fn rebalance_timer(member: &ConsumerMember) -> Option<(Arc<str>, MemberTimer, TimerChange)> {
-    // Members that speak the classic protocol have the time to join and to sync.
+    // Classic members have the join and sync timers instead.
     if member.classic.is_some() {
         return None;
     }
@@ -613,7 +621,7 @@ fn same_partitions(one: &Held, other: &Held) -> bool {
         })
 }
 
-/// What a member holds, as it is told.
+/// Converts an assignment to its form in the heartbeat response.
 pub(crate) fn reported(held: &Held) -> Vec<TopicPartitions> {
     let topics = held.iter().map(|(topic_id, partitions)| TopicPartitions {
         topic_id: *topic_id,

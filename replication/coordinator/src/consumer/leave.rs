@@ -1,4 +1,4 @@
-//! How members go: they leave, they are away for a while, or their time is up.
+//! Removal of members that leave or time out, and temporary leaves of static members.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -13,7 +13,8 @@ use super::record::ConsumerRecord;
 use super::{ConsumerGroup, ConsumerMember, EPOCH_AWAY, Held};
 
 impl Planner<'_> {
-    /// Decides what comes of a heartbeat with epoch -1 or -2.
+    /// Plans the change for a heartbeat with epoch -1 (leave) or -2 (temporary leave of a static
+    /// member).
     pub(crate) fn leave(
         &self,
         request: &ConsumerGroupHeartbeatRequest,
@@ -25,7 +26,7 @@ impl Planner<'_> {
             ..ConsumerGroupHeartbeatResponse::default()
         };
         if request.member_epoch == EPOCH_AWAY {
-            // Its place and its partitions stay for as long as its session.
+            // The static member keeps its membership and partitions until its session expires.
             let mut away = member.clone();
             away.epoch = EPOCH_AWAY;
             away.pending = Held::new();
@@ -57,7 +58,8 @@ impl Planner<'_> {
         }
     }
 
-    /// The records of members that are gone; the others share what they had in a new epoch.
+    /// Returns the records that remove members and bump the group epoch, so that their partitions
+    /// are reassigned.
     pub(crate) fn fence(&self, gone: &BTreeSet<Arc<str>>) -> Vec<ConsumerRecord> {
         let mut records: Vec<ConsumerRecord> = gone.iter().flat_map(leave_records).collect();
         let stays = |member: &&ConsumerMember| !gone.contains(&member.id);
@@ -77,11 +79,11 @@ impl Planner<'_> {
     }
 }
 
-/// What a leave comes to.
+/// The result of a leave request.
 #[derive(Clone, Debug)]
 pub(crate) enum Leaving {
-    /// A static member that will be back.
+    /// A static member leaves temporarily.
     Away(Box<ConsumerRecord>),
-    /// Members that will not.
+    /// These members leave permanently.
     Gone(BTreeSet<Arc<str>>),
 }

@@ -1,14 +1,13 @@
-//! How a coordinator runs groups that are all records: one change of a group at a time.
+//! Runs groups whose state changes only by replaying records. Each group has at most one write in
+//! flight; later requests and timers are queued.
 //!
 //! ```text
-//!   ask, timer ──▶ line ──▶ plan ──▶ records ──▶ log ──▶ replay ──▶ answer ──▶ next in line
-//!                   ▲         │ none: answer at once
-//!                   └── waits while records of the group are on their way
+//!  request, timer ─▶ queue ─▶ plan ─▶ records ─▶ log ─▶ replay ─▶ response ─▶ next in queue
+//!                               └─▶ no records: respond at once
 //! ```
 //!
-//! Each plan is made on what the log has, so nothing has to be taken back when an append fails.
-//! Classic groups stand in the line too: while a group changes its protocol, and when a group is
-//! deleted. Reading and committing do not wait.
+//! Every plan is based on committed state, so a failed append needs no rollback. Classic groups use
+//! the queue too, while they change protocol or are deleted. Offset fetches and commits bypass it.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -32,74 +31,75 @@ use crate::request::{GroupRequest, GroupResponse, Requester, refuse_consumer_hea
 use crate::then::Then;
 use crate::{GroupCoordinator, describe};
 
-/// How long until a timer fires again whose records could not be appended, ms.
+/// The delay before a timer fires again after its records could not be appended, in ms.
 const RETRY_MS: u64 = 500;
 
-/// What becomes of a timer.
+/// A change to one of a member's timers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum TimerChange {
-    /// It fires so many ms from now.
+    /// Sets the timer to fire after this many ms.
     Set(u64),
-    /// The same, unless it is set already.
+    /// Like `Set`, but leaves a running timer unchanged.
     SetOnce(u64),
-    /// It does not fire.
+    /// Cancels the timer.
     Cancel,
 }
 
-/// What waits for its turn.
+/// An item in a group's queue.
 #[derive(Debug)]
 pub(crate) enum Work {
-    /// A request.
+    /// A client request.
     Request(Ticket, GroupRequest),
     /// A timer that fired.
     Timer(Timer),
-    /// What an earlier one left to do.
+    /// A follow-up step of an earlier change.
     After(After),
 }
 
-/// What is to be done once records are replayed.
+/// A follow-up step to run after a change's records are replayed.
 #[derive(Debug)]
 pub(crate) enum After {
-    /// Find out what the group's expressions stand for.
+    /// Resolve the group's regular expressions.
     Resolve,
-    /// Take the request up again: the group is of another kind now.
+    /// Retry the request, because the group's type has changed.
     Again(Ticket, GroupRequest),
-    /// A consumer group has turned classic.
+    /// Start the classic timers and a rebalance after a downgrade.
     BecameClassic,
-    /// A classic member took the place of what may have been the last of the new protocol.
+    /// Check for a downgrade, because a classic member may have replaced the last member with the
+    /// consumer protocol.
     MaybeDowngrade,
 }
 
-/// The works of one group, in their order.
+/// The queue of pending work for one group.
 #[derive(Debug, Default)]
 pub(crate) struct Line {
-    /// Records of the group are on their way.
+    /// Whether an append or a regular expression resolution is in flight for the group.
     pub is_busy: bool,
     pub waiting: VecDeque<Work>,
 }
 
 impl Line {
-    /// True if nothing of the group is going on.
+    /// Whether the group has no work in flight or queued.
     pub(crate) fn is_idle(&self) -> bool {
         !self.is_busy && self.waiting.is_empty()
     }
 }
 
-/// What a work comes to, once its records are in the log.
+/// A planned change: its records, and what to do once they are committed.
 #[derive(Debug, Default)]
 pub(crate) struct Outcome {
     pub records: Vec<GroupRecord>,
     pub reply: Option<(Ticket, GroupResponse)>,
     pub timers: super::classic::Timers,
-    /// The topics of this image are known not to ask for another epoch.
+    /// The offset of an image whose topics are known not to require a new group epoch.
     pub image_checked: Option<i64>,
     pub after: Option<After>,
-    /// The timer that this came of: it fires again if the records cannot be appended.
+    /// The timer that caused the change. It fires again if the append fails.
     pub of_timer: Option<(Arc<str>, MemberTimer)>,
 }
 
 impl GroupCoordinator {
-    /// Takes up a request, or lets it wait.
+    /// Runs a request, or queues it if its group is busy.
     pub(crate) fn in_line(&mut self, ticket: Ticket, request: GroupRequest) {
         let group = request.group_id().and_then(|name| self.groups.get_mut(name));
         match group {
@@ -110,7 +110,7 @@ impl GroupCoordinator {
         }
     }
 
-    /// A timer of a group fired.
+    /// Runs a group's expired timer, or queues it if the group is busy.
     pub(crate) fn timer_in_line(&mut self, name: &Arc<str>, timer: Timer) {
         let Some(group) = self.groups.get_mut(name) else { return };
         if group.line.is_idle() {
@@ -121,7 +121,7 @@ impl GroupCoordinator {
         }
     }
 
-    /// Runs what waits for as long as nothing is on its way.
+    /// Runs queued work until the queue is empty or the group is busy again.
     pub(crate) fn advance(&mut self, name: &Arc<str>) {
         while let Some(group) = self.groups.get_mut(name)
             && !group.line.is_busy
@@ -146,7 +146,7 @@ impl GroupCoordinator {
         self.drop_if_vacant(name);
     }
 
-    /// Lets `make` plan a change of a consumer group; none if it is not one.
+    /// Calls `make` with a planner for the group. Returns `None` unless it is a consumer group.
     fn plan<R>(&self, name: &Arc<str>, make: impl FnOnce(&Planner<'_>) -> R) -> Option<R> {
         let group = self.groups.get(name)?.consumer.as_deref()?;
         Some(make(&self.planner(name, group, false)))
@@ -169,7 +169,7 @@ impl GroupCoordinator {
         }
     }
 
-    /// Has an outcome's records appended; the rest of it follows when they are in the log.
+    /// Appends an outcome's records. The rest of the outcome is applied when they are committed.
     pub(crate) fn finish(&mut self, name: &Arc<str>, mut outcome: Outcome) {
         let records = std::mem::take(&mut outcome.records);
         if records.is_empty() {
@@ -183,7 +183,7 @@ impl GroupCoordinator {
         self.cx.append(records, then);
     }
 
-    /// An outcome's records are replayed.
+    /// Applies an outcome's timers, follow-up step and response after its records were replayed.
     pub(crate) fn conclude(&mut self, name: &Arc<str>, outcome: Outcome) {
         let Self { groups, cx, .. } = self;
         if let Some(group) = groups.get_mut(name) {
@@ -212,7 +212,7 @@ impl GroupCoordinator {
         }
     }
 
-    /// The records of an outcome are in the log.
+    /// Replays an outcome's committed records and continues with the group's queue.
     pub(crate) fn on_consumer_committed(
         &mut self,
         name: &Arc<str>,
@@ -232,7 +232,7 @@ impl GroupCoordinator {
         self.advance(name);
     }
 
-    /// The records of an outcome will never be in the log: nothing has happened.
+    /// Handles a failed append. The group's state is unchanged, and the request gets an error.
     pub(crate) fn on_consumer_failed(
         &mut self,
         name: &Arc<str>,
@@ -265,7 +265,7 @@ impl GroupCoordinator {
 
     // Requests.
 
-    /// ConsumerGroupHeartbeat.
+    /// Handles a ConsumerGroupHeartbeat request.
     pub(crate) fn consumer_heartbeat(
         &mut self,
         ticket: Ticket,
@@ -346,7 +346,7 @@ impl GroupCoordinator {
         records.extend(change.records.into_iter().map(|it| named(name, it)));
         timers.extend(change.timers);
         if is_upgrade && let Some(group) = self.groups.get_mut(name) {
-            // The members' joins and syncs cannot end as they began.
+            // Pending JoinGroup and SyncGroup requests cannot complete after the upgrade.
             group.refuse_all_waiting(&mut self.cx, ErrorCode::RebalanceInProgress);
         }
         Ok(Outcome {
@@ -387,7 +387,7 @@ impl GroupCoordinator {
         })
     }
 
-    /// JoinGroup to a consumer group.
+    /// Handles a JoinGroup request for a consumer group.
     pub(crate) fn join_consumer(
         &mut self,
         ticket: Ticket,
@@ -399,7 +399,7 @@ impl GroupCoordinator {
             return;
         };
         if group.members.is_empty() {
-            // Nobody is left of the group; it begins anew as a classic one.
+            // Delete the empty consumer group, then retry the join to create a classic group.
             let records = group.tombstones().into_iter().map(|it| named(&name, it)).collect();
             let after = Some(After::Again(ticket, GroupRequest::Join(request, requester)));
             self.finish(&name, Outcome { records, after, ..Outcome::default() });
@@ -426,7 +426,7 @@ impl GroupCoordinator {
         self.advance(&name);
     }
 
-    /// SyncGroup, Heartbeat or LeaveGroup to a consumer group.
+    /// Handles a SyncGroup, Heartbeat or LeaveGroup request for a consumer group.
     pub(crate) fn request_consumer(
         &mut self,
         name: &Arc<str>,
@@ -463,7 +463,7 @@ impl GroupCoordinator {
         }
     }
 
-    /// ConsumerGroupDescribe, of one group.
+    /// Handles ConsumerGroupDescribe for one group.
     pub(crate) fn describe_consumer(&self, group_id: &str) -> GroupResponse {
         let group = self.groups.get(group_id);
         let described = match group {
@@ -475,7 +475,7 @@ impl GroupCoordinator {
         GroupResponse::ConsumerDescribed(described)
     }
 
-    /// DeleteGroups, or expiry, of a consumer group without members.
+    /// Deletes a consumer group if it is empty, for DeleteGroups or on expiry.
     pub(crate) fn delete_consumer(&mut self, name: &Arc<str>, ticket: Option<Ticket>) {
         let Some(group) = self.groups.get(name) else { return };
         let Some(consumer) = &group.consumer else { return };
@@ -491,12 +491,12 @@ impl GroupCoordinator {
         self.finish(name, outcome);
     }
 
-    // What is not asked for.
+    // Timers and follow-up steps.
 
     fn run_timer(&mut self, name: &Arc<str>, timer: &Timer) {
         let Some(group) = self.groups.get_mut(name) else { return };
         let now = self.cx.now.mono;
-        // While it waited, the timer may have been set anew.
+        // The timer may have been reset while it was queued.
         let is_due = |at: Option<millrace_io::Mono>| at.is_some_and(|at| at <= now);
         match timer {
             Timer::Join(_) if is_due(group.join_deadline) => group.on_join_due(&mut self.cx),
@@ -534,7 +534,7 @@ impl GroupCoordinator {
         )]
         let Some(expressions) = self.plan(name, |planner| planner.expressions()) else { return };
         if expressions.is_empty() {
-            // What those that left stood for may have been part of what the epoch saw.
+            // The topic hash may still include topics that a removed expression matched.
             self.take_resolved(name, &Resolved::default());
             return;
         }
@@ -545,7 +545,7 @@ impl GroupCoordinator {
         self.cx.outputs.push(Output::Resolve { group: Arc::clone(name), requested });
     }
 
-    /// It is found out what a group's expressions stand for; none if that could not be done.
+    /// Applies the result of [`Output::Resolve`]. `resolved` is `None` if the computation failed.
     pub fn on_resolved(&mut self, now: Now, name: &Arc<str>, resolved: Option<&Resolved>) {
         self.cx.now = now;
         let Some(group) = self.groups.get_mut(name) else { return };
@@ -566,7 +566,7 @@ impl GroupCoordinator {
         self.finish(name, Outcome { records, ..Outcome::default() });
     }
 
-    /// A consumer group has turned classic: its members have their sessions, and join again.
+    /// Starts the members' sessions and a rebalance after a downgrade to a classic group.
     fn become_classic(&mut self, name: &Arc<str>) {
         let Some(group) = self.groups.get_mut(name) else { return };
         let numbers: Vec<_> = group.members.keys().copied().collect();
@@ -578,7 +578,8 @@ impl GroupCoordinator {
         }
     }
 
-    /// The log is loaded: members have their session's time to show themselves.
+    /// Starts the members' timers after loading, which gives each a full session timeout to
+    /// reconnect.
     pub(crate) fn begin_sessions(&mut self, name: &Arc<str>) {
         let timers = self.plan(name, |planner| {
             let mut timers = super::classic::Timers::new();
@@ -606,7 +607,7 @@ pub(crate) fn named(group: &Arc<str>, record: ConsumerRecord) -> GroupRecord {
     GroupRecord::Consumer(group.to_string(), record)
 }
 
-/// Members are gone: the others share what they had, or the group turns classic.
+/// Plans the removal of members: either a new epoch for the remaining members, or a downgrade.
 fn removal(planner: &Planner<'_>, gone: &BTreeSet<Arc<str>>) -> Outcome {
     if gone.is_empty() {
         return Outcome::default();

@@ -10,28 +10,28 @@ use super::record::{
     TargetPartitions, TargetValue,
 };
 
-/// Partitions by topic, each with the epoch in which its holder got it.
+/// Partitions by topic, each with the epoch in which it was assigned to its owner.
 pub(crate) type Held = BTreeMap<Uuid, BTreeMap<i32, i32>>;
 
 /// Partitions by topic.
 pub(crate) type Target = BTreeMap<Uuid, BTreeSet<i32>>;
 
-/// A member's epoch when it leaves.
+/// The member epoch that a leaving member sends.
 pub(crate) const EPOCH_LEFT: i32 = -1;
 
-/// A member's epoch while a static member is away.
+/// The member epoch of a static member that has left temporarily.
 pub(crate) const EPOCH_AWAY: i32 = -2;
 
-/// How far a member is on its way to its target. Kafka's names and numbers.
+/// A member's reconciliation state, with Kafka's names and ids.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum MemberState {
-    /// It holds what its epoch gives it.
+    /// The member owns its full assignment for its epoch.
     Stable,
-    /// It has yet to give up partitions; its epoch does not move before.
+    /// The member must revoke partitions before its epoch can advance.
     Unrevoked,
-    /// It is in its target's epoch, and waits for partitions that others have yet to give up.
+    /// The member is at the target epoch and is waiting for other members to release partitions.
     Unreleased,
-    /// A newer broker wrote something else.
+    /// A newer broker wrote a state that this version does not know.
     Unknown,
 }
 
@@ -55,29 +55,29 @@ impl MemberState {
     }
 }
 
-/// See the file's head.
+/// The subscription and current assignment of a consumer group member.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct ConsumerMember {
     pub id: Arc<str>,
     pub epoch: i32,
-    /// The epoch before: a member whose last answer was lost still comes with it.
+    /// The previous member epoch, which the member still sends if it missed the last response.
     pub previous_epoch: i32,
     pub state: MemberState,
-    /// Set for a static member.
+    /// The instance id of a static member.
     pub instance: Option<String>,
     pub rack: Option<String>,
     pub client_id: String,
     pub client_host: String,
-    /// Topics it subscribes to by name.
+    /// The topics that the member subscribes to by name.
     pub topics: BTreeSet<String>,
-    /// The regular expression it subscribes to; empty for none.
+    /// The regular expression that the member subscribes to, or an empty string.
     pub regex: String,
     pub rebalance_timeout_ms: i32,
     pub assignor: Option<String>,
-    /// Set while it speaks the classic protocol.
+    /// The classic protocol metadata, if the member uses that protocol.
     pub classic: Option<ClassicMemberMetadata>,
     pub assigned: Held,
-    /// What it has yet to give up.
+    /// The partitions that the member must still revoke.
     pub pending: Held,
 }
 
@@ -102,18 +102,18 @@ impl ConsumerMember {
         }
     }
 
-    /// True if the member needs nothing more to be what the target epoch makes of it.
+    /// Whether the member has fully reached its target for `epoch`.
     pub(crate) fn is_reconciled_to(&self, epoch: i32) -> bool {
         self.state == MemberState::Stable && self.epoch == epoch
     }
 
-    /// Enters an epoch; the one it was in is remembered.
+    /// Sets the member epoch and remembers the previous one.
     pub(crate) const fn enter_epoch(&mut self, epoch: i32) {
         self.previous_epoch = self.epoch;
         self.epoch = epoch;
     }
 
-    /// The epoch in which it got a partition that it holds, or has yet to give up.
+    /// Returns the epoch in which an owned or revoking partition was assigned to the member.
     pub(crate) fn held_since(&self, topic: Uuid, partition: i32) -> Option<i32> {
         let find = |held: &Held| held.get(&topic)?.get(&partition).copied();
         find(&self.assigned).or_else(|| find(&self.pending))
@@ -121,7 +121,7 @@ impl ConsumerMember {
 
     // Records.
 
-    /// Takes in what the member told of itself.
+    /// Applies a member metadata record.
     pub(crate) fn set_metadata(&mut self, value: &MemberValue) {
         self.instance.clone_from(&value.instance_id);
         self.rack.clone_from(&value.rack_id);
@@ -134,7 +134,7 @@ impl ConsumerMember {
         self.classic.clone_from(&value.classic_member_metadata);
     }
 
-    /// Takes in what the member holds.
+    /// Applies a current assignment record.
     pub(crate) fn set_current(&mut self, value: &CurrentValue) {
         self.epoch = value.member_epoch;
         self.previous_epoch = value.previous_member_epoch;
@@ -143,7 +143,7 @@ impl ConsumerMember {
         self.pending = held_of(&value.partitions_pending_revocation, value.member_epoch);
     }
 
-    /// The record of what it told of itself.
+    /// Builds the member's metadata record.
     pub(crate) fn metadata_record(&self) -> ConsumerRecord {
         let value = MemberValue {
             instance_id: self.instance.clone(),
@@ -159,7 +159,7 @@ impl ConsumerMember {
         ConsumerRecord::Member(self.id.to_string(), Some(value))
     }
 
-    /// The record of what it holds.
+    /// Builds the member's current assignment record.
     pub(crate) fn current_record(&self) -> ConsumerRecord {
         let value = CurrentValue {
             member_epoch: self.epoch,
@@ -193,7 +193,7 @@ fn held_record(held: &Held) -> Vec<HeldPartitions> {
     topics.collect()
 }
 
-/// The record of what a member is to hold.
+/// Builds a member's target assignment record.
 pub(crate) fn target_record(member: &str, target: &Target) -> ConsumerRecord {
     let topics = target.iter().map(|(topic_id, partitions)| TargetPartitions {
         topic_id: *topic_id,
@@ -203,7 +203,7 @@ pub(crate) fn target_record(member: &str, target: &Target) -> ConsumerRecord {
     ConsumerRecord::Target(member.to_owned(), Some(value))
 }
 
-/// What a record says that a member is to hold.
+/// Reads the target assignment from a record's value.
 pub(crate) fn target_of(value: &TargetValue) -> Target {
     let topics = value.topic_partitions.iter();
     topics.map(|topic| (topic.topic_id, topic.partitions.iter().copied().collect())).collect()

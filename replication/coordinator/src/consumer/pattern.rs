@@ -1,9 +1,9 @@
-//! Regular expressions that members subscribe to, matched against whole topic names.
+//! Regular expression subscriptions, which are matched against whole topic names.
 //!
-//! The language is RE2's, as Kafka's RE2/J speaks it. The `regex` crate, which matches in time
-//! linear in the text, too, gets each expression in its own language ([`translate`]). Topics are
-//! named in ASCII, so sets of characters are cut down to that: `\w` is a few bytes then, and
-//! `[\w.-]{1,249}` stays small. Source: KIP-848, RE2's syntax page, and what RE2/J 1.8 answers.
+//! The syntax is RE2's, as implemented by RE2/J, which Kafka uses. [`translate`] converts it to the
+//! syntax of the `regex` crate, which also matches in linear time. Topic names are ASCII, so
+//! character classes are restricted to ASCII. That keeps `\w` to a few bytes and `[\w.-]{1,249}`
+//! small. Source: KIP-848, RE2's syntax page, and the behaviour of RE2/J 1.8.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
@@ -12,27 +12,27 @@ use std::sync::Arc;
 use millrace_replication::Image;
 use regex::{Regex, RegexBuilder};
 
-/// Most bytes that one compiled expression may take: it lives only while it is matched, but a
-/// member must not be able to make the broker build a huge one.
+/// The maximum size of a compiled expression in bytes. It exists only during matching, but a client
+/// must not be able to make the broker build a huge one.
 const COMPILED_BYTES_MAX: usize = 1 << 20;
 
-/// Most bytes of an expression: parsing one takes about as long as it is, on the shard's thread. A
-/// record's key could hold 32,767; Kafka takes as many.
+/// The maximum length of an expression in bytes, because it is parsed on the shard's thread in time
+/// proportional to its length. Kafka accepts 32,767 bytes, the limit of a record key's string.
 const EXPRESSION_BYTES_MAX: usize = 8 << 10;
 
-/// Expressions that are to be matched against all topics. With thousands of both that takes too long
-/// for a turn of a shard: whoever runs the coordinator has it computed elsewhere.
+/// A job that matches regular expressions against all topics. With thousands of both it would block
+/// the shard for too long, so the coordinator's owner runs it in the background.
 #[derive(Clone, Debug)]
 pub struct Resolving {
     pub(crate) expressions: BTreeSet<String>,
     pub(crate) image: Arc<Image>,
 }
 
-/// What expressions stand for.
+/// The topics that each regular expression matches.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Resolved {
     pub(crate) topics: BTreeMap<String, BTreeSet<String>>,
-    /// The image's whose topics they were matched against.
+    /// The offset of the image whose topics were matched.
     pub(crate) image_offset: i64,
 }
 
@@ -42,7 +42,7 @@ impl PartialEq for Resolving {
     }
 }
 
-/// Does it.
+/// Matches each expression against all topics of the image.
 pub fn resolve(requested: Resolving) -> Resolved {
     let Resolving { expressions, image } = requested;
     let each = expressions.into_iter().map(|expression| {
@@ -52,58 +52,58 @@ pub fn resolve(requested: Resolving) -> Resolved {
     Resolved { topics: each.collect(), image_offset: image.offset() }
 }
 
-/// An expression that names are compared with.
+/// A compiled RE2 expression that matches whole names.
 #[derive(Clone, Debug)]
 pub struct Pattern(Regex);
 
 impl Pattern {
-    /// The expression, unless it is none.
+    /// Compiles an expression, or returns `None` if it is invalid.
     pub fn new(expression: &str) -> Option<Self> {
         compile(expression).map(Self)
     }
 
-    /// Whether it stands for the whole name.
+    /// Whether the expression matches the whole name.
     pub fn matches(&self, name: &str) -> bool {
         self.0.is_match(name)
     }
 }
 
-/// Whether an expression can be compiled.
+/// Whether an expression compiles and is within the size limits.
 pub fn is_valid(expression: &str) -> bool {
     expression.len() <= EXPRESSION_BYTES_MAX && compile(expression).is_some()
 }
 
-/// The topics that an expression stands for; none for one that cannot be compiled.
+/// Returns the topics that an expression matches. An invalid expression matches none.
 fn topics(expression: &str, image: &Image) -> BTreeSet<String> {
     let Some(regex) = compile(expression) else { return BTreeSet::new() };
     let names = image.topics().map(|topic| topic.name.as_ref());
     names.filter(|name| regex.is_match(name)).map(str::to_owned).collect()
 }
 
-/// The expression, to match whole names only.
+/// Compiles an expression, anchored so that it matches whole names only.
 fn compile(expression: &str) -> Option<Regex> {
     let expression = translate(expression)?;
     let build = |text: &str| RegexBuilder::new(text).size_limit(COMPILED_BYTES_MAX).build().ok();
-    // What is wrong alone must not become right within parentheses: `a)|(b`.
+    // Check it alone first: an invalid expression such as `a)|(b` becomes valid in parentheses.
     build(&expression)?;
     build(&format!("\\A(?:{expression})\\z"))
 }
 
-/// RE2's bound on the counts of a repetition.
+/// The maximum repetition count that RE2 allows.
 const REPEATS_MAX: u32 = 1_000;
 
-/// The named sets that stand between `[:` and `:]`.
+/// The names of the POSIX character classes, which are written between `[:` and `:]`.
 const NAMED_SETS: [&str; 14] = [
     "alnum", "alpha", "ascii", "blank", "cntrl", "digit", "graph", "lower", "print", "punct",
     "space", "upper", "word", "xdigit",
 ];
 
-/// Writes an expression of RE2's in the language of the `regex` crate; none if RE2 refuses it. What
-/// both refuse may be left to that crate.
+/// Translates an RE2 expression to the syntax of the `regex` crate, or returns `None` if RE2
+/// rejects it. Errors that both reject may be left for that crate to find.
 fn translate(expression: &str) -> Option<String> {
     let mut out = String::with_capacity(expression.len() * 2);
     let mut rest = expression;
-    // A repetition cannot be repeated.
+    // RE2 rejects a repetition operator that directly follows another one.
     let mut repeats = false;
     while let Some(next) = rest.chars().next() {
         let behind = &rest[next.len_utf8()..];
@@ -136,8 +136,8 @@ fn translate(expression: &str) -> Option<String> {
     Some(out)
 }
 
-/// How long a repetition at the front is, with the question mark that makes it lazy; 0 if there is
-/// none.
+/// Returns the length of the repetition operator at the start of `text`, including a lazy `?`, or 0
+/// if there is none.
 fn repetition_bytes(text: &str) -> usize {
     let counted = || {
         let counts = &text[1..text.find('}')?];
@@ -153,14 +153,14 @@ fn repetition_bytes(text: &str) -> usize {
     bytes + usize::from(bytes > 0 && text[bytes..].starts_with('?'))
 }
 
-/// Writes a set of characters, as it stands within brackets, without what no topic's name has.
+/// Writes a character class restricted to ASCII. `inner` is the text between its brackets.
 fn push_set(out: &mut String, inner: &str) {
     out.push_str("[\\x00-\\x7F&&[");
     out.push_str(inner);
     out.push_str("]]");
 }
 
-/// What begins with a backslash. Gives what follows it, as the functions below do.
+/// Translates an escape sequence. Like the functions below, it returns the remaining text.
 fn escape<'t>(text: &'t str, out: &mut String) -> Option<&'t str> {
     if let Some(quoted) = text.strip_prefix("\\Q") {
         let (quoted, rest) = quoted.split_once("\\E").unwrap_or((quoted, ""));
@@ -180,7 +180,7 @@ fn escape<'t>(text: &'t str, out: &mut String) -> Option<&'t str> {
     Some(rest)
 }
 
-/// A set that a letter behind a backslash stands for, as it is written within brackets.
+/// Parses a class escape such as `\d`, and returns it in the form used inside brackets.
 fn escaped_set(text: &str) -> Option<(String, &str)> {
     let message = text.strip_prefix('\\')?.chars().next()?;
     let rest = &text[1 + message.len_utf8()..];
@@ -193,7 +193,7 @@ fn escaped_set(text: &str) -> Option<(String, &str)> {
                 Some(name) => name.split_once('}')?,
                 None => rest.split_at_checked(1)?,
             };
-            // `\P{^…}` is turned round twice.
+            // `\P{^…}` is a double negation.
             let (name, is_inverted) = name.strip_prefix('^').map_or((name, false), |it| (it, true));
             let message = if is_inverted == (message == 'p') { 'P' } else { 'p' };
             return Some((format!("\\{message}{{{name}}}"), rest));
@@ -204,7 +204,7 @@ fn escaped_set(text: &str) -> Option<(String, &str)> {
     Some((format!("[{inverted}{inner}]"), rest))
 }
 
-/// One character, perhaps written with a backslash.
+/// Parses one literal or escaped character.
 fn character(text: &str) -> Option<(char, &str)> {
     let number = |digits: &str, radix, rest| {
         let number = u32::from_str_radix(digits, radix).ok()?;
@@ -231,7 +231,7 @@ fn character(text: &str) -> Option<(char, &str)> {
         '0'..='7' => {
             let is_octal = |it: &u8| (b'0'..=b'7').contains(it);
             let digits = escaped.bytes().take(3).take_while(is_octal).count();
-            // One digit alone would be a reference to a group.
+            // A single nonzero digit would be a backreference, which RE2 does not support.
             let is_reference = digits == 1 && next != '0';
             let (digits, rest) = escaped.split_at(digits);
             return if is_reference { None } else { number(digits, 8, rest) };
@@ -242,12 +242,12 @@ fn character(text: &str) -> Option<(char, &str)> {
     Some((character, rest))
 }
 
-/// What follows `[`, up to its end.
+/// Translates a character class. `text` starts after the opening `[`.
 fn set<'t>(text: &'t str, out: &mut String) -> Option<&'t str> {
     let mut rest = text.strip_prefix('^').unwrap_or(text);
     let mut inner = String::from(if rest.len() < text.len() { "^" } else { "" });
     let mut is_first = true;
-    // A bracket in front is a character.
+    // A `]` in the first position is a literal.
     while is_first || !rest.starts_with(']') {
         is_first = false;
         if let Some(name) = rest.strip_prefix("[:") {
@@ -272,7 +272,7 @@ fn set<'t>(text: &'t str, out: &mut String) -> Option<&'t str> {
     Some(&rest[1..])
 }
 
-/// What follows `(`, up to where the group's own expression begins.
+/// Translates the opening of a group, including its flags or name. `text` starts after the `(`.
 fn group<'t>(text: &'t str, out: &mut String) -> Option<&'t str> {
     let end = match text.strip_prefix('?') {
         None => 0,
@@ -341,7 +341,7 @@ mod tests {
             assert!(is_valid(&format!("{set}{{1,249}}")), "{set}");
             assert!(is_valid(&format!("(?i){set}{{1000}}")), "{set}");
         }
-        // The bound on what it may cost.
+        // This expression exceeds the limit on compiled size.
         assert!(!is_valid("((\\w{1000}){1000}){1000}"));
     }
 

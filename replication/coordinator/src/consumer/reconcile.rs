@@ -1,17 +1,13 @@
-//! One step of a member towards its target: what it gives up first, what it gets then.
+//! Reconciliation: moves a member one step towards its target. It revokes partitions before it gets
+//! new ones.
 //!
-//! ```text
-//!                 something to give up                 all given up
-//!      Stable ───────────────────────▶ Unrevoked ───────────────────┐
-//!        ▲  ▲                             ▲                         ▼
-//!        │  └── nothing is missing ───────┼───────────────── in the target's epoch
-//!        │                                │                         │ something is missing
-//!        └────── others gave it up ── Unreleased ◀──────────────────┘
-//! ```
+//! - A member with partitions to revoke becomes `Unrevoked` and stays in its epoch.
+//! - Once it has revoked them, it advances to the target epoch.
+//! - It is then `Unreleased` while other members still own some of its target partitions, and
+//!   `Stable` once it has them all.
 //!
-//! A member's epoch does not move while it has partitions to give up: what it commits meanwhile
-//! is of its old epoch. A partition goes to a member only when nobody holds it. Source: KIP-848,
-//! KIP-1251 (the epoch of each partition's assignment).
+//! Offsets that a member commits while revoking carry its old epoch. A partition is assigned only
+//! when it has no owner. Source: KIP-848, KIP-1251 (per-partition assignment epochs).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,24 +16,24 @@ use millrace_wire::Uuid;
 
 use super::member::{ConsumerMember, Held, MemberState, Target};
 
-/// What a step is decided by, besides the member.
+/// The inputs of a reconciliation step other than the member.
 pub(crate) struct Reconcile<'a> {
     /// Epoch of the target assignment.
     pub target_epoch: i32,
-    /// The member's part of it.
+    /// The member's target assignment.
     pub target: &'a Target,
     /// Topics that the member subscribes to.
     pub subscribed: BTreeSet<Uuid>,
-    /// The member has changed its subscription: what it left is taken away at once.
+    /// Whether the member changed its subscription. Unsubscribed topics are revoked immediately.
     pub is_resubscribed: bool,
-    /// What the member says it holds; none if it did not say.
+    /// The partitions that the member reports owning, or `None` if it reported nothing.
     pub owned: Option<&'a [TopicPartitions]>,
 }
 
 impl Reconcile<'_> {
-    /// The member after the step; unchanged if it cannot move.
+    /// Returns the member after one step, or unchanged if it cannot make progress.
     ///
-    /// - `is_taken`: whether another member holds a partition.
+    /// `is_taken` returns whether another member owns a partition.
     pub(crate) fn step(
         &self,
         member: &ConsumerMember,
@@ -58,8 +54,8 @@ impl Reconcile<'_> {
                     member.clone()
                 }
             }
-            // What a newer broker meant by another state is not known: the member moves on from
-            // what it holds.
+            // An unknown state from a newer broker is reconciled from the member's current
+            // assignment.
             MemberState::Stable
             | MemberState::Unrevoked
             | MemberState::Unreleased
@@ -67,7 +63,8 @@ impl Reconcile<'_> {
         }
     }
 
-    /// A member that does not say what it holds may hold everything.
+    /// Whether the member may still own any of `held`. A member that reported nothing may own all
+    /// of it.
     fn owns_any(&self, held: &Held) -> bool {
         let Some(owned) = self.owned else { return true };
         owned.iter().any(|topic| {
@@ -76,7 +73,7 @@ impl Reconcile<'_> {
         })
     }
 
-    /// Takes away what the member does not subscribe to any more, and nothing else.
+    /// Revokes only the partitions of topics that the member no longer subscribes to.
     fn shrunk(&self, member: &ConsumerMember) -> ConsumerMember {
         let (kept, gone): (Held, Held) = member
             .assigned

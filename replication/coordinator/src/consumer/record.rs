@@ -1,6 +1,7 @@
-//! The records of a consumer group (KIP-848), as keys and values in Kafka's formats.
+//! Encodes and decodes the records of a consumer group (KIP-848) in Kafka's formats.
 //!
-//! A key starts with the record's type (i16), a value with its version; all are in version 0.
+//! A key starts with the record type (i16), and a value starts with its version. All records use
+//! version 0.
 
 use millrace_wire::{Reader, WireError, Writer};
 
@@ -29,27 +30,28 @@ pub(crate) use crate::records::consumer_group_target_assignment_metadata_value::
 /// The only version of every key and value.
 const VERSION: i16 = 0;
 
-/// What a record says of its group. A missing value is a tombstone.
+/// A record of a consumer group. A value of `None` is a tombstone.
 #[derive(Clone, Debug, PartialEq)]
 pub enum ConsumerRecord {
-    /// The group's epoch; its tombstone ends the group.
+    /// The group epoch. Its tombstone deletes the group.
     Epoch(Option<EpochValue>),
-    /// The topics that the group saw: written by Kafka before 4.1, buried when met.
+    /// The subscribed topics' metadata. Kafka wrote it before 4.1, and Millrace tombstones it when
+    /// it finds one.
     Topics(Option<TopicsValue>),
-    /// What a member told of itself, by its id.
+    /// A member's metadata and subscription, by member id.
     Member(String, Option<MemberValue>),
     /// Epoch of the target assignment.
     TargetEpoch(Option<TargetEpochValue>),
-    /// What a member is to hold.
+    /// A member's target assignment, by member id.
     Target(String, Option<TargetValue>),
-    /// What a member holds.
+    /// A member's current assignment, by member id.
     Current(String, Option<CurrentValue>),
-    /// The topics that a regular expression stands for.
+    /// The topics that a regular expression matches.
     Regex(String, Option<RegexValue>),
 }
 
 impl ConsumerRecord {
-    /// True without a value.
+    /// Whether the record has no value.
     pub(crate) const fn is_tombstone(&self) -> bool {
         match self {
             Self::Epoch(value) => value.is_none(),
@@ -62,7 +64,7 @@ impl ConsumerRecord {
         }
     }
 
-    /// The key of the record of `group`.
+    /// Encodes the record's key for `group`.
     pub(crate) fn encode_key(&self, group: &str) -> Vec<u8> {
         let mut writer = Writer::new();
         let group_id = group.to_owned();
@@ -100,7 +102,7 @@ impl ConsumerRecord {
         writer.into_vec()
     }
 
-    /// The value; `None` for a tombstone.
+    /// Encodes the record's value, or returns `None` for a tombstone.
     pub(crate) fn encode_value(&self) -> Option<Vec<u8>> {
         let mut writer = Writer::new();
         writer.i16(VERSION);
@@ -116,8 +118,8 @@ impl ConsumerRecord {
         Some(writer.into_vec())
     }
 
-    /// Reads a record of type `kind` whose key lies in `key` behind the type: the group's name,
-    /// and what is said. `Ok(None)` if it is not about a consumer group.
+    /// Decodes a record of type `kind` and returns it with its group id. `key` is positioned after
+    /// the type. Returns `Ok(None)` if the type is not a consumer group record.
     pub(crate) fn decode(
         kind: i16,
         key: &mut Reader<'_>,

@@ -1,7 +1,8 @@
-//! InitProducerId: how a producer begins, or begins anew, and who is fenced by that.
+//! InitProducerId: assigns a producer id and epoch, and fences the previous producer.
 //!
-//! Who comes while the partition loads, or before there are producer ids, waits for that: both take milliseconds, and
-//! Apache Kafka, which sends such producers away, lets their first transaction begin a client's pause later.
+//! A request that arrives while the partition is loading, or before producer ids are available,
+//! waits, because both take only milliseconds. Apache Kafka rejects such requests, which delays the
+//! first transaction by the client's retry backoff.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -13,11 +14,12 @@ use millrace_net::ErrorCode;
 use crate::state::{Change, EPOCH_LAST, Status, Txn};
 use crate::{Producer, TxnCoordinator, TxnRequest, TxnResponse};
 
-/// How long a producer waits to begin, ms; then it is told to come again. Far below what clients wait for an answer.
+/// How long InitProducerId waits before it gets a retriable error, in ms. This is far below the
+/// clients' request timeout.
 pub(crate) const BEGIN_WAIT_MS: u64 = 1_000;
 
 impl TxnCoordinator {
-    /// Lets a producer begin, or wait until it can.
+    /// Executes an InitProducerId request, or queues it until it can be executed.
     pub(crate) fn begin(
         &mut self,
         ids: &mut Range<i64>,
@@ -40,7 +42,7 @@ impl TxnCoordinator {
         }
     }
 
-    /// There are producer ids: who waits for one begins.
+    /// Retries the waiting InitProducerId requests after producer ids have become available.
     pub fn on_ids(&mut self, now: Now, ids: &mut Range<i64>) {
         self.now = now;
         for (until, ticket, request) in std::mem::take(&mut self.beginners) {
@@ -48,7 +50,7 @@ impl TxnCoordinator {
         }
     }
 
-    /// Who has waited for long enough is told to come again.
+    /// Fails the InitProducerId requests that have waited too long, with a retriable error.
     pub(crate) fn send_beginners_away(&mut self) {
         while self.beginners.front().is_some_and(|(at, ..)| *at <= self.now.mono)
             && let Some((_, ticket, request)) = self.beginners.pop_front()
@@ -57,7 +59,7 @@ impl TxnCoordinator {
         }
     }
 
-    /// InitProducerId. `Ok` if the answer follows.
+    /// Handles InitProducerId. `Ok` means that the response follows when the record is committed.
     fn init(
         &mut self,
         ids: &mut Range<i64>,
@@ -80,7 +82,7 @@ impl TxnCoordinator {
             return Err(ErrorCode::ConcurrentTransactions);
         }
         let is_it = |expected: &Producer| {
-            // One that does not know yet that its epochs were used up and it has a new id.
+            // The producer may not know yet that its epochs ran out and it was given a new id.
             let is_old = expected.id == txn.value.previous_producer_id;
             current.epoch < 0
                 || expected.id == current.id
@@ -97,12 +99,13 @@ impl TxnCoordinator {
             if expected.is_some_and(|expected| expected.epoch != current.epoch) {
                 return Err(ErrorCode::ProducerFenced);
             }
-            // Whoever has it open is fenced, and the one that asks is to come again; if that is the same, in
-            // its epoch.
+            // Abort the open transaction, which fences its producer, and make the requester retry.
+            // If it is the same producer, it may retry with its current epoch.
             self.maybe_abort(ids, &id, expected.map_or(-1, |expected| expected.epoch));
             return Err(ErrorCode::ConcurrentTransactions);
         }
-        // Before transaction version 2 an abort leaves the epoch that nobody may be given.
+        // Before transaction version 2, an abort can leave the maximum epoch, which no producer may
+        // get.
         let is_successor = |it: Producer| {
             it.epoch == current.epoch || current.epoch > EPOCH_LAST && it.epoch == txn.last_epoch
         };
@@ -118,7 +121,7 @@ impl TxnCoordinator {
                 Some(it) if current.epoch < 0 || it.epoch == current.epoch => {
                     (raised, current.epoch)
                 }
-                // The answer was lost: it is given once more.
+                // This is a retry after a lost response, so return the same result again.
                 Some(it) if it.epoch == txn.last_epoch => (current, txn.last_epoch),
                 Some(_) => return Err(ErrorCode::ProducerFenced),
             }

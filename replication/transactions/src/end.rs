@@ -1,26 +1,26 @@
-//! What EndTxn comes to, by the state that it meets.
+//! Decides how to handle EndTxn in each transaction state.
 
 use millrace_net::ErrorCode;
 
 use crate::request::{Decision, Producer, Protocol};
 use crate::state::{EPOCH_LAST, Status, Txn};
 
-/// What is to be done.
+/// The action to take for an EndTxn request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Ending {
-    /// Put the decision in the log.
+    /// Append the commit or abort decision to the log.
     Decide,
-    /// It was done before: tell the producer how it goes on.
+    /// The transaction has already ended this way, so return the producer's current id and epoch.
     Done,
-    /// Refuse.
+    /// Reject the request with this error.
     Refuse(ErrorCode),
 }
 
-/// Judges a request whose id is known and has no change under way.
+/// Evaluates an EndTxn request for a known transactional id with no change in flight.
 ///
-/// Under v2 an end raises the epoch, so a request that comes again is told from a new one: it names the
-/// epoch before. Apache Kafka 4.4 answers a commit after a time-out with INVALID_TXN_STATE, which ends
-/// Streams threads; this fences. Source: KIP-890, KAFKA-20785.
+/// In transaction version 2, every EndTxn bumps the epoch, so a retry is recognized by its previous
+/// epoch. A commit after a timeout is fenced here. Apache Kafka 4.4 returns INVALID_TXN_STATE
+/// instead, which terminates Kafka Streams threads. Source: KIP-890, KAFKA-20785.
 pub(crate) fn judge(
     txn: &Txn,
     producer: Producer,
@@ -36,7 +36,7 @@ pub(crate) fn judge(
         && epoch == 0
         && protocol == Protocol::V2;
     if producer.id >= 0 && producer.id == txn.value.next_producer_id {
-        // It was told its new id when the last end was decided.
+        // The producer received its new id from the last EndTxn, which has not completed yet.
         return BUSY;
     }
     if producer.id != id && !is_new_id {
@@ -57,10 +57,11 @@ pub(crate) fn judge(
             | Status::CompleteAbort => WRONG_STATE,
         };
     }
-    // An end that did not raise the epoch was another producer's, by the old protocol.
+    // If the last EndTxn did not bump the epoch, it came from another producer with the old
+    // protocol.
     let is_again =
         txn.last_epoch != epoch && (is_new_id || producer.epoch.checked_add(1) == Some(epoch));
-    // Before transaction version 2 an abort leaves an epoch with which nobody can go on.
+    // Before transaction version 2, an abort can leave an epoch that no producer may use.
     let is_used_up = epoch > EPOCH_LAST && txn.value.next_producer_id < 0;
     if is_used_up || !is_now && !is_again {
         return FENCED;
@@ -73,7 +74,7 @@ pub(crate) fn judge(
         (Status::PrepareCommit, Decision::Commit) | (Status::PrepareAbort, Decision::Abort) => BUSY,
         (Status::PrepareCommit, Decision::Abort) => WRONG_STATE,
         (Status::PrepareAbort | Status::CompleteAbort, Decision::Commit) if is_again => FENCED,
-        // Nothing was written since the last end: to abort that is right, and raises the epoch.
+        // The transaction is empty. Aborting it is valid and bumps the epoch.
         (_, Decision::Abort) if is_now => Ending::Decide,
         (_, Decision::Commit) if is_now => WRONG_STATE,
         (Status::CompleteCommit, Decision::Commit) | (Status::CompleteAbort, Decision::Abort) => {

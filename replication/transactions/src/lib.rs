@@ -1,23 +1,27 @@
-//! The transaction coordinator of one partition of `__transaction_state`, as a state machine without
-//! clock, files or sockets.
+//! The transaction coordinator for one partition of `__transaction_state`, as a state machine
+//! without a clock, files or sockets.
 //!
 //! ```text
-//!               begins             writes             decides              all partitions know
-//!   (unknown) ─────────▶ Empty ───────────▶ Ongoing ───────────▶ Prepare* ─────────────────────▶ Complete*
-//!                                             ▲  │ time-out, or another producer of   ▲            │
-//!                                             │  └────── the same id: PrepareAbort ───┘            │
-//!                                             └──────────────────── writes ─────────────────────────┘
+//! From                To              Event
+//! (unknown id)        Empty           InitProducerId
+//! Empty, Complete*    Ongoing         partitions are added
+//! Ongoing             Prepare*        EndTxn
+//! Ongoing             PrepareAbort    timeout, or another producer initializes the same id
+//! Prepare*            Complete*       all markers are written
 //! ```
 //!
-//! - First the record is in the log, then memory changes, then the answer leaves. A commit is decided when
-//!   `PrepareCommit` is in the log; markers and `CompleteCommit` only carry it out. So what was prepared is
-//!   never taken back, whatever the time, and is carried out after a restart, too.
-//! - One change of an id is on its way at a time. Who adds partitions meanwhile waits a little for it, all
-//!   others are told to come again.
-//! - The epoch is the fence: whoever begins anew, and each abort that the producer did not ask for, raises it.
-//! - Every record is one that Apache Kafka writes in the same place: its coordinators go on from there.
+//! - A change is written to the log first, then applied in memory, and then acknowledged. A commit
+//!   is decided once `PrepareCommit` is in the log; the markers and `CompleteCommit` only carry it
+//!   out. A prepared transaction is therefore never reverted or timed out, and is completed after a
+//!   restart.
+//! - Each transactional id has at most one change in flight. Requests that add partitions wait
+//!   briefly for it, and all others get a retriable error.
+//! - The producer epoch fences old producers. InitProducerId bumps it, and so does every abort that
+//!   the producer did not request.
+//! - Every record is one that Apache Kafka would write at the same point, so a Kafka coordinator
+//!   can take over the log.
 //!
-//! Not here: which partition an id belongs to, and what a marker does in the log of a partition. Source:
+//! The caller maps transactional ids to partitions, and the log engine applies the markers. Source:
 //! KIP-98, KIP-360, KIP-588, KIP-890.
 
 #![forbid(unsafe_code)]
@@ -45,90 +49,94 @@ pub use request::{Decision, Described, Place, Producer, Protocol, TxnRequest, Tx
 pub use state::Status;
 use state::{Change, EPOCH_LAST, Known, Txn};
 
-/// The topic in which transactional ids' states lie.
+/// The internal topic that stores the state of transactional ids.
 pub const TRANSACTION_TOPIC: &str = "__transaction_state";
-/// The pause before a marker or a record that has failed is tried again, ms.
+/// The delay before a failed marker or record is retried, in ms.
 const RETRY_MS: u64 = 200;
 
-/// What a coordinator is configured with.
+/// The transaction coordinator's configuration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TxnConfig {
-    /// The longest time-out that a producer may ask for, ms.
+    /// The longest transaction timeout that a producer may request, in ms.
     pub timeout_ms_max: i32,
-    /// How often open transactions are looked at, ms.
+    /// How often open transactions are checked for timeouts, in ms.
     pub check_ms: u64,
-    /// An id that is not used for so long is forgotten, ms.
+    /// How long a transactional id may stay unused before it expires, in ms.
     pub expiration_ms: i64,
-    /// How often such ids are looked for, ms.
+    /// How often expired transactional ids are removed, in ms.
     pub expiration_check_ms: u64,
-    /// How long who adds partitions waits for the last transaction to end, ms.
+    /// How long a request that adds partitions waits for the previous transaction to complete, in
+    /// ms.
     pub timeout_ms: u64,
-    /// `transaction.version` of the cluster.
+    /// The cluster's `transaction.version` level.
     pub version: i16,
 }
 
-/// What is to be done. The first two are answered, in time, by the call that they name.
+/// An action that the coordinator's owner must perform. The owner must eventually report the result
+/// of each `Append` and `Mark`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Effect {
-    /// Append a record to the partition's log; then [`TxnCoordinator::on_appended`].
+    /// Append a record to the partition's log, then call [`TxnCoordinator::on_appended`].
     Append {
-        /// Whose state it is.
+        /// The transactional id that the record belongs to.
         transactional_id: Arc<str>,
         /// The record's key.
         key: Vec<u8>,
-        /// The record's value; none forgets the id.
+        /// The record's value. `None` is a tombstone that removes the id.
         value: Option<Vec<u8>>,
     },
-    /// Append a marker to the log of a partition; then [`TxnCoordinator::on_marked`].
+    /// Append a transaction marker to a partition's log, then call [`TxnCoordinator::on_marked`].
     Mark {
-        /// Whose transaction it ends.
+        /// The transactional id whose transaction the marker ends.
         transactional_id: Arc<str>,
-        /// Where.
+        /// The partition to write the marker to.
         place: Place,
-        /// Stands in the marker's batch.
+        /// The producer id and epoch for the marker's batch.
         producer: Producer,
-        /// What the marker says.
+        /// Whether the marker commits or aborts.
         decision: Decision,
-        /// By which rules the transaction was written.
+        /// The transaction protocol version that the producer used.
         protocol: Protocol,
     },
-    /// Answer an ask.
+    /// Send the response to a request.
     Reply {
-        /// The ask's.
+        /// The ticket that was passed in with the request.
         ticket: Ticket,
-        /// Its answer.
+        /// The response to send.
         response: TxnResponse,
     },
-    /// Tell the operator that a transaction is aborted because its time is over.
+    /// Log that a transaction is being aborted because it timed out.
     TimedOut {
-        /// Whose.
+        /// The transactional id of that transaction.
         transactional_id: Arc<str>,
     },
 }
 
-/// What became of a marker.
+/// The result of writing a transaction marker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Marked {
-    /// It is in the log, or there is no such log any more.
+    /// The marker is in the log, or the partition no longer exists.
     Done,
-    /// It is not, for a reason that passes.
+    /// The write failed with a temporary error and will be retried.
     NotYet,
-    /// It is not wanted: another coordinator is at work. This one leaves the transaction alone.
+    /// The marker was rejected because a newer coordinator is active. This one stops completing the
+    /// transaction.
     Refused,
 }
 
-/// See the file's head.
+/// The transactional ids of one `__transaction_state` partition. The crate documentation describes
+/// the state machine.
 #[derive(Debug)]
 pub struct TxnCoordinator {
     ids: BTreeMap<Arc<str>, Txn>,
-    /// Those with a transaction, or with a change on its way.
+    /// The ids with an open transaction or a change in flight.
     open: BTreeSet<Arc<str>>,
     config: TxnConfig,
     is_loaded: bool,
     now: Now,
-    /// When requests that wait are told to come again, soonest first.
+    /// The deadlines of parked requests, earliest first. They then get a retriable error.
     timeout: VecDeque<(Mono, Arc<str>, Ticket)>,
-    /// Producers that want to begin before they can, with the same, soonest first.
+    /// The waiting InitProducerId requests with their deadlines, earliest first.
     beginners: VecDeque<(Mono, Ticket, TxnRequest)>,
     check_at: Option<Mono>,
     expire_at: Option<Mono>,
@@ -136,7 +144,7 @@ pub struct TxnCoordinator {
 }
 
 impl TxnCoordinator {
-    /// A coordinator that has not loaded its partition.
+    /// Creates a coordinator that has not loaded its partition.
     pub const fn new(config: TxnConfig) -> Self {
         Self {
             ids: BTreeMap::new(),
@@ -152,14 +160,15 @@ impl TxnCoordinator {
         }
     }
 
-    /// Works by another configuration from here on.
+    /// Replaces the configuration.
     pub const fn set_config(&mut self, config: TxnConfig) {
         self.config = config;
     }
 
-    /// Takes in a record as it lies in the log, in the order of the log, before [`Self::loaded`].
+    /// Applies an encoded record while loading. Records must be passed in log order, before
+    /// [`Self::loaded`].
     ///
-    /// - Of a kind, version or state that only newer brokers know, nothing is taken.
+    /// A record with an unknown type, version or state is skipped.
     pub fn replay(&mut self, key: &[u8], value: Option<&[u8]>) -> Result<(), WireError> {
         let mut reader = Reader::new(key);
         if reader.i16()? != TransactionLogKey::TYPE {
@@ -182,7 +191,7 @@ impl TxnCoordinator {
         Ok(())
     }
 
-    /// The whole partition is replayed: asks are taken from here on, and what was decided is carried out.
+    /// Finishes loading, starts accepting requests and resumes prepared transactions.
     pub fn loaded(&mut self, now: Now, ids: &mut Range<i64>) {
         self.now = now;
         self.is_loaded = true;
@@ -203,24 +212,26 @@ impl TxnCoordinator {
         self.is_loaded
     }
 
-    /// What is to be done since the last call, in order.
+    /// Returns and clears the pending effects, in order.
     pub fn take_effects(&mut self) -> Vec<Effect> {
         std::mem::take(&mut self.effects)
     }
 
-    /// When [`Self::on_timer`] wants to be called.
+    /// Returns when [`Self::on_timer`] must be called next.
     pub fn next_deadline(&self) -> Option<Mono> {
         let timeout = self.timeout.front().map(|(at, ..)| *at);
         let beginner = self.beginners.front().map(|(at, ..)| *at);
         [timeout, beginner, self.check_at, self.expire_at].into_iter().flatten().min()
     }
 
-    /// Producers with a transaction that is not ended: nobody else may end it.
+    /// Returns the ids of producers with an unfinished transaction, which only this coordinator may
+    /// end.
     pub fn open_producers(&self) -> impl Iterator<Item = i64> {
         self.open.iter().filter_map(|id| Some(self.ids.get(id)?.value.producer_id))
     }
 
-    /// Ids that are known, and those of them with a transaction.
+    /// Returns the number of known transactional ids, and the number with an open transaction or
+    /// change.
     pub fn counts(&self) -> (usize, usize) {
         (self.ids.len(), self.open.len())
     }
@@ -229,9 +240,9 @@ impl TxnCoordinator {
         self.effects.push(Effect::Reply { ticket, response });
     }
 
-    /// Takes up an ask; the answer comes as an effect, now or later, exactly once.
+    /// Handles a request. Exactly one [`Effect::Reply`] follows, now or later.
     ///
-    /// - `ids`: producer ids that nobody has; one is taken where one is needed.
+    /// `ids` is the range of unused producer ids, from which one is taken when needed.
     pub fn on_request(
         &mut self,
         now: Now,
@@ -255,7 +266,7 @@ impl TxnCoordinator {
             {
                 self.reply(ticket, request.refuse(ErrorCode::InvalidRequest));
             }
-            // It has begun above, or waits.
+            // InitProducerId was handled above.
             TxnRequest::Init { .. } => {}
             TxnRequest::Add { ref transactional_id, .. } => {
                 match self.ids.get_key_value(transactional_id.as_str()) {
@@ -301,15 +312,16 @@ impl TxnCoordinator {
         }
     }
 
-    /// Takes up asks to add partitions to an id's transaction. Those that have to wait are parked; what the
-    /// others add goes into the log together.
+    /// Handles requests that add partitions to a transaction. Requests that must wait are parked,
+    /// and the others are written as one record.
     fn add(&mut self, id: &Arc<str>, requests: Vec<(Ticket, TxnRequest)>) {
         let Some(txn) = self.ids.get_mut(id) else { return };
         let (mut added, mut then, mut how) = (Vec::new(), Vec::new(), Protocol::V1);
         let mut responses = Vec::new();
         for (ticket, request) in requests {
             let TxnRequest::Add { producer, partitions, protocol, .. } = &request else { continue };
-            // It was told how it goes on when the end was decided.
+            // The producer already has the epoch for its next transaction, but the last one is not
+            // complete.
             let is_next = txn.status.decision().is_some() && *producer == Txn::after(&txn.value);
             if txn.change.is_some() || is_next {
                 txn.parked.push((ticket, request));
@@ -392,10 +404,11 @@ impl TxnCoordinator {
         }
     }
 
-    /// Aborts an open transaction without being asked to by its producer, which is fenced.
+    /// Aborts an open transaction on the coordinator's initiative and fences its producer.
     ///
-    /// - `last_epoch`: the epoch in which it may still begin anew, or -1.
-    /// - Returns false if it cannot be yet: its epochs are used up, and there are no producer ids.
+    /// `last_epoch` is the epoch with which that producer may still call InitProducerId, or -1.
+    /// Returns `false` if the abort must wait because the epochs are exhausted and no producer id
+    /// is available.
     fn maybe_abort(&mut self, ids: &mut Range<i64>, id: &Arc<str>, last_epoch: i16) -> bool {
         let Some(txn) = self.ids.get(id) else { return false };
         let is_last = txn.value.producer_epoch >= EPOCH_LAST && self.config.version >= 2;
@@ -408,7 +421,7 @@ impl TxnCoordinator {
         true
     }
 
-    /// Puts a state in the log; it counts when it is there.
+    /// Appends a new state. It takes effect when the append is committed.
     fn change(&mut self, id: &Arc<str>, mut change: Change) {
         let mut key = Writer::new();
         key.i16(TransactionLogKey::TYPE);
@@ -430,14 +443,14 @@ impl TxnCoordinator {
         self.set_check();
     }
 
-    /// The topics that the record of [`Effect::Append`] names, until it is answered.
+    /// Returns the topics in the id's in-flight [`Effect::Append`] record.
     pub fn topics_in_change(&self, id: &str) -> impl Iterator<Item = &str> {
         let value = self.ids.get(id).and_then(|txn| txn.change.as_ref()?.value.as_ref());
         let partitions = value.and_then(|value| value.transaction_partitions.as_ref());
         partitions.into_iter().flatten().map(|it| it.topic.as_str())
     }
 
-    /// Whether that record gives out a producer id or an epoch.
+    /// Whether the id's in-flight record assigns a new producer id or epoch.
     pub fn is_producer_in_change(&self, id: &str) -> bool {
         let producer = |value: &TransactionLogValue| (value.producer_id, value.producer_epoch);
         self.ids.get(id).is_some_and(|txn| {
@@ -446,7 +459,7 @@ impl TxnCoordinator {
         })
     }
 
-    /// The record of [`Effect::Append`] is in the log, or why it is not.
+    /// Reports the result of an [`Effect::Append`].
     pub fn on_appended(&mut self, now: Now, id: &str, result: Result<(), ErrorCode>) {
         self.now = now;
         let Some((id, _)) = self.ids.get_key_value(id) else { return };
@@ -477,7 +490,7 @@ impl TxnCoordinator {
             self.reply(ticket, response);
         }
         if self.ids.get(&id).is_some_and(|txn| txn.value.producer_epoch < 0) {
-            // Nothing of it ever was in the log.
+            // The id's first record failed, so the id does not exist in the log.
             self.forget(&id);
             return;
         }
@@ -495,7 +508,7 @@ impl TxnCoordinator {
         }
     }
 
-    /// A change is over: who waited for it is served, or waits on.
+    /// Retries the parked requests after a change has finished. They may be parked again.
     fn on_settled(&mut self, id: &Arc<str>) {
         let Some(txn) = self.ids.get_mut(id) else { return };
         let parked = std::mem::take(&mut txn.parked);
@@ -505,7 +518,7 @@ impl TxnCoordinator {
         }
     }
 
-    /// If it is decided how a transaction ends, every partition in it gets a marker.
+    /// Starts writing markers to all partitions of a prepared transaction.
     fn begin_marking(&mut self, id: &Arc<str>) {
         let Some(txn) = self.ids.get_mut(id) else { return };
         if txn.status.decision().is_none() {
@@ -519,7 +532,8 @@ impl TxnCoordinator {
         self.mark(id);
     }
 
-    /// Sends the markers that are not on their way; behind the last one the transaction is complete.
+    /// Sends the markers that are not in flight, and completes the transaction once all are
+    /// written.
     fn mark(&mut self, id: &Arc<str>) {
         let Some(txn) = self.ids.get_mut(id) else { return };
         let Some(decision) = txn.status.decision().filter(|_| txn.change.is_none()) else { return };
@@ -544,7 +558,7 @@ impl TxnCoordinator {
         }
     }
 
-    /// The marker of [`Effect::Mark`] is in the partition's log, or is not.
+    /// Reports the result of an [`Effect::Mark`].
     pub fn on_marked(&mut self, now: Now, id: &str, place: &Place, marked: Marked) {
         self.now = now;
         let Some((id, _)) = self.ids.get_key_value(id) else { return };
@@ -567,7 +581,7 @@ impl TxnCoordinator {
         }
     }
 
-    /// Does what is due.
+    /// Processes the timers that have expired.
     pub fn on_timer(&mut self, now: Now, ids: &mut Range<i64>) {
         self.now = now;
         while self.timeout.front().is_some_and(|(at, ..)| *at <= now.mono)
@@ -597,20 +611,22 @@ impl TxnCoordinator {
         }
     }
 
-    /// Something has failed: readers and the producer wait until it is done.
+    /// Schedules an early retry after a failure, because consumers and the producer are blocked
+    /// until it succeeds.
     fn check_soon(&mut self) {
         let soon = self.now.mono.plus_ms(RETRY_MS);
         self.check_at = Some(self.check_at.map_or(soon, |at| at.min(soon)));
     }
 
-    /// Aborts what takes too long, and tries again what failed.
+    /// Aborts transactions that have timed out, and retries failed markers and records.
     fn look_at_open(&mut self, ids: &mut Range<i64>) {
         for id in self.open.clone() {
             let Some(txn) = self.ids.get(&id).filter(|txn| txn.change.is_none()) else { continue };
             if txn.status.decision().is_some() {
                 self.mark(&id);
             } else if txn.is_over(self.now)
-                // It may begin anew in its epoch: nobody has taken its place. KIP-588.
+                // No other producer has replaced this one, so it may reinitialize with its epoch
+                // (KIP-588).
                 && self.maybe_abort(ids, &id, txn.value.producer_epoch)
                 && self.is_news(&id)
             {
@@ -619,13 +635,14 @@ impl TxnCoordinator {
         }
     }
 
-    /// True once for each transaction, however often its abort has to be tried.
+    /// Returns `true` once per transaction, so that a timeout is logged once even if the abort is
+    /// retried.
     fn is_news(&mut self, id: &str) -> bool {
         let known = self.ids.get_mut(id).and_then(|txn| txn.known_open.as_mut());
         known.is_some_and(|known| !std::mem::replace(&mut known.is_reported, true))
     }
 
-    /// Forgets ids that were not used for long.
+    /// Removes the transactional ids that have been unused for the expiration time.
     fn expire(&mut self) {
         let before = self.now.wall.0.saturating_sub(self.config.expiration_ms);
         let is_old =
@@ -636,7 +653,8 @@ impl TxnCoordinator {
         }
     }
 
-    /// The coordinator steps down: who waits is to look for another one.
+    /// Resigns as coordinator. Waiting requests fail with NOT_COORDINATOR, so that clients find the
+    /// new one.
     pub fn resign(&mut self) {
         for txn in self.ids.values_mut() {
             let waiting = txn.parked.drain(..).map(|(ticket, request)| {
@@ -657,8 +675,8 @@ impl TxnCoordinator {
     }
 }
 
-/// The code that clients get for an append that failed. Source: Kafka's coordinator, which maps what they
-/// could not act upon.
+/// Maps a log error to the code that clients get. Like Kafka's coordinator, it replaces codes that
+/// producers cannot handle.
 const fn append_error(error: ErrorCode) -> ErrorCode {
     #[expect(clippy::wildcard_enum_match_arm, reason = "the codes are Kafka's, most stand as is")]
     match error {

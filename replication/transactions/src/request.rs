@@ -1,132 +1,134 @@
-//! What is asked of a transaction coordinator, and what it answers.
+//! The requests and responses of a transaction coordinator.
 
 use millrace_net::ErrorCode;
 
 use crate::Status;
 
-/// A partition: its topic's name, and its index in it.
+/// Identifies a partition by topic name and index.
 pub type Place = (String, i32);
 
-/// A producer as it names itself.
+/// A producer's id and epoch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Producer {
-    /// Its id.
+    /// The producer id.
     pub id: i64,
-    /// Its epoch: one of a lower epoch is fenced.
+    /// The producer epoch. A producer with a lower epoch is fenced.
     pub epoch: i16,
 }
 
-/// What the markers of a transaction say.
+/// The outcome of a transaction, which its markers record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Decision {
-    /// Its records count.
+    /// The transaction's records become visible to `read_committed` consumers.
     Commit,
-    /// They do not.
+    /// The transaction's records are skipped by `read_committed` consumers.
     Abort,
 }
 
-/// By which rules a client ends transactions. Source: KIP-890.
+/// The version of the transaction protocol that a client uses. Source: KIP-890.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Protocol {
-    /// One epoch for many transactions, partitions are added before they are written to.
+    /// One epoch spans many transactions, and the client adds each partition before it writes to
+    /// it.
     V1,
-    /// Each end raises the epoch, and what is written to is added by that.
+    /// Every EndTxn bumps the epoch, and a write adds its partition implicitly.
     V2,
 }
 
-/// One thing to do for a transactional id, or for all of a coordinator's.
+/// A request to the transaction coordinator.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum TxnRequest {
-    /// InitProducerId: whoever used the id before is fenced.
+    /// An InitProducerId request, which fences the id's previous producer.
     Init {
-        /// Whose.
+        /// The transactional id to initialize.
         transactional_id: String,
-        /// How long its transactions may take, ms.
+        /// The producer's transaction timeout in ms.
         timeout_ms: i32,
-        /// What the producer was before, if it goes on.
+        /// The producer's current id and epoch, if it is reinitializing.
         producer: Option<Producer>,
     },
-    /// Enters partitions into the transaction, and begins it if there is none.
+    /// Adds partitions to the transaction, and starts one if none is open.
     Add {
-        /// Whose.
+        /// The producer's transactional id.
         transactional_id: String,
-        /// Who asks.
+        /// The producer's id and epoch.
         producer: Producer,
-        /// Which.
+        /// The partitions to add.
         partitions: Vec<Place>,
-        /// How it will end.
+        /// The protocol version that the producer uses.
         protocol: Protocol,
     },
-    /// Tells whether partitions are in the transaction.
+    /// Checks whether partitions are part of the open transaction.
     Verify {
-        /// Whose.
+        /// The producer's transactional id.
         transactional_id: String,
-        /// Who asks.
+        /// The producer's id and epoch.
         producer: Producer,
-        /// Which.
+        /// The partitions to check.
         partitions: Vec<Place>,
     },
-    /// EndTxn.
+    /// An EndTxn request, which commits or aborts the transaction.
     End {
-        /// Whose.
+        /// The producer's transactional id.
         transactional_id: String,
-        /// Who asks.
+        /// The producer's id and epoch.
         producer: Producer,
-        /// How.
+        /// Whether to commit or abort.
         decision: Decision,
-        /// By which rules.
+        /// The protocol version that the producer uses.
         protocol: Protocol,
     },
-    /// DescribeTransactions, one id.
+    /// A DescribeTransactions request for one id.
     Describe {
-        /// Whose.
+        /// The transactional id to describe.
         transactional_id: String,
     },
-    /// ListTransactions, of this coordinator; filters are applied.
+    /// A ListTransactions request for this coordinator's ids.
     List {
-        /// Kafka's names of states; none for all.
+        /// The states to list, with Kafka's names. An empty list selects all.
         states: Vec<String>,
-        /// None for all.
+        /// The producer ids to list. An empty list selects all.
         producer_ids: Vec<i64>,
-        /// Only what is open for longer, ms; negative for all.
+        /// Lists only transactions that started more than this many ms ago. A negative value
+        /// selects all.
         open_ms: i64,
     },
 }
 
-/// The answer to a [`TxnRequest`].
+/// The response to a [`TxnRequest`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum TxnResponse {
-    /// Of `Init` and `End`: how the producer goes on.
+    /// The response to `Init` and `End`: the id and epoch that the producer must use next.
     Producer(Result<Producer, ErrorCode>),
-    /// Of `Add`.
+    /// The response to `Add`.
     Added(Result<(), ErrorCode>),
-    /// Of `Verify`: those that are not in the transaction.
+    /// The response to `Verify`: the partitions that are not in the transaction.
     Missing(Result<Vec<Place>, ErrorCode>),
-    /// Of `Describe`.
+    /// The response to `Describe`.
     Described(Result<Box<Described>, ErrorCode>),
-    /// Of `List`.
+    /// The response to `List`.
     Listed(Result<Vec<Described>, ErrorCode>),
 }
 
-/// A transactional id as it is shown.
+/// The state of a transactional id, for DescribeTransactions and ListTransactions.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Described {
-    /// Its name.
+    /// The transactional id.
     pub transactional_id: String,
-    /// Where it stands.
+    /// The state of the current or last transaction.
     pub status: Status,
-    /// Its producer.
+    /// The current producer id and epoch.
     pub producer: Producer,
-    /// How long its transactions may take, ms.
+    /// The transaction timeout in ms.
     pub timeout_ms: i32,
-    /// When the transaction began, ms since 1970; -1 if none did.
+    /// When the transaction started, in ms since the Unix epoch, or -1 if none has.
     pub start_ms: i64,
-    /// Topics with their partitions.
+    /// The topics and partitions in the transaction.
     pub topics: Vec<(String, Vec<i32>)>,
 }
 
 impl TxnRequest {
-    /// Whose transaction is meant; none for a listing.
+    /// Returns the transactional id, or `None` for ListTransactions.
     pub fn transactional_id(&self) -> Option<&str> {
         match self {
             Self::Init { transactional_id, .. }
@@ -138,7 +140,7 @@ impl TxnRequest {
         }
     }
 
-    /// The answer that says only what went wrong.
+    /// Builds the error response to this request.
     pub const fn refuse(&self, error: ErrorCode) -> TxnResponse {
         match self {
             Self::Init { .. } | Self::End { .. } => TxnResponse::Producer(Err(error)),
@@ -151,7 +153,7 @@ impl TxnRequest {
 }
 
 impl TxnResponse {
-    /// The same kind of answer, had the record behind it failed.
+    /// Converts the response to an error response, because the append of its record failed.
     pub(crate) fn failed(self, error: ErrorCode) -> Self {
         match self {
             Self::Producer(_) => Self::Producer(Err(error)),

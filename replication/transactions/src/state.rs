@@ -1,4 +1,4 @@
-//! One transactional id: what the log says of it, and which records may follow.
+//! The state of one transactional id, and the records for its transitions.
 
 use std::collections::BTreeMap;
 
@@ -8,21 +8,21 @@ use millrace_io::{Mono, Now, WallMs};
 use crate::records::transaction_log_value::{PartitionsSchema, TransactionLogValue};
 use crate::request::{Decision, Described, Place, Producer, Protocol, TxnRequest, TxnResponse};
 
-/// Where a transactional id stands. Kafka's names and numbers; the numbers are in the log.
+/// The state of a transactional id, with Kafka's names. The discriminants are stored in the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(i8)]
 pub enum Status {
-    /// It has a producer that began nothing yet.
+    /// The producer is initialized and has not started a transaction.
     Empty = 0,
     /// A transaction is open.
     Ongoing = 1,
-    /// It is decided that the transaction counts.
+    /// The commit is decided, and its markers are being written.
     PrepareCommit = 2,
-    /// It is decided that it does not.
+    /// The abort is decided, and its markers are being written.
     PrepareAbort = 3,
-    /// All its partitions know that it counts.
+    /// All partitions have the commit marker.
     CompleteCommit = 4,
-    /// All its partitions know that it does not.
+    /// All partitions have the abort marker.
     CompleteAbort = 5,
 }
 
@@ -36,12 +36,12 @@ impl Status {
         Self::CompleteAbort,
     ];
 
-    /// The state of that number; `None` for one that never is in the log.
+    /// Returns the state with this id, or `None` for an id that never appears in the log.
     pub(crate) fn of_code(code: i8) -> Option<Self> {
         Self::ALL.get(usize::try_from(code).ok()?).copied()
     }
 
-    /// Kafka's name.
+    /// Returns the state's name in the Kafka protocol.
     pub const fn name(self) -> &'static str {
         match self {
             Self::Empty => "Empty",
@@ -53,7 +53,7 @@ impl Status {
         }
     }
 
-    /// What was decided and is not yet told to all partitions.
+    /// Returns the decision of a prepared transaction, whose markers are not all written yet.
     pub(crate) const fn decision(self) -> Option<Decision> {
         match self {
             Self::PrepareCommit => Some(Decision::Commit),
@@ -63,44 +63,44 @@ impl Status {
     }
 }
 
-/// A record on its way into the log, and what happens when it is there.
+/// A record that is being appended, and the responses to send when it is committed.
 #[derive(Clone, Debug)]
 pub(crate) struct Change {
-    /// None forgets the id.
+    /// The new state. `None` removes the id.
     pub(crate) value: Option<TransactionLogValue>,
     pub(crate) last_epoch: i16,
     pub(crate) then: Vec<(Ticket, TxnResponse)>,
 }
 
-/// See [`Txn::known_open`].
+/// The timeout tracking of an open transaction; see [`Txn::known_open`].
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Known {
     pub(crate) since: Mono,
-    /// It was open when the log was read.
+    /// Whether the transaction was already open when the log was loaded.
     pub(crate) is_loaded: bool,
-    /// The operator was told that its time is over.
+    /// Whether the transaction's timeout has been logged.
     pub(crate) is_reported: bool,
 }
 
-/// What is known of one transactional id.
+/// The state of one transactional id.
 #[derive(Clone, Debug)]
 pub(crate) struct Txn {
-    /// As it is in the log; an epoch of -1 while nothing is.
+    /// The last committed record's value. The epoch is -1 until the first record is committed.
     pub(crate) value: TransactionLogValue,
     pub(crate) status: Status,
-    /// The epoch before the present one, for a request that comes again; -1 if there is none. The log
-    /// has it under a tag of Millrace's own, which Kafka passes over (KAFKA-20357).
+    /// The previous epoch, used to recognize retries, or -1. It is stored in a Millrace-specific
+    /// tagged field, which Kafka skips (KAFKA-20357).
     pub(crate) last_epoch: i16,
-    /// Since when this process knows its transaction to be open.
+    /// When this process first saw the current transaction open.
     pub(crate) known_open: Option<Known>,
     pub(crate) change: Option<Change>,
-    /// Partitions that do not know the decision, and whether a marker is on its way.
+    /// The partitions that still need a marker, and whether one is in flight.
     pub(crate) unmarked: BTreeMap<Place, bool>,
-    /// Requests that wait until the last transaction has ended.
+    /// The requests that are waiting for the previous transaction or change to complete.
     pub(crate) parked: Vec<(Ticket, TxnRequest)>,
 }
 
-/// The epoch that stands in markers only.
+/// The maximum epoch, which appears only in markers.
 pub(crate) const EPOCH_MAX: i16 = i16::MAX;
 /// The last epoch that a producer is given.
 pub(crate) const EPOCH_LAST: i16 = EPOCH_MAX - 1;
@@ -118,7 +118,7 @@ impl Txn {
         }
     }
 
-    /// An id that nobody has used: its first record is not in the log.
+    /// Creates the state of a new transactional id that has no record in the log yet.
     pub(crate) fn unused(producer_id: i64) -> Self {
         let value = TransactionLogValue {
             producer_id,
@@ -148,7 +148,7 @@ impl Txn {
         }
     }
 
-    /// A producer begins, or begins anew.
+    /// Returns the record for InitProducerId.
     pub(crate) fn begun(
         &self,
         producer: Producer,
@@ -169,12 +169,13 @@ impl Txn {
         }
     }
 
-    /// True if all of these are in the transaction. Where none is open, not even nothing is.
+    /// Whether a transaction is open and includes all these partitions. Without an open transaction
+    /// it is `false` even for an empty list.
     pub(crate) fn has_all(&self, partitions: &[Place]) -> bool {
         self.status == Status::Ongoing && self.missing(partitions).next().is_none()
     }
 
-    /// Those of the partitions that are not in the transaction.
+    /// Returns those of `partitions` that are not in the open transaction.
     pub(crate) fn missing<'a>(
         &'a self,
         partitions: &'a [Place],
@@ -186,7 +187,7 @@ impl Txn {
         })
     }
 
-    /// The transaction has these partitions, too.
+    /// Returns the record that adds partitions to the transaction, starting one if needed.
     pub(crate) fn with(
         &self,
         partitions: &[Place],
@@ -217,10 +218,10 @@ impl Txn {
         value
     }
 
-    /// It is decided how the transaction ends.
+    /// Returns the record that prepares a commit or an abort.
     ///
-    /// - `raises`: its producer's epoch rises with it.
-    /// - `next_id`: the producer goes on under this id, as its epochs are used up.
+    /// - `raises`: whether the producer epoch is bumped.
+    /// - `next_id`: the producer's next id, if its epochs are exhausted.
     pub(crate) fn prepared(
         &self,
         decision: Decision,
@@ -234,7 +235,7 @@ impl Txn {
         };
         let mut value = self.next(status, now);
         if self.status != Status::Ongoing {
-            // Nothing was written in it.
+            // The transaction is empty.
             value.transaction_start_timestamp_ms = now.0;
             value.transaction_partitions = None;
         }
@@ -242,14 +243,15 @@ impl Txn {
         if raises {
             value.producer_epoch = value.producer_epoch.saturating_add(1);
         } else {
-            // However the partitions were added: they would refuse markers of v2 that do not raise it.
+            // Use version 0 regardless of how the partitions were added: they reject version 2
+            // markers that do not bump the epoch.
             value.client_transaction_version = 0;
         }
         value.next_producer_id = next_id.unwrap_or(-1);
         value
     }
 
-    /// All partitions know how it ended.
+    /// Returns the record that completes the transaction after all markers are written.
     pub(crate) fn completed(&self, now: WallMs) -> TransactionLogValue {
         let status = match self.status.decision() {
             Some(Decision::Commit) => Status::CompleteCommit,
@@ -264,7 +266,7 @@ impl Txn {
         value
     }
 
-    /// How the producer goes on after this value.
+    /// Returns the id and epoch that the producer must use after this record.
     pub(crate) fn after(value: &TransactionLogValue) -> Producer {
         if value.next_producer_id >= 0 {
             Producer { id: value.next_producer_id, epoch: value.next_producer_epoch.max(0) }
@@ -273,8 +275,10 @@ impl Txn {
         }
     }
 
-    /// Whether an undecided transaction has taken its time. The wall clock may jump: it is asked only about
-    /// the time before this process, and whatever it says, the time since counts.
+    /// Whether an ongoing transaction has timed out.
+    ///
+    /// The wall clock can jump, so it is used only for transactions that were loaded from the log.
+    /// Monotonic time since this process first saw the transaction always counts.
     pub(crate) fn is_over(&self, now: Now) -> bool {
         let Some(known) = self.known_open.filter(|_| self.status == Status::Ongoing) else {
             return false;

@@ -155,7 +155,9 @@ impl ConfigKey {
     pub fn check(&self, value: &str) -> Result<(), String> {
         self.check_form(value)?;
         match self.promise(value) {
-            Some(promise) => Err(format!("left out: it would {promise}, which this broker cannot")),
+            Some(promise) => {
+                Err(format!("unset: it would {promise}, which this broker does not support"))
+            }
             None => Ok(()),
         }
     }
@@ -291,7 +293,7 @@ impl ConfigKey {
             Rule::OneOfAnyCase(allowed) => {
                 (allowed.iter().any(|one| one.eq_ignore_ascii_case(value)), one_of(allowed))
             }
-            Rule::NotEmpty => (!value.is_empty(), "a text that is not empty".to_owned()),
+            Rule::NotEmpty => (!value.is_empty(), "a non-empty string".to_owned()),
             Rule::Any
             | Rule::AtLeast(_)
             | Rule::Between(..)
@@ -352,7 +354,7 @@ fn check_throttled(values: &[&str]) -> Result<(), String> {
     if values.is_empty() || *values == ["*"] || values.iter().all(pair) {
         Ok(())
     } else {
-        Err("partition:broker pairs between commas, or *".to_owned())
+        Err("a comma-separated list of partition:broker pairs, or *".to_owned())
     }
 }
 

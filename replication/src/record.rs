@@ -54,15 +54,15 @@ impl std::fmt::Display for RecordError {
         match self {
             Self::Wire(error) => write!(f, "metadata record: {error}"),
             Self::FrameVersion(version) => {
-                write!(f, "metadata record: frame version {version}, known is 1")
+                write!(f, "metadata record: unsupported frame version {version}, expected 1")
             }
             Self::UnknownType(id) => write!(f, "metadata record: unknown type {id}"),
             Self::UnknownVersion { record_type, version, version_max } => write!(
                 f,
-                "metadata record of type {record_type}: version {version}, known are 0 to \
-                 {version_max}"
+                "metadata record of type {record_type}: unsupported version {version}, \
+                 expected 0 to {version_max}"
             ),
-            Self::Trailing(bytes) => write!(f, "metadata record: {bytes} bytes behind its end"),
+            Self::Trailing(bytes) => write!(f, "metadata record: {bytes} trailing bytes"),
         }
     }
 }

@@ -76,13 +76,13 @@ impl Trailer {
     /// Decodes a trailer. The error describes what is invalid.
     pub fn decode(bytes: &[u8]) -> Result<Self, &'static str> {
         let Some((front, crc)) = bytes.split_last_chunk::<4>() else {
-            return Err("it is too short");
+            return Err("the file is too short");
         };
         if !bytes.starts_with(MAGIC) {
-            return Err("it does not end like one");
+            return Err("the file has no snapshot trailer");
         }
         if crc32c(front) != u32::from_be_bytes(*crc) {
-            return Err("its end has a wrong CRC");
+            return Err("the trailer has a wrong CRC");
         }
         let mut reader = Reader::new(&front[MAGIC.len()..]);
         let mut read = || -> Result<(u32, Self), WireError> {
@@ -99,8 +99,8 @@ impl Trailer {
         };
         match read() {
             Ok((VERSION, trailer)) => Ok(trailer),
-            Ok(_) => Err("another version has written it"),
-            Err(_) => Err("it is too short"),
+            Ok(_) => Err("the format version is not supported"),
+            Err(_) => Err("the file is too short"),
         }
     }
 }
@@ -164,7 +164,7 @@ pub fn read_piece(
         }
         let is_plain = batch.header.codec() == Ok(millrace_engine::Codec::None);
         if !is_plain || batch.header.is_control() {
-            return Err("a batch is of another kind");
+            return Err("a batch is compressed or is a control batch");
         }
         for record in RecordIter::new(batch.records(), batch.header.record_count) {
             let Ok(record) = record else { return Err("a record cannot be read") };
@@ -181,7 +181,7 @@ pub fn read_piece(
         // A partial header can be all zeros, because a base offset starts with zero bytes.
         Some(BatchEnd::Blank { position }) if bytes.len() - position < FRONT_BYTES => None,
         Some(BatchEnd::Blank { .. } | BatchEnd::Corrupt { .. }) => {
-            return Err("bytes that are no batch");
+            return Err("the file contains an invalid batch");
         }
     };
     Ok(Read { used: batches.position(), next, wanted })
@@ -256,6 +256,6 @@ mod tests {
         let last = corrupted.len() - 3;
         corrupted[last] ^= 1;
         assert_eq!(read(&corrupted, 0), Err("a batch has a wrong CRC"));
-        assert_eq!(read(&[0; 200], 0), Err("bytes that are no batch"));
+        assert_eq!(read(&[0; 200], 0), Err("the file contains an invalid batch"));
     }
 }

@@ -60,16 +60,16 @@ impl ElectionState {
         let number = |name: &str| {
             let number = value.get(name).and_then(Value::as_i64);
             let number = number.and_then(|number| i32::try_from(number).ok());
-            number.ok_or_else(|| format!("{name} is missing or no number"))
+            number.ok_or_else(|| format!("{name} is missing or not a number"))
         };
         let directory_id = match number("data_version")? {
             0 => Uuid::ZERO,
             1 => {
                 let text = value.get("votedDirectoryId").and_then(Value::as_str);
                 let id = text.and_then(|text| text.parse().ok());
-                id.ok_or("votedDirectoryId is missing or no id")?
+                id.ok_or("votedDirectoryId is missing or not a valid id")?
             }
-            version => return Err(format!("version {version} is not known")),
+            version => return Err(format!("unsupported version {version}")),
         };
         let id = |number: i32| (number >= 0).then_some(BrokerId(number));
         Ok(Self {

@@ -269,8 +269,8 @@ impl Quorum {
         if to < self.high_watermark.unwrap_or(0) {
             let committed = self.high_watermark.unwrap_or(0);
             return self.emit(Action::End(format!(
-                "the metadata log parts from the leader's at offset {to}, below {committed}, up to which it is \
-                 committed"
+                "the metadata log diverges from the leader's log at offset {to}, below the \
+                 high watermark {committed}; truncating it would lose committed records"
             )));
         }
         self.log.truncation(to);

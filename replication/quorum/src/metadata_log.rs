@@ -356,14 +356,15 @@ impl MetadataLog {
                     self.quorum.on_synced(now.mono, self.log.committed_offset().0);
                 }
                 LogEvent::AppendFailed { error, .. } => {
-                    self.end(format!("the metadata log takes no records: {error:?}"));
+                    self.end(format!("cannot append to the metadata log: {error:?}"));
                 }
                 LogEvent::ReadReady { ticket, outcome } => {
                     let number = u32::try_from(ticket).unwrap_or(0);
                     self.on_plan(ops, number, outcome);
                 }
                 LogEvent::Corrupt { segment, position, reason } => self.end(format!(
-                    "the metadata log is damaged in segment {segment} at byte {position}: {reason}"
+                    "the metadata log is corrupt in segment {segment} at byte {position}: \
+                     {reason}"
                 )),
                 LogEvent::Fatal { reason } => {
                     self.end(format!("the metadata log failed: {reason}"));
@@ -454,7 +455,7 @@ impl MetadataLog {
                     self.receiving.clear();
                 }
                 if self.receiving.len() as u64 + bytes.len() as u64 > SNAPSHOT_BYTES_MAX {
-                    return self.end("the cluster's snapshot is larger than is taken".to_owned());
+                    return self.end("the metadata snapshot exceeds 1 GiB".to_owned());
                 }
                 self.receiving.extend_from_slice(&bytes);
             }
@@ -463,7 +464,7 @@ impl MetadataLog {
                 self.log.begin_epoch(LeaderEpoch(epoch), ops);
                 let batch = records::write(now.wall, &controls);
                 if let Err(error) = self.log.append(now, &batch, 0) {
-                    return self.end(format!("the metadata log takes no records: {error:?}"));
+                    return self.end(format!("cannot append to the metadata log: {error:?}"));
                 }
                 self.hold_own(now, base_offset, epoch, &batch);
             }
@@ -484,7 +485,7 @@ impl MetadataLog {
         let validated = ValidatedBatch::own(batch.bytes.clone(), ProducerRules::Numbered);
         match self.log.append_replica(now, &validated, 0, ops) {
             Ok(()) => self.held.push_back(batch),
-            Err(error) => self.end(format!("the metadata log takes no records: {error:?}")),
+            Err(error) => self.end(format!("cannot append to the metadata log: {error:?}")),
         }
     }
 

@@ -51,7 +51,7 @@ pub fn alter_partitions(
         let response = if changed.insert((change.topic, change.partition)) {
             alter_partition(state, broker, change, &mut decision.records)
         } else {
-            refuse(RefusalKind::InvalidRequest, "the partition is named twice")
+            refuse(RefusalKind::InvalidRequest, "the request lists the partition more than once")
         };
         decision.responses.push(response);
     }
@@ -82,7 +82,7 @@ fn alter_partition(
         let is_deposed = deposes(&record, broker);
         records.push(Record::PartitionChange(record));
         if is_deposed {
-            let why = "the reassignment is complete, and another replica leads";
+            let why = "the change completed a reassignment, and another replica was elected leader";
             return refuse(RefusalKind::NewLeaderElected, why);
         }
     }
@@ -95,16 +95,19 @@ fn check_state(partition: &Partition, broker: BrokerId, change: &IsrChange) -> R
     if change.leader_epoch > partition.leader_epoch
         || change.partition_epoch > partition.partition_epoch
     {
-        return refuse(RefusalKind::NotController, "the partition is ahead of this controller");
+        return refuse(
+            RefusalKind::NotController,
+            "the request has a newer leader epoch or partition epoch than this controller",
+        );
     }
     if change.leader_epoch < partition.leader_epoch {
-        return refuse(RefusalKind::FencedLeaderEpoch, "the leader epoch is over");
+        return refuse(RefusalKind::FencedLeaderEpoch, "the leader epoch is stale");
     }
     if partition.leader != broker {
         return refuse(RefusalKind::InvalidRequest, "only the leader may change the ISR");
     }
     if change.partition_epoch < partition.partition_epoch {
-        return refuse(RefusalKind::InvalidUpdateVersion, "the partition has changed since");
+        return refuse(RefusalKind::InvalidUpdateVersion, "the partition epoch is stale");
     }
     Ok(())
 }
@@ -115,17 +118,19 @@ fn check_isr(image: &Image, partition: &Partition, change: &IsrChange) -> Result
     let members: BTreeSet<BrokerId> = change.isr.iter().map(|(id, _)| *id).collect();
     if members.len() < change.isr.len() || !members.iter().all(|id| partition.replicas.contains(id))
     {
-        return invalid("the ISR names who is no replica, or somebody twice");
+        return invalid("the ISR contains a duplicate or a broker that is not a replica");
     }
     if !members.contains(&partition.leader) {
-        return invalid("the ISR lacks the leader");
+        return invalid("the ISR does not contain the leader");
     }
     let is_recovering = change.leader_recovery_state == RECOVERING;
     if is_recovering && members.len() > 1 {
-        return invalid("nobody joins a leader that is still recovering from an unclean election");
+        return invalid(
+            "the ISR cannot grow while the leader is recovering from an unclean election",
+        );
     }
     if is_recovering && partition.leader_recovery_state != RECOVERING {
-        return invalid("a leader that has recovered does not begin to again");
+        return invalid("the leader recovery state cannot change from recovered to recovering");
     }
     for (id, epoch) in &change.isr {
         let is_eligible = image.broker(*id).is_some_and(|broker| {
@@ -133,7 +138,7 @@ fn check_isr(image: &Image, partition: &Partition, change: &IsrChange) -> Result
             !broker.fenced && !broker.in_controlled_shutdown && is_meant
         });
         if !is_eligible {
-            let why = format!("broker {id} is fenced, on its way out, or another process by now");
+            let why = format!("broker {id} is fenced, is shutting down, or has a new broker epoch");
             return Err(Refusal::new(RefusalKind::IneligibleReplica, why));
         }
     }

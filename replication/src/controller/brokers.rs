@@ -133,7 +133,7 @@ pub fn allocate_producer_ids(
     }
     let first = image.next_producer_id();
     let next_producer_id = first.checked_add(PRODUCER_ID_BLOCK_LEN).ok_or_else(|| {
-        Refusal::new(RefusalKind::PolicyViolation, "all producer ids are used up")
+        Refusal::new(RefusalKind::PolicyViolation, "all producer ids have been allocated")
     })?;
     let block = ProducerIdBlock { first, len: PRODUCER_ID_BLOCK_LEN };
     let record = Record::ProducerIds(ProducerIdsRecord {

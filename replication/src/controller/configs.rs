@@ -190,7 +190,7 @@ fn check_resource(context: &Context<'_>, resource: &ConfigResource) -> Result<()
     match resource.kind {
         ResourceType::Topic => {
             if resource.name.is_empty() {
-                return Err(invalid_request("topics have no common default resource"));
+                return Err(invalid_request("a topic configuration requires a topic name"));
             }
             topic_name_check(&resource.name)
                 .map_err(|why| Refusal::new(RefusalKind::InvalidTopic, why))?;
@@ -223,9 +223,9 @@ fn check_resource(context: &Context<'_>, resource: &ConfigResource) -> Result<()
             Err(invalid_request("Subscription name can't be empty"))
         }
         ResourceType::Group | ResourceType::ClientMetrics => Ok(()),
-        ResourceType::BrokerLogger => {
-            Err(invalid_request("log levels are a broker's own and are not stored in the metadata"))
-        }
+        ResourceType::BrokerLogger => Err(invalid_request(
+            "log levels are set on each broker and are not stored in the metadata",
+        )),
     }
 }
 
@@ -356,11 +356,14 @@ fn check_value(
             }
             UpdateMode::PerBroker if name.starts_with("ssl.") => {
                 return Err(refuse(format!(
-                    "configuration '{name}' changes for one listener only, as listener.name.NAME.{name}"
+                    "configuration '{name}' can only be updated per listener; use \
+                     listener.name.NAME.{name}"
                 )));
             }
             UpdateMode::PerBroker if resource.name.is_empty() => {
-                return Err(refuse(format!("configuration '{name}' needs the id of a broker")));
+                return Err(refuse(format!(
+                    "configuration '{name}' can only be updated per broker; specify a broker id"
+                )));
             }
             UpdateMode::PerBroker | UpdateMode::ClusterWide => {}
         }

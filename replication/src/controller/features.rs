@@ -123,8 +123,8 @@ pub fn metadata_version_check(level: i16) -> Result<(), String> {
         return Ok(());
     }
     Err(format!(
-        "the cluster's metadata.version is {level}, and this Millrace knows them up to {max}: a newer \
-         Apache Kafka wrote it; start a newer Millrace"
+        "the cluster's metadata.version is {level}, but this Millrace supports levels up to \
+         {max}: a newer Apache Kafka wrote the metadata; upgrade Millrace"
     ))
 }
 

@@ -60,7 +60,7 @@ pub fn alter_client_quotas(image: &Image, requests: &[AlterQuota], mode: Mode) -
     for request in requests {
         let entity: QuotaEntity = request.entity.iter().cloned().collect();
         let response = if counts[&entity] > 1 {
-            Err(refuse("each entity may appear once"))
+            Err(refuse("each entity may appear only once"))
         } else {
             plan(image, &entity, request)
         };
@@ -75,7 +75,7 @@ fn refuse(message: impl Into<String>) -> Refusal {
 
 fn plan(image: &Image, entity: &QuotaEntity, request: &AlterQuota) -> Result<Vec<Record>, Refusal> {
     if entity.len() != request.entity.len() {
-        return Err(refuse("each entity type may appear once"));
+        return Err(refuse("each entity type may appear only once"));
     }
     let keys = check_entity(entity)?;
     let current = image.quota(entity);
@@ -107,11 +107,11 @@ fn plan(image: &Image, entity: &QuotaEntity, request: &AlterQuota) -> Result<Vec
 /// Validates an entity and returns the quota keys that apply to it.
 fn check_entity(entity: &QuotaEntity) -> Result<&'static [(&'static str, ValueKind)], Refusal> {
     if entity.is_empty() {
-        return Err(refuse("an entity needs a user, a client id or an ip"));
+        return Err(refuse("a quota entity must specify a user, a client id or an IP address"));
     }
     for (kind, name) in entity {
         if ![USER, CLIENT_ID, IP].contains(&kind.as_str()) {
-            return Err(refuse(format!("entity type '{kind}' is none of user, client-id, ip")));
+            return Err(refuse(format!("entity type '{kind}' must be user, client-id or ip")));
         }
         if name.as_deref() == Some("") {
             return Err(refuse(format!("the name of a {kind} may not be empty")));
@@ -119,7 +119,7 @@ fn check_entity(entity: &QuotaEntity) -> Result<&'static [(&'static str, ValueKi
     }
     let Some(address) = entity.get(IP) else { return Ok(&CLIENT_KEYS) };
     if entity.len() > 1 {
-        return Err(refuse("an ip has quotas of its own, without a user or a client id"));
+        return Err(refuse("an ip entity cannot be combined with a user or a client id"));
     }
     match address {
         Some(address) if !is_host(address) => {
@@ -137,7 +137,7 @@ fn is_host(text: &str) -> bool {
 
 fn check_value(keys: &[(&str, ValueKind)], key: &str, value: f64) -> Result<(), Refusal> {
     let Some((_, kind)) = keys.iter().find(|(name, _)| *name == key) else {
-        return Err(refuse(format!("no quota of this entity is called '{key}'")));
+        return Err(refuse(format!("'{key}' is not a valid quota for this entity type")));
     };
     if value.is_nan() || value <= 0.0 {
         return Err(refuse(format!("quota '{key}' is {value}, must be above 0")));
@@ -148,7 +148,7 @@ fn check_value(keys: &[(&str, ValueKind)], key: &str, value: f64) -> Result<(), 
         ValueKind::Int => (2_147_483_647.0, 32),
     };
     if value > max || ((value + EPSILON).floor() - value).abs() > EPSILON {
-        let why = format!("quota '{key}' is {value}, must be a whole number of {size} bits");
+        let why = format!("quota '{key}' is {value}, must be a {size}-bit integer");
         return Err(refuse(why));
     }
     Ok(())

@@ -50,7 +50,10 @@ pub fn alter_reassignments(
     let mut named = BTreeSet::new();
     for request in requests {
         let response = if !named.insert((&request.topic, request.partition)) {
-            Err(Refusal::new(RefusalKind::InvalidRequest, "the partition is named twice"))
+            Err(Refusal::new(
+                RefusalKind::InvalidRequest,
+                "the request lists the partition more than once",
+            ))
         } else if decision.records.len() >= RECORDS_PER_REQUEST_MAX {
             let why = "Excessively large number of reassignments per request.";
             Err(Refusal::new(RefusalKind::PolicyViolation, why))

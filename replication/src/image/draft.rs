@@ -51,16 +51,16 @@ impl std::fmt::Display for ReplayError {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             Self::UnknownTopic(id) => write!(f, "no topic has id {id}"),
-            Self::TopicExists(name) => write!(f, "topic {name} or its id exists already"),
+            Self::TopicExists(name) => write!(f, "topic {name} or its id already exists"),
             Self::UnknownPartition { topic, index } => {
                 write!(f, "topic {topic} has no partition {index}")
             }
             Self::UnknownBroker { broker, epoch } => {
                 write!(f, "broker {broker} is not registered with epoch {epoch}")
             }
-            Self::UnknownResourceType(id) => write!(f, "no resource type has number {id}"),
+            Self::UnknownResourceType(id) => write!(f, "unknown resource type {id}"),
             Self::ProducerIds { next, record } => {
-                write!(f, "producer ids go back from {next} to {record}")
+                write!(f, "the next producer id decreases from {next} to {record}")
             }
             Self::Transaction(what) => f.write_str(what),
         }
@@ -99,7 +99,9 @@ impl ImageDraft {
                 self.image.transaction = Some(Arc::default());
             }
             (Record::BeginTransaction(_), Some(_)) => {
-                return Err(ReplayError::Transaction("a transaction begins within one"));
+                return Err(ReplayError::Transaction(
+                    "a metadata transaction begins inside another one",
+                ));
             }
             (Record::EndTransaction(_), Some(records)) => {
                 for record in records.iter() {
@@ -108,7 +110,9 @@ impl ImageDraft {
             }
             (Record::AbortTransaction(_), Some(_)) => {}
             (Record::EndTransaction(_) | Record::AbortTransaction(_), None) => {
-                return Err(ReplayError::Transaction("a transaction ends outside one"));
+                return Err(ReplayError::Transaction(
+                    "a metadata transaction ends, but none is open",
+                ));
             }
             (record, Some(mut records)) => {
                 Arc::make_mut(&mut records).push(record.clone());

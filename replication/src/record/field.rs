@@ -72,7 +72,7 @@ impl Field for BrokerId {
     }
 }
 
-const NULL: WireError = WireError::Invalid("null where the record allows none");
+const NULL: WireError = WireError::Invalid("null in a non-nullable field");
 
 impl Field for String {
     const BYTES_MIN: usize = 1;

@@ -181,7 +181,7 @@ impl Starting {
         if super::is_whole(&self.content) {
             Ok(())
         } else {
-            Err(format!("{name} is damaged; restore it, or take an empty folder"))
+            Err(format!("{name} is corrupt; restore it, or use an empty directory"))
         }
     }
 
@@ -198,7 +198,8 @@ impl Starting {
                 }
                 LogEvent::Corrupt { segment, position, reason } => {
                     return Err(format!(
-                        "the metadata log is damaged in segment {segment} at byte {position}: {reason}"
+                        "the metadata log is corrupt in segment {segment} at byte \
+                         {position}: {reason}"
                     ));
                 }
                 LogEvent::Ready(_)
@@ -253,7 +254,7 @@ impl Starting {
         if self.next_offset > before {
             Ok(())
         } else {
-            Err(format!("the metadata log holds no batch at offset {before}"))
+            Err(format!("the metadata log has no valid batch at offset {before}"))
         }
     }
 

@@ -286,7 +286,7 @@ pub fn read(
             let level = level.map(|feature| (feature.min_version, feature.max_version));
             (of_error(code(body.error_code)).0, ResponseBody::Versions(level))
         }
-        _ => return Err(WireError::Invalid("the quorum asks no such thing")),
+        _ => return Err(WireError::Invalid("the response is not for a quorum API")),
     })
 }
 

@@ -1,5 +1,5 @@
-//! The controller's answers: each rule, with the code that Apache Kafka 4.3.1 gave for the same
-//! request.
+//! Tests each validation rule of the controller against the error code that Apache Kafka 4.3.1
+//! returned for the same request.
 
 #[cfg(test)]
 mod tests {

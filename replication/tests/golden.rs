@@ -1,5 +1,5 @@
-//! Records that Apache Kafka 4.3.1 and 4.4.0 wrote: they decode, replay into the state that Kafka had, and
-//! encode to the same bytes.
+//! Tests that records written by Apache Kafka 4.3.1 and 4.4.0 decode, replay into Kafka's state,
+//! and encode to the same bytes.
 
 use millrace_replication::controller::{self, METADATA_VERSION, elect_missing_leaders};
 use millrace_replication::{BrokerId, ConfigResource, Image, ImageDraft, Record};

@@ -1,4 +1,4 @@
-//! Replay: transactions, errors, net changes, and snapshots of anything replayed.
+//! Tests replay: metadata transactions, errors, image deltas and snapshots of replayed images.
 
 #[cfg(test)]
 mod tests {

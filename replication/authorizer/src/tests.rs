@@ -1,4 +1,5 @@
-//! The rules one by one, and random sets of entries against a model that looks at all of them.
+//! Tests each authorization rule, and compares random sets of entries with a model that scans all
+//! of them.
 
 use std::net::{IpAddr, Ipv4Addr};
 

@@ -1,4 +1,4 @@
-//! A coordinator with a log of its own, and scripts against it.
+//! The test fixture, a group coordinator with an in-memory log, and scripted tests that use it.
 
 mod consumers;
 mod consumers_random;

@@ -1,5 +1,5 @@
-//! Three metadata logs on simulated machines, which lose their power in turn: what one of them has called
-//! committed is what all of them have, for ever. Everything that they say to each other goes over the wire.
+//! Runs three metadata logs on simulated machines that lose power in turn. A record that any node
+//! reports as committed must remain on all of them. All messages go through the wire encoding.
 
 #![allow(
     clippy::unwrap_used,

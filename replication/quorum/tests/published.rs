@@ -1,5 +1,8 @@
-//! Bugs of quorums that break no rule of the simulation: most cost an election, or time. One node is told what the
-//! others would say. `tests/mutants/cluster.py` puts the published ones in.
+//! Regression tests for quorum bugs that violate no invariant of the simulation, because most only
+//! cost an election or time.
+//!
+//! Each test feeds one node the messages that the others would send. `tests/mutants/cluster.py`
+//! plants the published bugs.
 
 use bytes::Bytes;
 use millrace_io::Mono;

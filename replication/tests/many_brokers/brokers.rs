@@ -1,4 +1,4 @@
-//! Brokers register, are heard from, and go.
+//! Tests broker registration, heartbeats, fencing and shutdown.
 
 use millrace_replication::BrokerId;
 use millrace_replication::controller::*;

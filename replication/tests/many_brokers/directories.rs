@@ -1,4 +1,4 @@
-//! Log directories that fail, are closed, or turn out to hold a replica.
+//! Tests failed and cordoned log directories, and the assignment of replicas to directories.
 
 use millrace_replication::BrokerId;
 use millrace_replication::controller::*;

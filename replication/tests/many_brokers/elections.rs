@@ -1,4 +1,4 @@
-//! Who leads when brokers go and come back.
+//! Tests leader elections when brokers stop and return.
 
 use millrace_replication::BrokerId;
 use millrace_replication::controller::*;

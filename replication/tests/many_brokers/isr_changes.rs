@@ -1,4 +1,4 @@
-//! AlterPartition: what a leader may ask for, and when.
+//! Tests which AlterPartition requests the controller accepts.
 
 use millrace_replication::BrokerId;
 use millrace_replication::controller::*;

@@ -1,4 +1,5 @@
-//! The controller's decisions for a cluster of brokers, each replayed as the metadata log would.
+//! Tests the controller's decisions in a multi-broker cluster. Each decision is replayed as the
+//! metadata log would replay it.
 
 #![allow(clippy::unwrap_used, reason = "tests")]
 

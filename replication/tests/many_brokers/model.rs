@@ -1,9 +1,10 @@
-//! Random histories of a cluster, against what users are promised: an acknowledged record is on every leader
-//! that is elected cleanly, and epochs never go back.
+//! Runs random cluster histories and checks that every cleanly elected leader has all acknowledged
+//! records, and that epochs never decrease.
 //!
-//! Replicas are lists of record numbers. Leaders copy to whoever may be in sync, ask for other ISRs, and are
-//! answered late or after their end. Brokers crash, and lose what was not synced where the cluster knows how
-//! to deal with it; they stop cleanly, come back, and partitions move between them.
+//! A replica is modelled as a list of record numbers. Leaders replicate to every replica that may
+//! be in sync and request ISR changes, whose responses can arrive late or after the leadership has
+//! ended. Brokers crash, shut down cleanly and return, and partitions are reassigned. A crash loses
+//! unsynced records only in configurations that can tolerate it.
 
 use std::collections::{BTreeMap, BTreeSet};
 

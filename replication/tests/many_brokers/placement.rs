@@ -1,4 +1,4 @@
-//! Where new partitions go.
+//! Tests the placement of new partitions.
 
 use std::collections::{BTreeMap, BTreeSet};
 

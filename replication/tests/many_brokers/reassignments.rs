@@ -1,4 +1,4 @@
-//! Partitions move to other brokers.
+//! Tests partition reassignments.
 
 use millrace_replication::controller::*;
 

@@ -1,5 +1,5 @@
-//! A cluster without a network: brokers do what a test says, decisions are replayed at once, and what must
-//! always hold is checked after each.
+//! The test fixture: a cluster without a network. The test drives the brokers, each decision is
+//! replayed immediately, and the invariants are checked after it.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,5 @@
-//! Against records that Apache Kafka wrote, the rules of KIP-890 and KIP-360, and what fails on the way.
+//! Tests the transaction coordinator against records that Apache Kafka wrote, the rules of KIP-890
+//! and KIP-360, and failures at each step.
 
 use std::collections::BTreeMap;
 

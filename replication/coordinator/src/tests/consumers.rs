@@ -1,4 +1,4 @@
-//! Groups of the consumer protocol, request by request.
+//! Tests consumer groups (KIP-848) one request at a time.
 
 use millrace_net::messages::consumer_group_describe::DescribedGroup;
 use millrace_net::messages::consumer_group_heartbeat::{

@@ -1,9 +1,10 @@
-//! Random members of a consumer group, with what must hold whatever they do.
+//! Runs random members against a consumer group and checks these invariants:
 //!
-//! - No two members work on one partition at the same time, crashes of the broker included.
-//! - A member's epoch never goes back while it is the same member.
-//! - What the broker holds in memory is what its log replays to.
-//! - Once everybody beats and nothing changes, the group is stable and every partition is held.
+//! - No two members process a partition at the same time, even across broker crashes.
+//! - A member's epoch never decreases during its membership.
+//! - The in-memory state equals the result of replaying the log.
+//! - Once all members heartbeat and nothing changes, the group is stable and every partition has an
+//!   owner.
 
 use std::collections::BTreeSet;
 

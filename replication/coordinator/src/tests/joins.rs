@@ -1,4 +1,5 @@
-//! Dynamic members: joining, syncing, heartbeating, leaving, dying.
+//! Tests dynamic members of classic groups: JoinGroup, SyncGroup, Heartbeat, LeaveGroup and session
+//! expiry.
 
 use super::*;
 

@@ -1,4 +1,5 @@
-//! Partitions that Apache Kafka wrote while members of all kinds of groups were alive.
+//! Loads `__consumer_offsets` partitions that Apache Kafka wrote while groups of every type had
+//! live members.
 
 use millrace_net::messages::consumer_group_heartbeat::ConsumerGroupHeartbeatRequest;
 

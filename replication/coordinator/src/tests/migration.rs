@@ -1,4 +1,4 @@
-//! Groups that go over from one protocol to the other while they have members.
+//! Tests online upgrades and downgrades between the classic and consumer protocols.
 
 use millrace_net::messages::heartbeat::HeartbeatRequest;
 

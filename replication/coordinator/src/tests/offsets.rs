@@ -1,4 +1,4 @@
-//! Commits, look-ups, deletion and expiry of offsets.
+//! Tests the commit, fetch, deletion and expiry of offsets.
 
 use millrace_net::messages::offset_delete::{
     OffsetDeleteRequest, OffsetDeleteRequestPartition, OffsetDeleteRequestTopic,

@@ -1,10 +1,10 @@
-//! Random members against one group, with what must hold whatever they do.
+//! Runs random members against one classic group and checks these invariants:
 //!
-//! - An assignment belongs to one generation: no two members of a generation get the same one.
+//! - An assignment belongs to one generation, and no two members of a generation get the same one.
 //! - A generation has one leader.
-//! - Generations never go back, restarts included, once somebody was assigned something.
-//! - Committed offsets are what the last acknowledged commit said; they never change by themselves.
-//! - Every ask is answered once time has passed.
+//! - Once an assignment has been distributed, generations never decrease, even across restarts.
+//! - A committed offset equals the last acknowledged commit and never changes on its own.
+//! - Every request eventually gets a response.
 
 use super::*;
 use millrace_replication::random::Random;

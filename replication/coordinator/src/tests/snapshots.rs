@@ -1,7 +1,8 @@
-//! Snapshots: whoever loads one and then the log behind it knows what the whole log tells.
+//! Tests that loading a snapshot and the log after it gives the same state as replaying the whole
+//! log.
 //!
-//! Every [`Bench`] takes them all the while, a record or two at a time, whatever it is used for; so
-//! each of the scripts and random runs in this folder is also a test of them.
+//! Every [`Bench`] takes snapshots continuously, a record or two at a time, so all other tests in
+//! this directory also exercise them.
 
 use millrace_net::messages::offset_delete::{
     OffsetDeleteRequest, OffsetDeleteRequestPartition, OffsetDeleteRequestTopic,

@@ -1,4 +1,4 @@
-//! Static members. Source: KIP-345.
+//! Tests static members of classic groups. Source: KIP-345.
 
 use super::*;
 

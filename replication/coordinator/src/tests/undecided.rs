@@ -1,4 +1,4 @@
-//! Offsets that producers commit in their transactions.
+//! Tests offsets that producers commit in transactions.
 
 use super::*;
 

@@ -1,4 +1,4 @@
-//! What is put into words is read as what it was.
+//! Tests that the quorum's requests and responses survive encoding and decoding.
 
 use bytes::Bytes;
 use millrace_io::WallMs;

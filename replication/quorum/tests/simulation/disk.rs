@@ -1,4 +1,5 @@
-//! A node's log and what of it is on disk. Contents are known by a hash over all that comes before.
+//! A simulated node's log and its synced part. A position's contents are represented by a hash of
+//! everything before it.
 
 use bytes::Bytes;
 use millrace_quorum::{Batch, Control, EpochStart, Epochs, LogEnd, Voters};

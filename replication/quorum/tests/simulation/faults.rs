@@ -1,4 +1,4 @@
-//! What goes wrong, and what people do to a quorum meanwhile.
+//! The faults and the operator actions that the simulation injects.
 
 use millrace_quorum::{Ack, Request, VoterKey};
 use millrace_replication::control::Voter;

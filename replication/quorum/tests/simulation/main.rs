@@ -1,9 +1,11 @@
-//! Quorums of three to five nodes, and a few that come and go, under everything that one seed decides: logs that
-//! lose what was not synced, links that are slow, cut both ways or one way, clocks that differ, changes of the
-//! voters. After each step the rules of [`rules`] hold.
+//! Simulates quorums of three to five nodes, with a few more that join and leave.
 //!
-//! `QUORUM_SEEDS=FIRST..END cargo test -p millrace-quorum --test simulation` plays other seeds than the few that
-//! every run of the tests plays; with `QUORUM_TELL=1` it tells what happens in them.
+//! One seed determines everything: loss of unsynced writes, slow links, one-way and two-way network
+//! partitions, clock skew and voter changes. The invariants in [`rules`] are checked after each
+//! step.
+//!
+//! A normal test run uses only a few seeds. To run others, use `QUORUM_SEEDS=FIRST..END cargo test
+//! -p millrace-quorum --test simulation`. Set `QUORUM_TELL=1` to print the events.
 
 #![allow(clippy::unwrap_used, reason = "a few nodes, and what fails here fails the test")]
 

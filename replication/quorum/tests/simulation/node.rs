@@ -1,4 +1,4 @@
-//! One node: a quorum, its disk, its clock, and how it carries actions out.
+//! One simulated node: its quorum, disk and clock, and the execution of its actions.
 
 use millrace_io::Mono;
 use millrace_quorum::{

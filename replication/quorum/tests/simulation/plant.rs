@@ -1,4 +1,4 @@
-//! Bugs put in on purpose, where the quorum meets its log and its links.
+//! Planted bugs at the boundary between the quorum and its log and network.
 
 /// A bug.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

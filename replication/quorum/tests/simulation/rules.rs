@@ -1,10 +1,11 @@
-//! What must always hold, whatever happens:
+//! The safety invariants of the quorum:
 //!
-//! 1. An epoch has one leader.
-//! 2. A voter votes once in an epoch, also over crashes.
-//! 3. What a node says of its epoch never goes back.
-//! 4. What is committed is on the disks of a majority, is in the log of every later leader, and never changes.
-//! 5. Logs that have a batch of the same epoch at the same place are the same up to there.
+//! 1. An epoch has at most one leader.
+//! 2. A voter votes at most once per epoch, even across crashes.
+//! 3. The epoch that a node reports never decreases.
+//! 4. A committed record is on the disks of a majority, is in the log of every later leader, and
+//!    never changes.
+//! 5. Two logs with a batch of the same epoch at the same offset are identical up to that batch.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,5 @@
-//! The world: what happens when, by one seed, and how nodes' actions are carried out.
+//! The simulation's event loop, which schedules events from one seed and executes the nodes'
+//! actions.
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;

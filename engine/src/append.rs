@@ -234,7 +234,7 @@ impl Log {
 
     pub(crate) fn on_written<M>(&mut self, now: Now, outcome: Outcome, ops: &mut Vec<Op<M>>) {
         let Outcome::Wrote(mut chunks, result) = outcome else {
-            self.fail("a write was answered as something else".to_owned());
+            self.fail("a write completed with the wrong kind of completion".to_owned());
             return;
         };
         if let Err(error) = result {

@@ -108,7 +108,7 @@ impl std::fmt::Display for BatchError {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             Self::Short { bytes } => {
-                write!(f, "{bytes} bytes are less than a batch header's {HEADER_BYTES}")
+                write!(f, "{bytes} bytes are too few for a batch header of {HEADER_BYTES} bytes")
             }
             Self::Length { batch_length } => {
                 write!(f, "batch length {batch_length} is less than {BATCH_LENGTH_MIN}")

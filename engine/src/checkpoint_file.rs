@@ -81,7 +81,7 @@ pub fn read_offsets(bytes: &[u8]) -> Result<Vec<OffsetEntry>, TextError> {
             return Err(TextError { line, reason: "the partition is negative" });
         }
         if !seen.insert((topic, partition)) {
-            return Err(TextError { line, reason: "the partition is named twice" });
+            return Err(TextError { line, reason: "the partition is listed twice" });
         }
         entries.push(OffsetEntry { topic: topic.to_owned(), partition, offset: Offset(offset) });
     }
@@ -150,13 +150,13 @@ fn body(bytes: &[u8]) -> Result<Vec<(usize, &str)>, TextError> {
     }
     // A truncated last line would still parse, but with a shorter number.
     if count > 0 && !text.ends_with('\n') {
-        return Err(TextError { line: count + 2, reason: "the last line does not end" });
+        return Err(TextError { line: count + 2, reason: "the last line is truncated" });
     }
     Ok(entries)
 }
 
 fn fields<const N: usize>(line: usize, text: &str) -> Result<[&str; N], TextError> {
-    let reason = "the line has not as many fields as it should";
+    let reason = "the line has the wrong number of fields";
     let mut fields = [""; N];
     let mut parts = text.split_whitespace();
     for field in &mut fields {
@@ -170,7 +170,7 @@ pub(crate) fn utf8(bytes: &[u8]) -> Result<&str, TextError> {
     std::str::from_utf8(bytes).map_err(|error| {
         let good = bytes.get(..error.valid_up_to()).unwrap_or_default();
         let line = good.split(|byte| *byte == b'\n').count();
-        TextError { line, reason: "not UTF-8" }
+        TextError { line, reason: "the text is not valid UTF-8" }
     })
 }
 

@@ -42,9 +42,11 @@ impl std::fmt::Display for CompressionError {
         match self {
             Self::Corrupt { codec, reason } => write!(f, "corrupt {} data: {reason}", codec.name()),
             Self::TooLarge { limit_bytes } => {
-                write!(f, "unpacked data exceeds {limit_bytes} bytes")
+                write!(f, "the decompressed data exceeds {limit_bytes} bytes")
             }
-            Self::Unsupported { codec } => write!(f, "{} is not in this build", codec.name()),
+            Self::Unsupported { codec } => {
+                write!(f, "this build does not support {}", codec.name())
+            }
         }
     }
 }

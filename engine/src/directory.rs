@@ -50,7 +50,7 @@ impl Log {
             }
             // The next append retries the creation.
             (Err(error), Phase::Running) => {
-                self.on_storage_error(now, error, "making the folder", ops);
+                self.on_storage_error(now, error, "creating the directory", ops);
             }
             (Err(error), Phase::Opening(_)) if may_pass(error) => {
                 self.sync.is_directory_dirty = false;
@@ -68,7 +68,7 @@ impl Log {
                 | Phase::Deleted,
             ) => {
                 let dir = self.spec.dir.display();
-                self.fail(format!("making folder {dir} failed: {error}"));
+                self.fail(format!("creating directory {dir} failed: {error}"));
             }
         }
     }

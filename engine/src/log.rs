@@ -178,7 +178,7 @@ impl Log {
         match opening.replay_error {
             None => log.begin_recovery(opening, ops),
             Some(error) => log.fail(format!(
-                "what a write-ahead log has of {} cannot be written there, and is kept for the next start: \
+                "cannot replay the write-ahead log into {}; it is kept for the next startup: \
                  {error}",
                 log.spec.dir.display()
             )),

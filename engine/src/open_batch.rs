@@ -36,11 +36,13 @@ pub enum OpenError {
 impl std::fmt::Display for OpenError {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
-            Self::UnknownCodec { id } => write!(f, "no codec has the number {id}"),
+            Self::UnknownCodec { id } => write!(f, "unknown compression codec {id}"),
             Self::Compression(error) => error.fmt(f),
             Self::Body(error) => error.fmt(f),
             Self::Control(error) | Self::Message(error) => error.fmt(f),
-            Self::Offsets => write!(f, "offsets of one message set are 2^31 apart"),
+            Self::Offsets => {
+                write!(f, "the offsets of a legacy message set are 2^31 or more apart")
+            }
         }
     }
 }

@@ -24,8 +24,8 @@ pub const META_PROPERTIES_FILE: &str = "meta.properties";
 pub const CLEAN_SHUTDOWN_FILE: &str = ".kafka_cleanshutdown";
 
 /// The error for a `meta.properties` file of version 0.
-const OF_ZOOKEEPER: &str = "version 0 is of an Apache Kafka with ZooKeeper, where its topics are \
-    written down; migrate it to KRaft first, as Apache Kafka 3.9 does, and start again";
+const OF_ZOOKEEPER: &str = "version 0 belongs to an Apache Kafka cluster that keeps its metadata \
+    in ZooKeeper; migrate it to KRaft first, for example with Apache Kafka 3.9, and start again";
 
 /// The error for a `meta.properties` file that a full disk or a power loss left empty.
 const WITHOUT_VERSION: &str = "the version is missing; if the file is damaged, restore it, or remove it \
@@ -49,12 +49,12 @@ pub fn read_partition_metadata(bytes: &[u8]) -> Result<Uuid, TextError> {
     let topic_id: Uuid = text
         .trim()
         .parse()
-        .map_err(|_| TextError { line: 2, reason: "the topic id is not one" })?;
+        .map_err(|_| TextError { line: 2, reason: "the topic id is invalid" })?;
     if topic_id.is_zero() {
-        return Err(TextError { line: 2, reason: "the topic id is the one of no topic" });
+        return Err(TextError { line: 2, reason: "the topic id is a reserved value" });
     }
     if lines.any(|text| !text.trim().is_empty()) {
-        return Err(TextError { line: 3, reason: "there is more than version and topic id" });
+        return Err(TextError { line: 3, reason: "there is unexpected text after the topic id" });
     }
     Ok(topic_id)
 }
@@ -99,7 +99,7 @@ pub fn read_meta_properties(bytes: &[u8]) -> Result<MetaProperties, TextError> {
                 node_id = Some(number(line, &value, "node.id is not a number")?);
             }
             "directory.id" => {
-                let reason = "directory.id is not an id";
+                let reason = "directory.id is not a valid UUID";
                 let id: Uuid = value.parse().map_err(|_| TextError { line, reason })?;
                 directory_id = Some(id);
             }
@@ -158,7 +158,7 @@ fn property(line: usize, text: &str) -> Result<Option<(String, String)>, TextErr
 
 /// Decodes the escape sequence that follows a backslash.
 fn unescaped(line: usize, rest: &mut std::str::Chars<'_>) -> Result<char, TextError> {
-    let reason = "an escape is not finished";
+    let reason = "an escape sequence is incomplete";
     match rest.next().ok_or(TextError { line, reason })? {
         't' => Ok('\t'),
         'n' => Ok('\n'),
@@ -170,7 +170,8 @@ fn unescaped(line: usize, rest: &mut std::str::Chars<'_>) -> Result<char, TextEr
                 let digit = rest.next().and_then(|digit| digit.to_digit(16));
                 code = code * 16 + digit.ok_or(TextError { line, reason })?;
             }
-            char::from_u32(code).ok_or(TextError { line, reason: "an escape is no character" })
+            char::from_u32(code)
+                .ok_or(TextError { line, reason: "an escape sequence is not a valid character" })
         }
         other => Ok(other),
     }

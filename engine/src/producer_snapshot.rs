@@ -55,12 +55,17 @@ pub enum SnapshotError {
 impl std::fmt::Display for SnapshotError {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
-            Self::Version { version } => write!(f, "version {version} is not {SNAPSHOT_VERSION}"),
+            Self::Version { version } => write!(
+                f,
+                "snapshot version {version} is not supported; expected {SNAPSHOT_VERSION}"
+            ),
             Self::Crc { stored, computed } => {
                 write!(f, "stored CRC {stored:#010x}, computed {computed:#010x}")
             }
             Self::Wire(error) => error.fmt(f),
-            Self::Remaining { bytes } => write!(f, "{bytes} bytes behind the last entry"),
+            Self::Remaining { bytes } => {
+                write!(f, "there are {bytes} extra bytes after the last entry")
+            }
         }
     }
 }

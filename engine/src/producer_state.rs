@@ -207,7 +207,11 @@ impl std::fmt::Display for ProducerError {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             Self::InvalidEpoch { producer_id, epoch, current } => {
-                write!(f, "epoch {epoch} of producer {producer_id} is below the known {current}")
+                write!(
+                    f,
+                    "epoch {epoch} of producer {producer_id} is older than the current epoch \
+                     {current}"
+                )
             }
             Self::OutOfOrder { producer_id, base_sequence, last_sequence } => write!(
                 f,
@@ -223,8 +227,8 @@ impl std::fmt::Display for ProducerError {
             }
             Self::CoordinatorFenced { producer_id, coordinator_epoch, current } => write!(
                 f,
-                "coordinator epoch {coordinator_epoch} for producer {producer_id} is below \
-                 the known {current}"
+                "coordinator epoch {coordinator_epoch} for producer {producer_id} is older than \
+                 the current epoch {current}"
             ),
             Self::TooManyProducers { count } => write!(
                 f,

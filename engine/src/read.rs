@@ -331,7 +331,11 @@ impl Log {
         }
         // Trailing bytes that are shorter than a header cannot be a batch.
         if at == 0 {
-            return job.goal.failed(self.quarantine(walk.segment, walk.position, "torn header"));
+            return job.goal.failed(self.quarantine(
+                walk.segment,
+                walk.position,
+                "a truncated batch header",
+            ));
         }
         self.walk_on(job, walk, ops)
     }
@@ -346,13 +350,13 @@ impl Log {
         let segment_bytes = self.segment_mut(base).map_or(0, |segment| segment.bytes);
         let reason = match stored_header(bytes) {
             Ok(header) if position + header.bytes_total() as u64 > segment_bytes => {
-                "batch length beyond the segment"
+                "a batch length that exceeds the segment"
             }
             Ok(header) if header.base_offset < base || header.last_offset_delta < 0 => {
-                "offset below the segment"
+                "an offset below the segment's base offset"
             }
             Ok(header) => return Ok(header),
-            Err(_) => "no batch header",
+            Err(_) => "an invalid batch header",
         };
         Err(self.quarantine(base, position, reason))
     }

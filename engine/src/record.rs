@@ -52,12 +52,12 @@ impl std::fmt::Display for RecordError {
         match self {
             Self::Wire { index, error } => write!(f, "record {index}: {error}"),
             Self::Length { index, declared, read } => {
-                write!(f, "record {index} declares {declared} bytes and takes {read}")
+                write!(f, "record {index} declares {declared} bytes but has {read}")
             }
             Self::Remaining { bytes } => {
-                write!(f, "{bytes} bytes are left behind the last declared record")
+                write!(f, "there are {bytes} extra bytes after the last declared record")
             }
-            Self::Missing { index } => write!(f, "the bytes end before record {index}"),
+            Self::Missing { index } => write!(f, "the batch ends before record {index}"),
         }
     }
 }

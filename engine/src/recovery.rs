@@ -103,7 +103,7 @@ impl Log {
         self.abandon_appends(AppendError::NotReady);
         let active = self.active();
         let (segment, position) = (active.base_offset, length.min(active.bytes));
-        let reason = "the file is not as long as at the last stop; the log is recovered";
+        let reason = "the file's length changed since the last shutdown; recovering the log";
         self.events.push(LogEvent::Corrupt { segment, position, reason });
         let opening = Opening {
             // The earlier segments are assumed to be unchanged.
@@ -250,21 +250,21 @@ impl Log {
             self.fail(match failure {
                 Failure::Io(error) => format!("recovery of {dir} failed: {error}"),
                 Failure::Missing { end } => format!(
-                    "{dir} is missing or empty, but it held records up to offset {end}, and no other \
-                     replica has them all; nothing was changed. Restore the directory, or mount the disk \
-                     that it links to, and restart. To give up the records, create the directory with \
-                     an empty file {} in it",
+                    "{dir} is missing or empty, but it held records up to offset {end}, and no \
+                     other replica has them all; nothing was changed. Restore the directory, or \
+                     mount the disk that it links to, and restart. To discard the records, \
+                     create the directory with an empty file {} in it",
                     log_name(end)
                 ),
                 Failure::Corrupt { segment, position } => format!(
-                    "{dir} holds no batch at byte {position} of segment {segment}, below the \
-                     recovery point; nothing was changed. Put a copy of the file in its place, or move \
-                     it away: the log is then what is left"
+                    "{dir} has no valid batch at byte {position} of segment {segment}, below the \
+                     recovery point; nothing was changed. Restore the file from a copy, or move \
+                     it away to continue with the remaining segments"
                 ),
                 Failure::Format { segment, position, magic } => format!(
-                    "{dir} holds batches of format {magic} from byte {position} of segment {segment} \
-                     on, which this version does not know; nothing was changed. Start the version \
-                     that wrote them"
+                    "{dir} has batches of format {magic} from byte {position} of segment \
+                     {segment} on, which this version does not support; nothing was changed. \
+                     Start the version that wrote them"
                 ),
             });
         }

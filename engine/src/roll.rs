@@ -142,7 +142,7 @@ impl Log {
         };
         if let Some(error) = next.failed {
             self.appender.next = Some(next);
-            self.on_storage_error(now, error, "making a segment", ops);
+            self.on_storage_error(now, error, "creating a segment", ops);
             return false;
         }
         let LazyFile::Open(file) = next.file else {
@@ -327,7 +327,7 @@ impl Log {
                 let bytes = segment.bytes;
                 segment.file = LazyFile::Open(file);
                 if length < bytes {
-                    self.quarantine(base, length, "the file is shorter than at the last stop");
+                    self.quarantine(base, length, "the file is shorter than at the last shutdown");
                 }
             }
             Ok((_, length)) => self.recover_again(length, ops),
@@ -356,7 +356,10 @@ impl Log {
         if let Err(error) = result
             && !may_pass(error)
         {
-            self.fail(format!("writing beside {} failed: {error}", self.spec.dir.display()));
+            self.fail(format!(
+                "writing a metadata file in {} failed: {error}",
+                self.spec.dir.display()
+            ));
         }
     }
 }

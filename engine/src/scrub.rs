@@ -94,14 +94,14 @@ impl Scrub {
         for view in &mut batches {
             let header = &view.header;
             if !view.is_crc_right() {
-                return Err(Damage { from: self.next, reason: "a wrong checksum" });
+                return Err(Damage { from: self.next, reason: "a CRC mismatch" });
             }
             let is_in_order = header.base_offset >= self.next.offset
                 && header.base_offset < self.segment.end
                 && header.next_offset() <= self.segment.end;
             if !is_in_order && !is_message(view.bytes) {
                 let from = self.gap.unwrap_or(self.next);
-                return Err(Damage { from, reason: "a wrong offset" });
+                return Err(Damage { from, reason: "an invalid offset" });
             }
             self.gap = (header.base_offset > self.next.offset).then_some(self.next);
             let position = self.next.position + view.bytes.len() as u64;
@@ -112,7 +112,7 @@ impl Scrub {
             return Ok(Self { piece_bytes: PIECE_BYTES, ..self });
         }
         let Some(BatchEnd::Torn { batch_bytes: Some(bytes), .. }) = batches.end() else {
-            return Err(Damage { from: self.next, reason: "no batch header" });
+            return Err(Damage { from: self.next, reason: "an invalid batch header" });
         };
         let is_possible = |bytes: &u32| {
             (self.piece_bytes + 1..=BATCH_BYTES_MAX).contains(bytes)

@@ -128,7 +128,7 @@ impl Log {
             Ok(()) => self.sync.mark = Mark::Made,
             Err(error) if !may_pass(error) => {
                 let dir = self.spec.dir.display();
-                self.fail(format!("noting a sync in {dir} failed: {error}"));
+                self.fail(format!("creating the sync-pending marker in {dir} failed: {error}"));
             }
             Err(_) if matches!(self.phase, Phase::Closing) => self.sync.mark = Mark::Skipped,
             Err(_) => {
@@ -232,7 +232,7 @@ impl Log {
     pub(crate) fn on_synced(&mut self, base: Offset, bytes: u64, result: Result<(), IoError>) {
         if let Err(error) = result {
             let dir = self.spec.dir.display();
-            self.fail_sync(format!("sync of segment {base} in {dir} failed: {error}"));
+            self.fail_sync(format!("fsync of segment {base} in {dir} failed: {error}"));
             return;
         }
         if let Some(segment) = self.segment_mut(base) {
@@ -249,7 +249,10 @@ impl Log {
                 self.postponed_directory_sync(now, error);
                 return;
             }
-            self.fail_sync(format!("sync of folder {} failed: {error}", self.spec.dir.display()));
+            self.fail_sync(format!(
+                "fsync of directory {} failed: {error}",
+                self.spec.dir.display()
+            ));
             return;
         }
         self.sync.outstanding -= 1;
@@ -261,7 +264,7 @@ impl Log {
     /// synced.
     fn postponed_directory_sync(&mut self, now: Now, error: IoError) {
         // A closing log skips the retry, because its checkpoint records what is durable.
-        self.note_exhausted("the sync of a folder", error);
+        self.note_exhausted("syncing a directory", error);
         self.sync.target = self.durable;
         self.sync.is_directory_dirty = true;
         self.sync.is_wanted = true;

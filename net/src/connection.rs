@@ -70,7 +70,7 @@ impl std::fmt::Display for FrameError {
             Self::Negative(length) => write!(f, "frame length {length} is negative"),
             // A TLS handshake record starts with the bytes 22 and 3 (RFC 8446 section 5.1).
             Self::TooLarge { length, .. } if length >> 16 == 0x1603 => {
-                f.write_str("it speaks TLS where none is expected")
+                f.write_str("the client uses TLS on a listener without TLS")
             }
             Self::TooLarge { length, length_max } => {
                 write!(f, "frame of {length} bytes exceeds socket.request.max.bytes = {length_max}")

@@ -44,7 +44,7 @@ impl<'a> RequestHeader<'a> {
     /// An unassigned API key causes [`WireError::Invalid`], because the rest cannot be decoded.
     pub fn decode(reader: &mut Reader<'a>) -> Result<Self, WireError> {
         let key = reader.i16()?;
-        let key = ApiKey::from_code(key).ok_or(WireError::Invalid("no such API key"))?;
+        let key = ApiKey::from_code(key).ok_or(WireError::Invalid("unknown API key"))?;
         let version = reader.i16()?;
         let correlation_id = reader.i32()?;
         let client_id = reader.nullable_string()?;
@@ -181,6 +181,6 @@ mod tests {
     #[test]
     fn a_key_that_was_never_assigned_is_refused() {
         let mut reader = Reader::new(&[0x7f, 0xff, 0, 0, 0, 0, 0, 0, 0xff, 0xff]);
-        assert_eq!(RequestHeader::decode(&mut reader), Err(WireError::Invalid("no such API key")));
+        assert_eq!(RequestHeader::decode(&mut reader), Err(WireError::Invalid("unknown API key")));
     }
 }

@@ -294,7 +294,7 @@ mod tests {
             (vec![pem, ("ssl.keystore.key", "hunter2")], "must be set together"),
             (vec![file, ("ssl.client.auth", "required")], "truststore"),
             (vec![file, ("listener.name.app.ssl.client.auth", "requested")], "truststore"),
-            (vec![file, ("ssl.enabled.protocols", "TLSv1.1")], "'TLSv1.1' is not served"),
+            (vec![file, ("ssl.enabled.protocols", "TLSv1.1")], "'TLSv1.1' is not supported"),
             (vec![file, ("ssl.cipher.suites", "TLS_RSA_WITH_NULL_SHA")], "ssl.cipher.suites"),
             (vec![file, ("ssl.principal.mapping.rules", "RULE:x")], "ssl.principal.mapping.rules"),
         ] {

@@ -99,10 +99,7 @@ fn a_token_lets_in_who_it_is_about_for_as_long_as_it_is_good() {
         assert!(connection.metadata().is_err(), "closed");
     }
     let said = broker.said().join("\n");
-    assert!(
-        said.contains("signature of its token is wrong") && !said.contains(&stranger),
-        "{said}"
-    );
+    assert!(said.contains("token's signature is invalid") && !said.contains(&stranger), "{said}");
 
     std::thread::sleep(Duration::from_millis(u64::try_from(lifetime).expect("positive")));
     assert!(alice.metadata().is_err(), "her token has ended");

@@ -166,7 +166,10 @@ fn old_segments_that_somebody_removed_move_the_log_start_and_nothing_else() {
             let produced = connection.produce("t", 0, records).expect("served");
             assert_eq!((produced.error_code, produced.base_offset), (0, BATCHES));
             let said = broker.said().join("\n");
-            assert!(!is_clean || said.contains("t-0: its folder was changed"), "{said}");
+            assert!(
+                !is_clean || said.contains("t-0: the partition directory was changed"),
+                "{said}"
+            );
             assert!(broker.stop());
         }
     }

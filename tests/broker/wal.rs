@@ -183,7 +183,7 @@ fn a_damaged_one_stops_the_start_and_an_empty_one_does_not() {
     command.args(SMALL).args(["--listen", "127.0.0.1:0", "--data-dir"]).arg(dir.path());
     let ended = command.output().expect("it runs");
     let said = String::from_utf8_lossy(&ended.stderr);
-    assert!(!ended.status.success() && said.contains("is damaged. Move it away"), "{said}");
+    assert!(!ended.status.success() && said.contains("header is corrupt. Move it away"), "{said}");
     fs::write(&wal, whole).expect("written");
     fs::write(dir.path().join("millrace-0.wal"), b"").expect("written");
     fs::write(dir.path().join("millrace-1.wal"), vec![0; 50_000]).expect("written");

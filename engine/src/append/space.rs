@@ -145,7 +145,7 @@ impl Log {
             (Pending::Truncation, Ok(())) => self.sync_truncation(ops),
             (Pending::TruncationSynced, Err(error)) => {
                 let dir = self.spec.dir.display().to_string();
-                self.fail_sync(format!("sync of a segment in {dir} failed: {error}"));
+                self.fail_sync(format!("fsync of a segment in {dir} failed: {error}"));
             }
             // Later appends are not durable until the removal is. If a power loss restored the
             // file, this segment would end at that file's base offset.
@@ -158,7 +158,7 @@ impl Log {
             (_, Ok(())) => {}
             (_, Err(error)) if may_pass(error) => self.begin_cutting(retry_at, ops),
             (_, Err(error)) => self.fail(format!(
-                "cutting back {} after a failed write: {error}",
+                "cannot truncate {} after a failed write: {error}",
                 self.spec.dir.display()
             )),
         }

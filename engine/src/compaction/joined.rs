@@ -34,7 +34,7 @@ impl TxnIndexes {
     pub(crate) fn take(&mut self, is_first: bool, bytes: &[u8]) -> Result<(), &'static str> {
         let (entries, rest) = bytes.as_chunks::<ENTRY_BYTES>();
         if !rest.is_empty() {
-            return Err("a .txnindex that is cut off");
+            return Err("a truncated .txnindex file");
         }
         for entry in entries {
             let last = entry[LAST_OFFSET_AT..].first_chunk().copied().unwrap_or_default();

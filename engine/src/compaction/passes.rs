@@ -74,7 +74,7 @@ pub(super) fn map_piece(piece: MapPiece) -> Mapped {
         match keys.take(view, aborted.fate_of(&view.header), limit_bytes) {
             Ok(Taken::Yes) => Ok(()),
             Ok(Taken::Full) => Err(PieceEnd::Full),
-            Err(_) => Err(PieceEnd::Bad("a batch that cannot be opened")),
+            Err(_) => Err(PieceEnd::Bad("a batch that cannot be decoded")),
         }
     });
     Mapped { keys, used, next, end }
@@ -143,7 +143,7 @@ pub(super) fn clean_piece(piece: CleanPiece) -> Swept {
             }
             Ok(Cleaned::Rewrite(again)) => {
                 let header = BatchHeader::parse(&again)
-                    .map_err(|_| PieceEnd::Bad("a batch that was written anew"))?;
+                    .map_err(|_| PieceEnd::Bad("a batch that is invalid after compaction"))?;
                 changed += 1;
                 removed_records += before - u64::from(header.record_count.unsigned_abs());
                 flush(&bytes, &run, &mut chunks);
@@ -155,7 +155,7 @@ pub(super) fn clean_piece(piece: CleanPiece) -> Swept {
                 changed += 1;
                 removed_records += before;
             }
-            Err(_) => return Err(PieceEnd::Bad("a batch that cannot be opened")),
+            Err(_) => return Err(PieceEnd::Bad("a batch that cannot be decoded")),
         }
         Ok(())
     });
@@ -185,14 +185,14 @@ fn walk(
             && header.last_offset_delta >= 0
             && header.next_offset() <= bounds.end;
         if !is_within {
-            return (at, bounds.start, PieceEnd::Bad("a batch with the wrong offsets"));
+            return (at, bounds.start, PieceEnd::Bad("a batch with invalid offsets"));
         }
         if !view.is_crc_right() {
-            return (at, bounds.start, PieceEnd::Bad("a batch with a wrong CRC"));
+            return (at, bounds.start, PieceEnd::Bad("a batch with a CRC mismatch"));
         }
         if is_message(view.bytes) {
             // Kafka compacts legacy messages too, but such logs are old and gain little from it.
-            return (at, bounds.start, PieceEnd::Bad("messages of a format before 2"));
+            return (at, bounds.start, PieceEnd::Bad("legacy messages of format 0 or 1"));
         }
         if let Err(end) = take(&view) {
             return (at, bounds.start, end);
@@ -206,7 +206,7 @@ fn walk(
             PieceEnd::Next { batch_bytes: None }
         }
         Some(BatchEnd::Blank { .. } | BatchEnd::Corrupt { .. }) => {
-            PieceEnd::Bad("bytes that are no batch")
+            PieceEnd::Bad("data that is not a record batch")
         }
         Some(BatchEnd::Clean) | None => PieceEnd::Next { batch_bytes: None },
     };
@@ -257,7 +257,7 @@ mod tests {
 
     #[test]
     fn offsets_that_go_back_or_beyond_the_segment_end_the_pass() {
-        let bad = PieceEnd::Bad("a batch with the wrong offsets");
+        let bad = PieceEnd::Bad("a batch with invalid offsets");
         let back = Bytes::from([batch(5, "a"), batch(4, "b")].concat());
         let mapped = map(back);
         assert_eq!((mapped.next, mapped.end), (Offset(6), bad));
@@ -272,7 +272,7 @@ mod tests {
         all[last] ^= 1;
         let bytes = Bytes::from(all);
         let mapped = map(bytes.clone());
-        let bad = PieceEnd::Bad("a batch with a wrong CRC");
+        let bad = PieceEnd::Bad("a batch with a CRC mismatch");
         assert_eq!((mapped.used, mapped.end), (first.len(), bad));
         let rules = CleanRules {
             now: WallMs(0),

@@ -190,9 +190,9 @@ impl Log {
             Trouble::Io(error, what) => (format!("{what} in {dir} failed: {error}"), false),
             Trouble::Bad { segment, position, reason } => {
                 let place = format!("byte {position} of segment {segment} in {dir}");
-                (format!("{place} holds {reason}"), false)
+                (format!("found {reason} at {place}"), false)
             }
-            Trouble::Worker => (format!("the thread that computed for {dir} died of it"), true),
+            Trouble::Worker => (format!("the compaction worker for {dir} panicked"), true),
         };
         CompactionEvent::Failed { reason, has_worker_died }
     }
@@ -226,7 +226,7 @@ impl Log {
                 Step::Mapped => on_mapped(run, outcome.computed(), ops),
                 Step::Swept => log.on_swept(run, outcome.computed(), ops),
                 Step::TargetOpened => log.on_target_opened(run, outcome.opened(), ops),
-                Step::TargetEmptied => done(outcome.done(), "emptying a segment's copy"),
+                Step::TargetEmptied => done(outcome.done(), "truncating a .cleaned segment"),
                 Step::TargetWritten => log.on_target_written(run, outcome.done(), ops),
                 Step::IndexWritten => done(outcome.done(), "writing an index"),
                 Step::TxnIndexRead => on_txn_index_read(run, outcome.read()),
@@ -341,7 +341,7 @@ impl Log {
         let (file, length) = result.map_err(|error| Trouble::Io(error, "opening a segment"))?;
         let bytes = segment.bytes;
         if length < bytes {
-            let reason = "less than it should";
+            let reason = "an unexpected end of file";
             return Err(Trouble::Bad { segment: base, position: length, reason });
         }
         run.source = Some(Source { base, file, position: 0, bytes, bounds, length: None });
@@ -443,7 +443,7 @@ impl Log {
         ops: &mut Vec<Op<M>>,
     ) -> Progress {
         let (file, length) =
-            result.map_err(|error| Trouble::Io(error, "making a segment's copy"))?;
+            result.map_err(|error| Trouble::Io(error, "creating a .cleaned segment"))?;
         if let Some(target) = &mut run.target {
             target.file = Some(file.clone());
         }
@@ -492,7 +492,7 @@ impl Log {
         result: Result<(), IoError>,
         ops: &mut Vec<Op<M>>,
     ) -> Progress {
-        result.map_err(|error| Trouble::Io(error, "writing a segment's copy"))?;
+        result.map_err(|error| Trouble::Io(error, "writing a .cleaned segment"))?;
         let interval = self.spec.config.index_interval_bytes;
         let Some(target) = &mut run.target else { return Err(Trouble::Gone) };
         for header in std::mem::take(&mut target.writing) {
@@ -591,14 +591,14 @@ fn move_on<M>(
         PieceEnd::Next { batch_bytes } if left > 0 => {
             // If nothing was consumed, the next read must cover the batch or at least its header.
             match batch_bytes {
-                Some(bytes) if bytes as u64 > left => return Err(bad("a batch that is cut off")),
+                Some(bytes) if bytes as u64 > left => return Err(bad("a truncated batch")),
                 Some(bytes) if used == 0 => Some(u32::try_from(bytes).unwrap_or(u32::MAX)),
-                None if used == 0 => return Err(bad("less than a batch's header")),
+                None if used == 0 => return Err(bad("a truncated batch header")),
                 Some(_) | None => None,
             }
         }
         PieceEnd::Next { .. } => None,
-        PieceEnd::Full => return Err(bad("more than the map takes")),
+        PieceEnd::Full => return Err(bad("more keys than the offset map can hold")),
         PieceEnd::Bad(reason) => return Err(bad(reason)),
     };
     Ok(())
@@ -609,7 +609,7 @@ fn on_target_synced<M>(
     result: Result<(), IoError>,
     ops: &mut Vec<Op<M>>,
 ) -> Progress {
-    result.map_err(|error| Trouble::Io(error, "syncing a segment's copy"))?;
+    result.map_err(|error| Trouble::Io(error, "syncing a .cleaned segment"))?;
     let Some(target) = &mut run.target else { return Err(Trouble::Gone) };
     target.segment.synced_bytes = target.segment.bytes;
     if let Some(file) = target.file.clone() {

@@ -101,7 +101,7 @@ impl Log {
             // The swap is not committed, so the output is removed and the old segments remain.
             (SwapStep::Naming(_), Err(error)) => {
                 run.stage = Stage::Clean;
-                Err(Trouble::Io(error, "naming a segment's copy"))
+                Err(Trouble::Io(error, "renaming a .cleaned segment"))
             }
             (SwapStep::Naming(count), Ok(())) => {
                 *count += 1;
@@ -117,7 +117,7 @@ impl Log {
             // The directory could not be opened, so no sync was attempted and a retry is safe.
             (SwapStep::Committing, Err(error)) if is_exhausted(error) && self.is_running() => {
                 run.retry_at = Some(now.mono.plus_ms(SPACE_RETRY_MS));
-                self.note_exhausted("the sync of a compacted segment's names", error);
+                self.note_exhausted("syncing the directory after compaction", error);
                 Ok(Next::Wait)
             }
             (SwapStep::Settling(left), Ok(())) => {
@@ -133,7 +133,7 @@ impl Log {
             // memory. Recovery completes it at the next startup.
             (_, Err(error)) => {
                 let dir = self.spec.dir.display().to_string();
-                self.fail(format!("putting a compacted segment into {dir} failed: {error}"));
+                self.fail(format!("installing a compacted segment in {dir} failed: {error}"));
                 Ok(Next::Wait)
             }
             (SwapStep::Waiting | SwapStep::Dooming, Ok(())) => {

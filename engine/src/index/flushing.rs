@@ -168,16 +168,16 @@ impl Log {
         };
         if may_pass(error) {
             recovery.restart_later();
-            self.note_exhausted("cutting an index", error);
+            self.note_exhausted("truncating an index", error);
         } else {
             let dir = self.spec.dir.display();
-            self.fail(format!("recovery of {dir} failed, at an index: {error}"));
+            self.fail(format!("recovery of {dir} failed to truncate an index: {error}"));
         }
     }
 
     fn fail_index_sync(&mut self, base: Offset, error: IoError) {
         let dir = self.spec.dir.display();
-        self.fail_sync(format!("sync of an index of segment {base} in {dir} failed: {error}"));
+        self.fail_sync(format!("fsync of an index of segment {base} in {dir} failed: {error}"));
     }
 
     fn write_index<M>(

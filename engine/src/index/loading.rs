@@ -225,7 +225,7 @@ impl Log {
         let (_, rebuild) = self.reader.rebuilds.swap_remove(at);
         let is_active = self.segments.last().is_some_and(|active| active.base_offset == base);
         if let Want::End { position, truncation: Some(_) } = rebuild.scanner.want() {
-            self.quarantine(base, position, "batch that fails its check");
+            self.quarantine(base, position, "an invalid batch");
         }
         let Some(segment) = self.segment_mut(base) else {
             return;

@@ -172,7 +172,11 @@ impl Log {
             walk.position += total as u64;
         }
         if at == 0 {
-            return job.goal.failed(self.quarantine(walk.segment, walk.position, "torn header"));
+            return job.goal.failed(self.quarantine(
+                walk.segment,
+                walk.position,
+                "a truncated batch header",
+            ));
         }
         self.walk_on(job, walk, ops)
     }

@@ -73,7 +73,7 @@ impl Log {
             return Ok(Verdict::Remains);
         }
         if let Some((position, expected)) = scanner.take_jump_back() {
-            self.quarantine(base, position, "a batch with a wrong offset");
+            self.quarantine(base, position, "a batch with an invalid offset");
             self.written = expected;
             return Ok(Verdict::ReadOn);
         }
@@ -99,7 +99,7 @@ impl Log {
             let corrupt = Failure::Corrupt { segment: base, position };
             return if is_promised { Err(corrupt) } else { Ok(Verdict::Truncation) };
         };
-        self.quarantine(base, position, "no batch header");
+        self.quarantine(base, position, "an invalid batch header");
         let length = recovery.lengths.iter().find(|(other, _)| *other == base);
         self.segments[recovery.index].bytes = length.map_or(position, |(_, length)| *length);
         self.written = self.written.max(next);

@@ -57,8 +57,8 @@ impl RecoveryReport {
         let (start, end) = (self.log_start, self.log_end);
         if let Some(change) = self.change.filter(|_| self.skipped.is_none()) {
             lines.push(format!(
-                "its folder was changed while no broker had it open (segments: {change}); the log is \
-                 what is there, offsets {start} to {end}"
+                "the partition directory was changed while no broker had it open (segments: \
+                 {change}); the log now has offsets {start} to {end}"
             ));
         }
         if let Some(std::ops::Range { start, end }) = &self.skipped {
@@ -70,27 +70,25 @@ impl RecoveryReport {
         if let Some(truncation) = &self.truncation {
             let segment = truncation.segment;
             let records = match truncation.records {
-                0 => "no record that continues the log among them".to_owned(),
-                1 => "at least 1 record among them".to_owned(),
-                count => format!("at least {count} records among them"),
+                0 => "with no known records".to_owned(),
+                1 => "with at least 1 record".to_owned(),
+                count => format!("with at least {count} records"),
             };
             lines.push(format!(
-                "cut {} bytes behind offset {end} in segment {segment}, {records}: {}",
+                "truncated {} bytes at offset {end} in segment {segment}, {records}: {}",
                 truncation.bytes, truncation.reason
             ));
         }
         if let Some(from) = self.missing_from {
-            lines.push(format!(
-                "records from offset {from} on were stored for good and are not there any more"
-            ));
+            lines.push(format!("records from offset {from} on were durable but are now missing"));
         }
         if let Some(from) = self.damaged_from {
             let count = self.damaged_batches;
             let batches =
                 if count == 1 { "1 batch".to_owned() } else { format!("{count} batches") };
             lines.push(format!(
-                "{batches} with a wrong CRC, from offset {from} on: nothing was cut, and consumers are \
-                 told when they read there"
+                "{batches} with a CRC mismatch, from offset {from} on: nothing was truncated, \
+                 and consumers get an error when they read there"
             ));
         }
         lines
@@ -100,14 +98,14 @@ impl RecoveryReport {
 impl std::fmt::Display for TruncationReason {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(match self {
-            Self::Torn => "the last batch was not written as a whole",
-            Self::Blank => "zeros, which were reserved and never written",
-            Self::Crc => "a batch with a wrong CRC, and nothing behind it",
-            Self::Header => "no batch",
-            Self::Format(_) => "a batch of an unknown format",
-            Self::Order => "a batch that does not follow the one before it",
-            Self::Gap => "what lay before the next segment did not reach the disk",
-            Self::Requested => "the leader has not got it",
+            Self::Torn => "the last batch was only partly written",
+            Self::Blank => "the data is preallocated space that was never written",
+            Self::Crc => "the last batch has a CRC mismatch",
+            Self::Header => "the batch header is invalid",
+            Self::Format(_) => "a batch has an unknown format",
+            Self::Order => "a batch's offset is out of order",
+            Self::Gap => "the data before the next segment did not reach the disk",
+            Self::Requested => "the leader does not have these records",
         })
     }
 }
@@ -137,7 +135,7 @@ impl std::fmt::Display for DirectoryChange {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let mut separator = "";
         for (count, what) in
-            [(self.missing, "missing"), (self.resized, "of another length"), (self.added, "new")]
+            [(self.missing, "missing"), (self.resized, "resized"), (self.added, "new")]
         {
             if count > 0 {
                 write!(f, "{separator}{count} {what}")?;

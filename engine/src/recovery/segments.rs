@@ -206,7 +206,7 @@ impl Log {
         let interval = self.spec.config.index_interval_bytes;
         if let Some(from) = found.gap_from {
             let base = self.segments[recovery.index].base_offset;
-            self.quarantine(base, from, "no batch header");
+            self.quarantine(base, from, "an invalid batch header");
         }
         let segment = &mut self.segments[recovery.index];
         segment.bytes = found.position;

@@ -200,7 +200,7 @@ impl Log {
             loading.read.insert(segment, bytes);
         } else if !is_whole {
             let position = (entries.len() * ENTRY_BYTES) as u64;
-            let reason = "the .txnindex holds an entry that is none";
+            let reason = "the .txnindex file has an invalid entry";
             self.events.push(LogEvent::Corrupt { segment, position, reason });
         }
     }

@@ -182,43 +182,62 @@ impl ProduceError {
 impl std::fmt::Display for ProduceError {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
-            Self::Empty => f.write_str("no whole record batch"),
-            Self::ManyBatches => f.write_str("more than one record batch"),
-            Self::OldMagic { magic } => write!(f, "magic {magic}, only {MAGIC} is accepted"),
+            Self::Empty => f.write_str("the request has no complete record batch"),
+            Self::ManyBatches => {
+                f.write_str("the request has more than one record batch for the partition")
+            }
+            Self::OldMagic { magic } => write!(
+                f,
+                "message format {magic} is not supported; only format {MAGIC} is accepted"
+            ),
             Self::Corrupt(error) => error.fmt(f),
             Self::ZstdTooEarly { produce_version } => {
-                write!(f, "zstd needs a later Produce than {produce_version}")
+                write!(f, "zstd is not supported in Produce version {produce_version}")
             }
             Self::BaseOffset { base_offset } => {
                 write!(f, "the base offset is {base_offset}, not 0")
             }
             Self::TooLarge { bytes, bytes_max } => {
-                write!(f, "the batch of {bytes} bytes exceeds the topic's {bytes_max}")
+                write!(
+                    f,
+                    "the batch of {bytes} bytes exceeds the topic's limit of {bytes_max} bytes"
+                )
             }
             Self::RecordTooLarge { index, bytes, bytes_max } => {
-                write!(f, "record {index} of {bytes} bytes exceeds the topic's {bytes_max}")
+                write!(
+                    f,
+                    "record {index} of {bytes} bytes exceeds the topic's limit of {bytes_max} \
+                     bytes"
+                )
             }
             Self::Crc { stored, computed } => {
                 write!(f, "stored CRC {stored:#010x}, computed {computed:#010x}")
             }
-            Self::UnknownCodec { id } => write!(f, "no codec has the number {id}"),
+            Self::UnknownCodec { id } => write!(f, "unknown compression codec {id}"),
             Self::OffsetRange { last_offset_delta } => {
-                write!(f, "the last offset delta is {last_offset_delta}")
+                write!(f, "the last offset delta {last_offset_delta} is negative")
             }
             Self::RecordCount { record_count } => {
-                write!(f, "the record count is {record_count}")
+                write!(f, "the record count {record_count} is not positive")
             }
             Self::CountMismatch { last_offset_delta, record_count } => {
-                write!(f, "last offset delta {last_offset_delta} with {record_count} records")
+                write!(
+                    f,
+                    "the last offset delta {last_offset_delta} does not match the record count \
+                     {record_count}"
+                )
             }
             Self::Control => f.write_str("clients may not write control records"),
             Self::Sequence { producer_id, base_sequence } => {
-                write!(f, "sequence {base_sequence} with producer id {producer_id}")
+                write!(
+                    f,
+                    "the base sequence {base_sequence} is invalid for producer id {producer_id}"
+                )
             }
             Self::Compression(error) => error.fmt(f),
             Self::Body(error) => error.fmt(f),
             Self::Rejected { rejections, count, .. } => {
-                write!(f, "{count} records are refused")?;
+                write!(f, "{count} records were rejected")?;
                 for rejection in rejections.iter().take(3) {
                     write!(f, "; record {}: {}", rejection.index, rejection.reason)?;
                 }

@@ -88,7 +88,9 @@ impl Log {
             WalResponse::Voided(Ok(())) => cover.handed = Handed::Nothing,
             WalResponse::Voided(Err(error)) => {
                 let dir = self.spec.dir.display();
-                self.fail(format!("{dir} cannot be cut, its write-ahead log has failed: {error}"));
+                self.fail(format!(
+                    "cannot truncate {dir} because its write-ahead log has failed: {error}"
+                ));
             }
         }
         self.cover.advance(self.durable);

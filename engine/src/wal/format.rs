@@ -90,8 +90,10 @@ pub enum FormatError {
 impl std::fmt::Display for FormatError {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
-            Self::Heads => f.write_str("its beginning is damaged"),
-            Self::Version(version) => write!(f, "it has format {version}, of a later version"),
+            Self::Heads => f.write_str("the file header is corrupt"),
+            Self::Version(version) => {
+                write!(f, "the file has format {version}, which a newer version wrote")
+            }
         }
     }
 }

@@ -236,7 +236,7 @@ impl Log {
             // The data was already acknowledged, so the write-ahead log keeps it for the next
             // startup.
             let dir = self.spec.dir.display();
-            return self.fail(format!("write into reserved blocks in {dir} failed: {error}"));
+            return self.fail(format!("write to preallocated blocks in {dir} failed: {error}"));
         }
         let held = &mut *self.cover.held;
         let (bytes, length) = held.following.take().expect("a completion has its write");

@@ -605,5 +605,5 @@ fn batches_of_offsets_that_are_taken_are_cut_and_told_as_that() {
     rig.world.disk_mut().put(Rig::path(name), twice);
     let report = rig.reopen(Opening::default());
     assert_eq!(report.log_end, Offset(3));
-    assert!(report.remarks().concat().contains("no record that continues the log"), "{report:?}");
+    assert!(report.remarks().concat().contains("with no known records"), "{report:?}");
 }

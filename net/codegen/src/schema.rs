@@ -174,11 +174,12 @@ impl Parser {
             return self.head_line(body);
         }
         if self.messages.is_empty() {
-            return Err("a field before the first section".to_owned());
+            return Err("a field precedes the first section".to_owned());
         }
         if depth > self.open.len() {
             let introduced = self.introduced.take().filter(|_| depth == self.open.len() + 1);
-            let name = introduced.ok_or("fields below what is not a struct's first mention")?;
+            let name =
+                introduced.ok_or("nested fields are allowed only below a struct's first use")?;
             self.structs.push(Struct { name: name.clone(), versions: NOWHERE, fields: Vec::new() });
             self.open.push(name);
         }
@@ -207,16 +208,16 @@ impl Parser {
     fn name(&self) -> Result<&str, String> {
         let head = self.head.get("api").or_else(|| self.head.get("record"));
         head.and_then(|head| head.split(' ').next_back())
-            .ok_or_else(|| "no api and no record line".to_owned())
+            .ok_or_else(|| "the api or record line is missing".to_owned())
     }
 
     fn versions(&self) -> Result<Versions, String> {
-        let text = self.head.get("versions").ok_or("no versions line")?;
+        let text = self.head.get("versions").ok_or("the versions line is missing")?;
         parse_versions(text, Versions { min: 0, max: 0 })
     }
 
     fn field(&mut self, body: &str) -> Result<(), String> {
-        let owner = self.open.last().ok_or("no section")?.clone();
+        let owner = self.open.last().ok_or("the field is outside a section")?.clone();
         let outer = self.versions()?;
         let (body, note) = match body.split_once(" # ") {
             Some((body, note)) => (body.trim_end(), Some(note.trim().to_owned())),
@@ -227,12 +228,12 @@ impl Parser {
             None => (body, None),
         };
         let mut words = body.split_whitespace();
-        let name = words.next().ok_or("no name")?.to_owned();
-        let kind = words.next().ok_or("no type")?;
+        let name = words.next().ok_or("the field has no name")?.to_owned();
+        let kind = words.next().ok_or("the field has no type")?;
         let (mut versions, mut tag) = (NOWHERE, None);
         for word in words {
             match word.strip_prefix('@') {
-                Some(number) => tag = Some(number.parse().map_err(|_| "bad tag")?),
+                Some(number) => tag = Some(number.parse().map_err(|_| "the tag is not a number")?),
                 None => versions = parse_versions(word, outer)?,
             }
         }
@@ -245,7 +246,7 @@ impl Parser {
         self.introduced = self.introduces(&kind);
         let list = self.structs.iter_mut().chain(&mut self.messages);
         let item = list.rev().find(|item| item.name == owner);
-        item.ok_or("lost struct")?.fields.push(Field {
+        item.ok_or("the enclosing struct is unknown")?.fields.push(Field {
             name,
             kind,
             versions,
@@ -267,24 +268,24 @@ impl Parser {
     fn finish(self) -> Result<Schema, String> {
         let flexible = match self.head.get("flexible").map(String::as_str) {
             Some("none") => None,
-            Some(text) => {
-                Some(text.trim_end_matches('+').parse().map_err(|_| "bad flexible line")?)
-            }
-            None => return Err("no flexible line".to_owned()),
+            Some(text) => Some(
+                text.trim_end_matches('+').parse().map_err(|_| "the flexible line is invalid")?,
+            ),
+            None => return Err("the flexible line is missing".to_owned()),
         };
         let number = |key: &str| {
             let head = self.head.get(key)?;
             head.split_once(' ').and_then(|(number, _)| number.parse().ok())
         };
         let kind = if self.head.contains_key("api") {
-            Kind::Api(number("api").ok_or("an api has a key")?)
+            Kind::Api(number("api").ok_or("the api line has no key")?)
         } else {
             Kind::Record(number("record"))
         };
         let mut schema = Schema {
             name: self.name()?.to_owned(),
             kind,
-            about: self.head.get("about").ok_or("no about line")?.clone(),
+            about: self.head.get("about").ok_or("the about line is missing")?.clone(),
             versions: self.versions()?,
             flexible,
             messages: self.messages,
@@ -340,7 +341,7 @@ impl Schema {
                 if let Some(name) = field.kind.structure()
                     && self.find(name).is_none()
                 {
-                    return Err(format!("{name} is not described"));
+                    return Err(format!("struct {name} is not defined"));
                 }
             }
         }
@@ -350,7 +351,8 @@ impl Schema {
 
 /// Parses `5+`, `0-8` or `3`. An open range ends at the maximum of `outer`.
 fn parse_versions(text: &str, outer: Versions) -> Result<Versions, String> {
-    let number = |text: &str| text.parse::<i16>().map_err(|_| format!("bad versions {text}"));
+    let number =
+        |text: &str| text.parse::<i16>().map_err(|_| format!("invalid version range {text}"));
     if let Some(min) = text.strip_suffix('+') {
         let (min, max) = (number(min)?, outer.max);
         return Ok(Versions { min, max });
@@ -376,7 +378,7 @@ pub const FIXED: [(&str, usize); 9] = [
 
 fn parse_type(text: &str) -> Result<Type, String> {
     if let Some(inner) = text.strip_prefix('[') {
-        let inner = inner.strip_suffix(']').ok_or("an open bracket")?;
+        let inner = inner.strip_suffix(']').ok_or("the closing bracket is missing")?;
         return Ok(Type::Array(Box::new(parse_type(inner)?)));
     }
     if let Some((name, _)) = FIXED.iter().find(|(name, _)| *name == text) {

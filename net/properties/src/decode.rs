@@ -17,7 +17,7 @@ pub fn decode(bytes: &[u8]) -> Result<String, &'static str> {
         [0, second, ..] if *second != 0 => utf16(bytes, u16::from_be_bytes)?,
         _ => utf8_or_latin1(bytes),
     };
-    if text.contains('\0') { Err("no text: it holds zero bytes") } else { Ok(text) }
+    if text.contains('\0') { Err("not a text file: it contains NUL bytes") } else { Ok(text) }
 }
 
 fn utf8_or_latin1(bytes: &[u8]) -> String {
@@ -30,7 +30,7 @@ fn utf8_or_latin1(bytes: &[u8]) -> String {
 fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, &'static str> {
     let (pairs, rest) = bytes.as_chunks::<2>();
     if !rest.is_empty() {
-        return Err("cut off: it is UTF-16 with half a character at its end");
+        return Err("truncated: it is UTF-16 and ends with half a character");
     }
     let units: Vec<u16> = pairs.iter().map(|pair| unit(*pair)).collect();
     String::from_utf16(&units).map_err(|_| "neither UTF-8 nor UTF-16")
@@ -65,8 +65,8 @@ mod tests {
 
     #[test]
     fn what_is_no_text_is_refused() {
-        assert!(decode(b"\x7fELF\x02\x01\x01\0\0\0").unwrap_err().contains("zero bytes"));
-        assert!(decode(b"\xFF\xFEa\0b").unwrap_err().contains("cut off"));
+        assert!(decode(b"\x7fELF\x02\x01\x01\0\0\0").unwrap_err().contains("NUL bytes"));
+        assert!(decode(b"\xFF\xFEa\0b").unwrap_err().contains("truncated"));
         assert!(decode(b"\xFF\xFE\0\xD8a\0").is_err(), "half a surrogate pair");
     }
 }

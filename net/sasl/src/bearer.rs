@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!  client                                   server
-//!  n,,^Aauth=Bearer TOKEN^A^A ────────────▶ an empty answer: it is let in
+//!  n,,^Aauth=Bearer TOKEN^A^A ────────────▶ an empty response: authenticated
 //!                             ◀──────────── {"status":"invalid_token"}
 //!  ^A ────────────────────────────────────▶ and now the login fails
 //! ```

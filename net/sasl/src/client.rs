@@ -49,7 +49,7 @@ impl std::fmt::Display for LoginError {
 
 impl std::error::Error for LoginError {}
 
-const UNREADABLE: LoginError = LoginError("the server's message is no answer to a login");
+const UNREADABLE: LoginError = LoginError("the server sent an invalid SASL message");
 
 impl Login {
     /// Starts an exchange and returns the first message to send.
@@ -96,7 +96,10 @@ impl Login {
                 if bool::from(reported.ct_eq(&signature)) {
                     Ok(None)
                 } else {
-                    Err(LoginError("the server does not know this user: it may be another one"))
+                    Err(LoginError(
+                        "the server's SCRAM signature is invalid: it may not be the expected \
+                         server",
+                    ))
                 }
             }
         }

@@ -56,20 +56,18 @@ impl std::fmt::Display for JaasError {
             Self::Empty => f.write_str("it is empty"),
             Self::Module => f.write_str("it must begin with the class of a login module"),
             Self::Flag => f.write_str(
-                "behind the class there must be required, requisite, sufficient or optional",
+                "the class must be followed by required, requisite, sufficient or optional",
             ),
             Self::Unended => f.write_str("it must end with ;"),
             Self::Section(number) => {
-                write!(
-                    f,
-                    "section {number} must have the form NAME {{ ... }}; and a name of its own"
-                )
+                write!(f, "section {number} must have the form NAME {{ ... }}; and a unique name")
             }
             Self::Key(number) => write!(f, "option {number} is not key=value"),
             Self::Value(number) => {
                 write!(
                     f,
-                    "the value of option {number} must stand in quotes, or begin with a letter"
+                    "the value of option {number} must be quoted or begin with an alphabetic \
+                     character"
                 )
             }
         }

@@ -61,19 +61,23 @@ pub enum Refused {
 impl std::fmt::Display for Refused {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(match self {
-            Self::Malformed => "its token is none",
+            Self::Malformed => "the token is malformed",
             Self::Algorithm => {
-                "its token is not signed, or by an algorithm that is not served: RS, PS, ES256, ES384 \
-                 and EdDSA are"
+                "the token is unsigned or uses an unsupported algorithm; the supported ones are \
+                 RS, PS, ES256, ES384 and EdDSA"
             }
-            Self::NoKey => "no key of the provider fits its token",
-            Self::Signature => "the signature of its token is wrong",
-            Self::Expired => "its token has expired",
-            Self::NotYet => "its token is not valid yet",
-            Self::Claim(claim) => return write!(f, "the claim {claim} of its token is missing or wrong"),
-            Self::Audience => "its token is for another audience",
-            Self::Issuer => "its token is of another issuer",
-            Self::Scope => "its token lacks a scope",
+            Self::NoKey => "no key of the provider matches the token",
+            Self::Signature => "the token's signature is invalid",
+            Self::Expired => "the token has expired",
+            Self::NotYet => "the token is not valid yet",
+            Self::Claim(claim) => {
+                return write!(f, "the token's {claim} claim is missing or invalid");
+            }
+            Self::Audience => {
+                "the token's audience does not match sasl.oauthbearer.expected.audience"
+            }
+            Self::Issuer => "the token's issuer does not match sasl.oauthbearer.expected.issuer",
+            Self::Scope => "the token lacks a required scope",
         })
     }
 }
@@ -133,12 +137,12 @@ impl Keys {
     /// no key is left, it returns an error message for the operator.
     pub fn parse(text: &[u8]) -> Result<Self, &'static str> {
         let set: Value = serde_json::from_slice(text).map_err(|_| "it is not JSON")?;
-        let keys = set.get("keys").and_then(Value::as_array).ok_or("it has no list called keys")?;
+        let keys = set.get("keys").and_then(Value::as_array).ok_or("it has no array named keys")?;
         if keys.len() > KEYS_MAX {
             return Err("it has more than 256 keys");
         }
         let keys: Vec<Key> = keys.iter().filter_map(Key::read).collect();
-        if keys.is_empty() { Err("it has no key that signs tokens") } else { Ok(Self(keys)) }
+        if keys.is_empty() { Err("it has no usable signing key") } else { Ok(Self(keys)) }
     }
 
     /// Returns the number of usable keys.
@@ -354,12 +358,12 @@ impl Rules {
         }
         self.judge_scope(claims)?;
         let user = claims.get(&self.subject_claim).and_then(Value::as_str).map(str::trim);
-        let user = user.filter(|user| !user.is_empty()).ok_or(Refused::Claim("of the user"))?;
+        let user = user.filter(|user| !user.is_empty()).ok_or(Refused::Claim("subject"))?;
         Ok(Proven { user: user.to_owned(), until_ms })
     }
 
     fn judge_scope(&self, claims: &Object) -> Result<(), Refused> {
-        let wrong = Refused::Claim("of the scope");
+        let wrong = Refused::Claim("scope");
         let scopes = match claims.get(&self.scope_claim) {
             Some(value @ (Value::String(_) | Value::Array(_))) => texts(value).ok_or(wrong)?,
             // Kafka treats any other type as an empty scope.

@@ -63,13 +63,18 @@ pub enum AcceptorError {
 impl std::fmt::Display for AcceptorError {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
-            Self::Protocol(name) => write!(f, "'{name}' is not served: TLSv1.2 and TLSv1.3 are"),
+            Self::Protocol(name) => write!(f, "'{name}' is not supported; use TLSv1.2 or TLSv1.3"),
             Self::Suites => {
                 let names: Vec<&str> = SUITES.iter().map(|(_, name)| *name).collect();
-                write!(f, "none of the suites is served; those that are: {}", names.join(", "))
+                write!(
+                    f,
+                    "none of the cipher suites is supported; the supported ones are: {}",
+                    names.join(", ")
+                )
             }
             Self::NobodyTrusted => f.write_str(
-                "clients are to show certificates, and there is no truststore to judge them by",
+                "client authentication is enabled, but there is no truststore to verify client \
+                 certificates",
             ),
             Self::Other(why) => f.write_str(why),
         }

@@ -283,14 +283,14 @@ impl Channel {
                 *ready = Ready::Bytes(bytes);
             }
             // The peer already expects this length, so a short read is fatal.
-            _ => self.fail("a range of a log could not be read"),
+            _ => self.fail("cannot read a range of a log segment"),
         }
     }
 
     /// Handles the result of a handshake step from the worker thread.
     pub fn on_computed(&mut self, result: Result<Computed, IoError>, pool: &BufferPool) {
         let Some(flight) = result.ok().and_then(Computed::take::<Flight>) else {
-            return self.fail("the handshake could not be worked on");
+            return self.fail("the TLS handshake worker failed");
         };
         let Flight { session, incoming, plain, records, result } = flight;
         self.session = Some(session);

@@ -86,7 +86,7 @@ impl Connector {
 
 fn name_of(host: &str) -> Result<ServerName<'static>, Error> {
     ServerName::try_from(host.to_owned())
-        .map_err(|_| Error::General(format!("'{host}' can be the name of no server")))
+        .map_err(|_| Error::General(format!("'{host}' is not a valid server name")))
 }
 
 #[derive(Debug)]

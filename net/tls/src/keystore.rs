@@ -53,18 +53,19 @@ pub enum KeystoreError {
 impl std::fmt::Display for KeystoreError {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
-            Self::NoPassword => f.write_str("it needs a password"),
+            Self::NoPassword => f.write_str("a password is required"),
             Self::WrongPassword => f.write_str("the password is wrong"),
             Self::WrongKeyPassword => f.write_str(
-                "the password of the key in it is wrong: ssl.key.password, without it that of the keystore",
+                "the password of the private key is wrong; check ssl.key.password, which \
+                 defaults to the keystore password",
             ),
-            Self::NoKey => f.write_str("there is no private key in it"),
-            Self::NoCertificate => f.write_str("there is no certificate in it"),
-            Self::OtherKey => f.write_str("none of its certificates belongs to its private key"),
+            Self::NoKey => f.write_str("it contains no private key"),
+            Self::NoCertificate => f.write_str("it contains no certificate"),
+            Self::OtherKey => f.write_str("none of its certificates matches its private key"),
             Self::NotMarked(count) => write!(
                 f,
-                "none of its {count} certificates is marked as trusted, which Java asks for too: make it with \
-                 keytool -importcert, or use the PEM file"
+                "none of its {count} certificates is marked as trusted, which Java also \
+                 requires; create it with keytool -importcert, or use the PEM file"
             ),
             Self::Unusable(why) => write!(f, "its private key cannot be used: {why}"),
             Self::Damaged(what) => write!(f, "it cannot be read: {what}"),
@@ -117,7 +118,7 @@ fn open(
     } else if let Ok(text) = std::str::from_utf8(bytes) {
         pem::read(text, passwords, purpose)
     } else {
-        Err(KeystoreError::Damaged("it is neither PEM nor PKCS12 nor JKS"))
+        Err(KeystoreError::Damaged("the format is not PEM, PKCS12 or JKS"))
     }
 }
 
@@ -148,7 +149,7 @@ pub fn read_trusted(
         });
     }
     if contents.trusted.iter().any(|der| Certificate::read(der).is_err()) {
-        return Err(KeystoreError::Damaged("a certificate in it"));
+        return Err(KeystoreError::Damaged("it contains an invalid certificate"));
     }
     Ok(contents.trusted)
 }

@@ -120,7 +120,7 @@ impl Half {
             ConnectionTrafficSecrets::Chacha20Poly1305 { key, iv } => {
                 (&CHACHA20_POLY1305, key, iv, Form::Tls12ChaCha)
             }
-            _ => return Err(Error::General("a cipher that is not known".to_owned())),
+            _ => return Err(Error::General("unsupported cipher".to_owned())),
         };
         let aes_key = (form == Form::Tls12Aes).then(|| key.as_ref().to_vec());
         let form = if is_old { form } else { Form::Tls13 };
@@ -343,7 +343,7 @@ impl Records {
                 }
                 Ok(0)
             }
-            _ => Err(Error::General("a record that has no place here".to_owned())),
+            _ => Err(Error::General("unexpected TLS record".to_owned())),
         }
     }
 

@@ -109,9 +109,9 @@ fn parse_rule(text: &str) -> Result<(Rule, &str), String> {
         (Rule::Default, behind)
     } else {
         let inner = text.strip_prefix("RULE:").ok_or("it begins with neither DEFAULT nor RULE:")?;
-        let (pattern, inner) = until_slash(inner).ok_or("there is no / behind its pattern")?;
+        let (pattern, inner) = until_slash(inner).ok_or("the pattern is not followed by /")?;
         let (replacement, behind) =
-            until_slash(inner).ok_or("there is no / behind its replacement")?;
+            until_slash(inner).ok_or("the replacement is not followed by /")?;
         let (case, behind) = match behind.as_bytes().first() {
             Some(b'L') => (Case::Lower, &behind[1..]),
             Some(b'U') => (Case::Upper, &behind[1..]),
@@ -120,7 +120,7 @@ fn parse_rule(text: &str) -> Result<(Rule, &str), String> {
         let pattern = Regex::new(&format!("^(?:{pattern})$")).map_err(|error| {
             let lines = error.to_string();
             let why = lines.lines().last().unwrap_or_default();
-            format!("its pattern is not understood: {}", why.trim_start_matches("error: "))
+            format!("the pattern is invalid: {}", why.trim_start_matches("error: "))
         })?;
         let replacement = pieces(replacement, pattern.captures_len());
         (Rule::Replace { pattern, replacement, case }, behind)
@@ -129,7 +129,7 @@ fn parse_rule(text: &str) -> Result<(Rule, &str), String> {
     if behind.is_empty() {
         return Ok((rule, behind));
     }
-    let behind = behind.strip_prefix(',').ok_or("there is more behind it than L or U")?;
+    let behind = behind.strip_prefix(',').ok_or("only L or U may follow the replacement")?;
     Ok((rule, behind.trim_start()))
 }
 

@@ -46,16 +46,16 @@ impl std::fmt::Display for Failure {
         use rustls::{AlertDescription as Alert, InvalidMessage};
         match &self.0 {
             Error::InvalidMessage(InvalidMessage::InvalidContentType) => {
-                f.write_str("the client does not speak TLS: its security.protocol may be missing")
+                f.write_str("the client does not use TLS: check its security.protocol")
             }
             Error::NoCertificatesPresented => {
                 f.write_str("the client has no certificate, and ssl.client.auth is required")
             }
             Error::AlertReceived(Alert::UnknownCA | Alert::CertificateUnknown) => {
-                f.write_str("the client does not trust the certificate: see its truststore")
+                f.write_str("the client does not trust the certificate: check its truststore")
             }
             Error::AlertReceived(Alert::BadCertificate) => {
-                f.write_str("the client refuses the certificate: its name may not be in it")
+                f.write_str("the client rejected the certificate: it may not contain the host name")
             }
             other => write!(f, "{other}"),
         }
@@ -299,7 +299,7 @@ where
             // Early data is disabled, and any state that a future rustls adds is unexpected.
             Ok(_) => {
                 is_done = true;
-                failure = Some(Error::General("an unexpected state".to_owned()));
+                failure = Some(Error::General("unexpected handshake state".to_owned()));
             }
             Err(error) => {
                 is_done = failure.is_some();

@@ -59,7 +59,7 @@ fn what_is_wrong_with_a_keystore_is_named() {
         ("JKS", store!("keytool.jks"), none, KeystoreError::NoPassword),
         ("a key with its own", store!("keypass.jks"), CHANGEIT, KeystoreError::WrongKeyPassword),
         ("nothing", b"", none, KeystoreError::Damaged("it is empty")),
-        ("text", b"hello", none, KeystoreError::Damaged("there is no PEM block in it")),
+        ("text", b"hello", none, KeystoreError::Damaged("it contains no PEM block")),
     ] {
         assert_eq!(read_key(stored, passwords).err(), Some(expected), "{name}");
     }
@@ -121,7 +121,7 @@ fn a_damaged_store_is_refused_wherever_it_is_cut_or_changed() {
             all
         });
         jks.extend_from_slice(hash.as_ref());
-        let damaged = KeystoreError::Damaged("it begins like JKS and is damaged");
+        let damaged = KeystoreError::Damaged("the JKS data is corrupt");
         assert_eq!(read_key(&jks, CHANGEIT).err(), Some(damaged));
     }
 }

@@ -125,13 +125,13 @@ pub fn read_nullable_struct<'a, T>(
 
 /// Unwraps a value, or returns an error if it is null.
 pub fn not_null<T>(value: Option<T>) -> Result<T, WireError> {
-    value.ok_or(WireError::Invalid("null where no null may be"))
+    value.ok_or(WireError::Invalid("a non-nullable field is null"))
 }
 
 /// Rejects null unless `allowed` says that this version permits it.
 pub fn null_only_if<T>(value: Option<T>, allowed: bool) -> Result<Option<T>, WireError> {
     if value.is_none() && !allowed {
-        return Err(WireError::Invalid("null where no null may be"));
+        return Err(WireError::Invalid("a non-nullable field is null"));
     }
     Ok(value)
 }

@@ -36,9 +36,11 @@ pub enum WireError {
 impl std::fmt::Display for WireError {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
-            Self::Short { at, needed } => write!(f, "bytes end at {at}, {needed} more were due"),
+            Self::Short { at, needed } => {
+                write!(f, "the input ends at byte {at}, but {needed} more bytes were expected")
+            }
             Self::Length { at, length } => {
-                write!(f, "length {length} at {at} exceeds what is left")
+                write!(f, "length {length} at byte {at} exceeds the remaining input")
             }
             Self::Varint { at } => write!(f, "varint at {at} is too long"),
             Self::Utf8 { at } => write!(f, "string at {at} is not UTF-8"),

@@ -98,10 +98,10 @@ fn each_claim_that_is_wrong_is_noticed() {
         (json!({"aud": null}), Refused::Audience),
         (json!({"iss": "https://issuer/"}), Refused::Issuer),
         (json!({"iss": null}), Refused::Issuer),
-        (json!({"sub": null}), Refused::Claim("of the user")),
-        (json!({"sub": "  "}), Refused::Claim("of the user")),
-        (json!({"sub": 7}), Refused::Claim("of the user")),
-        (json!({"scope": ["a", "a "]}), Refused::Claim("of the scope")),
+        (json!({"sub": null}), Refused::Claim("subject")),
+        (json!({"sub": "  "}), Refused::Claim("subject")),
+        (json!({"sub": 7}), Refused::Claim("subject")),
+        (json!({"scope": ["a", "a "]}), Refused::Claim("scope")),
     ] {
         assert_eq!(judge(&but(&changes)), Err(refused), "{changes}");
     }
@@ -184,8 +184,8 @@ fn a_set_without_a_key_that_signs_is_an_error() {
     let secret = json!({"kty": "oct", "k": "c2VjcmV0"});
     for (text, part) in [
         ("<html>".to_owned(), "not JSON"),
-        ("[]".to_owned(), "no list"),
-        (json!({"keys": [encrypts, secret, 5]}).to_string(), "no key"),
+        ("[]".to_owned(), "no array"),
+        (json!({"keys": [encrypts, secret, 5]}).to_string(), "no usable signing key"),
         (json!({"keys": vec![rsa_set("a"); 257]}).to_string(), "more than 256"),
     ] {
         let refused = Keys::parse(text.as_bytes()).unwrap_err();

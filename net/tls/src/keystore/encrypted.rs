@@ -14,7 +14,7 @@ use rustls::pki_types::{PrivateKeyDer, PrivatePkcs8KeyDer};
 
 use super::KeystoreError;
 
-const DAMAGED: KeystoreError = KeystoreError::Damaged("the encrypted private key in it is damaged");
+const DAMAGED: KeystoreError = KeystoreError::Damaged("the encrypted private key is corrupt");
 /// A higher iteration count is treated as corruption, because it would delay startup for minutes.
 const ITERATIONS_MAX: i32 = 5_000_000;
 

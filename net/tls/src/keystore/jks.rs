@@ -16,7 +16,7 @@ use super::{Contents, KeystoreError, Passwords, Purpose};
 
 pub(super) const MAGIC: [u8; 4] = [0xfe, 0xed, 0xfe, 0xed];
 const HASH_BYTES: usize = 20;
-const DAMAGED: KeystoreError = KeystoreError::Damaged("it begins like JKS and is damaged");
+const DAMAGED: KeystoreError = KeystoreError::Damaged("the JKS data is corrupt");
 
 pub(super) fn read(
     bytes: &[u8],

@@ -20,7 +20,7 @@ pub(super) fn read(
     while let Some((label, body, behind)) = next_block(rest)? {
         rest = behind;
         count += 1;
-        let damaged = KeystoreError::Damaged("a PEM block in it is damaged");
+        let damaged = KeystoreError::Damaged("a PEM block is corrupt");
         let wants_key = purpose == Purpose::Key && contents.key.is_none();
         match label {
             "CERTIFICATE" | "X509 CERTIFICATE" => {
@@ -30,7 +30,7 @@ pub(super) fn read(
             "PRIVATE KEY" | "RSA PRIVATE KEY" | "EC PRIVATE KEY" if wants_key => {
                 if body.contains("ENCRYPTED") {
                     return Err(KeystoreError::Unusable(
-                        "it is encrypted in the old way; openssl pkcs8 -topk8 writes it anew"
+                        "it uses legacy PEM encryption; convert it with openssl pkcs8 -topk8"
                             .to_owned(),
                     ));
                 }
@@ -58,7 +58,7 @@ pub(super) fn read(
         }
     }
     if count == 0 {
-        return Err(KeystoreError::Damaged("there is no PEM block in it"));
+        return Err(KeystoreError::Damaged("it contains no PEM block"));
     }
     contents.trusted.clone_from(&contents.certificates);
     Ok(contents)
@@ -67,7 +67,7 @@ pub(super) fn read(
 /// Returns the next block's label and body, and the text after it.
 fn next_block(text: &str) -> Result<Option<(&str, &str, &str)>, KeystoreError> {
     let Some((_, begun)) = text.split_once("-----BEGIN ") else { return Ok(None) };
-    let unended = KeystoreError::Damaged("a PEM block in it has no end");
+    let unended = KeystoreError::Damaged("a PEM block has no END line");
     let (label, body) = begun.split_once("-----").ok_or(unended.clone())?;
     let (body, end) = body.split_once("-----END ").ok_or(unended.clone())?;
     let (_, behind) = end.split_once("-----").ok_or(unended)?;

@@ -15,9 +15,9 @@ pub(super) fn read(bytes: &[u8], passwords: Passwords<'_>) -> Result<Contents, K
             None => KeystoreError::NoPassword,
         },
         Error::UnsupportedEncryptionScheme | Error::UnsupportedMacAlgorithm => {
-            KeystoreError::Damaged("it is encrypted in a way that is not known")
+            KeystoreError::Damaged("it uses an unsupported encryption scheme")
         }
-        _ => KeystoreError::Damaged("it begins like PKCS12 and is none, or is damaged"),
+        _ => KeystoreError::Damaged("the PKCS12 data is invalid or corrupt"),
     })?;
     let der = |bag: &p12_keystore::CertificateBag| CertificateDer::from(bag.cert.as_der().to_vec());
     // The certificate of a key has a local key id; the rest of its chain has none.

@@ -1,4 +1,4 @@
-//! The configuration files of the packages, held against the tables of the program.
+//! Checks the packaged configuration files against the broker's table of settings.
 
 #![forbid(unsafe_code)]
 
@@ -8,7 +8,7 @@ use millrace::config::{Inputs, load};
 const SERVER: &str = include_str!("server.properties");
 const CONTAINER: &str = include_str!("container.properties");
 
-/// The names and values behind `prefix` at the beginning of a line; prose has neither.
+/// Returns the `name=value` pairs on lines that start with `prefix`, and skips prose.
 fn settings<'a>(file: &'a str, prefix: &str) -> Vec<(&'a str, &'a str)> {
     let is_name = |name: &str| name.contains('.') && !name.contains([' ', '#', ':']);
     file.lines()

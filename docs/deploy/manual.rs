@@ -1,7 +1,7 @@
-//! Writes the manual pages of `millrace`, one for each command, from what its command line says of
-//! itself. A program of its own, so that the broker does not carry it.
+//! Generates one man page per `millrace` command from its command-line definition. It is a separate
+//! program so that the broker does not include the generator.
 //!
-//! usage: `millrace-manual FOLDER`.
+//! Usage: `millrace-manual DIRECTORY`.
 
 #![forbid(unsafe_code)]
 
@@ -10,7 +10,7 @@ use millrace::cli::Arguments;
 
 fn main() -> std::io::Result<()> {
     let directory = std::env::args_os().nth(1).ok_or_else(|| {
-        std::io::Error::new(std::io::ErrorKind::InvalidInput, "usage: millrace-manual FOLDER")
+        std::io::Error::new(std::io::ErrorKind::InvalidInput, "usage: millrace-manual DIRECTORY")
     })?;
     clap_mangen::generate_to(Arguments::command(), directory)
 }

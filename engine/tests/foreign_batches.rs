@@ -1,8 +1,8 @@
-//! Batches against a foreign implementation, both ways: what it writes is read and accepted here,
-//! what is built here is read there.
+//! Checks batches against an independent implementation in both directions: each side must read and
+//! accept what the other writes.
 //!
-//! lz4 and zstd are left out of it (they would add C builds to the tests); frames of the reference
-//! tools stand in the unit tests.
+//! lz4 and zstd are excluded because they would add C builds to the tests. The unit tests cover
+//! them with frames from the reference tools.
 
 use bytes::{Bytes, BytesMut};
 use kafka_protocol::protocol::StrBytes;
@@ -60,7 +60,7 @@ fn records() -> impl Strategy<Value = Vec<Record>> {
     )
 }
 
-/// Key, value, headers and timestamp of each record of a batch, as read here.
+/// The key, value, headers and timestamp of a record, as the engine decodes them.
 type Content = (Option<Vec<u8>>, Option<Vec<u8>>, Vec<(Vec<u8>, Option<Vec<u8>>)>, i64, i64);
 
 fn read_here(bytes: &[u8]) -> Vec<Content> {

@@ -1,4 +1,4 @@
-//! The log against a simulated machine.
+//! Tests of the partition log on a simulated machine.
 
 #![allow(
     clippy::unwrap_used,

@@ -1,4 +1,4 @@
-//! The checked-in messages are what the generator writes.
+//! Checks that the checked-in messages match the generator's output.
 
 use std::path::Path;
 

@@ -1,4 +1,4 @@
-//! Golden bytes of foreign clients, and what a hostile peer makes of them.
+//! Tests the codec with golden bytes from other clients, and with malicious mutations of them.
 
 use millrace_codegen::sample::{Random, Sampler};
 use millrace_net::ApiKey;
@@ -94,7 +94,7 @@ fn a_body_cut_anywhere_is_refused_or_a_prefix() {
     for golden in golden() {
         for length in 0..golden.body.len() {
             let cut = &golden.body[..length];
-            // Nothing but the end may be missing: what reads from a prefix wrote that prefix.
+            // If a truncated body decodes, it must not encode to more than that prefix.
             if let Ok(written) = (golden.rewrite())(cut, golden.version) {
                 assert!(written.len() <= length, "{} cut at {length}", golden.place());
             }
@@ -154,7 +154,7 @@ fn tagged_fields_nobody_knows_are_skipped() {
                     let written = written.unwrap_or_else(|error| {
                         panic!("{} version {version} seed {seed}: {error}", schema.name)
                     });
-                    // What is skipped is not written again, and nothing else changes.
+                    // Unknown tags are dropped on re-encoding, and nothing else changes.
                     assert!(written.len() <= body.len());
                     assert_eq!(rewrite(&written, version).as_ref(), Ok(&written));
                     shortened += usize::from(written.len() < body.len());

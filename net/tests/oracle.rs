@@ -1,8 +1,8 @@
-//! Every message in every version against a foreign implementation, `kafka-protocol`.
+//! Compares every message in every version with an independent implementation, `kafka-protocol`.
 //!
-//! Random bodies are made from the schema; both sides read them and must see the same fields with
-//! the same values, and write the same bytes. The foreign side never sees hostile bytes: it
-//! believes every count.
+//! Both sides decode random bodies generated from the schema, and must see the same fields and
+//! encode the same bytes. The other implementation never gets malformed input, because it trusts
+//! every count.
 
 use bytes::{Buf, Bytes};
 use kafka_protocol::protocol::{Decodable, Encodable, Message as Foreign};
@@ -17,9 +17,9 @@ use std::path::Path;
 /// Bodies per message and version.
 const ROUNDS: u64 = 24;
 
-/// What only one side has, with the API and the first version the foreign side lacks: its source
-/// is Kafka 4.1, which has an InitProducerId 6 that no broker announces. The fields of those
-/// versions are left out of the comparison of the others.
+/// The fields that only one side has, with the API and the first version that `kafka-protocol`
+/// lacks. It is based on Kafka 4.1, which has an InitProducerId v6 that no broker advertises. These
+/// fields are excluded when the other versions are compared.
 const ONE_SIDED: [(&str, i16, &[&str]); 11] = [
     ("AddRaftVoter", 1, &["ack_when_committed"]),
     ("BrokerHeartbeat", 2, &["cordoned_log_dirs"]),
@@ -34,7 +34,7 @@ const ONE_SIDED: [(&str, i16, &[&str]); 11] = [
     ("InitProducerId", 7, &INIT_PRODUCER_ID_6),
 ];
 
-/// APIs that the foreign side lacks: UnregisterController. `golden.rs` has their bytes.
+/// The number of APIs that `kafka-protocol` lacks: UnregisterController, which `golden.rs` covers.
 const LACKED: usize = 1;
 
 const INIT_PRODUCER_ID_6: [&str; 4] =
@@ -81,10 +81,10 @@ where
     }
 }
 
-/// The names and values in a debug text, without what the two sides write differently: type names,
-/// newtypes around values, `Some`, and the form of identifiers.
+/// Extracts field names and values from `Debug` output. It drops what the two sides print
+/// differently: type names, newtypes, `Some` and the format of UUIDs.
 fn fields(text: &str, left_out: &[&str]) -> Vec<String> {
-    // What Kafka calls KRaft is two words there.
+    // The other crate spells KRaft as two words.
     let mut text = text.replace("unknown_tagged_fields: {}", "").replace("k_raft", "kraft");
     // Millrace's own tagged fields are never sampled, and the foreign side lacks them.
     text = text.replace("replica_states: []", "");
@@ -106,7 +106,7 @@ fn fields(text: &str, left_out: &[&str]) -> Vec<String> {
             .find(|c: char| !(c.is_alphanumeric() || "_-+.#".contains(c)))
             .unwrap_or(rest.len());
         if end == 0 {
-            // Brackets of arrays tell where one ends and the next begins.
+            // Array brackets are kept, to mark where one array ends and the next begins.
             if first == '[' || first == ']' {
                 found.push(first.to_string());
             }

@@ -1,4 +1,4 @@
-//! The records of the offsets topic, generated for the broker, read and written here.
+//! Round-trip tests of the generated records of the offsets topic.
 
 #[path = "../../replication/coordinator/src"]
 mod coordinator {

@@ -1,4 +1,4 @@
-//! The table of where responses tell the throttle time, against the schemas.
+//! Checks the table of throttle time positions against the schemas.
 
 use std::path::Path;
 

@@ -1,4 +1,4 @@
-//! Somebody was at the folder while no broker had it open: the log is what is there.
+//! Tests of a log whose directory was modified while no broker had it open.
 
 use millrace_engine::{
     AppendOutcome, DirectoryChange, LogConfig, LogEvent, Offset, Opening, OtherReplicas,
@@ -8,7 +8,7 @@ use millrace_engine::{
 use super::T;
 use super::rig::{Rig, batch, produced, small};
 
-/// How the process before ended.
+/// How the previous process ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum End {
     Stopped,
@@ -17,7 +17,8 @@ enum End {
 
 const ENDS: [End; 2] = [End::Stopped, End::Killed];
 
-/// Sixty batches of two records in small segments, and what the next start knows.
+/// Writes 60 two-record batches in small segments, ends the process, and returns the next
+/// `Opening`.
 fn ended(end: End) -> (Rig, Opening) {
     let mut rig = Rig::new(small());
     for index in 0..60 {
@@ -50,7 +51,7 @@ fn base_of(name: &str) -> i64 {
     name[..20].parse().unwrap()
 }
 
-// Somebody removed old segments to free a disk: reads and writes were refused until the start after next.
+// An operator removes old segments to free disk space. Reads and writes must work at once.
 #[test]
 fn old_segments_that_were_removed_are_below_the_log_start() {
     for end in ENDS {
@@ -76,7 +77,7 @@ fn old_segments_that_were_removed_are_below_the_log_start() {
 fn a_copy_that_was_put_back_is_served_with_its_own_offsets() {
     for end in ENDS {
         for torn in [0, 1, 100] {
-            // The copy was made at an earlier stop, or beside a broker at work.
+            // The copy is from an earlier shutdown, or was taken while the broker was running.
             let mut rig = Rig::new(small());
             for index in 0..30 {
                 rig.append(&batch(2, 100, T + index)).unwrap();
@@ -92,7 +93,7 @@ fn a_copy_that_was_put_back_is_served_with_its_own_offsets() {
             for index in 0..50 {
                 rig.append(&batch(2, 100, T + index)).unwrap();
             }
-            // Retention has passed all that the copy has.
+            // Retention has deleted all offsets that the copy has.
             let start = base_of(logs(&rig).last().unwrap());
             assert!(start > 60);
             rig.advance_log_start(start).unwrap();
@@ -207,7 +208,7 @@ fn indexes_that_were_removed_are_built_anew() {
     }
 }
 
-// Files of removed segments that had to wait for their delay were never removed after a clean stop.
+// A clean shutdown can leave `.deleted` files whose delay has not expired.
 #[test]
 fn what_was_to_be_deleted_at_the_stop_is_gone_after_the_start() {
     let (mut rig, opening) = ended(End::Stopped);
@@ -240,7 +241,7 @@ fn producers_are_known_where_only_old_segments_went() {
     }
 }
 
-/// Checkpoints of the same log, a little older than the folder: no reason for doubt.
+/// A checkpoint that is slightly older than the directory must not count as an external change.
 #[test]
 fn a_checkpoint_that_is_older_than_the_folder_is_no_change() {
     let mut rig = Rig::new(small());

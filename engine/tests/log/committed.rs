@@ -1,5 +1,4 @@
-//! Compaction of a log with transactions: who reads what was committed ends with the same state,
-//! before and after.
+//! Tests that compaction does not change the final state that a `read_committed` consumer sees.
 
 use std::collections::BTreeMap;
 
@@ -16,7 +15,7 @@ use super::compaction::{compact, compacted, limits, put};
 use super::rig::Rig;
 use super::transactions::{committed_entries, marker};
 
-/// Keys and their last values, without those that were deleted.
+/// The latest value of each key that has not been deleted.
 type State = BTreeMap<String, String>;
 
 fn state_of<'a>(records: impl Iterator<Item = (&'a String, &'a Option<String>)>) -> State {
@@ -51,7 +50,7 @@ fn in_transaction(
     validate(&bytes, Origin::Client { produce_version: 11 }, &rules, WallMs(T)).unwrap()
 }
 
-/// First offsets of the batches of a producer, and whether each is a marker.
+/// Returns the base offset of each batch of a producer, and whether it is a marker.
 fn batches_of(rig: &mut Rig, producer: i64) -> Vec<(i64, bool)> {
     let (mut next, mut found) = (0, Vec::new());
     while let ReadOutcome::Ready(plan) = rig.read_plan(next, 1 << 20) {
@@ -72,7 +71,7 @@ fn fill(rig: &mut Rig) {
     }
 }
 
-// A record of a transaction that stayed for good would be the last of its key once the tombstone is gone.
+// A transactional record that was never compacted would reappear once the tombstone expired.
 #[test]
 fn a_deleted_key_that_a_transaction_had_written_stays_deleted() {
     let mut rig = Rig::new(compacted());
@@ -102,10 +101,10 @@ fn aborted_records_go_and_supersede_nothing_and_markers_go_when_nobody_needs_the
     fill(&mut rig);
     compact(&mut rig).expect("dirty");
     assert_eq!(read_state(&mut rig)["mine"], "committed");
-    // The last batch of each stays as a header, for its sequence.
+    // Each producer's last batch is kept as a header, to preserve its sequence number.
     assert_eq!(batches_of(&mut rig, 1), [(2, true), (3, false), (4, true)]);
     assert_eq!(batches_of(&mut rig, 2), [(6, true), (7, false), (8, true)]);
-    // The first walk without records gives a marker its horizon, one behind that takes it away.
+    // The first pass that finds no records sets the marker's horizon, and a later one removes it.
     for _ in 0..2 {
         fill(&mut rig);
         compact(&mut rig).expect("dirty");
@@ -146,17 +145,17 @@ fn the_transaction_indexes_of_segments_that_become_one_are_joined() {
     assert_eq!(indexes(&rig), [before.concat()]);
 }
 
-/// Offset, key, value.
+/// The offset, key and value of a written record.
 type Written = (i64, String, Option<String>);
 
-/// A random life of three transactional producers and a plain one.
+/// A random workload of three transactional producers and one plain producer.
 struct Incarnation {
     rig: Rig,
     rng: Rng,
     limits: CompactionLimits,
-    /// By offset: all that counts.
+    /// All committed records, by offset.
     committed: BTreeMap<i64, (String, Option<String>)>,
-    /// What each producer has written since its last marker, and its next sequence.
+    /// Each producer's records since its last marker, and its next sequence number.
     open: [(Vec<Written>, i32); 3],
 }
 
@@ -203,7 +202,7 @@ impl Incarnation {
         }
     }
 
-    /// Sometimes to its end, sometimes to anywhere.
+    /// Runs a compaction, either to its end or to a random point.
     fn compact(&mut self) {
         self.rig.begin_compaction(self.limits);
         for _ in 0..[10_000, self.rng.below(200)][self.rng.index(2)] {

@@ -1,5 +1,4 @@
-//! Compaction of a log on a simulated machine: what is left agrees with a naive model, at every
-//! moment, whatever dies when.
+//! Tests that a compacted log matches a naive model at every moment, across crashes at any point.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +12,7 @@ use millrace_world::{Faults, Rng, World, WorldConfig};
 use super::T;
 use super::rig::{Rig, valid};
 
-/// Offset, key, value, timestamp.
+/// The offset, key, value and timestamp of a record.
 pub(crate) type Entry = (i64, String, Option<String>, i64);
 
 pub(crate) fn limits() -> CompactionLimits {
@@ -119,7 +118,7 @@ fn the_last_value_of_every_key_stays_at_its_offset() {
     assert_eq!(compact(&mut rig), None, "nothing is dirty any more");
     let names = rig.names();
     assert!(!names.iter().any(|name| name.ends_with(".cleaned") || name.ends_with(".swap")));
-    // The same after a kill, by what the files hold.
+    // The files alone must give the same result after a kill.
     rig.kill();
     rig.reopen(Opening::default());
     rig.advance();
@@ -226,7 +225,7 @@ fn a_producers_last_batch_leaves_its_sequence_and_a_retry_stays_a_duplicate() {
     }
     compact(&mut rig).expect("dirty");
     assert!(contents(&mut rig).iter().all(|entry| entry.0 > 1));
-    // Not from a snapshot: from what the segments hold.
+    // Without snapshots, the producer state must be rebuilt from the segments.
     rig.kill();
     for name in rig.names().iter().filter(|name| name.ends_with(".snapshot")) {
         rig.remove(name);
@@ -236,7 +235,7 @@ fn a_producers_last_batch_leaves_its_sequence_and_a_retry_stays_a_duplicate() {
     assert_eq!(rig.read(0, 1), Ok(vec![1]), "the batch is there, without records");
 }
 
-/// Begins a compaction that is to fail: whether it was for the death of who computed.
+/// Runs a compaction and, if it fails, returns whether a worker panic caused that.
 fn failed_compaction(rig: &mut Rig) -> Option<bool> {
     rig.events.clear();
     assert!(rig.begin_compaction(limits()));
@@ -263,7 +262,7 @@ fn a_compaction_whose_worker_dies_loses_nothing_and_may_be_begun_again() {
     let before = contents(&mut rig);
     let mut left = Vec::new();
     rig.world.set_faults(Faults { work_dies: 200, ..Faults::none() });
-    // At any piece of both passes, until one comes through; what is exchanged by then stays so.
+    // The worker may panic at any chunk of either pass. Completed swaps persist across retries.
     while let Some(has_worker_died) = failed_compaction(&mut rig) {
         assert!(has_worker_died);
         let after = contents(&mut rig);
@@ -318,15 +317,15 @@ fn records_younger_than_the_lag_stay_and_overdue_ones_are_told() {
 struct Model {
     appended: BTreeMap<i64, (String, Option<String>)>,
     acked_end: i64,
-    /// Below this, what compaction left is all there is.
+    /// The offset below which compaction may have removed records.
     cleaned_to: i64,
     retention_ms: i64,
-    /// Wall time of the oldest append.
+    /// The wall-clock time of each append, by offset.
     appended_at: BTreeMap<i64, i64>,
 }
 
 impl Model {
-    /// Everything that must hold of what is read.
+    /// Checks the log's content against the model.
     fn check(&self, rig: &mut Rig, seed: u64) {
         let left = contents(rig);
         let now = rig.world.now().wall.0;
@@ -352,7 +351,7 @@ impl Model {
     }
 }
 
-/// A random life: appends, compactions cut off anywhere by kills, power losses and stops.
+/// A random workload of appends and compactions, interrupted by kills, power losses and shutdowns.
 struct Incarnation {
     rig: Rig,
     rng: Rng,
@@ -417,7 +416,7 @@ impl Incarnation {
         }
     }
 
-    /// Sometimes to its end, sometimes to anywhere.
+    /// Runs a compaction, either to its end or to a random point.
     fn compact(&mut self) {
         self.rig.events.clear();
         if self.rig.begin_compaction(self.limits) {

@@ -1,4 +1,4 @@
-//! A log beside a write-ahead log, which the tests play: what it hands over, and what it waits for.
+//! Tests which writes a log passes to a mock write-ahead log, and what it waits for.
 
 use millrace_engine::wal::WalResponse;
 use millrace_engine::{Durability, LogConfig, LogEvent, Offset};
@@ -7,7 +7,7 @@ use crate::rig::{Rig, batch, small};
 
 const NOW: i64 = 1_767_225_000_000;
 
-/// A log whose first record is synced, and whose second is handed over.
+/// Creates a log whose first record is synced and whose second went to the write-ahead log.
 fn covered() -> Rig {
     let mut rig = Rig::new(LogConfig { durability: Durability::GroupCommit, ..small() });
     rig.append(&batch(1, 100, NOW)).unwrap();
@@ -22,7 +22,7 @@ fn write(rig: &mut Rig, bytes: usize) {
     rig.settle();
 }
 
-/// Committed, and synced in its own files.
+/// Returns the committed offset and the offset that is synced in the log's own files.
 fn ends(rig: &Rig) -> (i64, i64) {
     (rig.log.committed_offset().0, rig.log.durable_offset().0)
 }

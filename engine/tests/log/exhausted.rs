@@ -1,5 +1,5 @@
-//! Descriptors or memory are short for a while: nothing fails for good, nothing is lost, and all goes
-//! on by itself.
+//! Tests that a log survives a temporary lack of file descriptors or memory without data loss, and
+//! recovers automatically.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +13,7 @@ use super::T;
 use super::compaction::{compacted, contents, limits, put};
 use super::rig::{Rig, batch, produced, small};
 
-/// So many of a thousand operations that open a file fail from now on.
+/// Makes this many of every 1,000 operations that open a file fail.
 fn exhaust(rig: &mut Rig, per_mille: u32) {
     rig.world.set_faults(Faults { open_exhausted: per_mille, ..Faults::none() });
 }
@@ -22,7 +22,7 @@ fn is_fatal(event: &LogEvent) -> bool {
     matches!(event, LogEvent::Fatal { .. })
 }
 
-/// Appends and waits for what becomes of it, timers included.
+/// Appends a batch and waits for the result, running timers meanwhile.
 fn append(rig: &mut Rig) -> Result<Offset, AppendError> {
     let (ticket, outcome) = rig.queue(&batch(2, 100, T));
     outcome?;
@@ -90,7 +90,7 @@ fn a_segment_that_cannot_be_made_fails_appends_until_it_can() {
     assert_eq!(rig.read_all(0, 4096).len() as i64, acknowledged / 2 + 40);
 }
 
-/// A folder that cannot be opened for its sync is no failed sync.
+/// Failing to open a directory for its sync must not count as a failed fsync.
 #[test]
 fn a_strict_log_loses_nothing_that_it_acknowledged_while_descriptors_come_and_go() {
     for seed in 0..60 {
@@ -114,7 +114,7 @@ fn a_strict_log_loses_nothing_that_it_acknowledged_while_descriptors_come_and_go
             } else {
                 rig.kill();
             }
-            // A recovery begins anew each time, and opens file after file.
+            // Recovery restarts after each failure, and has to open every file in one attempt.
             exhaust(&mut rig, 50);
             rig.open(Opening::default());
             rig.pass_until(600_000, |rig| rig.log.is_running());
@@ -204,7 +204,7 @@ fn a_folder_that_cannot_be_looked_into_is_not_taken_for_a_free_one() {
     assert_eq!(append(&mut rig), Ok(Offset(0)));
 }
 
-// Nobody had appended, so nobody had made the folder again; the checkpoint told of a segment in it.
+// Without appends the directory is never created, so the checkpoint must not list a segment.
 #[test]
 fn a_log_whose_folder_could_not_be_made_before_a_clean_stop_takes_appends_after_it() {
     let faults = Faults { open_exhausted: 1000, ..Faults::none() };
@@ -218,8 +218,8 @@ fn a_log_whose_folder_could_not_be_made_before_a_clean_stop_takes_appends_after_
     assert!(!rig.has_event(|event| matches!(event, LogEvent::Corrupt { .. })), "{:?}", rig.events);
 }
 
-// An index that could not be opened kept the entries of batches that a power loss had taken. Once as
-// much was written again they looked right, and led into the middle of other batches.
+// An index that cannot be opened keeps entries of batches that a power loss removed. They must be
+// truncated, or they would point into the middle of later batches.
 #[test]
 fn entries_of_batches_that_are_gone_are_cut_before_a_log_is_open() {
     let mut again = 0;
@@ -239,7 +239,7 @@ fn entries_of_batches_that_are_gone_are_cut_before_a_log_is_open() {
         rig.open(Opening::default());
         rig.pass_until(60_000, |rig| rig.log.is_running());
         again += u32::from(rig.has_event(|event| matches!(event, LogEvent::Exhausted { .. })));
-        // One batch is there, and at most one entry for it.
+        // The log has one batch, so each index has at most one entry.
         for (suffix, entry_bytes) in [("index", 8), ("timeindex", 12)] {
             let bytes = rig.file(&format!("00000000000000000000.{suffix}")).len();
             assert!(bytes <= entry_bytes, "seed {seed}: {bytes} bytes of {suffix}");
@@ -248,15 +248,15 @@ fn entries_of_batches_that_are_gone_are_cut_before_a_log_is_open() {
     assert!(again > 20, "descriptors were short in {again} recoveries");
 }
 
-// All files were synced at a clean stop and the folder could not be opened for it; the next process
-// had nothing left to sync, and acknowledged what was in files whose names a power loss took.
+// A clean shutdown syncs all files but cannot open the directory. The next process must sync it
+// before it acknowledges data in files whose names a power loss could remove.
 #[test]
 fn a_folder_that_a_clean_stop_could_not_sync_is_synced_after_it() {
     let mut rig = Rig::new(LogConfig { durability: Durability::GroupCommit, ..small() });
     for _ in 0..30 {
         rig.append(&batch(2, 100, T)).unwrap();
     }
-    // All segments are synced in it, and yet not all of the log is durable.
+    // The checkpoint shows every segment as synced, but not the whole log as durable.
     let checkpoint = PartitionCheckpoint { recovery_point: 10, ..rig.close() };
     rig.kill();
     rig.open(Opening { is_clean: true, checkpoint: Some(checkpoint), ..Opening::default() });
@@ -269,14 +269,13 @@ fn a_folder_that_a_clean_stop_could_not_sync_is_synced_after_it() {
     assert_eq!(rig.log.committed_offset(), Offset(60));
 }
 
-// Segments go without the snapshot that a full disk, or a want of descriptors, did not let be written.
-// It was not tried again when there was room: the process was killed, the next one knew nothing of
-// producers whose records were deleted, and took what they sent again for new.
+// A snapshot that failed for lack of space or descriptors must be retried before segments are
+// deleted. Otherwise a restart forgets their producers and accepts retries as new records.
 #[test]
 fn a_snapshot_that_could_not_be_written_is_tried_again_before_segments_go() {
     let mut rig = Rig::new(small());
     let stamp = |base_sequence| ProducerStamp { id: ProducerId(9), epoch: 0, base_sequence };
-    // All that goes into the first segment; the next batch rolls, and finds no room.
+    // These batches fill the first segment. The next one rolls and finds the disk full.
     for sent in 0..11 {
         assert_eq!(rig.append(&produced(1, 300, T, stamp(sent))), Ok(Offset(sent.into())));
     }
@@ -293,7 +292,7 @@ fn a_snapshot_that_could_not_be_written_is_tried_again_before_segments_go() {
     let log_start = rig.log.log_start_offset();
     let name = rig.names().into_iter().find(|name| name.ends_with(".log")).unwrap();
     rig.kill();
-    // What is left of the log is lost as well, so that nothing tells of the producer.
+    // The rest of the log is lost too, so only the snapshot knows the producer.
     rig.world.disk_mut().put(Rig::path(&name), Vec::new());
     rig.reopen(Opening { log_start, ..Opening::default() });
     let old = rig.queue(&produced(1, 300, T, stamp(base - 1))).1;

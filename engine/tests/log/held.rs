@@ -1,4 +1,4 @@
-//! A busy log whose segment follows a write-ahead log, which the tests play.
+//! Tests of a busy log that defers its segment writes while a mock write-ahead log covers them.
 
 use millrace_engine::wal::WalResponse;
 use millrace_engine::{AppendError, Durability, LogConfig, LogEvent, Offset, Opening};
@@ -13,7 +13,7 @@ fn synced() -> Rig {
     Rig::new(LogConfig { durability: Durability::GroupCommit, ..LogConfig::default() })
 }
 
-/// A log with two records in its file, and a third that is held.
+/// Creates a log with two records in its file and a third held in memory.
 fn holding() -> Rig {
     let mut rig = synced();
     rig.log.offer_wal(true);
@@ -24,7 +24,7 @@ fn holding() -> Rig {
     rig
 }
 
-/// A holding log that has handed over three more batches, one after the other.
+/// Creates such a log with three more batches in flight to the write-ahead log.
 fn three_in_flight() -> Rig {
     let mut rig = holding();
     for _ in 0..3 {

@@ -1,5 +1,6 @@
-//! Messages of formats 0 and 1, as Apache Kafka 4.3.1 writes them with `MemoryRecords.builder`: three
-//! records from offset 100 on, `k0: value 0`, `value 1` without a key, and `k2` without a value.
+//! Tests with messages of formats 0 and 1, written by `MemoryRecords.builder` of Apache Kafka
+//! 4.3.1. Each set has three records from offset 100 on: `k0: value 0`, `value 1` without a key,
+//! and `k2` without a value.
 
 use millrace_engine::{
     BatchEnd, BatchIter, Durability, LogConfig, LogEvent, Offset, OpenBatch, Opening, ReadOutcome,
@@ -75,7 +76,7 @@ fn what_kafka_wrote_is_read_record_by_record() {
     }
 }
 
-/// A folder with old messages in an old segment and at the front of the last one.
+/// Creates a directory with legacy messages in an old segment and at the start of the last one.
 fn old_log(hex: &str) -> (Rig, Vec<u8>) {
     let mut rig = Rig::new(LogConfig::default());
     rig.close();
@@ -90,7 +91,7 @@ fn old_log(hex: &str) -> (Rig, Vec<u8>) {
     (rig, shifted)
 }
 
-/// The same messages, their offsets higher by `by`: no checksum covers those.
+/// Adds `by` to the offsets of the messages, which no checksum covers.
 fn shifted(messages: &[u8], by: i64) -> Vec<u8> {
     let mut shifted = messages.to_vec();
     let views: Vec<_> = BatchIter::new(messages).map(|view| (view.position, view.header)).collect();
@@ -100,7 +101,7 @@ fn shifted(messages: &[u8], by: i64) -> Vec<u8> {
     shifted
 }
 
-// The first bytes of an old format were taken for a torn tail, and everything from there on was cut.
+// Recovery must not mistake a legacy message for a torn tail and truncate it.
 #[test]
 fn old_messages_are_kept_and_served_and_new_batches_follow_them() {
     for (name, hex) in MESSAGES {

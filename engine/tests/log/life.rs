@@ -1,4 +1,4 @@
-//! Retention, deletion, timestamps, rolling, idling: the life of a log that nothing goes wrong with.
+//! Tests of a log's normal lifecycle: retention, deletion, timestamps, rolling and idling.
 
 use millrace_engine::{
     BatchBuilder, BatchIter, BatchSpec, Codec, Durability, Log, LogConfig, LogEvent, LogStartError,
@@ -13,7 +13,7 @@ use super::rig::{Rig, batch, small, spec, valid};
 /// The wall clock at the start of the simulated world.
 const START: i64 = 1_767_225_600_000;
 const DAY: u64 = 86_400_000;
-/// What another topic's folder says.
+/// The `partition.metadata` content of another topic.
 const FOREIGN: &str = "version: 0\ntopic_id: AAAAAAAAAAAAAAAAAAAAAQ";
 
 fn logs(rig: &Rig) -> Vec<String> {
@@ -129,8 +129,8 @@ fn a_deleted_log_leaves_nothing_and_fails_what_waits() {
     assert!(rig.queue(&batch(1, 1, T)).1.is_err());
 }
 
-/// A partition was created and deleted at once; its folder was gone while a file was still being
-/// written beside it, and that file's completion met the next log of the same owner.
+/// A partition is deleted right after its creation. The directory must outlive in-flight writes, or
+/// their completions would reach the next log with the same token owner.
 #[test]
 fn a_folder_goes_only_when_nothing_else_of_its_log_is_under_way() {
     let config = std::sync::Arc::new(small());
@@ -154,7 +154,8 @@ fn a_folder_goes_only_when_nothing_else_of_its_log_is_under_way() {
     assert!(end(removed, &mut ops));
 }
 
-/// Where a rename fails, as on some network disks, the folder is removed in its place, and that may fail, too.
+/// If the rename fails, as on some network disks, the directory is removed directly, and that may
+/// fail too.
 #[test]
 fn a_folder_that_cannot_be_removed_is_told_of() {
     let config = std::sync::Arc::new(small());
@@ -197,7 +198,8 @@ fn timestamps_lead_to_the_first_record_that_is_young_enough() {
         for index in 0..60_i64 {
             let mut builder = BatchBuilder::new(BatchSpec { codec, ..BatchSpec::default() });
             for record in 0..3 {
-                // Not in order: every other batch is older than the one before it.
+                // The timestamps are out of order: every other batch is older than the one before
+                // it.
                 let time = T + (index ^ 1) * 100 + record * 7;
                 builder.append(time, None, Some(&[index as u8; 120]), &[]);
                 times.push(time);
@@ -394,8 +396,8 @@ fn epochs_are_written_down_and_come_back() {
     assert_eq!(rig.file("leader-epoch-checkpoint"), b"0\n2\n0 0\n4 3\n");
 }
 
-/// A deletion renames the folder; until that is done, here or on another shard, a new topic of the
-/// same name finds the old one's files in its place.
+/// Until a deletion has renamed the directory, on this shard or another, a new topic with the same
+/// name finds the old topic's files in it.
 #[test]
 fn a_folder_of_another_topic_is_not_taken_over() {
     let mut world = World::new(WorldConfig::new(1));
@@ -415,7 +417,7 @@ fn a_folder_of_another_topic_is_not_taken_over() {
     assert_eq!(rig.reopen(Opening::default()).log_end, Offset(1));
 }
 
-/// It may be another log's that is just being made.
+/// A directory without `partition.metadata` may belong to another log that is being created.
 #[test]
 fn a_folder_without_a_word_of_whose_it_is_is_taken_over_after_a_while() {
     let mut world = World::new(WorldConfig::new(1));

@@ -1,6 +1,6 @@
-//! Random lives of a log against a naive model: a list of batches.
+//! Checks random workloads of a log against a naive model, which is a list of batches.
 //!
-//! Replay one seed: `LOG_SEED=7 cargo test -p millrace-engine --test log model`.
+//! To replay one seed, run `LOG_SEED=7 cargo test -p millrace-engine --test log model`.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +14,7 @@ use super::rig::{Rig, batch};
 struct Model {
     /// Base offset and record count of every acknowledged batch, ascending.
     acknowledged: Vec<(i64, i64)>,
-    /// Tickets that wait, with base offset and count.
+    /// The base offset and record count of each pending append, by ticket.
     waiting: BTreeMap<u64, (i64, i64)>,
     log_start: i64,
 }
@@ -59,7 +59,7 @@ impl Model {
         }
     }
 
-    /// Everything acknowledged is read back, in order.
+    /// Checks that every acknowledged batch can be read back in order.
     fn check(&self, rig: &mut Rig, bytes_max: u32) {
         rig.advance();
         let start = rig.log.log_start_offset().0;
@@ -139,7 +139,7 @@ fn live(seed: u64) {
     model.check(&mut rig, 4096);
 }
 
-/// A clean stop, a kill, or a power loss.
+/// Restarts the log after a clean shutdown, a kill or a power loss.
 fn restart(rig: &mut Rig, model: &mut Model, rng: &mut Rng, is_durable: bool) {
     rig.world.set_faults(Faults::none());
     let log_start = Offset(model.log_start);
@@ -176,7 +176,7 @@ fn restart(rig: &mut Rig, model: &mut Model, rng: &mut Rng, is_durable: bool) {
     let report = rig.reopen(opening);
     assert_eq!(report.missing_from, None, "{report:?}");
     model.waiting.clear();
-    // What was in flight may be there or not; from the outside it counts as acknowledged never.
+    // In-flight batches may or may not survive, and never count as acknowledged.
     let end = report.log_end.0;
     if let Some((base, count)) = model.acknowledged.last() {
         assert!(base + count <= end.max(model.log_start), "lost {base} of {end}");

@@ -1,5 +1,5 @@
-//! Two logs of one folder: a topic is deleted and made anew while much of the old one is still under
-//! way, on this shard or another. Whatever ends first, what the new one acknowledged stays.
+//! Tests two logs with the same directory: a topic is deleted and recreated while the old log still
+//! has operations in flight. In any order of completions, the new log keeps what it acknowledged.
 
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use millrace_world::{Faults, World, WorldConfig};
 use super::T;
 use super::rig::{Rig, batch, small, spec};
 
-/// Owners of the old log's operations and of the new one's.
+/// The token owners of the old log and the new log.
 const OWNERS: [u32; 2] = [7, 9];
 const NEW_ID: Uuid = Uuid(0x5678);
 
@@ -40,7 +40,7 @@ impl Two {
         self.logs.push(Log::create(spec, self.world.now(), &mut self.ops));
     }
 
-    /// Gives the last log made a batch, if it takes one.
+    /// Offers a batch to the newest log.
     fn append(&mut self) {
         self.next_ticket += 1;
         let (now, ticket) = (self.world.now(), self.next_ticket);
@@ -49,7 +49,7 @@ impl Two {
         assert!(!matches!(outcome, Ok(AppendOutcome::Duplicate { .. })));
     }
 
-    /// One turn of the driver, at most `ms` long.
+    /// Runs one turn of the driver, for at most `ms` milliseconds.
     fn turn(&mut self, ms: u64) {
         let now = self.world.now();
         for log in &mut self.logs {
@@ -87,7 +87,7 @@ impl Two {
     }
 }
 
-/// Whose operation it is.
+/// Returns the token owner of a completion.
 fn owner(completion: &Completion<()>) -> u32 {
     match completion {
         Completion::Opened { token, .. }

@@ -1,4 +1,4 @@
-//! Opening after the end of a process or a machine, whatever it left.
+//! Tests of recovery from any state that a process crash or a power loss can leave.
 
 use millrace_engine::{
     Durability, LogConfig, LogEvent, Offset, Opening, PartitionCheckpoint, ReadError, ReadOutcome,
@@ -49,8 +49,8 @@ fn a_flipped_byte_anywhere_in_the_last_batch_cuts_it_off() {
     let content = rig.file(name);
     let batch_bytes = content.len() / 3;
     for at in 2 * batch_bytes..content.len() {
-        // The epoch is stamped by the leader and not under the CRC, as is the base offset, whose
-        // lower values are found to be out of order.
+        // The CRC covers neither the leader epoch nor the base offset. A base offset that is too
+        // low is detected as out of order.
         if (2 * batch_bytes..2 * batch_bytes + 8).contains(&at)
             || (2 * batch_bytes + 12..2 * batch_bytes + 16).contains(&at)
         {
@@ -69,8 +69,8 @@ fn a_flipped_byte_anywhere_in_the_last_batch_cuts_it_off() {
 #[test]
 fn segments_behind_a_cut_go_with_it() {
     let batch_bytes = batch(2, 100, T).bytes.len();
-    // Two sectors that never reached the disk, or the end of the file, within a sector. There the write was
-    // cut short behind the batch's offset, and went on.
+    // The hole is two sectors that never reached the disk, or the last partial sector of the file,
+    // where the write was lost right after the batch's offset.
     for is_end in [false, true] {
         let mut rig = filled(small(), 60);
         let bases: Vec<String> =
@@ -103,8 +103,8 @@ fn segments_behind_a_cut_go_with_it() {
     }
 }
 
-// One bit of an old segment went bad, and where nothing was known of the folder, because it was reached
-// by another path, all that had been stored since was cut as a torn tail.
+// A flipped bit in an old segment must not be taken for a torn tail, even without a checkpoint, as
+// when the directory is reached by another path.
 #[test]
 fn a_byte_that_went_bad_takes_nothing_with_it_whatever_is_known_of_the_log() {
     let mut rig = filled(small(), 60);
@@ -129,15 +129,15 @@ fn a_byte_that_went_bad_takes_nothing_with_it_whatever_is_known_of_the_log() {
         assert_eq!(rig.read(0, 1).unwrap().first(), Some(&0), "flipped at {at}");
         assert_eq!(rig.read(119, 1), Ok(vec![118]), "flipped at {at}");
         if at >= batch_bytes + 61 {
-            // Among the records: clients get the batch and find its CRC wrong.
+            // The damage is in the records, so clients get the batch and detect its CRC mismatch.
             assert_eq!((report.damaged_batches, report.damaged_from), (1, Some(Offset(base + 2))));
             assert_eq!(rig.read(base + 4, 1), Ok(vec![base + 4]), "what follows it is served");
         }
     }
 }
 
-// No CRC covers a batch's offset. One that was too high was believed, and the right batches behind it
-// were cut, because theirs were lower.
+// No CRC covers a batch's offset. One that is too high must not cause the valid batches after it to
+// be truncated as out of order.
 #[test]
 fn a_wrong_offset_takes_nothing_with_it() {
     let name = "00000000000000000000.log";
@@ -221,7 +221,7 @@ fn recovery_reads_from_the_recovery_point_and_not_the_whole_log() {
     rig.advance();
     assert_eq!(rig.read_all(0, 4096).len(), 400);
     rig.kill();
-    // Snapshots bound it, too: without a recovery point all would be read.
+    // Snapshots also limit the scan. Without a recovery point the whole log would be read.
     let checkpoint = rig.log.checkpoint();
     let report = rig.reopen(Opening {
         checkpoint: Some(checkpoint),
@@ -321,7 +321,7 @@ fn after_a_power_loss_what_was_synced_is_there() {
         for index in 0..30 {
             rig.append(&batch(2, 100, T + index)).unwrap();
         }
-        // More, of which nothing was said yet.
+        // These further batches are never acknowledged.
         for index in 0..10 {
             let _ = rig.queue(&batch(2, 100, T + index));
         }
@@ -381,8 +381,8 @@ fn a_log_that_lost_its_end_below_its_start_goes_on_at_its_start() {
     assert_eq!(rig.reopen(Opening::default()).log_end, Offset(8));
 }
 
-// A roll that failed for want of space left its empty segment behind, because a power loss undid
-// the removal; the log had gone on beyond its name, and recovery took the empty file for the end.
+// A power loss restores the empty segment of a roll that failed on a full disk. The log has grown
+// past its base offset, so recovery must not take it for the end.
 #[test]
 fn an_empty_segment_within_another_one_does_not_end_the_log() {
     let mut rig = filled(LogConfig::default(), 10);
@@ -395,8 +395,8 @@ fn an_empty_segment_within_another_one_does_not_end_the_log() {
     assert!(!rig.names().contains(&"00000000000000000006.log".to_owned()));
 }
 
-// A failed write's remains were cut off, but the cut was not synced when the segment rolled; a power
-// loss brought them back, and recovery took them for the end of the log.
+// A power loss restores the remains of a failed write in a segment that has since rolled. Recovery
+// must not take them for the end of the log.
 #[test]
 fn remains_behind_a_sealed_segment_do_not_end_the_log() {
     let mut rig = filled(small(), 40);
@@ -451,8 +451,8 @@ fn swap_files_of_a_half_done_compaction_take_their_places() {
     }
 }
 
-// Segments below the log's start that came back were put on the list of what is to go, and never
-// taken off it: the step of recovery that listed them looked like a log that had failed.
+// Recovery must actually remove restored segments below the log start offset, although the phase is
+// `Failed` during the step that finds them.
 #[test]
 fn segments_below_the_log_start_are_gone_when_the_log_is_open() {
     let mut rig = filled(small(), 60);
@@ -466,8 +466,8 @@ fn segments_below_the_log_start_are_gone_when_the_log_is_open() {
     assert!(names.contains(&bases[2]), "{names:?}");
 }
 
-// A power loss brought a segment below the log's start back, with a hole, and took all that followed:
-// the log refused to open, although nothing that it had promised was missing.
+// A power loss restores a segment below the log start offset, with a hole, and loses all later
+// ones. No durable record is missing, so the log must open.
 #[test]
 fn a_hole_below_the_log_start_is_no_loss() {
     let mut rig = filled(LogConfig::default(), 3);
@@ -482,8 +482,8 @@ fn a_hole_below_the_log_start_is_no_loss() {
     assert_eq!(rig.read_all(6, 4096), [6]);
 }
 
-// A sync failed in the moment of a kill, so that nobody was told. The next process took the page cache
-// for the truth, its syncs worked, and a power loss left a hole below the recovery point.
+// An fsync fails just as the process is killed. If the next process trusted the page cache, its
+// syncs would succeed and a power loss would leave a hole below the recovery point.
 #[test]
 fn a_sync_that_failed_unseen_leaves_no_hole_below_the_recovery_point() {
     let mut holes = 0;
@@ -519,8 +519,7 @@ fn a_sync_that_failed_unseen_leaves_no_hole_below_the_recovery_point() {
     assert!(holes > 0, "none of the syncs lost anything");
 }
 
-// New batches went into a segment of which nothing was served any more from some byte on: they were
-// acknowledged, and reads of them brought nothing, for ever.
+// Appends must not go into a quarantined segment, where they would be acknowledged but unreadable.
 #[test]
 fn a_log_whose_active_segment_is_bad_goes_on_in_the_next() {
     let mut rig = filled(LogConfig::default(), 4);
@@ -537,8 +536,8 @@ fn a_log_whose_active_segment_is_bad_goes_on_in_the_next() {
     assert_eq!(rig.read(6, 4096), Err(ReadError::Corrupt), "what is behind the bad bytes is not");
 }
 
-// The checkpoint went on to say what had been written before a power loss, as of the boot after it:
-// the next start refused to open a log that had lost nothing that was promised.
+// A carried checkpoint must not claim data that was unsynced before a power loss. Otherwise the
+// next startup would reject a log that has lost no durable record.
 #[test]
 fn what_a_power_loss_took_is_not_missed_by_the_start_after_one_that_could_not_open_the_log() {
     let mut rig = filled(LogConfig::default(), 40);
@@ -561,8 +560,8 @@ fn what_a_power_loss_took_is_not_missed_by_the_start_after_one_that_could_not_op
     assert_eq!(rig.reopen(next).log_end, Offset(40));
 }
 
-// A power loss brought snapshots of producers back and no segment. The log began anew below them, came
-// as far as one of them, and believed it after the next kill.
+// A power loss restores producer snapshots but no segment. If they were kept, the log could grow to
+// one's offset and trust it after the next crash.
 #[test]
 fn snapshots_beyond_the_end_of_an_empty_log_are_removed() {
     let mut rig = filled(small(), 60);
@@ -578,8 +577,8 @@ fn snapshots_beyond_the_end_of_an_empty_log_are_removed() {
     assert!(!rig.names().contains(&newest), "{newest} of {:?}", rig.names());
 }
 
-/// A power loss right behind the first roll kept both names and no byte: the log began at the second segment, with
-/// the producers of batches that it had not got.
+/// A power loss right after the first roll keeps both files but no data. The log must not start at
+/// the second segment, with producer state for batches that it lacks.
 #[test]
 fn a_log_that_has_lost_all_its_bytes_begins_where_it_began() {
     let mut rig = Rig::new(small());
@@ -594,7 +593,8 @@ fn a_log_that_has_lost_all_its_bytes_begins_where_it_began() {
     assert_eq!((report.log_start, report.log_end), (Offset(0), Offset(0)));
 }
 
-/// Whole batches whose offsets go back were told as holding no whole record (as in KAFKA-3919).
+/// Complete batches whose offsets go backwards are truncated and reported accurately (as in
+/// KAFKA-3919).
 #[test]
 fn batches_of_offsets_that_are_taken_are_cut_and_told_as_that() {
     let mut rig = Rig::new(small());

@@ -1,4 +1,4 @@
-//! A log that follows another: what it takes over, and how it is cut.
+//! Tests of a follower's log: appending the leader's batches, and truncation.
 
 use millrace_engine::{
     BatchBuilder, BatchSpec, LeaderEpoch, LogConfig, Offset, Opening, ProducerRules, ValidatedBatch,
@@ -7,7 +7,7 @@ use millrace_world::Faults;
 
 use crate::rig::{Rig, batch, small};
 
-/// A batch as it stands in a leader's log.
+/// Builds a batch as it is stored in a leader's log.
 fn stored(base: i64, records: i64, epoch: i32) -> ValidatedBatch {
     let mut builder = BatchBuilder::new(BatchSpec {
         base_offset: Offset(base),
@@ -20,7 +20,7 @@ fn stored(base: i64, records: i64, epoch: i32) -> ValidatedBatch {
     ValidatedBatch::own(builder.build().expect("not packed"), ProducerRules::Numbered)
 }
 
-/// Batches of two records, the epoch rising with every tenth.
+/// Appends two-record batches, with a new leader epoch every ten batches.
 fn fill(rig: &mut Rig, count: i64) {
     for index in 0..count {
         rig.replicate(&stored(index * 2, 2, i32::try_from(index / 10).unwrap())).unwrap();
@@ -45,7 +45,8 @@ fn a_replica_keeps_offsets_and_epochs_and_may_have_gaps() {
 
 #[test]
 fn a_log_cut_anywhere_ends_at_the_last_whole_batch_before_and_goes_on() {
-    // Segments hold about 15 batches here: cuts fall within the first, at an edge, and at either end.
+    // Segments hold about 15 batches, so truncations fall inside the first, at a boundary, and at
+    // both ends.
     for truncation in [0, 1, 2, 19, 20, 21, 30, 57, 98, 100] {
         let mut rig = Rig::new(small());
         fill(&mut rig, 50);
@@ -65,7 +66,7 @@ fn a_log_cut_anywhere_ends_at_the_last_whole_batch_before_and_goes_on() {
         let mut all: Vec<i64> = (0..end / 2).map(|index| index * 2).collect();
         all.push(end);
         assert_eq!(rig.read_all(0, 1 << 20), all, "cut at {truncation}");
-        // The next process finds the same.
+        // The next process must find the same content.
         rig.kill();
         rig.reopen(Opening::default());
         rig.advance();
@@ -105,12 +106,12 @@ fn a_log_that_begins_again_elsewhere_is_empty_there() {
     rig.settle();
     rig.advance();
     assert_eq!(rig.read_all(1000, 1 << 20), [1000]);
-    // It may lead from here on.
+    // The log can now be appended to as a leader.
     assert_eq!(rig.append(&batch(1, 10, 1_767_225_000_000)), Ok(Offset(1003)));
 }
 
-/// A replica that was away for long, of a leader whose records were deleted up to offset 1000: all that it was sent
-/// was a batch from offset 990 on, which it refused for ever.
+/// The leader's log starts at offset 1000, inside a batch that begins at 990. A replica that
+/// restarts its log there must accept that batch.
 #[test]
 fn an_empty_log_begins_with_a_batch_that_its_start_lies_in() {
     let mut rig = Rig::new(small());

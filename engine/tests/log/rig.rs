@@ -1,4 +1,4 @@
-//! One log on a simulated machine, driven to rest after every call.
+//! A test rig with one log on a simulated machine. Its calls run until no operation is in flight.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use millrace_world::{World, WorldConfig};
 
 pub(crate) const DIR: &str = "/data/logs-0";
 const OWNER: u32 = 7;
-/// Owner of the ops by which the rig itself reads.
+/// The token owner of the rig's own operations.
 const RIG: u32 = 8;
 
 pub(crate) struct Rig {
@@ -27,11 +27,11 @@ pub(crate) struct Rig {
     pub(crate) ops: Vec<Op<()>>,
     ticket: u64,
     last_read: Option<Bytes>,
-    /// The last read was answered by [`Log::read_recent`] too.
+    /// Whether [`Log::read_recent`] could also serve the last read.
     pub(crate) is_recent: bool,
-    /// Whether reads ask for aborted transactions.
+    /// Whether reads request the aborted transactions.
     pub(crate) skips_aborted: bool,
-    /// Positions and lengths of all that was sent to the device early.
+    /// The position and length of every early writeback.
     pub(crate) written_back: Vec<(u64, u64)>,
 }
 
@@ -45,7 +45,7 @@ pub(crate) fn spec(config: &Arc<LogConfig>) -> LogSpec {
     }
 }
 
-/// A small configuration: rolls early, indexes often.
+/// Returns a configuration with small segments and frequent index entries.
 pub(crate) fn small() -> LogConfig {
     LogConfig { segment_bytes: 4096, index_interval_bytes: 256, ..LogConfig::default() }
 }
@@ -76,7 +76,7 @@ impl Rig {
         rig
     }
 
-    /// Runs the world until nothing is under way, without letting deadlines pass.
+    /// Runs the simulation until no operation is in flight, without firing timers.
     pub(crate) fn settle(&mut self) {
         for _ in 0..100_000 {
             let now = self.world.now();
@@ -90,7 +90,7 @@ impl Rig {
         panic!("the log does not come to rest");
     }
 
-    /// One turn of the driver.
+    /// Runs one turn of the driver.
     pub(crate) fn step(&mut self, deadline: Option<Mono>) {
         for op in &self.ops {
             if let Op::Writeback { position, length, .. } = op {
@@ -110,7 +110,7 @@ impl Rig {
         }
     }
 
-    /// Lets `ms` pass, timers included.
+    /// Advances time by `ms` milliseconds and fires the timers that are due.
     pub(crate) fn pass(&mut self, ms: u64) {
         let end = self.world.now().mono.plus_ms(ms);
         for _ in 0..100_000 {
@@ -130,7 +130,7 @@ impl Rig {
         panic!("a timer that never ends");
     }
 
-    /// Lets time pass, timers included, until something holds, for `ms` at most.
+    /// Advances time and fires timers until `holds` is true. It panics after `ms` milliseconds.
     pub(crate) fn pass_until(&mut self, ms: u64, holds: impl Fn(&Self) -> bool) {
         let end = self.world.now().mono.plus_ms(ms);
         while !holds(self) {
@@ -143,7 +143,7 @@ impl Rig {
         }
     }
 
-    /// The one `Ready` that came.
+    /// Removes the `Ready` event and returns its report.
     pub(crate) fn report(&mut self) -> RecoveryReport {
         let at = self.events.iter().position(|event| matches!(event, LogEvent::Ready(_)));
         let at = at.unwrap_or_else(|| panic!("not ready: {:?}", self.events));
@@ -187,19 +187,19 @@ impl Rig {
         result
     }
 
-    /// Cuts the end off, and waits.
+    /// Truncates the log and waits for completion.
     pub(crate) fn truncate_to(&mut self, offset: i64) {
         self.begin_truncation(offset);
         self.settle();
     }
 
-    /// Begins to cut the end off.
+    /// Starts truncating the log.
     pub(crate) fn begin_truncation(&mut self, offset: i64) {
         self.events.clear();
         self.log.truncate_to(Offset(offset), &mut self.ops);
     }
 
-    /// Empties the log to an offset, and waits.
+    /// Restarts the log empty at an offset and waits for completion.
     pub(crate) fn restart_at(&mut self, offset: i64) {
         self.events.clear();
         self.log.restart_at(Offset(offset), &mut self.ops);
@@ -210,7 +210,7 @@ impl Rig {
         self.log.set_high_watermark(self.log.committed_offset());
     }
 
-    /// What the events say about a ticket.
+    /// Returns the result of an append from the recorded events.
     pub(crate) fn outcome(&mut self, ticket: u64) -> Result<Offset, AppendError> {
         for event in &self.events {
             match event {
@@ -230,7 +230,7 @@ impl Rig {
         self.read_plan_below(offset, self.log.high_watermark(), bytes_max)
     }
 
-    /// Base offsets of the batches that one read gives below a limit.
+    /// Returns the base offsets of the batches that one read below `limit` yields.
     pub(crate) fn read_below(&mut self, offset: i64, limit: i64, bytes_max: u32) -> Vec<i64> {
         match self.read_plan_below(offset, Offset(limit), bytes_max) {
             ReadOutcome::Ready(plan) => {
@@ -278,7 +278,7 @@ impl Rig {
         reported.unwrap_or_else(|| panic!("read {ticket} has no outcome: {:?}", self.events))
     }
 
-    /// The bytes of a plan.
+    /// Reads the file range of a read plan.
     pub(crate) fn fetch(&mut self, plan: &ReadPlan) -> Bytes {
         self.ops.push(Op::Read {
             token: Token { owner: RIG, seq: 0 },
@@ -293,7 +293,7 @@ impl Rig {
         bytes
     }
 
-    /// Base offsets of the batches that one read gives.
+    /// Returns the base offsets of the batches that one read yields.
     pub(crate) fn read(&mut self, offset: i64, bytes_max: u32) -> Result<Vec<i64>, ReadError> {
         match self.read_plan(offset, bytes_max) {
             ReadOutcome::Ready(plan) => {
@@ -414,7 +414,7 @@ impl Rig {
         self.settle();
     }
 
-    /// Stops cleanly; the checkpoint is what the next life opens with.
+    /// Closes the log cleanly and returns the checkpoint for the next startup.
     pub(crate) fn close(&mut self) -> PartitionCheckpoint {
         let now = self.world.now();
         self.log.close(now, &mut self.ops);
@@ -457,7 +457,7 @@ impl Rig {
         self.world.lose_power();
     }
 
-    /// Ends the turn and runs one more; false once nothing is under way.
+    /// Ends the turn and runs one more. Returns false once no operation is in flight.
     pub(crate) fn nudge(&mut self) -> bool {
         let now = self.world.now();
         self.log.end_turn(now, &mut self.ops);
@@ -469,13 +469,13 @@ impl Rig {
         true
     }
 
-    /// Removes a file of the log, or with an empty name its folder.
+    /// Removes a file of the log, or its directory if `name` is empty.
     pub(crate) fn remove(&mut self, name: &str) {
         let path = if name.is_empty() { PathBuf::from(DIR) } else { Self::path(name) };
         self.do_aside(Op::Remove { token: Token { owner: RIG, seq: 0 }, path });
     }
 
-    /// Puts a file into the folder, as somebody else would.
+    /// Writes a file into the log's directory, as an external program would.
     pub(crate) fn write_whole(&mut self, name: &str, content: Vec<u8>) {
         let (token, path) = (Token { owner: RIG, seq: 0 }, Self::path(name));
         self.do_aside(Op::WriteWhole { token, path, content: Bytes::from(content) });

@@ -1,4 +1,4 @@
-//! A disk that is full, fails, or is told to keep its promises.
+//! Tests with a full or failing disk, and of the durability contracts.
 
 use millrace_engine::{
     AppendError, AppendOutcome, Durability, LogConfig, LogEvent, Offset, Opening, ProducerId,
@@ -65,8 +65,8 @@ fn a_log_with_a_reserve_goes_on_on_a_full_disk_until_that_is_used_up() {
     rig.append(&batch(2, 100, T)).unwrap();
 }
 
-/// Retention found segments to remove, their renaming failed for want of a block in the folder,
-/// and the disk stayed full for good.
+/// On a full disk, renaming a segment can fail for lack of a directory block. Retention must still
+/// free the space.
 #[test]
 fn segments_that_cannot_be_renamed_on_a_full_disk_are_removed_all_the_same() {
     let retention_bytes = Some(10_000);
@@ -119,8 +119,8 @@ fn a_disk_that_fills_while_a_segment_rolls_leaves_no_stray_segment() {
     }
 }
 
-/// The log goes on in the segment that the stray one was to follow. Had a power loss brought that one
-/// back, what lies behind its name would count as below the log's start.
+/// The log continues in the segment before an abandoned one. If a power loss restored the abandoned
+/// file, the records after its base offset would count as below the log start.
 #[test]
 fn a_next_segment_that_was_removed_does_not_come_back_after_a_power_loss() {
     let mut beyond = 0;
@@ -145,7 +145,7 @@ fn a_next_segment_that_was_removed_does_not_come_back_after_a_power_loss() {
             rig.reopen(Opening { is_clean: true, checkpoint, ..Opening::default() });
             rig.pass(10_000);
         }
-        // As small as can be, so that many offsets go into the rest of the segment.
+        // The records are minimal, so that many offsets fit into the rest of the segment.
         for _ in 0..2 {
             rig.append(&batch(15, 0, T)).unwrap();
         }
@@ -267,7 +267,7 @@ fn duplicates_get_the_old_offset_once_the_original_is_written() {
     let expected = AppendOutcome::Duplicate { base_offset: Offset(5), log_append_time_ms: T + 1 };
     assert_eq!(outcome, Ok(expected));
     assert_eq!(rig.log.log_end_offset(), Offset(7));
-    // What was known survives a kill.
+    // The producer state must survive a kill.
     rig.kill();
     rig.reopen(Opening::default());
     assert_eq!(rig.queue(&original).1, Ok(expected));

@@ -1,8 +1,8 @@
-//! Transactions in a log: who reads what, and what is left of them whatever dies when.
+//! Tests of transactions in a log: what consumers read, and what survives a crash at any point.
 //!
-//! `kafka/` holds a partition as Apache Kafka 4.3.1 left it at a clean stop: seven segments with two
-//! producers whose transactions interleave, some committed, some aborted, one left open at offset 56,
-//! and beside them what its read_committed consumer was given.
+//! `kafka/` holds a partition from a clean shutdown of Apache Kafka 4.3.1, and the records that its
+//! `read_committed` consumer received. It has seven segments with interleaved transactions of two
+//! producers. Some are committed, some are aborted, and one is still open at offset 56.
 
 use millrace_engine::{
     BatchBuilder, BatchFlags, BatchIter, BatchSpec, Durability, EndTxn, LogConfig, LogEvent,
@@ -22,7 +22,7 @@ macro_rules! files {
     };
 }
 
-/// What Kafka left, without the indexes, which are built anew.
+/// Kafka's files, without the offset and time indexes, which are rebuilt.
 const KAFKA: &[(&str, &[u8])] = files! {
     "00000000000000000000.log" "00000000000000000001.log" "00000000000000000004.log"
     "00000000000000000018.log" "00000000000000000036.log" "00000000000000000053.log"
@@ -42,7 +42,7 @@ fn given_by_kafka() -> Vec<(i64, String)> {
     records.collect()
 }
 
-/// A log on Kafka's files, opened; `kept` tells which files were there.
+/// Opens a log on those of Kafka's files that `kept` selects.
 fn kafkas(opening: Opening, kept: impl Fn(&str) -> bool) -> Rig {
     let mut rig = Rig::new(LogConfig { index_interval_bytes: 128, ..LogConfig::default() });
     rig.kill();
@@ -61,8 +61,8 @@ fn clean() -> Opening {
     Opening { is_clean: true, ..Opening::default() }
 }
 
-/// Reads as a read_committed consumer does: below the last stable offset, without the batches of a
-/// producer from where an aborted transaction of it begins up to its abort marker.
+/// Reads like a `read_committed` consumer: below the last stable offset, skipping a producer's
+/// batches from the start of an aborted transaction to its marker.
 pub(crate) fn committed_entries(rig: &mut Rig, start: i64, bytes_max: u32) -> Vec<Entry> {
     rig.skips_aborted = true;
     let stable = rig.log.last_stable_offset();
@@ -99,7 +99,7 @@ pub(crate) fn committed_entries(rig: &mut Rig, start: i64, bytes_max: u32) -> Ve
     entries
 }
 
-/// The same, offsets and keys alone.
+/// Like `committed_entries`, but returns only offsets and keys.
 fn committed_from(rig: &mut Rig, start: i64, bytes_max: u32) -> Vec<(i64, String)> {
     let entries = committed_entries(rig, start, bytes_max).into_iter();
     entries.map(|(offset, key, ..)| (offset, key)).collect()
@@ -193,8 +193,8 @@ fn an_open_transaction_that_is_aborted_lets_readers_go_on_for_good() {
     assert_eq!(committed_from(&mut rig, 20, 300), left, "after records were deleted");
 }
 
-// An entry that is stored after its marker would be lost by a kill in between: a checkpoint may already
-// say that everything below is known.
+// An entry stored after its marker could be lost by a kill in between, because a checkpoint may
+// already cover that offset.
 #[test]
 fn a_kill_or_a_power_loss_at_any_step_loses_no_aborted_transaction() {
     for loses_power in [false, true] {
@@ -230,7 +230,7 @@ fn a_kill_or_a_power_loss_at_any_step_loses_no_aborted_transaction() {
             assert!(!acknowledged || end == Offset(4), "step {steps}");
             let stable = if end == Offset(4) { 4 } else { 1 };
             assert_eq!(rig.log.last_stable_offset(), Offset(stable), "step {steps}");
-            // The offset of a marker that was lost goes to a record that counts.
+            // The offset of a lost marker is reused by a committed record.
             rig.append(&in_transaction(3, 0)).unwrap();
             rig.append(&marker(3, 0, TxnOutcome::Committed)).unwrap();
             if end < Offset(4) {
@@ -272,7 +272,8 @@ fn a_checkpoint_knows_nothing_of_what_is_on_its_way_and_forgets_nothing_for_it()
         rig.append(&batch).expect("appended");
     }
     let before = rig.log.checkpoint().producers;
-    // More batches than are remembered, a new producer, and markers that raise epochs: with a transaction, and without.
+    // The queue gets more batches than are tracked, a new producer, and epoch-bumping markers with
+    // and without a transaction.
     let batches = (1..7).map(|sequence| in_transaction(1, sequence)).chain([in_transaction(4, 0)]);
     for batch in batches.chain([2, 3].map(|id| marker(id, 1, TxnOutcome::Aborted))) {
         rig.queue(&batch).1.expect("queued");

@@ -1,5 +1,5 @@
-//! A channel between a connection and a driver that is played here: what the one sees is what it would see of
-//! a plain socket, and of an answer only a piece at a time lies in memory.
+//! Tests a TLS channel between a connection and a mock driver. The connection must see the same
+//! events as on a plaintext socket, and only one window of a response may be in memory.
 
 use std::io::{Read as _, Write as _};
 use std::sync::Arc;
@@ -46,7 +46,7 @@ fn channel_of(version: &str, suites: &[&str]) -> Channel {
     Channel::new(SOCKET, acceptor.expect("an acceptor").session().expect("a session"))
 }
 
-/// A shard's part and a driver's, with one connection.
+/// A mock shard and driver with one connection.
 struct Played {
     pool: BufferPool,
     names: Names,
@@ -54,21 +54,21 @@ struct Played {
     kernel: KernelSealer,
     connection: Connection,
     client: ClientConnection,
-    /// What every file holds.
+    /// The content of every file.
     file: Bytes,
     frames: Vec<Bytes>,
     received: Vec<u8>,
-    /// The driver delivers.
+    /// Whether the mock driver delivers data.
     is_receiving: bool,
-    /// Or it fills this, to a length in that range.
+    /// The buffer that the mock driver is filling, with its minimum and maximum length.
     filling: Option<(PooledBuffer, usize, usize)>,
-    /// How often it had something for the channel.
+    /// The number of deliveries to the channel.
     deliveries: usize,
-    /// Of each send, the bytes.
+    /// The size of each send in bytes.
     sends: Vec<usize>,
-    /// What the client was told of an error.
+    /// The alert that the client received, if any.
     alert: Option<AlertDescription>,
-    /// What ended the connection.
+    /// The error that ended the connection, if any.
     end: Option<String>,
 }
 
@@ -99,7 +99,7 @@ impl Played {
         played
     }
 
-    /// The connection does something; its operations go through the channel.
+    /// Runs an action on the connection and passes its operations through the channel.
     fn connected<T>(&mut self, act: impl FnOnce(&mut Connection, &mut Vec<Op<()>>) -> T) -> T {
         let (mut own, mut ops) = (Vec::new(), Vec::new());
         let result = act(&mut self.connection, &mut own);
@@ -166,7 +166,7 @@ impl Played {
                             Err(rustls::Error::AlertReceived(alert)) => self.alert = Some(alert),
                             state => drop(state.expect("good records")),
                         }
-                        // It says that it would wait once there is no more.
+                        // The reader returns `WouldBlock` once it has no more data.
                         let _ = self.client.reader().read_to_end(&mut self.received);
                     }
                 }
@@ -201,7 +201,7 @@ impl Played {
         self.run(Vec::new());
     }
 
-    /// What the client has to send arrives, in pieces, as long as the driver delivers.
+    /// Delivers the client's output in pieces, for as long as the driver is receiving.
     fn deliver(&mut self, piece: usize) {
         while self.client.wants_write() && self.end.is_none() {
             let mut sent = Vec::new();
@@ -214,7 +214,7 @@ impl Played {
         }
     }
 
-    /// Returns what the driver had no place for yet.
+    /// Delivers bytes to the channel and returns those that did not fit the buffer.
     fn arrive<'a>(&mut self, bytes: &'a [u8]) -> &'a [u8] {
         let mut rest = &[][..];
         if let Some((mut buffer, full, full_max)) = self.filling.take() {
@@ -235,7 +235,7 @@ impl Played {
         rest
     }
 
-    /// The client asks, with a frame of so many bytes.
+    /// Makes the client send a request frame of `bytes` bytes.
     fn request(&mut self, bytes: usize, fill: u8) {
         let length = u32::try_from(bytes).expect("it is small");
         self.client.writer().write_all(&length.to_be_bytes()).expect("it takes all");
@@ -358,7 +358,8 @@ fn a_file_that_is_too_short_or_cannot_be_read_ends_the_connection() {
     }
 }
 
-/// CVE-2022-34917 in its form for handshakes: a client that goes on sending is not listened to for ever.
+/// The handshake variant of CVE-2022-34917: a client that keeps sending must not be buffered
+/// without limit.
 #[test]
 fn a_client_that_floods_its_handshake_is_stopped() {
     let mut played = Played::new();

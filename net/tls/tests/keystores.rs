@@ -1,5 +1,5 @@
-//! Stores as `keytool` and `openssl` write them (`testdata/make.sh`) are read, and what is wrong with one is
-//! named.
+//! Tests reading the stores that `keytool` and `openssl` write (`testdata/make.sh`), and the errors
+//! for invalid ones.
 
 use millrace_tls::Certificate;
 use millrace_tls::keystore::{KeystoreError, Passwords, read_key, read_trusted};
@@ -38,7 +38,7 @@ fn every_kind_of_keystore_gives_the_same_key_and_its_chain_in_order() {
         assert_eq!(key.secret_der(), expected.secret_der(), "{name}");
     }
     assert_eq!(subjects(store!("pkcs1.pem"), Passwords::default()), whole[..1]);
-    // cert-manager writes keys of curves so, and Kafka takes none:
+    // cert-manager writes EC keys in this format, which Kafka rejects:
     // https://github.com/strimzi/strimzi-kafka-operator/issues/12163
     assert_eq!(subjects(store!("sec1.pem"), Passwords::default()), whole[2..]);
 }
@@ -74,10 +74,10 @@ fn truststores_give_what_they_trust() {
     for stored in [store!("trust.p12"), store!("trust.jks")] {
         assert_eq!(read_trusted(stored, CHANGEIT).as_ref(), Ok(&root));
     }
-    // Kafka had asked for the password of what is no secret: https://github.com/apache/kafka/pull/2246.
+    // A truststore is not secret and needs no password: https://github.com/apache/kafka/pull/2246.
     let unlocked = read_trusted(store!("trust.jks"), Passwords::default());
     assert_eq!(unlocked.as_ref(), Ok(&root));
-    // Java finds nothing in it, either.
+    // Java finds no trusted certificate in this store either.
     let unmarked = read_trusted(store!("openssl-trust.p12"), CHANGEIT);
     assert_eq!(unmarked, Err(KeystoreError::NotMarked(1)));
 }
@@ -108,7 +108,7 @@ fn a_damaged_store_is_refused_wherever_it_is_cut_or_changed() {
             assert!(read_key(&stored[..cut], passwords).is_err(), "cut at {cut}");
         }
     }
-    // A store that nobody signed: without its hash every length in it is a claim.
+    // An attacker can compute the store's hash, so none of its lengths can be trusted.
     for claim in [u32::MAX, 1 << 30, 70_000] {
         let mut jks = [0xfe, 0xed, 0xfe, 0xed, 0, 0, 0, 2].to_vec();
         jks.extend_from_slice(&claim.to_be_bytes());

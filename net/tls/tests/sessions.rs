@@ -1,4 +1,4 @@
-//! Handshakes and records against rustls' own client, with the bytes cut in any way.
+//! Tests handshakes and records against the rustls client, with the input split in any way.
 
 use std::io::{Read as _, Write as _};
 use std::sync::Arc;
@@ -31,7 +31,7 @@ fn acceptor(trusted: &[CertificateDer<'static>], auth: ClientAuth) -> Acceptor {
     Acceptor::new(&server(), trusted, auth, &settings, &Clock::at(NOW)).expect("an acceptor")
 }
 
-/// A client that trusts the server, and shows `own` if asked.
+/// Creates a client that trusts the server and presents `own` on request.
 fn client(
     version: &'static rustls::SupportedProtocolVersion,
     own: Option<KeyMaterial>,
@@ -76,7 +76,7 @@ impl Pair {
         Self { client, session, incoming, plain, received, piece }
     }
 
-    /// Brings everything across until both are silent. The server's words if it ended.
+    /// Exchanges data until both sides are idle. Returns the server's error if the session failed.
     fn run(&mut self) -> Result<(), String> {
         loop {
             let mut sent = Vec::new();
@@ -105,14 +105,14 @@ impl Pair {
         }
     }
 
-    /// Lets the client read, and gives what it complains about.
+    /// Feeds records to the client and returns its error, if any.
     fn client_takes(&mut self, mut records: &[u8]) -> Option<rustls::Error> {
         while !records.is_empty() {
             self.client.read_tls(&mut records).expect("it reads");
             if let Err(error) = self.client.process_new_packets() {
                 return Some(error);
             }
-            // It says that it would wait once there is no more.
+            // The reader returns `WouldBlock` once it has no more data.
             let _ = self.client.reader().read_to_end(&mut self.received);
         }
         None
@@ -156,7 +156,7 @@ fn plain_bytes_go_both_ways_however_the_records_are_cut() {
     }
 }
 
-/// Each has records of its own form before TLS 1.3.
+/// Before TLS 1.3, each cipher has its own record format.
 #[test]
 fn every_cipher_suite_works() {
     for (version, name) in [
@@ -183,7 +183,7 @@ fn every_cipher_suite_works() {
     }
 }
 
-/// A record that was changed on its way, or comes twice or out of order, is none.
+/// A modified, replayed or reordered record must be rejected.
 #[test]
 fn a_record_that_is_not_as_it_was_sent_ends_the_connection() {
     let acceptor = acceptor(&[], ClientAuth::None);
@@ -215,7 +215,7 @@ fn a_record_that_is_not_as_it_was_sent_ends_the_connection() {
                         "{at}: {alert:?}"
                     );
                 }
-                // The length has grown, or the version was changed, which nobody looks at.
+                // Either the length grew, or the version field changed, which is not checked.
                 (Ok(plain), _) => assert!(plain.is_empty() || [1, 2].contains(&at), "{at}"),
             }
         }
@@ -240,7 +240,7 @@ fn new_keys_in_mid_connection_are_taken() {
     }
 }
 
-/// A certificate for `name` by `issuer`, or by itself.
+/// Creates a certificate for `name`, signed by `issuer` or self-signed.
 fn own(name: &str, issuer: Option<&CertifiedIssuer<'_, KeyPair>>, is_ca: IsCa) -> KeyMaterial {
     let mut params = CertificateParams::new(Vec::new()).expect("parameters");
     params.distinguished_name.push(rcgen::DnType::CommonName, name);
@@ -266,7 +266,7 @@ fn clients_are_known_by_certificates_of_those_who_are_trusted() {
     let v1 =
         read_key(include_bytes!("../testdata/v1-client.pem"), Passwords::default()).expect("a key");
     let itself = own("itself", None, IsCa::NoCa);
-    // Trusted for itself, as openssl req -x509 makes them: it calls itself an authority.
+    // This is directly trusted and has the CA flag, as `openssl req -x509` creates it.
     let grand = own("grand", None, IsCa::Ca(BasicConstraints::Unconstrained));
     let signed = own("signed", Some(&authority), IsCa::NoCa);
     let stranger = own("stranger", None, IsCa::NoCa);
@@ -294,7 +294,7 @@ fn clients_are_known_by_certificates_of_those_who_are_trusted() {
     }
 }
 
-/// A client whose own certificate was put into the truststore could otherwise call itself anything.
+/// A client whose own certificate is in the truststore could otherwise impersonate any principal.
 #[test]
 fn a_certificate_that_is_trusted_for_itself_signs_no_others() {
     let mut params = CertificateParams::new(Vec::new()).expect("parameters");
@@ -339,7 +339,7 @@ fn only_what_is_served_can_be_asked_for() {
     assert_eq!(old, Some(AcceptorError::Protocol("TLSv1.1".to_owned())));
     let none = Settings::new(BOTH, &["TLS_RSA_WITH_AES_128_CBC_SHA"]).err();
     assert_eq!(none, Some(AcceptorError::Suites));
-    // A suite of TLS 1.2 alone leaves that alone.
+    // With only a TLS 1.2 suite, only TLS 1.2 stays enabled.
     let suites = ["TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256", "TLS_RSA_WITH_AES_128_CBC_SHA"];
     let settings = Settings::new(BOTH, &suites).expect("one is served");
     let acceptor = Acceptor::new(&server(), &[], ClientAuth::None, &settings, &Clock::at(NOW));
@@ -352,7 +352,7 @@ fn only_what_is_served_can_be_asked_for() {
     assert_eq!(nobody.err(), Some(AcceptorError::NobodyTrusted));
 }
 
-/// What a listener is sent that is none of its own: each ends with a word for the log, and no panic.
+/// Invalid input must end the session with an error message, and never with a panic.
 #[test]
 fn hostile_bytes_end_the_session() {
     let acceptor = acceptor(&[], ClientAuth::None);
@@ -379,7 +379,7 @@ fn hostile_bytes_end_the_session() {
     }
 }
 
-/// What one session has to say to the other, and what they hear.
+/// Feeds one session's records to the other, and returns the plaintext and the response.
 fn exchange(from: &mut Session, to: &mut Session, records: &mut Vec<u8>) -> (Vec<u8>, Vec<u8>) {
     let (mut heard, mut response) = (Vec::new(), Vec::new());
     to.take(records, &mut |plain| heard.extend_from_slice(plain), &mut response).expect("taken");

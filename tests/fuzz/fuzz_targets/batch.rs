@@ -1,4 +1,4 @@
-//! `cargo fuzz run --fuzz-dir tests/fuzz batch`.
+//! Run this target with `cargo fuzz run --fuzz-dir tests/fuzz batch`.
 
 #![cfg_attr(fuzzing, no_main)]
 

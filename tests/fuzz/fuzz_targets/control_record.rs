@@ -1,4 +1,4 @@
-//! `cargo fuzz run --fuzz-dir tests/fuzz control_record`.
+//! Run this target with `cargo fuzz run --fuzz-dir tests/fuzz control_record`.
 
 #![cfg_attr(fuzzing, no_main)]
 

@@ -1,4 +1,4 @@
-//! `cargo fuzz run --fuzz-dir tests/fuzz fetch`.
+//! Run this target with `cargo fuzz run --fuzz-dir tests/fuzz fetch`.
 
 #![cfg_attr(fuzzing, no_main)]
 

@@ -1,4 +1,4 @@
-//! `cargo fuzz run --fuzz-dir tests/fuzz handshake`.
+//! Run this target with `cargo fuzz run --fuzz-dir tests/fuzz handshake`.
 
 #![cfg_attr(fuzzing, no_main)]
 

@@ -1,4 +1,4 @@
-//! `cargo fuzz run --fuzz-dir tests/fuzz header`.
+//! Run this target with `cargo fuzz run --fuzz-dir tests/fuzz header`.
 
 #![cfg_attr(fuzzing, no_main)]
 

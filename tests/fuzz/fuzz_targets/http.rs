@@ -1,4 +1,4 @@
-//! `cargo fuzz run --fuzz-dir tests/fuzz http`.
+//! Run this target with `cargo fuzz run --fuzz-dir tests/fuzz http`.
 
 #![cfg_attr(fuzzing, no_main)]
 

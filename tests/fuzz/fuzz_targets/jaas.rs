@@ -1,4 +1,4 @@
-//! `cargo fuzz run --fuzz-dir tests/fuzz jaas`.
+//! Run this target with `cargo fuzz run --fuzz-dir tests/fuzz jaas`.
 
 #![cfg_attr(fuzzing, no_main)]
 

@@ -1,4 +1,4 @@
-//! `cargo fuzz run --fuzz-dir tests/fuzz keystore`.
+//! Run this target with `cargo fuzz run --fuzz-dir tests/fuzz keystore`.
 
 #![cfg_attr(fuzzing, no_main)]
 

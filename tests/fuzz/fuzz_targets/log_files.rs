@@ -1,4 +1,4 @@
-//! `cargo fuzz run --fuzz-dir tests/fuzz log_files`.
+//! Run this target with `cargo fuzz run --fuzz-dir tests/fuzz log_files`.
 
 #![cfg_attr(fuzzing, no_main)]
 

@@ -1,4 +1,4 @@
-//! `cargo fuzz run --fuzz-dir tests/fuzz mapping_rules`.
+//! Run this target with `cargo fuzz run --fuzz-dir tests/fuzz mapping_rules`.
 
 #![cfg_attr(fuzzing, no_main)]
 

@@ -1,4 +1,4 @@
-//! `cargo fuzz run --fuzz-dir tests/fuzz metadata_log`.
+//! Run this target with `cargo fuzz run --fuzz-dir tests/fuzz metadata_log`.
 
 #![cfg_attr(fuzzing, no_main)]
 

@@ -1,4 +1,4 @@
-//! `cargo fuzz run --fuzz-dir tests/fuzz metadata_snapshot`.
+//! Run this target with `cargo fuzz run --fuzz-dir tests/fuzz metadata_snapshot`.
 
 #![cfg_attr(fuzzing, no_main)]
 

@@ -1,4 +1,4 @@
-//! `cargo fuzz run --fuzz-dir tests/fuzz pattern`.
+//! Run this target with `cargo fuzz run --fuzz-dir tests/fuzz pattern`.
 
 #![cfg_attr(fuzzing, no_main)]
 

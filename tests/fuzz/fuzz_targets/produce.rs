@@ -1,4 +1,4 @@
-//! `cargo fuzz run --fuzz-dir tests/fuzz produce`.
+//! Run this target with `cargo fuzz run --fuzz-dir tests/fuzz produce`.
 
 #![cfg_attr(fuzzing, no_main)]
 

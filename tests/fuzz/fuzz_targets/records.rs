@@ -1,4 +1,4 @@
-//! `cargo fuzz run --fuzz-dir tests/fuzz records`.
+//! Run this target with `cargo fuzz run --fuzz-dir tests/fuzz records`.
 
 #![cfg_attr(fuzzing, no_main)]
 

@@ -1,4 +1,4 @@
-//! `cargo fuzz run --fuzz-dir tests/fuzz request`.
+//! Run this target with `cargo fuzz run --fuzz-dir tests/fuzz request`.
 
 #![cfg_attr(fuzzing, no_main)]
 

@@ -1,4 +1,4 @@
-//! `cargo fuzz run --fuzz-dir tests/fuzz response`.
+//! Run this target with `cargo fuzz run --fuzz-dir tests/fuzz response`.
 
 #![cfg_attr(fuzzing, no_main)]
 

@@ -1,4 +1,4 @@
-//! `cargo fuzz run --fuzz-dir tests/fuzz sasl`.
+//! Run this target with `cargo fuzz run --fuzz-dir tests/fuzz sasl`.
 
 #![cfg_attr(fuzzing, no_main)]
 

@@ -1,4 +1,4 @@
-//! `cargo fuzz run --fuzz-dir tests/fuzz server_properties`.
+//! Run this target with `cargo fuzz run --fuzz-dir tests/fuzz server_properties`.
 
 #![cfg_attr(fuzzing, no_main)]
 

@@ -1,4 +1,4 @@
-//! `cargo fuzz run --fuzz-dir tests/fuzz subscription`.
+//! Run this target with `cargo fuzz run --fuzz-dir tests/fuzz subscription`.
 
 #![cfg_attr(fuzzing, no_main)]
 

@@ -1,4 +1,4 @@
-//! `cargo fuzz run --fuzz-dir tests/fuzz token`.
+//! Run this target with `cargo fuzz run --fuzz-dir tests/fuzz token`.
 
 #![cfg_attr(fuzzing, no_main)]
 

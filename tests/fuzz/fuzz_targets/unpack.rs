@@ -1,4 +1,4 @@
-//! `cargo fuzz run --fuzz-dir tests/fuzz unpack`.
+//! Run this target with `cargo fuzz run --fuzz-dir tests/fuzz unpack`.
 
 #![cfg_attr(fuzzing, no_main)]
 

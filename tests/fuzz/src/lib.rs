@@ -1,8 +1,8 @@
-//! What is fuzzed: each function takes any bytes and must return; a panic is a finding.
+//! The fuzz targets. Each function must return for any input, and a panic is a finding.
 //!
-//! The bodies are driven by cargo-fuzz (`fuzz_targets/`, nightly) and, without coverage, by this
-//! crate's own binary, which any compiler builds. Beyond not panicking they check that what was
-//! read and written again reads and writes the same from then on.
+//! cargo-fuzz runs them with coverage (`fuzz_targets/`, nightly). This crate's own binary runs them
+//! without coverage on any compiler. Besides the absence of panics, they check that decoding and
+//! re-encoding is stable.
 
 use bytes::Bytes;
 use millrace::decoders;
@@ -26,10 +26,10 @@ use std::sync::OnceLock;
 
 use ring::digest::{Context, SHA1_FOR_LEGACY_USE_ONLY};
 
-/// A named fuzz body.
+/// A fuzz target's name and function.
 pub type Target = (&'static str, fn(&[u8]));
 
-/// All of them.
+/// All fuzz targets.
 pub const TARGETS: [Target; 25] = [
     ("request", fuzz_request),
     ("response", fuzz_response),
@@ -58,21 +58,21 @@ pub const TARGETS: [Target; 25] = [
     ("handshake", fuzz_handshake),
 ];
 
-/// Every request decoder: the first byte chooses the API, the second the version.
+/// Fuzzes every request decoder. The first byte selects the API, and the second the version.
 pub fn fuzz_request(data: &[u8]) {
     if let Some((entry, version, body)) = choose(data) {
         check(entry.request, version, body);
     }
 }
 
-/// Every response decoder: the first byte chooses the API, the second the version.
+/// Fuzzes every response decoder. The first byte selects the API, and the second the version.
 pub fn fuzz_response(data: &[u8]) {
     if let Some((entry, version, body)) = choose(data) {
         check(entry.response, version, body);
     }
 }
 
-/// The request header, and the body it announces: a whole frame without its length.
+/// Fuzzes a request header and the body that it announces, as a frame without its length.
 pub fn fuzz_header(data: &[u8]) {
     let mut reader = Reader::new(data);
     let Ok(header) = RequestHeader::decode(&mut reader) else {
@@ -86,8 +86,8 @@ pub fn fuzz_header(data: &[u8]) {
     }
 }
 
-/// The view of a Produce request: the second byte chooses the version. The view must accept what
-/// the plain struct accepts, and its ranges must lie within the input.
+/// Fuzzes the Produce request view. The second byte selects the version. The view must accept the
+/// same input as the generated struct, and its ranges must lie within the input.
 pub fn fuzz_produce(data: &[u8]) {
     let Some((version, body)) = data.get(1).zip(data.get(2..)) else {
         return;
@@ -112,8 +112,8 @@ pub fn fuzz_produce(data: &[u8]) {
     assert_eq!(partitions, view.partition_count);
 }
 
-/// The view of a Fetch request: the second byte chooses the version. The view must say what the
-/// plain struct says.
+/// Fuzzes the Fetch request view. The second byte selects the version. The view must agree with the
+/// generated struct.
 pub fn fuzz_fetch(data: &[u8]) {
     let Some((version, body)) = data.get(1).zip(data.get(2..)) else {
         return;
@@ -124,8 +124,8 @@ pub fn fuzz_fetch(data: &[u8]) {
     assert_eq!(plain.ok(), view.ok().map(|view| view.to_plain()));
 }
 
-/// Record batches, walked, and read record by record where they are not packed: what packed ones
-/// unpack to is for `unpack` and `records`, which would hide the rest behind their time.
+/// Fuzzes batch iteration and the records of uncompressed batches. Decompression would dominate the
+/// run time, so `unpack` and `records` cover compressed data.
 pub fn fuzz_batch(data: &[u8]) {
     for view in BatchIter::new(data) {
         assert!(data[view.position..].starts_with(view.bytes));
@@ -142,7 +142,7 @@ pub fn fuzz_batch(data: &[u8]) {
     }
 }
 
-/// A packed body; the first byte chooses the codec.
+/// Fuzzes decompression. The first byte selects the codec.
 pub fn fuzz_unpack(data: &[u8]) {
     const CODECS: [Codec; 4] = [Codec::Gzip, Codec::Snappy, Codec::Lz4, Codec::Zstd];
     if let Some((codec, packed)) = data.split_first() {
@@ -155,7 +155,7 @@ pub fn fuzz_unpack(data: &[u8]) {
     }
 }
 
-/// An unpacked body: the first two bytes are the count of its records.
+/// Fuzzes uncompressed records. The first two bytes are the record count.
 pub fn fuzz_records(data: &[u8]) {
     let Some((count, body)) = data.split_first_chunk::<2>() else { return };
     let count = i32::from(u16::from_be_bytes(*count));
@@ -166,7 +166,7 @@ pub fn fuzz_records(data: &[u8]) {
     }
 }
 
-/// Key and value of a control record: of transactions, of snapshots and the quorum.
+/// Fuzzes the key and value of transaction, snapshot and quorum control records.
 pub fn fuzz_control_record(data: &[u8]) {
     let (key, value) = data.split_at(data.len().min(4));
     let _ = millrace_engine::ControlType::of_key(Some(key));
@@ -174,18 +174,18 @@ pub fn fuzz_control_record(data: &[u8]) {
     let _ = millrace_replication::control::read_snapshot_header(value);
 }
 
-/// A metadata record's value: what is read is written and read alike.
+/// Fuzzes a metadata record's value, and checks that re-encoding is stable.
 pub fn fuzz_metadata_record(data: &[u8]) {
     if let Ok(record) = millrace_replication::Record::decode(data) {
-        // Bytes are compared, not records: a quota that is not a number differs from itself.
+        // Bytes are compared instead of records, because a NaN quota is not equal to itself.
         let written = record.encode(i16::MAX);
         let again = millrace_replication::Record::decode(&written);
         assert_eq!(again.map(|again| again.encode(i16::MAX)), Ok(written));
     }
 }
 
-/// Records of the metadata log, each with its length in 16 bits before it, replayed one after the
-/// other: an image comes of it, or a refusal.
+/// Fuzzes the replay of metadata records, each with a 16-bit length prefix. The result must be an
+/// image or an error.
 pub fn fuzz_metadata_log(data: &[u8]) {
     let mut draft = ImageDraft::new(&Image::empty());
     let (mut rest, mut offset) = (data, 0);
@@ -205,7 +205,7 @@ pub fn fuzz_metadata_log(data: &[u8]) {
     }
 }
 
-/// A snapshot of the metadata: 40 bytes of the file's name, then its content.
+/// Fuzzes a metadata snapshot. The input is a 40-byte file name followed by the content.
 pub fn fuzz_metadata_snapshot(data: &[u8]) {
     let (name, content) = data.split_at(data.len().min(40));
     let name = String::from_utf8_lossy(name);
@@ -213,7 +213,7 @@ pub fn fuzz_metadata_snapshot(data: &[u8]) {
     decoders::metadata_snapshot(&name, &Bytes::from(sealed(content)));
 }
 
-/// A group coordinator's snapshot.
+/// Fuzzes a group coordinator's snapshot.
 pub fn fuzz_group_snapshot(data: &[u8]) {
     decoders::group_snapshot(data);
     let mut sealed = sealed(data);
@@ -224,7 +224,7 @@ pub fn fuzz_group_snapshot(data: &[u8]) {
     decoders::group_snapshot(&sealed);
 }
 
-/// The same bytes with right checksums in their batches, which mutations do not hit.
+/// Returns the data with valid batch checksums, which mutations would almost never produce.
 fn sealed(data: &[u8]) -> Vec<u8> {
     const CRC_AT: usize = 17;
     let mut sealed = data.to_vec();
@@ -235,7 +235,7 @@ fn sealed(data: &[u8]) -> Vec<u8> {
     sealed
 }
 
-/// A record of the offsets topic: the key's length in 16 bits, the key, the value; batches of them.
+/// Fuzzes the offsets topic, both as batches and as one record with a 16-bit key length prefix.
 pub fn fuzz_group_record(data: &[u8]) {
     decoders::offsets_topic(&Bytes::copy_from_slice(data));
     let Some((length, behind)) = data.split_first_chunk::<2>() else { return };
@@ -244,27 +244,28 @@ pub fn fuzz_group_record(data: &[u8]) {
     decoders::group_record(key, (!value.is_empty()).then_some(value));
 }
 
-/// Subscriptions and assignments of consumers in the classic protocol.
+/// Fuzzes the consumer subscriptions and assignments of the classic protocol.
 pub fn fuzz_subscription(data: &[u8]) {
     decoders::subscription(data);
 }
 
-/// Regular expressions of members.
+/// Fuzzes the regular expressions that group members subscribe with.
 pub fn fuzz_pattern(data: &[u8]) {
     decoders::pattern(&String::from_utf8_lossy(data));
 }
 
-/// A `server.properties`.
+/// Fuzzes the parsing of `server.properties`.
 pub fn fuzz_server_properties(data: &[u8]) {
     decoders::server_properties(&String::from_utf8_lossy(data));
 }
 
-/// Requests to the admin port.
+/// Fuzzes HTTP requests to the admin port.
 pub fn fuzz_http(data: &[u8]) {
     decoders::http_head(data);
 }
 
-/// Keystores and truststores of all kinds. The hash of a JKS store is put right: mutations do not hit it.
+/// Fuzzes keystores and truststores of all formats. A JKS store's hash is corrected, because
+/// mutations would almost never produce it.
 pub fn fuzz_keystore(data: &[u8]) {
     const HASH_BYTES: usize = 20;
     let passwords = Passwords { store: Some("changeit"), key: None };
@@ -282,7 +283,7 @@ pub fn fuzz_keystore(data: &[u8]) {
     }
 }
 
-/// Rules from certificates to names: up to a line's end, and the subject behind it.
+/// Fuzzes principal mapping rules. The first line holds the rules, and the rest is the subject.
 pub fn fuzz_mapping_rules(data: &[u8]) {
     let text = String::from_utf8_lossy(data);
     let (rules, subject) = text.split_once('\n').unwrap_or((&text, "CN=a,OU=b"));
@@ -291,14 +292,15 @@ pub fn fuzz_mapping_rules(data: &[u8]) {
     }
 }
 
-/// The string that a login module is configured by.
+/// Fuzzes the JAAS configuration parser.
 pub fn fuzz_jaas(data: &[u8]) {
     for entry in jaas::parse(&String::from_utf8_lossy(data)).unwrap_or_default() {
         assert!(!entry.module.is_empty());
     }
 }
 
-/// What a client says before it has logged in, by each mechanism; behind a line's end its second message.
+/// Fuzzes the client messages of each SASL mechanism. A newline separates the first and second
+/// message.
 pub fn fuzz_sasl(data: &[u8]) {
     let (first, last) = data
         .iter()
@@ -316,7 +318,7 @@ pub fn fuzz_sasl(data: &[u8]) {
     }
 }
 
-/// A provider's keys up to a line's end, and a token behind it.
+/// Fuzzes JWT validation. The first line is the provider's key set, and the rest is the token.
 pub fn fuzz_token(data: &[u8]) {
     let text = String::from_utf8_lossy(data);
     let (keys, token) = text.split_once('\n').unwrap_or(("", &text));
@@ -335,7 +337,7 @@ pub fn fuzz_token(data: &[u8]) {
     }
 }
 
-/// The first bytes of a connection with TLS.
+/// Fuzzes the first bytes of a TLS connection.
 pub fn fuzz_handshake(data: &[u8]) {
     static ACCEPTOR: OnceLock<Acceptor> = OnceLock::new();
     let acceptor = ACCEPTOR.get_or_init(|| {
@@ -350,7 +352,7 @@ pub fn fuzz_handshake(data: &[u8]) {
     let _ = session.take(&mut incoming, &mut |_| panic!("nobody has a key"), &mut out);
 }
 
-/// The small files of a data folder, and the names of its files.
+/// Fuzzes the metadata files of a log directory, and segment file names.
 pub fn fuzz_log_files(data: &[u8]) {
     let _ = millrace_engine::wal::format::decode(&data.to_vec().into());
     let _ = checkpoint_file::read_offsets(data);
@@ -363,10 +365,10 @@ pub fn fuzz_log_files(data: &[u8]) {
     let _ = std::str::from_utf8(data).map(millrace_engine::segment::parse_file_name);
 }
 
-/// The most a batch may unpack to here, bytes.
+/// The maximum decompressed size of a batch during fuzzing, in bytes.
 pub const UNPACKED_BYTES_MAX: usize = 64 * 1024;
 
-/// The API, version and body that `data` chooses.
+/// Returns the API, version and body that `data` selects.
 fn choose(data: &[u8]) -> Option<(&'static Entry, i16, &[u8])> {
     let (api, version, body) = (*data.first()?, *data.get(1)?, data.get(2..)?);
     let entry = &CATALOGUE[usize::from(api) % CATALOGUE.len()];

@@ -1,11 +1,11 @@
-//! Runs the fuzz bodies on mutated seeds for a number of seconds, without coverage.
+//! Runs the fuzz targets on mutated seeds for a given time, without coverage.
 //!
 //! `cargo run --release --manifest-path tests/fuzz/Cargo.toml --bin millrace-fuzz -- SECONDS
 //! [TARGET] [SEED]`
 //!
-//! Seeds are random bodies of every message and version made from the schemas, golden
-//! bytes of a foreign client. Each case is named by its seed and number, which a panic prints with
-//! the input. A case that holds more memory than [`HELD_PER_BYTE`] times its input is a finding.
+//! The seeds are random bodies of every message and version, generated from the schemas, and golden
+//! bytes from another client. A failure prints the case's seed, number and input. A case that uses
+//! more memory than [`HELD_PER_BYTE`] times its input is also a failure.
 
 use millrace_codegen::sample::{Random, Sampler};
 use millrace_engine::{BatchBuilder, BatchSpec, Codec, Header, ShardCheckpoint};
@@ -17,22 +17,22 @@ use std::process::ExitCode;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-/// The most memory a case may hold at once for each byte of its input: the read message (the
-/// widest struct over its least form on the wire, twice for a growing vector) and what is written.
+/// The peak memory allowed per input byte. It covers the decoded message (the largest ratio of
+/// struct size to encoded size, doubled for vector growth) and the encoded output.
 const HELD_PER_BYTE: usize = 160;
-/// And whatever its input, for fixed parts.
+/// The fixed memory allowance for any input.
 const HELD_ALWAYS: usize = 4096;
-/// The same where batches are unpacked: what one may unpack to, and the codecs' tables; LZ4 frames hold
-/// two blocks of up to 4 MiB.
+/// The fixed allowance for decompression: the output limit and the codecs' state. An LZ4 decoder
+/// holds two blocks of up to 4 MiB.
 const HELD_UNPACKING: usize = 4 * UNPACKED_BYTES_MAX + (9 << 20);
-/// The same where a text becomes a machine or a configuration.
+/// The fixed allowance for compiling a regular expression or resolving a configuration.
 const HELD_COMPILING: usize = 8 << 20;
-/// The same for a connection's TLS: its state, and its answer with the certificates.
+/// The fixed allowance for a TLS session's state and its response with the certificates.
 const HELD_SHAKING: usize = 64 << 10;
-/// The longest input a mutation may grow, bytes.
+/// The maximum length in bytes to which a mutation may grow an input.
 const INPUT_BYTES_MAX: usize = 4096;
 
-/// Counts what is held now and what was held at most since the last reset.
+/// An allocator that tracks current usage and the peak since the last reset.
 struct Counting;
 
 static HELD: AtomicUsize = AtomicUsize::new(0);
@@ -41,12 +41,13 @@ static HELD_MAX: AtomicUsize = AtomicUsize::new(0);
 #[global_allocator]
 static ALLOCATOR: Counting = Counting;
 
-// SAFETY: every call is handed to the system's allocator as it came; counting touches no memory.
+// SAFETY: every call is forwarded unchanged to the system allocator, and counting uses only
+// atomics.
 unsafe impl GlobalAlloc for Counting {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         let held = HELD.fetch_add(layout.size(), Ordering::Relaxed) + layout.size();
         HELD_MAX.fetch_max(held, Ordering::Relaxed);
-        // SAFETY: the caller's promises about `layout` are the ones `System` asks for.
+        // SAFETY: the caller's guarantees about `layout` are the ones that `System` requires.
         unsafe { System.alloc(layout) }
     }
 
@@ -128,7 +129,7 @@ fn run((name, body): Target, seeds: &[Vec<u8>], time: Duration, seed: u64) {
     println!("{name}: {cases} cases, at most {ratio_max} bytes held per byte of input");
 }
 
-/// Runs one case and gives the most it held, bytes.
+/// Runs one case and returns its peak memory use in bytes.
 fn measure(name: &str, body: fn(&[u8]), input: &[u8], case: (u64, u64)) -> usize {
     let before = HELD.load(Ordering::Relaxed);
     HELD_MAX.store(before, Ordering::Relaxed);
@@ -136,7 +137,7 @@ fn measure(name: &str, body: fn(&[u8]), input: &[u8], case: (u64, u64)) -> usize
     let held = HELD_MAX.load(Ordering::Relaxed).saturating_sub(before);
     let always = match name {
         "batch" | "unpack" | "group_record" => HELD_UNPACKING,
-        // Every known configuration is resolved; an expression may compile to so much.
+        // Every known setting is resolved, and a regular expression may compile to this size.
         "pattern" | "server_properties" => HELD_COMPILING,
         "handshake" => HELD_SHAKING,
         _ => HELD_ALWAYS,
@@ -166,8 +167,8 @@ fn frame(input: &mut Vec<u8>, random: &mut Random) {
     *input = whole;
 }
 
-/// One change: a byte, a bit, a run removed, repeated or taken from another seed, or a length that
-/// cannot be.
+/// Applies one mutation: it changes a byte or bit, removes, repeats or splices a run, or inserts an
+/// impossible length.
 fn mutate(input: &mut Vec<u8>, seeds: &[Vec<u8>], random: &mut Random) {
     const LENGTHS: [&[u8]; 7] = [
         &[0x7f, 0xff, 0xff, 0xff],
@@ -204,7 +205,7 @@ fn mutate(input: &mut Vec<u8>, seeds: &[Vec<u8>], random: &mut Random) {
     }
 }
 
-/// Bodies behind two bytes that choose API and version, as the targets read them.
+/// Returns message bodies, prefixed with the two bytes that select the API and version.
 fn messages() -> Vec<Vec<u8>> {
     let top = top();
     let schemas = millrace_codegen::load(&top.join("net/schema")).expect("the schemas are here");
@@ -237,7 +238,7 @@ fn chosen(api: usize, version: i16, body: &[u8]) -> Vec<u8> {
     seed
 }
 
-/// Batches of each codec, alone and one behind the other.
+/// Returns batches of each codec, both single and concatenated.
 fn batches() -> Vec<Vec<u8>> {
     let codecs = [Codec::None, Codec::Gzip, Codec::Snappy, Codec::Lz4, Codec::Zstd];
     let mut seeds: Vec<Vec<u8>> = Vec::new();
@@ -255,7 +256,7 @@ fn batches() -> Vec<Vec<u8>> {
     seeds
 }
 
-/// Bodies of batches, packed, behind the byte that chooses the codec.
+/// Returns compressed batch bodies, prefixed with the byte that selects the codec.
 fn packed() -> Vec<Vec<u8>> {
     let plain = plain_records();
     let codecs = [Codec::Gzip, Codec::Snappy, Codec::Lz4, Codec::Zstd];
@@ -271,7 +272,7 @@ fn packed() -> Vec<Vec<u8>> {
     seeds
 }
 
-/// Bodies that are not packed, behind the count of their records.
+/// Returns uncompressed batch bodies, prefixed with their record count.
 fn plain_records() -> Vec<Vec<u8>> {
     let batches = [1_i64, 20].map(|count| {
         let mut builder = BatchBuilder::new(BatchSpec::default());
@@ -289,7 +290,7 @@ fn plain_records() -> Vec<Vec<u8>> {
     batches.iter().map(seed).collect()
 }
 
-/// Records that Kafka wrote, in rows as the target reads them.
+/// Returns metadata records that Kafka wrote, in the length-prefixed form of the target.
 fn metadata_logs() -> Vec<Vec<u8>> {
     let row = |records: &[Vec<u8>]| {
         let mut row = Vec::new();
@@ -305,7 +306,7 @@ fn metadata_logs() -> Vec<Vec<u8>> {
     seeds
 }
 
-/// Snapshots of two images behind a name: the empty one, and one of Kafka's records.
+/// Returns two named snapshots: an empty one, and one of Kafka's records.
 fn metadata_snapshots() -> Vec<Vec<u8>> {
     let mut builder = BatchBuilder::new(BatchSpec::default());
     for record in metadata_records() {
@@ -341,7 +342,7 @@ fn group_records() -> Vec<Vec<u8>> {
     seeds
 }
 
-/// A snapshot of what the records of the offsets topic say; its trailer's checksum is made there.
+/// Returns a group snapshot of the offsets topic records. The target fills in the checksum.
 fn group_snapshots() -> Vec<Vec<u8>> {
     let mut batch = group_records().pop().expect("a batch of all records");
     batch.extend(b"MILLRGRP\0\0\0\x01");
@@ -349,7 +350,7 @@ fn group_snapshots() -> Vec<Vec<u8>> {
     vec![batch]
 }
 
-/// A subscription of version 3, an assignment.
+/// Returns a version 3 subscription and an assignment.
 fn subscriptions() -> Vec<Vec<u8>> {
     let (subscription, assignment) = (
         "000300000001000161000000010900000001000161000000020000000000000002000000070001 72",
@@ -366,7 +367,7 @@ const PROPERTIES: &[&str] = &[
     "# one\n! two\nlog.retention.\\\n  hours : 5\nnum.partitions 3\nmillrace.shards=\\u0031\n",
     "max.connections.per.ip.overrides=127.0.0.1:5,a:6\nadvertised.listeners=A://h:1\n",
 ];
-/// Small ones of each kind.
+/// Small stores of each format.
 const KEYSTORES: [&[u8]; 5] = [
     include_bytes!("../../../net/tls/testdata/keypass.jks"),
     include_bytes!("../../../net/tls/testdata/trust.jks"),
@@ -421,7 +422,7 @@ fn metadata_records() -> Vec<Vec<u8>> {
     text.split_whitespace().filter(hex).map(unhex).collect()
 }
 
-/// Small files of a data folder, written by us or by hand in Kafka's form.
+/// Returns metadata files of a log directory, in Millrace's and Kafka's formats.
 fn log_files() -> Vec<Vec<u8>> {
     let texts = [
         "0\n2\norders 0 5\norders 1 70\n",

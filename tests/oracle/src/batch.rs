@@ -1,21 +1,25 @@
-//! Record batches (magic 2) from a description and back.
+//! Encodes format 2 record batches from a JSON description, and decodes them back.
 //!
 //! A description is a list of objects. Each may set `base_offset`, `leader_epoch`, `magic`,
 //! `attributes`, `base_timestamp`, `max_timestamp`, `producer_id`, `producer_epoch`,
-//! `base_sequence`, `count` (when it shall not match), `last_offset_delta`, `crc` (added to the
-//! right one, to make a wrong one) and either `records` (a list of `[key, value]` or
-//! `{key, value, delta, headers}`; text or null) or `payload` (hex of an already compressed
-//! records section, with `count`), and `cut` (bytes left off the end).
+//! `base_sequence` and `last_offset_delta`, as well as:
+//!
+//! - `records`: a list of `[key, value]` or `{key, value, delta, headers}`, with text or null.
+//! - `payload`: instead of `records`, an already compressed records section in hex. It needs
+//!   `count`.
+//! - `count`: a record count that overrides the real one.
+//! - `crc`: a number that is added to the correct CRC.
+//! - `cut`: the number of bytes to drop from the end.
 
 use anyhow::{Context, Result};
 use serde_json::{Value, json};
 
 use crate::codec::{Input, from_hex, put_uvarint, to_hex};
 
-/// The timestamp that batches carry when a description sets none: 2023-11-14T22:13:20Z, in ms.
+/// The default batch timestamp, 2023-11-14T22:13:20Z, in Unix milliseconds.
 pub const TIMESTAMP: i64 = 1_700_000_000_000;
 
-/// CRC-32C (Castagnoli), bit by bit: slow and plainly right.
+/// Computes CRC-32C (Castagnoli) bit by bit, which is slow but obviously correct.
 pub fn crc32c(bytes: &[u8]) -> u32 {
     let mut crc = !0_u32;
     for byte in bytes {
@@ -27,7 +31,7 @@ pub fn crc32c(bytes: &[u8]) -> u32 {
     !crc
 }
 
-/// The bytes of a list of described batches.
+/// Encodes a list of batch descriptions.
 pub fn encode_all(described: &Value) -> Result<Vec<u8>> {
     let mut out = Vec::new();
     for batch in described.as_array().context("records: not a list")? {
@@ -127,7 +131,7 @@ fn put_record(out: &mut Vec<u8>, record: &Value, index: i64) {
     out.extend_from_slice(&body);
 }
 
-/// The batches in `bytes` as trees; an incomplete last one shows as `{"partial": bytes}`.
+/// Decodes batches into JSON. An incomplete last batch becomes `{"partial": bytes}`.
 pub fn decode_all(bytes: &[u8]) -> Result<Value> {
     let mut batches = Vec::new();
     let mut at = 0;
@@ -177,7 +181,7 @@ fn decode(bytes: &[u8]) -> Result<Value> {
         length if length > 200 => json!(format!("{length} bytes, crc {:08x}", crc32c(payload))),
         _ => json!(to_hex(payload)),
     };
-    // The time until which tombstones are kept is counted from the broker's clock.
+    // The delete horizon depends on the broker's clock.
     let base_timestamp = if has_horizon { json!("<now>") } else { json!(base_timestamp) };
     Ok(json!({
         "base_offset": base_offset, "leader_epoch": leader_epoch, "magic": magic,
@@ -191,8 +195,8 @@ fn decode(bytes: &[u8]) -> Result<Value> {
 /// Attribute bit of a batch whose base timestamp is a delete horizon.
 const HORIZON: i64 = 64;
 
-/// Records as offset delta, key and value: what is left of those whose times are counted from a
-/// horizon.
+/// Decodes records as offset delta, key and value. Timestamps are omitted, because they are
+/// relative to a delete horizon.
 fn plain(payload: &[u8], count: i64) -> Result<Vec<Value>> {
     let mut input = Input { bytes: payload, at: 0 };
     let blob = |input: &mut Input<'_>| -> Result<Value> {

@@ -1,4 +1,5 @@
-//! A Millrace process of one's own: free loopback port, temporary data folder, killed on drop.
+//! Runs a Millrace process on a free loopback port with a temporary data directory, and kills it on
+//! drop.
 
 use std::net::{TcpListener, TcpStream};
 use std::path::{Path, PathBuf};
@@ -10,7 +11,7 @@ use anyhow::{Context, Result, bail};
 /// How long a start may take on a busy machine.
 const START_MAX: Duration = Duration::from_secs(30);
 
-/// The settings with which Kafka was recorded: groups form at once, few internal partitions.
+/// The settings with which Kafka was recorded: no initial rebalance delay, few internal partitions.
 const AS_RECORDED: [&str; 4] =
     ["--set", "group.initial.rebalance.delay.ms=0", "--set", "offsets.topic.num.partitions=4"];
 
@@ -23,9 +24,10 @@ pub struct Broker {
 }
 
 impl Broker {
-    /// Starts `binary` with an empty data folder and waits until it accepts connections.
+    /// Starts `binary` with an empty data directory and waits until it accepts connections.
     ///
-    /// Its standard error goes to `broker.log` in the data folder's parent, shown if it dies.
+    /// Its standard error goes to `broker.log` in the data directory's parent, and is shown if it
+    /// exits.
     pub fn start(binary: &Path, arguments: &[&str]) -> Result<Self> {
         let port = free_port()?;
         let admin = free_port()?;
@@ -66,7 +68,7 @@ impl Broker {
         std::fs::read_to_string(self.directory.join("broker.log")).unwrap_or_default()
     }
 
-    /// True while the process lives.
+    /// Returns whether the process is still running.
     pub fn lives(&mut self) -> bool {
         matches!(self.child.try_wait(), Ok(None))
     }
@@ -80,7 +82,7 @@ impl Drop for Broker {
     }
 }
 
-/// A loopback port that nobody listens on now.
+/// Returns a loopback port that is currently unused.
 fn free_port() -> Result<u16> {
     Ok(TcpListener::bind("127.0.0.1:0")?.local_addr()?.port())
 }

@@ -1,4 +1,4 @@
-//! Every case, in groups. A group is one file here and one file of the corpus.
+//! All test cases, organized in groups. Each group has one file in the corpus.
 
 mod admin;
 mod compaction;
@@ -21,7 +21,7 @@ use serde_json::{Value, json};
 
 use crate::script::Script;
 
-/// All cases in the order in which they are played.
+/// Returns all cases in the order in which they run.
 pub fn all() -> Vec<Script> {
     let mut scripts = Vec::new();
     discovery::cases(&mut scripts);

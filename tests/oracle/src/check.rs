@@ -1,4 +1,4 @@
-//! Recording every case against Kafka, and checking a broker against the recording.
+//! Records every case against Kafka, and checks a broker against the recording.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -13,56 +13,56 @@ use crate::layout::Layouts;
 use crate::mask::{Wanted, masked};
 use crate::script::{Player, Script};
 
-/// What came out for one case.
+/// The result of one case.
 #[derive(Debug)]
 pub enum Outcome {
-    /// Every field equal; so many differences are on the list of allowed ones.
+    /// Every field is equal, apart from the allowed differences.
     Equal {
-        /// Differences covered by `allow.txt`.
+        /// The number of differences that `allow.txt` covers.
         allowed: usize,
     },
-    /// Fields that differ and are not allowed.
+    /// These fields differ and are not allowed to.
     Different(Vec<Found>),
-    /// The recording does not belong to this script: it has to be recorded again.
+    /// The recording does not match the script, so the case must be recorded again.
     Stale(String),
-    /// The script could not be played to its end.
+    /// The script could not run to its end.
     Broken(String),
 }
 
 /// A field that differs from the newest Apache Kafka's.
 #[derive(Debug)]
 pub struct Found {
-    /// The request whose answer it is in.
+    /// The request whose response differs.
     pub request: String,
     /// The field, with both values.
     pub difference: Difference,
-    /// What older versions of Apache Kafka say there, where they say otherwise.
+    /// The values from older Apache Kafka versions, where they differ from the newest.
     pub older: Vec<(String, String)>,
 }
 
-/// The outcome of every case that was played.
+/// The outcome of every case that ran.
 #[derive(Debug, Default)]
 pub struct Report {
     /// Case name and outcome, in order.
     pub cases: Vec<(String, Outcome)>,
-    /// Entries of `allow.txt` that nothing needed, or that name a case that does not need them,
-    /// when every case was played.
+    /// The entries of `allow.txt` that are unused or too broad. It is filled only if every case
+    /// ran.
     pub unused: Vec<String>,
 }
 
 impl Report {
-    /// Cases that are equal or differ as allowed.
+    /// Counts the cases that are equal or differ only as allowed.
     pub fn passed(&self) -> usize {
         self.cases.iter().filter(|(_, outcome)| matches!(outcome, Outcome::Equal { .. })).count()
     }
 
-    /// The other cases.
+    /// Counts the cases that did not pass.
     pub fn failed(&self) -> usize {
         self.cases.len() - self.passed()
     }
 }
 
-/// The folder of the recordings in this repository.
+/// Returns the directory of the recordings in this repository.
 pub fn corpus_directory() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("corpus")
 }
@@ -77,8 +77,8 @@ pub fn chosen(filter: &str) -> Vec<Script> {
     cases::all().into_iter().filter(|script| script.name.contains(filter)).collect()
 }
 
-/// What Millrace does not serve yet (`pending.txt`). It is recorded, and left out of a check of
-/// everything; naming a case plays all of it.
+/// The cases and APIs that Millrace does not support yet (`pending.txt`). They are recorded, but a
+/// full check skips them. Naming a case runs all of it.
 struct Pending {
     cases: Vec<&'static str>,
     apis: Vec<&'static str>,
@@ -105,14 +105,14 @@ impl Pending {
     }
 }
 
-/// A text that tells this run's topics from those of earlier runs.
+/// Returns a name that distinguishes this run's topics from those of earlier runs.
 fn run_name() -> String {
     let now =
         SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).map_or(0, |time| time.as_millis());
     format!("run{:010x}", now & 0xff_ffff_ffff)
 }
 
-/// Plays `script` and masks its replies.
+/// Runs `script` and masks its replies.
 fn play(player: &mut Player<'_>, script: &Script) -> Result<Recorded> {
     let exchanges = player.play(script)?;
     let wanted = Wanted {
@@ -129,9 +129,10 @@ fn play(player: &mut Player<'_>, script: &Script) -> Result<Recorded> {
         .collect())
 }
 
-/// Plays the chosen cases against the newest Apache Kafka at `bootstrap` and stores the answers.
-/// Cases that no longer exist leave the recording when everything is recorded (`filter` empty).
-/// What older versions said otherwise stays where the answer does.
+/// Runs the selected cases against the newest Apache Kafka at `bootstrap` and stores the responses.
+///
+/// With an empty `filter`, cases that no longer exist are removed from the recording. The
+/// differences of older versions are kept for responses that did not change.
 pub fn record(bootstrap: &str, filter: &str) -> Result<usize> {
     let layouts = Layouts::built_in()?;
     let directory = corpus_directory();
@@ -160,12 +161,12 @@ pub fn record(bootstrap: &str, filter: &str) -> Result<usize> {
     Ok(recorded)
 }
 
-/// How often a case is played against an older Apache Kafka: what one run answers otherwise and
-/// the next does not is of the run, not of the version.
+/// The number of runs of each case against an older Apache Kafka. A difference that appears in only
+/// some runs is noise, not a version difference.
 const OLDER_RUNS: usize = 3;
 
-/// Plays the chosen cases against Apache Kafka `version`, an older one, at `bootstrap` and stores in
-/// which fields it answers otherwise than the newest.
+/// Runs the selected cases against the older Apache Kafka `version` at `bootstrap`, and stores the
+/// fields in which it differs from the newest.
 pub fn record_older(version: &str, bootstrap: &str, filter: &str) -> Result<usize> {
     let layouts = Layouts::built_in()?;
     let directory = corpus_directory();
@@ -176,10 +177,10 @@ pub fn record_older(version: &str, bootstrap: &str, filter: &str) -> Result<usiz
         let newest = newest.with_context(|| format!("{} was never recorded", script.name))?;
         let mut fewest: Option<Vec<Vec<Difference>>> = None;
         for _ in 0..OLDER_RUNS {
-            // Names of its own for each run: groups outlive their case.
+            // Each run needs its own names, because groups outlive their case.
             let mut player = Player::new(&layouts, bootstrap, &run_name());
             let Ok(older) = play(&mut player, script) else {
-                // Its topic has a configuration that this version does not know, for example.
+                // For example, the case's topic may use a setting that this version lacks.
                 let mut found = vec![Vec::new(); newest.len()];
                 found[0].push(Difference::new("the case", "can be played", "cannot be played"));
                 fewest = Some(found);
@@ -205,7 +206,7 @@ pub fn record_older(version: &str, bootstrap: &str, filter: &str) -> Result<usiz
     Ok(recorded)
 }
 
-/// The fields in which each of the answers differs, or none when they answer other requests.
+/// Returns the differing fields of each response, or `None` if the requests do not match.
 fn otherwise(newest: &Recorded, older: &Recorded) -> Option<Vec<Vec<Difference>>> {
     let same = newest.iter().map(|response| &response.request);
     let same = same.eq(older.iter().map(|response| &response.request));
@@ -213,7 +214,7 @@ fn otherwise(newest: &Recorded, older: &Recorded) -> Option<Vec<Vec<Difference>>
     same.then(|| pairs.map(|(new, old)| compare::differences(&new.reply, &old.reply)).collect())
 }
 
-/// Plays the chosen cases against the broker at `bootstrap` and compares with the recording.
+/// Runs the selected cases against the broker at `bootstrap` and compares with the recording.
 pub fn check(
     bootstrap: &str,
     filter: &str,
@@ -246,7 +247,7 @@ pub fn check(
     Ok(report)
 }
 
-/// What is said of an entry that is wider than what differs.
+/// Describes the allow-list entries that are broader than the actual differences.
 fn unused(
     allow: &[Allowed],
     used: &[BTreeSet<String>],

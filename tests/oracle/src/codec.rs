@@ -1,9 +1,9 @@
-//! Encodes and decodes any message from its field table, to and from a JSON tree.
+//! Converts any message between its wire format and JSON, using its field table.
 //!
-//! Integers and booleans are themselves, uuids are 32 hex digits, byte blobs are hex text; record
-//! blobs are written from a description (see `batch.rs`) or hex text and read as a list of batches.
-//! A field that a request leaves out takes its default; a name that the version does not have is an
-//! error, so that a case cannot test less than it says.
+//! Integers and booleans map directly, UUIDs are 32 hex digits, and bytes are hex. Records are
+//! encoded from a description (see `batch.rs`) or from hex, and decoded as a list of batches. An
+//! omitted field takes its default. A field that the version lacks is an error, so that a case
+//! cannot silently test less than it appears to.
 
 use anyhow::{Context, Result, bail, ensure};
 use serde_json::{Map, Value, json};
@@ -11,13 +11,13 @@ use serde_json::{Map, Value, json};
 use crate::batch;
 use crate::layout::{Field, Kind, Message};
 
-/// Text form of bytes.
+/// Encodes bytes as lower-case hex.
 pub fn to_hex(bytes: &[u8]) -> String {
     let digit = |value: u8| char::from(b"0123456789abcdef"[usize::from(value)]);
     bytes.iter().flat_map(|byte| [digit(byte >> 4), digit(byte & 15)]).collect()
 }
 
-/// Bytes of a text form.
+/// Decodes hex text into bytes.
 pub fn from_hex(text: &str) -> Result<Vec<u8>> {
     ensure!(text.len().is_multiple_of(2), "odd hex length: {text}");
     (0..text.len())
@@ -29,7 +29,7 @@ pub fn from_hex(text: &str) -> Result<Vec<u8>> {
         .collect()
 }
 
-/// The body of a message of `version` from `value`.
+/// Encodes `value` as a message body in `version`.
 pub fn encode(message: &Message, version: i16, value: &Value) -> Result<Vec<u8>> {
     let mut out = Vec::new();
     let flexible = message.flexible.holds(version);
@@ -37,7 +37,7 @@ pub fn encode(message: &Message, version: i16, value: &Value) -> Result<Vec<u8>>
     Ok(out)
 }
 
-/// The tree of a message's body. Bytes left over are an error.
+/// Decodes a message body into JSON. Trailing bytes are an error.
 pub fn decode(message: &Message, version: i16, bytes: &[u8]) -> Result<Value> {
     let mut input = Input { bytes, at: 0 };
     let flexible = message.flexible.holds(version);
@@ -204,11 +204,11 @@ fn put_value(
     Ok(())
 }
 
-/// Reads front to back; every read is checked against what is left.
+/// A sequential reader that checks every read against the remaining input.
 pub struct Input<'a> {
-    /// What is read.
+    /// The complete input.
     pub bytes: &'a [u8],
-    /// The next byte.
+    /// The position of the next byte.
     pub at: usize,
 }
 

@@ -1,4 +1,4 @@
-//! Comparison of two trees field by field, and the list of differences that have a reason.
+//! Compares two JSON trees field by field, and applies the list of allowed differences.
 
 use anyhow::{Result, bail, ensure};
 use serde_json::Value;
@@ -6,11 +6,11 @@ use serde_json::Value;
 /// One field that differs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Difference {
-    /// Where, for example `Topics.0.ErrorCode`.
+    /// The path of the field, for example `Topics.0.ErrorCode`.
     pub path: String,
-    /// What Kafka answered; `absent` if the field is not there.
+    /// Kafka's value, or `absent` if the field is missing.
     pub kafka: String,
-    /// What the broker under test answered.
+    /// The value from the broker under test.
     pub other: String,
 }
 
@@ -72,7 +72,7 @@ fn walk(path: &str, kafka: Option<&Value>, other: Option<&Value>, found: &mut Ve
     }
 }
 
-/// The field by which entries of both lists can be told apart, if there is one.
+/// Returns a field that uniquely identifies the entries of both lists, if there is one.
 fn key_of(left: &[Value], right: &[Value]) -> Option<&'static str> {
     ["ApiKey", "Name", "ResourceName", "PartitionIndex", "Index"].into_iter().find(|key| {
         [left, right].iter().all(|list| {
@@ -95,24 +95,24 @@ fn shown(value: Option<&Value>) -> String {
     }
 }
 
-/// A difference that is meant: where it is, what each side says there, and why.
+/// An intentional difference: its location, both values and the reason.
 #[derive(Clone, Debug)]
 pub struct Allowed {
     case: String,
     path: String,
     kafka: String,
     other: String,
-    /// Why; the same is said in `docs/PROTOCOL.md`.
+    /// The reason, which `docs/PROTOCOL.md` also states.
     pub reason: String,
 }
 
 impl Allowed {
-    /// Whether it speaks of this case.
+    /// Returns whether the entry applies to this case.
     pub fn names_case(&self, case: &str) -> bool {
         matches(&self.case, case)
     }
 
-    /// Whether its cases are all of a group, whatever differs in each of them.
+    /// Returns whether the entry applies to every case of a group.
     pub fn is_of_a_whole_group(&self) -> bool {
         self.case.strip_suffix("/*").is_some_and(|group| !group.contains(['*', '#']))
     }
@@ -156,7 +156,7 @@ pub fn allow_list(text: &str) -> Result<Vec<Allowed>> {
     Ok(list)
 }
 
-/// The entry of the list that covers this difference. Its position is what is used up.
+/// Returns the index of the entry that covers this difference, if any.
 pub fn allowed(list: &[Allowed], case: &str, difference: &Difference) -> Option<usize> {
     list.iter().position(|entry| entry.covers(case, difference))
 }

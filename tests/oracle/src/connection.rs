@@ -1,4 +1,4 @@
-//! One connection to a broker: framed requests out, framed replies in, with time-outs.
+//! A blocking connection to a broker that sends and receives frames, with timeouts.
 
 use std::io::{ErrorKind, Read as _, Write as _};
 use std::net::TcpStream;
@@ -14,13 +14,13 @@ const REPLY_MAX: Duration = Duration::from_secs(15);
 /// The largest reply that is read.
 const REPLY_BYTES_MAX: usize = 64 << 20;
 
-/// What came back.
+/// The result of waiting for a reply.
 pub enum Reply {
     /// A frame's payload: response header and body.
     Frame(Vec<u8>),
     /// The broker closed the connection.
     Closed,
-    /// Nothing within the time-out.
+    /// No reply arrived within the timeout.
     Silence,
 }
 
@@ -39,7 +39,7 @@ impl Connection {
         Ok(Self { stream })
     }
 
-    /// Writes bytes as they are. A connection that is closed by now shows at the next read.
+    /// Writes raw bytes. If the connection is closed, the next read reports it.
     pub fn send(&mut self, bytes: &[u8]) {
         let _ = self.stream.write_all(bytes);
     }
@@ -71,7 +71,7 @@ impl Connection {
     }
 }
 
-/// The client id of whatever does not say another one.
+/// The default client ID.
 pub const CLIENT: &str = "oracle";
 
 /// A whole request frame: length, header with the id of `client`, and `body`.

@@ -1,4 +1,4 @@
-//! The recorded answers: one text file per group of cases.
+//! The recorded responses, with one text file per group of cases.
 //!
 //! ```text
 //! == deletegroups/v3
@@ -7,8 +7,8 @@
 //! ~ 4.3.1 | Results.0.ErrorMessage | null > absent
 //! ```
 //!
-//! The answer is that of [`NEWEST`]. An older Apache Kafka has a line for each field in which it
-//! answers otherwise, and none where it answers the same.
+//! Each response is that of [`NEWEST`]. An older Apache Kafka version has one line for each field
+//! in which it differs.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -19,7 +19,7 @@ use serde_json::Value;
 
 use crate::compare::Difference;
 
-/// The Apache Kafka whose answers are kept whole, and with which brokers are compared.
+/// The Apache Kafka version whose complete responses are stored and compared against.
 pub const NEWEST: &str = "4.4.0";
 
 /// A request and its masked reply.
@@ -27,24 +27,24 @@ pub const NEWEST: &str = "4.4.0";
 pub struct Response {
     /// API, version and fields as sent.
     pub request: String,
-    /// What came back.
+    /// The decoded and masked reply.
     pub reply: Value,
-    /// What older versions of Apache Kafka say otherwise: version and field.
+    /// The fields in which older Apache Kafka versions differ, each with its version.
     pub older: Vec<(String, Difference)>,
 }
 
-/// What one case was answered, in the order of the script.
+/// The responses of one case, in script order.
 pub type Recorded = Vec<Response>;
 
-/// Cases by name.
+/// The recordings of all cases.
 #[derive(Clone, Debug, Default)]
 pub struct Corpus {
-    /// The recordings.
+    /// The recordings, by case name.
     pub cases: BTreeMap<String, Recorded>,
 }
 
 impl Corpus {
-    /// Reads every `*.txt` of `directory`; a folder that does not exist is an empty corpus.
+    /// Reads every `*.txt` file in `directory`. A missing directory is an empty corpus.
     pub fn load(directory: &Path) -> Result<Self> {
         let mut corpus = Self::default();
         if !directory.exists() {

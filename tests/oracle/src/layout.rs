@@ -1,6 +1,6 @@
-//! Field tables of Kafka's messages, per API and direction, and the text form they are kept in.
+//! The field tables of Kafka's requests and responses, and their text format.
 //!
-//! One message is a head line and one line per field, nested by two blanks per level:
+//! Each message has a header line and one line per field, indented by two spaces per level:
 //!
 //! ```text
 //! Produce request key=0 valid=3-13 flexible=9+
@@ -19,7 +19,7 @@ use anyhow::{Context, Result, bail};
 pub struct Versions {
     /// First version.
     pub min: i16,
-    /// Last version; `i16::MAX` stands for "and all later ones".
+    /// The last version. `i16::MAX` means that the range is open.
     pub max: i16,
 }
 
@@ -66,7 +66,7 @@ impl std::fmt::Display for Versions {
 pub enum Kind {
     /// One byte, 0 or 1.
     Bool,
-    /// A big-endian integer of so many bytes; the flag tells whether it is signed.
+    /// A big-endian integer, with its width in bytes and whether it is signed.
     Int(u8, bool),
     /// 64-bit IEEE float.
     Float64,
@@ -76,7 +76,7 @@ pub enum Kind {
     Bytes,
     /// A byte blob that holds record batches.
     Records,
-    /// 16 bytes.
+    /// A 16-byte UUID.
     Uuid,
     /// Nested fields.
     Struct,
@@ -130,7 +130,7 @@ impl std::fmt::Display for Kind {
 pub struct Field {
     /// Kafka's name, as in its message descriptions.
     pub name: String,
-    /// Its type.
+    /// The field's type.
     pub kind: Kind,
     /// The versions that have it.
     pub versions: Versions,
@@ -138,13 +138,13 @@ pub struct Field {
     pub nullable: Versions,
     /// Its tag and the versions in which it is tagged.
     pub tag: Option<(u32, Versions)>,
-    /// The value when it is left out, in text form; `null` is null.
+    /// The default value as text, where `null` means null.
     pub default: Option<String>,
     /// The nested fields of a struct or of an array of structs.
     pub fields: Vec<Field>,
 }
 
-/// One direction of one API.
+/// The request or the response of one API.
 #[derive(Clone, Debug)]
 pub struct Message {
     /// The API's number.

@@ -1,13 +1,14 @@
-//! Apache Kafka as oracle: scripted requests, recorded answers, comparison field by field.
+//! Uses Apache Kafka as a test oracle: it sends scripted requests, records the responses and
+//! compares them field by field.
 //!
-//! A *case* is a script of requests over one connection and topics of its own. `record` plays
-//! every case against Apache Kafka and writes the answers down (`corpus/*.txt`); `check` plays the
-//! same cases against any broker and compares. Messages are encoded and decoded from `layouts.txt`,
-//! field tables taken from the message descriptions that Kafka's client jar carries, so nothing of
-//! Millrace's own codec is on this side.
+//! A *case* is a script of requests with its own connection and topics. `record` runs every case
+//! against Apache Kafka and stores the responses in `corpus/*.txt`. `check` runs the same cases
+//! against any broker and compares. Messages are encoded and decoded with the field tables in
+//! `layouts.txt`, which come from Kafka's client jar, so the oracle shares no code with Millrace's
+//! codec.
 //!
-//! What may differ from run to run (ids, times, ports, message texts) is masked by the explicit
-//! rules of `mask.rs`; what differs for a reason is in `allow.txt` with that reason.
+//! The rules in `mask.rs` hide values that vary between runs, such as IDs, times, ports and message
+//! texts. `allow.txt` lists the intentional differences and their reasons.
 
 #![forbid(unsafe_code)]
 #![allow(

@@ -1,4 +1,4 @@
-//! `millrace-oracle`: import the field tables, record Kafka's answers, check a broker.
+//! `millrace-oracle` imports the field tables, records Kafka's responses, and checks a broker.
 
 #![forbid(unsafe_code)]
 

@@ -1,25 +1,26 @@
-//! What may differ between two right answers, as explicit rules on field names.
+//! Masks the values that may differ between two correct responses, using rules on field names.
 
 use serde_json::{Value, json};
 
 enum Rule {
-    /// Any value.
+    /// The value is ignored.
     Hide,
-    /// Null or not null.
+    /// Only whether the value is null is compared.
     Presence,
-    /// Zero and negative values as they are, any positive one alike.
+    /// Zero and negative values are compared exactly, and all positive values are equal.
     Sign,
-    /// Negative values as they are, any other alike.
+    /// Negative values are compared exactly, and all others are equal.
     NotNegative,
-    /// Times after the ones that the cases write, in ms: the broker's clock.
+    /// Timestamps later than those that the cases write come from the broker's clock, and are
+    /// equal.
     Clock,
-    /// Empty or not.
+    /// Only whether the text is empty is compared.
     Text,
-    /// The zero uuid or any other.
+    /// Only whether the UUID is zero is compared.
     Uuid,
 }
 
-/// The time that a client has to wait.
+/// The name of the throttle time field.
 const WAIT: &str = "ThrottleTimeMs";
 
 /// The attributes of a batch that ends a transaction.
@@ -28,7 +29,7 @@ const MARKER: i64 = 0x30;
 /// Field name, API (`*`: any) and rule. Every other field is compared exactly.
 const RULES: &[(&str, &str, Rule)] = &[
     (WAIT, "*", Rule::Hide),
-    // Where the broker listens is a matter of the run.
+    // The broker's address differs between runs.
     ("Host", "*", Rule::Hide),
     ("Port", "*", Rule::Hide),
     ("ClusterId", "*", Rule::Text),
@@ -49,7 +50,7 @@ const RULES: &[(&str, &str, Rule)] = &[
     ("LastFetchTimestamp", "DescribeQuorum", Rule::Sign),
     ("LastCaughtUpTimestamp", "DescribeQuorum", Rule::Sign),
     ("ReplicaDirectoryId", "DescribeQuorum", Rule::Uuid),
-    // Ids that a coordinator makes up.
+    // The coordinator generates these IDs.
     ("MemberId", "*", Rule::Text),
     ("Leader", "JoinGroup", Rule::Text),
     ("FinalizedFeaturesEpoch", "ApiVersions", Rule::Sign),
@@ -86,10 +87,10 @@ const UNORDERED: &[(&str, &str)] = &[
     ("Values", "DescribeClientQuotas"),
 ];
 
-/// Fields that name a topic, for answers cut down to the case's own.
+/// The fields that name a topic, used to filter responses to the case's own topics.
 const NAMES: &[&str] = &["Name", "TopicName", "Topic", "GroupId", "ResourceName"];
 
-/// Broker configs that the run itself sets: where it listens and stores, how small it is.
+/// The broker settings that depend on the run, such as addresses, directories and sizes.
 const OF_THE_RUN: &[&str] = &[
     "advertised.listeners",
     "broker.id",
@@ -112,18 +113,18 @@ const OF_THE_RUN: &[&str] = &[
     "transaction.state.log.replication.factor",
 ];
 
-/// How a case wants its answers masked.
+/// A case's options for masking its responses.
 #[derive(Clone, Copy, Debug)]
 pub struct Wanted<'a> {
-    /// What is put back to `%T`.
+    /// The topic prefix of the run, which is replaced by `%T`.
     pub prefix: &'a str,
-    /// Entries of other cases' topics are taken out.
+    /// Whether to remove the entries of other cases' topics.
     pub only_own: bool,
-    /// Whether there is a time to wait stays to be seen.
+    /// Whether to keep the fact that a response has a throttle time.
     pub reports_waits: bool,
 }
 
-/// `reply` of `api` with the rules applied.
+/// Returns `reply` with the masking rules for `api` applied.
 pub fn masked(api: &str, reply: &Value, wanted: Wanted<'_>) -> Value {
     let mut value = reply.clone();
     mask(api, &mut value, wanted);
@@ -135,7 +136,7 @@ fn mask(api: &str, value: &mut Value, wanted: Wanted<'_>) {
     match value {
         Value::String(text) if text.contains(prefix) => *text = text.replace(prefix, "%T"),
         Value::String(text) if text.contains(&in_hex(prefix)) => {
-            // A name within opaque bytes, with its length before it.
+            // The name is embedded in opaque bytes, after its length.
             let parts: Vec<&str> = text.split(&in_hex(prefix)).collect();
             let last = parts.len() - 1;
             let cut = |(at, part): (usize, &&str)| {
@@ -153,7 +154,7 @@ fn mask(api: &str, value: &mut Value, wanted: Wanted<'_>) {
         Value::Object(object) => {
             let of_the_run = api == "DescribeConfigs"
                 && OF_THE_RUN.iter().any(|name| object.get("Name") == Some(&json!(name)));
-            // The end of a transaction, which the broker writes.
+            // The broker writes transaction markers, so their timestamps come from its clock.
             let is_marker = object.get("attributes").and_then(Value::as_i64) == Some(MARKER);
             for (name, item) in object.iter_mut() {
                 if is_marker && name.ends_with("_timestamp") {
@@ -175,7 +176,8 @@ fn mask(api: &str, value: &mut Value, wanted: Wanted<'_>) {
                 mask(api, item, wanted);
                 let Value::Array(list) = item else { continue };
                 if name == "Records" {
-                    // Kafka cuts the last batch at the limit; clients drop what is not whole.
+                    // Kafka truncates the last batch at the size limit, and clients drop partial
+                    // batches.
                     list.retain(|batch| batch.get("partial").is_none());
                 }
                 if only_own && list.iter().any(is_own) {
@@ -200,7 +202,7 @@ fn is_own(entry: &Value) -> bool {
     NAMES.iter().any(|name| entry[*name].as_str().is_some_and(|text| text.contains("%T")))
 }
 
-/// Whether a name begins as `check::run_name` makes them.
+/// Returns whether an entry's name has the prefix format of `check::run_name`.
 fn is_of_another_case(entry: &Value) -> bool {
     let digits = |text: &str| text.bytes().take_while(u8::is_ascii_hexdigit).count();
     let is_prefix = |text: &str| text.strip_prefix("run").is_some_and(|rest| digits(rest) == 10);

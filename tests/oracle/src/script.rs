@@ -1,9 +1,9 @@
 //! Cases as scripts of steps, and the player that runs them against a broker.
 //!
-//! In every text of a request, `%T` stands for the prefix of the topics of this case and this run;
-//! in answers the prefix is put back to `%T`, so recordings do not depend on the run. A text
-//! `$name` is replaced by what an earlier step captured under that name. In the hex digits of
-//! opaque bytes, `$hex16:NAME$` is a name with its length.
+//! In requests, `%T` stands for the topic prefix of this case and run. In responses the prefix is
+//! replaced by `%T`, so recordings do not depend on the run. `$name` is replaced by the value that
+//! an earlier step captured under that name. Within hex data, `$hex16:NAME$` is a name with its
+//! 16-bit length.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -23,7 +23,7 @@ const UNTIL_MAX: Duration = Duration::from_secs(20);
 pub enum Until {
     /// The reply holds this value at this JSON pointer.
     Is(String, Value),
-    /// It no longer does.
+    /// The reply no longer holds this value at this JSON pointer.
     IsNot(String, Value),
 }
 
@@ -47,11 +47,11 @@ pub struct Call {
     pub body: Value,
     /// Variables set from the reply: name and JSON pointer.
     pub captures: Vec<(String, String)>,
-    /// Set-up: the reply is used, not recorded.
+    /// Whether this is a setup request, whose reply is used but not recorded.
     pub quiet: bool,
-    /// Repeat until the reply is so.
+    /// A condition on the reply. The request is repeated until it holds.
     pub until: Option<Until>,
-    /// Who sends it, by client id; none is [`CLIENT`].
+    /// The client ID to send, or `None` for [`CLIENT`].
     pub client: Option<String>,
     /// False for a produce with acks=0, which has no reply.
     pub replies: bool,
@@ -64,16 +64,16 @@ pub enum Step {
     Call(Call),
     /// Requests sent in one write, replies read afterwards.
     Pipeline(Vec<Call>),
-    /// Bytes sent as they are; one reply or the end is recorded, decoded as this API's version 0
-    /// if one is named.
+    /// Sends raw bytes and records one reply or the disconnect. If an API is named, the reply is
+    /// decoded as its version 0.
     Raw(Vec<u8>, Option<(String, i16)>),
     /// A request sent over another connection, by number; its reply is taken later.
     Send(usize, Call),
     /// The reply to what was sent over that connection.
     Receive(usize),
-    /// A new connection.
+    /// Replaces the connection with a new one.
     Reconnect,
-    /// Nothing for this long, so that the broker's clock moves on.
+    /// Waits for this long, so that the broker's clock advances.
     Pause(Duration),
 }
 
@@ -81,13 +81,13 @@ pub enum Step {
 #[must_use]
 #[derive(Clone, Debug)]
 pub struct Script {
-    /// `group/name`; the group is the corpus file.
+    /// The name, as `group/name`. The group selects the corpus file.
     pub name: String,
-    /// What is played.
+    /// The steps to run, in order.
     pub steps: Vec<Step>,
-    /// Answers that list every topic of the broker are cut down to this case's topics.
+    /// Whether responses that list all topics are filtered to this case's topics.
     pub only_own: bool,
-    /// Whether a client has to wait is recorded, too.
+    /// Whether the presence of a throttle time is recorded.
     pub reports_waits: bool,
     topics: Vec<String>,
 }
@@ -104,13 +104,13 @@ impl Script {
         }
     }
 
-    /// Cuts answers down to the case's own topics.
+    /// Filters responses to the case's own topics.
     pub fn only_own(mut self) -> Self {
         self.only_own = true;
         self
     }
 
-    /// Records whether there is a time to wait in an answer; how long it is belongs to the run.
+    /// Records whether a response has a throttle time, but not its length, which varies.
     pub fn reports_waits(mut self) -> Self {
         self.reports_waits = true;
         self
@@ -122,7 +122,7 @@ impl Script {
         self
     }
 
-    /// A request of set-up: not recorded.
+    /// Adds a setup request, which is not recorded.
     pub fn quiet(mut self, api: &str, version: i16, body: Value) -> Self {
         let mut step = call(api, version, body);
         step.quiet = true;
@@ -162,7 +162,7 @@ impl Script {
         self
     }
 
-    /// The last request comes from the client `id`.
+    /// Makes the last request use the client ID `id`.
     pub fn by(mut self, id: &str) -> Self {
         if let Some(Step::Call(call)) = self.steps.last_mut() {
             call.client = Some(id.to_owned());
@@ -213,7 +213,7 @@ impl Script {
         self
     }
 
-    /// Any step.
+    /// Adds an arbitrary step.
     pub fn step(mut self, step: Step) -> Self {
         self.steps.push(step);
         self
@@ -260,13 +260,13 @@ impl Script {
         script
     }
 
-    /// A topic that the script makes by itself and that is deleted when it ends.
+    /// Registers a topic that the script creates itself, so that it is deleted at the end.
     pub fn owns(mut self, suffix: &str) -> Self {
         self.topics.push(format!("%T-{suffix}"));
         self
     }
 
-    /// The calls that take the case's topics away again.
+    /// Returns the request that deletes the case's topics, if it has any.
     pub fn teardown(&self) -> Option<Call> {
         if self.topics.is_empty() {
             return None;
@@ -297,13 +297,13 @@ pub fn call(api: &str, version: i16, body: Value) -> Call {
 pub struct Exchange {
     /// What was sent: API, version and fields before substitution.
     pub request: String,
-    /// API and version, for the mask's rules.
+    /// The API name, which selects the masking rules.
     pub api: String,
     /// The reply as a tree, not masked yet; `{"closed": true}` and the like when there is none.
     pub reply: Value,
 }
 
-/// Plays scripts against one broker.
+/// Runs scripts against one broker.
 pub struct Player<'a> {
     layouts: &'a Layouts,
     bootstrap: String,
@@ -316,7 +316,7 @@ pub struct Player<'a> {
 }
 
 impl<'a> Player<'a> {
-    /// A player against `bootstrap`; `run` is text that no other run on that broker has used.
+    /// Creates a player for `bootstrap`. `run` must be unique among the runs on that broker.
     pub fn new(layouts: &'a Layouts, bootstrap: &str, run: &str) -> Self {
         Self {
             layouts,
@@ -330,7 +330,7 @@ impl<'a> Player<'a> {
         }
     }
 
-    /// Plays `script` and returns its recorded exchanges.
+    /// Runs `script` and returns its recorded exchanges.
     pub fn play(&mut self, script: &Script) -> Result<Vec<Exchange>> {
         self.connection = None;
         self.others.clear();
@@ -343,7 +343,7 @@ impl<'a> Player<'a> {
         outcome.with_context(|| script.name.clone())
     }
 
-    /// The topics' prefix of the script played last.
+    /// Returns the topic prefix of the last script that ran.
     pub fn prefix(&self) -> &str {
         &self.prefix
     }
@@ -482,7 +482,7 @@ impl<'a> Player<'a> {
         })
     }
 
-    /// An answer with the ids of producers that were captured as `pid…` under these names.
+    /// Replaces producer IDs in a reply by the `pid…` variables that captured them.
     fn with_producers(&self, reply: Value) -> Value {
         let name_of = |id: &Value| {
             let mut ids = self.variables.iter().filter(|(name, _)| name.starts_with("pid"));

@@ -1,6 +1,6 @@
 //! The simulated file system.
 //!
-//! See [`Disk`] for the model. It knows nothing of time: the world decides when a step happens.
+//! [`Disk`] describes the model. It has no notion of time, because the world schedules each step.
 
 mod file;
 mod tree;
@@ -14,27 +14,25 @@ use crate::Rng;
 pub(crate) use tree::Handle;
 use tree::{Ino, Node, Tree};
 
-/// A file system of one machine, modelled on ext4 with ordered data, as strict as POSIX where ext4
-/// is kinder.
+/// One machine's file system, modelled on ext4 in ordered mode, but as strict as POSIX where ext4
+/// guarantees more.
 ///
-/// - **Page cache.** Reads see every write at once, whoever wrote. Killing the process loses nothing
-///   of it.
-/// - **Power loss, data.** What was written since the last `Sync` of the file survives per page and
-///   sector: each page holds the state of some moment since that sync, or tears between two moments
-///   at a sector (512 bytes). Pages may be lost below pages that survive; they then read as zeros.
-/// - **Power loss, length.** The length is that of some moment since the last sync, no matter which
-///   pages survived. Durable bytes that were cut off durably never come back.
-/// - **Power loss, names.** Creations, renames and removals form one journal; a prefix of it
-///   survives. `SyncDir` makes durable everything up to the last change in that folder. `Sync` of a
-///   file does *not* make its name durable, although ext4 usually would. Removing a folder is one
-///   entry per file in it. A name may survive without any of the file's bytes.
-/// - **Failed sync.** Some dirty pages reached the disk, all count as clean afterwards, so a later
-///   sync that succeeds proves nothing. Only that the file was cut is not forgotten: that is the
-///   journal's.
-/// - **Full disk.** A write puts down what fits and fails with `NoSpace`, and so does a rename to
-///   a longer name. Space is free again when a file has neither a name nor an open descriptor.
+/// - **Page cache.** Reads see every write immediately. Killing the process loses nothing.
+/// - **Power loss, data.** Each page written since the file's last `Sync` holds its state from some
+///   moment since then, or is torn between two moments at a 512-byte sector. A page may be lost
+///   while later ones survive, and then reads as zeros.
+/// - **Power loss, length.** The length is from some moment since the last sync, independently of
+///   the pages. Data that was durably truncated never returns.
+/// - **Power loss, names.** Creations, renames and removals form one journal, of which a prefix
+///   survives. `SyncDir` commits it up to the last change in that directory. A file's `Sync` does
+///   *not* make its name durable, although ext4 usually would. Removing a directory takes one entry
+///   per file. A name may survive without any of the file's data.
+/// - **Failed sync.** Some dirty pages reach the disk and all are marked clean, so a later
+///   successful sync proves nothing. Only a truncation stays pending, because it is in the journal.
+/// - **Full disk.** A write stores what fits and fails with `NoSpace`. A rename to a longer name
+///   fails too. Space is freed when a file has neither a name nor an open descriptor.
 ///
-/// `WriteWhole` is one step here: old or new after every failure, durable when it has completed.
+/// `WriteWhole` is one atomic step here, and is durable once it completes.
 #[derive(Debug)]
 pub struct Disk {
     tree: Tree,
@@ -56,20 +54,20 @@ impl Disk {
         }
     }
 
-    /// The content of a file as a reader of the page cache sees it, if it is there.
+    /// Returns a file's content as the page cache has it, if the file exists.
     pub fn content(&self, path: impl AsRef<Path>) -> Option<&[u8]> {
         Some(self.tree.file(self.tree.resolve(path.as_ref())?)?.content())
     }
 
-    /// The content of a file that is certain to survive a power loss, if it is there. Its name may
-    /// be less certain.
+    /// Returns the content that is certain to survive a power loss. The file's name may not be
+    /// durable.
     pub fn durable_content(&self, path: impl AsRef<Path>) -> Option<&[u8]> {
         let file = self.tree.file(self.tree.resolve(path.as_ref())?)?;
         Some(file.durable_content())
     }
 
-    /// Puts a file there, durably, with the folders above it: for setting up a scene, or for
-    /// spoiling one between two lives of a process.
+    /// Creates a file and its parent directories durably. Tests use it to set up or corrupt data
+    /// between two runs of a process.
     pub fn put(&mut self, path: impl AsRef<Path>, content: Vec<u8>) {
         let path = path.as_ref();
         if let Some(parent) = path.parent() {
@@ -85,22 +83,22 @@ impl Disk {
         self.tree.commit_all();
     }
 
-    /// The entries of a folder, sorted by name, if it is there.
+    /// Returns a directory's entries sorted by name, if it exists.
     pub fn list(&self, path: impl AsRef<Path>) -> Option<Vec<DirEntry>> {
         self.tree.list(self.tree.resolve(path.as_ref())?)
     }
 
-    /// All files below the root with their lengths, sorted by path: for looking at and for traces.
+    /// Returns all files and their lengths, sorted by path, for inspection and traces.
     pub fn files(&self) -> Vec<(String, u64)> {
         self.tree.files()
     }
 
-    /// Bytes that files take.
+    /// Returns the disk space in use, in bytes.
     pub const fn used_bytes(&self) -> u64 {
         self.used_bytes
     }
 
-    /// Bytes that fit.
+    /// Returns the disk's capacity in bytes.
     pub const fn capacity_bytes(&self) -> u64 {
         self.capacity_bytes
     }
@@ -146,7 +144,7 @@ impl Disk {
         &content[start..end]
     }
 
-    /// Writes what fits. After an error a prefix is there.
+    /// Writes as much as fits. After an error, a prefix has been written.
     pub(crate) fn write(
         &mut self,
         handle: &Handle,
@@ -227,8 +225,7 @@ impl Disk {
         Ok(())
     }
 
-    /// A new name that is longer than the old one may need a block of the folder: on a disk without
-    /// a free byte it is not to be had.
+    /// Renames a file. A longer name may need a new directory block, so it fails on a full disk.
     pub(crate) fn rename(&mut self, from: &Path, to: &Path) -> Result<(), IoError> {
         let is_new = self.tree.resolve(from).is_some() && self.tree.resolve(to).is_none();
         let is_longer = to.as_os_str().len() > from.as_os_str().len();
@@ -268,18 +265,18 @@ impl Disk {
         Ok(())
     }
 
-    /// The power goes. Descriptors are gone too.
+    /// Simulates a power loss, which also closes all descriptors.
     pub(crate) fn lose_power(&mut self, rng: &mut Rng, torn_page: u32) {
         self.tree.lose_power(rng, torn_page);
         self.collect();
     }
 
-    /// Frees what nobody can reach any more and counts what is left.
+    /// Frees unreachable inodes and recomputes the used space.
     pub(crate) fn collect(&mut self) {
         self.used_bytes = self.tree.collect();
     }
 
-    /// Free bytes; looks for garbage only if there are fewer than `wanted`.
+    /// Returns the free space. It collects garbage only if less than `wanted` is free.
     fn free_bytes(&mut self, wanted: u64) -> u64 {
         if self.capacity_bytes.saturating_sub(self.used_bytes) < wanted {
             self.collect();
@@ -297,7 +294,7 @@ impl Disk {
     }
 }
 
-/// A position or length as an index into memory, where the simulated files are.
+/// Converts a file position or length to an index into the in-memory content.
 fn size(bytes: u64) -> usize {
     usize::try_from(bytes).expect("simulated files fit into memory")
 }
@@ -306,7 +303,7 @@ const fn error(kind: IoErrorKind, errno: i32) -> IoError {
     IoError { kind, errno }
 }
 
-// Numbers as on Linux.
+// The error numbers are those of Linux.
 pub(crate) const NOT_FOUND: IoError = error(IoErrorKind::NotFound, 2);
 pub(crate) const EIO: IoError = error(IoErrorKind::Device, 5);
 pub(crate) const BAD_FILE: IoError = error(IoErrorKind::Other, 9);

@@ -1,11 +1,11 @@
-//! What may go wrong, and how often.
+//! The faults that the simulator injects, and their probabilities.
 
 use crate::Rng;
 
-/// A plan of faults. Chances are per mille of the operations they concern.
+/// A fault plan. Probabilities are per mille of the affected operations.
 ///
-/// [`Faults::none`] still delays and reorders completions and cuts streams, as a healthy machine
-/// does. May be changed during a run with [`crate::World::faults_mut`].
+/// [`Faults::none`] still delays and reorders completions and splits streams, as a healthy machine
+/// does. [`crate::World::set_faults`] changes the plan during a run.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Faults {
     /// Reads that fail with EIO, per mille.
@@ -14,31 +14,31 @@ pub struct Faults {
     pub write_error: u32,
     /// Syncs that fail with EIO and drop the dirty pages, per mille.
     pub sync_error: u32,
-    /// Opens that fail for want of descriptors, per mille, and so what opens a file on its way.
+    /// Operations that open a file and fail for lack of descriptors, per mille.
     pub open_exhausted: u32,
-    /// Computations in the background whose thread dies of them, per mille.
+    /// Background computations whose worker panics, per mille.
     pub work_dies: u32,
     /// Writes that reach the page cache in two steps, per mille.
     pub write_split: u32,
-    /// Operations that take long, per mille.
+    /// Operations that suffer a latency spike, per mille.
     pub spike: u32,
-    /// The longest such operation takes, ms.
+    /// The longest latency spike in milliseconds.
     pub spike_ms_max: u64,
-    /// Turns after which a shard is not scheduled for long, per mille.
+    /// Turns after which a shard stalls, per mille.
     pub stall: u32,
-    /// The longest such pause, ms.
+    /// The longest stall in milliseconds.
     pub stall_ms_max: u64,
-    /// Pages half written when the power goes, per mille of the dirty ones.
+    /// Dirty pages that are torn by a power loss, per mille.
     pub torn_page: u32,
-    /// Bytes that fit on the disk.
+    /// The capacity of the disk in bytes.
     pub disk_bytes_max: u64,
-    /// Stream segments instead of which the connection is reset, per mille.
+    /// Stream segments that are followed by a connection reset, per mille.
     pub reset: u32,
-    /// Deliveries that are cut to few bytes, per mille.
+    /// Deliveries that are limited to a few bytes, per mille.
     pub trickle: u32,
     /// Jumps of the wall clock, per mille of turns.
     pub clock_jump: u32,
-    /// The furthest the wall clock jumps, either way, ms.
+    /// The largest wall-clock jump in either direction, in milliseconds.
     pub clock_jump_ms_max: u64,
 }
 
@@ -65,11 +65,11 @@ impl Faults {
         }
     }
 
-    /// What slows and cuts but breaks no promise: splits, spikes, stalls, trickles, resets and
-    /// clock jumps, each in about half of the runs and at a strength of its own.
+    /// Picks faults that break no guarantee: split writes, spikes, stalls, trickles, resets and
+    /// clock jumps. Each is enabled in about half of the runs, with a random intensity.
     ///
-    /// Leaving some out entirely finds more than a bit of everything: what one fault hides,
-    /// another run without it shows.
+    /// Disabling some faults entirely (swarm testing) finds more bugs than enabling all of them,
+    /// because one fault can hide the effects of another.
     pub fn swarm(rng: &mut Rng) -> Self {
         let mut pick = |high: u64| -> u32 {
             let on = rng.chance(500);
@@ -92,17 +92,17 @@ impl Faults {
     }
 }
 
-/// What fails once with EIO, see [`crate::World::break_once`].
+/// The kind of operation that fails once with EIO. See [`crate::World::break_once`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Broken {
-    /// Reading a file or listing a folder.
+    /// Reading a file or listing a directory.
     Read,
-    /// Writing, cutting or reserving; a prefix of what was to be written may be there.
+    /// Writing, truncating or preallocating. A prefix of a write may still be stored.
     Write,
     /// Syncing a file; the dirty pages are dropped, see [`crate::Disk`].
     Sync,
     /// Opening a file.
     Open,
-    /// Renaming, removing, making a folder, or making names durable.
+    /// Renaming, removing, creating a directory or syncing one.
     Name,
 }

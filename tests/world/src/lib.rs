@@ -1,15 +1,15 @@
-//! The simulated world: disks, sockets, mail and clocks that answer every [`millrace_io::Op`] from
-//! one seed.
+//! A simulated machine whose disks, sockets, inter-shard messages and clocks execute every
+//! [`millrace_io::Op`] deterministically from one seed.
 //!
-//! A [`World`] has a driver's shape: operations in, completions out, the time of the turn back. It
-//! decides everything a kernel and a network decide (when an operation ends, in which order, how a
-//! stream is cut, what a power loss leaves) with one generator, so the same seed and the same
-//! operations give the same trace, which [`World::trace`] proves with one number.
+//! A [`World`] acts as a driver: it takes operations and returns completions and the time. One
+//! random generator makes every decision that a kernel or network would make, such as completion
+//! times and order, stream fragmentation and the effects of a power loss. The same seed and
+//! operations therefore give the same trace, which [`World::trace`] summarizes as a hash.
 //!
-//! What is not here: any knowledge of Kafka, logs or the broker. Tests of the log use one shard
-//! and [`World::turn`]; the whole-broker simulator steps several with [`World::advance`].
+//! This crate knows nothing about Kafka, logs or the broker. Log tests use one shard and
+//! [`World::turn`], and the broker simulator runs several shards with [`World::advance`].
 //!
-//! The model of durability is told at [`Disk`], of streams at [`ClientId`].
+//! [`Disk`] describes the durability model, and [`ClientId`] the stream model.
 
 #![forbid(unsafe_code)]
 

@@ -1,4 +1,4 @@
-//! Connections as data: two pipes and the socket at the server's end.
+//! The state of simulated connections: two pipes and the server's socket.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::{Ipv4Addr, SocketAddr};
@@ -6,13 +6,13 @@ use std::net::{Ipv4Addr, SocketAddr};
 use bytes::BytesMut;
 use millrace_io::{Chunk, CloseReason, ListenerId, PooledBuffer, ShardId, SocketId};
 
-/// A model client's connection. Counts up, never used again.
+/// Identifies a simulated client's connection. IDs are never reused.
 ///
-/// The model of a stream: each direction is a pipe with a bounded window. Bytes leave the sender in
-/// pieces of any size, arrive in order after any time, and are read in other pieces. Who does not
-/// read stops the sender. A reset throws away what has not been read. Closing with unread bytes is
-/// a reset; killing the process ends its connections either way. Bytes that were on the way to the
-/// client at that moment may arrive or not.
+/// Each direction is a pipe with a limited window. Data leaves the sender in pieces of any size,
+/// arrives in order after any delay, and is read in different pieces. A receiver that does not read
+/// blocks the sender. A reset discards unread data, and closing with unread data causes a reset.
+/// Killing the process closes or resets its connections, and data in transit to the client may or
+/// may not arrive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ClientId(pub u32);
 
@@ -23,11 +23,11 @@ pub(crate) struct Net {
     next_client: u32,
     /// Per shard: the socket table.
     tables: Vec<Vec<Slot>>,
-    /// Clients with something new: bytes or an end. No duplicates.
+    /// The clients that have new data or a closed connection, without duplicates.
     pub(crate) news: VecDeque<ClientId>,
-    /// Hosts and ports that take connections of the machine's.
+    /// The hosts and ports that accept outgoing connections.
     pub(crate) reachable: BTreeSet<(String, u16)>,
-    /// Connections that the machine made, until somebody asks.
+    /// The outgoing connections that the caller has not collected yet.
     pub(crate) dialled: Vec<(ClientId, (String, u16))>,
 }
 
@@ -45,7 +45,7 @@ pub(crate) struct Link {
     pub(crate) to_server: Pipe,
     pub(crate) to_client: Pipe,
     pub(crate) server: Server,
-    /// The client still wants what arrives.
+    /// Whether the client is still reading.
     pub(crate) client_reads: bool,
     /// How the client sees the connection end, after the bytes that arrived before.
     pub(crate) client_end: Option<CloseReason>,
@@ -54,9 +54,9 @@ pub(crate) struct Link {
 /// The server's end.
 #[derive(Debug)]
 pub(crate) enum Server {
-    /// In a backlog, or on the way to another shard.
+    /// The connection is in an accept backlog or is being transferred to another shard.
     Waiting,
-    /// On a shard.
+    /// A shard has the socket open.
     Open(Socket),
     /// Closed by the shard, or its process is dead.
     Gone,
@@ -73,13 +73,13 @@ pub(crate) struct Socket {
     pub(crate) sealer: Box<millrace_tls::KernelSealer>,
     /// Bytes in completions that the shard has not seen yet.
     pub(crate) taken_bytes: usize,
-    /// The shard was told, or is about to be told, that the connection ended.
+    /// Whether a `Closed` completion has been queued or delivered.
     pub(crate) reported_closed: bool,
-    /// The end that the shard learns of when it next uses the socket.
+    /// A failure that the shard will see when it next uses the socket.
     pub(crate) broken: Option<CloseReason>,
 }
 
-/// What the shard wants of the bytes that arrive.
+/// The receive mode that the shard requested.
 #[derive(Debug)]
 pub(crate) enum Mode {
     Stopped,
@@ -90,27 +90,27 @@ pub(crate) enum Mode {
 /// One direction of a connection.
 #[derive(Debug, Default)]
 pub(crate) struct Pipe {
-    /// With the sender, waiting for the window.
+    /// Data that the sender holds until the window opens.
     pub(crate) unsent: BytesMut,
-    /// Bytes on the way.
+    /// The number of bytes in transit.
     pub(crate) wire_bytes: usize,
-    /// With the receiver, unread.
+    /// Data that has arrived but has not been read.
     pub(crate) arrived: BytesMut,
-    /// Bounds what is on the way and unread, bytes.
+    /// The limit in bytes on data that is in transit or unread.
     pub(crate) window_bytes: usize,
-    /// When the last piece on the way arrives.
+    /// The arrival time of the last piece in transit.
     pub(crate) until: u64,
     pub(crate) fin: Fin,
 }
 
-/// How far the end of a pipe has come.
+/// The progress of closing one direction of a connection.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Fin {
     #[default]
     None,
-    /// The sender has no more than what is unsent.
+    /// The sender closes once its unsent data has left.
     Wanted,
-    /// On the way.
+    /// The FIN is in transit.
     Sent,
     /// The receiver has everything.
     Arrived,
@@ -121,7 +121,7 @@ impl Pipe {
         Self { window_bytes, ..Self::default() }
     }
 
-    /// Bytes that may go on the way now.
+    /// Returns how many bytes the window allows to be sent now.
     pub(crate) fn room_bytes(&self) -> usize {
         self.window_bytes.saturating_sub(self.wire_bytes + self.arrived.len())
     }
@@ -152,7 +152,7 @@ impl Net {
     pub(crate) fn connect(&mut self, listener: ListenerId, window_bytes: usize) -> ClientId {
         let id = ClientId(self.next_client);
         self.next_client += 1;
-        // Ports are reused after 60,000 connections, as they are in life.
+        // Ports are reused after 60,000 connections, as on a real host.
         let port = u16::try_from(id.0 % 60_000 + 1024).expect("below 61,024");
         let link = Link {
             listener,
@@ -187,13 +187,13 @@ impl Net {
         self.tables[usize::from(shard.0)][socket.slot as usize].client = None;
     }
 
-    /// The connection behind a shard's socket, if it is still that one.
+    /// Returns the connection of a shard's socket, unless the socket ID is stale.
     pub(crate) fn client_of(&self, shard: ShardId, socket: SocketId) -> Option<ClientId> {
         let slot = self.tables[usize::from(shard.0)].get(socket.slot as usize)?;
         slot.client.filter(|_| slot.generation == socket.generation)
     }
 
-    /// All sockets are gone with the process.
+    /// Clears all socket tables because the process has ended.
     pub(crate) fn clear_tables(&mut self) {
         for table in &mut self.tables {
             table.clear();
@@ -206,7 +206,7 @@ impl Net {
         }
     }
 
-    /// Forgets the connection if both ends are through with it.
+    /// Removes the connection if both ends have closed it.
     pub(crate) fn forget_if_over(&mut self, client: ClientId) {
         let over = self
             .links

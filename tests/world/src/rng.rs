@@ -1,14 +1,14 @@
-//! The one source of chance: xoshiro256** seeded through splitmix64, both after the public
-//! descriptions by Blackman and Vigna (<https://prng.di.unimi.it>).
+//! The simulator's only source of randomness: xoshiro256** seeded with splitmix64, both implemented
+//! from the descriptions by Blackman and Vigna (<https://prng.di.unimi.it>).
 
-/// A small, fast generator. Not for secrets.
+/// A small, fast random number generator that is not cryptographically secure.
 #[derive(Clone, Debug)]
 pub struct Rng {
     state: [u64; 4],
 }
 
 impl Rng {
-    /// The generator of a seed; every seed is good, zero too.
+    /// Creates a generator from any seed, including zero.
     pub fn new(seed: u64) -> Self {
         let mut seed = seed;
         Self {
@@ -50,14 +50,14 @@ impl Rng {
         usize::try_from(self.below(count as u64)).expect("below a usize")
     }
 
-    /// True `per_mille` times of a thousand.
+    /// Returns true with a probability of `per_mille` in 1,000.
     pub fn chance(&mut self, per_mille: u32) -> bool {
-        // No draw for what cannot happen: a world without faults then has the same trace, whatever
-        // kinds of fault are added later.
+        // A zero probability draws no number, so adding a fault type never changes the traces of
+        // runs without it.
         per_mille > 0 && self.below(1000) < u64::from(per_mille)
     }
 
-    /// A generator for a part, so that draws in one part do not shift those in another.
+    /// Derives an independent generator, so that draws in one component do not shift another's.
     #[must_use]
     pub fn fork(&mut self) -> Self {
         Self::new(self.word())

@@ -1,4 +1,4 @@
-//! A running hash of everything that happened, and, if asked for, the story in words.
+//! A running hash of all events, and optionally a readable log of them.
 
 use std::fmt;
 
@@ -17,7 +17,7 @@ impl Trace {
         self.hash
     }
 
-    /// Starts to keep the story in words too; costs time and memory, so only for a replay.
+    /// Enables the readable log. It costs time and memory, so it is meant for replays.
     pub fn report(&mut self) {
         self.story.get_or_insert_default();
     }
@@ -27,7 +27,7 @@ impl Trace {
         self.story.as_mut().map(std::mem::take).unwrap_or_default()
     }
 
-    /// Whether the story is kept.
+    /// Returns whether the readable log is enabled.
     pub const fn reports(&self) -> bool {
         self.story.is_some()
     }
@@ -51,7 +51,7 @@ impl Trace {
         }
     }
 
-    /// Adds a line to the story, if one is kept; nothing to the hash.
+    /// Adds a line to the readable log, if it is enabled. The hash does not change.
     pub fn line(&mut self, line: fmt::Arguments<'_>) {
         if let Some(story) = &mut self.story {
             story.push(line.to_string());

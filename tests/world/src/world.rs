@@ -1,4 +1,4 @@
-//! The world: virtual time, the queue of what is about to happen, and the driver's turn.
+//! The simulated world: virtual time, the event queue and the driver's turn.
 
 mod clients;
 mod file_ops;
@@ -15,20 +15,21 @@ use crate::{Broken, ClientId, Disk, Faults, Rng, Trace};
 use file_ops::handle;
 use sockets::NetEvent;
 
-/// How a world starts.
+/// The initial configuration of a world.
 #[derive(Clone, Debug)]
 pub struct WorldConfig {
-    /// Decides everything that the operations do not.
+    /// The seed of all random decisions.
     pub seed: u64,
-    /// Shards of the process.
+    /// The number of shards in the process.
     pub shards: u16,
-    /// How many of them listen: the first ones. The seed picks among these.
+    /// The number of shards that listen, counting from shard 0. The seed picks one per connection.
     pub listening: u16,
-    /// What may go wrong.
+    /// The faults to inject.
     pub faults: Faults,
     /// The wall clock at the start.
     pub wall: WallMs,
-    /// What goes over sockets is encrypted, with keys that no seed decides: the trace has its lengths alone.
+    /// Whether socket data is encrypted. The keys do not depend on the seed, so the trace records
+    /// only lengths.
     pub is_veiled: bool,
 }
 
@@ -46,11 +47,11 @@ impl WorldConfig {
     }
 }
 
-/// One machine: its disk, its clocks and one process of one or several shards. `M` is the mail
-/// between them.
+/// One machine with a disk, clocks, and a process of one or more shards. `M` is the type of
+/// inter-shard messages.
 ///
-/// A process ends with [`World::kill`] or [`World::lose_power`]; what it asked for afterwards
-/// belongs to the next one, which finds the disk as the last one left it.
+/// [`World::kill`] and [`World::lose_power`] end the process. Later operations belong to the next
+/// process, which finds the disk as the previous one left it.
 #[derive(Debug)]
 pub struct World<M> {
     pub(crate) rng: Rng,
@@ -61,21 +62,21 @@ pub struct World<M> {
     pub(crate) pool: BufferPool,
     /// Nanoseconds since the world began.
     pub(crate) time: u64,
-    /// What the wall clock shows beyond `time`, ms.
+    /// The offset of the wall clock from `time`, in milliseconds.
     wall_offset_ms: i64,
-    /// The process's monotonic clock at time zero, ns; may be "before" it.
+    /// The value of the process's monotonic clock at time zero, in nanoseconds.
     mono_offset: u64,
-    /// Counts processes.
+    /// A counter of the processes that have run.
     pub(crate) incarnation: u64,
     listening: u16,
     pub(crate) is_veiled: bool,
-    /// Syncs that failed, whether or not anybody was told.
+    /// The number of failed syncs, whether or not their completions were delivered.
     pub(crate) sync_failures: u64,
-    /// What is to fail once, and in which folder.
+    /// The pending one-time failures and their directories.
     pub(crate) breaks: Vec<(Broken, PathBuf)>,
-    /// What has failed so.
+    /// The one-time failures that have occurred.
     pub(crate) broken: Vec<(Broken, PathBuf)>,
-    /// Syncs whose completion was not seen yet, with the file's number.
+    /// The syncs whose completions have not been delivered, with their file IDs.
     syncs: Vec<(ShardId, Token, u64)>,
     events: BTreeMap<(u64, u64), Event<M>>,
     next_event: u64,
@@ -86,33 +87,33 @@ pub struct World<M> {
 #[derive(Debug)]
 struct Shard<M> {
     ready: VecDeque<Completion<M>>,
-    /// Not scheduled before this time.
+    /// The time before which the shard is not scheduled.
     busy_until: u64,
-    /// When the last mail to this shard arrives, by sender.
+    /// The arrival time of the last message to this shard, by sender.
     messages_until: Vec<u64>,
 }
 
-/// What is about to happen.
+/// A scheduled event.
 #[derive(Debug)]
 enum Event<M> {
-    /// The operation takes effect; of a write, the bytes from the number on.
+    /// The operation takes effect. For a write, the number is the count of bytes already written.
     Apply(ShardId, Op<M>, usize),
-    /// A write takes effect that was said to have done so long before.
+    /// A write takes effect long after it was reported complete.
     ApplyLate(Op<M>),
     /// The shard may see the completion.
     Deliver(ShardId, Completion<M>),
-    /// Something on the network.
+    /// A network event occurs.
     Net(NetEvent),
 }
 
-/// Who moves next.
+/// The actor that runs next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Next {
-    /// The shard: deliver to it, step it, submit what it asks for.
+    /// The caller must deliver completions to this shard, step it and submit its operations.
     Shard(ShardId),
-    /// The client has bytes to read or was cut off.
+    /// This client has data to read or was disconnected.
     Client(ClientId),
-    /// Nobody before the given time.
+    /// No actor can run before the given time.
     Nobody,
 }
 
@@ -155,10 +156,10 @@ impl<M> World<M> {
         }
     }
 
-    /// A driver's turn: takes the operations, waits until something is there for the shard or the
-    /// deadline is reached, and says what and when.
+    /// Runs one driver turn. It submits the operations, waits for a completion or the deadline, and
+    /// returns the completions and the time.
     ///
-    /// Time stands still without an event and a deadline: then it returns with nothing.
+    /// Without a pending event or a deadline, it returns immediately with no completions.
     pub fn turn(
         &mut self,
         shard: ShardId,
@@ -185,7 +186,7 @@ impl<M> World<M> {
         for op in ops.drain(..) {
             self.submit_one(shard, op);
         }
-        // The turn took the shard some time, in which the world went on.
+        // The turn consumed time, during which other events continued.
         let mut pause = self.rng.between(500, 20_000);
         if self.rng.chance(self.faults.stall) {
             pause += self.rng.below(self.faults.stall_ms_max.max(1) * 1_000_000);
@@ -193,7 +194,7 @@ impl<M> World<M> {
         self.shards[index(shard)].busy_until = self.time + pause;
     }
 
-    /// Appends what is there for the shard, and tells the time. Time does not pass.
+    /// Appends the shard's ready completions and returns the time. Time does not advance.
     pub fn deliver(&mut self, shard: ShardId, completions: &mut Vec<Completion<M>>) -> Now {
         if self.rng.chance(self.faults.clock_jump) {
             let reach = self.faults.clock_jump_ms_max.max(1);
@@ -215,10 +216,10 @@ impl<M> World<M> {
         self.now()
     }
 
-    /// Lets time pass until somebody can move, and says who: by the seed if several can.
+    /// Advances time until an actor can run, and returns it. The seed breaks ties.
     ///
-    /// - `deadlines`: each shard's, in order.
-    /// - `until`: bounds the wait, in [`World::time`].
+    /// - `deadlines` has each shard's deadline, in shard order.
+    /// - `until` limits the wait, in terms of [`World::time`].
     pub fn advance(&mut self, deadlines: &[Option<Mono>], until: u64) -> Next {
         assert_eq!(deadlines.len(), self.shards.len(), "one deadline per shard");
         let deadlines: Vec<_> =
@@ -245,7 +246,8 @@ impl<M> World<M> {
         }
     }
 
-    /// Lets time pass although shards could move: their process stands still. Says which client has news.
+    /// Advances time without running any shard, as if the process were suspended. Returns a client
+    /// that has new events, if any.
     pub fn stand_still(&mut self, until: u64) -> Next {
         while self.events.first_key_value().is_some_and(|((time, _), _)| *time <= until) {
             self.run_event();
@@ -254,25 +256,26 @@ impl<M> World<M> {
         self.net.news.pop_front().map_or(Next::Nobody, Next::Client)
     }
 
-    /// When something next happens beside the process, in [`World::time`]; `u64::MAX` for never.
+    /// Returns the [`World::time`] of the next event outside the process, or `u64::MAX` if there is
+    /// none.
     pub fn next_event(&self) -> u64 {
         let event = self.events.first_key_value().map_or(u64::MAX, |(&(time, _), _)| time);
         if self.net.news.is_empty() { event } else { self.time }
     }
 
-    /// The same of a shard's next turn. `deadlines`: as for [`World::advance`].
+    /// Returns the time of the next turn of any shard. `deadlines` is as for [`World::advance`].
     pub fn next_turn(&self, deadlines: &[Option<Mono>]) -> u64 {
         let shards = self.shards.iter().zip(deadlines);
         let wakes = shards.filter_map(|(shard, at)| shard.wake_time(at.map(|at| self.time_of(at))));
         wakes.min().unwrap_or(u64::MAX)
     }
 
-    /// Time has passed on other machines, and nothing was due here.
+    /// Advances the time to match other machines. No local event may be due before it.
     pub fn pass_to(&mut self, time: u64) {
         self.time = self.time.max(time);
     }
 
-    /// One of those who can move now.
+    /// Picks one of the actors that can run now.
     fn pick(&mut self, deadlines: &[Option<u64>]) -> Option<Next> {
         let shards = (0..).map(ShardId).zip(deadlines);
         let shards: Vec<_> = shards
@@ -290,15 +293,15 @@ impl<M> World<M> {
         }
     }
 
-    /// The process dies at once (SIGKILL). The page cache survives; operations in flight took
-    /// effect wholly, partly or not. A new process has begun.
+    /// Kills the process (SIGKILL) and starts a new one. The page cache survives, and in-flight
+    /// operations take effect fully, partly or not at all.
     pub fn kill(&mut self) {
         self.trace.line(format_args!("{} kill", self.time));
         self.end_process();
     }
 
-    /// The machine loses power. Like [`World::kill`], and what was not durable is decided by the
-    /// seed: see [`Disk`].
+    /// Simulates a power loss. It is like [`World::kill`], and the seed also decides the fate of
+    /// non-durable data. See [`Disk`].
     pub fn lose_power(&mut self) {
         self.trace.line(format_args!("{} power loss", self.time));
         self.end_process();
@@ -306,7 +309,7 @@ impl<M> World<M> {
         self.disk.lose_power(&mut rng, self.faults.torn_page);
     }
 
-    /// Asks the process to stop: every shard sees [`Completion::Stop`].
+    /// Requests a shutdown by delivering [`Completion::Stop`] to every shard.
     pub fn stop(&mut self) {
         for shard in 0..self.shards.len() {
             let at = self.time + self.rng.below(100_000);
@@ -321,7 +324,7 @@ impl<M> World<M> {
         self.wall_offset_ms += ms;
     }
 
-    /// Nanoseconds since the world began, over all lives of the process.
+    /// Returns the nanoseconds since the world began, across all process restarts.
     pub const fn time(&self) -> u64 {
         self.time
     }
@@ -332,17 +335,17 @@ impl<M> World<M> {
         Now { mono, wall: self.wall() }
     }
 
-    /// Shards of the process.
+    /// The number of shards in the process.
     pub fn shard_count(&self) -> u16 {
         u16::try_from(self.shards.len()).unwrap_or(u16::MAX)
     }
 
-    /// The disk.
+    /// Returns the simulated disk.
     pub const fn disk(&self) -> &Disk {
         &self.disk
     }
 
-    /// The disk, to set up or spoil a scene.
+    /// Returns the simulated disk mutably, to set up or corrupt files.
     pub const fn disk_mut(&mut self) -> &mut Disk {
         &mut self.disk
     }
@@ -357,39 +360,38 @@ impl<M> World<M> {
         &self.trace
     }
 
-    /// The trace, to have the story told or to add to it.
+    /// Returns the trace mutably, to enable its readable log or add to it.
     pub const fn trace_mut(&mut self) -> &mut Trace {
         &mut self.trace
     }
 
-    /// What may go wrong from now on.
+    /// Returns the current fault plan.
     pub const fn faults(&self) -> &Faults {
         &self.faults
     }
 
-    /// Changes what may go wrong from now on.
+    /// Replaces the fault plan.
     pub fn set_faults(&mut self, faults: Faults) {
         self.disk.set_capacity(faults.disk_bytes_max);
         self.faults = faults;
     }
 
-    /// Syncs that failed so far. Who asked was told, unless the process died before.
+    /// Returns the number of failed syncs. Each was reported unless the process ended first.
     pub const fn sync_failures(&self) -> u64 {
         self.sync_failures
     }
 
-    /// The next operation of a kind on a file of a folder, or on the folder's own entry in its parent
-    /// where that is `directory`, fails with EIO.
+    /// Makes the next operation of kind `what` on an entry of `directory` fail with EIO.
     pub fn break_once(&mut self, what: Broken, directory: impl Into<PathBuf>) {
         self.breaks.push((what, directory.into()));
     }
 
-    /// Nothing fails any more that was to.
+    /// Cancels all pending one-time failures.
     pub fn repair(&mut self) {
         self.breaks.clear();
     }
 
-    /// What has failed because of [`World::break_once`], with the path, since the last call.
+    /// Returns the failures caused by [`World::break_once`] since the last call, with their paths.
     pub fn take_broken(&mut self) -> Vec<(Broken, PathBuf)> {
         std::mem::take(&mut self.broken)
     }
@@ -399,7 +401,7 @@ impl<M> World<M> {
         self.events.len()
     }
 
-    /// What the wall clock shows beyond the world's time, ms.
+    /// Returns the offset of the wall clock from the world's time, in milliseconds.
     pub const fn wall_beyond_ms(&self) -> i64 {
         self.wall_offset_ms
     }
@@ -493,14 +495,14 @@ impl<M> World<M> {
         self.end_connections(on_the_way);
         self.incarnation += 1;
         self.mono_offset = self.rng.below(1 << 50);
-        // Its descriptors are closed when the caller drops them; they no longer count from here.
+        // The dead process's descriptors no longer count, even before the caller drops them.
         self.disk.collect();
         self.trace.number(self.incarnation);
     }
 }
 
 impl<M> Shard<M> {
-    /// When it can next be stepped, if it ever can without an event.
+    /// Returns when the shard can next run, or `None` if it is waiting for an event.
     fn wake_time(&self, deadline: Option<u64>) -> Option<u64> {
         let reason = if self.ready.is_empty() { deadline } else { Some(0) };
         reason.map(|at| at.max(self.busy_until))

@@ -1,5 +1,5 @@
-//! What is left of the administration of one unsecured node: reassignments, elections, the
-//! quorum, credentials, entries of access control, transactions by name.
+//! Cases for the remaining admin APIs on one unsecured node: reassignments, elections, the quorum,
+//! credentials, ACLs and transaction listings.
 
 use serde_json::{Value, json};
 
@@ -62,7 +62,7 @@ fn tokens(version: i16) -> Script {
         .call("ExpireDelegationToken", version, json!({ "Hmac": "00ff", "ExpiryTimePeriodMs": -1 }))
 }
 
-/// Log dirs that do not exist. One that does has another name on each broker.
+/// Uses only nonexistent log directories, because a real one has a different path on each broker.
 fn move_to_log_dirs(version: i16) -> Script {
     let script = Script::new(format!("admin/move-to-log-dirs-v{version}")).topic("a", 1, &[]);
     let places = [("/no/such/dir", "%T-a", 0), ("/no/such/dir", "%T-none", 0), ("dir", "%T-a", 9)];
@@ -105,7 +105,7 @@ fn reassign(version: i16) -> Script {
     script.call("AlterPartitionReassignments", version, json!({ "Topics": [] }))
 }
 
-/// Levels that change nothing, and all that is refused. Version 0 knows no upgrade type.
+/// Covers no-op feature updates and all rejected ones. Version 0 has no upgrade type.
 fn features(version: i16) -> Script {
     let mut bodies = Vec::new();
     let mut call = |updates: &[(&str, i16, i8)]| {

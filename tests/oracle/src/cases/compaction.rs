@@ -1,5 +1,5 @@
-//! A compacted log read back: the same keyed records to both brokers, compaction forced, and what
-//! is read compared batch by batch.
+//! Cases that produce the same keyed records to both brokers, force compaction, and compare the
+//! fetched batches.
 
 use serde_json::{Value, json};
 
@@ -12,9 +12,9 @@ pub(super) fn cases(scripts: &mut Vec<Script>) {
     scripts.push(old_tombstones());
 }
 
-/// When all records are from: so late that no producer is ever forgotten.
+/// The timestamp of all records. It is in the future, so that no producer expires.
 const LATE: i64 = 4_000_000_000_000;
-/// Compaction starts over after so long, ms.
+/// The value of `log.cleaner.backoff.ms` during these cases.
 const BACKOFF_MS: &str = "50";
 
 fn backoff(script: Script, op: i8, value: &Value) -> Script {
@@ -23,7 +23,7 @@ fn backoff(script: Script, op: i8, value: &Value) -> Script {
     script.quiet("IncrementalAlterConfigs", 1, json!({ "Resources": [resource] }))
 }
 
-/// A topic whose segments end after a while, and that is compacted as soon as there is something.
+/// Creates a topic whose segments roll quickly and are compacted as soon as possible.
 fn compacted(name: &str, more: &[(&str, &str)]) -> Script {
     let mut configs = vec![
         ("cleanup.policy", "compact"),
@@ -36,15 +36,15 @@ fn compacted(name: &str, more: &[(&str, &str)]) -> Script {
     backoff(Script::new(name), 0, &json!(BACKOFF_MS)).topic("a", 1, &configs)
 }
 
-/// Puts a batch of keys and values; none is a tombstone.
+/// Produces a batch of keys and values. A value of `None` is a tombstone.
 fn put(script: Script, records: &[(&str, Option<&str>)], more: &Value) -> Script {
     let records: Vec<Value> = records.iter().map(|(key, value)| json!([key, value])).collect();
     let batch = with(json!({ "records": records, "base_timestamp": LATE }), more);
     script.quiet("Produce", 9, produce(9, 0, -1, &json!([batch])))
 }
 
-/// Ends the segment: the batch, which stays behind in the active one, is from `round` times a
-/// thousand seconds later. The active segment is never compacted.
+/// Rolls the segment by producing a batch that is `round` × 1,000 seconds later. That batch stays
+/// in the active segment, which is never compacted.
 fn roll(script: Script, round: i64) -> Script {
     let later = json!({ "base_timestamp": LATE + round * 1_000_000 });
     put(script, &[("active", Some(&round.to_string()))], &later)
@@ -69,7 +69,7 @@ fn latest_values() -> Script {
         script = script.call("Fetch", 12, fetch(12, 0, offset, &json!({})));
     }
     script = script.call("ListOffsets", 7, ends(-2)).call("ListOffsets", 7, ends(-1));
-    // A second round over what the first has left.
+    // A second compaction runs over the result of the first.
     script = put(script, &[("c", Some("2")), ("g", Some("1"))], &none);
     script = roll(script, 2);
     script = script.until("Fetch", 12, fetch(12, 0, 0, &json!({})), first, json!(4));
@@ -89,7 +89,7 @@ fn tombstones() -> Script {
     backoff(script, 1, &Value::Null)
 }
 
-/// A tombstone whose time is over with the round that finds it goes with the next.
+/// A tombstone that expires in the compaction that first sees it is removed by the next one.
 fn old_tombstones() -> Script {
     let mut script = compacted("compaction/old-tombstones", &[("delete.retention.ms", "0")]);
     let none = json!({});

@@ -109,7 +109,8 @@ fn alter(scripts: &mut Vec<Script>) {
                 .topic("a", 1, &[("cleanup.policy", "compact")])
                 .call(api, version, request(TOPIC, "%T-a", one.clone(), json!(true)))
                 .call("DescribeConfigs", 4, shown.clone())
-                // The old call replaces everything: cleanup.policy falls back to its default.
+                // The non-incremental API replaces everything, so cleanup.policy returns to its
+                // default.
                 .call(api, version, request(TOPIC, "%T-a", one.clone(), json!(false)))
                 .call("DescribeConfigs", 4, shown.clone())
                 .call(api, version, request(TOPIC, "%T-a", json!([]), json!(false)))

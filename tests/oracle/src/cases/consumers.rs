@@ -39,7 +39,7 @@ fn owning(member: &str, epoch: i32, partitions: &Value) -> Value {
     body
 }
 
-/// Members `MEMBER` with partition 0 of one in epoch 2, and `OTHER` who came after it.
+/// Creates a group in which `MEMBER` owns partition 0 in epoch 2, and `OTHER` joined after it.
 fn pair(name: &str, partitions: i32) -> Script {
     with_coordinator(format!("consumergroups/{name}"))
         .topic("a", partitions, &[])
@@ -264,10 +264,9 @@ fn administration(scripts: &mut Vec<Script>) {
     );
 }
 
-/// A consumer's metadata for the classic protocol, version 1: one topic, what it holds of it.
+/// Builds version 1 consumer metadata for the classic protocol: one topic and its owned partitions.
 fn metadata(topic: &str, owned: &[i32]) -> String {
-    // Names of topics are known when the case is played only, so the texts are put together
-    // there: `hex:` stands for the bytes of a text, with its length.
+    // Topic names are known only at run time, so `$hex16:` stands for a name with its length.
     let held = if owned.is_empty() {
         "00000000".to_owned()
     } else {
@@ -295,7 +294,7 @@ fn classic(name: &str) -> Script {
     classic_with(name, "ffffffff")
 }
 
-/// The same, with the assignor's user data behind the partitions of the assignment.
+/// Like `classic`, with the assignor's user data after the assigned partitions.
 fn classic_with(name: &str, user_data: &str) -> Script {
     let assignment = format!("000100000001$hex16:%T-a$000000020000000000000001{user_data}");
     with_coordinator(format!("consumergroups/{name}"))
@@ -328,7 +327,7 @@ fn upgrades(scripts: &mut Vec<Script>) {
     );
 }
 
-/// What an assignor told its members by user data would be lost in a group without it.
+/// An assignor's user data would be lost in a consumer-protocol group, which has none.
 fn upgrades_with_user_data(scripts: &mut Vec<Script>) {
     for (name, user_data) in
         [("four-bytes", "0000000400000007"), ("empty", "00000000"), ("absent", "")]

@@ -43,7 +43,7 @@ fn api_versions(scripts: &mut Vec<Script>) {
             json!({ "ClientSoftwareName": software, "ClientSoftwareVersion": number }),
         ));
     }
-    // Who is meant: cluster and node, both or neither.
+    // The request names the intended cluster and node, either both or neither.
     let whom = |cluster: Value, node: i32| {
         json!({ "ClientSoftwareName": "oracle", "ClientSoftwareVersion": "1.0",
             "ClusterId": cluster, "NodeId": node })
@@ -64,7 +64,8 @@ fn api_versions(scripts: &mut Vec<Script>) {
                 .quiet("Metadata", 12, json!({ "Topics": [] }))
                 .capture("cluster", "/ClusterId")
                 .call("ApiVersions", 5, whom(cluster, node))
-                // Who is wrong there is told, and may go on.
+                // A client that names the wrong target gets an error, and the connection stays
+                // usable.
                 .call("DescribeCluster", 0, json!({})),
         );
     }
@@ -147,7 +148,7 @@ fn metadata_edges(scripts: &mut Vec<Script>) {
     script = script.call("Metadata", 12, topics_of(12, &[long.as_str()]));
     scripts.push(script);
 
-    // Asking creates: the first answer says so, the topic comes into being soon after.
+    // Metadata auto-creates the topic, which appears shortly after the first response.
     for version in [1_i16, 4, 9, 12] {
         let mut body = topics_of(version, &["%T-auto"]);
         if version >= 4 {
@@ -197,7 +198,7 @@ fn cluster(scripts: &mut Vec<Script>) {
     }
 }
 
-/// Brokers serve connections on several threads: each of them knows what the others know.
+/// Checks that every connection sees the same metadata, whichever thread serves it.
 fn connections(scripts: &mut Vec<Script>) {
     let mut script = Script::new("cluster/every-connection").topic("a", 2, &[]);
     for number in 1..=8 {
@@ -244,8 +245,8 @@ fn topic_partitions(scripts: &mut Vec<Script>) {
     );
 }
 
-/// Frames that no client sends. What counts is whether an answer comes or the connection ends, and
-/// that the broker still serves afterwards.
+/// Sends malformed frames. It records whether the broker responds or disconnects, and that it keeps
+/// serving.
 fn frames(scripts: &mut Vec<Script>) {
     let header = |key: i16, version: i16| {
         let mut bytes = Vec::new();

@@ -172,7 +172,7 @@ fn limits(scripts: &mut Vec<Script>) {
             .call("Fetch", version, waits)
             .call("Fetch", version, large)
             .call("Fetch", version, beyond);
-        // Both partitions under one total: the first that has data always gives a batch.
+        // Both partitions share one limit, and the first with data always returns a batch.
         for total in [1, 72, 150] {
             let part = |index: i32, offset: i32| json!({ "Partition": index, "FetchOffset": offset, "PartitionMaxBytes": 1 << 20 });
             let mut body =
@@ -182,7 +182,7 @@ fn limits(scripts: &mut Vec<Script>) {
         }
         scripts.push(script);
     }
-    // A batch is given whole though the offset is in its middle.
+    // The whole batch is returned even if the offset is in its middle.
     scripts.push(
         Script::new("fetch/middle-of-a-batch")
             .topic("a", 1, &[])
@@ -204,7 +204,7 @@ fn limits(scripts: &mut Vec<Script>) {
             .call("Fetch", 12, fetch(12, 0, 2, &json!({})))
             .call("Fetch", 12, fetch(12, 0, 1, &json!({}))),
     );
-    // As a follower that the partition does not have.
+    // The fetch comes from a follower that is not a replica of the partition.
     let mut follower = fetch(12, 0, 0, &json!({}));
     follower["ReplicaId"] = json!(5);
     scripts.push(filled("fetch/stranger-as-follower".to_owned()).call("Fetch", 12, follower));
@@ -245,7 +245,7 @@ fn sessions(scripts: &mut Vec<Script>) {
                     ),
                 )
                 .capture("session", "/SessionId")
-                // Nothing changed but the position: what has data comes again.
+                // The position did not change, so partitions with data are returned again.
                 .call(api, version, in_session(version, &id, 1, &none, &none))
                 .call(api, version, in_session(version, &id, 2, &topic(json!([part(0, 5)])), &none))
                 .call(api, version, in_session(version, &id, 3, &none, &none))
@@ -302,13 +302,13 @@ fn session_errors(scripts: &mut Vec<Script>) {
                 .call(api, version, in_session(version, &id, 1, &none, &none))
                 .call(api, version, in_session(version, &id, -2, &none, &none))
                 .call(api, version, in_session(version, &id, 2, &none, &none))
-                // A session of no partitions is not worth keeping.
+                // The broker does not create a session without partitions.
                 .call(api, version, in_session(version, &json!(0), 0, &none, &none)),
         );
     }
 }
 
-/// A session that names its topics one way and is asked the other way.
+/// Uses topic names in a session that was created with IDs, and the reverse.
 fn names_and_ids(scripts: &mut Vec<Script>) {
     for (first, second) in [(12, 13), (13, 12)] {
         let part = |offset: i64| json!([{ "Partition": 0, "FetchOffset": offset, "PartitionMaxBytes": 1000 }]);
@@ -325,7 +325,7 @@ fn names_and_ids(scripts: &mut Vec<Script>) {
     }
 }
 
-/// Fields that a consumer leaves alone: a cluster's id, a rack, who asks, limits below zero.
+/// Covers fields that consumers leave unset: cluster ID, rack, replica ID and negative limits.
 fn odd_fields(scripts: &mut Vec<Script>) {
     for version in 4..=18 {
         let mut fields =

@@ -1,5 +1,5 @@
-//! What is left of the grid of edges, API by API: repeated names, empty lists, unknown names and
-//! numbers, in every version.
+//! The remaining edge cases of each API in every version: repeated names, empty lists, and unknown
+//! names and numbers.
 
 use serde_json::{Value, json};
 
@@ -260,7 +260,7 @@ fn quota_filters(version: i16) -> Script {
         let parts = json!([part("user", 2, None), part("client-id", 2, None), part("ip", 2, None)]);
         script = script.call(api, version, request(parts)).call(api, version, request(json!([])));
     }
-    // Every kind of entity with the default beside the named, and each key that it takes.
+    // This covers every entity type, both default and named, with each key that it accepts.
     let (rate, gone) = (
         |key: &str| json!([{ "Key": key, "Value": 9e8, "Remove": false }]),
         |key: &str| json!([{ "Key": key, "Value": 0.0, "Remove": true }]),
@@ -373,7 +373,7 @@ fn features(version: i16) -> Script {
     )
 }
 
-/// An unsecured broker looks at nothing of what it is asked.
+/// A broker without an authorizer ignores the content of ACL requests.
 fn acl_kinds(version: i16) -> Script {
     let filter = |kind: i8, pattern: i8, operation: i8, permission: i8| {
         json!({ "ResourceTypeFilter": kind, "ResourceNameFilter": "x", "PatternTypeFilter": pattern,
@@ -467,7 +467,7 @@ fn scram() -> Script {
         })
 }
 
-/// Values with blanks around them: what is told at the creation, and what afterwards.
+/// Checks how values with surrounding whitespace are reported at creation and afterwards.
 fn blanks() -> Script {
     let configs = json!([
         { "Name": "retention.ms", "Value": " 7 " },

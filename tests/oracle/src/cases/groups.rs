@@ -64,12 +64,11 @@ fn coordinators(scripts: &mut Vec<Script>) {
     }
 }
 
-/// Coordinators of transactions and of share groups: those that there are only in Kafka.
+/// Covers the lookup of transaction and share group coordinators.
 fn other_coordinators(scripts: &mut Vec<Script>) {
     const COORDINATOR_NOT_AVAILABLE: i16 = 15;
     let api = "FindCoordinator";
-    // Kafka creates the topic of such a coordinator when it is asked for first, and is not available
-    // before.
+    // Kafka creates such a coordinator's topic on the first lookup, and is unavailable until then.
     let there = |script: Script, key: &str, kind| {
         let code = json!(COORDINATOR_NOT_AVAILABLE);
         script.until_not(api, 6, find(6, key, kind), "/Coordinators/0/ErrorCode", code)
@@ -165,7 +164,7 @@ pub(super) fn joined(script: Script, version: i16) -> Script {
     script.call("SyncGroup", version.min(5), sync(version.min(5), 1, "$m", &own))
 }
 
-/// One member through its life, with every version of each request.
+/// Runs one member's whole lifecycle with every version of each request.
 fn alone(scripts: &mut Vec<Script>) {
     for version in 0..=9 {
         let beat = version.min(4);
@@ -193,7 +192,7 @@ fn alone(scripts: &mut Vec<Script>) {
     }
 }
 
-/// A second member makes a new generation; the leader hands out what each gets.
+/// A second member triggers a new generation, and the leader distributes the assignments.
 fn two_members(scripts: &mut Vec<Script>) {
     for version in 0..=9 {
         let sync_version = version.min(5);
@@ -248,7 +247,8 @@ fn static_members(scripts: &mut Vec<Script>) {
                 .call("SyncGroup", sync_version, with_instance(sync(sync_version, 1, "$m", &own)))
                 .call("Heartbeat", 4, with_instance(heartbeat(1, "$m")))
                 .call("Heartbeat", 4, with_instance(heartbeat(1, "stranger")))
-                // The same instance comes back without its id: same generation, a new id, the old one is fenced.
+                // The instance rejoins without its ID. It gets a new ID in the same generation, and
+                // the old one is fenced.
                 .call("JoinGroup", version, join(version, "", Some("i1")))
                 .capture("n", "/MemberId")
                 .call("SyncGroup", sync_version, with_instance(sync(sync_version, 1, "$n", &json!([]))))
@@ -471,7 +471,7 @@ fn deletions(scripts: &mut Vec<Script>) {
     }
 }
 
-/// A heartbeat of the consumer protocol with only what every one carries.
+/// Builds a consumer-protocol heartbeat with only the mandatory fields.
 pub(super) fn beat(member: &str, epoch: i32) -> Value {
     json!({ "GroupId": "%T-g", "MemberId": member, "MemberEpoch": epoch })
 }
@@ -489,7 +489,7 @@ pub(super) const MEMBER: &str = "AAAAAAAAAAAAAAAAAAAAAQ";
 
 fn consumer_protocol(scripts: &mut Vec<Script>) {
     for version in 0..=1 {
-        // From version 1 on the client makes up its id.
+        // From version 1 on, the client generates its own member ID.
         let first = if version == 0 { "" } else { MEMBER };
         let mut owned = beat("$m", 1);
         owned["TopicPartitions"] = json!([{ "TopicId": "$a", "Partitions": [0, 1, 2] }]);

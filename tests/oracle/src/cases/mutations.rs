@@ -1,9 +1,9 @@
-//! `controller_mutation_rate`: what becomes of who creates and deletes more than it may (KIP-599).
+//! Cases for `controller_mutation_rate`, the quota on partition creation and deletion (KIP-599).
 //!
-//! The client that is held to a rate is the case's own (`%T-c`); everything else is asked by another
-//! one, over its connection. The client gets into debt by one request for many partitions, and the
-//! debt takes longer to pay off than any run does, so that nothing here depends on the time. Who is told
-//! to wait is not heard on that connection meanwhile: each of its requests has a new one.
+//! Only the case's own client (`%T-c`) has the quota, and another client sends all other requests.
+//! One large request puts the limited client into a debt that outlasts any run, so no result
+//! depends on timing. A throttled connection is muted, so each of its requests uses a new
+//! connection.
 
 use std::time::Duration;
 
@@ -12,13 +12,12 @@ use serde_json::{Value, json};
 use super::quotas::{Entity, alter, component, describe, remove, set};
 use crate::script::{Script, Step};
 
-/// Partitions of the request that overdraws a bucket of eleven.
+/// The partition count of the request that overdraws a bucket of 11 tokens.
 const MANY: i32 = 400;
 const CLIENT: &str = "%T-c";
 const ENTITY: Entity<'_> = &[("client-id", Some(CLIENT))];
 const KEY: &str = "controller_mutation_rate";
-/// Kafka's controller hears of a quota a little after whoever sets it has been answered, and its
-/// broker of a topic.
+/// A delay for Kafka's controller to apply a new quota, and for its broker to learn of a topic.
 const HEARD: Duration = Duration::from_millis(250);
 
 pub(super) fn cases(scripts: &mut Vec<Script>) {
@@ -39,18 +38,18 @@ pub(super) fn cases(scripts: &mut Vec<Script>) {
     scripts.push(lifted());
 }
 
-/// A script whose client is held to `rate`.
+/// Creates a script whose client is limited to `rate`.
 fn held(name: String, rate: f64) -> Script {
     let script = Script::new(name).reports_waits();
     alter(script, 1, ENTITY, &json!([set(KEY, rate)])).pause(HEARD)
 }
 
-/// Takes the rate away, so that the topics can be deleted by whoever made them.
+/// Removes the quota, so that the case's topics can be deleted.
 fn freed(script: Script) -> Script {
     alter(script.step(Step::Reconnect), 1, ENTITY, &json!([remove(KEY)]))
 }
 
-/// A request of the client that is held to a rate, over a connection that nobody is waiting on.
+/// Sends a request from the limited client on a fresh, unthrottled connection.
 fn requested(script: Script, api: &str, version: i16, body: Value) -> Script {
     script.step(Step::Reconnect).call(api, version, body).by(CLIENT).step(Step::Reconnect)
 }
@@ -61,7 +60,7 @@ fn new_topics(topics: &[(&str, i32)], only: bool) -> Value {
         "validateOnly": only })
 }
 
-/// Which of these topics there are.
+/// Records which of these topics exist.
 fn listed(script: Script, names: &[&str]) -> Script {
     let script = script.pause(HEARD);
     let topics: Vec<Value> = names.iter().map(|name| json!({ "Name": name })).collect();
@@ -97,7 +96,7 @@ fn creations(version: i16) -> Script {
         .owns("second")
         .owns("third")
         .owns("fourth");
-    // What is only looked at counts as well.
+    // Validate-only requests count against the quota too.
     let script = requested(script, api, version, body(&[("%T-none", MANY)], true));
     let script = requested(script, api, version, body(&[("%T-first", 1), ("%T-second", 2)], false));
     let script = requested(script, api, version, body(&[("%T-third", 1)], true));
@@ -149,7 +148,7 @@ fn more_partitions(version: i16) -> Script {
     let script = requested(script, api, version, body(&[("%T-a", 0)], false));
     let script = requested(script, api, version, body(&[("%T-none", 2)], false));
     let script = freed(script);
-    // Three are one more than two, and no more than three.
+    // Growing to three partitions succeeds from two, but not from three.
     script.call("CreatePartitions", 3, body(&[("%T-a", 3)], true)).call(
         "CreatePartitions",
         3,
@@ -157,7 +156,7 @@ fn more_partitions(version: i16) -> Script {
     )
 }
 
-/// What is refused for another reason, by a client in debt.
+/// Covers requests from a client in debt that are also invalid for another reason.
 fn refused_besides() -> Script {
     let api = "CreateTopics";
     let script = overdrawn(held("mutations/refused-besides".to_owned(), 1.0).topic("a", 1, &[]));
@@ -176,7 +175,7 @@ fn refused_besides() -> Script {
     freed(wrong.into_iter().fold(script, |script, body| requested(script, api, 7, body)))
 }
 
-/// Within its rate nobody waits; what comes behind the request that overdraws does.
+/// Requests within the rate are not throttled, but those after the overdrawing one are.
 fn within() -> Script {
     let api = "CreateTopics";
     let script = held("mutations/within".to_owned(), 1.0).owns("a").owns("b");
@@ -186,7 +185,7 @@ fn within() -> Script {
     listed(script, &["%T-a", "%T-x", "%T-y"])
 }
 
-/// Topics that come up by being asked for.
+/// Covers topics that a Metadata request creates automatically.
 fn by_requesting() -> Script {
     let body = json!({ "Topics": [{ "Name": "%T-auto" }], "AllowAutoTopicCreation": true });
     let script = overdrawn(held("mutations/by-asking".to_owned(), 1.0)).owns("auto");
@@ -194,7 +193,7 @@ fn by_requesting() -> Script {
     freed(listed(script, &["%T-auto"]))
 }
 
-/// Another client and another connection are nobody's business, nor is what does not change topics.
+/// Other clients, and requests that change no topics, are not affected.
 fn others() -> Script {
     let api = "CreateTopics";
     let script = overdrawn(held("mutations/others".to_owned(), 1.0)).owns("a").owns("b");

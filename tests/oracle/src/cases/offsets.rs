@@ -29,7 +29,7 @@ fn at(partition: i32, timestamp: i64) -> Value {
     json!({ "PartitionIndex": partition, "Timestamp": timestamp })
 }
 
-/// Partition 0: three batches of two records at rising times, the middle one the newest.
+/// Fills partition 0 with three two-record batches, of which the middle one is the newest.
 fn filled(name: String) -> Script {
     let mut script = Script::new(name).topic("a", 2, &[]);
     for (base, max) in [(0, 10), (100, 110), (50, 60)] {

@@ -141,7 +141,7 @@ fn targets(scripts: &mut Vec<Script>) {
                 .call("Fetch", 12, fetch(12, 0, 0, &json!({}))),
         );
     }
-    // Kafka trips over its own feet here and never answers.
+    // Kafka fails internally here and never responds.
     scripts.push(Script::new("produce/null-records").topic("a", 1, &[]).call(
         "Produce",
         9,
@@ -164,7 +164,7 @@ fn end(suffix: &str, partition: i32) -> Value {
         { "PartitionIndex": partition, "Timestamp": -1 }] }] })
 }
 
-/// Each bad batch is answered and leaves nothing behind: the next good one gets the next offset.
+/// Each invalid batch gets an error and consumes no offset.
 #[allow(clippy::too_many_lines, reason = "a table of cases")]
 fn bad_batches(scripts: &mut Vec<Script>) {
     let good = batch(&["a", "b"]);
@@ -246,7 +246,7 @@ fn bad_batches(scripts: &mut Vec<Script>) {
     }
     for version in (3..=13).filter(|version| ![3, 8, 11].contains(version)) {
         let mut script = Script::new(format!("produce/bad-batches-v{version}")).topic("a", 1, &[]);
-        // Those that only a broker sees that opens every record have cases of their own.
+        // Faults that only full record validation detects have their own cases.
         for (_, records) in bad.iter().filter(|(name, _)| !name.starts_with("count-too-large")) {
             script = script.call("Produce", version, produce(version, 0, 1, records));
         }
@@ -254,7 +254,7 @@ fn bad_batches(scripts: &mut Vec<Script>) {
     }
 }
 
-/// What only a broker that opens every batch can see.
+/// Covers faults that only a broker that decodes every batch can detect.
 fn records_checked(scripts: &mut Vec<Script>) {
     let keyless = json!([batch(&["a"])]);
     let keyed = json!([{ "records": [["k", "a"]] }]);
@@ -295,7 +295,7 @@ fn codecs(scripts: &mut Vec<Script>) {
             );
         }
     }
-    // The same through the versions that differ in form: the oldest, and topics by their ids.
+    // The same cases run with the oldest version and with topic IDs.
     for version in [3_i16, 7, 13] {
         for (attributes, payload) in (0..).zip(PAYLOADS).take(if version < 7 { 4 } else { 5 }) {
             for kind in ["CreateTime", "LogAppendTime"] {
@@ -311,7 +311,7 @@ fn codecs(scripts: &mut Vec<Script>) {
             }
         }
     }
-    // zstd is not for clients that speak less than Produce 7 or Fetch 10.
+    // zstd requires at least Produce v7 and Fetch v10.
     let zstd = json!([{ "payload": PAYLOADS[4], "count": 3, "attributes": 4 }]);
     scripts.push(
         Script::new("produce/zstd-old-versions")
@@ -515,7 +515,7 @@ fn producer_ids(scripts: &mut Vec<Script>) {
         let api = "InitProducerId";
         let body = |id: Value, timeout: i32| json!({ "TransactionalId": id, "TransactionTimeoutMs": timeout });
         let mut script = Script::new(format!("producerids/v{version}"))
-            // The first answer may be that the block of ids is still being fetched.
+            // The first response may say that the block of producer IDs is still being allocated.
             .until(api, 4, body(Value::Null, 60_000), "/ErrorCode", json!(0))
             .call(api, version, body(Value::Null, 60_000))
             .call(api, version, body(Value::Null, 0))

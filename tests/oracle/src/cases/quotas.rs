@@ -1,4 +1,4 @@
-//! AlterClientQuotas and DescribeClientQuotas; each case takes away what it set.
+//! Cases for AlterClientQuotas and DescribeClientQuotas. Each removes the quotas that it set.
 
 use serde_json::{Value, json};
 
@@ -16,7 +16,7 @@ pub(super) fn cases(scripts: &mut Vec<Script>) {
     scripts.push(repeats());
 }
 
-/// Parts of an entity: type and name; no name is the default.
+/// The components of a quota entity as type and name. `None` is the default entity.
 pub(super) type Entity<'a> = &'a [(&'a str, Option<&'a str>)];
 
 fn entity(parts: Entity<'_>) -> Value {
@@ -73,7 +73,7 @@ fn life(version: i16) -> Script {
     let script = describe(script, version, std::slice::from_ref(&user), true);
     let script = describe(script, version, &both, true);
     let script = describe(script, version, &[client], true);
-    // Another value, one taken away, one taken away that is not there.
+    // This changes one value, removes another, and removes one that is not set.
     let ops = json!([
         set("producer_byte_rate", 2048.0),
         remove("request_percentage"),
@@ -240,7 +240,7 @@ fn repeats() -> Script {
         json!({ "Entries": [entry(&[USER], &gone), entry(&[CLIENT], &gone)], "ValidateOnly": false }),
     );
     let script = alter(script, 1, &[USER, ("user", Some("%T-v"))], &rate);
-    // Of a kind that is named twice the last name counts.
+    // If an entity type is repeated, the last name applies.
     let script = describe(script, 1, &[component("user", 0, Some("%T-v"))], false);
     alter(script, 1, &[("user", Some("%T-v"))], &gone)
 }

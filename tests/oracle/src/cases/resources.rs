@@ -1,4 +1,4 @@
-//! Configurations of brokers, groups and client metrics; each case takes away what it set.
+//! Cases for the configuration of brokers, groups and client metrics. Each removes what it set.
 
 use serde_json::{Value, json};
 

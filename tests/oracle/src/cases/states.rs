@@ -1,5 +1,5 @@
-//! A classic group in each of its states, and everything that can be asked of it there: commits of
-//! members, strangers and nobody, heartbeats, late joins and syncs, deletions, listings.
+//! Cases that send every request to a classic group in each of its states: commits from members,
+//! unknown members and non-members, heartbeats, late joins and syncs, deletions and listings.
 //!
 //! ```text
 //! no group ─▶ CompletingRebalance ─▶ PreparingRebalance ─▶ Stable ─▶ Empty ─▶ deleted
@@ -46,7 +46,7 @@ fn joins(version: i16, member: &str) -> Value {
     body
 }
 
-/// What may be asked of the group in any state, as the member `$m` of this generation.
+/// Sends the requests that apply in any state, as member `$m` of this generation.
 fn requested(script: Script, version: i16, generation: i32) -> Script {
     let one = json!([{ "PartitionIndex": 0, "CommittedOffset": generation + 10, "CommittedMetadata": "" }]);
     let commits = version.min(9);
@@ -97,15 +97,15 @@ fn life(version: i16) -> Script {
         .topic("b", 1, &[])
         .call("JoinGroup", version, joins(version, ""))
         .capture("m", "/MemberId");
-    // The id is given out, and nobody has joined with it.
+    // The member ID is assigned, but has not been used to join yet.
     let script = script
         .call("Heartbeat", 4, heartbeat(0, "$m"))
         .call("SyncGroup", 5, sync(5, 0, "$m", &json!([])))
         .call("DescribeGroups", 6, describe(6))
         .call("JoinGroup", version, joins(version, "$m"));
-    // CompletingRebalance: the leader has not said yet who gets what.
+    // CompletingRebalance: the leader has not sent the assignments yet.
     let script = requested(script, version, 1);
-    // PreparingRebalance: another one joins, and the first is waited for.
+    // PreparingRebalance: a second member joins, and the group waits for the first.
     let script = script
         .send(2, "JoinGroup", version, joins(version, ""))
         .receive(2, &[("n", "/MemberId")])
@@ -138,7 +138,8 @@ fn life(version: i16) -> Script {
     script.call("JoinGroup", version, joins(version, "$m"))
 }
 
-/// Commits of nobody in particular: to no group, to one that has offsets alone, and their end.
+/// Covers commits without membership: to a missing group, to an offsets-only group, and their
+/// deletion.
 fn nobody(version: i16) -> Script {
     let at = |offset: i64| json!([{ "PartitionIndex": 0, "CommittedOffset": offset, "CommittedMetadata": "n", "CommittedLeaderEpoch": 7 }]);
     let put = |generation: i32, member: &str, offset: i64| {
@@ -199,7 +200,7 @@ fn nobody(version: i16) -> Script {
         .call("OffsetFetch", 8, fetched(8, &json!([0])))
 }
 
-/// A static member in the place of another: what the old one may still ask.
+/// Covers requests from a static member that another instance has replaced.
 fn fenced_instances(version: i16) -> Script {
     let one = json!([{ "PartitionIndex": 0, "CommittedOffset": 5, "CommittedMetadata": "" }]);
     let own = json!([{ "MemberId": "$m", "Assignment": "aa" }]);
@@ -239,7 +240,8 @@ fn fenced_instances(version: i16) -> Script {
         .call("DescribeGroups", 5, describe(5))
 }
 
-/// A static member that comes back with other metadata, or as the leader, or as a stranger.
+/// Covers a static member that rejoins with different metadata, as the leader, or with an unknown
+/// ID.
 fn replaced_instances(version: i16) -> Script {
     let sync_version = version.min(5);
     let fixed = |mut body: Value| {
@@ -395,7 +397,7 @@ fn listed() -> Script {
     script
 }
 
-/// What belongs to the classic protocol, asked of a group of the consumer protocol.
+/// Sends classic-protocol requests to a consumer-protocol group.
 fn of_the_other_protocol() -> Script {
     let at = |partition: i32| json!([{ "PartitionIndex": partition, "CommittedOffset": 5, "CommittedMetadata": "" }]);
     let put = |version: i16, member: &str, epoch: i32| {

@@ -1,4 +1,5 @@
-//! Transactions by both protocols: what each request is told in each state, and what readers get.
+//! Cases for both transaction protocols: each request's response in each state, and what consumers
+//! read.
 
 use std::time::Duration;
 
@@ -10,12 +11,12 @@ use crate::script::Script;
 const ID: &str = "%T-id";
 const TIMEOUT_MS: i32 = 60_000;
 
-/// The versions that a client speaks.
+/// The transaction protocol version that a client uses.
 #[derive(Clone, Copy)]
 enum Protocol {
-    /// KIP-98: partitions are added by requests of their own, and an epoch lasts.
+    /// KIP-98: separate requests add partitions, and the epoch spans transactions.
     V1,
-    /// KIP-890: Produce adds them, and each end raises the epoch.
+    /// KIP-890: Produce adds partitions, and every transaction end bumps the epoch.
     V2,
 }
 
@@ -43,7 +44,7 @@ impl Protocol {
         }
     }
 
-    /// The epoch behind so many ends.
+    /// Returns the epoch after `ends` transactions have ended.
     const fn after(self, epoch: i32, ends: i32) -> i32 {
         match self {
             Self::V1 => epoch,
@@ -83,7 +84,7 @@ fn begun(name: &str, protocol: Protocol) -> Script {
 }
 
 fn begin(script: Script, id: &str, variable: &str) -> Script {
-    // Whoever asks for the coordinator first has its topic made.
+    // The first coordinator lookup creates the transaction state topic.
     let find = json!({ "KeyType": 1, "CoordinatorKeys": [id] });
     script
         .until("FindCoordinator", 4, find, "/Coordinators/0/ErrorCode", json!(0))
@@ -139,11 +140,11 @@ fn latest(partition: i32, isolation: i8) -> Value {
 }
 
 trait Transactional {
-    /// Tells the coordinator of partitions, where the protocol has a request for that.
+    /// Adds partitions to the transaction, if the protocol has a request for that.
     fn adds(self, protocol: Protocol, epoch: i32, indexes: &[i32]) -> Self;
     /// Waits until the transaction is in a state.
     fn settled(self, state: &str) -> Self;
-    /// Reads both partitions in both ways.
+    /// Reads both partitions with both isolation levels.
     fn reads(self) -> Self;
 }
 
@@ -201,7 +202,7 @@ fn whole(scripts: &mut Vec<Script>, protocol: Protocol) {
                 .call("DescribeTransactions", 0, describe(ID))
                 .call("DescribeProducers", 0, producers.clone())
                 .reads()
-                // The next one, with another end.
+                // The next transaction has the opposite outcome.
                 .adds(protocol, next, &[0])
                 .call("Produce", produce, write(protocol, 0, ("$pid", next, sequence(3)), &["e"]))
                 .call("Fetch", 12, read(0, 3, 1))
@@ -213,7 +214,7 @@ fn whole(scripts: &mut Vec<Script>, protocol: Protocol) {
     }
 }
 
-/// EndTxn in each state that lasts, by whoever may ask.
+/// Sends EndTxn with various epochs in each stable state.
 fn ends(scripts: &mut Vec<Script>, protocol: Protocol) {
     let (version, produce) = (protocol.end(), protocol.produce());
     let all = |script: Script, epochs: &[i32]| {
@@ -250,7 +251,7 @@ fn ends(scripts: &mut Vec<Script>, protocol: Protocol) {
             .call("Produce", produce, write(protocol, 0, ("$pid", 0, 0), &["a"]))
             .call("EndTxn", version, end("$pid", 0, committed))
             .settled(state);
-        // What is asked once more, and what comes too late or too early.
+        // These requests are retries, or come too late or too early.
         let requested = done
             .call("EndTxn", version, end("$pid", 0, committed))
             .call("EndTxn", version, end("$pid", 0, !committed))
@@ -264,7 +265,7 @@ fn ends(scripts: &mut Vec<Script>, protocol: Protocol) {
 }
 
 trait Pausing {
-    /// A state that was just left is so for good.
+    /// Waits briefly so that a state transition is complete.
     fn settled_after(self) -> Self;
 }
 
@@ -297,14 +298,14 @@ fn fenced(scripts: &mut Vec<Script>, protocol: Protocol) {
     );
 }
 
-/// The time of a transaction is over, and its producer goes on with it.
+/// Covers a producer that continues after its transaction has timed out.
 fn timed_out(scripts: &mut Vec<Script>) {
     let hasty = with(init(ID, &json!(-1), -1), &json!({ "TransactionTimeoutMs": 500 }));
     scripts.push(
         begun("timed-out", Protocol::V2)
             .call("InitProducerId", 4, hasty)
             .call("Produce", 12, write(Protocol::V2, 0, ("$pid", 1, 0), &["a"]))
-            // The coordinator looks for such every ten seconds.
+            // The coordinator checks for expired transactions every ten seconds.
             .settled("CompleteAbort")
             .call("DescribeTransactions", 0, describe(ID))
             .call("EndTxn", 5, end("$pid", 1, true))
@@ -317,13 +318,13 @@ fn timed_out(scripts: &mut Vec<Script>) {
     );
 }
 
-/// Records that no transaction takes.
+/// Covers transactional records that are rejected.
 fn refused_records(scripts: &mut Vec<Script>, protocol: Protocol) {
     let produce = protocol.produce();
     let write = |partition, stamp, values| write(protocol, partition, stamp, values);
     scripts.push(
         begun("records-refused", protocol)
-            // Nobody told of this partition.
+            // This partition was never added to the transaction.
             .call("Produce", produce, write(0, ("$pid", 0, 3), &["a"]))
             .call("Produce", produce, write(0, ("$pid", 3, 0), &["a"]))
             .call(
@@ -370,7 +371,7 @@ fn commit(producer: &str, epoch: i32, offset: i64) -> Value {
             { "PartitionIndex": 0, "CommittedOffset": offset, "CommittedMetadata": "m" }] }] })
 }
 
-/// A group's offsets that count only if their transaction does.
+/// Covers offset commits that take effect only if their transaction commits.
 fn offsets(scripts: &mut Vec<Script>, protocol: Protocol) {
     let version = match protocol {
         Protocol::V1 => 4,
@@ -392,7 +393,7 @@ fn offsets(scripts: &mut Vec<Script>, protocol: Protocol) {
     let mut script = begun("offsets", protocol)
         .until("FindCoordinator", 4, find, "/Coordinators/0/ErrorCode", json!(0))
         .until_not("OffsetFetch", 7, look(false), "/ErrorCode", json!(14))
-        // In no transaction yet, as far as the coordinator was told.
+        // The coordinator does not know of any transaction yet.
         .call("TxnOffsetCommit", 3, commit("$pid", 0, 1));
     script = adds(script, 0).call("TxnOffsetCommit", version, commit("$pid", 0, 3));
     script = looks(script)
@@ -442,7 +443,7 @@ fn beginnings(scripts: &mut Vec<Script>) {
     }
 }
 
-/// AddPartitionsToTxn and AddOffsetsToTxn, where something is wrong.
+/// Covers the errors of AddPartitionsToTxn and AddOffsetsToTxn.
 fn added(scripts: &mut Vec<Script>) {
     for version in [0, 3] {
         let add = |id, epoch, topics| add(id, "$pid", epoch, topics);
@@ -478,7 +479,7 @@ fn added(scripts: &mut Vec<Script>) {
     }
 }
 
-/// What partition leaders ask: many transactions in one request, to add or only to look.
+/// Covers the batched requests of partition leaders, which add or only verify partitions.
 fn verified(scripts: &mut Vec<Script>) {
     let request = |id: &str, epoch: i32, is_look: bool, indexes: &[i32]| {
         json!({ "TransactionalId": id, "ProducerId": "$pid", "ProducerEpoch": epoch,
@@ -510,7 +511,7 @@ fn markers(scripts: &mut Vec<Script>) {
             let marker = json!({ "ProducerId": 940_000, "ProducerEpoch": epoch,
                 "TransactionResult": result, "CoordinatorEpoch": coordinator,
                 "Topics": [{ "Name": "%T-a", "PartitionIndexes": [0] }] });
-            // Which rule for epochs is meant is told from version 2 on.
+            // The transaction version is sent from version 2 on.
             let rule = if version > 1 { json!({ "TransactionVersion": 2 }) } else { json!({}) };
             json!({ "Markers": [with(marker, &rule)] })
         };
@@ -563,7 +564,7 @@ fn listed(scripts: &mut Vec<Script>) {
     scripts.push(script);
 }
 
-/// One id, and clients of either protocol one after the other.
+/// Uses one transactional ID with clients of both protocols in turn.
 fn changed_over(scripts: &mut Vec<Script>) {
     let (v1, v2) = (Protocol::V1, Protocol::V2);
     scripts.push(

@@ -1,4 +1,4 @@
-//! One file's content: what the page cache shows, and what a power loss may leave of it.
+//! One file's content, both in the page cache and as it may remain after a power loss.
 
 use crate::Rng;
 use crate::rng::scramble;
@@ -13,9 +13,9 @@ const SECTOR_BYTES: usize = 512;
 pub(super) struct FileData {
     cached: Vec<u8>,
     durable: Vec<u8>,
-    /// What happened since the last sync, oldest first.
+    /// The changes since the last sync, oldest first.
     pending: Vec<Change>,
-    /// Blocks reserved up to this byte, kept beyond the file's length.
+    /// The end of the preallocated blocks, which may be beyond the file's length.
     allocated: u64,
 }
 
@@ -31,17 +31,17 @@ impl FileData {
         Self { durable: content.clone(), cached: content, ..Self::default() }
     }
 
-    /// What a reader sees.
+    /// Returns the content that a reader sees.
     pub(super) fn content(&self) -> &[u8] {
         &self.cached
     }
 
-    /// What is certain to survive a power loss.
+    /// Returns the content that is certain to survive a power loss.
     pub(super) fn durable_content(&self) -> &[u8] {
         &self.durable
     }
 
-    /// Bytes of disk it takes.
+    /// Returns the disk space that the file uses, in bytes.
     pub(super) fn disk_bytes(&self) -> u64 {
         self.allocated.max(self.cached.len() as u64)
     }
@@ -74,11 +74,11 @@ impl FileData {
         }
     }
 
-    /// A sync that failed: some of the dirty pages reached the disk, and the cache takes all of
-    /// them for clean from now on. Reads still show them until they are evicted, which may be now.
+    /// Simulates a failed sync. Some dirty pages reach the disk, and all are marked clean. Reads
+    /// see them until they are evicted, which may happen immediately.
     ///
-    /// A cut is no page but an entry for the journal, which a page that cannot be written does not
-    /// take back: it stays to be done, and the next sync that works makes it durable.
+    /// A truncation is a journal entry rather than a page, so it stays pending until the next
+    /// successful sync.
     pub(super) fn fail_sync(&mut self, rng: &mut Rng, torn_page: u32) {
         self.settle(rng, torn_page);
         let length = self.cached.len();
@@ -91,27 +91,27 @@ impl FileData {
         }
     }
 
-    /// Forgets clean pages, so that the next read shows what is on the disk.
+    /// Evicts clean pages, so that the next read sees the disk's content.
     pub(super) fn evict(&mut self) {
         if self.pending.is_empty() {
             self.cached.clone_from(&self.durable);
         }
     }
 
-    /// The power goes: decides what of the dirty pages had reached the disk.
+    /// Simulates a power loss by deciding which dirty pages had reached the disk.
     pub(super) fn lose_power(&mut self, rng: &mut Rng, torn_page: u32) {
         self.settle(rng, torn_page);
         self.cached.clone_from(&self.durable);
         self.allocated = self.cached.len() as u64;
     }
 
-    /// Replaces the durable content by one that writeback could have left, and forgets the changes.
+    /// Replaces the durable content with a state that writeback could have produced, and clears the
+    /// pending changes.
     ///
-    /// Every page was last written back at some moment since the last sync, or not at all, so it
-    /// holds some prefix of the changes; a torn page holds one prefix up to some sector and another
-    /// after it. The length comes from a journal, so it is that of some moment too, and a cut that
-    /// is in the journal applies to all pages. Pages within the length that never reached the disk
-    /// read as zeros: they are new blocks, and ordered mode never shows a stranger's bytes.
+    /// Each page holds some prefix of the changes since the last sync. A torn page holds different
+    /// prefixes before and after a sector boundary. The length is journaled, so it is also from
+    /// some moment, and a journaled truncation applies to all pages. Pages that never reached the
+    /// disk read as zeros, because ordered mode never exposes stale blocks.
     fn settle(&mut self, rng: &mut Rng, torn_page: u32) {
         let pending = std::mem::take(&mut self.pending);
         if pending.is_empty() {
@@ -124,7 +124,7 @@ impl FileData {
             1 => count,
             _ => rng.index(count + 1),
         };
-        // Up to the next cut, which the journal does not have, any page may be ahead of the length.
+        // Pages may be newer than the length, up to the next truncation that is not journaled.
         let horizon = (length_moment..count)
             .find(|&at| matches!(pending[at], Change::Truncate { .. }))
             .unwrap_or(count);
@@ -172,7 +172,7 @@ fn page_moment(salt: u64, sector: usize, horizon: usize, torn_page: u32) -> usiz
     if torn && sector % (PAGE_BYTES / SECTOR_BYTES) >= tear { high } else { low }
 }
 
-/// Writes those sectors of `data` that `keep` names.
+/// Writes the sectors of `data` that `keep` selects.
 fn write_sectors(
     content: &mut Vec<u8>,
     position: usize,

@@ -1,4 +1,4 @@
-//! Names: folders as cached and as durable, and the journal between the two.
+//! The directory tree in its cached and durable states, and the journal between them.
 
 use std::collections::BTreeMap;
 use std::path::{Component, Path, PathBuf};
@@ -20,7 +20,7 @@ const ROOT: Ino = 0;
 pub(crate) struct Handle {
     pub(crate) ino: Ino,
     pub(super) writable: bool,
-    /// The life of the process that opened it; a later one must not use it.
+    /// The run of the process that opened the file. A later run must not use the handle.
     pub(crate) incarnation: u64,
 }
 
@@ -53,10 +53,10 @@ struct Inode {
     handles: Vec<Weak<Handle>>,
 }
 
-/// Changes of names that happen together or not at all.
+/// A set of directory changes that are applied atomically.
 type Transaction = Vec<EntryChange>;
 
-/// `name` in `dir` becomes `target`, or nothing.
+/// A change that points `name` in `dir` at `target`, or removes it.
 #[derive(Debug)]
 struct EntryChange {
     dir: Ino,
@@ -68,7 +68,7 @@ struct EntryChange {
 pub(super) struct Tree {
     inodes: BTreeMap<Ino, Inode>,
     next_ino: Ino,
-    /// What is cached and not yet durable, oldest first.
+    /// The changes that are cached but not yet durable, oldest first.
     journal: Vec<Transaction>,
 }
 
@@ -293,7 +293,7 @@ impl Tree {
             kept[at(ino)] = true;
         }
         let mut bytes = 0;
-        // A folder that is gone still names its files here; the next collection takes those.
+        // A removed directory still references its files here, so the next collection frees them.
         self.inodes.retain(|ino, inode| {
             if let (Node::File(file), true) = (&inode.node, cached[at(*ino)]) {
                 bytes += file.disk_bytes();
@@ -327,7 +327,7 @@ impl Tree {
     fn commit(&mut self, count: usize) {
         let transactions: Vec<_> = self.journal.drain(..count).collect();
         for EntryChange { dir, name, target } in transactions.into_iter().flatten() {
-            // The folder itself may have been removed since and collected.
+            // The directory may have been removed and collected in the meantime.
             let Some(Node::Dir(dir)) = self.inodes.get_mut(&dir).map(|inode| &mut inode.node)
             else {
                 continue;

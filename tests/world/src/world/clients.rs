@@ -19,8 +19,8 @@ impl<M> World<M> {
         client
     }
 
-    /// From now on the machine reaches a host and port elsewhere, or does not: what it has there breaks
-    /// only by [`World::break_connection`].
+    /// Sets whether new connections to a remote host and port succeed. Existing connections break
+    /// only through [`World::break_connection`].
     pub fn set_reachable(&mut self, host: &str, port: u16, is_reachable: bool) {
         let address = (host.to_owned(), port);
         if is_reachable {
@@ -30,8 +30,8 @@ impl<M> World<M> {
         }
     }
 
-    /// Connections that the machine has made since the last call, and where to. Whoever asks is at their
-    /// other end, as a client is.
+    /// Returns the outgoing connections made since the last call, with their destinations. The
+    /// caller acts as the remote end through the client methods.
     pub fn take_dialled(&mut self) -> Vec<(ClientId, (String, u16))> {
         std::mem::take(&mut self.net.dialled)
     }
@@ -80,8 +80,8 @@ impl<M> World<M> {
         }
     }
 
-    /// The client closes. What it sent before still arrives; what it gets from now on is answered
-    /// with a reset.
+    /// Closes the client's end. Data already sent still arrives, and further incoming data causes a
+    /// reset.
     pub fn client_close(&mut self, client: ClientId) {
         self.client_finish(client);
         if let Some(link) = self.net.links.get_mut(&client) {
@@ -110,7 +110,7 @@ impl<M> World<M> {
         self.schedule(at, Event::Net(NetEvent::Reset(client)));
     }
 
-    /// The client is through: no news for it any more.
+    /// Stops reporting events for a client that has closed.
     fn leave(&mut self, client: ClientId) {
         self.net.news.retain(|&other| other != client);
         self.net.forget_if_over(client);

@@ -1,4 +1,4 @@
-//! File operations: taking effect, failing, and what a kill leaves of them.
+//! Simulates file operations: their effects, their failures, and what a kill leaves of them.
 
 use std::path::{Path, PathBuf};
 
@@ -9,13 +9,12 @@ use super::{Event, World};
 use crate::Broken;
 use crate::disk::{EIO, Handle, NOT_FOUND, TOO_MANY_OPEN};
 
-/// What a disk writes as a whole.
+/// The size of the unit that a disk writes atomically.
 const SECTOR_BYTES: u64 = 512;
 
 impl<M> World<M> {
-    /// The operation takes effect now; its completion follows.
-    ///
-    /// - `done`: bytes of a write that are there already.
+    /// Applies an operation and schedules its completion. `done` is the number of bytes already
+    /// written.
     pub(super) fn apply(&mut self, shard: ShardId, op: Op<M>, done: usize) {
         let wall = self.wall();
         self.disk.set_wall(wall);
@@ -30,8 +29,9 @@ impl<M> World<M> {
         }
     }
 
-    /// Takes a `Write` or a `Sync` and lies: says at once that it is done, does a write much later,
-    /// unless the process dies before, and a sync never. For showing that such a bug is found.
+    /// Reports a `Write` or `Sync` as complete before it is. The write happens much later, unless
+    /// the process ends first, and the sync never does. It demonstrates that the simulator finds
+    /// such bugs.
     pub fn submit_lying(&mut self, shard: ShardId, op: Op<M>) {
         let at = self.time + self.rng.between(100, 20_000);
         let late = self.time + self.rng.between(1, 500) * 1_000_000;
@@ -49,11 +49,11 @@ impl<M> World<M> {
     }
 
     pub(super) fn apply_late(&mut self, op: Op<M>) {
-        // Nobody waits for the completion.
+        // The completion was already delivered, so this one is dropped.
         self.apply_to_file(op, 0);
     }
 
-    /// Writes the first bytes of a write that goes down in two steps, and says how many.
+    /// Writes the first part of a split write and returns its length.
     fn apply_first_part(&mut self, op: &Op<M>) -> Option<usize> {
         let Op::Write { file, position, chunks, .. } = op else {
             return None;
@@ -129,7 +129,7 @@ impl<M> World<M> {
         })
     }
 
-    /// Whether an operation on a path is one that is to fail once. Then it is noted.
+    /// Returns whether an operation on `path` must fail once, and records the failure if so.
     pub(super) fn breaks(&mut self, what: Broken, path: &Path) -> bool {
         let is_it = |(kind, directory): &(Broken, PathBuf)| {
             *kind == what && path.parent().is_some_and(|parent| parent == directory)
@@ -141,7 +141,7 @@ impl<M> World<M> {
         true
     }
 
-    /// The same of an open file.
+    /// Like `breaks`, for an open file.
     pub(super) fn breaks_file(&mut self, what: Broken, file: &FileRef) -> bool {
         if self.breaks.is_empty() {
             return false;
@@ -154,7 +154,7 @@ impl<M> World<M> {
         self.disk.path_of(handle(file, self.incarnation))
     }
 
-    /// Operations on names that are to fail once, and do.
+    /// Returns the failed completion of a path operation that must fail once.
     fn break_name(&mut self, op: &Op<M>) -> Option<Completion<M>> {
         if self.breaks.is_empty() {
             return None;
@@ -278,8 +278,8 @@ impl<M> World<M> {
         Completion::Done { token, result }
     }
 
-    /// The process was killed while the operation was in flight: it takes effect wholly, partly or
-    /// not at all, and nobody is told.
+    /// Applies an operation that was in flight during a kill: fully, partly or not at all, and
+    /// without a completion.
     pub(super) fn apply_partly(&mut self, op: Op<M>, done: usize) {
         let incarnation = self.incarnation;
         let wholly = self.rng.chance(500);
@@ -287,7 +287,7 @@ impl<M> World<M> {
             let data = chunks.concat();
             let rest = data.len() - done;
             let end = done + if wholly { rest } else { self.rng.index(rest + 1) };
-            // Full or not, nobody is told.
+            // A full disk is ignored, because no completion is delivered.
             let at = position + done as u64;
             let _ = self.disk.write(handle(&file, incarnation), at, &data[done..end]);
         } else if let Op::Remove { path, .. } = op {
@@ -295,13 +295,12 @@ impl<M> World<M> {
             let count = if wholly { count } else { self.rng.index(count + 1) };
             let _ = self.disk.remove(&path, count);
         } else if let (Op::Sync { file, .. }, true) = (&op, wholly) {
-            // It works: that a device fails in the moment in which the process is killed, so that
-            // nobody is told, is not played.
+            // The sync succeeds. A device failure at the moment of the kill is not simulated here.
             self.disk.sync(handle(file, incarnation));
         } else if wholly {
             self.apply_to_file(op, 0);
         } else if let Op::WriteWhole { path, content, .. } = op {
-            // The old file stands, and beside it what was written so far.
+            // The old file remains, next to a partly written temporary file.
             let aside = path.with_added_extension("tmp");
             let end = self.rng.index(content.len() + 1);
             if let Ok((file, _)) = self.disk.open(&aside, OpenMode::Create, incarnation) {
@@ -352,14 +351,14 @@ impl<M> World<M> {
     }
 }
 
-/// The world's handle of a file, which must be open in this life of the process.
+/// Returns the simulator's handle of a file, which the current process must have opened.
 pub(crate) fn handle(file: &FileRef, incarnation: u64) -> &Handle {
     let handle: &Handle = file.handle().expect("a file of this world");
     assert_eq!(handle.incarnation, incarnation, "{file:?} was opened by a process that is dead");
     handle
 }
 
-/// Entries of a folder as a listing tells them that was not asked for more.
+/// Clears the length and time of the entries that `details` does not select.
 fn reported(mut entries: Vec<DirEntry>, details: Details) -> Vec<DirEntry> {
     for entry in entries.iter_mut().filter(|entry| !details.cover(&entry.name)) {
         (entry.length, entry.modified_ms) = (0, 0);

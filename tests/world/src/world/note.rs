@@ -1,4 +1,4 @@
-//! What the trace says about operations and completions.
+//! Records operations and completions in the trace.
 
 use bytes::Bytes;
 use millrace_io::{Chunk, Completion, Op, ShardId, SocketId};

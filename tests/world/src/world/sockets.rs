@@ -1,4 +1,4 @@
-//! The server's end of connections: what drivers do with sockets.
+//! Simulates the server's end of connections, as a driver would handle its sockets.
 
 use std::collections::VecDeque;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -18,12 +18,12 @@ use crate::net::{ClientId, Fin, Mode, Server, Socket};
 const RESET: CloseReason =
     CloseReason::Error(IoError { kind: IoErrorKind::Disconnected, errno: 104 });
 const REFUSED: IoError = IoError { kind: IoErrorKind::Disconnected, errno: 111 };
-/// The listener of connections that came through none.
+/// The placeholder listener ID of outgoing connections.
 const DIALLED: ListenerId = ListenerId(u16::MAX);
-/// A file was shorter than what was promised of it.
+/// The close reason for a file that is shorter than the range being sent.
 const SHORT_FILE: CloseReason = CloseReason::Error(IoError { kind: IoErrorKind::Other, errno: 0 });
 
-/// A thing that happens to a connection.
+/// An event on a connection.
 #[derive(Debug)]
 pub(super) enum NetEvent {
     /// The shard gets the connection.
@@ -34,13 +34,13 @@ pub(super) enum NetEvent {
     ToClient(ClientId, Bytes),
     /// The server learns that the client sends no more.
     FinToServer(ClientId),
-    /// The client learns that the server is through.
+    /// The client learns that the server has closed.
     FinToClient(ClientId),
     /// Both ends learn that the connection is broken.
     Reset(ClientId),
     /// The kernel takes more of a pending send.
     Pump(ClientId),
-    /// A connection to elsewhere is there, or is refused.
+    /// An outgoing connection is established or refused.
     Dial { shard: ShardId, token: Token, address: (String, u16) },
 }
 
@@ -101,7 +101,7 @@ impl<M> World<M> {
                 let Some(link) = self.net.links.get_mut(&client) else { return };
                 link.to_server.wire_bytes -= bytes.len();
                 if matches!(link.server, Server::Gone) {
-                    // Nobody listens any more: the answer is a reset.
+                    // The server has closed, so it responds with a reset.
                     self.end_client(client, RESET);
                     return;
                 }
@@ -136,7 +136,7 @@ impl<M> World<M> {
         }
     }
 
-    /// Gives the shard what it may have now: bytes, a filled buffer, or the end.
+    /// Delivers the data, filled buffer or close event that is ready for the shard.
     pub(super) fn feed(&mut self, client: ClientId) {
         let Some(link) = self.net.links.get_mut(&client) else { return };
         let arrived = &mut link.to_server.arrived;
@@ -189,7 +189,7 @@ impl<M> World<M> {
         self.pump_to_server(client);
     }
 
-    /// Puts more of what the client wants to send on the way.
+    /// Sends more of the client's queued data.
     pub(super) fn pump_to_server(&mut self, client: ClientId) {
         let Some(link) = self.net.links.get_mut(&client) else { return };
         let pipe = &mut link.to_server;
@@ -220,7 +220,7 @@ impl<M> World<M> {
         }
     }
 
-    /// Whether the pending send goes on with a file whose reading is to fail once.
+    /// Returns whether the pending send continues with a file whose read must fail once.
     fn next_read_breaks(&mut self, client: ClientId) -> bool {
         let Some(link) = self.net.links.get(&client) else { return false };
         let Server::Open(socket) = &link.server else { return false };
@@ -230,7 +230,8 @@ impl<M> World<M> {
         self.breaks_file(Broken::Read, &file)
     }
 
-    /// Moves more of the pending send towards the client; tells the shard when all of it went.
+    /// Sends more of the pending data to the client, and completes the send when all of it has
+    /// left.
     fn pump_to_client(&mut self, client: ClientId) {
         loop {
             let reads_break = self.next_read_breaks(client);
@@ -303,7 +304,7 @@ impl<M> World<M> {
         }
     }
 
-    /// How long a piece is on the way, ns.
+    /// Returns a random network delay in nanoseconds.
     pub(super) fn net_delay(&mut self) -> u64 {
         if self.rng.chance(self.faults.spike) {
             return self.rng.below(self.faults.spike_ms_max.max(1) * 1_000_000);
@@ -311,7 +312,7 @@ impl<M> World<M> {
         self.rng.between(5_000, 150_000)
     }
 
-    /// The shard saw its completions: bytes of a socket that waited in them make room.
+    /// Frees window space after the shard has consumed received data.
     pub(super) fn on_delivered(&mut self, shard: ShardId, socket: SocketId, length: usize) {
         let Some(client) = self.net.client_of(shard, socket) else { return };
         if let Some(socket) = self.net.links.get_mut(&client).and_then(|link| link.socket_mut()) {
@@ -341,13 +342,13 @@ impl<M> World<M> {
         }
     }
 
-    /// The server's socket is broken: the shard is told now, or when it next uses the socket.
+    /// Fails the server's socket. The shard sees that now or when it next uses the socket.
     pub(super) fn break_server(&mut self, client: ClientId, reason: CloseReason) {
         let later = self.rng.chance(300);
         let Some(link) = self.net.links.get_mut(&client) else { return };
         link.to_server.arrived.clear();
         let Server::Open(socket) = &mut link.server else { return };
-        // Who waits for something is told at once.
+        // A socket with a pending operation is notified immediately.
         let waits = socket.sending.take().is_some() || !matches!(socket.mode, Mode::Stopped);
         if socket.reported_closed || socket.broken.is_some() {
             return;
@@ -370,7 +371,7 @@ impl<M> World<M> {
         self.shards[index(shard)].ready.push_back(Completion::Closed { socket: id, reason });
     }
 
-    /// Whoever plays the rest of the network is the client of what is dialled.
+    /// Opens an outgoing connection, whose remote end the caller operates as a client.
     fn dial(&mut self, shard: ShardId, token: Token, address: (String, u16)) {
         let result = if self.net.reachable.contains(&address) {
             let window_bytes = 1 << self.rng.between(12, 18);
@@ -429,7 +430,7 @@ impl<M> World<M> {
         self.feed(client);
     }
 
-    /// Takes back bytes in completions that the shard has not seen: they come first in the buffer.
+    /// Takes back data from undelivered completions, so that it comes first in the buffer.
     fn untake(&mut self, shard: ShardId, id: SocketId) {
         let Some(client) = self.net.client_of(shard, id) else { return };
         let Some(link) = self.net.links.get_mut(&client) else { return };
@@ -463,7 +464,7 @@ impl<M> World<M> {
             socket.taken_bytes = 0;
             socket.reported_closed
         });
-        // An end that the shard has not seen either comes after those bytes.
+        // An undelivered close event must come after that data.
         if reported_closed {
             self.untell_closed(client);
         }
@@ -530,9 +531,9 @@ impl<M> World<M> {
         self.schedule(at, Event::Net(NetEvent::Accept(client, to)));
     }
 
-    /// The process is dead: its connections end, after some of what was on the way.
+    /// Ends the connections of a dead process, after delivering some of the data in transit.
     ///
-    /// - `on_the_way`: pieces to clients that had not arrived, in order.
+    /// `on_the_way` holds the pieces that had not reached their clients, in order.
     pub(super) fn end_connections(&mut self, on_the_way: Vec<(ClientId, Bytes)>) {
         for (client, bytes) in on_the_way {
             let arrives = self.rng.chance(500);

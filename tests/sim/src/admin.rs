@@ -1,5 +1,5 @@
-//! An administrator: creates and deletes topics, deletes records, lists, and looks after a failure
-//! how much is left.
+//! A model administrator that creates and deletes topics, deletes records, lists offsets, and
+//! checks which records survived a failure.
 
 use std::collections::VecDeque;
 
@@ -23,51 +23,51 @@ use crate::oracle::{Contract, Oracle, Place};
 /// A topic to create.
 #[derive(Clone, Debug)]
 pub struct TopicSpec {
-    /// Its name.
+    /// The topic's name.
     pub name: String,
-    /// How many partitions.
+    /// The number of partitions.
     pub partitions: usize,
-    /// What it promises.
+    /// The topic's durability contract.
     pub contract: Contract,
-    /// Its configuration.
+    /// The topic's configuration overrides.
     pub configs: Vec<(String, String)>,
 }
 
-/// Something to do; repeated until it is answered.
+/// A task for the administrator. It is retried until it gets a response.
 #[derive(Clone, Debug)]
 pub enum Task {
     /// Create a topic.
     Create(TopicSpec),
-    /// Find out what the broker can do.
+    /// Fetch the APIs that the broker supports.
     Versions,
-    /// Find out the id of a topic that was created.
+    /// Look up the id of a newly created topic.
     Identify(TopicSpec),
-    /// Delete the topic of this number.
+    /// Delete the topic with this index in the oracle.
     Delete(usize),
-    /// Look that it is gone.
+    /// Check that a deleted topic no longer exists.
     SeeDeleted(usize),
     /// Delete the records below an offset.
     DeleteRecords(Place, i64),
-    /// Compare ends with what was acknowledged.
+    /// Check that the latest offsets cover all acknowledged records.
     ListEnds,
-    /// Compare starts with what was deleted.
+    /// Check that the earliest offsets reflect all acknowledged deletions.
     ListStarts,
-    /// Look whether all topics are there.
+    /// Check that all expected topics exist.
     ListTopics,
-    /// Find out what is left after a power loss.
+    /// Find out which records survived a power loss.
     Inspect,
 }
 
-/// What came of a task.
+/// The result of a task that other clients must learn about.
 #[derive(Debug, PartialEq, Eq)]
 pub enum News {
-    /// A topic, by its number, is there.
+    /// The topic with this index in the oracle has been created.
     Created(usize),
-    /// What a power loss left: the ends of the logs.
+    /// The log end offsets after a power loss.
     Inspected(Vec<(Place, i64)>),
 }
 
-/// An administrator.
+/// A model admin client that executes a queue of tasks.
 #[derive(Debug)]
 pub struct Admin {
     rng: Rng,
@@ -83,7 +83,7 @@ pub struct Admin {
 }
 
 impl Admin {
-    /// An administrator with something to do.
+    /// Creates an administrator with its initial tasks.
     pub fn new(tasks: Vec<Task>, rng: Rng) -> Self {
         Self {
             rng,
@@ -96,17 +96,17 @@ impl Admin {
         }
     }
 
-    /// When it wants to move by itself.
+    /// Returns when the client is next due to act.
     pub const fn wake(&self) -> u64 {
         self.wake
     }
 
-    /// Its connection, if it has one.
+    /// Returns the client's connection, if it has one.
     pub const fn link(&self) -> Option<&Link> {
         self.link.as_ref()
     }
 
-    /// Something to do after all else, if the broker can do it.
+    /// Queues a task if the broker supports its API.
     pub fn add(&mut self, oracle: &Oracle, task: Task) {
         let needs = match task {
             Task::Delete(_) => ApiKey::DeleteTopics,
@@ -125,17 +125,17 @@ impl Admin {
         }
     }
 
-    /// What it is at, for saying what is waited for.
+    /// Returns the current task, for diagnostics.
     pub fn task(&self) -> Option<&Task> {
         self.tasks.front()
     }
 
-    /// Whether everything is done.
+    /// Whether all tasks are complete.
     pub fn is_done(&self) -> bool {
         self.tasks.is_empty()
     }
 
-    /// The power went: look first what is left.
+    /// Handles a power loss by first inspecting which records survived.
     pub fn on_power_loss<M>(&mut self, world: &mut World<M>) {
         if let Some(link) = &self.link {
             world.client_reset(link.client());
@@ -147,7 +147,7 @@ impl Admin {
         }
     }
 
-    /// Its time has come.
+    /// Runs the client when its wake-up time is reached.
     pub fn on_wake<M>(&mut self, world: &mut World<M>, oracle: &mut Oracle) {
         self.wake = world.time() + 1_000_000_000;
         if self.link.is_none() {
@@ -167,7 +167,7 @@ impl Admin {
         }
     }
 
-    /// Something arrived, or the connection ended.
+    /// Handles incoming data or a closed connection.
     pub fn on_news<M>(&mut self, world: &mut World<M>, oracle: &mut Oracle) -> Option<News> {
         let mut news = None;
         if let Some(link) = &mut self.link
@@ -350,7 +350,7 @@ fn error_of(code: i16) -> Result<ErrorCode, String> {
     ErrorCode::from_code(code).ok_or_else(|| format!("error code {code}"))
 }
 
-/// The machine's troubles, not the request's.
+/// Whether the error comes from an injected fault and not from an invalid request.
 fn may_try_again(error: ErrorCode) -> bool {
     error.is_retriable()
         || error == ErrorCode::KafkaStorageError

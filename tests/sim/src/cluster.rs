@@ -1,14 +1,13 @@
-//! A cluster on simulated machines: three to five nodes, each on a world of its own, under a controller that is
-//! played, under the first of them, or under a quorum of their own (`terms.rs`).
+//! Simulates a cluster of three to five nodes, each on its own simulated machine.
 //!
-//! ```text
-//!  world 1 ─ Millrace ─┐  what a machine dials is carried by `network.rs`  ┌─ writers: idempotent, acks=all
-//!  world 2 ─ Millrace ─┼─ to another machine, byte by byte, ───────────────┼─ readers: up to the high watermark
-//!  world 3 ─ Millrace ─┘  or to the played controller (`controller.rs`)    └─ an operator, transactions
-//! ```
+//! The controller is a model of Kafka's (`controller.rs`), the first node, or a quorum of the nodes
+//! (`terms.rs`). `network.rs` carries the bytes between the machines. The clients are idempotent
+//! producers with `acks=all`, consumers that read up to the high watermark, an operator and
+//! transactional producers.
 //!
-//! There is one time, which goes from one event to the next. Whatever `troubles.rs` does, `rules.rs` holds after each
-//! turn of each shard; and once troubles stop, every replica is in sync again and all that was acknowledged is read.
+//! All machines share one clock, which advances from event to event. `troubles.rs` injects faults,
+//! and the invariants in `rules.rs` are checked after every turn of every shard. Once the faults
+//! stop, every replica must return to the ISR and every acknowledged record must be read.
 
 mod client;
 mod controller;
@@ -60,9 +59,8 @@ struct Cluster {
     rng: Rng,
 }
 
-/// Plays a seed.
-///
-/// - `report`: is told what happens, machine by machine, once it is over.
+/// Runs one cluster simulation. If `report` is given, it receives each machine's event log at the
+/// end.
 pub fn play(terms: Terms, report: Option<&mut dyn FnMut(&str)>) -> Outcome {
     let mut rng = Rng::new(terms.seed ^ 0x636C_7573_7465_7221);
     let node = |index| Node::new(index, terms, rng.word(), report.is_some());

@@ -1,4 +1,5 @@
-//! A consumer: fetches with long polls, with and without sessions, and tells the oracle.
+//! A model consumer that long-polls with or without fetch sessions, and reports what it reads to
+//! the oracle.
 
 use millrace_net::ErrorCode;
 use millrace_net::messages::fetch::{
@@ -13,42 +14,42 @@ use crate::link::Link;
 use crate::oracle::{Oracle, Place};
 use crate::record;
 
-/// ListOffsets' name for the log start offset.
+/// The ListOffsets timestamp that selects the log start offset.
 pub const EARLIEST: i64 = -2;
-/// ListOffsets' name for the high watermark.
+/// The ListOffsets timestamp that selects the high watermark.
 pub const LATEST: i64 = -1;
 /// The first version of Fetch that has sessions.
 const SESSIONS_FROM: i16 = 7;
 /// The first version of Fetch that names topics by id.
 const IDS_FROM: i16 = 13;
 
-/// How a consumer behaves.
+/// The settings of a model consumer.
 #[derive(Clone, Copy, Debug)]
 pub struct Habits {
-    /// Version of Fetch it speaks.
+    /// The Fetch version that the consumer uses.
     pub version: i16,
-    /// Whether it fetches within a session, where the version has them.
+    /// Whether the consumer uses a fetch session, if its version supports them.
     pub session: Session,
-    /// The longest it lets a fetch wait, ms.
+    /// The maximum wait time of a fetch, in ms.
     pub wait_ms: i32,
-    /// Bytes a fetch waits for.
+    /// The minimum number of bytes that a fetch waits for.
     pub bytes_min: i32,
-    /// Bytes it takes of one partition.
+    /// The maximum number of bytes to fetch per partition.
     pub partition_bytes_max: i32,
-    /// The longest it pauses between fetches, ns.
+    /// The maximum pause between fetches, in ns.
     pub pause_max: u64,
 }
 
-/// Whether fetches name all partitions each time.
+/// Whether a consumer uses incremental fetch sessions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Session {
-    /// They do.
+    /// Every fetch lists all partitions.
     No,
-    /// Only those that changed.
+    /// A fetch lists only the partitions that changed.
     Incremental,
 }
 
-/// A consumer of some partitions, from the first record on.
+/// A consumer that reads a set of partitions from the beginning.
 #[derive(Debug)]
 pub struct Consumer {
     name: String,
@@ -84,7 +85,7 @@ enum InFlight {
 }
 
 impl Consumer {
-    /// A consumer of `places`.
+    /// Creates a consumer for the partitions in `places`.
     pub fn new(name: String, habits: Habits, places: &[Place], rng: Rng) -> Self {
         let lane = |&place: &Place| Lane {
             place,
@@ -107,29 +108,29 @@ impl Consumer {
         }
     }
 
-    /// When it wants to move by itself.
+    /// Returns when the client is next due to act.
     pub const fn wake(&self) -> u64 {
         self.wake
     }
 
-    /// Its connection, if it has one.
+    /// Returns the client's connection, if it has one.
     pub const fn link(&self) -> Option<&Link> {
         self.link.as_ref()
     }
 
-    /// Whether it has read all that was acknowledged.
+    /// Whether the consumer has read all acknowledged records.
     pub fn is_done(&self, oracle: &Oracle) -> bool {
         let at_end =
             |lane: &Lane| lane.is_over || lane.position >= oracle.partition(lane.place).known_end();
         self.lanes.iter().all(at_end)
     }
 
-    /// Where it stands, for saying what it waits for.
+    /// Returns the consumer's position in each partition, for diagnostics.
     pub fn positions(&self) -> Vec<(Place, i64)> {
         self.lanes.iter().map(|lane| (lane.place, lane.position)).collect()
     }
 
-    /// The power went: what is under way is forgotten, and records may be gone.
+    /// Handles a power loss by abandoning the request in flight. Records may have been lost.
     pub fn on_power_loss<M>(&mut self, world: &mut World<M>) {
         if let Some(link) = &self.link {
             world.client_reset(link.client());
@@ -137,7 +138,7 @@ impl Consumer {
         self.on_disconnected(world);
     }
 
-    /// Records from `end` on are gone, as the contract allows.
+    /// Rewinds the consumer after records from `end` onwards were lost, as the contract allows.
     pub fn on_loss(&mut self, place: Place, end: i64) {
         for lane in self.lanes.iter_mut().filter(|lane| lane.place == place) {
             lane.position = lane.position.min(end);
@@ -145,7 +146,7 @@ impl Consumer {
         }
     }
 
-    /// Its time has come.
+    /// Runs the client when its wake-up time is reached.
     pub fn on_wake<M>(&mut self, world: &mut World<M>, oracle: &Oracle) {
         // Until an answer comes; then it is set again.
         self.wake = world.time() + 1_000_000_000;
@@ -164,7 +165,7 @@ impl Consumer {
         }
     }
 
-    /// Something arrived, or the connection ended.
+    /// Handles incoming data or a closed connection.
     pub fn on_news<M>(&mut self, world: &mut World<M>, oracle: &mut Oracle) {
         while let Some(link) = &mut self.link
             && let Some(frame) = link.receive(world)
@@ -384,7 +385,7 @@ impl Lane {
     }
 }
 
-/// Asks for one offset of each place.
+/// Builds a ListOffsets request for the given partitions.
 pub fn list_offsets(oracle: &Oracle, places: &[Place], timestamp: i64) -> ListOffsetsRequest {
     let mut request = ListOffsetsRequest { replica_id: -1, ..ListOffsetsRequest::default() };
     for place in places {
@@ -405,7 +406,7 @@ pub fn list_offsets(oracle: &Oracle, places: &[Place], timestamp: i64) -> ListOf
     request
 }
 
-/// The offset that was listed for a place; `None` if the broker asks for patience.
+/// Returns a partition's offset from a ListOffsets response, or `None` after a retriable error.
 pub fn listed(
     response: &ListOffsetsResponse,
     oracle: &Oracle,

@@ -1,6 +1,5 @@
-//! What the logs of the offsets topic tell, read from the simulated disk without the broker, beside
-//! what its coordinators know. Whether they loaded a snapshot, or the log alone, compacted or not, must
-//! make no difference.
+//! Compares each group coordinator's state with its log, which is read directly from the simulated
+//! disk. They must match whether or not the coordinator loaded a snapshot or a compacted log.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -81,8 +80,8 @@ fn reported(disk: &Disk, directory: &Path, held: &[u8], until: i64) -> Option<(R
     Some((records, start))
 }
 
-/// Compares what a coordinator knows with what its whole log tells. False if that could not be done
-/// now; an error says what differs.
+/// Compares a coordinator's state with the result of replaying its whole log. Returns `false` if
+/// that is not possible now. An error describes the difference.
 pub fn compare(disk: &Disk, held: &[u8], state: &GroupState) -> Result<bool, String> {
     let Some((reported, _)) = reported(disk, &state.directory, held, state.next_offset) else {
         return Ok(false);
@@ -103,19 +102,20 @@ pub fn compare(disk: &Disk, held: &[u8], state: &GroupState) -> Result<bool, Str
     Ok(true)
 }
 
-/// A group that ends: whoever joins next begins it anew, with the first epoch.
+/// The deletion of a group. The next member to join recreates it with the first epoch.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct End {
-    /// Its name.
+    /// The group id.
     pub group: String,
-    /// Whether it was one of the consumer protocol: nobody can have joined it since this was decided.
+    /// Whether it was a consumer group, which no member can have joined since the deletion was
+    /// decided.
     pub was_consumer: bool,
 }
 
 /// What every key of the groups' offsets topic has behind its type and the name's length.
 const NAME_BEGINS: &[u8] = b"group-";
 
-/// The groups that end with what a shard is about to append.
+/// Returns the groups that a shard's pending appends delete.
 pub fn ended<M>(ops: &[Op<M>], held: &[Appended]) -> Vec<End> {
     let held = held.iter().filter(|it| it.topic == "__consumer_offsets");
     let batches = held.flat_map(|it| BatchIter::new(&it.bytes));
@@ -159,7 +159,8 @@ fn ended_by(batch: &BatchView<'_>) -> Option<End> {
     end.filter(|_| !goes_on)
 }
 
-/// Snapshots of all that the logs tell now, which claim to be of their beginnings: by path.
+/// Builds a snapshot of each log's current state that falsely claims to be from the log's start.
+/// Returns paths and contents.
 pub fn snapshots<M>(world: &World<M>) -> Vec<(PathBuf, Vec<u8>)> {
     let disk = world.disk();
     let files = disk.files().into_iter();

@@ -1,8 +1,9 @@
-//! Consumer groups: topics of their own with a writer, members of both protocols with their
-//! troubles, an observer who looks at what is committed, and somebody who deletes it. What must hold is in `ledger.rs`.
+//! The consumer group workload: dedicated topics with a producer, members of both protocols with
+//! injected faults, an observer that fetches committed offsets, and a client that deletes them.
 //!
-//! Once it is calm, every partition that somebody wants has exactly one owner within bounded time,
-//! everything in it is processed and committed, and the observer sees that.
+//! `ledger.rs` has the invariants. After the faults stop, every subscribed partition must have
+//! exactly one owner within a bounded time, all its records must be processed and committed, and
+//! the observer must see those commits.
 
 mod classic;
 mod eraser;
@@ -96,7 +97,7 @@ struct Observer {
     seen: usize,
 }
 
-/// See the file's head.
+/// All clients and checkers of the consumer group workload.
 #[derive(Debug)]
 pub struct Groups {
     board: Board,
@@ -116,7 +117,7 @@ pub struct Groups {
 }
 
 impl Groups {
-    /// Groups that have not begun, on a machine with so many lives and boots.
+    /// Creates the workload. `incarnations` holds the machine's current process count and boot id.
     pub fn new(habits: Habits, incarnations: (u32, u128), plant: Plant, mut rng: Rng) -> Self {
         let Habits { topics, tasks, terms, members, erases, partitions, pause_max, .. } = habits;
         let topic = |name| Topic { name, id: Uuid::ZERO, ends: Vec::new(), is_gone: false };
@@ -153,7 +154,7 @@ impl Groups {
         }
     }
 
-    /// When something wants to move by itself.
+    /// Returns when the next client is due to act.
     pub fn wake(&self) -> u64 {
         let members = self.members.iter().map(Member::wake);
         let eraser = self.eraser.iter().map(Eraser::wake);
@@ -161,14 +162,14 @@ impl Groups {
         members.chain(others).chain(eraser).min().unwrap_or(u64::MAX)
     }
 
-    /// The broker's wall clock shows so many ms beyond the world's time.
+    /// Records that the broker's wall clock is `beyond_ms` ahead of the simulated time.
     pub fn see_wall(&mut self, time: u64, beyond_ms: i64) {
         for ledger in &mut self.board.ledgers {
             ledger.see_wall(time, beyond_ms);
         }
     }
 
-    /// The broker writes that these groups end.
+    /// Records that the broker is writing the deletion of these groups.
     pub fn see_ended(&mut self, ends: &[End], time: u64) {
         for End { group, was_consumer } in ends {
             if let Some(ledger) = self.board.ledgers.iter_mut().find(|it| it.name() == group) {
@@ -177,7 +178,8 @@ impl Groups {
         }
     }
 
-    /// The folders of their topics' partitions, and of the partitions of the offsets topic.
+    /// Returns the directories of the groups' topic partitions and of the offsets topic's
+    /// partitions.
     pub fn directories(&self) -> Vec<String> {
         let topics = &self.board.topics;
         let spots = self.board.spots().into_iter();
@@ -187,13 +189,13 @@ impl Groups {
         own.chain(offsets.map(|index| format!("{OFFSETS_TOPIC}-{index}"))).collect()
     }
 
-    /// A sync failed in a folder: what stood on the page cache there may be gone.
+    /// Records a failed fsync in a directory. Data that was only in the page cache may be lost.
     pub fn on_sync_failed(&mut self, directory: &str) {
         self.has_lost |=
             directory.strip_prefix(OFFSETS_TOPIC).is_some_and(|it| it.starts_with('-'));
     }
 
-    /// Whether a connection is one of theirs.
+    /// Whether a connection belongs to one of these clients.
     pub fn has(&self, client: ClientId) -> bool {
         let eraser = self.eraser.as_ref().and_then(Eraser::link);
         let links = [self.writer.link(), self.observer.link.as_ref(), eraser];
@@ -201,24 +203,24 @@ impl Groups {
             || self.members.iter().any(|member| member.has(client))
     }
 
-    /// What was wrong first.
+    /// Returns the first violation that was found, if any.
     pub fn violation(&self) -> Option<&str> {
         let ledgers = self.board.ledgers.iter().find_map(Ledger::violation);
         self.violation.as_deref().or(ledgers)
     }
 
-    /// Commits that were acknowledged, and those that were refused as they had to be.
+    /// Returns the number of acknowledged commits, and of commits that were correctly fenced.
     pub fn commits(&self) -> (u64, u64) {
         let ledgers = self.board.ledgers.iter();
         ledgers.fold((0, 0), |sum, it| (sum.0 + it.acked_count, sum.1 + it.fenced_count))
     }
 
-    /// Offsets that were seen to be forgotten, as they might be.
+    /// Returns the number of offsets that were legitimately deleted or expired.
     pub fn forgotten(&self) -> u64 {
         self.board.ledgers.iter().map(|ledger| ledger.forgotten_count).sum()
     }
 
-    /// Looks whether the broker's process, or the machine, is another one.
+    /// Detects a restart of the broker process or a reboot of the machine.
     pub fn observe_incarnations<M>(&mut self, world: &mut World<M>, incarnations: (u32, u128)) {
         if incarnations == self.incarnations {
             return;
@@ -245,7 +247,7 @@ impl Groups {
         }
     }
 
-    /// Something arrived for one of them, or its connection ended.
+    /// Handles incoming data or a closed connection for one of the clients.
     pub fn on_news<M>(&mut self, world: &mut World<M>, client: ClientId) {
         let is_it = |link: Option<&Link>| link.is_some_and(|link| link.client() == client);
         if is_it(self.writer.link()) {
@@ -266,7 +268,7 @@ impl Groups {
         self.report(world);
     }
 
-    /// Time has come for some of them.
+    /// Runs the clients that are due.
     pub fn on_wake<M>(&mut self, world: &mut World<M>) {
         let time = world.time();
         if self.writer.wake() <= time {
@@ -328,7 +330,7 @@ impl Groups {
         self.note(done);
     }
 
-    /// Troubles are over, or the last one has just been.
+    /// Stops injecting faults and starts the time limit for the groups to settle.
     pub fn drain(&mut self, time: u64) {
         self.calm_since = Some(time);
         self.observer.seen = 0;
@@ -358,7 +360,7 @@ impl Groups {
         }
     }
 
-    /// Whether all is as it should be, and was seen to be.
+    /// Whether all groups have settled and the observer has confirmed it.
     pub fn is_done(&self) -> bool {
         self.observer.seen > self.board.ledgers.len() && self.is_right()
     }
@@ -397,7 +399,7 @@ impl Groups {
         None
     }
 
-    /// What is waited for.
+    /// Describes what has not settled yet, for diagnostics.
     pub fn unfinished(&self) -> String {
         let members: Vec<String> = self.members.iter().map(Member::describe).collect();
         format!(
@@ -411,7 +413,7 @@ impl Groups {
     }
 }
 
-/// Records that compaction has removed from the offsets topic, as far as it is on the disk.
+/// Counts the records that compaction has removed from the offsets topic on disk.
 pub fn offsets_removed(disk: &Disk) -> u64 {
     let mut ends: BTreeMap<String, i64> = BTreeMap::new();
     let mut left = 0;

@@ -1,4 +1,5 @@
-//! What logs append without a write of their own: batches that go to a write-ahead log first.
+//! Tracks the batches that logs send to the write-ahead log before they write them to their own
+//! segments.
 
 use std::collections::BTreeMap;
 
@@ -6,23 +7,23 @@ use millrace::shard::Shard;
 use millrace_engine::BatchIter;
 use millrace_io::ShardId;
 
-/// A batch of one partition.
+/// A batch that was appended to one partition.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Appended {
-    /// Its topic's name.
+    /// The topic's name.
     pub topic: String,
-    /// Its index.
+    /// The partition's index.
     pub index: i32,
-    /// The whole batch.
+    /// The encoded batch.
     pub bytes: Vec<u8>,
 }
 
-/// What was in flight so after each shard's last turn.
+/// The batches that were in flight to the write-ahead log after each shard's last turn.
 #[derive(Debug, Default)]
 pub struct InFlight(BTreeMap<ShardId, Vec<Appended>>);
 
 impl InFlight {
-    /// What has come to that in the turn that a shard has just made.
+    /// Returns the batches that the shard started in its latest turn.
     pub fn news(&mut self, id: ShardId, shard: &Shard) -> Vec<Appended> {
         let now = shard.logs().flat_map(|(topic, index, log)| {
             let batches = BatchIter::new(log.held().map_or(&[][..], |held| held.in_flight));

@@ -1,11 +1,14 @@
-//! A client of a compacted topic: writes keys again and again, and reads back what compaction left.
+//! A model client of a compacted topic. It overwrites keys repeatedly and reads back what
+//! compaction has kept.
 //!
-//! It is its topic's only writer, with one request under way, so it knows what every offset holds.
-//! The topic's contract is durable: kills and power losses excuse nothing. Checked with every full
-//! reading:
-//! - offsets grow, and each record is the one that was written at its offset: none is invented;
-//! - the last value of every key is there, and a tombstone until its time may be over;
-//! - the next batch in order is never refused, however much of the last ones was compacted away.
+//! It is the topic's only producer and has one request in flight, so it knows the record at every
+//! offset. The topic has a durable contract, so no record may be lost in a kill or a power loss. It
+//! checks that:
+//!
+//! - offsets increase, and each record is the one that was written at its offset;
+//! - the latest value of every key is present, and so is a tombstone until its retention may have
+//!   ended;
+//! - the next batch in sequence is never rejected, even if compaction removed the preceding ones.
 
 use std::collections::BTreeMap;
 
@@ -38,7 +41,7 @@ const BODY_BYTES_MAX: usize = 1 << 20;
 /// Offset, key, value.
 type Entry = (i64, String, Option<String>);
 
-/// The topic and the client's habits.
+/// The compacted topic's configuration and the client's settings.
 #[derive(Clone, Debug)]
 pub struct Habits {
     configs: Vec<(String, String)>,
@@ -51,7 +54,7 @@ pub struct Habits {
 }
 
 impl Habits {
-    /// Those of a seed; most seeds have such a client.
+    /// Returns the seed's settings, or `None` for the minority of seeds without this client.
     pub fn of_seed(seed: u64) -> Option<Self> {
         let mut rng = Rng::new(seed ^ 0x6B65_7965_6431);
         if rng.chance(300) {
@@ -84,8 +87,8 @@ impl Habits {
 }
 
 impl Habits {
-    /// The same, but the broker is told to let tombstones go at once, which the client does not
-    /// know: it looks like a broker that does not heed their time.
+    /// Makes the broker delete tombstones immediately without the client knowing, which imitates a
+    /// broker that ignores `delete.retention.ms`.
     #[must_use]
     pub fn with_hasty_tombstones(mut self) -> Self {
         self.are_tombstones_brief = false;
@@ -95,7 +98,7 @@ impl Habits {
     }
 }
 
-/// See the file's head.
+/// The producer and checker of the compacted topic.
 #[derive(Debug)]
 pub struct Keyed {
     habits: Habits,
@@ -143,7 +146,7 @@ enum Call {
 }
 
 impl Keyed {
-    /// A client that has not begun.
+    /// Creates a client that has not connected yet.
     pub fn new(habits: Habits, rng: Rng) -> Self {
         Self {
             habits,
@@ -165,39 +168,39 @@ impl Keyed {
         }
     }
 
-    /// When it wants to move by itself.
+    /// Returns when the client is next due to act.
     pub const fn wake(&self) -> u64 {
         self.wake
     }
 
-    /// Its connection, if it has one.
+    /// Returns the client's connection, if it has one.
     pub const fn link(&self) -> Option<&Link> {
         self.link.as_ref()
     }
 
-    /// What was wrong first.
+    /// Returns the first violation that was found, if any.
     pub fn violation(&self) -> Option<&str> {
         self.violation.as_deref()
     }
 
-    /// Records that compaction had removed when all was read last.
+    /// Returns the number of records that compaction had removed at the last full read.
     pub const fn removed(&self) -> u64 {
         self.removed
     }
 
-    /// From now on it only finishes what it has begun, and reads all once more.
+    /// Stops producing. The client finishes its pending batch and reads the whole topic once more.
     pub const fn drain(&mut self) {
         self.is_draining = true;
         self.last_readings = 0;
     }
 
-    /// Whether nothing is left to be done.
+    /// Whether all work is finished.
     pub const fn is_done(&self) -> bool {
         let has_read = self.last_readings > 0 || !self.has_topic;
         self.is_draining && self.in_flight.is_none() && self.current.is_none() && has_read
     }
 
-    /// The power went.
+    /// Handles a power loss of the broker's machine.
     pub fn on_power_loss<M>(&mut self, world: &mut World<M>) {
         if let Some(link) = &self.link {
             world.client_reset(link.client());
@@ -205,7 +208,7 @@ impl Keyed {
         self.on_disconnected(world);
     }
 
-    /// Its time has come.
+    /// Runs the client when its wake-up time is reached.
     pub fn on_wake<M>(&mut self, world: &mut World<M>) {
         let pause = self.rng.below(self.habits.pause_max.max(1));
         self.wake = world.time() + 1 + pause;
@@ -310,7 +313,7 @@ impl Keyed {
         bytes
     }
 
-    /// Something arrived, or the connection ended.
+    /// Handles incoming data or a closed connection.
     pub fn on_news<M>(&mut self, world: &mut World<M>) {
         while let Some(link) = &mut self.link
             && let Some(frame) = link.receive(world)
@@ -489,7 +492,7 @@ fn error_of(code: i16) -> Result<ErrorCode, String> {
     ErrorCode::from_code(code).ok_or_else(|| format!("error code {code}"))
 }
 
-/// The machine's troubles, not the request's.
+/// Whether the error comes from an injected fault and not from an invalid request.
 fn is_trouble(error: ErrorCode) -> bool {
     let is_corrupt = error == ErrorCode::CorruptMessage;
     !is_corrupt && error.is_retriable()

@@ -1,8 +1,8 @@
-//! The simulator: the whole broker on the simulated world, model clients, checkers.
+//! The deterministic simulator: the whole broker on a simulated machine, with model clients and
+//! checkers.
 //!
-//! One seed decides everything: the machine, its troubles, the topics, what clients do. What must
-//! hold whatever happens is checked by [`oracle`] and by the clients themselves; the broker's own
-//! assertions take part.
+//! One seed determines the machine, its faults, the topics and the clients' actions. The
+//! [`oracle`], the clients and the broker's own assertions check the invariants.
 
 #![forbid(unsafe_code)]
 

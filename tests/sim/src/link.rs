@@ -1,4 +1,5 @@
-//! A client's connection: requests out, responses in, in order. In a run with TLS it speaks that, and logs in.
+//! A model client's connection, which sends requests and receives responses in order. In a run with
+//! TLS, it also encrypts and authenticates.
 
 use std::collections::VecDeque;
 use std::io::{Read as _, Write as _};
@@ -36,7 +37,8 @@ struct Waiting {
 }
 
 impl Link {
-    /// Connects, to any of the broker's addresses: the first, or one of a shard's own.
+    /// Connects to the broker's shared address or to a shard's own, and authenticates in a run with
+    /// TLS.
     pub fn connect<M>(world: &mut World<M>) -> Self {
         let mut link = Self::silent(world);
         if link.tls.is_some() {
@@ -45,14 +47,14 @@ impl Link {
         link
     }
 
-    /// The same without a login.
+    /// Like `connect`, but does not authenticate.
     pub fn silent<M>(world: &mut World<M>) -> Self {
         let addresses = u64::from(world.shard_count()) + 1;
         let address = ListenerId(u16::try_from(world.time() % addresses).unwrap_or(0));
         Self::to(world, address)
     }
 
-    /// The same, to one address.
+    /// Connects to the given listener without authenticating.
     pub fn to<M>(world: &mut World<M>, address: ListenerId) -> Self {
         let client = world.connect(address);
         let tls = world.is_veiled().then(|| Box::new(begin_tls()));
@@ -79,7 +81,7 @@ impl Link {
         self.login_responses = 2;
     }
 
-    /// The world's name for it.
+    /// Returns the connection's id in the simulated world.
     pub const fn client(&self) -> ClientId {
         self.client
     }
@@ -110,7 +112,7 @@ impl Link {
         correlation
     }
 
-    /// Takes what arrived and returns the next whole response, without its length.
+    /// Reads the available bytes and returns the next complete response, without its length prefix.
     pub fn receive<M>(&mut self, world: &mut World<M>) -> Option<Bytes> {
         let bytes = world.client_receive(self.client);
         match &mut self.tls {
@@ -143,7 +145,7 @@ impl Link {
         self.receive(world)
     }
 
-    /// Reads the response to the oldest request, which was an `R`.
+    /// Decodes the response to the oldest pending request, which must have been an `R`.
     pub fn take<R: Request>(&mut self, frame: &[u8]) -> Result<R::Response, String> {
         let Some(waiting) = self.waiting.pop_front() else {
             return Err("a response that nobody asked for".to_owned());
@@ -162,12 +164,12 @@ impl Link {
         world.client_end(self.client).is_some()
     }
 
-    /// When the oldest request without a response was sent, ns of the world's time.
+    /// Returns when the oldest pending request was sent, in ns of simulated time.
     pub fn waits_since(&self) -> Option<u64> {
         self.waiting.front().map(|waiting| waiting.sent)
     }
 
-    /// Requests without a response.
+    /// Returns the number of pending requests.
     pub fn waiting(&self) -> usize {
         self.waiting.len()
     }

@@ -1,5 +1,5 @@
-//! One partition's log alone on the simulated machine: the same troubles and the same oracle as in a
-//! whole run, many times faster, and a failure points at the log.
+//! Simulates a single partition log without the broker. It uses the same faults and oracle as a
+//! full run but is many times faster, and a failure points directly at the log.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::path::PathBuf;
@@ -84,9 +84,7 @@ struct LogRun {
     turns: u64,
 }
 
-/// Plays one seed.
-///
-/// - `report`: told the story, line by line, if it is wanted.
+/// Runs one seed. If `report` is given, it receives the event log line by line.
 pub fn run_seed(seed: u64, plant: Plant, mut report: Option<&mut dyn FnMut(&str)>) -> Outcome {
     let mut run = LogRun::new(seed, plant);
     if report.is_some() {

@@ -1,4 +1,4 @@
-//! The machine: the world with a broker process on it, which may die and start again.
+//! A simulated machine with a broker process that can be killed and restarted.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -21,11 +21,11 @@ use crate::transactional::History;
 /// so many turns.
 const COMPARED_EVERY: u64 = 16;
 
-/// A world and the broker's shards in it.
+/// A simulated world and the broker's shards that run in it.
 pub struct Machine {
-    /// Disk, network, clocks.
+    /// The simulated disk, network and clocks.
     pub world: World<MessageBatch>,
-    /// What was appended for transactions, in a run that has any.
+    /// The transactional records that were appended, if the run has transactions.
     pub history: Option<History>,
     shards: Vec<Shard>,
     shard_count: u16,
@@ -51,22 +51,22 @@ pub struct Machine {
     ended: Vec<group_log::End>,
     /// See [`Self::violation`].
     violation: Option<String>,
-    /// Coordinators that were compared.
+    /// The number of times that a group coordinator was compared with its log.
     pub compared: u64,
-    /// Those of them that had loaded a snapshot.
+    /// The number of those comparisons in which the coordinator had loaded a snapshot.
     pub compared_snapshots: u64,
     completions: Vec<Completion<MessageBatch>>,
     ops: Vec<Op<MessageBatch>>,
-    /// Shards' turns so far.
+    /// The number of shard turns so far.
     pub turns: u64,
-    /// The broker's processes so far.
+    /// The number of broker processes that have been started.
     pub incarnations: u32,
     /// Syncs that had failed when this process began.
     sync_failures_before: u64,
 }
 
 impl Machine {
-    /// The plan's machine, running.
+    /// Creates the plan's machine and starts the broker.
     pub fn new(plan: &Plan) -> Self {
         let config = WorldConfig {
             shards: plan.shards,
@@ -133,13 +133,13 @@ impl Machine {
         }
     }
 
-    /// Who moves next, up to a time.
+    /// Advances time, at most to `until`, and returns the shard or client that runs next.
     pub fn advance(&mut self, until: u64) -> Next {
         let deadlines: Vec<Option<Mono>> = self.shards.iter().map(Shard::next_deadline).collect();
         self.world.advance(&deadlines, until)
     }
 
-    /// One turn of a shard.
+    /// Runs one turn of a shard.
     pub fn step(&mut self, id: ShardId) {
         self.turns += 1;
         let now = self.world.deliver(id, &mut self.completions);
@@ -179,11 +179,11 @@ impl Machine {
         }
     }
 
-    /// Coordinators of groups know what their whole logs tell, also if they have loaded a snapshot.
-    /// False if it is to be tried again.
+    /// Checks that a shard's group coordinators match their logs, even if they loaded a snapshot.
+    /// Returns `false` if the check must be repeated later.
     ///
-    /// A sync that failed in this life may have made the page cache forget what they had read, and with
-    /// it what the log tells: then there is nothing to compare with.
+    /// The check is skipped after a failed fsync in this process, because the page cache may have
+    /// dropped records that the coordinators had read.
     pub fn compare_groups(&mut self, id: ShardId) -> bool {
         if self.world.sync_failures() > self.sync_failures_before {
             return true;
@@ -205,24 +205,25 @@ impl Machine {
         is_all
     }
 
-    /// The same of all shards.
+    /// Runs `compare_groups` on all shards.
     pub fn compare_all_groups(&mut self) {
         for id in 0..self.shard_count {
             self.compare_groups(ShardId(id));
         }
     }
 
-    /// What was wrong with what coordinators of groups know, or logs of their transactions.
+    /// Returns the first mismatch between a log and its group coordinator or transaction state.
     pub fn violation(&self) -> Option<&str> {
         self.violation.as_deref()
     }
 
-    /// Groups whose ends were written since the last call.
+    /// Returns the groups whose deletion was written since the last call.
     pub fn take_ended(&mut self) -> Vec<group_log::End> {
         std::mem::take(&mut self.ended)
     }
 
-    /// Batches that were sent with a CRC that fits are written with the one they had before.
+    /// Registers pairs of a repaired CRC and the original CRC, which is restored when the batch is
+    /// written.
     pub fn disguise(&mut self, crcs: Vec<(u32, u32)>) {
         self.disguises.extend(crcs);
     }
@@ -235,7 +236,7 @@ impl Machine {
         self.boot();
     }
 
-    /// The same, and the next one finds a file.
+    /// Kills the process, writes a file and starts another process.
     pub fn kill_and_leave(&mut self, path: &Path, content: Vec<u8>) {
         self.shards.clear();
         self.world.kill();
@@ -243,7 +244,7 @@ impl Machine {
         self.boot();
     }
 
-    /// Takes the power away and gives it back.
+    /// Simulates a power loss and a reboot.
     pub fn lose_power(&mut self) {
         self.shards.clear();
         let known = if self.plant == Plant::NewerSnapshot {
@@ -260,12 +261,12 @@ impl Machine {
         self.boot();
     }
 
-    /// The machine's boots; a kill is none.
+    /// Returns the boot id, which changes on a reboot but not when the process is killed.
     pub const fn boot_id(&self) -> u128 {
         self.boot_id
     }
 
-    /// The next process is told of these log dirs.
+    /// Sets `log.dirs` for the next process.
     pub fn set_log_dirs(&mut self, log_dirs: &[&'static str]) {
         self.log_dirs = log_dirs.to_vec();
     }
@@ -275,27 +276,27 @@ impl Machine {
         self.world.stop();
     }
 
-    /// Whether the process has nothing left to do.
+    /// Whether the process has finished shutting down.
     pub fn has_finished(&self) -> bool {
         self.shards.iter().all(Shard::is_finished)
     }
 
-    /// Whether clients are served by all shards.
+    /// Whether all shards are serving clients.
     pub fn is_serving(&self) -> bool {
         self.shards.iter().all(Shard::is_serving)
     }
 
-    /// Logs that are open, of all shards.
+    /// Returns the number of open logs on all shards.
     pub fn open_logs(&self) -> usize {
         self.shards.iter().flat_map(Shard::logs).filter(|(.., log)| log.is_running()).count()
     }
 
-    /// Why the process ended by itself, if it did.
+    /// Returns the fatal error that ended the process, if any.
     pub fn failure(&self) -> Option<&str> {
         self.shards.iter().find_map(Shard::failure)
     }
 
-    /// The process ends by itself, and another starts.
+    /// Starts a new process after the previous one has exited.
     pub fn restart(&mut self) {
         assert!(self.has_finished(), "a process that works is killed, not restarted");
         self.shards.clear();

@@ -1,17 +1,17 @@
-//! `millrace-sim`: plays seeds until one finds something.
+//! `millrace-sim`: runs seeds until one finds a violation.
 //!
 //! ```text
-//! cargo run -p millrace-sim --release -- --seeds 1000 --start 0     these seeds
-//! cargo run -p millrace-sim --release -- --time 600                 fresh seeds for ten minutes
-//!   --broker  one broker with all kinds of clients (the default)
-//!   --log     the partition's log alone, not the whole broker
-//!   --cluster three to five brokers and a controller
-//!   --quorum  three to five nodes that elect theirs
-//!   --power   short runs of plain clients, with power losses in each
-//!   --transactions  short runs with transactions, groups and compaction in each
-//!   --tell    prints everything that happens
-//!   --all     goes on behind a seed that finds something
-//!   --plant P with a bug of that name put in on purpose, to see who finds it
+//! cargo run -p millrace-sim --release -- --seeds 1000 --start 0     run seeds 0 to 999
+//! cargo run -p millrace-sim --release -- --time 600                 run new seeds for ten minutes
+//!   --broker        one broker with all kinds of clients (the default)
+//!   --log           a single partition log, without the broker
+//!   --cluster       three to five brokers and a controller
+//!   --quorum        three to five nodes that elect their controller
+//!   --power         short runs with plain clients and power losses
+//!   --transactions  short runs with transactions, groups and compaction
+//!   --tell          print every event
+//!   --all           continue after a seed that finds a violation
+//!   --plant P       plant the bug named P, to see which checker finds it
 //! ```
 
 #![forbid(unsafe_code)]

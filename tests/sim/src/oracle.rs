@@ -1,8 +1,8 @@
-//! What is known of the logs from the outside, and what must therefore hold.
+//! The checker for partition logs, based only on what clients can observe.
 //!
-//! The oracle hears of every acknowledgement and every record that a consumer read. An offset, once
-//! known, names its record for ever, unless a failure that the topic's contract does not cover took
-//! it. Acknowledged records are among the known ones, so loss shows as a gap or a stranger.
+//! The oracle sees every acknowledgement and every consumed record. Once the record at an offset is
+//! known, it must never change, unless it is lost in a failure that the topic's contract does not
+//! cover. Acknowledged records are known, so a loss appears as a gap or as a different record.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,16 +10,16 @@ use millrace_wire::Uuid;
 
 use crate::record::RecordId;
 
-/// What a topic's acknowledgements stand on.
+/// The durability that a topic's acknowledgements guarantee.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Contract {
-    /// The page cache: survives a kill, not a power loss.
+    /// Acknowledged records are in the page cache. They survive a kill but not a power loss.
     PageCache,
-    /// The disk: survives a power loss.
+    /// Acknowledged records are on disk and survive a power loss.
     Durable,
 }
 
-/// A partition, by the topic's number in the oracle.
+/// Identifies a partition by its topic's index in the oracle and its own index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Place {
     /// Index into [`Oracle::topics`].
@@ -28,18 +28,18 @@ pub struct Place {
     pub partition: usize,
 }
 
-/// A topic; a new one of the same name is another topic.
+/// A topic in the oracle. A recreated topic with the same name is a separate entry.
 #[derive(Clone, Debug)]
 pub struct Topic {
-    /// Its name.
+    /// The topic's name.
     pub name: String,
-    /// Its id, once known.
+    /// The topic's id, once it is known.
     pub id: Uuid,
-    /// What it promises.
+    /// The topic's durability contract.
     pub contract: Contract,
-    /// Whether it has been asked to go.
+    /// Whether the topic's deletion has been requested.
     pub is_doomed: bool,
-    /// Its partitions.
+    /// The known state of each partition.
     pub partitions: Vec<Partition>,
 }
 
@@ -60,18 +60,18 @@ pub struct Partition {
     losses: u32,
 }
 
-/// How sure a producer may be that its records are there once and in order.
+/// The delivery guarantee that a producer can expect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Guarantee {
-    /// Each once, in order: idempotent.
+    /// Records are stored exactly once and in order, because the producer is idempotent.
     OnceInOrder,
-    /// Each at most once: never sent again.
+    /// Records are stored at most once, because the producer never retries.
     Once,
-    /// Sent again without a sequence.
+    /// Records may be duplicated, because the producer retries without sequence numbers.
     Any,
 }
 
-/// Everything that is known, and the first thing that was wrong.
+/// Everything that the clients have observed, and the first violation.
 #[derive(Clone, Debug, Default)]
 pub struct Oracle {
     /// All topics ever created.
@@ -81,13 +81,13 @@ pub struct Oracle {
     /// Producer ids that were given out.
     producer_ids: BTreeSet<i64>,
     violation: Option<String>,
-    /// Codes of the APIs that the broker says it has.
+    /// The keys of the APIs that the broker advertises.
     pub apis: BTreeSet<i16>,
-    /// Records acknowledged.
+    /// The number of acknowledged records.
     pub acked_count: u64,
-    /// Records read by consumers.
+    /// The number of records that consumers have read.
     pub read_count: u64,
-    /// How often the process died.
+    /// The number of times that the broker process has died.
     pub crashes: u32,
     /// Where a sync has failed since it was last known what is there: the page cache may show what it
     /// likes, and what stands on it alone may be gone.
@@ -95,30 +95,30 @@ pub struct Oracle {
 }
 
 impl Oracle {
-    /// Notes that something is wrong; the first word counts.
+    /// Records a violation. Only the first one is kept.
     pub fn fail(&mut self, what: impl Into<String>) {
         self.violation.get_or_insert(what.into());
     }
 
-    /// What was wrong first.
+    /// Returns the first violation that was found, if any.
     pub fn violation(&self) -> Option<&str> {
         self.violation.as_deref()
     }
 
-    /// A new producer's number.
+    /// Registers a producer and returns its number.
     pub fn add_producer(&mut self, guarantee: Guarantee) -> u32 {
         self.guarantees.push(guarantee);
         u32::try_from(self.guarantees.len() - 1).expect("few producers")
     }
 
-    /// The broker gave out a producer id; it must be a new one.
+    /// Records a producer id from the broker, and checks that it was not issued before.
     pub fn on_producer_id(&mut self, id: i64) {
         if id < 0 || !self.producer_ids.insert(id) {
             self.fail(format!("producer id {id} was given out twice"));
         }
     }
 
-    /// A topic that is now known to exist. Returns its number.
+    /// Registers a topic that is known to exist, and returns its index.
     pub fn add_topic(&mut self, name: &str, id: Uuid, contract: Contract, count: usize) -> usize {
         let partitions = vec![Partition::default(); count];
         let name = name.to_owned();
@@ -135,7 +135,7 @@ impl Oracle {
         &mut self.topics[place.topic].partitions[place.partition]
     }
 
-    /// The topic with this id, or, if that is zero, the last one of this name.
+    /// Finds the topic with this id or, if the id is zero, the latest topic with this name.
     pub fn find(&self, name: &str, id: Uuid) -> Option<usize> {
         self.topics.iter().rposition(
             |topic| {
@@ -144,7 +144,7 @@ impl Oracle {
         )
     }
 
-    /// All partitions of topics that are to stay.
+    /// Returns the partitions of all topics that are not being deleted.
     pub fn places(&self) -> Vec<Place> {
         let topics = self.topics.iter().enumerate().filter(|(_, topic)| !topic.is_doomed);
         topics
@@ -171,7 +171,7 @@ impl Oracle {
         self.learn(place, offset, id);
     }
 
-    /// A fetch or a listing told a partition's bounds.
+    /// Checks the offsets that a Fetch or ListOffsets response reported for a partition.
     pub fn on_bounds(&mut self, place: Place, log_start: i64, last_stable: i64, high: i64) {
         let partition = self.partition_mut(place);
         let deletable_end = partition.deletable_end;
@@ -190,8 +190,8 @@ impl Oracle {
         partition.deletable_end = partition.deletable_end.max(offset);
     }
 
-    /// The broker said that the log starts at `log_start`, in the life after so many `crashes`. An
-    /// answer may arrive when who gave it is dead, see [`Self::on_crash`].
+    /// Records the log start offset from a DeleteRecords response. `crashes` identifies the process
+    /// that sent it, which may have died since; see [`Self::on_crash`].
     pub fn on_deleted(&mut self, place: Place, log_start: i64, crashes: u32) {
         let is_of_this_incarnation = crashes == self.crashes;
         let partition = self.partition_mut(place);
@@ -204,8 +204,8 @@ impl Oracle {
         }
     }
 
-    /// The process died. Where logs start is written down now and then, as Kafka does, so records
-    /// that were deleted since may come back.
+    /// Records that the process died. As in Kafka, log start offsets are checkpointed periodically,
+    /// so recently deleted records may reappear.
     pub fn on_crash(&mut self) {
         self.crashes += 1;
         for topic in &mut self.topics {
@@ -215,8 +215,7 @@ impl Oracle {
         }
     }
 
-    /// After a failure that the contract does not cover the log ends at `end`: what was known from
-    /// there on is forgotten.
+    /// Forgets the records from `end` onwards after a failure that the contract does not cover.
     pub fn on_loss(&mut self, place: Place, end: i64) {
         let partition = self.partition_mut(place);
         let lost = partition.known.split_off(&end);
@@ -226,7 +225,7 @@ impl Oracle {
         partition.losses += u32::from(!lost.is_empty());
     }
 
-    /// A sync of something in the folder of this name failed.
+    /// Records a failed fsync in the partition directory with this name.
     pub fn on_sync_failed(&mut self, directory: &str) {
         let Some((name, index)) = directory.rsplit_once('-') else { return };
         if let (Some(topic), Ok(partition)) = (self.find(name, Uuid::ZERO), index.parse()) {
@@ -234,22 +233,22 @@ impl Oracle {
         }
     }
 
-    /// Whether a sync of it has failed.
+    /// Whether an fsync has failed for the partition.
     pub fn is_suspect(&self, place: Place) -> bool {
         self.suspects.contains(&place)
     }
 
-    /// Whether a sync of anything has failed.
+    /// Whether an fsync has failed for any partition.
     pub fn has_suspects(&self) -> bool {
         !self.suspects.is_empty()
     }
 
-    /// It is known again what is there.
+    /// Clears the failed fsyncs after the logs have been inspected.
     pub fn clear_suspects(&mut self) {
         self.suspects.clear();
     }
 
-    /// The end of the log is at `end`; nothing acknowledged may lie beyond it.
+    /// Checks that no acknowledged record lies beyond the log end offset `end`.
     pub fn on_end(&mut self, place: Place, end: i64) {
         let acked_end = self.partition(place).acked_end;
         if end < acked_end {
@@ -303,27 +302,27 @@ impl Oracle {
 }
 
 impl Partition {
-    /// One above the last acknowledged offset.
+    /// Returns the offset after the last acknowledged record.
     pub const fn acked_end(&self) -> i64 {
         self.acked_end
     }
 
-    /// One above the last known offset.
+    /// Returns the offset after the last known record.
     pub fn known_end(&self) -> i64 {
         self.known.last_key_value().map_or(0, |(offset, _)| offset + 1)
     }
 
-    /// The highest log start offset that may be seen.
+    /// Returns the highest log start offset that the broker may report.
     pub const fn deletable_end(&self) -> i64 {
         self.deletable_end
     }
 
-    /// The lowest log start offset that may be seen.
+    /// Returns the lowest log start offset that the broker may report.
     pub const fn log_start(&self) -> i64 {
         self.log_start
     }
 
-    /// How often the contract let records be lost.
+    /// Returns how often records were lost in a way that the contract allows.
     pub const fn losses(&self) -> u32 {
         self.losses
     }

@@ -1,32 +1,32 @@
-//! What a run comes to.
+//! The result of a simulation run.
 
-/// What came of a run.
+/// The first violation and the statistics of a run.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Outcome {
-    /// What was wrong, if anything was.
+    /// The first violation, if there was one.
     pub violation: Option<String>,
-    /// The hash of all that happened.
+    /// A hash of all events, used to check that a run is deterministic.
     pub trace: u64,
-    /// Records acknowledged.
+    /// The number of acknowledged records.
     pub acked_count: u64,
-    /// Records read.
+    /// The number of records that were read.
     pub read_count: u64,
-    /// Records that compaction removed, as a reader saw it last.
+    /// The number of records that compaction had removed at the last full read.
     pub compacted_count: u64,
-    /// Groups' commits that were acknowledged.
+    /// The number of acknowledged offset commits.
     pub commit_count: u64,
-    /// Groups' commits that were refused because they were of an old generation or epoch.
+    /// The number of offset commits that were rejected for an old generation or epoch.
     pub fenced_count: u64,
-    /// Transactions whose commit was acknowledged.
+    /// The number of transactions whose commit was acknowledged.
     pub transaction_count: u64,
-    /// Offsets that were seen to be forgotten, as they might be.
+    /// The number of offsets that were legitimately deleted or expired.
     pub forgotten_count: u64,
-    /// Records that compaction removed from the offsets topic.
+    /// The number of records that compaction removed from the offsets topic.
     pub offsets_removed: u64,
-    /// Coordinators of groups that were compared with their logs.
+    /// The number of times that a group coordinator was compared with its log.
     pub states_compared: u64,
-    /// Those of them that had loaded a snapshot.
+    /// The number of those comparisons in which the coordinator had loaded a snapshot.
     pub snapshots_compared: u64,
-    /// Shards' turns.
+    /// The number of shard turns.
     pub turns: u64,
 }

@@ -1,4 +1,4 @@
-//! What a seed means: the machine, the topics, the clients, and what befalls them when.
+//! Derives a run's plan from a seed: the machine, topics, clients and fault schedule.
 
 use millrace_engine::Codec;
 use millrace_world::{Broken, Faults, Rng};
@@ -7,62 +7,64 @@ use crate::admin::TopicSpec;
 use crate::oracle::{Contract, Guarantee};
 use crate::{consumer, groups, producer, transactional};
 
-/// One millisecond of the world's time.
+/// One millisecond of simulated time, in ns.
 pub const MS: u64 = 1_000_000;
 
-/// A bug put in on purpose, to see whether it is found.
+/// A bug that is planted deliberately, to test that the checkers find it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Plant {
-    /// None.
+    /// No bug is planted.
     #[default]
     None,
-    /// Writes are said to be done before they are.
+    /// Writes are reported as complete before they are.
     AckBeforeWrite,
-    /// Syncs are said to be done and are not.
+    /// Fsyncs are reported as complete but are not performed.
     LazySync,
-    /// What a killed process left is spoiled where nobody looks without checksums.
+    /// After a kill, one byte of a segment is corrupted in a way that only a checksum detects.
     CorruptedByte,
     /// A restart finds segments shorter than they were.
     ShortRecovery,
-    /// The CRC of what is produced is not checked.
+    /// The broker does not verify the CRC of produced batches.
     SkippedCrc,
-    /// The same, and the producers do not mind that a spoiled batch is taken: readers have to see it.
+    /// Like `SkippedCrc`, but producers ignore that a corrupt batch was accepted, so consumers must
+    /// detect it.
     SkippedCrcUnminded,
-    /// Groups' commits are taken whatever their generation.
+    /// Offset commits are accepted regardless of their generation.
     OldGeneration,
-    /// A SyncGroup of a group that has changed its protocol tells members to keep what they had.
+    /// After a protocol change, SyncGroup lets members keep their previous partitions.
     StaleShare,
-    /// What is deleted of groups' offsets is gone from memory, and not from the log.
+    /// Deleted offsets are removed from memory but not from the log.
     LostDeletion,
-    /// Groups' offsets expire before their time.
+    /// Committed offsets expire too early.
     HastyExpiry,
-    /// A snapshot of groups is believed that knows what the log has lost.
+    /// A group snapshot is loaded although it contains records that the log has lost.
     NewerSnapshot,
-    /// Groups' commits are said to be written before they are.
+    /// Offset commits are reported as written before they are.
     EarlyCommit,
-    /// Tombstones go with the next compaction, however long they should stay.
+    /// The next compaction removes tombstones regardless of their retention time.
     HastyTombstones,
     /// Sealed segments of the compacted topic have lost their last batch, as if compaction had
     /// dropped it.
     DroppedBatch,
-    /// A part of what was written in a transaction is seen however that ends.
+    /// Part of a transaction's records is visible regardless of its outcome.
     TornTransaction,
-    /// What a fenced process writes in a transaction is taken.
+    /// Transactional writes from a fenced producer are accepted.
     ZombieWrite,
-    /// A group's offset that is committed in a transaction counts however that ends.
+    /// A transactional offset commit takes effect regardless of the transaction's outcome.
     LooseOffset,
-    /// What says among groups' offsets that a transaction is aborted says that it is committed.
+    /// Abort markers in the offsets topic are written as commit markers.
     TurnedMarker,
-    /// What is in a write-ahead log is acknowledged without waiting for its sync.
+    /// Records in the write-ahead log are acknowledged before its fsync completes.
     AckBeforeWalSync,
-    /// A write-ahead log believes that its logs have synced a generation more than they have.
+    /// The write-ahead log's header claims that its logs have synced one more generation than they
+    /// have.
     HastyHead,
-    /// Groups of a write-ahead log that have lost their ends are believed.
+    /// Torn groups in the write-ahead log are accepted as valid.
     TornGroup,
 }
 
 impl Plant {
-    /// All of them.
+    /// All variants.
     pub const ALL: [Self; 22] = [
         Self::None,
         Self::AckBeforeWrite,
@@ -89,7 +91,7 @@ impl Plant {
     ];
 }
 
-/// Something that happens at a time.
+/// A scheduled fault or action.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Event {
     /// The process is killed and starts again.
@@ -98,65 +100,65 @@ pub enum Event {
     Stop,
     /// The machine loses its power and starts again.
     LosePower,
-    /// The disk has only so many bytes left.
+    /// The disk has only this many bytes free.
     FillDisk(u64),
-    /// The disk has room again.
+    /// The disk has free space again.
     FreeDisk,
-    /// An operation of the kind fails with EIO, once, in a folder of the broker's.
+    /// One operation of this kind fails with EIO in one of the broker's directories.
     Break(Broken),
-    /// Somebody restarts a broker of which something has failed.
+    /// An operator restarts the broker after an I/O error.
     Repair,
-    /// The wall clock jumps, ms.
+    /// The wall clock jumps by this many ms.
     JumpClock(i64),
     /// A client's connection breaks.
     Reset,
-    /// Records are deleted somewhere.
+    /// Records are deleted from a random partition.
     DeleteRecords,
-    /// Offsets are listed and compared.
+    /// Offsets are listed and checked against the oracle.
     List,
-    /// A topic is created that will not stay.
+    /// A temporary topic is created.
     CreateTopic,
-    /// Such a topic is deleted.
+    /// A temporary topic is deleted.
     DeleteTopic,
 }
 
-/// Everything that is decided before the run begins.
+/// The plan of a run, which is fixed before the run starts.
 #[derive(Clone, Debug)]
 pub struct Plan {
-    /// The seed it came from.
+    /// The seed that the plan was derived from.
     pub seed: u64,
-    /// Shards of the broker.
+    /// The number of broker shards.
     pub shards: u16,
-    /// The machine's troubles, until they stop.
+    /// The machine's fault rates until `calm_from`.
     pub faults: Faults,
-    /// Topics that stay.
+    /// The topics that exist for the whole run.
     pub topics: Vec<TopicSpec>,
-    /// Producers of all those topics.
+    /// The producers, each of which writes to all those topics.
     pub producers: Vec<producer::Habits>,
-    /// Consumers of them.
+    /// The consumers, each of which reads all those topics.
     pub consumers: Vec<consumer::Habits>,
-    /// What happens, in order of time.
+    /// The scheduled events in time order.
     pub events: Vec<(u64, Event)>,
-    /// When troubles stop, ns of the world's time.
+    /// When fault injection stops, in ns of simulated time.
     pub calm_from: u64,
-    /// What is set in the broker's configuration for the groups, if there are any.
+    /// The broker settings for the group workload, if the run has one.
     pub settings: Vec<(&'static str, String)>,
-    /// Bytes by which a group coordinator's log grows before a snapshot is taken.
+    /// The number of bytes by which a group coordinator's log grows between snapshots.
     pub snapshot_bytes: u64,
-    /// Size of write-ahead logs, bytes; 0 for none.
+    /// The size of each write-ahead log in bytes, or 0 to disable it.
     pub wal_bytes: u64,
-    /// Producers of transactions, if there are any.
+    /// The settings of the transactional producers, if the run has any.
     pub transactions: Option<transactional::Habits>,
-    /// No groups, and no compacted topic.
+    /// Whether the run omits groups and the compacted topic.
     pub is_plain: bool,
-    /// Whether clients speak TLS.
+    /// Whether clients use TLS.
     pub is_secured: bool,
-    /// A bug put in on purpose.
+    /// The planted bug, if any.
     pub plant: Plant,
 }
 
 impl Plan {
-    /// The seed's plan.
+    /// Returns the default plan for a seed.
     pub fn of_seed(seed: u64) -> Self {
         let mut rng = Rng::new(seed);
         let rng = &mut rng;
@@ -193,8 +195,8 @@ impl Plan {
         }
     }
 
-    /// The seed's plan of a short run in which the power goes again and again, under a topic of each of the
-    /// contracts `group-commit` and `page-cache` at least.
+    /// Returns a plan for a short run with repeated power losses. It has at least one
+    /// `group-commit` topic and one `page-cache` topic.
     pub fn of_power_losses(seed: u64) -> Self {
         let rng = &mut Rng::new(seed ^ 0x70_6F77_6572);
         let calm_from = rng.between(200, 900) * MS;
@@ -223,7 +225,7 @@ impl Plan {
         plan
     }
 
-    /// The seed's plan of a short run with transactions, beside groups and compaction.
+    /// Returns a plan for a short run with transactions, groups and compaction.
     pub fn of_transactions(seed: u64) -> Self {
         let rng = &mut Rng::new(seed ^ 0x74_786E);
         let wants_offsets = rng.chance(700);
@@ -265,7 +267,7 @@ fn faults(rng: &mut Rng) -> Faults {
     faults
 }
 
-/// A topic of random size and contract.
+/// Returns a topic with a random partition count and contract.
 pub fn topic(rng: &mut Rng, name: &str) -> TopicSpec {
     let durable = [Some("group-commit"), Some("every-batch"), None, None][rng.index(4)];
     topic_under(rng, name, durable)
@@ -292,7 +294,7 @@ fn topic_under(rng: &mut Rng, name: &str, durable: Option<&str>) -> TopicSpec {
     }
 }
 
-/// A producer's habits.
+/// Returns random producer settings.
 pub fn producer_habits(rng: &mut Rng) -> producer::Habits {
     let guarantee = match rng.below(4) {
         0 | 1 => Guarantee::OnceInOrder,
@@ -322,7 +324,7 @@ pub fn producer_habits(rng: &mut Rng) -> producer::Habits {
     }
 }
 
-/// A consumer's habits.
+/// Returns random consumer settings.
 pub fn consumer_habits(rng: &mut Rng) -> consumer::Habits {
     let session = [consumer::Session::No, consumer::Session::Incremental][rng.index(2)];
     let partition_bytes_max = match rng.below(3) {

@@ -1,5 +1,5 @@
-//! Bugs put in on purpose, at the seam: what the broker asks for, or what a restart finds, is
-//! perverted. Each must be found, or the checkers prove nothing.
+//! Planted bugs at the I/O boundary. They alter the broker's operations or the files that it finds
+//! after a restart. The checkers must find each one, which shows that they can fail.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -14,7 +14,7 @@ use millrace_world::{Rng, World};
 
 use crate::plan::Plant;
 
-/// Perverts what a shard asks for.
+/// Applies the planted bug to a shard's operations.
 pub fn pervert<M>(plant: Plant, world: &mut World<M>, shard: ShardId, ops: &mut Vec<Op<M>>) {
     let is_hit = |op: &Op<M>| match plant {
         Plant::AckBeforeWrite => matches!(op, Op::Write { .. }),
@@ -53,7 +53,7 @@ pub fn pervert<M>(plant: Plant, world: &mut World<M>, shard: ShardId, ops: &mut 
     }
 }
 
-/// Changes the heads or the groups of write-ahead logs as they are written, and puts their CRCs right.
+/// Alters write-ahead log headers or groups as they are written, and recomputes their CRCs.
 pub fn pervert_wal<M>(plant: Plant, ops: &mut [Op<M>]) {
     for op in ops {
         let Op::Write { token, chunks, .. } = op else { continue };
@@ -78,10 +78,10 @@ pub fn pervert_wal<M>(plant: Plant, ops: &mut [Op<M>]) {
 /// Where the rest of a batch begins, behind the stamped front of which a log makes a piece of its own.
 const REST_AT: usize = 16;
 
-/// Gives batches that are written the wrong CRCs which they would have had, had the broker not looked
-/// at them; see [`crate::producer::Producer::plant`].
+/// Writes corrupt batches with their original CRCs, as a broker without CRC checks would; see
+/// [`crate::producer::Producer::plant`].
 ///
-/// - `disguises`: by the CRC that a spoiled batch was sent with, the one it had before.
+/// `disguises` maps the CRC that a corrupt batch was sent with to its original CRC.
 pub fn skip_crcs<M>(disguises: &BTreeMap<u32, u32>, ops: &mut [Op<M>]) {
     for op in ops {
         let Op::Write { chunks, .. } = op else { continue };
@@ -97,7 +97,7 @@ pub fn skip_crcs<M>(disguises: &BTreeMap<u32, u32>, ops: &mut [Op<M>]) {
     }
 }
 
-/// Gives tombstones of groups' offsets another key, so that they delete nothing.
+/// Changes the keys of offset tombstones, so that they delete nothing.
 pub fn lose_deletions<M>(ops: &mut [Op<M>]) {
     // A key, then the partition and a value's length of -1.
     const BEHIND_KEY: usize = 6;
@@ -124,7 +124,7 @@ pub fn lose_deletions<M>(ops: &mut [Op<M>]) {
     }
 }
 
-/// Makes markers of aborted transactions, as they are written among groups' offsets, say that these are committed.
+/// Turns abort markers into commit markers as they are written to the offsets topic.
 pub fn turn_markers<M>(world: &World<M>, ops: &mut [Op<M>]) {
     /// The length of a marker's key, the key of an abort, and the length of its value.
     const ABORT: [u8; 6] = [8, 0, 0, 0, 0, 12];
@@ -169,7 +169,7 @@ fn has_commit(chunks: &[Bytes]) -> bool {
     chunks.iter().any(|chunk| chunk.windows(OFFSET_KEY.len()).any(is_offset_key))
 }
 
-/// Perverts what the next process finds.
+/// Applies the planted bug to the files that the next process will find.
 pub fn corrupt<M>(plant: Plant, world: &mut World<M>, rng: &mut Rng) {
     if plant == Plant::DroppedBatch {
         drop_batches(world);

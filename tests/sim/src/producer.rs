@@ -1,7 +1,8 @@
-//! A producer: batches out, pipelined; retried over connections and lives of the broker.
+//! A model producer that pipelines batches and retries across reconnects and broker restarts.
 //!
-//! One lane per partition. An idempotent lane sends again what was not acknowledged, in order and
-//! with the same sequences, as clients do; a plain one gives up or repeats itself, by its guarantee.
+//! It keeps a queue (a `Lane`) per partition. An idempotent producer resends unacknowledged batches
+//! in order with the same sequence numbers, as real clients do. Other producers drop or duplicate
+//! them, depending on their guarantee.
 
 use std::collections::VecDeque;
 
@@ -26,30 +27,30 @@ use crate::record::{self, RecordId};
 /// far into the future.
 const TIMESTAMP_MS: i64 = 1_767_139_200_000;
 
-/// How a producer behaves.
+/// The settings of a model producer.
 #[derive(Clone, Copy, Debug)]
 pub struct Habits {
-    /// What it may rely on, and so how it retries.
+    /// The delivery guarantee, which determines how the producer retries.
     pub guarantee: Guarantee,
-    /// -1, 0 or 1.
+    /// The `acks` setting: -1, 0 or 1.
     pub acks: i16,
-    /// Version of Produce it speaks.
+    /// The Produce version that the producer uses.
     pub version: i16,
-    /// Requests it pipelines.
+    /// The maximum number of requests in flight.
     pub in_flight_max: usize,
-    /// Records in a batch, at most.
+    /// The maximum number of records in a batch.
     pub records_max: u64,
-    /// Bytes of a record's value, at most.
+    /// The maximum size of a record's value in bytes.
     pub record_bytes_max: u64,
-    /// Codec of its batches.
+    /// The compression codec of the batches.
     pub codec: Codec,
-    /// The longest it pauses between requests, ns.
+    /// The maximum pause between requests, in ns.
     pub pause_max: u64,
-    /// Batches that are spoiled on their way, per mille.
+    /// The share of batches that are corrupted in transit, per mille.
     pub spoilt: u32,
 }
 
-/// A producer.
+/// A model producer that reports its acknowledgements to the oracle.
 #[derive(Debug)]
 pub struct Producer {
     number: u32,
@@ -118,7 +119,7 @@ enum InFlight {
 }
 
 impl Producer {
-    /// A producer that writes to `places`.
+    /// Creates a producer for the partitions in `places`.
     pub fn new(oracle: &mut Oracle, habits: Habits, places: &[Place], rng: Rng) -> Self {
         let lane = |&place: &Place| Lane {
             place,
@@ -144,7 +145,7 @@ impl Producer {
         }
     }
 
-    /// Plays that the broker does not check CRCs, if that is the bug put in on purpose.
+    /// Imitates a broker that does not check CRCs, if that is the planted bug.
     pub fn plant(&mut self, plant: Plant) {
         if matches!(plant, Plant::SkippedCrc | Plant::SkippedCrcUnminded) {
             let minds = plant == Plant::SkippedCrc;
@@ -152,7 +153,8 @@ impl Producer {
         }
     }
 
-    /// The CRCs that spoiled batches were sent with, and those that were right before.
+    /// Returns and clears the pairs of the CRC that a corrupt batch was sent with and its original
+    /// CRC.
     pub fn take_disguises(&mut self) -> Vec<(u32, u32)> {
         match &mut self.skipped_crc {
             SkippedCrc::No => Vec::new(),
@@ -160,28 +162,28 @@ impl Producer {
         }
     }
 
-    /// When it wants to move by itself.
+    /// Returns when the client is next due to act.
     pub const fn wake(&self) -> u64 {
         self.wake
     }
 
-    /// Its connection, if it has one.
+    /// Returns the client's connection, if it has one.
     pub const fn link(&self) -> Option<&Link> {
         self.link.as_ref()
     }
 
-    /// From now on it only finishes what it has begun.
+    /// Stops creating batches. The producer only finishes the pending ones.
     pub const fn drain(&mut self) {
         self.is_draining = true;
     }
 
-    /// Whether nothing it sent is unanswered.
+    /// Whether no request or batch is pending.
     pub fn is_done(&self) -> bool {
         self.in_flight.is_empty() && self.lanes.iter().all(|lane| lane.queue.is_empty())
     }
 
-    /// The power went. Where acknowledged records may be gone, and with them what the broker knows of
-    /// this producer, it starts anew and does not send again what was under way.
+    /// Handles a power loss. If acknowledged records and the broker's producer state may be lost,
+    /// the producer reinitializes and drops its pending batches.
     pub fn on_power_loss<M>(&mut self, world: &mut World<M>, oracle: &Oracle) {
         if let Some(link) = &self.link {
             world.client_reset(link.client());
@@ -206,7 +208,7 @@ impl Producer {
         }
     }
 
-    /// Its time has come.
+    /// Runs the client when its wake-up time is reached.
     pub fn on_wake<M>(&mut self, world: &mut World<M>, oracle: &Oracle) {
         let pause = self.rng.below(self.habits.pause_max.max(1));
         self.wake = world.time() + 1 + pause;
@@ -224,7 +226,7 @@ impl Producer {
         }
     }
 
-    /// Something arrived, or the connection ended.
+    /// Handles incoming data or a closed connection.
     pub fn on_news<M>(&mut self, world: &mut World<M>, oracle: &mut Oracle) {
         while let Some(link) = &mut self.link
             && let Some(frame) = link.receive(world)

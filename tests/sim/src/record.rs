@@ -1,4 +1,4 @@
-//! Records that say who they are, so that a reader can tell lost, doubled and spoiled ones.
+//! Self-identifying records, which let a consumer detect lost, duplicated and corrupt ones.
 
 use bytes::Bytes;
 use millrace_engine::BatchView;
@@ -13,19 +13,19 @@ const BODY_BYTES_MAX: usize = 1 << 20;
 /// A value is made and checked so many bytes at a time.
 const WORD_BYTES: usize = 8;
 
-/// A record's name: who made it, and the how-manieth of theirs it is.
+/// Identifies a record by its producer and its sequence number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct RecordId {
     /// The producer's number in the simulation.
     pub producer: u32,
-    /// Counts that producer's records for one partition.
+    /// The record's sequence number among that producer's records for one partition.
     pub number: u32,
 }
 
 impl RecordId {
-    /// The record's value: its name and bytes that follow from it.
+    /// Returns the record's value: its id, followed by filler that is derived from the id.
     ///
-    /// - `length`: bytes, at least 8.
+    /// `length` is the size in bytes and must be at least 8.
     pub fn value(self, length: usize) -> Vec<u8> {
         let mut value = Vec::with_capacity(length + WORD_BYTES);
         value.extend_from_slice(&self.producer.to_be_bytes());
@@ -37,7 +37,7 @@ impl RecordId {
         value
     }
 
-    /// Reads a value back; `Err` says what is wrong with it.
+    /// Parses and verifies a value. The error describes the corruption.
     pub fn of_value(value: &[u8]) -> Result<Self, String> {
         let word = |at: usize| {
             let bytes = value.get(at..at + 4).and_then(|bytes| bytes.try_into().ok());
@@ -70,8 +70,8 @@ pub fn build(ids: &[RecordId], stamp: ProducerStamp, codec: Codec, bytes: usize,
     builder.build().expect("all codecs are in")
 }
 
-/// The records of a fetched slice with their offsets, in order. A batch cut off at the end is
-/// left out, as clients do; anything else that is wrong is an `Err`.
+/// Decodes fetched bytes into record ids with their offsets. A partial batch at the end is ignored,
+/// as clients do. Any other defect is an error.
 pub fn read(bytes: &[u8]) -> Result<Vec<(Offset, RecordId)>, String> {
     let mut records = Vec::new();
     let mut batches = BatchIter::new(bytes);

@@ -1,4 +1,4 @@
-//! One run: a seed's plan played to its end, with everybody checking.
+//! Executes a seed's plan to its end, with all clients and checkers.
 
 use millrace_world::{Broken, ClientId, Faults, Next, Rng};
 
@@ -68,17 +68,17 @@ struct Run {
     repair_at: Option<u64>,
 }
 
-/// Plays the seed.
+/// Runs the default plan for a seed.
 pub fn run_seed(seed: u64) -> Outcome {
     run(Plan::of_seed(seed))
 }
 
-/// Plays the plan.
+/// Runs a plan.
 pub fn run(plan: Plan) -> Outcome {
     run_telling(plan, None)
 }
 
-/// Plays the plan and hands the story, line by line, to `report`, if it is wanted.
+/// Runs a plan. If `report` is given, it receives the event log line by line.
 pub fn run_telling(plan: Plan, mut report: Option<&mut dyn FnMut(&str)>) -> Outcome {
     let mut run = Run::new(plan);
     if report.is_some() {

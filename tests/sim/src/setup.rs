@@ -11,10 +11,10 @@ use millrace_io::ShardId;
 use millrace_replication::SecurityProtocol;
 use millrace_world::Disk;
 
-/// Where the broker's data is.
+/// The broker's log directory.
 pub const LOG_DIR: &str = "/data";
 
-/// Makes the folder that an operator makes before the first start.
+/// Creates the log directory, as an operator does before the first start.
 pub fn prepare_disk(disk: &mut Disk) {
     disk.put(format!("{LOG_DIR}/lost+found/here"), Vec::new());
 }
@@ -35,10 +35,10 @@ fn listeners(shards: u16) -> Vec<BoundListener> {
 /// Key and certificates of the secured broker, and who signed them. An RSA key: its signatures are all of one
 /// length, and so are the handshakes of two runs.
 const KEYSTORE: &str = include_str!("../../../net/tls/testdata/all.pem");
-/// See above.
+/// The certificate of the authority that signed the broker's certificate.
 pub const AUTHORITY: &[u8] = include_bytes!("../../../net/tls/testdata/root.pem");
 
-/// Has all listeners speak TLS, and ask for a login: the user `sim` with the password `sim`.
+/// Switches all listeners to SASL_SSL, with the user `sim` and the password `sim`.
 pub fn secure(setup: &mut Setup) {
     let module = "org.apache.kafka.common.security.plain.PlainLoginModule required user_sim=sim;";
     let statics = Statics::of([
@@ -59,9 +59,9 @@ pub fn secure(setup: &mut Setup) {
     }
 }
 
-/// A small broker: limits are low, so that they are reached.
+/// Returns the setup of a small broker, with low limits so that runs reach them.
 ///
-/// - `settings`: what the run sets besides.
+/// - `settings`: additional settings for this run.
 /// - `group_snapshot_bytes`: see [`Setup`].
 pub fn setup(
     shards: u16,

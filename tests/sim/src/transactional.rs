@@ -1,11 +1,15 @@
-//! Producers of transactions: each writes its number to some partitions, and ends in some way.
+//! The transactional workload. Each transaction writes its number to some partitions and then
+//! commits, aborts or is abandoned.
 //!
-//! Whoever reads committed records must find of each transaction all or nothing: all if its commit was
-//! acknowledged, nothing if it was aborted, fenced or given up. In a part of the seeds a transaction also
-//! commits its number as the offset of a group, which must be that of the last one that is there. The
-//! processes, one or several of the same transactional id, speak either protocol, die now and then with or
-//! without something under way, and take their time, so that their transactions time out. The topics'
-//! contract is durable: kills and power losses excuse nothing. In the end nothing may be open any more.
+//! A `read_committed` consumer must see all or none of a transaction's records: all if its commit
+//! was acknowledged, and none if it was aborted, fenced or abandoned. In some seeds a transaction
+//! also commits its number as a group's offset, which must equal the number of the last visible
+//! transaction.
+//!
+//! One or more producers share the transactional id and use either protocol version. They crash at
+//! random, with or without requests in flight, and pause long enough for transactions to time out.
+//! The topics have a durable contract, so no record may be lost in a kill or a power loss. At the
+//! end, no transaction may be open.
 
 mod auditor;
 mod books;
@@ -34,7 +38,7 @@ use crate::transactional::witness::Witness;
 /// 10 s between two looks, and a start.
 const REPAIR_MS: u64 = 30_000;
 
-/// How the producers work.
+/// The settings of the transactional producers.
 #[derive(Clone, Copy, Debug)]
 pub struct Habits {
     /// None: any in each life of a process. Unless it is KIP-890, `transaction.version` changes meanwhile.
@@ -46,19 +50,21 @@ pub struct Habits {
     /// Whether the coordinator's topic is told to be durable, as the others are.
     are_states_synced: bool,
     replicas: i16,
-    /// How often the broker is killed between a decision and its completion, per mille.
+    /// How often the broker is killed between a transaction's decision and its completion, per
+    /// mille.
     pub kills: u32,
     timeout_ms: i32,
     pause_max: u64,
     processes: usize,
     /// Partitions of the offsets topic, if a group's offset is committed.
     offsets: Option<i32>,
-    /// Bytes by which a group coordinator's log grows before a snapshot is taken, where no group says so.
+    /// The number of bytes by which a group coordinator's log grows between snapshots, unless the
+    /// group workload sets it.
     pub snapshot_bytes: u64,
 }
 
 impl Habits {
-    /// Those of a seed; every second one has such producers.
+    /// Returns the seed's settings. About half of the seeds have transactional producers.
     pub fn of_seed(seed: u64) -> Option<Self> {
         let mut rng = Rng::new(seed ^ 0x6C65_6467_6572);
         let groups = groups::Habits::of_seed(seed);
@@ -85,14 +91,14 @@ impl Habits {
         }
     }
 
-    /// The same in a hurry: time-outs race with commits.
+    /// Shortens the pauses and timeouts, so that timeouts race with commits.
     #[must_use]
     pub fn hurried(self, rng: &mut Rng) -> Self {
         let (timeout_ms, kills) = ([15, 60, 200][rng.index(3)], [0, 20, 100][rng.index(3)]);
         Self { timeout_ms, kills, pause_max: rng.between(MS / 2, 4 * MS), ..self }
     }
 
-    /// Those for a cluster of so many brokers.
+    /// Returns settings for a cluster run with the given replication factor.
     pub fn of_cluster(rng: &mut Rng, replicas: i16) -> Self {
         Self { replicas, heritage: None, timeout_ms: 2_000, ..Self::any(rng, Some(1)) }
     }
@@ -103,7 +109,7 @@ impl Habits {
     }
 }
 
-/// See the file's head.
+/// All clients and checkers of the transactional workload.
 #[derive(Debug)]
 pub struct Transactional {
     habits: Habits,
@@ -118,7 +124,7 @@ pub struct Transactional {
 }
 
 impl Transactional {
-    /// Producers that have not begun.
+    /// Creates the workload. No producer has connected yet.
     pub fn new(habits: Habits, plant: Plant, mut rng: Rng) -> Self {
         let process = |index| Process::new(index, habits, plant, rng.fork());
         Self {
@@ -132,61 +138,63 @@ impl Transactional {
         }
     }
 
-    /// When somebody wants to move by himself.
+    /// Returns when the next client is due to act.
     pub fn wake(&self) -> u64 {
         let busy = self.processes.iter().filter(|it| !it.is_done()).map(|it| it.line().wake);
         let witness = self.witness.as_ref().map_or(u64::MAX, |it| it.line.wake);
         busy.min().unwrap_or(self.auditor.line().wake).min(witness)
     }
 
-    /// Once, as soon as the topics are there: a file with which the broker is to start anew.
+    /// Returns a file with which the broker must be restarted, so that the producer epoch is near
+    /// its maximum. It is returned once, after the topics exist.
     pub fn take_heritage(&mut self) -> Option<(PathBuf, Vec<u8>)> {
         self.habits.heritage.take_if(|_| self.books.has_topics).map(wire::heritage)
     }
 
-    /// Holds all that was appended to the rules, in the end.
+    /// Checks all appended records against the transaction rules at the end of the run.
     pub fn check(&self, history: &History, disk: &Disk) -> Result<(), String> {
         history.check(disk, self.books.given())
     }
 
-    /// Whether a connection is one of theirs.
+    /// Whether a connection belongs to one of these clients.
     pub fn has(&self, client: (usize, ClientId)) -> bool {
         self.witness.as_ref().is_some_and(|it| it.line.has(client))
             || self.auditor.line().has(client)
             || self.processes.iter().any(|it| it.line().has(client))
     }
 
-    /// What was wrong first.
+    /// Returns the first violation that was found, if any.
     pub fn violation(&self) -> Option<&str> {
         self.violation.as_deref()
     }
 
-    /// Transactions whose commit was acknowledged.
+    /// Returns the number of transactions whose commit was acknowledged.
     pub fn committed(&self) -> u64 {
         self.books.committed()
     }
 
-    /// From now on they only finish what they have begun, and then everything is read.
+    /// Stops starting transactions. The producers finish their open ones, and then all records are
+    /// read.
     pub fn drain(&mut self, time: u64) {
         self.due = time + (u64::from(self.habits.timeout_ms.unsigned_abs()) + REPAIR_MS) * MS;
         self.processes.iter_mut().for_each(Process::drain);
         self.auditor.begin();
     }
 
-    /// Whether nothing is left to be done.
+    /// Whether all work is finished.
     pub fn is_done(&self) -> bool {
         let has_read = self.auditor.is_done() || !self.books.has_topics;
         self.processes.iter().all(Process::is_done) && has_read
     }
 
-    /// What is left to be done, in words.
+    /// Describes the unfinished work, for diagnostics.
     pub fn unfinished(&self) -> String {
         let busy = self.processes.iter().filter(|it| !it.is_done());
         let busy: Vec<String> = busy.map(Process::unfinished).collect();
         format!("{busy:?}, read to {:?}", self.auditor.position())
     }
 
-    /// The power went.
+    /// Handles a power loss of the broker's machine.
     pub fn on_power_loss(&mut self, machines: &mut dyn Machines) {
         for process in &mut self.processes {
             process.on_power_loss(machines);
@@ -197,7 +205,7 @@ impl Transactional {
         }
     }
 
-    /// Somebody's time has come.
+    /// Runs the clients that are due.
     pub fn on_wake(&mut self, machines: &mut dyn Machines) {
         if self.is_done() {
             return;
@@ -219,7 +227,7 @@ impl Transactional {
         }
     }
 
-    /// Something arrived, or a connection ended.
+    /// Handles incoming data or a closed connection.
     pub fn on_news(
         &mut self,
         machines: &mut dyn Machines,

@@ -1,4 +1,5 @@
-//! Seeds of the simulated cluster under `cargo test`; `millrace-sim --cluster` and `--quorum` play others.
+//! Runs a few cluster seeds under `cargo test`. Use `millrace-sim --cluster` or `--quorum` to run
+//! more.
 
 use millrace_sim::cluster::{Plant, Terms, play};
 

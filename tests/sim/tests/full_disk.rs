@@ -1,4 +1,5 @@
-//! Starts on a full disk that have something to rename and to write first, and starts without descriptors.
+//! Tests startup on a full disk when files must first be renamed and written, and startup without
+//! free file descriptors.
 
 use millrace_sim::machine::Machine;
 use millrace_sim::plan::{MS, Plan};

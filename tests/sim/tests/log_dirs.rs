@@ -1,5 +1,5 @@
-//! Starts with the log dirs in another order, or some of them missing: nothing that was acknowledged is
-//! lost, and nothing is made anew in its place.
+//! Tests startup with reordered or missing log directories. No acknowledged record may be lost, and
+//! no partition may be recreated empty.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! Seeds under `cargo test`: enough to notice what breaks often; `millrace-sim` plays the rest.
+//! Runs enough seeds under `cargo test` to catch frequent failures. Use `millrace-sim` to run more.
 
 use millrace_sim::log_run;
 use millrace_sim::plan::{Plan, Plant};

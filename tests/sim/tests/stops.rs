@@ -1,4 +1,4 @@
-//! Starts and stops at moments that seeds seldom hit.
+//! Tests startups and shutdowns at moments that random seeds rarely hit.
 
 use bytes::Bytes;
 use millrace_net::messages::add_partitions_to_txn::{

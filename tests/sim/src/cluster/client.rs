@@ -1,6 +1,8 @@
-//! The clients of the simulated cluster: for each partition an idempotent writer with acks=all, one batch at a
-//! time, and a reader. Records of a partition are numbered from 0 on, so whoever reads sees what is missing,
-//! there twice, or out of order.
+//! The clients of the simulated cluster. Each partition has a consumer and an idempotent producer
+//! with `acks=all` and one batch in flight.
+//!
+//! A partition's records are numbered from 0, so the consumer detects missing, duplicate and
+//! reordered records.
 
 use std::collections::VecDeque;
 

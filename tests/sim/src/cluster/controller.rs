@@ -1,8 +1,8 @@
-//! The controller of the simulated cluster: one node that is always there, and decides as Kafka's does.
+//! A model of Kafka's controller for the simulated cluster. It is a single node that never fails.
 //!
-//! It has a metadata log, registers, fences and lets in, elects leaders among the ISR, takes changes of ISRs
-//! by their epochs, and lets brokers leave. A broker that comes back as another process has left all ISRs but
-//! those of which it is the last member.
+//! It keeps a metadata log, registers, fences and unfences brokers, elects leaders from the ISR,
+//! validates ISR changes by their epochs, and handles controlled shutdown. A broker that registers
+//! as a new process leaves every ISR except those in which it is the last member.
 
 use std::collections::BTreeMap;
 

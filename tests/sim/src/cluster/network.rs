@@ -1,5 +1,7 @@
-//! What lies between the machines. Each direction of each link has a delay of its own. A cut holds bytes back, as
-//! TCP does: they come when it is over, and be it after their sender's death.
+//! The simulated network between machines.
+//!
+//! Each direction of each link has its own delay. A network partition holds bytes back, as TCP
+//! does. They arrive when it heals, even if their sender has died by then.
 
 use std::collections::BTreeMap;
 

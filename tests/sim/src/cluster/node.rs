@@ -1,4 +1,5 @@
-//! One machine of a cluster: its world, and the broker's process on it, which dies, stops and stands still.
+//! One machine of the cluster: its simulated world and its broker process, which can be killed,
+//! stopped or paused.
 
 use std::path::Path;
 use std::sync::Arc;

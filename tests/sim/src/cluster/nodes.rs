@@ -1,4 +1,4 @@
-//! The machines of a cluster as producers of transactions see them.
+//! Presents the cluster's machines to the transactional producers.
 
 use millrace::shard::message_batch::MessageBatch;
 use millrace_io::ListenerId;

@@ -1,4 +1,5 @@
-//! Somebody who runs the cluster, whatever happens to it: makes topics, moves replicas, elects leaders, raises features.
+//! A model operator that creates topics, reassigns replicas, elects leaders and upgrades features
+//! while faults are injected.
 
 use bytes::Bytes;
 use millrace_net::Request;

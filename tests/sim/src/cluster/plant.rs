@@ -1,5 +1,5 @@
-//! Bugs put in on purpose between the machines of a cluster: what they tell each other is perverted, as if the
-//! one that says it had the bug. Each must be found, or the checkers prove nothing.
+//! Planted bugs for the cluster simulation. Messages between machines are altered as if their
+//! sender had the bug. The checkers must find each one, which shows that they can fail.
 
 use bytes::Bytes;
 use millrace_net::ApiKey;
@@ -7,24 +7,25 @@ use millrace_net::header::{RequestHeader, request_frame};
 use millrace_net::messages::fetch::FetchRequest;
 use millrace_wire::Reader;
 
-/// A bug of a cluster.
+/// A bug to plant in the cluster simulation.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Plant {
-    /// None.
+    /// No bug is planted.
     #[default]
     None,
-    /// Records count as written once the leader has them.
+    /// Records are acknowledged as soon as the leader has them.
     HastyAck,
-    /// Followers do not say which epoch their last record is of, so that nobody sees where logs part.
+    /// Followers omit their last fetched epoch, so log divergence goes undetected.
     ForgottenEpoch,
-    /// A leader goes by a smaller ISR that the controller does not know of.
+    /// A leader uses a smaller ISR that the controller has not committed.
     HastyShrink,
-    /// Who joins an ISR may be another process than the one that had caught up (KIP-903).
+    /// The controller ignores broker epochs, so a restarted broker can join the ISR in place of the
+    /// process that caught up (KIP-903).
     AnyBrokerEpoch,
 }
 
 impl Plant {
-    /// All of them.
+    /// All variants.
     pub const ALL: [Self; 5] =
         [Self::None, Self::HastyAck, Self::ForgottenEpoch, Self::HastyShrink, Self::AnyBrokerEpoch];
 }

@@ -1,10 +1,13 @@
-//! What holds after every turn of every shard.
+//! The invariants that are checked after every turn of every shard.
 //!
-//! - An epoch of the quorum has one leader, which gives up when it is cut off. What it commits is synced on a majority.
-//! - Every node's image at an offset is the same.
-//! - A leader epoch of a partition has one leader; epochs never fall; who leads or joins an ISR is not fenced.
-//! - Below a high watermark all replicas have the same bytes, for ever, and know their epochs; within an epoch it does not fall.
-//! - Who is in the ISR has all below any high watermark there has been.
+//! - A quorum epoch has one leader, which resigns when it is partitioned away. The records that it
+//!   commits are synced on a majority.
+//! - All nodes have the same image at the same offset.
+//! - A partition's leader epoch has one leader, and epochs never decrease. A broker that leads or
+//!   joins an ISR is not fenced.
+//! - Below the high watermark, all replicas have the same bytes permanently and know their epochs.
+//!   The high watermark does not decrease within an epoch.
+//! - Every ISR member has all records below the highest high watermark so far.
 
 use std::collections::BTreeMap;
 use std::ops::Range;

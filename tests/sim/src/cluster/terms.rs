@@ -1,4 +1,4 @@
-//! What kind of cluster a seed plays, and what happens to it.
+//! Derives the cluster's topology and fault scenario from a seed.
 
 use millrace_world::Rng;
 
@@ -36,7 +36,7 @@ pub(super) enum Scenario {
     Restore,
 }
 
-/// What all nodes of a run have in common.
+/// The parameters of one cluster simulation.
 #[derive(Clone, Copy, Debug)]
 pub struct Terms {
     pub(super) seed: u64,
@@ -54,7 +54,7 @@ pub struct Terms {
 }
 
 impl Terms {
-    /// Brokers under one controller.
+    /// Returns the parameters for a cluster with a single controller.
     pub fn of_brokers(seed: u64, plant: Plant) -> Self {
         if seed % 8 == 3 {
             Self::new(seed, plant, Control::First, Scenario::Mixed)
@@ -63,7 +63,7 @@ impl Terms {
         }
     }
 
-    /// Nodes that elect their controller.
+    /// Returns the parameters for a cluster whose nodes elect the controller.
     pub fn of_quorum(seed: u64, plant: Plant) -> Self {
         let control = if seed.is_multiple_of(2) { Control::Joined } else { Control::Configured };
         Self::new(seed, plant, control, Scenario::Flapping)

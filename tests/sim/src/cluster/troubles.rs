@@ -1,4 +1,5 @@
-//! What is done to a cluster. Clients hurry before each trouble, so that it finds something under way.
+//! The faults that are injected into a cluster. Clients speed up before each fault, so that it hits
+//! requests in flight.
 
 use millrace_quorum::{Quorum, RoleName};
 use millrace_world::Faults;

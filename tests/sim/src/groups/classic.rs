@@ -1,4 +1,5 @@
-//! A member of the classic protocol: joins, assigns if it leads, syncs, beats.
+//! A model member with the classic protocol. It joins, assigns partitions if it is the leader,
+//! syncs and heartbeats.
 
 use std::collections::{BTreeMap, BTreeSet};
 

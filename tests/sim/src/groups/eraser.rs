@@ -1,8 +1,8 @@
-//! Somebody who deletes: offsets of groups that may be at work on them, and whole groups. What is in use
-//! must be refused: the ledger sees what is gone nevertheless.
+//! A model client that deletes offsets and whole groups, including active ones.
 //!
-//! One group has no members. There it commits as well, the beginnings of partitions, so that much is
-//! deleted, and expires, and must not come back.
+//! The broker must reject deletions of anything in use, and the ledger detects if such an offset
+//! disappears. The client also commits offset 0 in one group without members, so that many offsets
+//! are deleted or expire and must not reappear.
 
 use millrace_net::ErrorCode;
 use millrace_net::messages::delete_groups::DeleteGroupsRequest;
@@ -48,12 +48,12 @@ impl Eraser {
         Self { rng, link: None, in_flight: None, wake: 0, is_draining: false }
     }
 
-    /// When it wants to move by itself.
+    /// Returns when the client is next due to act.
     pub(super) const fn wake(&self) -> u64 {
         self.wake
     }
 
-    /// Its connection, if it has one.
+    /// Returns the client's connection, if it has one.
     pub(super) const fn link(&self) -> Option<&Link> {
         self.link.as_ref()
     }
@@ -64,7 +64,7 @@ impl Eraser {
         self.wake = u64::MAX;
     }
 
-    /// The power went.
+    /// Handles a power loss of the broker's machine.
     pub(super) fn on_power_loss<M>(&mut self, world: &mut World<M>) {
         if let Some(link) = self.link.take() {
             world.client_reset(link.client());
@@ -72,7 +72,7 @@ impl Eraser {
         self.in_flight = None;
     }
 
-    /// Its time has come.
+    /// Runs the client when its wake-up time is reached.
     pub(super) fn on_wake<M>(&mut self, world: &mut World<M>, board: &mut Board) {
         if self.is_draining {
             return;
@@ -182,7 +182,7 @@ impl Eraser {
         Call::Commit(numbers)
     }
 
-    /// Something arrived, or the connection ended.
+    /// Handles incoming data or a closed connection.
     pub(super) fn on_news<M>(
         &mut self,
         world: &mut World<M>,

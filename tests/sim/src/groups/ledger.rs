@@ -1,20 +1,21 @@
-//! What is known of one group from the outside, and what must therefore hold.
+//! The checker for one group, based only on what clients can observe.
 //!
-//! The ledger hears of everything its members send and are told, in the order in which it happens.
+//! The ledger sees every request and response of the group's members, in order, and checks the
+//! following:
 //!
-//! - **Offsets.** Every commit carries its number as metadata, so a look-up tells which commit it
-//!   saw. A commit takes effect, if ever, between its sending and its end: its answer, or the end
-//!   of the process it was sent to. Once a commit or a look-up shows what is current at some time,
-//!   commits that had ended before are dead: none of them may be seen again.
-//! - **Fences.** A commit of an old generation or epoch that is sent when a member was told of the
-//!   new one already must be refused, and must never be seen.
-//! - **Owners.** Assignments of one classic generation are those of one of its leader's requests.
-//!   A partition that a member of the consumer protocol is told to have is no other member's whose
-//!   session or revocation cannot be over yet.
-//! - **Nothing is skipped.** A committed offset is no higher than what members have processed.
+//! - **Offsets.** Each commit carries its number as metadata, so an offset fetch shows which commit
+//!   it read. A commit takes effect, if at all, between its request and its end, which is its
+//!   response or the death of the broker process. Once a commit or fetch shows the current offset
+//!   at some time, commits that ended earlier must never be seen again.
+//! - **Fencing.** A commit with an old generation or epoch, sent after any member has received the
+//!   new one, must be rejected and never seen.
+//! - **Ownership.** The assignments of a classic generation all come from one request of its
+//!   leader. With the consumer protocol, a partition is not assigned while another member owns it
+//!   whose session or revocation timeout cannot have expired.
+//! - **No skipped records.** A committed offset does not exceed what the members have processed.
 //!
-//! A power loss may take what the offsets topic had, where its contract is `page-cache`: what was
-//! known of owners and generations is void then, and every commit may be seen again.
+//! Under the `page-cache` contract, a power loss may lose records of the offsets topic. The known
+//! owners and generations are then discarded, and any commit may reappear.
 
 mod forgotten;
 mod owners;
@@ -245,7 +246,7 @@ impl Ledger {
         &self.terms.name
     }
 
-    /// What was wrong first.
+    /// Returns the first violation that was found, if any.
     pub(super) fn violation(&self) -> Option<&str> {
         self.violation.as_deref()
     }

@@ -1,5 +1,7 @@
-//! A group's member: what is the same for both protocols. It reads the partitions it is given from
-//! what is committed, processes, commits, and goes on. It crashes, stalls, leaves and comes back.
+//! The behaviour that model members of both protocols share.
+//!
+//! A member consumes its assigned partitions from the committed offsets, processes the records and
+//! commits. It also crashes, stalls, leaves and returns.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -216,7 +218,7 @@ impl Member {
         }
     }
 
-    /// When it wants to move by itself.
+    /// Returns when the client is next due to act.
     pub(super) fn wake(&self) -> u64 {
         match self.state {
             State::Fenced => u64::MAX,
@@ -337,7 +339,7 @@ impl Member {
         self.is_fetching = false;
     }
 
-    /// Its time has come.
+    /// Runs the client when its wake-up time is reached.
     pub(super) fn on_wake<M>(
         &mut self,
         world: &mut World<M>,
@@ -508,7 +510,7 @@ impl Member {
         }
     }
 
-    /// Something arrived, or a connection ended.
+    /// Handles incoming data or a closed connection.
     pub(super) fn on_news<M>(
         &mut self,
         world: &mut World<M>,

@@ -1,5 +1,5 @@
-//! A member of the consumer protocol (KIP-848): one heartbeat for everything. What it is told to
-//! give up it gives up before it takes anything new, and says so.
+//! A model member with the consumer protocol (KIP-848), which uses a single heartbeat request. It
+//! revokes partitions before it takes new ones, and reports both.
 
 use std::collections::BTreeSet;
 

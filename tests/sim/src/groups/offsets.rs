@@ -1,4 +1,4 @@
-//! How a member commits offsets and looks them up, in all versions of both requests.
+//! The OffsetCommit and OffsetFetch requests of model members, in all versions.
 
 use millrace_net::ErrorCode;
 use millrace_net::messages::offset_commit::{

@@ -1,4 +1,4 @@
-//! What a seed means for the groups: topics, groups, members, and what befalls them.
+//! Derives the group workload from a seed: topics, groups, members and their faults.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -16,7 +16,7 @@ const TOPICS: usize = 3;
 /// Until when members have troubles, ns; most storms end before.
 const TROUBLES_NS: u64 = 6_000 * MS;
 
-/// Everything that is decided before the run begins.
+/// The plan of the group workload, which is fixed before the run starts.
 #[derive(Debug)]
 pub struct Habits {
     pub(super) topics: Vec<String>,
@@ -29,9 +29,9 @@ pub struct Habits {
     /// Whether somebody deletes offsets and groups.
     pub(super) erases: bool,
     pub(super) pause_max: u64,
-    /// Bytes by which a coordinator's log grows before a snapshot is taken.
+    /// The number of bytes by which a coordinator's log grows between snapshots.
     pub snapshot_bytes: u64,
-    /// Settings of the broker.
+    /// The broker settings that the workload needs.
     pub settings: Vec<(&'static str, String)>,
 }
 
@@ -60,7 +60,7 @@ struct Common {
 }
 
 impl Habits {
-    /// Those of a seed; a part of the seeds has groups.
+    /// Returns the seed's group workload, or `None` for a seed without groups.
     pub fn of_seed(seed: u64) -> Option<Self> {
         let mut rng = Rng::new(seed ^ 0x6772_6F75_7073);
         let rng = &mut rng;
@@ -148,12 +148,12 @@ impl Habits {
         })
     }
 
-    /// Whether nothing that is committed for a group may be lost or expire.
+    /// Whether committed offsets can neither be lost nor expire in this run.
     pub fn keeps_offsets(&self) -> bool {
         self.terms.iter().all(|terms| terms.is_durable && terms.retention_ms > 100 * 3_600_000)
     }
 
-    /// Partitions of the offsets topic.
+    /// Returns the partition count of the offsets topic.
     pub fn offsets_partitions(&self) -> i32 {
         i32::try_from(self.partitions).unwrap_or(1)
     }

@@ -1,4 +1,5 @@
-//! What members of the classic protocol tell each other through the broker, and records' contents.
+//! Encodes and decodes classic subscriptions and assignments, and checks the contents of fetched
+//! records.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,7 +1,7 @@
-//! The groups' topics and their only writer: it creates them, makes them grow, and appends records
-//! that number themselves, in order and once, whatever happens.
+//! The only producer of the groups' topics. It creates them, adds partitions, and appends
+//! self-numbering records exactly once and in order.
 //!
-//! The topics' contract is durable: kills and power losses excuse nothing.
+//! The topics have a durable contract, so no record may be lost in a kill or a power loss.
 
 use std::collections::VecDeque;
 
@@ -108,12 +108,12 @@ impl Writer {
         }
     }
 
-    /// When it wants to move by itself.
+    /// Returns when the client is next due to act.
     pub(super) const fn wake(&self) -> u64 {
         self.wake
     }
 
-    /// Its connection, if it has one.
+    /// Returns the client's connection, if it has one.
     pub(super) const fn link(&self) -> Option<&Link> {
         self.link.as_ref()
     }
@@ -127,7 +127,7 @@ impl Writer {
         self.wake = 0;
     }
 
-    /// Whether nothing is left to be done.
+    /// Whether all work is finished.
     pub(super) fn is_done(&self) -> bool {
         self.is_draining
             && self.tasks.is_empty()
@@ -135,7 +135,7 @@ impl Writer {
             && self.in_flight.is_none()
     }
 
-    /// The power went.
+    /// Handles a power loss of the broker's machine.
     pub(super) fn on_power_loss<M>(&mut self, world: &mut World<M>) {
         if let Some(link) = &self.link {
             world.client_reset(link.client());
@@ -225,7 +225,7 @@ impl Writer {
         Some(Batch { spot, count, bytes })
     }
 
-    /// Something arrived, or the connection ended.
+    /// Handles incoming data or a closed connection.
     pub(super) fn on_news<M>(
         &mut self,
         world: &mut World<M>,
@@ -426,7 +426,7 @@ pub(super) fn error_of(code: i16) -> Result<ErrorCode, String> {
     ErrorCode::from_code(code).ok_or_else(|| format!("error code {code}"))
 }
 
-/// The machine's troubles, not the request's.
+/// Whether the error comes from an injected fault and not from an invalid request.
 pub(super) fn is_trouble(error: ErrorCode) -> bool {
     let is_corrupt = error == ErrorCode::CorruptMessage;
     !is_corrupt && error.is_retriable() || error == ErrorCode::KafkaStorageError

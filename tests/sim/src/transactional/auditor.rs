@@ -1,4 +1,4 @@
-//! Reads all that was committed, once everybody is done.
+//! A consumer that reads and checks all committed records after the producers have finished.
 
 use std::ops::Range;
 
@@ -77,12 +77,12 @@ impl Auditor {
         (self.reading.partition, self.reading.next)
     }
 
-    /// The power went.
+    /// Handles a power loss of the broker's machine.
     pub(super) fn on_power_loss(&mut self, machines: &mut dyn Machines) {
         self.line.on_power_loss(machines, &mut self.rng);
     }
 
-    /// Its time has come.
+    /// Runs the client when its wake-up time is reached.
     pub(super) fn on_wake(&mut self, machines: &mut dyn Machines) {
         self.line.wake = machines.time() + 1 + self.rng.below(4_000_000);
         if self.line.requested.is_some() || self.is_done {
@@ -115,7 +115,7 @@ impl Auditor {
         self.line.requested = Some(request);
     }
 
-    /// Something arrived, or the connection ended.
+    /// Handles incoming data or a closed connection.
     pub(super) fn on_news(
         &mut self,
         machines: &mut dyn Machines,

@@ -1,4 +1,4 @@
-//! What all processes know of the transactions, and what must be found of them in the end.
+//! The producers' shared record of transaction outcomes, and the final checks against it.
 
 use std::collections::BTreeMap;
 

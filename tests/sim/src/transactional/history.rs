@@ -1,7 +1,9 @@
-//! All that a broker has appended to the ledger and to its coordinator's log, and the rules that hold between the two.
+//! Records everything that the broker appends to the workload's topic and to the transaction log,
+//! and checks that the two are consistent.
 //!
-//! It is taken from the writes themselves, so compaction hides nothing. What a crash has lost is written over by
-//! what gets its offset, or lies beyond the log's end when everything is over; it counts for nothing.
+//! The records are taken from the writes themselves, so compaction hides nothing. A record that a
+//! crash lost is ignored: it is either replaced by the next record at its offset or lies beyond the
+//! final log end.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -52,7 +54,7 @@ pub(super) struct Model {
     pub(super) epochs: BTreeMap<i64, i16>,
 }
 
-/// See the file's head.
+/// The batches that the broker has appended for the transactional workload.
 #[derive(Debug, Default)]
 pub struct History {
     /// By the files' ids.
@@ -70,7 +72,7 @@ pub struct History {
 }
 
 impl History {
-    /// Takes in what a shard is about to append.
+    /// Records the batches that a shard is about to append.
     pub fn see<M>(&mut self, world: &World<M>, ops: &[Op<M>], held: &[Appended]) {
         for it in held {
             if let Some(owner) = owner_of_directory(&wire::directory((&it.topic, it.index))) {
@@ -109,13 +111,14 @@ impl History {
         }
     }
 
-    /// Whether a marker went out since the last call: a transaction is decided, and not complete.
+    /// Whether a marker was written since the last call, which means that a transaction is decided
+    /// but not complete.
     pub fn take_ending(&mut self) -> bool {
         std::mem::take(&mut self.is_ending)
     }
 
-    /// Holds what a log knows of transactions to a plain reading of it, whenever it has changed (by an append, a
-    /// recovery, a cut, a compaction) and nothing is on its way into it.
+    /// Compares a log's transaction state with a simple model of its records. The check runs after
+    /// each append, recovery, truncation or compaction, once no write is in flight.
     pub fn compare(
         &mut self,
         disk: &Disk,

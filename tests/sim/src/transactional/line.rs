@@ -1,4 +1,5 @@
-//! A client's way to the brokers: one request at a time, to whoever leads what it is about, and pauses.
+//! A transactional client's connection to the brokers. It sends one request at a time to the
+//! relevant leader, with pauses in between.
 
 use bytes::Bytes;
 use millrace::shard::message_batch::MessageBatch;
@@ -7,7 +8,7 @@ use millrace_world::{ClientId, Rng, World};
 
 use crate::link::Link;
 
-/// Where the brokers run: one machine, or those of a cluster.
+/// The machines that the brokers run on: a single one or a cluster.
 pub trait Machines {
     /// One of them.
     fn world(&mut self, node: usize) -> &mut World<MessageBatch>;
@@ -93,7 +94,7 @@ impl<A> Line<A> {
         self.requested = None;
     }
 
-    /// The power went.
+    /// Handles a power loss of the broker's machine.
     pub(super) fn on_power_loss(&mut self, machines: &mut dyn Machines, rng: &mut Rng) {
         if let Some(link) = &self.link {
             machines.world(self.node).client_reset(link.client());

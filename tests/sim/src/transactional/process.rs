@@ -1,4 +1,4 @@
-//! One process that writes transactions, beside others that may have the same transactional id.
+//! One transactional producer process. Other processes may use the same transactional id.
 
 use std::collections::VecDeque;
 
@@ -94,7 +94,7 @@ impl Process {
         self.is_draining = true;
     }
 
-    /// Whether nothing is left to be done.
+    /// Whether all work is finished.
     pub(super) const fn is_done(&self) -> bool {
         self.is_draining && self.line.requested.is_none() && self.open.is_none()
     }
@@ -104,12 +104,12 @@ impl Process {
         format!("{:?}, asked {:?}, refused {:?}", self.open, self.line.requested, self.refused)
     }
 
-    /// The power went.
+    /// Handles a power loss of the broker's machine.
     pub(super) fn on_power_loss(&mut self, machines: &mut dyn Machines) {
         self.line.on_power_loss(machines, &mut self.rng);
     }
 
-    /// Its time has come.
+    /// Runs the client when its wake-up time is reached.
     pub(super) fn on_wake(&mut self, machines: &mut dyn Machines, books: &mut Books) {
         self.line.wake = machines.time() + 1 + self.rng.below(self.habits.pause_max.max(1));
         if !self.is_draining && self.rng.chance(if self.line.requested.is_some() { 3 } else { 15 })
@@ -235,7 +235,7 @@ impl Process {
         Open { number, meant: Meant { partitions, has_offset }, steps, written: 0, ends: 0, held }
     }
 
-    /// Something arrived, or the connection ended.
+    /// Handles incoming data or a closed connection.
     pub(super) fn on_news(
         &mut self,
         machines: &mut dyn Machines,

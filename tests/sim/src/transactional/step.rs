@@ -1,4 +1,5 @@
-//! The steps of a transaction: the request of each, by the protocol that is spoken, and what its answer says.
+//! The steps of a transaction: the request for each step in each protocol version, and the meaning
+//! of its response.
 
 use millrace_engine::{ProducerId, ProducerStamp};
 use millrace_net::ErrorCode;

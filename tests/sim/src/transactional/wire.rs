@@ -1,4 +1,4 @@
-//! What the clients of transactions ask for, and how they take what is refused.
+//! Builds the requests of the transactional clients and classifies their errors.
 
 use std::path::PathBuf;
 

@@ -1,4 +1,5 @@
-//! Reads here and there while transactions run, and holds each answer to a plain reading of what was appended.
+//! A consumer that fetches from random offsets while transactions run, and checks each response
+//! against a simple model of the appended records.
 
 use millrace_engine::BatchIter;
 use millrace_net::messages::fetch::{FetchRequest, PartitionData};
@@ -31,12 +32,12 @@ impl Witness {
         Self { rng, line: Line::new(), stable: [0; PARTITIONS as usize] }
     }
 
-    /// The power went.
+    /// Handles a power loss of the broker's machine.
     pub(super) fn on_power_loss(&mut self, machines: &mut dyn Machines) {
         self.line.on_power_loss(machines, &mut self.rng);
     }
 
-    /// Its time has come.
+    /// Runs the client when its wake-up time is reached.
     pub(super) fn on_wake(&mut self, machines: &mut dyn Machines) {
         self.line.wake = machines.time() + self.rng.between(MS, 30 * MS);
         if self.line.requested.is_some() {
@@ -52,7 +53,7 @@ impl Witness {
         self.line.requested = Some(Read { partition, is_committed });
     }
 
-    /// Something arrived, or the connection ended.
+    /// Handles incoming data or a closed connection.
     pub(super) fn on_news(
         &mut self,
         machines: &mut dyn Machines,

@@ -1,4 +1,5 @@
-//! A real driver as a rig: a temporary folder, loopback sockets, both shards on one thread.
+//! The test fixture for a real driver: a temporary directory, loopback sockets and two shards on
+//! one thread.
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::{Ipv4Addr, Shutdown, SocketAddr, TcpStream};

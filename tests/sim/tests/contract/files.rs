@@ -1,4 +1,4 @@
-//! Scenarios with files.
+//! Contract scenarios for file operations.
 
 use bytes::Bytes;
 use millrace_io::{Completion, Details, DirEntry, IoErrorKind, Op, OpenMode};

@@ -1,5 +1,6 @@
-//! The contract between pure code and whatever drives it, as scenarios that every driver and the
-//! simulated world must pass: otherwise what the simulator shows says nothing about a real machine.
+//! The contract between the pure crates and an I/O driver, as scenarios that every driver and the
+//! simulated world must pass. Without it, simulation results would say nothing about a real
+//! machine.
 
 #![allow(
     clippy::wildcard_enum_match_arm,

@@ -1,4 +1,4 @@
-//! What a scenario is played on: a driver, or the simulated world, with clients beside it.
+//! The fixture that a scenario runs on: a driver or the simulated world, together with clients.
 
 use std::path::PathBuf;
 

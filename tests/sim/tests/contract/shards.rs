@@ -1,4 +1,4 @@
-//! Scenarios with mail, time and two shards.
+//! Contract scenarios for cross-shard messages, timers and two shards.
 
 use millrace_io::{Completion, Op, ShardId};
 

@@ -1,4 +1,4 @@
-//! Scenarios with connections.
+//! Contract scenarios for connections.
 
 use bytes::Bytes;
 use millrace_io::{Chunk, CloseReason, Completion, Op, SocketId};

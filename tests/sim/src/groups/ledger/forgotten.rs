@@ -1,11 +1,11 @@
-//! What a group may forget: offsets that somebody deletes, that expire, or that go with their group
-//! or topic.
+//! Checks which offsets a group may lose: those that are deleted, that expire, or whose group or
+//! topic is deleted.
 //!
-//! A deletion is a commit of nothing: it takes effect, if ever, between its sending and its end. Which
-//! of several deletions a look-up saw that finds nothing cannot be told. Expiry happens by itself: that
-//! an offset is gone is right if the wall clock can have shown the time at which it expires. From then
-//! on it is gone, whatever dies, or is loaded, later. While a member subscribes to its topic it does not
-//! expire.
+//! A deletion is modelled as a commit of no offset, and takes effect, if at all, between its
+//! request and its end. A fetch that finds no offset cannot show which of several deletions it saw.
+//! An offset may have expired if the wall clock can have reached its expiry time. It must then stay
+//! absent across crashes and reloads. An offset does not expire while a member subscribes to its
+//! topic.
 
 use millrace_net::ErrorCode;
 

@@ -1,11 +1,11 @@
-//! Who has which partition: members of the consumer protocol, and those of the classic one to whom
-//! the broker assigns because others of their group speak the new one.
+//! Checks partition ownership for members whose assignment the broker computes: consumer protocol
+//! members, and classic members of a consumer group.
 //!
-//! - In one generation, or epoch, a partition is told to one member alone. Epochs of both protocols
-//!   are one sequence: a group that changes its protocol goes on counting.
-//! - What a member is told to have, nobody else has whose session, and time to give it up, cannot be
-//!   over yet.
-//! - The sequence begins anew only where nobody may be left in the group.
+//! - Within one generation or epoch, a partition is assigned to only one member. Both protocols
+//!   share one epoch sequence, which continues across a protocol change.
+//! - A partition is not assigned while another member owns it whose session and revocation timeouts
+//!   cannot have expired.
+//! - The epoch sequence restarts only if the group may have been empty.
 
 use std::collections::{BTreeMap, BTreeSet};
 

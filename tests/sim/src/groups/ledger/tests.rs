@@ -1,4 +1,4 @@
-//! What the ledger holds for wrong, and histories that look like it and are right.
+//! Tests that the ledger rejects invalid histories and accepts similar valid ones.
 
 use std::collections::BTreeSet;
 

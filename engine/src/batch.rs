@@ -2,13 +2,20 @@
 //! offsets and timestamps.
 //!
 //! ```text
-//!  0            8         12        16 17     21   23        27       35       43    51   53    57    61
-//!  ┌────────────┬─────────┬─────────┬──┬──────┬────┬─────────┬────────┬────────┬─────┬────┬─────┬─────┬────
-//!  │ base       │ batch   │ leader  │ma│ crc  │attr│ last    │ base   │ max    │prod.│pro.│base │rec. │ records,
-//!  │ offset     │ length  │ epoch   │gi│      │    │ offset  │ time-  │ time-  │ id  │epo.│seq. │count│ one blob
-//!  │            │         │         │c │      │    │ delta   │ stamp  │ stamp  │     │    │     │     │ if compressed
-//!  └────────────┴─────────┴─────────┴──┴──────┴────┴─────────┴────────┴────────┴─────┴────┴─────┴─────┴────
-//!   ◀──── stamped by the leader ───▶           ◀──────────────── under the CRC-32C ──────────────────────▶
+//!  0  base offset        i64   stamped by the leader
+//!  8  batch length       i32
+//! 12  leader epoch       i32   stamped by the leader
+//! 16  magic              i8
+//! 17  CRC-32C            u32   covers everything from byte 21 on
+//! 21  attributes         i16
+//! 23  last offset delta  i32
+//! 27  base timestamp     i64
+//! 35  max timestamp      i64
+//! 43  producer ID        i64
+//! 51  producer epoch     i16
+//! 53  base sequence      i32
+//! 57  record count       i32
+//! 61  records                  one block if compressed
 //! ```
 //!
 //! `batch_length` counts from byte 12. The fields that the leader stamps are outside the CRC, so an

@@ -12,7 +12,8 @@ mod snappy;
 
 use std::io::{self, Read, Write};
 
-/// The compression ratio for which the output is allocated up front, so that it is seldom copied to grow.
+/// The compression ratio for which the output is allocated up front, so that it is seldom copied to
+/// grow.
 const USUAL_RATIO: usize = 4;
 
 /// The reason that compression or decompression failed.
@@ -86,8 +87,8 @@ pub fn decompress(
     }
 }
 
-/// Decompresses a body from a producer. Unlike [`decompress`], it also refuses LZ4 frames that the decoder here
-/// accepts and Kafka's Java consumer does not.
+/// Decompresses a body from a producer. Unlike [`decompress`], it also refuses LZ4 frames that the
+/// decoder here accepts and Kafka's Java consumer does not.
 pub fn decompress_produced(
     codec: Codec,
     packed: &[u8],

@@ -1,8 +1,8 @@
 //! Control records, which occupy an offset but are never returned to consumer applications.
 //!
 //! ```text
-//!  key    version i16 = 0 │ type i16: 0 abort, 1 commit, 2 leader change, 3 and 4 snapshot edges, …
-//!  value  of 0 and 1: version i16 = 0 │ coordinator epoch i32
+//! key    version i16 = 0 │ type i16: 0 abort, 1 commit, 2 leader change, 3 and 4 snapshot, …
+//! value  (types 0 and 1) version i16 = 0 │ coordinator epoch i32
 //! ```
 //!
 //! Source: KIP-98 (transaction markers), KIP-595 and KIP-630 (metadata log records).

@@ -1,12 +1,8 @@
 //! Legacy message formats 0 and 1, which Kafka wrote before 0.11 and still serves.
 //!
 //! ```text
-//!  0          8        12      16 17  18 (format 1)         18 or 26
-//!  ┌──────────┬────────┬───────┬──┬───┬───────────────────┬────────────┬─────┬──────────────┬───────
-//!  │ offset   │ length │ crc   │ma│att│ timestamp         │ key length │ key │ value length │ value
-//!  │          │        │       │gi│r. │ (format 1 only)   │            │     │              │
-//!  └──────────┴────────┴───────┴──┴───┴───────────────────┴────────────┴─────┴──────────────┴───────
-//!                               ◀────────────────── under the CRC-32 ──────────────────────────────▶
+//! offset i64 │ length i32 │ CRC-32 u32, of all that follows │ magic i8 │ attributes i8
+//!   │ timestamp i64 (format 1 only) │ key length i32 │ key │ value length i32 │ value
 //! ```
 //!
 //! These messages are read-only: they cannot be appended, and clients receive them as stored. A

@@ -1,10 +1,12 @@
 //! Kafka's `partition.metadata`, `meta.properties` and `.kafka_cleanshutdown` files.
 //!
 //! ```text
-//!  partition.metadata          meta.properties                        .kafka_cleanshutdown
-//!  version: 0                  #                                      {"version":0,"brokerEpoch":7}
-//!  topic_id: <22 characters>   version=1
-//!                              cluster.id=…  node.id=…  directory.id=…  (one a line)
+//! partition.metadata          meta.properties   .kafka_cleanshutdown
+//! version: 0                  #                 {"version":0,"brokerEpoch":7}
+//! topic_id: <22 characters>   version=1
+//!                             cluster.id=…
+//!                             node.id=…
+//!                             directory.id=…
 //! ```
 //!
 //! This module only parses and formats the files. The broker rejects a directory whose files

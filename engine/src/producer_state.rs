@@ -4,17 +4,15 @@
 //! epoch of the coordinator that last ended a transaction, and the first offset of its open
 //! transaction. This state classifies an append as new, duplicate, out of order or fenced.
 //!
-//! ```text
-//!  batch of producer P          known epoch             known sequences          verdict
-//!  ───────────────────          ───────────             ───────────────          ───────
-//!  P unknown                    -                       -                        append, any sequence
-//!  epoch < known                higher                  -                        InvalidEpoch (47)
-//!  epoch > known                lower                   -                        append if sequence 0, else 45
-//!  same epoch                   same                    one of the five          duplicate: old offset
-//!  same epoch                   same                    last + 1 (wraps to 0)    append
-//!  same epoch                   same                    anything else            OutOfOrder (45)
-//!  not transactional            -                       open transaction         InvalidTxnState (48)
-//! ```
+//! | Batch | Result |
+//! | --- | --- |
+//! | unknown producer | appended, with any sequence number |
+//! | older epoch | `InvalidEpoch` (47) |
+//! | newer epoch | appended if its sequence number is 0, otherwise error 45 |
+//! | same epoch, one of the last five batches | duplicate, with the original offset |
+//! | same epoch, next sequence number (wraps to 0) | appended |
+//! | same epoch, any other sequence number | `OutOfOrder` (45) |
+//! | not transactional, during an open transaction | `NotTransactional` (48) |
 //!
 //! The log calls [`ProducerState::check`] for each client batch. It calls [`ProducerState::record`]
 //! for every batch that is appended or replayed by recovery. The state depends only on the log's

@@ -1,8 +1,8 @@
 //! Rolls segments, preallocates their blocks and opens their files.
 //!
 //! ```text
-//!  append decides ──▶ next file is opened ──▶ last write to the old segment ends ──▶ switch ──▶ write
-//!  (offset known)     beside that write         (index flushed, blocks freed)
+//! an append needs a roll ─▶ create the next file ─▶ the old segment's last write ends
+//!   ─▶ switch segments (flush indexes, free preallocated blocks) ─▶ write
 //! ```
 //!
 //! - The next file is created in the turn that decides to roll, concurrently with the old segment's

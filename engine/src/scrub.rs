@@ -52,8 +52,8 @@ pub struct Damage {
 pub struct Scrub {
     segment: SealedSegment,
     next: Boundary,
-    /// The start of the last batch, if it skipped offsets. No checksum covers a base offset, so only the
-    /// following batch shows whether compaction left the gap.
+    /// The start of the last batch, if it skipped offsets. No checksum covers a base offset, so
+    /// only the following batch shows whether compaction left the gap.
     gap: Option<Boundary>,
     piece_bytes: u32,
 }
@@ -145,8 +145,8 @@ pub struct Repair {
 impl Repair {
     /// The bytes to write at `from.position`, or `None` if the fetched batches do not fit there.
     ///
-    /// Replicas compact independently. So the result must end exactly where the next local batch starts or
-    /// where the segment ends, unless the log was never compacted.
+    /// Replicas compact independently. So the result must end exactly where the next local batch
+    /// starts or where the segment ends, unless the log was never compacted.
     pub fn patch(self) -> Option<Bytes> {
         let room = self.segment.bytes.saturating_sub(self.from.position);
         let limit = self.segment.end.min(self.high_watermark);

@@ -11,8 +11,9 @@
 //! The checks run in Kafka's order, so that a batch with two faults gets the same error:
 //!
 //! ```text
-//! one batch there ▸ magic ▸ zstd known to the client ▸ not two ▸ base offset 0 ▸ size ▸ CRC ▸ codec
-//!   ▸ offsets and count ▸ no control ▸ sequence ▸ records: readable, key, timestamp ▸ size again
+//! a complete batch ▸ magic ▸ zstd version ▸ no second batch ▸ base offset 0 ▸ size ▸ CRC ▸ codec
+//!   ▸ offsets and count ▸ not a control batch ▸ sequence ▸ records (format, key, timestamp)
+//!   ▸ size after recompression
 //! ```
 //!
 //! [`crate::producer_state`] makes the checks that need partition state (duplicates and epochs).
@@ -110,8 +111,8 @@ pub struct ValidationRules {
 }
 
 impl Default for ValidationRules {
-    /// Kafka's defaults, except that only the header is checked. A broker takes its rules from the topic's
-    /// configuration, where the default is [`Strictness::Full`].
+    /// Kafka's defaults, except that only the header is checked. A broker takes its rules from the
+    /// topic's configuration, where the default is [`Strictness::Full`].
     fn default() -> Self {
         Self {
             strictness: Strictness::Header,

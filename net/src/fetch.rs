@@ -5,7 +5,8 @@
 //! records belong and returns the frame as chunks in wire order:
 //!
 //! ```text
-//! | length, header, topic, partition 0, records' length | file range | partition 1, … | file range | tags |
+//! length, header, topic, partition 0, records length │ file range
+//!   │ partition 1, records length │ file range │ … │ tagged fields
 //! ```
 
 use crate::api_key::ApiKey;

@@ -1,7 +1,8 @@
 //! Request and response headers, and helpers that encode and decode complete frames.
 //!
 //! ```text
-//! request:  length i32 | api_key i16 | api_version i16 | correlation_id i32 | client_id | (tags) | body
+//! request:  length i32 | api_key i16 | api_version i16 | correlation_id i32 | client_id
+//!             | (tags) | body
 //! response: length i32 | correlation_id i32 | (tags) | body
 //! ```
 //!

@@ -189,8 +189,8 @@ pub enum IoErrorKind {
 }
 
 impl IoError {
-    /// A host name has no address. The resolver sets no errno, so this value has one that no system call
-    /// returns.
+    /// A host name has no address. The resolver sets no errno, so this value has one that no system
+    /// call returns.
     pub const UNRESOLVED: Self = Self { kind: IoErrorKind::Other, errno: -2 };
 }
 

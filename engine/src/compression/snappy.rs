@@ -2,7 +2,8 @@
 //! which other clients write.
 //!
 //! ```text
-//! 82 'S' 'N' 'A' 'P' 'P' 'Y' 00 │ version i32 │ compatible i32 │ { length i32 │ raw snappy block }*
+//! 82 'S' 'N' 'A' 'P' 'P' 'Y' 00 │ version i32 │ compatible i32
+//!   │ { length i32 │ raw snappy block }*
 //! ```
 //!
 //! Streams may be concatenated, so a magic may appear in place of a length. Input that does not

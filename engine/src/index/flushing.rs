@@ -1,7 +1,7 @@
 //! Flushes index entries to their files.
 //!
 //! ```text
-//!  flush ──▶ open .timeindex ─▶ (cut, sync) ─▶ write ─▶ (sync) ──▶ the same with .index ──▶ settled
+//! open .timeindex ─▶ (truncate, sync) ─▶ write ─▶ (sync) ─▶ repeat for .index
 //! ```
 //!
 //! - The time index is written first, so that after a process crash the offset index never covers

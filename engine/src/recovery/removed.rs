@@ -1,15 +1,17 @@
-//! Opens a log whose last segments, or whose whole directory, were removed while the broker was down.
+//! Opens a log whose last segments, or whose whole directory, were removed while the broker was
+//! down.
 //!
-//! | What is gone | Other replicas | Result |
+//! | Missing files | Other replicas | Result |
 //! | --- | --- | --- |
-//! | anything | complete | the log is what is left, and fetches the rest again |
-//! | the directory, or all files in it | lagging, or none | the log is not opened: a disk may be unmounted |
-//! | the last segments | lagging | the log is what is left |
+//! | anything | complete | the log opens with what remains and fetches the rest |
+//! | the directory or all its files | lagging or none | not opened: a disk may be unmounted |
+//! | the last segments | lagging | the log opens with what remains |
 //! | the last segments | none | the log continues at its former end |
 //!
-//! Consumers have committed the removed offsets, and would skip new records that got them again. So an empty
-//! batch, like those that compaction leaves, takes the place of the removed records. Recovery and Apache Kafka
-//! then find a log without a gap. A directory that was replaced by a copy keeps the copy's offsets.
+//! Consumers have committed the removed offsets, and would skip new records that got them again. So
+//! an empty batch, like those that compaction leaves, takes the place of the removed records.
+//! Recovery and Apache Kafka then find a log without a gap. A directory that was replaced by a copy
+//! keeps the copy's offsets.
 
 use std::ops::Range;
 
@@ -55,16 +57,16 @@ fn removed_tail(
     let last_file = logs(entries).next_back().map(|(base, _)| base);
     // Retention leaves only an empty segment at the end when it deletes everything.
     let is_retention = first_removed == 0 && last_file == Some(end);
-    // Compaction merges segments into an earlier one, which can have its former size by chance. It never
-    // removes the last segment.
+    // Compaction merges segments into an earlier one, which can have its former size by chance. It
+    // never removes the last segment.
     let is_merged = is_compacted && last_file.is_some_and(|base| base > start);
     (has_records && start < opening.expected_end() && !is_retention && !is_merged)
         .then_some(start..end)
 }
 
 impl Log {
-    /// Keeps an unreplicated log from assigning the offsets of removed segments again. True if files are being
-    /// replaced; the directory is then listed again.
+    /// Keeps an unreplicated log from assigning the offsets of removed segments again. True if
+    /// files are being replaced; the directory is then listed again.
     pub(super) fn skip_removed_offsets<M>(
         &mut self,
         now: Now,

@@ -1,11 +1,11 @@
 //! The file format of a write-ahead log. Integers are big-endian.
 //!
 //! ```text
-//!  file    head | head | half | half            a head has a page of its own; generation g lies in half g % 2
-//!  head    MILLRWAL, version u32, salt u64, bytes of a half u64, oldest generation u64, CRC-32C u32
-//!  half    group | group | … what an older generation left, or zeros
-//!  group   CRC-32C u32 of the rest, salt u64, generation u64, bytes of its entries u32, entries
-//!  entry   topic id u128, partition i32, segment i64, position u64, length u32, batches
+//! file    header (one page) | header (one page) | half | half    generation g is in half g % 2
+//! header  MILLRWAL, version u32, salt u64, half size u64, oldest generation u64, CRC-32C u32
+//! half    group | group | … | stale data of an older generation, or zeros
+//! group   CRC-32C u32 of the rest, salt u64, generation u64, size of the entries u32, entries
+//! entry   topic id u128, partition i32, segment i64, position u64, length u32, batches
 //! ```
 //!
 //! An entry without batches invalidates all earlier entries of its log. A generation's last group

@@ -2,8 +2,8 @@
 //! so that many small appends become one segment write.
 //!
 //! ```text
-//!  queue ─▶ Ahead ── Safe ──▶ written, and held ── much, old, or the file is needed ──▶ in the segment
-//!             └───── Refused ──▶ in the segment at once, and synced there
+//! queue ─▶ Ahead ── Safe ──▶ held ── size or time limit, or file needed ──▶ segment write
+//!            └───── Refused ──▶ immediate segment write and sync
 //! ```
 //!
 //! - A batch is in flight until the WAL has synced it. All data that counts as written therefore

@@ -1,8 +1,8 @@
 //! Decides how long a group waits for the producers that the previous group acknowledged.
 //!
 //! ```text
-//!  at once    sync of A │ sync of B │ sync of A │ …     each waits for the other half's sync, then for its own
-//!  lingering  sync of A and B │ they return │ sync of A and B │ …
+//! without waiting  sync A │ sync B │ sync A │ …       each producer waits for two syncs
+//! with waiting     sync A and B │ both send again │ sync A and B │ …
 //! ```
 //!
 //! Producers that send again after each acknowledgement get the same latency with half the syncs.

@@ -78,7 +78,8 @@ impl<'a> Sampler<'a> {
         }
         let mut tagged: Vec<&Field> =
             item.fields.iter().filter(|field| field.tag.is_some()).filter(present).collect();
-        // No other implementation knows Millrace's own tags, so there is nothing to compare them with.
+        // No other implementation knows Millrace's own tags, so there is nothing to compare them
+        // with.
         tagged.retain(|field| field.tag < Some(10_000));
         tagged.sort_by_key(|field| field.tag);
         tagged.retain(|_| self.random.one_in(2));

@@ -4,7 +4,7 @@
 //!  client                                   server
 //!  n,,^Aauth=Bearer TOKEN^A^A ────────────▶ an empty response: authenticated
 //!                             ◀──────────── {"status":"invalid_token"}
-//!  ^A ────────────────────────────────────▶ and now the login fails
+//!  ^A ────────────────────────────────────▶ authentication fails
 //! ```
 
 use crate::Secret;

@@ -3,9 +3,9 @@
 //!
 //! ```text
 //!  client                                             server
-//!  n,,n=user,r=NONCE ───────────────────────────────▶ the user's credential, or one made up
+//!  n,,n=user,r=NONCE ───────────────────────────────▶ the user's credential, or a fake one
 //!                    ◀──────── r=NONCE+MORE,s=salt,i=iterations
-//!  c=biws,r=NONCE+MORE,p=proof ─────────────────────▶ the proof leads to the stored key, or not
+//!  c=biws,r=NONCE+MORE,p=proof ─────────────────────▶ verified against the stored key
 //!                    ◀──────── v=signature
 //! ```
 //!

@@ -131,8 +131,9 @@ impl Settings {
         OBSOLETE.contains(&protocol)
     }
 
-    /// Resolves `ssl.enabled.protocols` and `ssl.cipher.suites`. Obsolete versions and unsupported suites
-    /// are skipped, as long as one of each is left. An empty list means all that are supported.
+    /// Resolves `ssl.enabled.protocols` and `ssl.cipher.suites`. Obsolete versions and unsupported
+    /// suites are skipped, as long as one of each is left. An empty list means all that are
+    /// supported.
     pub fn new(protocols: &[&str], suites: &[&str]) -> Result<Self, AcceptorError> {
         let protocols = if protocols.is_empty() { &["TLSv1.2", "TLSv1.3"] } else { protocols };
         let current = protocols.iter().filter(|name| !Self::is_obsolete(name));

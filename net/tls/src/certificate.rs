@@ -12,7 +12,8 @@ use crate::name;
 /// The relevant fields of a parsed certificate.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Certificate {
-    /// The subject as Java's `X500Principal.getName()` writes it: RFC 2253, the most specific part first.
+    /// The subject as Java's `X500Principal.getName()` writes it: RFC 2253, the most specific part
+    /// first.
     pub subject: String,
     /// The most specific CN of the subject.
     pub common_name: Option<String>,

@@ -5,8 +5,8 @@
 //! a driver would deliver for a plaintext socket, so framing and reply ordering are unaware of TLS.
 //!
 //! ```text
-//!  Received ─▶ incoming ─▶ (handshake: beside the shard, Op::ComputeAside) ─▶ plain ─▶ Event::Received, Filled
-//!  Op::Send ─▶ outgoing ─▶ window (ranges of files are read) ─▶ records ─▶ Op::Send ─▶ Event::Sent
+//! Received ─▶ incoming ─▶ (handshake: Op::ComputeAside) ─▶ decrypt ─▶ Event::Received, Filled
+//! Op::Send ─▶ outgoing ─▶ window (file ranges are read) ─▶ encrypt ─▶ Op::Send ─▶ Event::Sent
 //! ```
 //!
 //! The records of a large frame are received in pieces directly into the frame's buffer

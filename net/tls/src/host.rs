@@ -2,8 +2,8 @@
 
 use crate::certificate::Certificate;
 
-/// Whether the certificate is valid for a DNS name. The CN counts only if the certificate has no DNS
-/// alternative name (RFC 2818, section 3.1).
+/// Whether the certificate is valid for a DNS name. The CN counts only if the certificate has no
+/// DNS alternative name (RFC 2818, section 3.1).
 pub(crate) fn covers_dns_name(certificate: &Certificate, host: &str) -> bool {
     let names = certificate.alternative_names.iter().filter_map(|name| name.strip_prefix("DNS:"));
     let mut names = names.peekable();

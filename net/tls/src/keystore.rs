@@ -81,8 +81,8 @@ struct Contents {
     key: Option<PrivateKeyDer<'static>>,
     /// The certificates that belong to a key entry.
     certificates: Vec<CertificateDer<'static>>,
-    /// Those that Java trusts if the store is a truststore: the trusted entries, and the certificate of
-    /// each key, but not the rest of its chain.
+    /// Those that Java trusts if the store is a truststore: the trusted entries, and the
+    /// certificate of each key, but not the rest of its chain.
     trusted: Vec<CertificateDer<'static>>,
 }
 

@@ -6,8 +6,10 @@
 //! RFC 7905.
 //!
 //! ```text
-//!  TLS 1.3   type 23, 3 3, length │ plain bytes, real type 1 │ tag 16      nonce: IV xor number
-//!  TLS 1.2   type, 3 3, length │ number 8 (AES) │ plain bytes │ tag 16     nonce: salt 4, number (AES); as above
+//! TLS 1.3  type 23, 3 3, length │ plaintext, inner type (1) │ tag (16)
+//!          nonce: IV xor sequence number
+//! TLS 1.2  type, 3 3, length │ explicit nonce (8, AES only) │ plaintext │ tag (16)
+//!          nonce: salt (4) and explicit nonce with AES, otherwise as in TLS 1.3
 //! ```
 //!
 //! A sequence number is never reused with a key, and an invalid record ends the connection.

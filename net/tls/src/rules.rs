@@ -2,7 +2,8 @@
 //! name.
 //!
 //! ```text
-//! rules := rule ("," rule)*     rule := "DEFAULT" | "RULE:" pattern "/" replacement "/" ["L" | "U"]
+//! rules := rule ("," rule)*
+//! rule  := "DEFAULT" | "RULE:" pattern "/" replacement "/" ["L" | "U"]
 //! ```
 //!
 //! The first rule whose pattern matches the whole subject produces the name, and `DEFAULT` uses the

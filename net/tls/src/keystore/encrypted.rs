@@ -55,7 +55,8 @@ fn split(der: &[u8]) -> der::Result<(AlgorithmIdentifierRef<'_>, &[u8])> {
     })
 }
 
-/// The inputs of key derivation in the older schemes. Each method returns `None` if decryption fails.
+/// The inputs of key derivation in the older schemes. Each method returns `None` if decryption
+/// fails.
 struct Scheme<'a> {
     password: &'a str,
     parameters: Pkcs12PbeParams,

@@ -10,13 +10,13 @@ use crate::link::Link;
 
 /// The machines that the brokers run on: a single one or a cluster.
 pub trait Machines {
-    /// One of them.
+    /// Returns the simulated world of one machine.
     fn world(&mut self, node: usize) -> &mut World<MessageBatch>;
-    /// The clients' time, ns.
+    /// Returns the clients' current time in ns.
     fn time(&self) -> u64;
-    /// The one that is said to lead a partition.
+    /// Returns the machine that leads a partition according to the metadata.
     fn leader(&self, topic: &str, index: i32) -> usize;
-    /// A new connection to one.
+    /// Opens a connection to a machine.
     fn link(&mut self, node: usize) -> Link;
 }
 

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!  base_offset                                                     base_offset of the next segment
-//!  ┌─────────────────────────────────────┬──────────────┐ ← reserved blocks, behind the length
+//!  ┌─────────────────────────────────────┬──────────────┐ ← preallocated, beyond the length
 //!  │ whole batches, `bytes` long         │ (no bytes)   │
 //!  └─────────────────────────────────────┴──────────────┘
 //! ```

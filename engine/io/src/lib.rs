@@ -14,7 +14,7 @@
 //!     └───────────────────────────────────────────────────┘
 //! ```
 //!
-//! Every driver guarantees the following, and the contract suites in `engine/uring` and `tests/sim` check it:
+//! Every driver guarantees the following, as tested in `engine/uring` and `tests/sim`:
 //! - Every operation that carries a [`Token`] gets exactly one completion with that token.
 //! - Operations complete in any order, even two on the same file. Where order matters, the caller
 //!   waits for the first before it submits the second.

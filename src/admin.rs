@@ -8,7 +8,7 @@
 #![expect(
     clippy::disallowed_types,
     clippy::disallowed_methods,
-    reason = "the control plane's own blocking sockets, thread and clock; no shard ever waits here"
+    reason = "the admin port has its own threads and blocking sockets; no shard waits here"
 )]
 
 mod groups;
@@ -31,8 +31,8 @@ use std::time::{Duration, Instant};
 use http::{HEAD_BYTES_MAX, Head, Reply};
 use millrace_sasl::Secret;
 
+use crate::logging::target;
 use crate::metrics::counters::Counters;
-use crate::server::LogLine;
 
 /// Connections at once; one more is told to come back.
 const CONNECTIONS_MAX: usize = 16;
@@ -96,18 +96,13 @@ impl Admin {
     ///
     /// - `password`: what all but health checks have to show, if anything.
     /// - The error: the thread cannot be made.
-    pub fn serve(
-        self,
-        sources: MetricSources,
-        password: Option<Secret>,
-        log: LogLine,
-    ) -> io::Result<()> {
+    pub fn serve(self, sources: MetricSources, password: Option<Secret>) -> io::Result<()> {
         let sources = Arc::new(sources);
-        let accept = move || self.accept(&sources, password.as_ref(), log);
+        let accept = move || self.accept(&sources, password.as_ref());
         thread::Builder::new().name("millrace-admin".to_owned()).spawn(accept).map(drop)
     }
 
-    fn accept(self, sources: &Arc<MetricSources>, password: Option<&Secret>, log: LogLine) {
+    fn accept(self, sources: &Arc<MetricSources>, password: Option<&Secret>) {
         let open = Arc::new(AtomicUsize::new(0));
         let mut failed_before = false;
         loop {
@@ -117,7 +112,7 @@ impl Admin {
                     // The peer that left before it was taken in is no news, nor is the second of
                     // a row of failures.
                     if !failed_before {
-                        log(&format!("admin port: cannot accept: {error}"));
+                        tracing::warn!(target: target::ADMIN, %error, "cannot accept a connection on the admin port");
                     }
                     failed_before = true;
                     thread::sleep(ACCEPT_RETRY);
@@ -256,11 +251,11 @@ fn reply_of(path: &str, sources: &MetricSources) -> Reply {
             let first = sources.shards.first().and_then(|it| it.get());
             let blocker = first.and_then(|it| (*it.restart_blocker.read()).clone());
             if serving == all && behind > 0 && path == "/insync" {
-                Reply::unavailable(format!("not ready: {behind} replicas here are not in sync\n"))
+                Reply::unavailable(format!("not ready: {behind} replicas on this node are not in sync\n"))
             } else if let Some(why) = blocker.filter(|_| serving == all && path == "/insync") {
                 Reply::unavailable(format!("not ready: {why}\n"))
             } else if serving == all && offline > 0 {
-                Reply::text(format!("ready\n{offline} partitions offline: a log dir is missing\n"))
+                Reply::text(format!("ready\n{offline} partitions offline: a log directory is missing\n"))
             } else if serving == all {
                 Reply::text("ready\n".to_owned())
             } else {

@@ -25,6 +25,7 @@ pub mod env;
 mod jaas_file;
 pub mod layers;
 pub mod listeners;
+mod logging;
 pub mod markdown;
 pub mod membership;
 pub mod nearest;

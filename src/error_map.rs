@@ -14,7 +14,7 @@ pub(crate) fn append_error(error: &AppendError) -> (ErrorCode, Option<String>) {
     match error {
         AppendError::NotReady => (ErrorCode::LeaderNotAvailable, None),
         AppendError::NoSpace => {
-            let why = "the disk is full, or the broker has as many files open as it may";
+            let why = "the disk is full, or the broker has reached its limit on open files";
             (ErrorCode::KafkaStorageError, Some(why.to_owned()))
         }
         AppendError::Failed => {

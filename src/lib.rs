@@ -9,6 +9,7 @@ mod controller;
 pub mod decoders;
 mod error_map;
 mod handlers;
+pub mod logging;
 pub mod metrics;
 pub mod secured;
 pub mod server;

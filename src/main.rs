@@ -2,19 +2,18 @@
 
 #![forbid(unsafe_code)]
 
-use std::io::Write;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
-use std::time::{SystemTime, UNIX_EPOCH};
 
 use millrace::admin::{Admin, MetricSources};
-use millrace::cli::civil::instant_text;
 use millrace::cli::{self, Arguments, Command, Serve};
 use millrace::config::decode::decode;
 use millrace::config::{BrokerConfig, Flags, Inputs, Loaded, env, load};
+use millrace::logging::{self, target};
 use millrace::server::{Machine, Server};
 use millrace_replication::random::Random;
+use tracing::{info, warn};
 
 /// Requests allocate a handful of small things that all live until their turn's answers leave;
 /// glibc's per-thread cache holds seven of a size and gives the rest back the slow way.
@@ -27,6 +26,7 @@ const EXIT_CONFIG: u8 = 78;
 const JOIN: &str = "millrace.join";
 
 fn main() -> ExitCode {
+    logging::flush_on_panic();
     millrace_uring::abort_on_panic();
     let arguments = Arguments::read();
     match arguments.command {
@@ -40,14 +40,15 @@ fn serve(flags: Serve) -> ExitCode {
     let loaded = match read_config(flags.clone()) {
         Ok(loaded) => loaded,
         Err(error) => {
-            log(&format!("configuration refused: {error}"));
+            logging::fatal(&format!("configuration refused: {error}"));
             return ExitCode::from(EXIT_CONFIG);
         }
     };
+    logging::init(&loaded.config.logging);
     match machine().and_then(|machine| run(join(loaded, flags, &machine)?, &machine)) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            log(&format!("stopped: {error}"));
+            logging::fatal(&format!("stopped: {error}"));
             ExitCode::FAILURE
         }
     }
@@ -167,6 +168,7 @@ fn join(mut loaded: Loaded, mut flags: Serve, machine: &Machine) -> Result<Loade
 
 /// Replaces this process by a new one with the same arguments. Returns only if that fails.
 fn restart() -> String {
+    logging::flush();
     let error = millrace_uring::sys::unblock_stop_signals().and_then(|()| std::env::current_exe());
     let error = error.map_or_else(
         |error| error,
@@ -177,32 +179,33 @@ fn restart() -> String {
 
 fn run(loaded: Loaded, machine: &Machine) -> Result<(), String> {
     for warning in &loaded.warnings {
-        log(&format!("warning: {warning}"));
+        warn!(target: target::CONFIG, "{warning}");
     }
     if !loaded.accepted.is_empty() {
-        log(&format!("accepted without effect here: {}", loaded.accepted.join(", ")));
+        let names = loaded.accepted.join(", ");
+        info!(target: target::CONFIG, "these settings have no effect on this node: {names}");
     }
     let dirs = loaded.config.log_dirs.join(", ");
     let log_dirs = loaded.config.log_dirs.iter().map(PathBuf::from).collect();
     let admin = bind_admin(&loaded.config)?;
     let password = loaded.config.admin_password.clone();
     let config = loaded.config.clone();
-    let server = Server::start(loaded, machine, log)?;
+    let server = Server::start(loaded, machine)?;
     if let Some(bound) = server.bound() {
         for address in &bound.addresses {
-            log(&format!("listening on {address}, data in {dirs}"));
+            info!(target: target::SERVER, "listening on {address}, data in {dirs}");
         }
         let shards = bound.shards().into_iter();
         let shards = shards.map(|(id, name, port)| format!("{id} at port {port} of {name}"));
         let shards = shards.collect::<Vec<_>>().join(", ");
         if !shards.is_empty() {
-            log(&format!("clients are told a broker for each shard: {shards}"));
+            info!(target: target::SERVER, "each shard is advertised as a broker: {shards}");
         }
     }
     if let Some(admin) = admin {
-        log(&format!("metrics and health on http://{}", admin.address()));
+        info!(target: target::ADMIN, "metrics and health on http://{}", admin.address());
         let metrics = MetricSources { log_dirs, ..server.sources() };
-        admin.serve(metrics, password, log).map_err(|error| format!("admin port: {error}"))?;
+        admin.serve(metrics, password).map_err(|error| format!("admin port: {error}"))?;
     }
     let counters = server.sources().shards;
     if let Err(reason) = server.join() {
@@ -215,7 +218,8 @@ fn run(loaded: Loaded, machine: &Machine) -> Result<(), String> {
         cli::founding::recorded_cluster(&config)?;
         return Err(restart());
     }
-    log("stopped cleanly");
+    info!(target: target::SERVER, "stopped cleanly");
+    logging::flush();
     Ok(())
 }
 
@@ -225,20 +229,20 @@ fn bind_admin(config: &BrokerConfig) -> Result<Option<Admin>, String> {
     match Admin::bind(host, *port) {
         Ok(admin) => Ok(Some(admin)),
         Err(error) if config.admin_is_default => {
-            log(&format!(
+            warn!(target: target::ADMIN,
                 "cannot bind the default admin address {host}:{port}: {error}; using a free port \
                  instead (--admin chooses one)"
-            ));
+            );
             Ok(Admin::bind(host, 0).ok())
         }
         Err(error) => Err(format!(
             "millrace.admin.listener: cannot bind {host}:{port}: {error}; choose another address \
-             with --admin, or switch it off with --set millrace.admin.listener="
+             with --admin, or disable the admin port with --set millrace.admin.listener="
         )),
     }
 }
 
-#[expect(clippy::disallowed_types, reason = "the one place that asks for a random seed")]
+#[expect(clippy::disallowed_types, reason = "this is the only place that reads a random seed")]
 fn machine() -> Result<Machine, String> {
     let read = |path: &str| {
         std::fs::read_to_string(path).map(|text| text.trim().to_owned()).unwrap_or_default()
@@ -261,11 +265,7 @@ fn machine() -> Result<Machine, String> {
     })
 }
 
-/// One line of the process's log, on standard error.
-#[expect(clippy::disallowed_methods, reason = "the log's own clock")]
+/// Logs a step of joining or creating a cluster.
 fn log(line: &str) {
-    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    let now = instant_text(i64::try_from(now.as_millis()).unwrap_or(i64::MAX));
-    // A log that nobody reads any more is no reason to stop.
-    let _ = writeln!(std::io::stderr(), "{now} {}", cli::printable(line));
+    info!(target: target::CLUSTER, "{line}");
 }

@@ -115,7 +115,7 @@ impl ListenerTls {
         let made = Made::new(config.clone(), files, &self.clock)?;
         if before.ends.shown.subject != made.ends.shown.subject && !may.subject {
             return Err(format!(
-                "the certificate of {} cannot take the place of that of {}: ssl.allow.dn.changes is false",
+                "the certificate of {} cannot replace that of {}: ssl.allow.dn.changes is false",
                 made.ends.shown.subject, before.ends.shown.subject
             ));
         }

@@ -19,6 +19,8 @@ use millrace_uring::{
     sys,
 };
 
+use tracing::{info, warn};
+
 use self::addresses::Wanted;
 pub(crate) use self::cpus::shard_count;
 use self::cpus::{PinnedCpus, helper_threads};
@@ -26,6 +28,7 @@ use self::directories::Directories;
 use self::turns::ShardSlots;
 use crate::admin::MetricSources;
 use crate::config::{AdvertisedHost, BrokerConfig, IoAppends, IoBackend, Loaded, TABLES};
+use crate::logging::{self, target};
 use crate::metrics::counters::Counters;
 use crate::setup::{BoundListener, Setup};
 use crate::shard::Shard;
@@ -76,26 +79,23 @@ impl Bound {
     }
 }
 
-/// Receives lines for the process's log.
-pub type LogLine = fn(&str);
-
 impl Server {
     /// Starts a broker. Returns once it is bound; clients that connect are served as soon as its
     /// logs are open.
     ///
     /// The error says what could not be had: an address, a driver, a data folder.
-    pub fn start(loaded: Loaded, machine: &Machine, log: LogLine) -> Result<Self, String> {
+    pub fn start(loaded: Loaded, machine: &Machine) -> Result<Self, String> {
         let config = loaded.config.clone();
         let shards = shard_count(config.shards, machine.cpus);
         let wanted = addresses::wanted(&config, shards)?;
-        addresses::check(&wanted, log)?;
+        addresses::check(&wanted)?;
         check_hosts(&config)?;
-        raise_open_files(log);
-        let secured = Arc::new(keystores::secure(&config, wall(), log)?);
-        let (token_keys, keepers) = token_keys::fetch_all(&config, log)?;
+        raise_open_files();
+        let secured = Arc::new(keystores::secure(&config, wall())?);
+        let (token_keys, keepers) = token_keys::fetch_all(&config)?;
         let token_keys = Arc::new(token_keys);
-        let (directories, locks) = Directories::lock(&loaded, machine, log)?;
-        directories.probe(log);
+        let (directories, locks) = Directories::lock(&loaded, machine)?;
+        directories.probe();
         let cpus = PinnedCpus::claim(shards, machine.cpus);
         let driver = driver_config(&loaded, shards, &cpus);
         let ready: Arc<OnceLock<Result<Bound, String>>> = Arc::default();
@@ -103,7 +103,7 @@ impl Server {
         let counters: Vec<Arc<OnceLock<Arc<Counters>>>> =
             (0..shards).map(|_| Arc::default()).collect();
         let stop: Arc<OnceLock<StopHandle>> = Arc::default();
-        let slots = ShardSlots::new(shards, log);
+        let slots = ShardSlots::new(shards);
         let (loaded, wanted) = (Arc::new(loaded), Arc::new(wanted));
         let threads = start_shards(&driver, |id| {
             let (ready, barrier) = (Arc::clone(&ready), Arc::clone(&barrier));
@@ -117,14 +117,8 @@ impl Server {
                 if id == ShardId(0) {
                     let bound = addresses::bind(&mut driver, &wanted).map(|addresses| {
                         let bound: Vec<_> = wanted.iter().zip(addresses).collect();
-                        let setup = setup(
-                            &loaded,
-                            &machine,
-                            &bound,
-                            directories,
-                            (&secured, &token_keys),
-                            log,
-                        );
+                        let setup =
+                            setup(&loaded, &machine, &bound, directories, (&secured, &token_keys));
                         let own = bound.iter().filter(|(wanted, _)| wanted.shard.is_none());
                         let addresses = own.map(|(_, address)| *address).collect();
                         Bound { addresses, setup: Arc::new(setup) }
@@ -145,9 +139,13 @@ impl Server {
             }
         })
         .map_err(|error| error.to_string())?;
-        log(&format!("driver: {}", threads.report().why));
+        info!(target: target::SERVER, "driver: {}", threads.report().why);
+        // Threads started from here on inherit the blocked stop signals.
+        if let Err(error) = logging::start_writer() {
+            warn!(target: target::SERVER, %error, "cannot start the log writer thread; logging may block shards");
+        }
         for keeper in keepers {
-            keeper.begin(log);
+            keeper.begin();
         }
         // Before any shard runs. Set once, here.
         let _ = stop.set(threads.stop_handle());
@@ -246,18 +244,20 @@ fn driver_config(loaded: &Loaded, shards: u16, cpus: &PinnedCpus) -> DriverConfi
 }
 
 /// A partition holds a file open and a connection a socket: says so where there can be few.
-fn raise_open_files(log: LogLine) {
+fn raise_open_files() {
     let files = match sys::raise_open_files() {
         Ok(files) => files,
         Err(error) => {
-            return log(&format!("warning: the limit of open files stays as it is: {error}"));
+            warn!(target: target::SERVER, %error, "cannot raise the limit on open files");
+            return;
         }
     };
     if files < OPEN_FILES_WARN {
-        log(&format!(
-            "warning: this process may open {files} files, one for each partition and each \
-             connection and some to spare; raise the limit (ulimit -Hn, LimitNOFILE)"
-        ));
+        warn!(
+            target: target::SERVER,
+            "this process may open {files} files, and it needs one for each partition and each \
+             connection; raise the limit (ulimit -Hn, LimitNOFILE)"
+        );
     }
     // Without it the kernel makes room later.
     let _reserved = sys::reserve_descriptors(u16::try_from(files).unwrap_or(u16::MAX));
@@ -268,8 +268,8 @@ fn check_hosts(config: &BrokerConfig) -> Result<(), String> {
     for host in config.connections.per_ip_overrides.keys() {
         if addresses_of(host).1.is_empty() {
             return Err(format!(
-                "max.connections.per.ip.overrides: {host} has no address, so its limit would hold \
-                 for nobody; give an address, or take it out"
+                "max.connections.per.ip.overrides: cannot resolve {host}, so its limit would never \
+                 apply; use an IP address or remove the entry"
             ));
         }
     }
@@ -302,7 +302,6 @@ fn setup(
     bound: &[(&Wanted, SocketAddr)],
     directories: Directories,
     (secured, token_keys): (&keystores::Listeners, &token_keys::Listeners),
-    log: LogLine,
 ) -> Setup {
     let config = &loaded.config;
     let shards = shard_count(config.shards, machine.cpus);
@@ -326,7 +325,7 @@ fn setup(
         authorizer: config.authorizer.clone(),
         delegation: config.delegation.clone(),
         secured: bound.iter().map(|(it, _)| secured.get(&it.listener.name).cloned()).collect(),
-        kernel_tls_bytes: keystores::kernel_tls_bytes(config, secured, log),
+        kernel_tls_bytes: keystores::kernel_tls_bytes(config, secured),
         secured_controllers: member
             .and_then(|it| secured.get(&it.to_controllers.listener).cloned()),
         token_keys: bound

@@ -243,7 +243,7 @@ impl Setup {
 
     /// One of them.
     pub(crate) fn dir(&self, index: usize) -> &LogDir {
-        self.dirs().nth(index).expect("indexes come from counting them")
+        self.dirs().nth(index).expect("the index comes from enumerating dirs()")
     }
 }
 

@@ -1,4 +1,4 @@
-# Alert rules for Prometheus: name this file under `rule_files`. Each says what it means and what to look at.
+# Alert rules for Prometheus: list this file under `rule_files`. Each description gives the cause or the next step.
 groups:
   - name: millrace
     rules:
@@ -7,34 +7,34 @@ groups:
         for: 5m
         labels: { severity: critical }
         annotations:
-          summary: "{{ $labels.instance }} does not serve with all its shards"
-          description: "It starts, stops or waits; /readyz and its log say why."
+          summary: "{{ $labels.instance }} has shards that are not serving clients"
+          description: "The broker is starting, shutting down or waiting for the cluster. Check /readyz and the broker's log."
       - alert: MillracePartitionsOffline
         expr: millrace_partitions_offline > 0 or millrace_log_dirs_offline > 0
         for: 1m
         labels: { severity: critical }
         annotations:
-          summary: "{{ $labels.instance }} has partitions or log dirs that are offline"
-          description: "A log dir is missing or cannot be read: is its disk mounted?"
+          summary: "{{ $labels.instance }} has offline partitions or log directories"
+          description: "A log directory is missing or unreadable. Check that its disk is mounted."
       - alert: MillraceDiskFull
         expr: millrace_disk_full > 0
         for: 1m
         labels: { severity: critical }
         annotations:
-          summary: "{{ $labels.instance }}: {{ $value }} logs have no space"
-          description: "Producers are refused until there is room: delete records or topics, or shorten retention."
+          summary: "{{ $labels.instance }}: {{ $value }} partitions are out of disk space"
+          description: "Writes are rejected until space is available. Delete records or topics, or shorten retention."
       - alert: MillraceLogFailed
         expr: millrace_logs_failed_total > 0
         labels: { severity: critical }
         annotations:
-          summary: "{{ $labels.instance }}: {{ $value }} logs failed for good"
-          description: "The disk refused a write or a sync. They are served again after a restart."
+          summary: "{{ $labels.instance }}: {{ $value }} partition logs have failed"
+          description: "A write or an fsync failed. Check the disk, then restart the broker to bring the partitions back online."
       - alert: MillraceCorruption
         expr: increase(millrace_corruptions_total[1h]) > 0
         labels: { severity: critical }
         annotations:
-          summary: "{{ $labels.instance }} found damaged data"
-          description: "It lies in quarantine; `millrace log verify` says what is left. Look at the disk."
+          summary: "{{ $labels.instance }} found corrupt data"
+          description: "The corrupt data was quarantined. Run `millrace log verify` to see what remains, and check the disk."
       - alert: MillraceSegmentCorrupt
         expr: millrace_segments_corrupt > 0
         for: 5m
@@ -47,22 +47,22 @@ groups:
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }}: {{ $value }} transactions stay open"
-          description: "Readers of committed records wait for them; `millrace transaction list` says whose they are."
+          summary: "{{ $labels.instance }}: {{ $value }} transactions are open for longer than transaction.max.timeout.ms"
+          description: "They block read_committed consumers. Run `millrace transaction list` to find their producers."
       - alert: MillraceTransactionsHanging
         expr: increase(millrace_transactions_hanging_total[1h]) > 0
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} aborted transactions that no coordinator knew"
-          description: "Its log names their producers and partitions."
+          summary: "{{ $labels.instance }} aborted hanging transactions that no coordinator tracked"
+          description: "The broker's log names their producers and partitions."
       - alert: MillraceAppendsSlow
         expr: >-
           histogram_quantile(0.99, sum by (instance, le) (rate(millrace_stage_seconds_bucket{stage="append"}[5m]))) > 0.25
         for: 10m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }}: one append in a hundred takes {{ $value | humanizeDuration }}"
-          description: "If `sync` is as slow it is the disk, else the CPU; /slowest and `millrace tune check` tell more."
+          summary: "{{ $labels.instance }}: p99 append latency is {{ $value | humanizeDuration }}"
+          description: "If the `sync` stage is as slow, the disk is the cause; otherwise it is the CPU. Check /slowest and run `millrace tune check`."
       - alert: MillraceConsumerFallsBehind
         expr: >-
           sum by (instance, group, topic) (millrace_consumer_group_lag) > 10000
@@ -70,32 +70,32 @@ groups:
         for: 30m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.group }} is {{ $value }} records behind on {{ $labels.topic }}, and falls further"
-          description: "`millrace group describe` says who has which partition."
+          summary: "The lag of {{ $labels.group }} on {{ $labels.topic }} is {{ $value }} records and growing"
+          description: "Run `millrace group describe` to see the lag and the consumer of each partition."
       - alert: MillraceShortOfDescriptors
         expr: increase(millrace_exhausted_total[10m]) > 0
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} is short of descriptors or memory"
-          description: "Logs and listeners wait for them. LimitNOFILE in the unit raises the first."
+          summary: "{{ $labels.instance }} is running out of file descriptors or memory"
+          description: "Partitions and listeners wait until they are available. Raise LimitNOFILE in the systemd unit, or add memory."
       - alert: MillraceCompactionStands
         expr: millrace_compaction_uncleanable_partitions > 0
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }}: {{ $value }} partitions are not compacted any more"
-          description: "Their compaction failed, as its log says; they grow until the next start."
+          summary: "{{ $labels.instance }}: {{ $value }} partitions are no longer compacted"
+          description: "Compaction failed; the broker's log gives the reason. The partitions grow until the broker is restarted."
       - alert: MillracePartitionsLeaderless
         expr: max by (job) (millrace_partitions_leaderless) > 0
         for: 1m
         labels: { severity: critical }
         annotations:
           summary: "{{ $labels.job }}: {{ $value }} partitions have no leader"
-          description: "All replicas that have everything are down; `millrace cluster status` says which brokers are."
+          description: "All in-sync replicas are offline. Run `millrace cluster status` to see which brokers are down."
       - alert: MillraceUncleanElection
         expr: increase(millrace_unclean_leader_elections_total[1h]) > 0
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} became the leader of partitions without being known to have all records"
+          summary: "{{ $labels.instance }} became a partition leader in an unclean leader election"
           description: "All in-sync replicas crashed, or an unclean election was allowed. Records may have been lost."
       - alert: MillraceLeaderStale
         expr: millrace_replicas_ahead_of_leader > 0
@@ -121,18 +121,18 @@ groups:
         for: 1m
         labels: { severity: critical }
         annotations:
-          summary: "{{ $labels.instance }} refuses acks=all for {{ $value }} partitions"
+          summary: "{{ $labels.instance }} rejects acks=all for {{ $value }} partitions"
           description: "Fewer replicas are in sync than min.insync.replicas."
       - alert: MillraceUnderReplicated
         expr: millrace_partitions_under_replicated > 0
         for: 10m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} leads {{ $value }} partitions that lack a replica"
-          description: "A broker is down or behind; `millrace cluster status` says which."
+          summary: "{{ $labels.instance }} leads {{ $value }} under-replicated partitions"
+          description: "A broker is down or lagging. Run `millrace cluster status` to find it."
       - alert: MillraceIsrFlaps
         expr: changes(millrace_isr_shrinks_total[30m]) > 5
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }}: followers fall out of sync again and again"
-          description: "Look at their disks and at the network between the brokers."
+          summary: "{{ $labels.instance }}: the ISR shrinks repeatedly"
+          description: "Check the followers' disks and the network between the brokers."

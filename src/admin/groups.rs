@@ -19,15 +19,19 @@ pub(super) fn group_families() -> Vec<(Family, &'static str)> {
         family(
             "lag",
             "group, topic, partition",
-            "Records between the committed offset and the high watermark.",
+            "Consumer lag: the number of records between the committed offset and the high watermark.",
         ),
         family("committed_offset", "group, topic, partition", "The committed offset."),
-        family("members", "group", "Members."),
-        family("state", "group, state", "1 for the group's state, by Kafka's name."),
+        family("members", "group", "Number of members of the group."),
+        family(
+            "state",
+            "group, state",
+            "Always 1; the `state` label has the group's state as Kafka names it.",
+        ),
         family(
             "series_left_out",
             "",
-            "Groups and partitions beyond `millrace.group.metrics.max`, of which nothing is told.",
+            "Groups and partitions that are omitted because `millrace.group.metrics.max` was reached.",
         ),
     ]
 }

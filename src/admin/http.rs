@@ -72,8 +72,10 @@ impl Head {
             Self::Unauthorized => refuse("401 Unauthorized", ""),
             Self::Method => refuse("405 Method Not Allowed", "only GET and HEAD\n"),
             Self::Partial | Self::Malformed => refuse("400 Bad Request", "not an HTTP request\n"),
-            Self::TooLarge => refuse("431 Request Header Fields Too Large", "too large\n"),
-            Self::TooSlow => refuse("408 Request Timeout", "too slow\n"),
+            Self::TooLarge => {
+                refuse("431 Request Header Fields Too Large", "request headers too large\n")
+            }
+            Self::TooSlow => refuse("408 Request Timeout", "request timed out\n"),
         }
     }
 }
@@ -141,7 +143,10 @@ impl Reply {
 
     /// No such path.
     pub(super) fn not_found() -> Self {
-        Self::new("404 Not Found", "there are /metrics, /healthz and /readyz\n".to_owned())
+        Self::new(
+            "404 Not Found",
+            "not found; try /metrics, /healthz, /readyz or /page\n".to_owned(),
+        )
     }
 
     /// The reply as the answer to a HEAD.

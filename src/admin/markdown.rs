@@ -12,43 +12,40 @@ use super::quotas::quota_families;
 
 const HEAD: &str = "# Metrics and health
 
-This file is made from the code; a test fails when it differs from it
-(`BLESS=1 cargo test -p millrace metrics_md` writes it anew).
-
-The admin port is `--admin HOST:PORT` or `millrace.admin.listener`, 127.0.0.1:9095 unless
-configured. When that default is taken by another process the broker takes a free port and logs
-it; an address that was asked for must be had. An empty value switches the port off. It
-speaks HTTP/1.1, GET and HEAD, one request per connection, at most 16 connections at once and 5 seconds
-for each. It has no TLS, and no authentication unless `millrace.admin.password` is set.
-
-| path | answer |
+This file is generated from the code, and a test fails if it is out of date. To regenerate it, run
+`BLESS=1 cargo test --workspace --lib metrics_md`.
+The admin port is set by `--admin HOST:PORT` or `millrace.admin.listener`; the default is 127.0.0.1:9095.
+If another process has the default port, the broker logs a warning and uses a free port. If a configured
+address cannot be bound, the broker does not start. An empty value disables the port.
+The port serves HTTP/1.1 GET and HEAD: one request per connection, at most 16 connections at a time, and
+5 seconds for each. It has no TLS. It requires no authentication unless `millrace.admin.password` is set;
+then every path except the health checks needs that password, by HTTP Basic authentication or as a bearer token.
+| Path | Response |
 |---|---|
 | `/metrics` | Prometheus text format 0.0.4 |
-| `/slowest` | JSON: the slowest requests of this minute and the last, at most 16 of each shard and minute, with their stages |
-| `/page` | a page for people: throughput, where the time goes, shards, topics, groups, disk and page cache, what is in the way on the host. A browser gets it at `/`, too |
-| `/shards` | JSON: each shard's connections, partitions, and what it has done since its start |
-| `/topics` | JSON: the 20 busiest or else largest topics, by their replicas on this node, worked out every 5 s |
-| `/storage` | JSON: room in each log dir, the machine's page cache, and the bytes that the broker has read from and written for the disks |
-| `/host` | JSON: what `millrace tune check` finds |
-| `/healthz` | 200 while the process lives |
-| `/readyz` | 200 once all shards serve clients; 503 before, and from the moment a stop begins. A second line tells of partitions that are offline |
-| `/insync` | the same, and 503 while any partition of the cluster lacks an in-sync replica or the quorum cannot spare a voter: what a rolling restart waits for, and no readiness probe |
-
-Counters start at 0 with the process. All are sums over the shards.
+| `/slowest` | JSON: the slowest requests of the current and the previous minute with their stages, at most 16 per shard and minute |
+| `/page` | The admin page: throughput, latency by stage, shards, topics, groups, disk and page cache, and host tuning checks. Browsers also get it at `/` |
+| `/shards` | JSON: each shard's connections, partitions, and request and byte totals since startup |
+| `/topics` | JSON: the 20 busiest topics (then the largest), counting their replicas on this node; updated every 5 s |
+| `/storage` | JSON: free space in each log directory, the host's page cache, and the bytes that the broker has read from and written to disk |
+| `/host` | JSON: the findings of `millrace tune check` |
+| `/healthz` | 200 while the process is running |
+| `/readyz` | 200 once all shards serve clients; 503 before that and during shutdown. A second line reports offline partitions |
+| `/insync` | Like `/readyz`, but also 503 while any partition of the cluster is under-replicated or the quorum cannot lose a voter. Wait for it during a rolling restart; do not use it as a readiness probe |
+Counters start at 0 when the process starts. Values are summed over the shards, except for maximums and timestamps.
 ";
 
 const QUOTAS: &str = "
 ## Client quotas
 
-Who is held to a quota, what it used of it and how long it was told to wait, a second behind. `type` is
-Kafka's: Produce, Fetch, Request or ControllerMutation. As with Kafka's metrics, `user` and `client_id`
-are those of whoever the quota counts together: the half that it does not look at is empty. Clients
-without a quota have no series. A shard keeps at most 1,000 of them; one that uses nothing for an
-hour is forgotten and begins at 0 when it comes again.
-
-Who is throttled: `rate(millrace_quota_throttle_seconds_total[5m]) > 0`. How long one answer made it
-wait, Kafka's `throttle-time`: that, divided by the rate of `millrace_quota_throttled_total`. Kafka's
-`byte-rate` is the rate of `millrace_quota_bytes_total`.
+These metrics show how much of its quota each entity used and how long it was throttled. They are up to one
+second old. `type` is Kafka's quota type: Produce, Fetch, Request or ControllerMutation. As in Kafka's metrics,
+`user` and `client_id` identify the entity that shares the quota, and a label that the quota does not use is empty.
+Clients without a quota have no series. A shard tracks at most 1,000 entities. An entity that is idle for an hour
+is removed, and its counters restart at 0.
+To find throttled clients, use `rate(millrace_quota_throttle_seconds_total[5m]) > 0`. Divide that rate by the rate of
+`millrace_quota_throttled_total` to get Kafka's `throttle-time`. Kafka's `byte-rate` is the rate of
+`millrace_quota_bytes_total`.
 
 ";
 
@@ -66,13 +63,14 @@ fn metrics_md() -> String {
     let Family { name, kind, help } = stage_family();
     let _ = writeln!(out, "\n`{name}` ({kind}, label `stage`): {help}");
     out.push_str(
-        "The clock is read once a turn of a shard, so what begins and ends in one turn takes no \
-         time.\nWhere a request is slow: `queue` says that its connection was busy, `append` \
-         without `sync`\nthat the disk or the CPU was, `send` that the client does not read.\n",
+        "The clock is read once per event loop iteration, so a stage that begins and ends in one \
+         iteration counts as zero.\nA slow `queue` means that the connection was busy. A slow \
+         `append` without a slow `sync`\npoints to the disk or the CPU. A slow `send` means that the \
+         client does not read its responses.\n",
     );
     out.push_str(
-        "\n## Consumer groups\n\nWorked out every `millrace.group.metrics.interval.ms` by the shards \
-         that coordinate the groups, for the\nfirst `millrace.group.metrics.max` groups and \
+        "\n## Consumer groups\n\nThe shards that coordinate the groups compute these every \
+         `millrace.group.metrics.interval.ms`, for the\nfirst `millrace.group.metrics.max` groups and \
          partitions by name.\n\n",
     );
     with_labels(&mut out, &group_families());
@@ -101,10 +99,10 @@ fn table(out: &mut String, title: &str, families: &[Family]) {
 fn metrics_md_is_what_the_code_says() {
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/METRICS.md");
     let wanted = metrics_md();
-    #[expect(clippy::disallowed_methods, reason = "a test that can mend its file")]
+    #[expect(clippy::disallowed_methods, reason = "the test regenerates its file on request")]
     if std::env::var("BLESS").is_ok() {
         std::fs::write(path, &wanted).expect("docs/METRICS.md can be written");
     }
     let found = std::fs::read_to_string(path).unwrap_or_default();
-    assert!(found == wanted, "docs/METRICS.md differs; BLESS=1 writes it anew");
+    assert!(found == wanted, "docs/METRICS.md is out of date; regenerate it with BLESS=1");
 }

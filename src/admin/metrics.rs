@@ -45,7 +45,7 @@ pub(super) fn broker_families() -> Vec<Family> {
 /// Counters of the drivers, in the order of [`CounterValues::DESCRIBED`], then all system calls.
 pub(super) fn driver_families() -> Vec<Family> {
     let counters = CounterValues::DESCRIBED.iter();
-    let sum = ("syscalls", " System calls the shards' own threads made, of all kinds.");
+    let sum = ("syscalls", " System calls of all kinds made by shard threads.");
     counters
         .chain([&sum])
         .map(|(name, help)| Family::new(&format!("millrace_driver_{name}_total"), COUNTER, help))
@@ -57,8 +57,8 @@ pub(super) fn latency_family() -> Family {
     Family::new(
         "millrace_request_seconds",
         "histogram",
-        "Time from a request being taken up to its reply being ready, by API; a Fetch includes its \
-         wait for records.",
+        "Time from the start of processing a request until its response is ready, by API. A Fetch \
+         includes its wait for records.",
     )
 }
 
@@ -67,24 +67,42 @@ pub(super) fn stage_family() -> Family {
     Family::new(
         "millrace_stage_seconds",
         "histogram",
-        "Time that a stage of requests took: queue (received, and earlier requests of the \
-         connection run), append (a Produce until its last partition has answered), sync (one round \
-         of one log's syncs), replicate (a batch waits for the ISR), park (a Fetch waits for records), send (until the kernel has taken \
-         the replies).",
+        "Time that requests spend in each stage: queue (waiting behind earlier requests of the \
+         connection), append (a Produce until its last partition completes), sync (one round of \
+         fsyncs of one log), replicate (a batch waits for the ISR), park (a Fetch waits for \
+         records), send (until the kernel has accepted the responses).",
     )
 }
 
 /// What describes the process, in the order of [`process_values`].
 pub(super) fn process_families() -> Vec<Family> {
     vec![
-        Family::new("millrace_shards", GAUGE, "Threads that serve."),
-        Family::new("millrace_build_info", GAUGE, "1; the version and the driver are labels."),
+        Family::new("millrace_shards", GAUGE, "Number of shards."),
+        Family::new(
+            "millrace_build_info",
+            GAUGE,
+            "Always 1; the labels have the version and the I/O backend.",
+        ),
+        Family::new(
+            "millrace_log_lines_dropped_total",
+            COUNTER,
+            "Log lines dropped because standard error was read too slowly.",
+        ),
+        Family::new(
+            "millrace_log_lines_suppressed_total",
+            COUNTER,
+            "Repeated log lines suppressed by `millrace.logging.repeats.max`.",
+        ),
         Family::new("process_cpu_seconds_total", COUNTER, "CPU time, user and system."),
         Family::new("process_resident_memory_bytes", GAUGE, "Resident memory."),
         Family::new("process_virtual_memory_bytes", GAUGE, "Address space in use."),
         Family::new("process_open_fds", GAUGE, "Open file descriptors."),
-        Family::new("process_threads", GAUGE, "Threads."),
-        Family::new("process_start_time_seconds", GAUGE, "Start, seconds since 1970."),
+        Family::new("process_threads", GAUGE, "Number of threads."),
+        Family::new(
+            "process_start_time_seconds",
+            GAUGE,
+            "Start time of the process, in seconds since the Unix epoch.",
+        ),
     ]
 }
 
@@ -130,6 +148,8 @@ fn process_values(sources: &MetricSources) -> Vec<(String, String)> {
     vec![
         plain(sources.shards.len().to_string()),
         (build, "1".to_owned()),
+        plain(crate::logging::lines_dropped().to_string()),
+        plain(crate::logging::lines_suppressed().to_string()),
         plain(seconds(facts.cpu_us)),
         plain(facts.resident_bytes.to_string()),
         plain(facts.virtual_bytes.to_string()),
@@ -199,8 +219,8 @@ pub(super) struct Label<'a>(pub(super) &'a str);
 
 impl std::fmt::Display for Label<'_> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        for message in self.0.chars() {
-            match message {
+        for character in self.0.chars() {
+            match character {
                 '\\' => f.write_str("\\\\")?,
                 '"' => f.write_str("\\\"")?,
                 '\n' => f.write_str("\\n")?,

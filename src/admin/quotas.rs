@@ -25,9 +25,14 @@ pub(super) fn quota_families() -> Vec<(Family, &'static str)> {
             "throttled_total",
             COUNTER,
             WITH_TYPE,
-            "Answers that told a client to wait, because it was over its quota.",
+            "Responses that throttled a client because it exceeded its quota.",
         ),
-        family("throttle_seconds_total", COUNTER, WITH_TYPE, "The times that they told, together."),
+        family(
+            "throttle_seconds_total",
+            COUNTER,
+            WITH_TYPE,
+            "Total throttle time of those responses.",
+        ),
         family(
             "bytes_total",
             COUNTER,
@@ -38,7 +43,7 @@ pub(super) fn quota_families() -> Vec<(Family, &'static str)> {
             "request_seconds_total",
             COUNTER,
             WITHOUT,
-            "Time of a shard's thread that counts against `request_percentage`.",
+            "Shard thread time that counts against `request_percentage`.",
         ),
         family(
             "mutations_total",
@@ -50,7 +55,7 @@ pub(super) fn quota_families() -> Vec<(Family, &'static str)> {
             "holders_left_out",
             GAUGE,
             "",
-            "Whoever used something within a second and is not told of for want of room.",
+            "Quota entities that were active in the last second but are omitted because the limit was reached.",
         ),
     ]
 }

@@ -13,7 +13,7 @@ pub(super) fn assumed(view: &View<'_>, config: &BrokerConfig) -> Vec<String> {
             if entries(view, name, *mechanism).is_ok_and(|entries| entries.is_empty()) {
                 let mechanism = mechanism.name();
                 lines.push(format!(
-                    "listener {name}: {mechanism} is served without a sasl.jaas.config; Apache Kafka needs one"
+                    "listener {name}: {mechanism} is enabled without a sasl.jaas.config; Apache Kafka needs one"
                 ));
             }
         }
@@ -26,7 +26,7 @@ pub(super) fn assumed(view: &View<'_>, config: &BrokerConfig) -> Vec<String> {
                 view.at_listener(name, location).filter(|_| security.tls.is_some() && !is_set);
             if let Some(file) = file.filter(|it| it.rsplit('.').next() != Some("jks")) {
                 lines.push(format!(
-                    "listener {name}: {kind} is not set; {file} is read as what it is, where Apache Kafka tries JKS"
+                    "listener {name}: {kind} is not set; the format of {file} is detected, whereas Apache Kafka assumes JKS"
                 ));
             }
         }

@@ -26,7 +26,7 @@ pub(super) fn authorizer(view: &View<'_>) -> Result<Option<AuthorizerConfig>, Co
     principals(view, "millrace.node.principals")?;
     match view.text_not_empty(CLASS).as_deref() {
         None => {
-            let only = format!("set together with {CLASS}={STANDARD}: nobody would keep it");
+            let only = format!("set together with {CLASS}={STANDARD}, or it would not be enforced");
             if !text(SUPER_USERS).is_empty() {
                 return Err(view.statics.refuse(SUPER_USERS, &only));
             }
@@ -38,8 +38,7 @@ pub(super) fn authorizer(view: &View<'_>) -> Result<Option<AuthorizerConfig>, Co
         Some(STANDARD) => {}
         Some(_) => {
             let right = format!(
-                "{STANDARD}, which is the one that is served: another class would decide who may read, \
-                 write and manage topics by rules that nobody here knows"
+                "{STANDARD}; Millrace cannot load another authorizer, so its rules would not be enforced"
             );
             return Err(view.statics.refuse(CLASS, &right));
         }
@@ -55,7 +54,8 @@ fn principals(view: &View<'_>, name: &str) -> Result<BTreeSet<String>, ConfigErr
     let users = view.statics.get(name).unwrap_or_default().split(';').map(str::trim);
     let parse = |user: &str| {
         Principal::parse(user).map(|it| it.as_str().to_owned()).ok_or_else(|| {
-            view.statics.refuse(name, &format!("User:NAME, with ; between several; not '{user}'"))
+            view.statics
+                .refuse(name, &format!("User:NAME entries separated by semicolons, not '{user}'"))
         })
     };
     users.filter(|user| !user.is_empty()).map(parse).collect()
@@ -74,8 +74,8 @@ pub(super) fn open_listeners(
         return Vec::new();
     }
     vec![format!(
-        "{SUPER_USERS} has {anonymous}: every client of listener {} may do everything. Apache Kafka \
-         needs that entry for a controller's listener without a login; this broker does not",
+        "{SUPER_USERS} has {anonymous}: every client of listener {} is a super user. Apache Kafka \
+         needs that entry for an unauthenticated controller listener; Millrace does not",
         names.join(" and ")
     )]
 }

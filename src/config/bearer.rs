@@ -84,8 +84,8 @@ pub(super) fn check_handler(
         return Ok(());
     }
     Err(ConfigError::Together(format!(
-        "{HANDLER} of {} at listener {listener}: {class} is not served: it would decide who is let in by rules \
-         that nobody here knows",
+        "{HANDLER} of {} at listener {listener}: {class} is not supported: Millrace cannot \
+             load it, so its authentication rules would not be enforced",
         mechanism.name()
     )))
 }
@@ -157,8 +157,8 @@ impl At<'_> {
         let is_open = self.text(unless).and_then(|text| parse_bool(&text)) == Some(true);
         if expected.is_none() && !is_open {
             return Err(self.refuse(&format!(
-                "{name} is not set, so tokens that the same provider gives out for anything else would let \
-                 clients in; set it, or {unless}=true to take them"
+                "{name} is not set, so tokens that the provider issues for other services would be \
+                     accepted; set it, or set {unless}=true to accept them"
             )));
         }
         Ok(expected)
@@ -170,7 +170,7 @@ impl At<'_> {
         let package = "org.apache.kafka.common.security.oauthbearer.";
         let class = self.text(VALIDATOR).unwrap_or_default();
         if !VALIDATORS.iter().any(|known| class.strip_prefix(package) == Some(known)) {
-            return Err(self.refuse(&format!("{VALIDATOR}: {class} is not served")));
+            return Err(self.refuse(&format!("{VALIDATOR}: {class} is not supported")));
         }
         let audiences = self.expected(
             "sasl.oauthbearer.expected.audience",
@@ -226,9 +226,9 @@ impl BearerConfig {
             (Some(UNSECURED), _) => Ok(at.unsecured()),
             (_, Some(url)) => at.signed(&url),
             (_, None) => Err(at.refuse(&format!(
-                "tokens must be checked with their provider's keys: set {} to where they are (https:, http: or \
-                 file:). Apache Kafka without it and without {HANDLER} takes unsigned tokens of anybody; for a \
-                 test that may be, set {}={UNSECURED}",
+                "tokens must be verified with their provider's keys: set {} to the JWKS location \
+                 (https:, http: or file:). Without it and without {HANDLER}, Apache Kafka accepts \
+                 any unsigned token; to allow that in a test, set {}={UNSECURED}",
                 at.own_name(URL),
                 at.own_name(HANDLER)
             ))),
@@ -291,11 +291,11 @@ mod tests {
     fn tokens_that_nobody_checks_let_in_nobody_unless_that_is_meant() {
         let url = (URL, "https://a/keys");
         for (settings, part) in [
-            (&[][..], "takes unsigned tokens of anybody"),
+            (&[][..], "accepts any unsigned token"),
             (&[(HANDLER, CHECKED[0])], "provider's keys"),
             (&[url], "expected.audience is not set"),
             (&[url, OPEN[0]], "expected.issuer is not set"),
-            (&[url, (HANDLER, "com.example.Own")], "com.example.Own is not served"),
+            (&[url, (HANDLER, "com.example.Own")], "com.example.Own is not supported"),
         ] {
             let refused = resolve(settings).unwrap_err();
             assert!(refused.contains(part), "{refused}");

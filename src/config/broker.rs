@@ -69,8 +69,6 @@ pub struct RequestLimits {
     pub fetch_bytes_max: i32,
     /// `max.incremental.fetch.session.cache.slots`.
     pub fetch_sessions_max: i32,
-    /// `max.request.partition.size.limit`, of DescribeTopicPartitions.
-    pub describe_partitions_max: i32,
 }
 
 /// What topics are made with.
@@ -93,8 +91,6 @@ pub struct LogIntervals {
     pub retention_check_ms: i64,
     /// `log.initial.task.delay.ms`.
     pub initial_delay_ms: i64,
-    /// `log.flush.scheduler.interval.ms`.
-    pub flush_check_ms: i64,
     /// `log.flush.offset.checkpoint.interval.ms`.
     pub recovery_point_checkpoint_ms: i64,
     /// `log.flush.start.offset.checkpoint.interval.ms`.
@@ -116,8 +112,6 @@ pub struct BrokerConfig {
     pub log_dirs: Vec<String>,
     /// `metadata.log.dir`, or the first of `log_dirs`.
     pub metadata_log_dir: String,
-    /// `metadata.log.segment.bytes`.
-    pub metadata_segment_bytes: i64,
     /// `metadata.log.max.record.bytes.between.snapshots`.
     pub metadata_snapshot_bytes: i64,
     /// `millrace.wal.bytes`.
@@ -163,6 +157,8 @@ pub struct BrokerConfig {
     pub admin_password: Option<Secret>,
     /// True when nobody configured the admin address: a broker that cannot have it goes on.
     pub admin_is_default: bool,
+    /// The `millrace.logging.*` settings.
+    pub logging: crate::logging::LoggingConfig,
 }
 
 impl BrokerConfig {
@@ -176,8 +172,8 @@ impl BrokerConfig {
         let listeners = Listeners::resolve(view)?;
         if !listeners.of_shards.is_empty() && node_id >= SHARD_ID_STEP {
             return Err(ConfigError::Together(format!(
-                "millrace.shard.listeners needs a node.id below {SHARD_ID_STEP}: ids above are those of \
-                 other shards"
+                "millrace.shard.listeners needs a node.id below {SHARD_ID_STEP}: higher IDs are \
+                 reserved for shards"
             )));
         }
         Ok(Self {
@@ -192,7 +188,6 @@ impl BrokerConfig {
                 .text_not_empty("metadata.log.dir")
                 .unwrap_or_else(|| log_dirs[0].clone()),
             log_dirs,
-            metadata_segment_bytes: view.number("metadata.log.segment.bytes"),
             metadata_snapshot_bytes: view.number("metadata.log.max.record.bytes.between.snapshots"),
             wal_bytes: view.number("millrace.wal.bytes"),
             authorizer: authorizer(view)?,
@@ -209,7 +204,6 @@ impl BrokerConfig {
             intervals: LogIntervals {
                 retention_check_ms: view.number("log.retention.check.interval.ms"),
                 initial_delay_ms: view.number("log.initial.task.delay.ms"),
-                flush_check_ms: view.number("log.flush.scheduler.interval.ms"),
                 recovery_point_checkpoint_ms: view
                     .number("log.flush.offset.checkpoint.interval.ms"),
                 start_offset_checkpoint_ms: view
@@ -232,6 +226,7 @@ impl BrokerConfig {
             wants_kernel_tls: view.flag("millrace.tls.kernel"),
             io_batch_wait_us: view.number("millrace.io.batch.wait.us"),
             io_buffer_bytes: view.number("millrace.io.buffer.bytes"),
+            logging: super::logging::resolve(view)?,
             admin: admin(view)?,
             admin_password: admin_password(view)?,
             admin_is_default: view.statics.get("millrace.admin.listener").is_none(),
@@ -303,7 +298,9 @@ fn log_dirs(view: &View<'_>) -> Result<Vec<String>, ConfigError> {
         dirs = view.list("log.dir");
     }
     if dirs.is_empty() || dirs.iter().any(String::is_empty) {
-        return Err(view.statics.refuse("log.dirs", "one or more directories between commas"));
+        return Err(view
+            .statics
+            .refuse("log.dirs", "a comma-separated list of one or more directories"));
     }
     Ok(dirs)
 }
@@ -369,15 +366,15 @@ pub fn connections(view: &View<'_>) -> Result<ConnectionLimits, ConfigError> {
             .and_then(|(host, count)| Some((host.trim(), count.trim().parse::<i32>().ok()?)))
             .filter(|(host, count)| !host.is_empty() && *count >= 0);
         let Some((host, count)) = parsed else {
-            return Err(view.statics.refuse(OVERRIDES, "host:count pairs between commas"));
+            return Err(view.statics.refuse(OVERRIDES, "comma-separated host:count pairs"));
         };
         per_ip_overrides.insert(host.to_owned(), count);
     }
     let per_ip_max = view.int("max.connections.per.ip");
     if per_ip_max == 0 && per_ip_overrides.values().all(|count| *count == 0) {
         return Err(ConfigError::Together(format!(
-            "max.connections.per.ip may be 0 only where {OVERRIDES} lets somebody in: nobody could \
-             connect, nor change it back"
+            "max.connections.per.ip may be 0 only if {OVERRIDES} admits a host; otherwise no client \
+             could connect to change it back"
         )));
     }
     const IDLE: &str = "connections.max.idle.ms";
@@ -404,7 +401,7 @@ fn socket_buffer<'a>(view: &View<'a>, name: &'a str) -> Result<Option<i32>, Conf
     match view.int(name) {
         -1 => Ok(None),
         bytes if bytes > 0 => Ok(Some(bytes)),
-        _ => Err(view.statics.refuse(name, "above 0, or -1 for the system's choice")),
+        _ => Err(view.statics.refuse(name, "above 0, or -1 for the OS default")),
     }
 }
 
@@ -414,7 +411,7 @@ fn requests(view: &View<'_>) -> Result<RequestLimits, ConfigError> {
     const FRAME_BYTES_LEAST: i32 = 1024;
     let frame_bytes_max = view.int(FRAME);
     if frame_bytes_max < FRAME_BYTES_LEAST {
-        let right = format!("at least {FRAME_BYTES_LEAST}: no client's requests fit into less");
+        let right = format!("at least {FRAME_BYTES_LEAST}, or no client's requests would fit");
         return Err(view.statics.refuse(FRAME, &right));
     }
     let queued = view.number("queued.max.request.bytes");
@@ -430,7 +427,6 @@ fn requests(view: &View<'_>) -> Result<RequestLimits, ConfigError> {
         queued_bytes_max: Some(queued).filter(|bytes| *bytes > 0),
         fetch_bytes_max: view.int("fetch.max.bytes"),
         fetch_sessions_max: view.int("max.incremental.fetch.session.cache.slots"),
-        describe_partitions_max: view.int("max.request.partition.size.limit"),
     })
 }
 
@@ -439,7 +435,7 @@ fn admin_password(view: &View<'_>) -> Result<Option<Secret>, ConfigError> {
     const NAME: &str = "millrace.admin.password";
     match view.text_not_empty(NAME) {
         None if view.statics.get(NAME).is_some() => Err(ConfigError::Together(format!(
-            "{NAME} is empty; leave it out for an admin port without a login"
+            "{NAME} is empty; remove it to run the admin port without authentication"
         ))),
         password => Ok(password.map(Secret::new)),
     }

@@ -42,7 +42,7 @@ impl JaasFile {
         // Java allows a second `=` before the path, and a URL.
         let path = properties.get(PROPERTY)?.reveal().trim_start_matches('=');
         let path = path.strip_prefix("file://").or(path.strip_prefix("file:")).unwrap_or(path);
-        let read = inputs.read.ok_or("files cannot be read here".to_owned());
+        let read = inputs.read.ok_or("reading files is not available".to_owned());
         let sections = read.and_then(|read| read(Path::new(path))).and_then(|bytes| {
             jaas::parse_file(&decode(&bytes)?).map_err(|error| error.to_string())
         });

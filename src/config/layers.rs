@@ -186,7 +186,7 @@ impl std::fmt::Display for ConfigError {
                 write!(f, ": must be {right}")
             }
             Self::UnknownFlag { name, value, nearest } => {
-                write!(f, "{name} = '{value}' (flag): no configuration has this name")?;
+                write!(f, "{name} = '{value}' (flag): unknown setting")?;
                 match nearest {
                     Some(nearest) => write!(f, "; did you mean {nearest}?"),
                     None => Ok(()),
@@ -200,7 +200,7 @@ impl std::fmt::Display for ConfigError {
                 let mut before = "";
                 for Promised { name, origin, promise } in promised {
                     let so = if *promise == before {
-                        "too".to_owned()
+                        "would too".to_owned()
                     } else {
                         format!("would {promise}")
                     };
@@ -211,7 +211,7 @@ impl std::fmt::Display for ConfigError {
                 let them = if promised.len() == 1 { "it" } else { "them" };
                 write!(
                     f,
-                    ". This broker cannot do that: remove {them} if nobody relies on it, or keep \
+                    ". Millrace does not support that: remove {them} if you do not need the feature, or keep \
                      Apache Kafka for this node"
                 )
             }
@@ -279,6 +279,7 @@ pub fn load(inputs: &Inputs<'_>) -> Result<Loaded, ConfigError> {
     }
     set_local_defaults(&mut statics, inputs);
     apply_flags(&mut statics, &inputs.flags)?;
+    warnings.extend(super::logging::apply_rust_log(&mut statics, inputs.environment));
     warnings.extend(providers::resolve(&mut statics, inputs)?);
     advertise(&mut statics, &inputs.flags);
     check_values(&statics)?;

@@ -115,14 +115,14 @@ impl Listeners {
             all.into_iter().partition(|listener| controller_names.contains(&listener.name));
         let has_broker = has_role(view, "broker");
         if !has_broker && !bound.is_empty() {
-            let right = "those of controller.listener.names alone: this node is no broker";
+            let right = "only the listeners in controller.listener.names, because this node is not a broker";
             return Err(refuse(view, "listeners", right));
         }
         if has_broker && bound.is_empty() {
             return Err(refuse(
                 view,
                 "listeners",
-                "at least one listener that is not a controller's",
+                "at least one listener that is not a controller listener",
             ));
         }
         let (mut reported, mut between) = (Vec::new(), String::new());
@@ -162,7 +162,7 @@ impl Listeners {
             return self.to_brokers(view);
         }
         let Some(name) = upper_list(view, NAME).into_iter().next() else {
-            return Err(refuse(view, NAME, "the name of the controllers' listener"));
+            return Err(refuse(view, NAME, "the name of the controller listener"));
         };
         self.to_brokers(view)?;
         peer_at(view, &name, "sasl.mechanism.controller.protocol")
@@ -239,7 +239,11 @@ impl ProtocolMap {
                 ));
             };
             if entries.iter().any(|(other, _)| *other == name) {
-                return Err(refuse(view, Self::NAME, &format!("without repeats; not '{name}'")));
+                return Err(refuse(
+                    view,
+                    Self::NAME,
+                    &format!("free of duplicates, but repeats '{name}'"),
+                ));
             }
             entries.push((name, protocol));
         }
@@ -284,7 +288,9 @@ fn endpoints<'a>(
             return Err(refuse(
                 view,
                 config,
-                &format!("NAME://host:port between commas, port 0 to 65535; not '{endpoint}'"),
+                &format!(
+                    "comma-separated NAME://host:port entries with a port from 0 to 65535; not '{endpoint}'"
+                ),
             ));
         };
         let name = name.to_ascii_uppercase();
@@ -292,11 +298,15 @@ fn endpoints<'a>(
             return Err(refuse(
                 view,
                 config,
-                &format!("names that listener.security.protocol.map holds; '{name}' is not there"),
+                &format!("names from listener.security.protocol.map; '{name}' is missing there"),
             ));
         };
         if listeners.iter().any(|other| other.name == name) {
-            return Err(refuse(view, config, &format!("each name once; '{name}' is there twice")));
+            return Err(refuse(
+                view,
+                config,
+                &format!("a list of unique names; '{name}' appears twice"),
+            ));
         }
         listeners.push(Listener { name, protocol, host: host.to_owned(), port });
     }
@@ -341,20 +351,20 @@ fn advertised(
             return Err(refuse(
                 view,
                 NAME,
-                &format!("names that listeners holds; '{}' is not there", listener.name),
+                &format!("names from listeners; '{}' is missing there", listener.name),
             ));
         }
         if listener.is_wildcard() && !listener.host.is_empty() {
             return Err(refuse(
                 view,
                 NAME,
-                &format!("addresses that clients can reach; {} is none", listener.host),
+                &format!("addresses that clients can reach; {} is not routable", listener.host),
             ));
         }
         advertised.push(Advertised::of(&listener));
     }
     if advertised.is_empty() {
-        return Err(refuse(view, NAME, "at least one listener that is not a controller's"));
+        return Err(refuse(view, NAME, "at least one listener that is not a controller listener"));
     }
     Ok(advertised)
 }

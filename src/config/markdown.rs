@@ -8,65 +8,63 @@ use super::tables::{BROKER, CLIENT_METRICS, GROUP, TOPIC, group_synonym, topic_s
 
 const HEAD: &str = "# Configuration
 
-This file is made from the tables in `src/config/tables/`; a test fails when it differs from them
-(`BLESS=1 cargo test -p millrace config_md` writes it anew).
-
+This file is generated from the tables in `src/config/tables/`, and a test fails if it is out of date.
+To regenerate it, run `BLESS=1 cargo test --workspace --lib config_md`.
 ## Where values come from
+Later sources override earlier ones: built-in defaults, the properties file (`--config FILE`), environment
+variables, and flags (`--set key=value` and the named flags). At run time these are overridden by the cluster-wide
+dynamic configuration, then by a broker's own dynamic configuration, then by a topic's overrides.
 
-The later wins: built-in defaults, the properties file (`--config FILE`), environment variables,
-flags (`--set key=value` and the named ones); then, while the broker runs, the dynamic
-configuration of all brokers, that of one broker, and a topic's own overrides.
-
-- The file is in Java's properties syntax, in UTF-8, ISO-8859-1 or UTF-16, with or without a
-  byte-order mark. A KRaft node's `server.properties` from Apache Kafka starts the broker unchanged.
+- The file uses Java properties syntax, in UTF-8, ISO-8859-1 or UTF-16, with or without a byte-order mark.
+  The `server.properties` of an Apache Kafka KRaft node works unchanged.
 - Environment variables are named as in Kafka's container image: `KAFKA_` and the name in upper
-  case, with `_` for `.`, `__` for `_`, `___` for `-`; `KAFKA_LOG_RETENTION_HOURS` is
-  `log.retention.hours`, and so is `KAFKA_CFG_LOG_RETENTION_HOURS`. `MILLRACE_SHARDS` is
-  `millrace.shards`. `CLUSTER_ID`, `KAFKA_CLUSTER_ID` or `KAFKA_KRAFT_CLUSTER_ID` is the cluster's id.
+  case, with `_` for `.`, `__` for `_` and `___` for `-`. Both `KAFKA_LOG_RETENTION_HOURS` and
+  `KAFKA_CFG_LOG_RETENTION_HOURS` set `log.retention.hours`, and `MILLRACE_SHARDS` sets
+  `millrace.shards`. `CLUSTER_ID`, `KAFKA_CLUSTER_ID` or `KAFKA_KRAFT_CLUSTER_ID` sets the cluster ID.
   `-Djava.security.auth.login.config=FILE` in `KAFKA_OPTS` names a JAAS file, whose section
   `LISTENER.KafkaServer` or `KafkaServer` applies to a listener without its own `sasl.jaas.config`.
-- Without a file the broker listens on `127.0.0.1:9092` and keeps its data in `./data`; where the
-  environment describes a node (its id, roles or listeners), it listens on all interfaces, as Kafka
-  does. With a file Kafka's defaults hold: every interface, and `/tmp/kafka-logs`. A line of the
-  log says so where the file leaves either out. A broker that has its data in `./data`, and none in
-  `/tmp/kafka-logs`, stays a local one.
-- A name that nobody knows is a warning in a file or the environment and refused as a flag. A value
-  that its rule does not allow is refused wherever it stands.
-- `listener.name.NAME.` before a name of `ssl.` or `sasl.`, before `max.connections` and
-  `max.connection.creation.rate` sets it for one listener, as in Kafka.
+- Without a file, the broker listens on `127.0.0.1:9092` and stores its data in `./data`. If the
+  environment describes a node (its ID, roles or listeners), the broker listens on all interfaces, as Kafka
+  does. With a file, Kafka's defaults apply: all interfaces, and `/tmp/kafka-logs`. The broker logs a warning
+  if the file omits either setting. A broker that has data in `./data` and none in `/tmp/kafka-logs` keeps
+  the local defaults.
+- An unknown name is a warning in the file or the environment, and an error in a flag. An invalid value is always an error.
+- As in Kafka, the prefix `listener.name.NAME.` applies a setting to one listener. It works for the `ssl.` and `sasl.`
+  settings, `max.connections` and `max.connection.creation.rate`.
 
-## Values from elsewhere
+## Config providers
 
-`config.providers=NAME` makes `${NAME:PATH:KEY}` in any value what a provider of Kafka's knows;
-`config.providers.NAME.class` says which, behind `org.apache.kafka.common.config.provider.`:
+With `config.providers=NAME`, a reference `${NAME:PATH:KEY}` in any value is resolved by one of Kafka's config providers.
+`config.providers.NAME.class` selects the provider; the classes are in the package `org.apache.kafka.common.config.provider`.
 
-| Class | Reference | Bounds, behind `config.providers.NAME.param.` |
+| Class | Reference | Restriction (prefix `config.providers.NAME.param.`) |
 | --- | --- | --- |
-| `EnvVarConfigProvider` | `${NAME:VARIABLE}` | `allowlist.pattern`: a regular expression for whole names |
-| `FileConfigProvider` | `${NAME:FILE:PROPERTY}` | `allowed.paths`: absolute folders and files between commas |
-| `DirectoryConfigProvider` | `${NAME:FOLDER:FILE}` | `allowed.paths` |
+| `EnvVarConfigProvider` | `${NAME:VARIABLE}` | `allowlist.pattern`: a regular expression that must match the whole name |
+| `FileConfigProvider` | `${NAME:FILE:PROPERTY}` | `allowed.paths`: comma-separated absolute paths of directories and files |
+| `DirectoryConfigProvider` | `${NAME:DIRECTORY:FILE}` | `allowed.paths` |
 
-What is missing or not allowed stops the start, as does any other class. A reference to a name that
-`config.providers` does not have stays as it stands, as in Kafka, and is warned of. Providers are
-read at a start only.
+The broker does not start if a referenced value is missing or not allowed, or if any other class is named. A reference to
+a provider that `config.providers` does not list is left unresolved, as in Kafka, and causes a warning. Providers are
+read only at startup.
 
 ## Listeners
 
-`listeners` is bound, `advertised.listeners` is told to clients; names are free, and
-`listener.security.protocol.map` says what each speaks: PLAINTEXT, SSL, SASL_PLAINTEXT or SASL_SSL. A listener
-named in `controller.listener.names` is bound by a controller that is no broker, or one of
-several; a node that is alone does not need it. Where `advertised.listeners` is not set, a listener bound to one address
-advertises it, and one bound to all interfaces advertises the host's name or the address that the
-client connected to. Where Kafka refuses to start because no listener is called as
-`security.inter.broker.protocol` says, the first listener is taken.
+The broker binds `listeners` and advertises `advertised.listeners` to clients. Listener names are arbitrary, and
+`listener.security.protocol.map` gives each its protocol: PLAINTEXT, SSL, SASL_PLAINTEXT or SASL_SSL. A listener
+in `controller.listener.names` is bound by a dedicated controller, or by one of several controllers; a standalone node
+does not need it. If `advertised.listeners` is not set, a listener that is bound to one address advertises that address.
+A listener that is bound to all interfaces advertises the host name or the address that the client connected to. If no
+listener has the name in `security.inter.broker.protocol`, Millrace uses the first listener, whereas Kafka does not start.
 
 ## Status
 
-`used` takes effect. `accepted` is known and checked, and has no meaning here (yet); all such names
-that are set stand in one line of the log. `internal` is accepted too, and described only where it
-is set, as in Kafka; `used, internal` is described in the same way and takes effect.
-`refused` promises what this broker cannot do, such as an authorizer: a value
-other than nothing and the default stops the start, and is refused while the broker runs.
+| Status | Meaning |
+| --- | --- |
+| used | The setting takes effect. |
+| accepted | The value is validated but has no effect. At startup, one log line lists all such settings that are set. |
+| internal | Like accepted, but DescribeConfigs returns the setting only if it is set, as in Kafka. |
+| used, internal | The setting takes effect, and DescribeConfigs returns it only if it is set. |
+| refused | The setting enables a feature that Millrace lacks, such as a topic creation policy. A value other than empty or the default is rejected, both at startup and at run time. |
 ";
 
 /// The whole text of the file.
@@ -85,7 +83,7 @@ fn section(
     table: &[ConfigKey],
     synonym: impl Fn(&str) -> Option<&'static str>,
 ) {
-    let head = "| Name | Type | Default | Must be | Changes | Status | What it is |\n\
+    let head = "| Name | Type | Default | Valid values | Update mode | Status | Description |\n\
                 | --- | --- | --- | --- | --- | --- | --- |\n";
     push(out, format_args!("\n## {title} configurations ({})\n\n{head}", table.len()));
     for key in table {
@@ -131,7 +129,7 @@ const fn kind(kind: ConfigKind) -> &'static str {
 fn rule(rule: Rule) -> String {
     let set = |values: &[&str]| match values {
         [] => String::new(),
-        values => format!("of {}", values.join(", ")),
+        values => format!("any of {}", values.join(", ")),
     };
     match rule {
         Rule::Any => String::new(),
@@ -142,16 +140,18 @@ fn rule(rule: Rule) -> String {
         Rule::OneOf(values) | Rule::OneOfAnyCase(values) => values.join(", "),
         Rule::NotEmpty => "not empty".to_owned(),
         Rule::Set(values) => set(values),
-        Rule::SetNotEmpty(values) => format!("not empty {}", set(values)).trim_end().to_owned(),
+        Rule::SetNotEmpty(values) => {
+            format!("not empty; {}", set(values)).trim_end_matches("; ").to_owned()
+        }
         Rule::ThrottledReplicas => "partition:broker pairs, or *".to_owned(),
     }
 }
 
 const fn update(mode: UpdateMode) -> &'static str {
     match mode {
-        UpdateMode::ReadOnly => "at a start",
-        UpdateMode::PerBroker => "per broker",
-        UpdateMode::ClusterWide => "any time",
+        UpdateMode::ReadOnly => "read-only",
+        UpdateMode::PerBroker => "per-broker",
+        UpdateMode::ClusterWide => "cluster-wide",
     }
 }
 

@@ -51,15 +51,16 @@ impl Membership {
         let voters = voters(view)?;
         let is_controller = has_role(view, "controller") && !is_joining;
         if is_controller && !voters.is_empty() && voters.iter().all(|(id, _)| *id != node) {
-            let right = format!("voters among which is this controller, whose node.id is {node}");
+            let right =
+                format!("a list of voters that includes this controller, whose node.id is {node}");
             return Err(view.statics.refuse(VOTERS, &right));
         }
         let named = [JOIN, SERVERS, VOTERS].into_iter().find(|name| !view.list(name).is_empty());
         let has_broker = has_role(view, "broker");
         if !has_broker && (is_joining || named.is_none()) {
             return Err(ConfigError::Together(format!(
-                "a node that is no broker finds its quorum by {SERVERS} or {VOTERS}: set one of \
-                 them, and no {JOIN}"
+                "a controller-only node finds its quorum through {SERVERS} or {VOTERS}: set one of them, and do \
+                 not set {JOIN}"
             )));
         }
         let Some(name) = named.filter(|_| !is_controller || listens_as_controller(view)) else {
@@ -67,19 +68,21 @@ impl Membership {
         };
         let controllers: Option<Vec<_>> = view.list(name).iter().map(|it| address(it)).collect();
         let controllers = controllers
-            .ok_or_else(|| view.statics.refuse(name, "host:port pairs between commas"))?;
+            .ok_or_else(|| view.statics.refuse(name, "comma-separated host:port pairs"))?;
         let to_controllers = listeners.to_controllers(view)?;
         if !listeners.of_shards.is_empty() {
             return Err(ConfigError::Together(
-                "millrace.shard.listeners is for a broker that is alone: others would not know the \
-                 shards' addresses"
+                "millrace.shard.listeners requires a standalone broker: other nodes would not know the shards' \
+                 addresses"
                     .to_owned(),
             ));
         }
         let listeners: Vec<_> = listeners.controller.iter().map(|it| it.name.clone()).collect();
         if is_controller && !listeners.contains(&to_controllers.listener) {
-            let right =
-                format!("a list with {}: this node is a controller", to_controllers.listener);
+            let right = format!(
+                "a list that includes {}, because this node is a controller",
+                to_controllers.listener
+            );
             return Err(view.statics.refuse("listeners", &right));
         }
         Ok(Some(Self {
@@ -121,7 +124,7 @@ fn voters(view: &View<'_>) -> Result<StaticVoters, ConfigError> {
         let id = entry.split_once('@').and_then(|(id, _)| id.trim().parse().ok()).map(BrokerId);
         let id = id.filter(|id| voters.iter().all(|(other, _)| other != id));
         let refusal =
-            || view.statics.refuse(VOTERS, "id@host:port pairs between commas, each id once");
+            || view.statics.refuse(VOTERS, "comma-separated id@host:port entries with unique IDs");
         voters.push(id.zip(address(&entry)).ok_or_else(refusal)?);
     }
     Ok(voters)

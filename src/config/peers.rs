@@ -56,8 +56,8 @@ impl PeerConfig {
         let tls = tls.transpose()?;
         if tls.as_ref().is_some_and(|tls| tls.truststore.is_none()) {
             return Err(ConfigError::Together(format!(
-                "listener {listener}: ssl.truststore.location must be set: the certificates of other nodes are \
-                 judged by it"
+                "listener {listener}: ssl.truststore.location must be set to verify the certificates of \
+                 other nodes"
             )));
         }
         let login =
@@ -84,7 +84,7 @@ impl PeerLogin {
                 Ok(Self { mechanism, user: user.reveal().to_owned(), password })
             }
             _ => Err(ConfigError::Together(format!(
-                "this broker has to log in at listener {listener} of other nodes: name the user, as in \
+                "this broker must authenticate to listener {listener} of other nodes: set its credentials, as in \
                  listener.name.{}.{}.sasl.jaas.config=... required username=\"NAME\" password=\"PASSWORD\";",
                 listener.to_ascii_lowercase(),
                 mechanism.name().to_ascii_lowercase()

@@ -43,8 +43,7 @@ pub(super) fn resolve(
         let value = replace(&setting.value, |provider, path, key| {
             let Some((_, provider)) = providers.iter().find(|(name, _)| name == provider) else {
                 warnings.push(format!(
-                    "{name} ({}): ${{{provider}:…}} is taken as it stands, because {NAMES} does \
-                     not name '{provider}'",
+                    "{name} ({}): ${{{provider}:…}} is not resolved, because {NAMES} does not list '{provider}'",
                     setting.origin
                 ));
                 return Ok(None);
@@ -76,7 +75,7 @@ fn provider(statics: &Statics, name: &str) -> Result<Provider, ConfigError> {
         let paths = split_list(statics.get(&param).unwrap_or_default());
         let absolute = paths.into_iter().map(|path| match Path::new(path) {
             path if path.is_absolute() => Ok(normal(path)),
-            _ => Err(statics.refuse(&param, "absolute paths between commas")),
+            _ => Err(statics.refuse(&param, "comma-separated absolute paths")),
         });
         absolute.collect::<Result<Vec<_>, _>>()
     };
@@ -95,8 +94,8 @@ fn provider(statics: &Statics, name: &str) -> Result<Provider, ConfigError> {
         Some(_) | None => Err(statics.refuse(
             &class_name,
             &format!(
-                "EnvVarConfigProvider, FileConfigProvider or DirectoryConfigProvider, each behind \
-                 {PACKAGE}; other classes of Java cannot be loaded here"
+                "EnvVarConfigProvider, FileConfigProvider or DirectoryConfigProvider, each with the prefix \
+                 {PACKAGE}; Millrace cannot load other Java classes"
             ),
         )),
     }
@@ -108,7 +107,9 @@ impl Provider {
         match self {
             Self::Environment { allowed } => {
                 if !path.is_empty() {
-                    return Err(format!("an environment variable has no path, not '{path}'"));
+                    return Err(format!(
+                        "a reference to an environment variable takes no path, but has '{path}'"
+                    ));
                 }
                 if allowed.as_ref().is_some_and(|allowed| !allowed.is_match(key)) {
                     return Err(format!("allowlist.pattern does not allow the variable {key}"));
@@ -120,7 +121,7 @@ impl Provider {
             Self::File { allowed } => {
                 let text = read(inputs, allowed, Path::new(path))?;
                 let properties = properties::parse(&text)
-                    .map_err(|bad| format!("{path}: line {} is no property", bad.line))?;
+                    .map_err(|bad| format!("{path}: line {} is not a valid property", bad.line))?;
                 let found = properties.into_iter().rfind(|property| property.key == key);
                 let value = found.map(|property| property.value);
                 value.ok_or_else(|| format!("{path} has no property '{key}'"))
@@ -136,7 +137,7 @@ fn read(inputs: &Inputs<'_>, allowed: &[PathBuf], path: &Path) -> Result<String,
     if !allowed.is_empty() && allowed.iter().all(|directory| !path.starts_with(directory)) {
         return Err(format!("allowed.paths does not allow {shown}"));
     }
-    let read = inputs.read.ok_or_else(|| format!("{shown} cannot be read here"))?;
+    let read = inputs.read.ok_or_else(|| format!("{shown}: reading files is not available"))?;
     let bytes = read(&path).map_err(|why| format!("{shown}: {why}"))?;
     decode(&bytes).map_err(|why| format!("{shown} is {why}"))
 }

@@ -120,8 +120,8 @@ pub fn stored_promises(image: &Image, has_authorizer: bool) -> Vec<String> {
     let entries = image.acls().count();
     if entries > 0 && !has_authorizer {
         lines.push(format!(
-            "warning: {entries} access control entries are in the cluster's metadata, and without \
-             authorizer.class.name nothing enforces them: everybody may read, write and manage topics"
+            "the cluster metadata has {entries} access control entries, but they are not enforced \
+             because authorizer.class.name is not set: every client may read, write and manage topics"
         ));
     }
     for (resource, overrides) in image.configs() {
@@ -139,8 +139,8 @@ pub fn stored_promises(image: &Image, has_authorizer: bool) -> Vec<String> {
                     name => name,
                 };
                 lines.push(format!(
-                    "warning: {name} is set in the cluster's metadata for {of}: it would {promise}, \
-                     which this broker cannot"
+                    "{name} is set in the cluster metadata for {of}: it would {promise}, \
+                     which Millrace does not support"
                 ));
             }
         }
@@ -155,9 +155,10 @@ pub fn overridden_settings(view: &View<'_>) -> Vec<String> {
         let values = view.all(name);
         let own = values.iter().find(|it| it.source == Source::StaticBroker)?;
         let effective = values.first().filter(|it| it.value != own.value)?;
-        let scope = if effective.source == Source::DynamicBroker { "this node" } else { "all brokers" };
+        let scope =
+            if effective.source == Source::DynamicBroker { "this node" } else { "all brokers" };
         Some(format!(
-            "warning: the configured value of {name} is overridden by a dynamic setting for {scope}; \
+            "the configured value of {name} is overridden by a dynamic setting for {scope}; \
              change that setting with millrace config or kafka-configs.sh"
         ))
     });
@@ -169,7 +170,7 @@ pub fn overridden_settings(view: &View<'_>) -> Vec<String> {
 pub fn check_broker_value(view: &View<'_>, name: &str, value: &str) -> Result<(), String> {
     if let Some(key) = any_key(name) {
         if let Some(promise) = key.promise(value) {
-            return Err(format!("{name} would {promise}, which this broker cannot"));
+            return Err(format!("{name} would {promise}, which Millrace does not support"));
         }
         // Whose tokens are believed is the operator's own matter: a request could have any file read, and any
         // server asked that this machine reaches. Without a prefix the controller refuses it.
@@ -235,7 +236,7 @@ pub fn check_client_match(value: &str) -> Result<(), String> {
             return Err(format!("'{part}' is not FIELD=PATTERN"));
         };
         if !CLIENT_FIELDS.contains(&field) {
-            return Err(format!("'{field}' is none of {}", CLIENT_FIELDS.join(", ")));
+            return Err(format!("'{field}' is not one of {}", CLIENT_FIELDS.join(", ")));
         }
         if !is_pattern(pattern) {
             return Err(format!("'{pattern}' is not a regular expression"));

@@ -106,7 +106,7 @@ fn mechanisms(view: &View<'_>, listener: &str) -> Result<Vec<Mechanism>, ConfigE
     Err(ConfigError::Together(format!(
         "{NAME} of listener {listener} must be one or more of {}, not {other}{}",
         Mechanism::ALL.map(Mechanism::name).join(", "),
-        if other == "GSSAPI" { ", which it is unless set: Kerberos is not served" } else { "" }
+        if other == "GSSAPI" { ", which is the default: Kerberos is not supported" } else { "" }
     )))
 }
 
@@ -155,9 +155,11 @@ pub(super) fn check_jaas(text: &str) -> Result<Vec<Entry>, String> {
 fn check_modules(entries: Vec<Entry>) -> Result<Vec<Entry>, String> {
     match entries.iter().find(|entry| !MODULES.contains(&&*entry.module)) {
         None => Ok(entries),
-        Some(other) if other.module.ends_with("LoginModule") => {
-            Err(format!("{} is not served; these are: {}", other.module, MODULES.join(", ")))
-        }
+        Some(other) if other.module.ends_with("LoginModule") => Err(format!(
+            "{} is not supported; the supported modules are: {}",
+            other.module,
+            MODULES.join(", ")
+        )),
         Some(_) => Err(format!("it must begin with one of {}", MODULES.join(", "))),
     }
 }
@@ -173,7 +175,7 @@ fn plain_users(entries: &[Entry]) -> BTreeMap<String, Secret> {
 fn no_users(listener: &str) -> ConfigError {
     let name = listener.to_ascii_lowercase();
     ConfigError::Together(format!(
-        "listener {listener} has PLAIN and no users, so nobody could log in by it: name them, as in \
+        "listener {listener} enables PLAIN but has no users, so no client could authenticate: define them, as in \
          listener.name.{name}.plain.sasl.jaas.config={PLAIN_MODULE} required \
          user_alice=\"her password\"; or in the KafkaServer section of a JAAS file that KAFKA_OPTS names"
     ))
@@ -243,7 +245,7 @@ mod tests {
     fn what_would_let_in_nobody_or_cannot_be_served_is_refused_without_a_secret() {
         let plain = ("sasl.enabled.mechanisms", "PLAIN");
         for (settings, part) in [
-            (&[][..], "GSSAPI, which it is unless set"),
+            (&[][..], "GSSAPI, which is the default"),
             (&[("sasl.enabled.mechanisms", "PLAIN,DIGEST-MD5")], "not DIGEST-MD5"),
             (&[("sasl.enabled.mechanisms", "")], "not nothing"),
             (&[plain], "user_alice="),

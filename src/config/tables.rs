@@ -199,6 +199,36 @@ mod tests {
         }
     }
 
+    /// Collects the code under a directory, without tests and without the files that only list or
+    /// validate settings.
+    fn read_code(path: &std::path::Path, code: &mut String) {
+        let skipped = ["tests", "tests.rs", "tables", "tables.rs", "config/resources.rs"];
+        if skipped.iter().any(|name| path.ends_with(name)) {
+            return;
+        }
+        if path.is_dir() {
+            std::fs::read_dir(path).unwrap().for_each(|it| read_code(&it.unwrap().path(), code));
+        } else if path.extension().is_some_and(|it| it == "rs") {
+            let text = std::fs::read_to_string(path).unwrap();
+            code.push_str(text.split("#[cfg(test)]\nmod tests").next().unwrap());
+        }
+    }
+    /// The status column of `docs/CONFIG.md` must agree with the code: a setting is `used` exactly
+    /// if the broker reads it, by its own name or as a synonym of a setting that it reads.
+    #[test]
+    fn a_setting_is_marked_as_used_exactly_if_the_code_reads_it() {
+        let mut code = String::new();
+        read_code(concat!(env!("CARGO_MANIFEST_DIR"), "/src").as_ref(), &mut code);
+        let is_named = |name: &str| code.contains(&format!("\"{name}\""));
+        let defaults = TOPIC_SYNONYMS.iter().filter(|(topic, _)| is_named(topic));
+        let synonyms: Vec<_> = defaults.flat_map(|(_, broker)| broker_synonyms(broker)).collect();
+        let keys = [AUTHORIZER, BROKER, TOPIC, GROUP].into_iter().flatten();
+        let wrong = keys.filter(|key| {
+            let is_read = is_named(key.name) || synonyms.iter().any(|(name, _)| *name == key.name);
+            is_read != matches!(key.status, Status::Used | Status::InternalUsed)
+        });
+        assert_eq!(wrong.map(|key| key.name).collect::<Vec<_>>(), [""; 0]);
+    }
     #[test]
     fn every_synonym_names_configurations_that_exist() {
         for (topic, broker) in TOPIC_SYNONYMS {

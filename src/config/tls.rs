@@ -104,7 +104,7 @@ impl At<'_> {
         }
         if self.is_pem("ssl.keystore.type") && self.secret("ssl.keystore.password").is_some() {
             return Err(self.refuse(
-                "ssl.keystore.password has no meaning with ssl.keystore.type=PEM; the password of its key \
+                "ssl.keystore.password does not apply to ssl.keystore.type=PEM; the password of its key \
                  is ssl.key.password",
             ));
         }
@@ -121,11 +121,11 @@ impl At<'_> {
                 return Ok(Store::Text(Secret::new(text)));
             }
             (Some(_), _, _) => {
-                "ssl.keystore.location excludes ssl.keystore.key and ssl.keystore.certificate.chain"
+                "ssl.keystore.location cannot be combined with ssl.keystore.key and ssl.keystore.certificate.chain"
                     .to_owned()
             }
             (None, None, None) => format!(
-                "{} needs a certificate: set ssl.keystore.location; millrace certs make makes one for a test",
+                "{} needs a certificate: set ssl.keystore.location; millrace certs make creates one for testing",
                 protocol.name()
             ),
             (None, _, _) => {
@@ -136,9 +136,9 @@ impl At<'_> {
 
     fn truststore(&self) -> Result<Option<Store>, ConfigError> {
         match (self.text("ssl.truststore.location"), self.secret("ssl.truststore.certificates")) {
-            (Some(_), Some(_)) => {
-                Err(self.refuse("ssl.truststore.location excludes ssl.truststore.certificates"))
-            }
+            (Some(_), Some(_)) => Err(self.refuse(
+                "ssl.truststore.location cannot be combined with ssl.truststore.certificates",
+            )),
             (Some(path), None) => Ok(Some(Store::File(path.into()))),
             (None, certificates) => Ok(certificates.map(Store::Text)),
         }

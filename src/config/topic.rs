@@ -79,8 +79,6 @@ pub struct TopicConfig {
     pub flush_ms: i64,
     /// `file.delete.delay.ms`.
     pub file_delete_delay_ms: i64,
-    /// `preallocate`.
-    pub preallocate: bool,
     /// `min.insync.replicas`.
     pub min_insync_replicas: i32,
     /// `compression.type`, as written.
@@ -132,7 +130,7 @@ impl TopicConfig {
             flush_messages: topic.number("flush.messages"),
             flush_ms: topic.number("flush.ms"),
             file_delete_delay_ms: topic.number("file.delete.delay.ms"),
-            preallocate: topic.flag("preallocate"),
+
             min_insync_replicas: topic.int("min.insync.replicas"),
             compression_type: topic.text("compression.type").trim().to_owned(),
             gzip_level: topic.int("compression.gzip.level"),

@@ -173,7 +173,7 @@ impl<'a> View<'a> {
     /// The value in effect as a boolean; the name must be that of a boolean with a default.
     pub fn flag(&self, name: &'a str) -> bool {
         let value = self.text(name).and_then(|text| parse_bool(&text));
-        assert!(value.is_some(), "{name} is no boolean with a default");
+        assert!(value.is_some(), "{name} is not a boolean with a default");
         value.unwrap_or_default()
     }
 
@@ -201,15 +201,16 @@ impl<'a> View<'a> {
 /// Checked texts of number configurations parse; one that does not is a mistake in the tables.
 pub(super) fn number(text: Option<String>, key: Option<&ConfigKey>, name: &str) -> i64 {
     let number = text.and_then(|text| text.trim().parse().ok());
-    assert!(number.is_some(), "{name} ({:?}) is no number with a default", key.map(|key| key.kind));
+    assert!(
+        number.is_some(),
+        "{name} ({:?}) is not a number with a default",
+        key.map(|key| key.kind)
+    );
     number.unwrap_or_default()
 }
 
 /// A fraction's text times `by`, rounded down; 0 below zero, and the largest number beyond it.
-#[allow(
-    clippy::cast_possible_truncation,
-    reason = "a float that is cast to an integer stops at its bounds"
-)]
+#[allow(clippy::cast_possible_truncation, reason = "casting a float to an integer saturates")]
 pub(super) fn scaled(text: &str, by: u32) -> u64 {
     let value: f64 = text.trim().parse().unwrap_or(0.0);
     // A product that should be whole may lie a hair below.

@@ -181,141 +181,152 @@ macro_rules! counters {
 }
 
 counters! {
-    /// Connections open.
+    /// Open client connections.
     Gauge connections,
-    /// Connections taken in.
+    /// Connections accepted.
     Counter connections_accepted,
-    /// Connections closed at once: their address had `max.connections.per.ip`, or too many waited.
+    /// Connections closed immediately because their address reached `max.connections.per.ip` or too
+    /// many were waiting.
     Counter connections_refused,
-    /// TLS handshakes that ended well.
+    /// Successful TLS handshakes.
     Counter handshakes,
-    /// Connections with TLS closed because a handshake failed or took too long, or a record was bad.
+    /// TLS connections closed because the handshake failed or timed out, or a TLS record was
+    /// invalid.
     Counter handshakes_failed,
-    /// Connections that wait for `max.connections` or `max.connection.creation.rate`.
+    /// Connections that are waiting because of `max.connections` or `max.connection.creation.rate`.
     Gauge connections_waiting,
-    /// Connections closed for `connections.max.idle.ms`.
+    /// Connections closed because they were idle for `connections.max.idle.ms`.
     Counter connections_idle_closed,
-    /// Times a connection was paused because the shard held too many bytes of requests.
+    /// Times that a connection was paused because its shard held too many request bytes.
     Counter connections_paused,
-    /// Connections beyond `connection_creation_rate`, held for a while and closed.
+    /// Connections that exceeded `connection_creation_rate` and were delayed, then closed.
     Counter connections_throttled,
-    /// Frames that were no request, and ended their connection.
+    /// Frames that were not valid requests. Each closed its connection.
     Counter frames_refused,
-    /// Logins by SASL.
+    /// Successful SASL authentications.
     Counter logins,
-    /// Logins that failed, and connections that asked for something else before their login.
+    /// Failed SASL authentications, including connections that sent another request before
+    /// authenticating.
     Counter logins_failed,
-    /// Logins renewed on their connections.
+    /// Successful SASL re-authentications.
     Counter logins_renewed,
-    /// Requests begun.
+    /// Requests whose processing has started.
     Counter requests,
-    /// Produce requests in which some partition failed.
+    /// Produce requests that failed for at least one partition.
     Counter produce_failed,
-    /// Produce requests whose client is over its `producer_byte_rate`.
+    /// Produce requests throttled by `producer_byte_rate`.
     Counter produce_throttled,
-    /// Fetch requests answered without records: their client is over its `consumer_byte_rate`.
+    /// Fetch requests that returned no records because they were throttled by `consumer_byte_rate`.
     Counter fetch_throttled,
-    /// Requests whose client is over its `request_percentage`.
+    /// Requests throttled by `request_percentage`.
     Counter requests_throttled,
-    /// Requests that create or delete partitions, whose client is over its
-    /// `controller_mutation_rate`.
+    /// Requests to create or delete partitions that were throttled by `controller_mutation_rate`.
     Counter mutations_throttled,
-    /// Milliseconds that connections were made to wait for quotas.
+    /// Total time for which quotas throttled connections, in milliseconds.
     Counter throttle_ms,
     /// Bytes of batches accepted for appending.
     Counter bytes_in,
-    /// Records in them.
+    /// Records accepted for appending.
     Counter records_in,
-    /// Bytes of Fetch replies.
+    /// Bytes of Fetch responses.
     Counter bytes_out,
-    /// Partitions owned.
+    /// Partition replicas on this node.
     Gauge partitions,
-    /// Long polls woken by an append; each looked at once.
+    /// Waiting Fetch requests that an append woke up.
     Counter waiters_woken,
-    /// Logs that have no space to write to.
+    /// Logs that cannot be written because the disk is full.
     Gauge disk_full,
-    /// Times that a log or a listener had to wait, because descriptors or memory were short.
+    /// Times that a log or a listener had to wait for file descriptors or memory.
     Counter exhausted,
-    /// Places found corrupt and put into quarantine.
+    /// Corrupt ranges that were found and quarantined.
     Counter corruptions,
     /// Bytes of sealed segments that the background scrub has read.
     Counter scrub_bytes,
-    /// Passes of the scrub over all sealed segments of a shard that were completed.
+    /// Completed scrub passes over all sealed segments of a shard.
     Counter scrub_passes,
     /// Segments that the scrub found corrupt and has not repaired.
     Gauge segments_corrupt,
     /// Corrupt ranges of segments that were repaired from another replica.
     Counter segment_repairs,
-    /// Logs that failed for good.
+    /// Logs that failed and stay offline until the broker restarts.
     Counter logs_failed,
     /// Writes to logs that a write-ahead log made durable.
     Counter wal_writes,
-    /// Writes that went to a write-ahead log first, and to their segments later, with others.
+    /// Writes that went to a write-ahead log first and were written to their segments later, in
+    /// larger writes.
     Counter wal_writes_held,
-    /// Groups of writes that waited for more before a write-ahead log synced them, one sync's time at most.
+    /// Group commits that waited for more writes before their fsync, for at most the duration of
+    /// one fsync.
     Counter wal_groups_lingered,
-    /// Writes that their own logs had to sync, because a write-ahead log was full or not there.
+    /// Writes that needed an fsync of their own log because the write-ahead log was full or
+    /// unavailable.
     Counter wal_writes_refused,
-    /// Partitions that are not served, because their log dir is missing.
+    /// Partitions that are offline because their log directory is missing.
     Gauge partitions_offline,
-    /// Partitions led here of which not all replicas are in sync.
+    /// Under-replicated partitions that this broker leads: not all of their replicas are in sync.
     Gauge partitions_under_replicated,
-    /// Partitions led here that refuse `acks=all`, because fewer replicas are in sync than
-    /// `min.insync.replicas`.
+    /// Partitions that this broker leads and that reject `acks=all` because their ISR is smaller
+    /// than `min.insync.replicas`.
     Gauge partitions_under_min_isr,
-    /// Partitions followed here.
+    /// Partitions for which this broker is a follower.
     Gauge partitions_followed,
-    /// Replicas here that are not in the ISR of their partition; the metadata log counts while a vote is due.
+    /// Replicas on this node that are not in their partition's ISR. The metadata log counts while
+    /// this node is waiting to become a voter.
     Gauge replicas_out_of_sync,
-    /// Partitions of the cluster that nobody leads; each of its nodes tells all of them.
+    /// Partitions of the cluster that have no leader. Every node reports the cluster-wide count.
     Gauge partitions_leaderless,
-    /// Records that the slowest follower of a partition led here lacks, be it in sync or not.
+    /// Largest lag of any follower of a partition that this broker leads, in records, whether or
+    /// not it is in the ISR.
     Max replica_lag_records_max,
-    /// 1 while this node controls the cluster: of all its nodes exactly one does.
+    /// 1 if this node is the active controller. Exactly one node of a cluster should report 1.
     Gauge active_controller,
-    /// Partitions that this broker has come to lead.
+    /// Times that this broker became the leader of a partition.
     Counter leader_elections,
     /// Elections of this broker from outside the ISR and the eligible leader replicas. Records may have been lost.
     Counter unclean_leader_elections,
-    /// Followers that keep committed records which their leader lacks, and wait to be elected.
+    /// Followers that hold committed records which their leader lacks, and are waiting to be
+    /// elected.
     Gauge replicas_ahead_of_leader,
     /// Replicas whose directory was renamed to `*-stray` because the leader replaced committed records.
     Counter replicas_set_aside,
     /// Fetches from a leader that began with a corrupt batch.
     Counter replica_corrupt_fetches,
-    /// Replicas that left the ISR of a partition led here.
+    /// Replicas removed from the ISR of a partition that this broker leads.
     Counter isr_shrinks,
-    /// Replicas that joined it.
+    /// Replicas added to the ISR of a partition that this broker leads.
     Counter isr_expansions,
-    /// Log dirs that are missing or cannot be read.
+    /// Log directories that are missing or unreadable.
     Gauge log_dirs_offline,
-    /// 1 once the shard serves clients.
+    /// Shards that are serving clients.
     Gauge serving,
     /// Partitions of `__consumer_offsets` whose groups are being loaded.
     Gauge group_partitions_loading,
-    /// Transactions that are open, or decided and not yet carried out everywhere.
+    /// Transactions that are open, or whose commit or abort markers are not all written yet.
     Gauge transactions_open,
-    /// Transactions that were aborted because their time was over.
+    /// Transactions that were aborted because they timed out.
     Counter transactions_timed_out,
-    /// Transactions in partitions whose producers wrote nothing for `transaction.max.timeout.ms`.
+    /// Open transactions in partitions whose producer has written nothing for
+    /// `transaction.max.timeout.ms`.
     Gauge transactions_late,
-    /// Late transactions that no coordinator knew, and that a node that is alone has therefore aborted.
+    /// Hanging transactions that a standalone node aborted because they were late and no
+    /// coordinator tracked them.
     Counter transactions_hanging,
-    /// Records that loading groups has read.
+    /// Records read while loading groups.
     Counter group_records_loaded,
-    /// Times that loading a partition's groups failed; each is tried again.
+    /// Failed attempts to load the groups of a partition. Each is retried.
     Counter group_load_failures,
     /// Snapshots of group coordinators that were written.
     Counter group_snapshots,
-    /// Loadings of groups that began with a snapshot.
+    /// Group coordinator loads that started from a snapshot.
     Counter group_snapshots_loaded,
-    /// Snapshots that were not used: of another log, too old, or spoiled.
+    /// Group coordinator snapshots that were ignored because they were corrupt, too old or from
+    /// another log.
     Counter group_snapshots_ignored,
-    /// Compactions of a log that came to their end.
+    /// Completed compactions.
     Counter compaction_runs,
-    /// Time that they took, ms.
+    /// Total duration of completed compactions, in milliseconds.
     Counter compaction_run_milliseconds,
-    /// Compactions under way.
+    /// Compactions in progress.
     Gauge compaction_running,
     /// Bytes that compaction has read, both passes together.
     Counter compaction_bytes_read,
@@ -323,17 +334,17 @@ counters! {
     Counter compaction_bytes_written,
     /// Records that compaction has removed.
     Counter compaction_records_removed,
-    /// Bytes of sealed segments that wait to be compacted, when a log was chosen last.
+    /// Bytes of sealed segments awaiting compaction, as of the last time a log was selected.
     Gauge compaction_dirty_bytes,
-    /// The dirtiest log's share of bytes to be compacted, percent, when a log was chosen last.
+    /// Highest dirty ratio of any log, in percent, as of the last time a log was selected.
     Max compaction_dirty_percent_max,
     /// Compactions that failed.
     Counter compaction_failures,
-    /// When a compaction failed last, seconds since 1970; 0 if none did.
+    /// Time of the last compaction failure, in seconds since the Unix epoch; 0 if there was none.
     Max compaction_last_failure_seconds,
-    /// Partitions that are not compacted until the next start, because their compaction failed.
+    /// Partitions whose compaction failed. They are not compacted until the broker restarts.
     Gauge compaction_uncleanable_partitions,
-    /// Times the thread that computes for compactions died over a piece, and another took its place.
+    /// Times that the compaction worker thread crashed and was replaced.
     Counter compaction_worker_restarts,
 }
 

@@ -6,8 +6,8 @@ use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs};
 use millrace_io::ShardId;
 use millrace_uring::{Driver, sys};
 
-use super::LogLine;
 use crate::config::{BrokerConfig, Listener};
+use crate::logging::target;
 use crate::shard::message_batch::MessageBatch;
 
 /// An address that is to be bound.
@@ -28,15 +28,15 @@ pub(super) fn wanted(config: &BrokerConfig, shards: u16) -> Result<Vec<Wanted>, 
             let port = if first.port == 0 { Some(0) } else { first.port.checked_add(shard) };
             let port = port.ok_or_else(|| {
                 format!(
-                    "millrace.shard.listeners: {shards} ports from {} on are more than there are; \
-                     choose a lower one",
+                    "millrace.shard.listeners: {shards} ports starting at {} exceed port 65535; \
+                     choose a lower first port",
                     first.port
                 )
             })?;
             if let Some(other) = all.iter().find(|other| port != 0 && other.listener.port == port) {
                 return Err(format!(
-                    "millrace.shard.listeners: shard {shard} of {} would have port {port}, which is \
-                     {}'s; choose another first port",
+                    "millrace.shard.listeners: shard {shard} of {} would have port {port}, which \
+                     listener {} already uses; choose another first port",
                     first.name, other.listener.name
                 ));
             }
@@ -48,13 +48,13 @@ pub(super) fn wanted(config: &BrokerConfig, shards: u16) -> Result<Vec<Wanted>, 
 }
 
 /// Finds out that an address is taken before anything is made in the data folders.
-pub(super) fn check(all: &[Wanted], log: LogLine) -> Result<(), String> {
+pub(super) fn check(all: &[Wanted]) -> Result<(), String> {
     for Wanted { listener, .. } in all {
         let address = resolve(listener)?;
         if is_free(address) {
             continue;
         }
-        log(&format!("{address} is in use; waiting a little, in case a broker was just killed"));
+        tracing::info!(target: target::NETWORK, "{address} is in use; waiting briefly in case a killed broker still holds it");
         match sys::listen(address, 1, None, None) {
             Err(error) if error.kind() == ErrorKind::AddrInUse => {
                 return Err(cannot_bind(listener, address, &error));
@@ -90,7 +90,7 @@ pub(super) fn bind(
     Ok(addresses)
 }
 
-#[expect(clippy::disallowed_types, reason = "nobody is served: the driver binds later")]
+#[expect(clippy::disallowed_types, reason = "this only probes the port; the driver binds it later")]
 fn is_free(address: SocketAddr) -> bool {
     let bound = std::net::TcpListener::bind(address);
     bound.map_or_else(|error| error.kind() != ErrorKind::AddrInUse, |_| true)

@@ -15,8 +15,11 @@ use millrace_uring::{
     DirectoryLock, LOCK_FILE, keeps_reservations, lock_directory, probe_append, set_append_way,
 };
 
-use super::{LogLine, Machine};
+use tracing::{info, warn};
+
+use super::Machine;
 use crate::config::Loaded;
+use crate::logging::target;
 use crate::setup::LogDir;
 use crate::shard::failure_text;
 
@@ -39,7 +42,6 @@ impl Directories {
     pub(super) fn lock(
         loaded: &Loaded,
         machine: &Machine,
-        log: LogLine,
     ) -> Result<(Self, Vec<DirectoryLock>), String> {
         let config = &loaded.config;
         let mut directories =
@@ -60,7 +62,9 @@ impl Directories {
                     break;
                 }
                 let other = &seen[same].1;
-                return Err(format!("log.dirs: {name} and {other} are one folder; name it once"));
+                return Err(format!(
+                    "log.dirs: {name} and {other} are the same directory; list it once"
+                ));
             }
             dir.identity = identity.as_ref().ok().copied();
             seen.push((dir.identity.unwrap_or_default(), name.clone()));
@@ -68,13 +72,13 @@ impl Directories {
             match locked {
                 Ok(Some(lock)) => {
                     dir.keeps_reservations = keeps_reservations(&dir.path);
-                    dir.cache_id = settle(&dir.path, &lock, machine, log);
+                    dir.cache_id = settle(&dir.path, &lock, machine);
                     locks.push(lock);
                 }
                 Ok(None) => {
                     return Err(format!(
                         "{setting}: {name}: another broker has it locked ({LOCK_FILE}); stop that \
-                         one, or give this one a folder of its own with --data-dir"
+                         one, or give this one its own directory with --data-dir"
                     ));
                 }
                 // These pass, and the next start finds all.
@@ -96,22 +100,24 @@ impl Directories {
     /// Finds out, for each log dir, which way of appending its filesystem does well: as `millrace tune probe` has
     /// measured it there, else by a short look. One that cannot be probed (it is full) is taken for what it is
     /// known as.
-    pub(super) fn probe(&self, log: LogLine) {
+    pub(super) fn probe(&self) {
         for dir in self.log_dirs.iter().filter(|dir| dir.failure.is_none()) {
             let probe = Probe::read(&dir.path).unwrap_or_else(|error| {
-                log(&format!("{}: {PROBE_FILE} cannot be used: {error}", dir.name));
+                warn!(target: target::STORAGE, "{}: {PROBE_FILE} cannot be used: {error}", dir.name);
                 None
             });
             if let Some(way) = probe.and_then(|probe| probe.append_way())
                 && set_append_way(&dir.path, way).is_ok()
             {
                 let way = way.name();
-                log(&format!("{}: appends go the way `{way}`, as {PROBE_FILE} says", dir.name));
+                info!(target: target::STORAGE, "{}: using append method `{way}` from {PROBE_FILE}", dir.name);
                 continue;
             }
             match probe_append(&dir.path) {
-                Ok(report) => log(&format!("{}: {report}", dir.name)),
-                Err(error) => log(&format!("{}: appends could not be probed: {error}", dir.name)),
+                Ok(report) => info!(target: target::STORAGE, "{}: {report}", dir.name),
+                Err(error) => {
+                    warn!(target: target::STORAGE, "{}: cannot probe append methods: {error}", dir.name)
+                }
             }
         }
     }
@@ -131,17 +137,18 @@ fn is_passing(kind: ErrorKind) -> bool {
 }
 
 /// What identifies the folder. One that was copied or restored is synced as a whole first.
-fn settle(path: &Path, lock: &DirectoryLock, machine: &Machine, log: LogLine) -> u128 {
+fn settle(path: &Path, lock: &DirectoryLock, machine: &Machine) -> u128 {
     let id = lock.cache_id(machine.boot_id).unwrap_or(machine.boot_id);
     if !path.join(META_PROPERTIES_FILE).exists() {
         // A full disk has it synced at the next start, without need.
         let _ = lock.begin(id);
     } else if let Err(error) = lock.settle(id) {
-        log(&format!(
-            "{}: it cannot be synced ({error}); if it was copied here, run sync(1) before relying on it \
-             after a power loss",
+        warn!(
+            target: target::STORAGE,
+            "{}: cannot sync the file system ({error}); if the directory was copied here, run \
+             sync(1) so that it survives a power loss",
             path.display()
-        ));
+        );
     }
     id
 }

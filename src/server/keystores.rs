@@ -7,9 +7,9 @@ use std::sync::Arc;
 
 use millrace_io::WallMs;
 
-use super::LogLine;
 use crate::config::BrokerConfig;
 use crate::config::tls::TlsConfig;
+use crate::logging::target;
 use crate::secured::{Files, ListenerTls};
 
 /// So many days before its end a certificate is worth a line in the log.
@@ -23,11 +23,7 @@ pub(super) type Listeners = BTreeMap<String, Arc<ListenerTls>>;
 
 /// Makes what secures the listeners. The error names the listener, the setting and what is
 /// wrong.
-pub(super) fn secure(
-    config: &BrokerConfig,
-    now: WallMs,
-    log: LogLine,
-) -> Result<Listeners, String> {
+pub(super) fn secure(config: &BrokerConfig, now: WallMs) -> Result<Listeners, String> {
     let mut secured = BTreeMap::new();
     let listeners = config.listeners.security.iter();
     let listeners = listeners.map(|(name, security)| (name, security.tls.as_ref()));
@@ -39,28 +35,32 @@ pub(super) fn secure(
         let made = open(name, tls)?;
         let obsolete = tls.obsolete_protocols().join(", ");
         if !obsolete.is_empty() {
-            log(&format!(
-                "warning: listener {name}: ssl.enabled.protocols lists {obsolete}, which will not be \
+            tracing::warn!(
+                target: target::SECURITY,
+                "listener {name}: ssl.enabled.protocols lists {obsolete}, which will not be \
                  used; only TLSv1.2 and TLSv1.3 are supported"
-            ));
+            );
         }
         let shown = made.shown();
         if now > shown.not_after {
-            log(&format!(
-                "warning: listener {name}: the certificate of {} has expired; clients will refuse it",
+            tracing::warn!(
+                target: target::SECURITY,
+                "listener {name}: the certificate of {} has expired; clients will refuse it",
                 shown.subject
-            ));
+            );
         } else if now.0 > shown.not_after.0 - EXPIRES_DAYS * DAY_MS {
             let days = (shown.not_after.0 - now.0) / DAY_MS;
-            log(&format!(
-                "warning: listener {name}: the certificate of {} expires in {days} days",
+            tracing::warn!(
+                target: target::SECURITY,
+                "listener {name}: the certificate of {} expires in {days} days",
                 shown.subject
-            ));
+            );
         } else if now < shown.not_before {
-            log(&format!(
-                "warning: listener {name}: the certificate of {} is not valid yet; is the clock right?",
+            tracing::warn!(
+                target: target::SECURITY,
+                "listener {name}: the certificate of {} is not valid yet; is the clock right?",
                 shown.subject
-            ));
+            );
         }
         secured.insert(name.clone(), Arc::new(made));
     }
@@ -80,28 +80,25 @@ fn read(path: &Path) -> Result<Vec<u8>, String> {
     let reported = |error: std::io::Error| format!("{}: {error}", path.display());
     let length = std::fs::metadata(path).map_err(reported)?.len();
     if length > STORE_BYTES_MAX {
-        return Err(format!("{}: {length} bytes are no keystore", path.display()));
+        return Err(format!("{}: {length} bytes is too large for a keystore", path.display()));
     }
     std::fs::read(path).map_err(reported)
 }
 
 /// See [`crate::setup::Setup::kernel_tls_bytes`]; says who will encrypt.
-pub(super) fn kernel_tls_bytes(
-    config: &BrokerConfig,
-    secured: &Listeners,
-    log: LogLine,
-) -> Option<u32> {
+pub(super) fn kernel_tls_bytes(config: &BrokerConfig, secured: &Listeners) -> Option<u32> {
     /// Shorter answers cost less as one record that is made here.
     const BYTES: u32 = 64 << 10;
     if secured.is_empty() || !config.wants_kernel_tls {
         return None;
     }
     let probed = millrace_uring::sys::probe_kernel_tls();
-    log(match probed {
-        Ok(()) => "TLS: the kernel encrypts large fetches",
+    let outcome = match probed {
+        Ok(()) => "the kernel encrypts large fetches",
         Err(_) => {
-            "TLS: the broker encrypts all fetches, as the kernel does not (its module is `tls`)"
+            "the broker encrypts all fetches because kernel TLS (module `tls`) is unavailable"
         }
-    });
+    };
+    tracing::info!(target: target::SECURITY, "TLS: {outcome}");
     probed.ok().map(|()| BYTES)
 }

@@ -17,9 +17,9 @@ use millrace_sasl::jwt::Keys;
 use millrace_tls::keystore::{Passwords, read_trusted};
 use ureq::tls::{Certificate, RootCerts, TlsConfig};
 
-use super::LogLine;
 use crate::cli::tls::SYSTEM_STORES;
 use crate::config::{BrokerConfig, KeyPlace, KeySource};
+use crate::logging::target;
 use crate::token_keys::TokenKeys;
 
 /// Whoever invents tokens makes us ask the provider no more often than this.
@@ -44,10 +44,7 @@ pub(super) struct Keeper {
 
 /// Fetches the keys of all listeners. A file that has none is an error; a provider that does not answer lets nobody in
 /// until it does.
-pub(super) fn fetch_all(
-    config: &BrokerConfig,
-    log: LogLine,
-) -> Result<(Listeners, Vec<Keeper>), String> {
+pub(super) fn fetch_all(config: &BrokerConfig) -> Result<(Listeners, Vec<Keeper>), String> {
     let mut keepers = Vec::new();
     let mut listeners = Listeners::new();
     let mut fetched: Vec<(&KeySource, Arc<TokenKeys>)> = Vec::new();
@@ -55,22 +52,24 @@ pub(super) fn fetch_all(
         let bearer = security.sasl.as_ref().and_then(|sasl| sasl.bearer.as_ref());
         let Some(bearer) = bearer else { continue };
         let Some(source) = &bearer.keys else {
-            log(&format!(
-                "warning: listener {name} takes unsigned tokens: every client is who it says it is"
-            ));
+            tracing::warn!(
+                target: target::SECURITY,
+                "listener {name} accepts unsigned tokens, so a client can claim any identity"
+            );
             continue;
         };
         if let Some((_, keys)) = fetched.iter().find(|(other, _)| *other == source) {
             listeners.insert(name.clone(), Arc::clone(keys));
             continue;
         }
-        let reported = |error| format!("listener {name}: the keys of {}: {error}", source.place);
+        let reported =
+            |error| format!("listener {name}: cannot load the JWKS from {}: {error}", source.place);
         let fetcher = Fetcher::new(source).map_err(reported)?;
         let (first, is_there) = match fetcher.fetch() {
             Ok(keys) => (keys, true),
             Err(error) if matches!(source.place, KeyPlace::File(_)) => return Err(reported(error)),
             Err(error) => {
-                log(&format!("warning: {}; nobody can log in by OAUTHBEARER yet", reported(error)));
+                tracing::warn!(target: target::SECURITY, "{}; OAUTHBEARER logins fail until the keys are fetched", reported(error));
                 (Keys::default(), false)
             }
         };
@@ -86,10 +85,10 @@ pub(super) fn fetch_all(
 impl Keeper {
     /// Goes on by itself from now on. To be called once the driver has been started: a thread that is there before
     /// takes the signals by which the broker is stopped, and dies of them with all others.
-    #[expect(clippy::disallowed_methods, reason = "no shard's thread, and nothing of one")]
-    pub(super) fn begin(self, log: LogLine) {
+    #[expect(clippy::disallowed_methods, reason = "the JWKS is refreshed off the shards")]
+    pub(super) fn begin(self) {
         std::thread::spawn(move || {
-            self.fetcher.keep(&self.keys, &self.requests, self.is_there, log);
+            self.fetcher.keep(&self.keys, &self.requests, self.is_there);
         });
     }
 }
@@ -116,11 +115,9 @@ impl Fetcher {
                 }
             };
             if trusted.is_empty() {
-                return Err(
-                    "this machine trusts no authority; name one as ssl.truststore.location in \
+                return Err("no trusted CA certificate was found; set ssl.truststore.location in \
                             the options of the login module"
-                        .to_owned(),
-                );
+                    .to_owned());
             }
             let tls = TlsConfig::builder()
                 .root_certs(RootCerts::Specific(Arc::new(trusted)))
@@ -143,7 +140,7 @@ impl Fetcher {
     }
 
     /// Keeps the keys up to date until nobody has them any more.
-    fn keep(&self, keys: &Weak<TokenKeys>, requests: &Receiver<()>, is_there: bool, log: LogLine) {
+    fn keep(&self, keys: &Weak<TokenKeys>, requests: &Receiver<()>, is_there: bool) {
         let refresh = Duration::from_millis(self.source.refresh_ms).max(REQUESTED_PAUSE);
         let retry_ms = self.source.retry_ms;
         let retry = |ms: u64| Duration::from_millis(ms.clamp(50, retry_ms.1.max(50)));
@@ -160,13 +157,13 @@ impl Fetcher {
             match fetched {
                 Ok(new) => {
                     if failed_ms.take().is_some() {
-                        log(&format!("the keys of {place} are there again"));
+                        tracing::info!(target: target::SECURITY, "the JWKS at {place} is available again");
                     }
                     keys.replace(new);
                 }
                 Err(error) => {
                     if failed_ms.is_none() {
-                        log(&format!("warning: the keys of {place} stay as they are: {error}"));
+                        tracing::warn!(target: target::SECURITY, "cannot refresh the JWKS from {place}; keeping the current keys: {error}");
                     }
                     failed_ms =
                         Some(failed_ms.map_or(retry_ms.0, |ms| ms.max(1).saturating_mul(2)));
@@ -180,7 +177,7 @@ impl Fetcher {
     }
 }
 
-#[expect(clippy::disallowed_methods, reason = "no shard's thread")]
+#[expect(clippy::disallowed_methods, reason = "this runs on the JWKS refresh thread")]
 fn pause_at_least(pause: Duration) {
     std::thread::sleep(pause);
 }
@@ -196,7 +193,7 @@ fn read(path: &Path, bytes_max: u64) -> Result<Vec<u8>, String> {
     let reported = |error: std::io::Error| format!("{}: {error}", path.display());
     let length = std::fs::metadata(path).map_err(reported)?.len();
     if length > bytes_max {
-        return Err(format!("{}: {length} bytes are too many", path.display()));
+        return Err(format!("{}: {length} bytes exceeds the limit of {bytes_max}", path.display()));
     }
     std::fs::read(path).map_err(reported)
 }

@@ -6,7 +6,6 @@ use millrace_io::spare::Spare as _;
 use millrace_io::{Completion, Mono, Now, Op, ShardId};
 use millrace_uring::{Driver, InlineRunner, sys};
 
-use super::LogLine;
 use super::directories::has_gone;
 use crate::setup::LogDir;
 use crate::shard::message_batch::MessageBatch;
@@ -17,7 +16,6 @@ use crate::shard::{DiskSpace, Shard};
 pub(super) struct ShardSlots {
     /// By shard; taken while it runs.
     all: Arc<[Mutex<Option<ShardSlot>>]>,
-    log: LogLine,
 }
 
 struct ShardSlot {
@@ -26,8 +24,8 @@ struct ShardSlot {
 }
 
 impl ShardSlots {
-    pub(super) fn new(shards: u16, log: LogLine) -> Self {
-        Self { all: (0..shards).map(|_| Mutex::new(None)).collect(), log }
+    pub(super) fn new(shards: u16) -> Self {
+        Self { all: (0..shards).map(|_| Mutex::new(None)).collect() }
     }
 
     /// Runs a shard on this thread until it ends. The error says why it ended by itself.
@@ -53,12 +51,12 @@ impl ShardSlots {
                 leisure_due = now.mono.plus_ms(QUIET_MS);
             }
             let mut place = self.lock(id);
-            let post = place.as_mut().expect("it is taken away below");
+            let post = place.as_mut().expect("the slot is emptied only when the loop ends");
             let pauses = counters.accept_pauses.value();
             if std::mem::replace(&mut accept_pauses, pauses) != pauses {
                 post.shard.on_accept_paused();
             }
-            deadline = post.step(now, &mut completions, &mut ops, self.log);
+            deadline = post.step(now, &mut completions, &mut ops);
             if let Some(post) = place.take_if(|post| post.shard.is_finished()) {
                 break post.shard;
             }
@@ -78,7 +76,7 @@ impl ShardSlots {
             step: Box::new(move |id, now, completions, ops| {
                 let mut place = slots.lock(id);
                 let post = place.as_mut().expect("a shard that has ended does not sleep");
-                post.step(now, completions, ops, slots.log)
+                post.step(now, completions, ops)
             }),
         }
     }
@@ -95,7 +93,6 @@ impl ShardSlot {
         now: Now,
         completions: &mut Vec<Completion<MessageBatch>>,
         ops: &mut Vec<Op<MessageBatch>>,
-        log: LogLine,
     ) -> Option<Mono> {
         if now.mono >= self.disk_space_due {
             self.look_at_disks();
@@ -108,7 +105,7 @@ impl ShardSlot {
         }
         completions.release_spare();
         for note in shard.take_notes() {
-            log(&note);
+            tracing::info!(target: crate::logging::target::SERVER, "{note}");
         }
         if shard.is_finished() { Some(Mono(0)) } else { shard.next_deadline() }
     }
@@ -123,10 +120,7 @@ impl ShardSlot {
 }
 
 /// One turn, measured where somebody is held to the time that requests take.
-#[expect(
-    clippy::disallowed_methods,
-    reason = "the shard is told how long it took, and has no clock"
-)]
+#[expect(clippy::disallowed_methods, reason = "the shard has no clock, so its caller measures it")]
 fn timed_step(
     shard: &mut Shard,
     now: Now,

@@ -169,7 +169,7 @@ fn a_provider_that_changes_its_keys_is_asked_for_the_new_ones() {
     "<html>Bad gateway</html>".clone_into(&mut served.lock().expect("not poisoned"));
     assert_eq!(log_in(&new), REFUSED, "unknown as yet");
     wait_until("the log says that the keys stay", || {
-        broker.said().iter().any(|line| line.contains("stay as they are: it is not JSON"))
+        broker.said().iter().any(|line| line.contains("keeping the current keys: it is not JSON"))
     });
     assert_eq!(log_in(&old), 0, "what was fetched before counts");
     *served.lock().expect("not poisoned") = new.keys();

@@ -317,7 +317,7 @@ fn what_does_not_fit_ends_the_start_and_is_left_as_it_was() {
         (&["a", "b", "copy"], &[], "have the same directory.id"),
         (&["a", "b", "second"], &[], "both have a metadata log"),
         (&["a", "b", "twice"], &[], "are the same partition"),
-        (&["a", "link"], &[], "are one folder"),
+        (&["a", "link"], &[], "are the same directory"),
         (&["emptied"], &[], "restore it, or remove it"),
         (&["nameless"], &[], "no log dir has a meta.properties"),
     ] {

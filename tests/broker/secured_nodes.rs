@@ -94,5 +94,7 @@ fn a_node_that_could_not_speak_to_others_lets_none_join_and_says_why() {
     prepare(root.path());
     let first = start(root.path(), (0, "nameless"), ANY_PORT, &[]);
     assert!(refusal(root.path(), "node", &first).contains("cannot join"));
-    wait_until("it says why", || first.said().iter().any(|line| line.contains("name the user")));
+    wait_until("it says why", || {
+        first.said().iter().any(|line| line.contains("set its credentials"))
+    });
 }

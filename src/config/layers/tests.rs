@@ -265,7 +265,7 @@ fn a_name_nobody_knows_is_a_warning_in_a_file_and_refused_as_a_flag() {
     let error = load(&Inputs { flags, ..Inputs::default() }).unwrap_err();
     assert_eq!(
         error.to_string(),
-        "log.retention.hour = '1' (flag): no configuration has this name; did you mean \
+        "log.retention.hour = '1' (flag): unknown setting; did you mean \
          log.retention.hours?"
     );
 }
@@ -301,7 +301,7 @@ fn quotes_are_told_of() {
     let refused = file("num.partitions=\"3\"").unwrap_err().to_string();
     assert!(refused.ends_with("at least 1, without the quotes"), "{refused}");
     let loaded = file("broker.rack='a'").unwrap();
-    assert!(loaded.warnings[0].contains("leave them out"), "{:?}", loaded.warnings);
+    assert!(loaded.warnings[0].contains("remove them"), "{:?}", loaded.warnings);
     assert_eq!(loaded.config.rack.as_deref(), Some("'a'"), "as in Kafka");
 }
 
@@ -328,7 +328,7 @@ fn a_listeners_own_settings_are_known() {
     assert_eq!(loaded.accepted.len(), 2, "{:?}", loaded.accepted);
     assert!(file("listener.name.plaintext.max.connections=many").is_err());
     let loaded = file("listener.name.external.max.connections=5").unwrap();
-    assert!(loaded.warnings[0].contains("no listener is called 'external', but plaintext"));
+    assert!(loaded.warnings[0].contains("no listener 'external'; the listeners are plaintext"));
 }
 
 /// A value that a configuration may hold, and that is neither nothing nor the default.
@@ -384,11 +384,11 @@ fn all_broken_promises_are_named_at_once_and_no_secret_is() {
     .to_string();
     assert_eq!(
         message,
-        "create.topic.policy.class.name (line 4 of the file) would refuse topics that break the policy; \
-         sasl.kerberos.service.name (line 3 of the file) would let in only those who log in; \
+        "create.topic.policy.class.name (line 4 of the file) would reject topics that violate the policy; \
+         sasl.kerberos.service.name (line 3 of the file) would admit only authenticated clients; \
          security.providers (line 1 of the file) would encrypt connections and check certificates; \
-         ssl.engine.factory.class (line 2 of the file) too. This broker cannot do that: \
-         remove them if nobody relies on it, or keep Apache Kafka for this node"
+         ssl.engine.factory.class (line 2 of the file) would too. Millrace does not support that: \
+         remove them if you do not need the feature, or keep Apache Kafka for this node"
     );
 }
 
@@ -436,10 +436,13 @@ fn a_controller_of_several_listens_as_one() {
     assert_eq!(bound(&format!("{both}\ncontroller.quorum.bootstrap.servers=a:1,b:1")), 2);
     for (text, part) in [
         ("controller.quorum.voters=1@a:9093,2@b:9093", "controller.listener.names"),
-        ("controller.quorum.voters=1@a:9093,1@b:9093", "each id once"),
+        ("controller.quorum.voters=1@a:9093,1@b:9093", "unique IDs"),
         ("node.id=2\ncontroller.quorum.voters=1@a:9093", "node.id is 2"),
         ("controller.quorum.voters=a:9093", "id@host:port"),
-        ("controller.quorum.voters=1@a:1,2@b:1\ncontroller.listener.names=CTL", "a list with CTL"),
+        (
+            "controller.quorum.voters=1@a:1,2@b:1\ncontroller.listener.names=CTL",
+            "a list that includes CTL",
+        ),
         ("process.roles=controller\ncontroller.listener.names=PLAINTEXT", "its quorum"),
     ] {
         let message = file(text).unwrap_err().to_string();
@@ -476,7 +479,7 @@ fn a_broker_is_told_where_its_controllers_are() {
         (format!("{names}:PLAINTEXT\ncontroller.quorum.bootstrap.servers=a"), "host:port pairs"),
         (
             format!("{names}:PLAINTEXT\n{servers}\nmillrace.shard.listeners=PLAINTEXT://:9192"),
-            "a broker that is alone",
+            "a standalone broker",
         ),
     ] {
         let message = member(&text).unwrap_err();
@@ -501,7 +504,7 @@ fn values_that_do_not_fit_together_are_refused() {
         ("socket.request.max.bytes=100", "at least 1024"),
         ("group.min.session.timeout.ms=5\ngroup.max.session.timeout.ms=4", "must not exceed"),
         ("queued.max.request.bytes=5", "socket.request.max.bytes"),
-        ("socket.send.buffer.bytes=0", "the system's choice"),
+        ("socket.send.buffer.bytes=0", "the OS default"),
         ("millrace.admin.listener=here", "host:port"),
         ("log.cleaner.min.compaction.lag.ms=9\nlog.cleaner.max.compaction.lag.ms=8", "exceed"),
     ] {

@@ -13,21 +13,20 @@ pub(super) fn surprising_defaults(statics: &Statics, inputs: &Inputs<'_>) -> Vec
     let mut lines = Vec::new();
     if !is_set("log.dirs") && !is_set("log.dir") {
         let local = if inputs.has_local_data {
-            "; ./data holds a broker's data, too, and is not used"
+            "; ./data also holds broker data, which is not used"
         } else {
             ""
         };
         lines.push(format!(
             "log.dirs is not set: with a configuration file the data is in /tmp/kafka-logs, as \
-             Kafka has it, and a restart of the machine may empty that{local}; set log.dirs, or \
-             give --data-dir"
+             in Kafka, and a reboot may delete it{local}; set log.dirs, or pass --data-dir"
         ));
     }
     if !is_set("listeners") {
         lines.push(
-            "listeners is not set: with a configuration file every interface is open on port \
-             9092, as Kafka has it; for this machine alone set \
-             listeners=PLAINTEXT://127.0.0.1:9092, or give --listen 127.0.0.1:9092"
+            "listeners is not set: with a configuration file the broker listens on port 9092 of \
+             every interface, as in Kafka; to allow only local clients, set \
+             listeners=PLAINTEXT://127.0.0.1:9092, or pass --listen 127.0.0.1:9092"
                 .to_owned(),
         );
     }
@@ -49,7 +48,10 @@ pub(super) fn of_no_listener(statics: &Statics, listeners: &Listeners) -> Vec<St
         (!is_there).then(|| {
             let names: Vec<String> = names().map(str::to_ascii_lowercase).collect();
             let names = names.join(", ");
-            format!("{name} ({}): no listener is called '{listener}', but {names}", setting.origin)
+            format!(
+                "{name} ({}): there is no listener '{listener}'; the listeners are {names}",
+                setting.origin
+            )
         })
     });
     settings.collect()
@@ -68,7 +70,7 @@ pub(super) fn without_tls(statics: &Statics, listeners: &Listeners) -> Option<St
     let mut set = statics.iter().filter(|(_, setting)| !setting.value.trim().is_empty());
     let (name, setting) = set.find(|(name, _)| is_one(name))?;
     Some(format!(
-        "{name} ({}): no listener speaks SSL, connections are not encrypted",
+        "{name} ({}): no listener uses SSL, so connections are not encrypted",
         setting.origin
     ))
 }
@@ -80,7 +82,7 @@ pub(super) fn unknown(name: &str, origin: &Origin) -> String {
         Some(nearest) => format!("; did you mean {nearest}?"),
         None => String::new(),
     };
-    format!("{name} ({origin}): no configuration has this name{meant}")
+    format!("{name} ({origin}): unknown setting{meant}")
 }
 
 /// The broker's configuration that a name was probably meant to be. One of a topic or a group stands for that
@@ -123,7 +125,7 @@ pub(super) fn quoted(statics: &Statics) -> Vec<String> {
     let settings = statics.iter().filter(|(_, setting)| is_quoted(&setting.value));
     settings
         .map(|(name, setting)| {
-            format!("{name} ({}): the quotes are part of the value; leave them out", setting.origin)
+            format!("{name} ({}): the quotes are part of the value; remove them", setting.origin)
         })
         .collect()
 }

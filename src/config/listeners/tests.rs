@@ -63,7 +63,7 @@ fn a_controller_listener_needs_no_map_of_its_own() {
             ("controller.listener.names", "CONTROLLER"),
             ("listener.security.protocol.map", "PLAINTEXT:PLAINTEXT"),
         ],
-        "'CONTROLLER' is not there",
+        "'CONTROLLER' is missing",
     );
 }
 
@@ -97,7 +97,7 @@ fn what_is_no_address_is_refused_with_what_would_be_right() {
 #[test]
 fn what_cannot_be_advertised_is_refused() {
     refused([("advertised.listeners", "PLAINTEXT://0.0.0.0:9092")], "clients can reach");
-    refused([("advertised.listeners", "SSL://host:9092")], "names that listeners holds");
+    refused([("advertised.listeners", "SSL://host:9092")], "names from listeners");
 }
 
 #[test]
@@ -109,7 +109,7 @@ fn a_protocol_with_tls_needs_a_certificate() {
 fn a_node_with_controller_listeners_alone_is_refused() {
     refused(
         [("listeners", "CTL://:9093"), ("controller.listener.names", "CTL")],
-        "not a controller's",
+        "not a controller listener",
     );
 }
 

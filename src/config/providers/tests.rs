@@ -59,7 +59,7 @@ fn what_cannot_be_looked_up_stops_the_start_and_is_named() {
     for (rack, more, part) in [
         ("${env:MISSING}", "", "no environment variable MISSING"),
         ("${env: HOME}", "", "no environment variable  HOME"),
-        ("${env:/a:HOME}", "", "has no path"),
+        ("${env:/a:HOME}", "", "takes no path"),
         ("${env:HOME}", &format!("{ENV}=HOM"), "does not allow the variable HOME"),
         ("${env:HOME}", &format!("{ENV}=H["), "a regular expression"),
         ("${file:/secrets/all:other}", "", "/secrets/all has no property 'other'"),

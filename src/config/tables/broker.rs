@@ -17,7 +17,7 @@ use super::keys;
 use super::topic::TIERED;
 
 /// What whoever sets anything of `sasl.` relies on, times and sizes apart.
-const SASL: &str = "let in only those who log in";
+const SASL: &str = "admit only authenticated clients";
 /// What whoever sets anything of `ssl.` relies on.
 const TLS: &str = "encrypt connections and check certificates";
 
@@ -25,663 +25,669 @@ const TLS: &str = "encrypt connections and check certificates";
 /// configurations, and so never described.
 pub const AUTHORIZER: &[ConfigKey] = keys! {
     "allow.everyone.if.no.acl.found" Boolean Some("false"), Any, ReadOnly, Used,
-        "Whether everybody may use what no ACL speaks of.";
+        "Whether every principal may access a resource that has no ACL.";
     "super.users" String Some(""), Any, ReadOnly, Used,
-        "Who may do everything.";
+        "Principals that are allowed every operation, separated by semicolons.";
 };
 
 /// Broker configurations, by name.
 pub const BROKER: &[ConfigKey] = keys! {
     "add.partitions.to.txn.retry.backoff.max.ms" Int Some("100"), AtLeast(0), ReadOnly, Used,
-        "How long a partition that is to enter a transaction waits for the last one to end, ms.";
+        "How long adding a partition to a transaction waits for the previous transaction to complete, in milliseconds.";
     "add.partitions.to.txn.retry.backoff.ms" Int Some("20"), AtLeast(1), ReadOnly, Accepted,
-        "First wait before a partition is added to a transaction again, ms.";
+        "Initial backoff before adding a partition to a transaction is retried, in milliseconds.";
     "advertised.listeners" List None, SetNotEmpty(&[]), ReadOnly, Used,
-        "Addresses that clients are told, one per listener; derived from listeners if not set.";
-    "alter.config.policy.class.name" Class None, Any, ReadOnly, Promise("refuse changes that break the policy"),
-        "Java class that may refuse configuration changes.";
+        "Addresses that are advertised to clients, one per listener. If not set, they are derived from listeners.";
+    "alter.config.policy.class.name" Class None, Any, ReadOnly, Promise("reject changes that violate the policy"),
+        "Java class that validates configuration changes.";
     "alter.log.dirs.replication.quota.window.num" Int Some("11"), AtLeast(1), ReadOnly, Accepted,
-        "Samples kept for the quota on moves between log directories.";
+        "Number of samples kept for the quota on moves between log directories.";
     "alter.log.dirs.replication.quota.window.size.seconds" Int Some("1"), AtLeast(1), ReadOnly, Accepted,
-        "Length of each of those samples, s.";
+        "Duration of one sample of the quota on moves between log directories, in seconds.";
     "authorizer.class.name" String Some(""), Any, ReadOnly, Used,
-        "Java class that decides what a principal may do.";
+        "The authorizer. Only Kafka's StandardAuthorizer is supported; empty disables authorization.";
     "auto.create.topics.enable" Boolean Some("true"), Any, ReadOnly, Used,
-        "Create a topic when a client asks for its metadata or produces to it.";
+        "Whether a topic is created when a client requests its metadata or produces to it.";
     "auto.leader.rebalance.enable" Boolean Some("true"), Any, ReadOnly, Used,
-        "Move leadership back to preferred replicas by itself.";
+        "Whether leadership moves back to the preferred replicas automatically.";
     "background.threads" Int Some("10"), AtLeast(1), ClusterWide, Accepted,
-        "Threads for background work; shards do it here.";
+        "Number of threads for background tasks. Millrace runs these tasks on its shards.";
     "broker.heartbeat.interval.ms" Int Some("2000"), Any, ReadOnly, Used,
-        "Interval of a broker's heartbeats to the controller, ms.";
+        "Interval of a broker's heartbeats to the controller, in milliseconds.";
     "broker.id" Int Some("-1"), Any, ReadOnly, Used,
-        "Older name of node.id; must agree with it.";
+        "Former name of node.id. If both are set, they must be equal.";
     "broker.rack" String None, Any, ReadOnly, Used,
-        "Rack of the broker, told to clients and used to place replicas.";
+        "Rack of the broker. It is reported to clients and used for replica placement.";
     "broker.session.timeout.ms" Int Some("9000"), Any, ReadOnly, Used,
-        "Time without heartbeats after which a broker is fenced, ms.";
-    "client.quota.callback.class" Class None, Any, ReadOnly, Promise("work out each client's quota"),
+        "Time without heartbeats after which a broker is fenced, in milliseconds.";
+    "client.quota.callback.class" Class None, Any, ReadOnly, Promise("compute each client's quota"),
         "Java class that computes client quotas.";
     "compression.gzip.level" Int Some("-1"), BetweenOr(1, 9, -1), ClusterWide, Used,
-        "gzip level for topics stored compressed, -1 for its default.";
+        "Compression level when compression.type is gzip; -1 selects the codec's default.";
     "compression.lz4.level" Int Some("9"), Between(1, 17), ClusterWide, Accepted,
-        "lz4 level for topics stored compressed.";
+        "Compression level when compression.type is lz4.";
     "compression.type" String Some("producer"), OneOf(&["uncompressed", "zstd", "lz4", "snappy", "gzip", "producer"]), ClusterWide, Used,
-        "Codec that topics are stored in; producer keeps what came.";
+        "Compression codec of stored batches. The value producer keeps the producer's codec.";
     "compression.zstd.level" Int Some("3"), Between(-131_072, 22), ClusterWide, Used,
-        "zstd level for topics stored compressed.";
+        "Compression level when compression.type is zstd.";
     "config.providers" List Some(""), Set(&[]), ClusterWide, Used,
-        "Names of what looks up `${name:path:key}` in values; read at a start.";
+        "Names of the providers that resolve `${name:path:key}` references in values. They are read at startup.";
     "connection.failed.authentication.delay.ms" Int Some("100"), AtLeast(0), ReadOnly, Used,
-        "Wait before a failed authentication closes the connection, ms.";
+        "Delay before a connection is closed after a failed authentication, in milliseconds.";
     "connections.max.idle.ms" Long Some("600000"), Any, ReadOnly, Used,
-        "Connections idle for longer are closed, ms.";
+        "Time after which an idle connection is closed, in milliseconds.";
     "connections.max.reauth.ms" Long Some("0"), Any, ReadOnly, Used,
-        "Longest life of a SASL session without authenticating again, ms; 0 is unlimited.";
+        "Maximum lifetime of a SASL session before the client must re-authenticate, in milliseconds; 0 means no limit.";
     "controlled.shutdown.enable" Boolean Some("true"), Any, ReadOnly, Used,
-        "Hand leadership over before a stop.";
+        "Whether the broker moves its partition leadership to other brokers before it shuts down.";
     "controller.listener.names" List None, SetNotEmpty(&[]), ReadOnly, Used,
-        "Listeners that belong to controllers; a node that is alone does not bind them.";
+        "Names of the controller listeners. A standalone node does not bind them.";
     "controller.performance.always.log.threshold.ms" Long Some("2000"), AtLeast(0), ReadOnly, Internal,
-        "Controller events slower than this are logged, ms.";
+        "Controller events slower than this are logged, in milliseconds.";
     "controller.performance.sample.period.ms" Long Some("60000"), AtLeast(100), ReadOnly, Internal,
-        "Period of the controller's performance log lines, ms.";
+        "Period of the controller's performance log lines, in milliseconds.";
     "controller.quorum.append.linger.ms" Int Some("25"), AtLeast(0), ReadOnly, Accepted,
-        "Time the quorum leader gathers records before a write, ms.";
+        "Time for which the quorum leader accumulates records before it writes them, in milliseconds.";
     "controller.quorum.auto.join.enable" Boolean Some("false"), Any, ReadOnly, Used,
-        "Controllers join the quorum's voters by themselves.";
+        "Whether a controller adds itself to the quorum's voters automatically.";
     "controller.quorum.bootstrap.servers" List Some(""), Any, ReadOnly, Used,
-        "Where the metadata quorum is found.";
+        "Addresses through which the metadata quorum is discovered, as host:port.";
     "controller.quorum.election.backoff.max.ms" Int Some("1000"), AtLeast(0), ReadOnly, Used,
-        "Longest wait before another election, ms.";
+        "Maximum backoff before a new election, in milliseconds.";
     "controller.quorum.election.timeout.ms" Int Some("1000"), AtLeast(0), ReadOnly, Used,
-        "Time without a leader's answer before an election, ms.";
+        "Time without a response from a leader before a new election starts, in milliseconds.";
     "controller.quorum.fetch.max.bytes" Int Some("1048576"), AtLeast(1), ReadOnly, Accepted,
-        "Most bytes of one fetch from the quorum.";
+        "Maximum size in bytes of one fetch from the quorum.";
     "controller.quorum.fetch.snapshot.max.bytes" Int Some("1048576"), AtLeast(1), ReadOnly, Accepted,
-        "Most bytes of one snapshot fetch from the quorum.";
+        "Maximum size in bytes of one snapshot fetch from the quorum.";
     "controller.quorum.fetch.timeout.ms" Int Some("2000"), AtLeast(0), ReadOnly, Used,
-        "Time without a successful fetch before a voter stands for election, ms.";
+        "Time without a successful fetch before a voter starts an election, in milliseconds.";
     "controller.quorum.request.timeout.ms" Int Some("2000"), AtLeast(0), ReadOnly, Used,
-        "Time a request to the quorum may take, ms.";
+        "Timeout of requests to the quorum, in milliseconds.";
     "controller.quorum.retry.backoff.ms" Int Some("20"), AtLeast(0), ReadOnly, Used,
-        "Wait before a request to the quorum is sent again, ms.";
+        "Backoff before a request to the quorum is retried, in milliseconds.";
     "controller.quorum.voters" List Some(""), Any, ReadOnly, Used,
         "Voters of a static quorum, as id@host:port.";
     "controller.quota.window.num" Int Some("11"), AtLeast(1), ReadOnly, Used,
-        "Samples kept for the quota on topic changes.";
+        "Number of samples kept for the controller mutation quota.";
     "controller.quota.window.size.seconds" Int Some("1"), AtLeast(1), ReadOnly, Used,
-        "Length of each of those samples, s.";
+        "Duration of one sample of the controller mutation quota, in seconds.";
     "controller.socket.timeout.ms" Int Some("30000"), Any, ReadOnly, Accepted,
-        "Time-out of connections to the controller, ms.";
+        "Timeout of connections to the controller, in milliseconds.";
     "cordoned.log.dirs" List Some(""), Set(&[]), PerBroker, Promise("keep new partitions out of these directories"),
-        "Log directories that get no new partitions.";
-    "create.topic.policy.class.name" Class None, Any, ReadOnly, Promise("refuse topics that break the policy"),
-        "Java class that may refuse new topics.";
+        "Log directories in which no new partitions are placed.";
+    "create.topic.policy.class.name" Class None, Any, ReadOnly, Promise("reject topics that violate the policy"),
+        "Java class that validates new topics.";
     "default.replication.factor" Int Some("1"), Any, ReadOnly, Used,
-        "Replicas of a topic created without saying how many.";
+        "Replication factor of a topic that is created without one.";
     "delegation.token.expiry.check.interval.ms" Long Some("3600000"), AtLeast(1), ReadOnly, Accepted,
-        "Interval of the search for expired delegation tokens, ms.";
+        "Interval of the check for expired delegation tokens, in milliseconds.";
     "delegation.token.expiry.time.ms" Long Some("86400000"), AtLeast(1), ReadOnly, Used,
-        "Life of a delegation token that is not renewed, ms.";
+        "Time after which a delegation token expires unless it is renewed, in milliseconds.";
     "delegation.token.max.lifetime.ms" Long Some("604800000"), AtLeast(1), ReadOnly, Used,
-        "Life of a delegation token in all, ms.";
+        "Maximum lifetime of a delegation token, including renewals, in milliseconds.";
     "delegation.token.secret.key" Password None, Any, ReadOnly, Used,
-        "Secret that delegation tokens are made with.";
+        "Secret key that generates and verifies delegation tokens.";
     "delete.records.purgatory.purge.interval.requests" Int Some("1"), Any, ReadOnly, Accepted,
-        "Finished delete-records waits are purged after as many requests.";
+        "Number of requests between purges of the DeleteRecords purgatory.";
     "delete.topic.enable" Boolean Some("true"), Any, ReadOnly, Used,
-        "Topics may be deleted.";
+        "Whether topics can be deleted.";
     "early.start.listeners" List None, Set(&[]), ReadOnly, Accepted,
-        "Listeners that accept before the authorizer is ready.";
+        "Listeners that accept connections before the authorizer is ready.";
     "errors.deadletterqueue.auto.create.topics.enable" Boolean Some("false"), Any, ClusterWide, Accepted,
-        "Make the topics that take what share groups give up.";
+        "Whether the dead-letter queue topics of share groups are created automatically.";
     "errors.deadletterqueue.topic.name.prefix" String Some("dlq."), Any, ClusterWide, Accepted,
-        "How the names of those topics begin.";
+        "Name prefix of dead-letter queue topics.";
     "fetch.max.bytes" Int Some("57671680"), AtLeast(1024), ReadOnly, Used,
-        "Most bytes of one fetch answer.";
+        "Maximum size of a Fetch response, in bytes.";
     "fetch.purgatory.purge.interval.requests" Int Some("1000"), Any, ReadOnly, Accepted,
-        "Finished fetch waits are purged after as many requests.";
+        "Number of requests between purges of the Fetch purgatory.";
     "follower.fetch.last.tiered.offset.enable" Boolean Some("false"), Any, ClusterWide, Accepted,
-        "Empty followers start at the end of the tiered log.";
+        "Whether an empty follower starts replicating at the last tiered offset.";
     "follower.replication.throttled.rate" Long Some("9223372036854775807"), AtLeast(0), ClusterWide, InternalUsed,
-        "Most bytes per second that throttled followers take.";
+        "Maximum rate at which throttled followers replicate, in bytes per second.";
     "group.consumer.assignment.interval.ms" Int Some("1000"), AtLeast(0), ClusterWide, Used,
-        "Least time between assignments of a consumer group, ms.";
+        "Minimum time between assignments of a consumer group, in milliseconds.";
     "group.consumer.assignor.offload.enable" Boolean Some("true"), Any, ReadOnly, Internal,
-        "Work out consumer groups' assignments in the background.";
+        "Whether consumer groups' assignments are computed in the background.";
     "group.consumer.assignors" List Some("uniform,range"), SetNotEmpty(&[]), ReadOnly, Used,
-        "Server-side assignors of consumer groups, the default first.";
+        "Server-side assignors of consumer groups. The first is the default.";
     "group.consumer.heartbeat.interval.ms" Int Some("5000"), AtLeast(1), ReadOnly, Used,
-        "Heartbeat interval told to members of consumer groups, ms.";
+        "Heartbeat interval sent to members of consumer groups, in milliseconds.";
     "group.consumer.max.assignment.interval.ms" Int Some("15000"), AtLeast(0), ReadOnly, Used,
-        "Largest assignment interval a consumer group may set, ms.";
+        "Maximum assignment interval that a consumer group may set, in milliseconds.";
     "group.consumer.max.heartbeat.interval.ms" Int Some("15000"), AtLeast(1), ReadOnly, Used,
-        "Largest heartbeat interval a consumer group may set, ms.";
+        "Maximum heartbeat interval that a consumer group may set, in milliseconds.";
     "group.consumer.max.session.timeout.ms" Int Some("60000"), AtLeast(1), ReadOnly, Used,
-        "Largest session time-out a consumer group may set, ms.";
+        "Maximum session timeout that a consumer group may set, in milliseconds.";
     "group.consumer.max.size" Int Some("2147483647"), AtLeast(1), ReadOnly, Used,
-        "Most members of a consumer group.";
+        "Maximum number of members of a consumer group.";
     "group.consumer.migration.policy" String Some("bidirectional"), OneOfAnyCase(&["DISABLED", "DOWNGRADE", "UPGRADE", "BIDIRECTIONAL"]), ReadOnly, Used,
-        "Which group protocols may turn into the other while in use.";
+        "The directions in which a running group may be converted between the classic and the consumer protocol.";
     "group.consumer.min.assignment.interval.ms" Int Some("0"), AtLeast(0), ReadOnly, Used,
-        "Smallest assignment interval a consumer group may set, ms.";
+        "Minimum assignment interval that a consumer group may set, in milliseconds.";
     "group.consumer.min.heartbeat.interval.ms" Int Some("5000"), AtLeast(1), ReadOnly, Used,
-        "Smallest heartbeat interval a consumer group may set, ms.";
+        "Minimum heartbeat interval that a consumer group may set, in milliseconds.";
     "group.consumer.min.session.timeout.ms" Int Some("45000"), AtLeast(1), ReadOnly, Used,
-        "Smallest session time-out a consumer group may set, ms.";
+        "Minimum session timeout that a consumer group may set, in milliseconds.";
     "group.consumer.regex.refresh.interval.ms" Int Some("600000"), AtLeast(10_000), ReadOnly, Internal,
-        "Interval at which subscribed patterns are matched again, ms.";
+        "Interval at which regular expression subscriptions are resolved again, in milliseconds.";
     "group.consumer.session.timeout.ms" Int Some("45000"), AtLeast(1), ReadOnly, Used,
-        "Session time-out of members of consumer groups, ms.";
+        "Session timeout of members of consumer groups, in milliseconds.";
     "group.coordinator.append.linger.ms" Int Some("-1"), AtLeast(-1), ReadOnly, Accepted,
-        "Time the coordinator gathers records before a write, ms; -1 adapts.";
+        "Time for which the group coordinator accumulates records before it writes them, in milliseconds; -1 is adaptive.";
     "group.coordinator.background.threads" Int Some("2"), AtLeast(1), ReadOnly, Accepted,
-        "Threads for the coordinator's background work.";
+        "Number of threads for the coordinator's background work.";
     "group.coordinator.cached.buffer.max.bytes" Int Some("1048588"), AtLeast(524_288), ClusterWide, Accepted,
-        "Largest write buffer the coordinator keeps.";
+        "Maximum write buffer that the coordinator keeps.";
     "group.coordinator.rebalance.protocols" List Some("classic,consumer,streams"), SetNotEmpty(&["consumer", "classic", "share", "streams"]), ReadOnly, Used,
-        "Group protocols that are served.";
+        "The rebalance protocols that are enabled.";
     "group.coordinator.threads" Int Some("4"), AtLeast(1), ReadOnly, Accepted,
-        "Threads of the coordinator; shards do it here.";
+        "Number of group coordinator threads. Millrace runs coordinators on its shards.";
     "group.initial.rebalance.delay.ms" Int Some("3000"), Any, ReadOnly, Used,
-        "Wait for more members before an empty group's first rebalance, ms.";
+        "Time for which the first rebalance of an empty group waits for more members, in milliseconds.";
     "group.max.session.timeout.ms" Int Some("1800000"), Any, ReadOnly, Used,
-        "Largest session time-out a classic member may ask for, ms.";
+        "Maximum session timeout that a classic member may request, in milliseconds.";
     "group.max.size" Int Some("2147483647"), AtLeast(1), ReadOnly, Used,
-        "Most members of a classic group.";
+        "Maximum number of members of a classic group.";
     "group.min.session.timeout.ms" Int Some("6000"), Any, ReadOnly, Used,
-        "Smallest session time-out a classic member may ask for, ms.";
+        "Minimum session timeout that a classic member may request, in milliseconds.";
     "group.share.assignment.interval.ms" Int Some("1000"), AtLeast(0), ClusterWide, Accepted,
-        "Least time between assignments of a share group, ms.";
+        "Minimum time between assignments of a share group, in milliseconds.";
     "group.share.assignor.offload.enable" Boolean Some("true"), Any, ReadOnly, Internal,
-        "Work out share groups' assignments in the background.";
+        "Whether share groups' assignments are computed in the background.";
     "group.share.assignors" List Some("simple"), SetNotEmpty(&[]), ReadOnly, Accepted,
         "Server-side assignors of share groups.";
     "group.share.delivery.count.limit" Int Some("5"), Between(2, 10), ReadOnly, Accepted,
-        "Times a record is delivered to a share group before it is given up.";
+        "Maximum number of delivery attempts for a record in a share group.";
     "group.share.dlq.manager.class.name" String Some("org.apache.kafka.server.share.dlq.DefaultShareGroupDLQManager"), Any, ReadOnly, Internal,
-        "Java class that keeps what share groups give up.";
+        "Java class that manages the dead-letter queues of share groups.";
     "group.share.heartbeat.interval.ms" Int Some("5000"), AtLeast(1), ReadOnly, Accepted,
-        "Heartbeat interval told to members of share groups, ms.";
+        "Heartbeat interval sent to members of share groups, in milliseconds.";
     "group.share.initialize.retry.interval.ms" Int Some("30000"), AtLeast(1), ReadOnly, Internal,
-        "Wait before a share group's state is initialized again, ms.";
+        "Delay before a share group's state is initialized again, in milliseconds.";
     "group.share.max.assignment.interval.ms" Int Some("15000"), AtLeast(0), ReadOnly, Accepted,
-        "Largest assignment interval a share group may set, ms.";
+        "Maximum assignment interval that a share group may set, in milliseconds.";
     "group.share.max.delivery.count.limit" Int Some("10"), Between(5, 25), ReadOnly, Accepted,
-        "Largest delivery count limit a share group may set.";
+        "Maximum delivery count limit that a share group may set.";
     "group.share.max.heartbeat.interval.ms" Int Some("15000"), AtLeast(1), ReadOnly, Accepted,
-        "Largest heartbeat interval a share group may set, ms.";
+        "Maximum heartbeat interval that a share group may set, in milliseconds.";
     "group.share.max.partition.max.record.locks" Int Some("4000"), Between(2000, 10_000), ReadOnly, Accepted,
-        "Largest limit of record locks a share group may set.";
+        "Maximum limit of record locks that a share group may set.";
     "group.share.max.record.lock.duration.ms" Int Some("60000"), Between(30_000, 3_600_000), ReadOnly, Accepted,
-        "Longest record lock a share group may set, ms.";
+        "Maximum record lock that a share group may set, in milliseconds.";
     "group.share.max.session.timeout.ms" Int Some("60000"), AtLeast(1), ReadOnly, Accepted,
-        "Largest session time-out a share group may set, ms.";
+        "Maximum session timeout that a share group may set, in milliseconds.";
     "group.share.max.share.sessions" Int Some("2000"), AtLeast(1), ReadOnly, Accepted,
-        "Most share sessions of the broker.";
+        "Maximum number of share sessions of the broker.";
     "group.share.max.size" Int Some("200"), Between(1, 1000), ReadOnly, Accepted,
-        "Most members of a share group.";
+        "Maximum number of members of a share group.";
     "group.share.min.assignment.interval.ms" Int Some("0"), AtLeast(0), ReadOnly, Accepted,
-        "Smallest assignment interval a share group may set, ms.";
+        "Minimum assignment interval that a share group may set, in milliseconds.";
     "group.share.min.delivery.count.limit" Int Some("2"), Between(2, 5), ReadOnly, Accepted,
-        "Smallest delivery count limit a share group may set.";
+        "Minimum delivery count limit that a share group may set.";
     "group.share.min.heartbeat.interval.ms" Int Some("5000"), AtLeast(1), ReadOnly, Accepted,
-        "Smallest heartbeat interval a share group may set, ms.";
+        "Minimum heartbeat interval that a share group may set, in milliseconds.";
     "group.share.min.partition.max.record.locks" Int Some("100"), Between(100, 2000), ReadOnly, Accepted,
-        "Smallest limit of record locks a share group may set.";
+        "Minimum limit of record locks that a share group may set.";
     "group.share.min.record.lock.duration.ms" Int Some("15000"), Between(1000, 30_000), ReadOnly, Accepted,
-        "Shortest record lock a share group may set, ms.";
+        "Minimum record lock that a share group may set, in milliseconds.";
     "group.share.min.session.timeout.ms" Int Some("45000"), AtLeast(1), ReadOnly, Accepted,
-        "Smallest session time-out a share group may set, ms.";
+        "Minimum session timeout that a share group may set, in milliseconds.";
     "group.share.partition.max.record.locks" Int Some("2000"), Between(100, 10_000), ReadOnly, Accepted,
-        "Most records of a partition that a share group holds locked.";
+        "Maximum number of records of a partition that a share group holds locked.";
     "group.share.persister.class.name" String Some("org.apache.kafka.server.share.persister.DefaultStatePersister"), Any, ReadOnly, Internal,
         "Java class that stores share groups' state.";
     "group.share.record.lock.duration.ms" Int Some("30000"), Between(1000, 3_600_000), ReadOnly, Accepted,
-        "Time a share group's member holds a record, ms.";
+        "Duration of a record's acquisition lock in a share group, in milliseconds.";
     "group.share.session.timeout.ms" Int Some("45000"), AtLeast(1), ReadOnly, Accepted,
-        "Session time-out of members of share groups, ms.";
+        "Session timeout of members of share groups, in milliseconds.";
     "group.streams.acceptable.recovery.lag" Long Some("10000"), AtLeast(0), ReadOnly, Internal,
-        "Records that a task may lag and count as caught up.";
+        "Maximum lag at which a task counts as caught up, in records.";
     "group.streams.assignment.interval.ms" Int Some("1000"), AtLeast(0), ClusterWide, Accepted,
-        "Least time between assignments of a streams group, ms.";
+        "Minimum time between assignments of a streams group, in milliseconds.";
     "group.streams.assignor.offload.enable" Boolean Some("true"), Any, ReadOnly, Internal,
-        "Work out streams groups' assignments in the background.";
+        "Whether streams groups' assignments are computed in the background.";
     "group.streams.assignors" List Some("sticky"), SetNotEmpty(&[]), ReadOnly, Accepted,
         "Server-side assignors of streams groups.";
     "group.streams.heartbeat.interval.ms" Int Some("5000"), AtLeast(1), ReadOnly, Accepted,
-        "Heartbeat interval told to members of streams groups, ms.";
+        "Heartbeat interval sent to members of streams groups, in milliseconds.";
     "group.streams.initial.rebalance.delay.ms" Int Some("3000"), AtLeast(0), ReadOnly, Accepted,
-        "Wait for more members before a streams group's first assignment, ms.";
+        "Time for which the first assignment of a streams group waits for more members, in milliseconds.";
     "group.streams.max.assignment.interval.ms" Int Some("15000"), AtLeast(0), ReadOnly, Accepted,
-        "Largest assignment interval a streams group may set, ms.";
+        "Maximum assignment interval that a streams group may set, in milliseconds.";
     "group.streams.max.heartbeat.interval.ms" Int Some("15000"), AtLeast(1), ReadOnly, Accepted,
-        "Largest heartbeat interval a streams group may set, ms.";
+        "Maximum heartbeat interval that a streams group may set, in milliseconds.";
     "group.streams.max.session.timeout.ms" Int Some("60000"), AtLeast(1), ReadOnly, Accepted,
-        "Largest session time-out a streams group may set, ms.";
+        "Maximum session timeout that a streams group may set, in milliseconds.";
     "group.streams.max.size" Int Some("2147483647"), AtLeast(1), ReadOnly, Accepted,
-        "Most members of a streams group.";
+        "Maximum number of members of a streams group.";
     "group.streams.max.standby.replicas" Int Some("2"), AtLeast(0), ReadOnly, Accepted,
-        "Most standby replicas a streams group may set.";
+        "Maximum number of standby replicas that a streams group may set.";
     "group.streams.max.warmup.replicas" Int Some("20"), AtLeast(0), ReadOnly, Internal,
-        "Most warm-up replicas a streams group may set.";
+        "Maximum number of warm-up replicas that a streams group may set.";
     "group.streams.min.assignment.interval.ms" Int Some("0"), AtLeast(0), ReadOnly, Accepted,
-        "Smallest assignment interval a streams group may set, ms.";
+        "Minimum assignment interval that a streams group may set, in milliseconds.";
     "group.streams.min.heartbeat.interval.ms" Int Some("5000"), AtLeast(1), ReadOnly, Accepted,
-        "Smallest heartbeat interval a streams group may set, ms.";
+        "Minimum heartbeat interval that a streams group may set, in milliseconds.";
     "group.streams.min.session.timeout.ms" Int Some("45000"), AtLeast(1), ReadOnly, Accepted,
-        "Smallest session time-out a streams group may set, ms.";
+        "Minimum session timeout that a streams group may set, in milliseconds.";
     "group.streams.min.task.offset.interval.ms" Int Some("15000"), AtLeast(1), ReadOnly, Internal,
-        "Smallest interval of task offsets a streams group may set, ms.";
+        "Minimum interval of task offsets that a streams group may set, in milliseconds.";
     "group.streams.num.standby.replicas" Int Some("0"), AtLeast(0), ReadOnly, Accepted,
-        "Standby replicas of each task of a streams group.";
+        "Number of standby replicas of each task of a streams group.";
     "group.streams.num.warmup.replicas" Int Some("2"), AtLeast(0), ReadOnly, Internal,
-        "Warm-up replicas of a streams group.";
+        "Number of warm-up replicas of a streams group.";
     "group.streams.rack.aware.assignment.tags" List Some(""), Set(&[]), ReadOnly, Accepted,
         "Client tags by which standby replicas are spread.";
     "group.streams.session.timeout.ms" Int Some("45000"), AtLeast(1), ReadOnly, Accepted,
-        "Session time-out of members of streams groups, ms.";
+        "Session timeout of members of streams groups, in milliseconds.";
     "group.streams.task.offset.interval.ms" Int Some("60000"), AtLeast(1), ReadOnly, Internal,
-        "Interval at which members of streams groups tell their offsets, ms.";
-    "group.streams.topology.description.plugin.class" Class None, Any, ReadOnly, Promise("keep what streams groups say of their topologies"),
-        "Java class that keeps descriptions of topologies.";
+        "Interval at which members of streams groups report their offsets, in milliseconds.";
+    "group.streams.topology.description.plugin.class" Class None, Any, ReadOnly, Promise("store the topology descriptions of streams groups"),
+        "Java class that stores descriptions of topologies.";
     "initial.broker.registration.timeout.ms" Int Some("60000"), Any, ReadOnly, Accepted,
-        "Time a starting broker has to register, ms.";
+        "Timeout for a broker's registration at startup, in milliseconds.";
     "inter.broker.listener.name" String None, Any, ReadOnly, Used,
-        "Listener that brokers use among themselves.";
+        "Name of the listener for traffic between brokers.";
     "internal.metadata.delete.delay.millis" Long Some("60000"), Any, ReadOnly, Internal,
-        "Delay before old metadata segments are deleted, ms.";
+        "Delay before old metadata segments are deleted, in milliseconds.";
     "internal.metadata.log.segment.bytes" Int None, Any, ReadOnly, Internal,
         "Metadata segment size for tests.";
     "internal.metadata.max.batch.size.in.bytes" Int Some("8388608"), Any, ReadOnly, Internal,
-        "Largest batch of the metadata log, bytes.";
+        "Maximum size of a batch in the metadata log, in bytes.";
     "kafka.metrics.polling.interval.secs" Int Some("10"), AtLeast(1), ReadOnly, Accepted,
-        "Polling interval of metrics reporters, s.";
+        "Polling interval of metrics reporters, in seconds.";
     "kafka.metrics.reporters" List Some(""), Set(&[]), ReadOnly, Accepted,
         "Java classes that report metrics.";
     "leader.imbalance.check.interval.seconds" Long Some("300"), AtLeast(1), ReadOnly, Used,
-        "Interval of the check for leaders off their preferred replicas, s.";
+        "Interval of the check for partitions that are not led by their preferred replica, in seconds.";
     "leader.replication.throttled.rate" Long Some("9223372036854775807"), AtLeast(0), ClusterWide, InternalUsed,
-        "Most bytes per second that leaders send to throttled followers.";
+        "Maximum rate at which leaders send to throttled followers, in bytes per second.";
     "listener.security.protocol.map" String Some("SASL_SSL:SASL_SSL,PLAINTEXT:PLAINTEXT,SSL:SSL,SASL_PLAINTEXT:SASL_PLAINTEXT"), Any, PerBroker, Used,
         "Security protocol of each listener name.";
     "listeners" List Some("PLAINTEXT://:9092"), SetNotEmpty(&[]), PerBroker, Used,
         "Addresses to listen on, as NAME://host:port.";
     "log.cleaner.backoff.ms" Long Some("15000"), AtLeast(0), ClusterWide, Used,
-        "Wait when there is nothing to compact, ms.";
+        "Time for which the log cleaner sleeps when there is nothing to compact, in milliseconds.";
     "log.cleaner.dedupe.buffer.size" Long Some("134217728"), Any, ClusterWide, Used,
-        "Memory for compaction's key maps, bytes, all threads together.";
+        "Total memory for the log cleaner's key maps, in bytes.";
     "log.cleaner.delete.retention.ms" Long Some("86400000"), AtLeast(0), ClusterWide, Used,
-        "Time that tombstones stay in a compacted log, ms.";
+        "Time for which tombstones are retained in a compacted log, in milliseconds.";
     "log.cleaner.enable" Boolean Some("true"), Any, ReadOnly, Used,
-        "Compact logs.";
+        "Whether log compaction is enabled.";
     "log.cleaner.io.buffer.load.factor" Double Some("0.9"), Any, ClusterWide, Used,
-        "Fill of the compaction's key map at most.";
+        "Maximum load factor of the log cleaner's key map.";
     "log.cleaner.io.buffer.size" Int Some("524288"), AtLeast(0), ClusterWide, Used,
-        "Memory for the compaction's reads and writes, bytes.";
+        "Memory for the log cleaner's I/O buffers, in bytes.";
     "log.cleaner.io.max.bytes.per.second" Double Some("1.7976931348623157E308"), Any, ClusterWide, Used,
-        "Most bytes that compaction reads and writes per second.";
+        "Maximum rate of the log cleaner's reads and writes together, in bytes per second.";
     "log.cleaner.max.compaction.lag.ms" Long Some("9223372036854775807"), AtLeast(1), ClusterWide, Used,
-        "Longest time that a record stays uncompacted, ms.";
+        "Maximum time that a record stays uncompacted, in milliseconds.";
     "log.cleaner.min.cleanable.ratio" Double Some("0.5"), Fraction(0.0, 1.0), ClusterWide, Used,
-        "Share of a log that must be uncompacted before it is compacted.";
+        "Minimum fraction of a log that must be uncompacted before the log is compacted.";
     "log.cleaner.min.compaction.lag.ms" Long Some("0"), AtLeast(0), ClusterWide, Used,
-        "Shortest time that a record stays uncompacted, ms.";
+        "Minimum time that a record stays uncompacted, in milliseconds.";
     "log.cleaner.threads" Int Some("1"), AtLeast(0), ClusterWide, Used,
-        "0 turns compaction off; else each shard compacts one log at a time, and one thread computes.";
+        "0 disables compaction. With any other value, each shard compacts one log at a time and one background thread does the computation.";
     "log.cleanup.policy" List Some("delete"), Set(&["compact", "delete"]), ClusterWide, Used,
-        "What happens to old data: delete, compact, both, or nothing if empty.";
+        "Cleanup policy for old data: delete, compact or both. An empty list keeps all data.";
     "log.dir" List Some("/tmp/kafka-logs"), SetNotEmpty(&[]), ReadOnly, Used,
-        "Data directories when log.dirs is not set.";
+        "Log directories that are used if log.dirs is not set.";
     "log.dir.failure.timeout.ms" Long Some("30000"), AtLeast(1), ReadOnly, Accepted,
-        "Time to tell the controller of a failed directory before stopping, ms.";
+        "Time within which a failed log directory must be reported to the controller before the broker shuts down, in milliseconds.";
     "log.dirs" List None, SetNotEmpty(&[]), ReadOnly, Used,
-        "Data directories, between commas.";
+        "Comma-separated list of the directories that hold partition data.";
     "log.flush.interval.messages" Long Some("9223372036854775807"), AtLeast(1), ClusterWide, Used,
-        "Messages of a partition after which it is synced.";
+        "Number of records after which a partition is flushed to disk (fsync).";
     "log.flush.interval.ms" Long None, Any, ClusterWide, Used,
-        "Time after which a partition's data is synced, ms.";
+        "Time after which a partition is flushed to disk (fsync), in milliseconds.";
     "log.flush.offset.checkpoint.interval.ms" Int Some("60000"), AtLeast(0), ReadOnly, Used,
-        "Interval of the recovery point checkpoint, ms.";
+        "Interval between writes of the recovery point checkpoint, in milliseconds.";
     "log.flush.scheduler.interval.ms" Long Some("9223372036854775807"), Any, ReadOnly, Used,
-        "Interval of the check whether a log is due to be synced, ms.";
+        "Flush interval that applies if log.flush.interval.ms is not set, in milliseconds.";
     "log.flush.start.offset.checkpoint.interval.ms" Int Some("60000"), AtLeast(0), ReadOnly, Used,
-        "Interval of the log start offset checkpoint, ms.";
+        "Interval between writes of the log start offset checkpoint, in milliseconds.";
     "log.index.interval.bytes" Int Some("4096"), AtLeast(0), ClusterWide, Used,
-        "Bytes of log between two entries of its offset index.";
+        "Number of log bytes between two entries of the offset index.";
     "log.index.size.max.bytes" Int Some("10485760"), AtLeast(4), ClusterWide, Used,
-        "Largest offset or time index of a segment, bytes.";
+        "Maximum size of a segment's offset index or time index, in bytes.";
     "log.initial.task.delay.ms" Long Some("30000"), AtLeast(0), ReadOnly, InternalUsed,
-        "Wait before the first retention and checkpoint work, ms.";
+        "Delay before the first retention and checkpoint work, in milliseconds.";
     "log.local.retention.bytes" Long Some("-2"), AtLeast(-2), ClusterWide, Accepted,
-        "Bytes a tiered partition keeps locally; -2 as retention.";
+        "Size that a tiered partition retains locally, in bytes; -2 uses the total retention size.";
     "log.local.retention.ms" Long Some("-2"), AtLeast(-2), ClusterWide, Accepted,
-        "Time a tiered partition keeps data locally, ms; -2 as retention.";
+        "Time for which a tiered partition retains data locally, in milliseconds; -2 uses the total retention time.";
     "log.message.timestamp.after.max.ms" Long Some("3600000"), AtLeast(0), ClusterWide, Used,
-        "Most a record's time may lie ahead of the broker's, ms.";
+        "Maximum time by which a record's timestamp may be later than the broker's clock, in milliseconds.";
     "log.message.timestamp.before.max.ms" Long Some("9223372036854775807"), AtLeast(0), ClusterWide, Used,
-        "Most a record's time may lie behind the broker's, ms.";
+        "Maximum time by which a record's timestamp may be earlier than the broker's clock, in milliseconds.";
     "log.message.timestamp.type" String Some("CreateTime"), OneOf(&["CreateTime", "LogAppendTime"]), ClusterWide, Used,
-        "Whose time records carry: the producer's or the broker's.";
+        "Whether records carry the producer's timestamp (CreateTime) or the broker's (LogAppendTime).";
     "log.preallocate" Boolean Some("false"), Any, ClusterWide, Accepted,
-        "Allocate a segment's file in full when it is made; blocks are always reserved ahead.";
+        "Whether a new segment file is preallocated in full. Millrace always reserves blocks ahead of its writes.";
     "log.remote.copy.lag.bytes" Long Some("-1"), AtLeast(-1), ClusterWide, Accepted,
-        "Bytes that a tiered partition holds back from being copied.";
+        "Amount of recent data that is not yet copied to tiered storage, in bytes.";
     "log.remote.copy.lag.ms" Long Some("0"), AtLeast(-1), ClusterWide, Accepted,
-        "Time that a tiered partition holds data back from being copied, ms.";
+        "Delay before data is copied to tiered storage, in milliseconds.";
     "log.retention.bytes" Long Some("-1"), Any, ClusterWide, Used,
-        "Bytes a partition keeps; -1 is unlimited.";
+        "Size of a partition above which its oldest segments are deleted, in bytes; -1 means no limit.";
     "log.retention.check.interval.ms" Long Some("300000"), AtLeast(1), ReadOnly, Used,
-        "Interval of the search for data to delete, ms.";
+        "Interval of the check for segments that retention deletes, in milliseconds.";
     "log.retention.hours" Int Some("168"), Any, ReadOnly, Used,
-        "Hours a partition keeps data, if neither minutes nor ms is set.";
+        "Retention time in hours. It applies if neither log.retention.minutes nor log.retention.ms is set.";
     "log.retention.minutes" Int None, Any, ReadOnly, Used,
-        "Minutes a partition keeps data, if ms is not set.";
+        "Retention time in minutes. It applies if log.retention.ms is not set.";
     "log.retention.ms" Long None, Any, ClusterWide, Used,
-        "Time a partition keeps data, ms; -1 is unlimited.";
+        "Time for which a partition retains data, in milliseconds; -1 means no limit.";
     "log.roll.hours" Int Some("168"), AtLeast(1), ReadOnly, Used,
-        "Hours after which a segment is closed, if ms is not set.";
+        "Time after which a new segment is rolled, in hours. It applies if log.roll.ms is not set.";
     "log.roll.jitter.hours" Int Some("0"), AtLeast(0), ReadOnly, Used,
-        "Most hours taken off that time at random, if ms is not set.";
+        "Maximum random jitter that is subtracted from the roll time, in hours. It applies if log.roll.jitter.ms is not set.";
     "log.roll.jitter.ms" Long None, Any, ClusterWide, Used,
-        "Most time taken off a segment's life at random, ms.";
+        "Maximum random jitter that is subtracted from the roll time of a segment, in milliseconds.";
     "log.roll.ms" Long None, Any, ClusterWide, Used,
-        "Time after which a segment is closed, ms.";
+        "Time after which a new segment is rolled, in milliseconds.";
     "log.segment.bytes" Int Some("1073741824"), AtLeast(1_048_576), ClusterWide, Used,
-        "Bytes after which a segment is closed.";
+        "Size at which a new segment is rolled, in bytes.";
     "log.segment.delete.delay.ms" Long Some("60000"), AtLeast(0), ClusterWide, Used,
-        "Wait between taking a segment out and deleting its files, ms.";
+        "Delay between removing a segment from the log and deleting its files, in milliseconds.";
     "max.connection.creation.rate" Int Some("2147483647"), AtLeast(1), ClusterWide, Used,
-        "Most new connections per second.";
+        "Maximum number of new connections per second.";
     "max.connections" Int Some("2147483647"), AtLeast(1), ClusterWide, Used,
-        "Most connections of the broker.";
+        "Maximum number of connections of the broker.";
     "max.connections.per.ip" Int Some("2147483647"), AtLeast(0), ClusterWide, Used,
-        "Most connections of one address.";
+        "Maximum number of connections from one IP address.";
     "max.connections.per.ip.overrides" String Some(""), Any, ClusterWide, Used,
-        "Limits for single addresses or hosts, as host:count.";
+        "Connection limits for individual IP addresses or hosts, as host:count.";
     "max.decompressed.message.bytes" Int Some("2147483639"), Between(1, 2_147_483_639), ClusterWide, Used,
-        "Largest record of a compressed batch that is accepted, bytes.";
+        "Maximum decompressed size of a record in a compressed batch, in bytes.";
     "max.incremental.fetch.session.cache.slots" Int Some("1000"), AtLeast(0), ReadOnly, Used,
-        "Most fetch sessions.";
+        "Maximum number of fetch sessions.";
     "max.request.partition.size.limit" Int Some("2000"), AtLeast(1), ReadOnly, Used,
-        "Most partitions of one DescribeTopicPartitions answer.";
+        "Maximum number of partitions in one DescribeTopicPartitions response.";
     "message.max.bytes" Int Some("1048588"), AtLeast(0), ClusterWide, Used,
-        "Largest batch that is accepted, bytes.";
+        "Maximum size of a record batch, in bytes.";
     "metadata.log.dir" String None, Any, ReadOnly, Used,
-        "Directory of the metadata log; the first data directory if not set.";
+        "Directory of the metadata log. If not set, the first log directory is used.";
     "metadata.log.max.record.bytes.between.snapshots" Long Some("20971520"), AtLeast(1), ReadOnly, Used,
-        "Bytes of metadata records after which a snapshot is taken.";
+        "Number of bytes of metadata records after which a snapshot is taken.";
     "metadata.log.max.snapshot.interval.ms" Long Some("3600000"), AtLeast(0), ReadOnly, Accepted,
-        "Time after which a snapshot of changed metadata is taken, ms.";
+        "Time after which a snapshot of changed metadata is taken, in milliseconds.";
     "metadata.log.segment.bytes" Int Some("1073741824"), AtLeast(8_388_608), ReadOnly, Accepted,
-        "Bytes after which a metadata segment is closed.";
+        "Size at which a new metadata segment is rolled, in bytes.";
     "metadata.log.segment.ms" Long Some("604800000"), Any, ReadOnly, Accepted,
-        "Time after which a metadata segment is closed, ms.";
+        "Time after which a new metadata segment is rolled, in milliseconds.";
     "metadata.max.idle.interval.ms" Int Some("500"), AtLeast(0), ReadOnly, Accepted,
-        "Interval of no-op records in an idle metadata log, ms.";
+        "Interval of no-op records in an idle metadata log, in milliseconds.";
     "metadata.max.retention.bytes" Long Some("104857600"), Any, ReadOnly, Accepted,
-        "Bytes of metadata log and snapshots that are kept.";
+        "Maximum total size of the metadata log and its snapshots, in bytes.";
     "metadata.max.retention.ms" Long Some("604800000"), Any, ReadOnly, Accepted,
-        "Time that metadata log and snapshots are kept, ms.";
+        "Time for which the metadata log and its snapshots are retained, in milliseconds.";
     "metric.reporters" List Some("org.apache.kafka.common.metrics.JmxReporter"), Set(&[]), ClusterWide, Accepted,
         "Java classes that report metrics.";
     "metrics.num.samples" Int Some("2"), AtLeast(1), ReadOnly, Accepted,
-        "Samples kept for a metric.";
+        "Number of samples kept for a metric.";
     "metrics.recording.level" String Some("INFO"), Any, ReadOnly, Accepted,
         "Level of detail of metrics.";
     "metrics.sample.window.ms" Long Some("30000"), AtLeast(1), ReadOnly, Accepted,
-        "Length of a metric's sample, ms.";
+        "Duration of a metric's sample, in milliseconds.";
     "millrace.admin.listener" String Some("127.0.0.1:9095"), Any, ReadOnly, Used,
-        "Address of metrics and health, as host:port; empty switches it off.";
+        "Address of the admin port (metrics, health checks and the admin page), as host:port. An empty value disables the port.";
     "millrace.admin.password" Password None, Any, ReadOnly, Used,
-        "What the admin port asks for, by HTTP Basic with any user or as a bearer token, for all but its health checks.";
+        "Password of the admin port, sent by HTTP Basic authentication with any user name or as a bearer token. Health checks do not need it.";
     "millrace.broker.reconnect.grace.ms" Int Some("500"), AtLeast(0), ReadOnly, Used,
-        "How long the controller waits for a broker whose connection closed before it fences the broker, ms; broker.session.timeout.ms is the upper bound.";
+        "How long the controller waits for a broker whose connection closed before it fences the broker, in milliseconds; broker.session.timeout.ms is the upper bound.";
     "millrace.discovery.ms" Int Some("250"), AtLeast(0), ReadOnly, Used,
-        "How long a node with an empty disk and without --join listens for a cluster that knows its address before it creates a new one, ms; 0 disables the check.";
+        "How long a node with an empty disk and without --join listens for a cluster that knows its address before it creates a new one, in milliseconds; 0 disables the check.";
     "millrace.drained.nodes" List Some(""), Any, ClusterWide, Used,
         "Ids of the brokers that get no replicas of internal topics automatically; millrace cluster drain, balance and leave maintain the list.";
     "millrace.durability" String Some("page-cache"), OneOf(&["page-cache", "group-commit", "every-batch"]), ClusterWide, Used,
-        "What an acknowledgement stands on: page cache, a shared sync, a sync for each batch.";
+        "What must happen before a write is acknowledged: page-cache writes to the page cache, group-commit waits for a shared fsync, and every-batch waits for one fsync per batch.";
     "millrace.group.metrics.interval.ms" Int Some("5000"), AtLeast(100), ClusterWide, Used,
-        "How often consumer lag is worked out for /metrics, ms.";
+        "Interval at which consumer lag is computed for /metrics, in milliseconds.";
     "millrace.group.metrics.max" Int Some("10000"), AtLeast(0), ClusterWide, Used,
-        "Most groups and partitions of groups in /metrics, divided among the shards; 0 turns consumer lag there off.";
+        "Maximum number of groups and group partitions in /metrics, divided among the shards. 0 disables the consumer lag metrics.";
     "millrace.io.appends" String Some("auto"), OneOf(&["auto", "call", "ring"]), ReadOnly, Used,
-        "Who writes to logs: the shard by plain calls, or the ring (with epoll, a helper thread); auto goes by what was measured.";
+        "How logs are written: call uses direct system calls on the shard, ring uses io_uring (with epoll, a helper thread), and auto chooses by measurement.";
     "millrace.io.backend" String Some("auto"), OneOf(&["auto", "uring", "epoll"]), ReadOnly, Used,
-        "How the kernel is asked for input and output; auto takes the best that works.";
+        "The I/O backend. auto uses io_uring if it is available, and epoll otherwise.";
     "millrace.io.batch.wait.us" Int Some("0"), Between(0, 10_000), ReadOnly, Used,
-        "With io_uring: how long a busy shard waits for more to do in one turn, microseconds; it saves CPU time and adds latency.";
+        "Time for which a busy shard waits for more io_uring completions in one event loop iteration, in microseconds. Waiting saves CPU time and adds latency.";
     "millrace.io.buffer.bytes" Int Some("65536"), Between(4096, 1_048_576), ReadOnly, Used,
-        "Size of each of a shard's 256 receive buffers: the most that a connection's small requests are read at once.";
+        "Size of each of a shard's 256 receive buffers, in bytes. It limits how much one read of a connection's small requests returns.";
     "millrace.join" List Some(""), Any, ReadOnly, Used,
         "Nodes of the cluster to join, as host:port. If every node has the same list of all nodes, they create the cluster at their first start.";
+    "millrace.logging.format" String Some("text"), OneOf(&["text", "json"]), ReadOnly, Used,
+        "Format of the lines on standard error: text, or one JSON object per line.";
+    "millrace.logging.level" String Some("info"), Any, ReadOnly, Used,
+        "Log levels in RUST_LOG syntax, such as warn,millrace.quorum=debug. If this is not set, RUST_LOG is used. The BROKER_LOGGER resource changes levels at run time.";
+    "millrace.logging.repeats.max" Int Some("20"), AtLeast(0), ReadOnly, Used,
+        "Maximum number of log lines with the same message in 10 seconds. Further ones are counted in one summary line. 0 disables the limit.";
     "millrace.node.principals" String Some(""), Any, ReadOnly, Used,
-        "Principals of other nodes that authenticate with another identity than this node, as User:NAME between semicolons.";
+        "Principals of other nodes whose identity differs from this node's, as User:NAME, separated by semicolons.";
     "millrace.producer.ids.max" Int Some("1000000"), Between(1, 4_000_000), ClusterWide, Used,
-        "Most producer ids that one partition tracks, about 400 bytes each; at the limit new producers are refused until others expire.";
+        "Maximum number of producer IDs that one partition tracks; each takes about 400 bytes. At the limit, new producers are rejected until others expire.";
     "millrace.scrub.bytes.per.second" Long Some("8388608"), AtLeast(0), ClusterWide, Used,
-        "Most bytes per second that the background scrub reads to verify sealed segments; 0 turns the scrub and its repairs off.";
+        "Maximum rate at which the background scrub reads sealed segments to verify them, in bytes per second. 0 disables the scrub and its repairs.";
     "millrace.scrub.interval.ms" Long Some("604800000"), AtLeast(100), ClusterWide, Used,
-        "Shortest time between the starts of two scrub passes, ms; the first pass starts within a minute of the broker's start.";
+        "Minimum time between the starts of two scrub passes, in milliseconds; the first pass starts within a minute of the broker's start.";
     "millrace.shard.listeners" String Some(""), Any, ReadOnly, Used,
-        "Addresses of the first shard, as NAME://host:port; each next shard has the next port, and is told to clients as a broker.";
+        "Addresses of the first shard, as NAME://host:port. Each further shard uses the next port, and every shard is advertised to clients as a broker.";
     "millrace.shards" Int Some("0"), Between(0, 1024), ReadOnly, Used,
-        "Shards, one thread each; 0 is one for each CPU that the process may use but one.";
+        "Number of shards, each with one thread. 0 means one less than the number of CPUs that the process may use, and at least one.";
     "millrace.small.request.max.bytes" Int Some("4194304"), AtLeast(65536), ReadOnly, Used,
-        "Largest request other than Produce, bytes; a larger one ends its connection.";
+        "Maximum size of a request other than Produce, in bytes. A larger request closes its connection.";
     "millrace.tls.kernel" Boolean Some("true"), Any, ReadOnly, Used,
-        "Whether a kernel that has TLS encrypts large fetches, so that they leave by sendfile.";
+        "Whether large fetches use kernel TLS where it is available, so that they can be sent with sendfile.";
     "millrace.validation" String Some("full"), OneOf(&["header", "full"]), ClusterWide, Used,
         "What is validated before a batch is stored: full parses every record, as Kafka does; header checks only the header and the checksum, and stores records that consumers cannot parse.";
     "millrace.wal.bytes" Int Some("536870912"), Between(0, 1_073_741_824), ReadOnly, Used,
-        "The largest write-ahead log of a shard in a log dir with group-commit topics: it has 512 KiB for each of their partitions, and 64 MiB at least. With 0 each log is synced by itself.";
+        "Maximum size of the write-ahead log that a shard keeps in each log directory with group-commit topics, in bytes. The log has 512 KiB for each of their partitions, and at least 64 MiB. With 0, each partition is fsynced separately.";
     "min.insync.replicas" Int Some("1"), AtLeast(1), ClusterWide, Used,
-        "In-sync replicas that a write with acks=all needs.";
+        "Minimum number of in-sync replicas that a write with acks=all requires.";
     "node.id" Int Some("1"), AtLeast(0), ReadOnly, Used,
-        "Id of this node, 0 or more.";
+        "ID of this node.";
     "num.io.threads" Int Some("8"), AtLeast(1), ClusterWide, Accepted,
-        "Request threads; shards do it here.";
+        "Number of request handler threads. Millrace handles requests on its shards.";
     "num.network.threads" Int Some("3"), AtLeast(1), ClusterWide, Accepted,
-        "Network threads; shards do it here.";
+        "Number of network threads. Millrace does network I/O on its shards.";
     "num.partitions" Int Some("1"), AtLeast(1), ReadOnly, Used,
-        "Partitions of a topic created without saying how many.";
+        "Number of partitions of a topic that is created without a partition count.";
     "num.recovery.threads.per.data.dir" Int Some("2"), AtLeast(1), ClusterWide, Accepted,
-        "Recovery threads per directory; shards do it here.";
+        "Number of recovery threads per log directory. Millrace recovers logs on its shards.";
     "num.replica.alter.log.dirs.threads" Int None, Any, ReadOnly, Accepted,
-        "Threads that move replicas between directories.";
+        "Number of threads that move replicas between directories.";
     "num.replica.fetchers" Int Some("1"), AtLeast(1), ClusterWide, Accepted,
-        "Fetcher threads per source broker.";
+        "Number of fetcher threads per source broker.";
     "offset.metadata.max.bytes" Int Some("4096"), Any, ReadOnly, Used,
-        "Most bytes of metadata with a committed offset.";
+        "Maximum size of the metadata of a committed offset, in bytes.";
     "offsets.commit.timeout.ms" Int Some("5000"), AtLeast(1), ReadOnly, Accepted,
-        "Time that an offset commit may take, ms.";
+        "Timeout of an offset commit, in milliseconds.";
     "offsets.load.buffer.size" Int Some("5242880"), AtLeast(1), ReadOnly, Accepted,
-        "Bytes read at a time when offsets are loaded.";
+        "Number of bytes read at a time when offsets are loaded.";
     "offsets.retention.check.interval.ms" Long Some("600000"), AtLeast(1), ReadOnly, Used,
-        "Interval of the search for expired offsets, ms.";
+        "Interval of the check for expired offsets, in milliseconds.";
     "offsets.retention.minutes" Int Some("10080"), AtLeast(1), ReadOnly, Used,
-        "Time that offsets of an empty group are kept, minutes.";
+        "Time for which the offsets of an empty group are retained, in minutes.";
     "offsets.topic.compression.codec" Int Some("0"), Any, ReadOnly, Accepted,
-        "Codec of the offsets topic, by number.";
+        "Compression codec of the offsets topic, by number.";
     "offsets.topic.num.partitions" Int Some("50"), AtLeast(1), ReadOnly, Used,
-        "Partitions of the offsets topic.";
+        "Number of partitions of the offsets topic.";
     "offsets.topic.replication.factor" Short Some("3"), AtLeast(1), ReadOnly, Used,
-        "Replicas of the offsets topic, as far as there are brokers.";
+        "Replication factor of the offsets topic, limited to the number of brokers.";
     "offsets.topic.segment.bytes" Int Some("104857600"), AtLeast(1), ReadOnly, Used,
-        "Segment size of the offsets topic, bytes.";
-    "principal.builder.class" Class Some("org.apache.kafka.common.security.authenticator.DefaultKafkaPrincipalBuilder"), Any, PerBroker, Promise("say by rules of its own who a client is"),
-        "Java class that makes a connection's principal.";
+        "Segment size of the offsets topic, in bytes.";
+    "principal.builder.class" Class Some("org.apache.kafka.common.security.authenticator.DefaultKafkaPrincipalBuilder"), Any, PerBroker, Promise("derive principals by custom rules"),
+        "Java class that builds the principal of a connection.";
     "process.roles" List Some("broker,controller"), SetNotEmpty(&["broker", "controller"]), ReadOnly, Used,
         "Roles of this node: broker, controller, or both.";
     "producer.id.expiration.check.interval.ms" Int Some("600000"), AtLeast(1), ReadOnly, InternalUsed,
-        "Interval of the search for expired producers, ms.";
+        "Interval of the check for expired producers, in milliseconds.";
     "producer.id.expiration.ms" Int Some("86400000"), AtLeast(1), ClusterWide, Used,
-        "Time after which an idle producer's state is forgotten, ms.";
+        "Time after which the state of an idle producer expires, in milliseconds.";
     "producer.purgatory.purge.interval.requests" Int Some("1000"), Any, ReadOnly, Accepted,
-        "Finished produce waits are purged after as many requests.";
+        "Number of requests between purges of the Produce purgatory.";
     "queued.max.request.bytes" Long Some("-1"), Any, ReadOnly, Used,
-        "Bytes of requests held at once; -1 is the broker's choice.";
+        "Maximum total size of the requests held in memory, in bytes; -1 selects 512 MiB.";
     "queued.max.requests" Int Some("500"), AtLeast(1), ReadOnly, Accepted,
-        "Requests queued between threads; nothing is queued so here.";
+        "Maximum number of requests queued between threads. Millrace has no such queue.";
     "quota.window.num" Int Some("11"), AtLeast(1), ReadOnly, Used,
-        "Samples kept for client quotas.";
+        "Number of samples kept for client quotas.";
     "quota.window.size.seconds" Int Some("1"), AtLeast(1), ReadOnly, Used,
-        "Length of each of those samples, s.";
+        "Duration of one sample of client quotas, in seconds.";
     "remote.fetch.max.wait.ms" Int Some("500"), AtLeast(1), ClusterWide, Accepted,
-        "Longest wait for a read from tiered storage, ms.";
+        "Maximum wait for a read from tiered storage, in milliseconds.";
     "remote.list.offsets.request.timeout.ms" Long Some("30000"), AtLeast(1), ClusterWide, Accepted,
-        "Longest wait for offsets in tiered storage, ms.";
+        "Maximum wait for offsets in tiered storage, in milliseconds.";
     "remote.log.index.file.cache.total.size.bytes" Long Some("1073741824"), AtLeast(1), ClusterWide, Accepted,
-        "Bytes of cached indexes of tiered segments.";
+        "Number of bytes of cached indexes of tiered segments.";
     "remote.log.index.file.cache.ttl.ms" Long Some("900000"), AtLeast(-1), ReadOnly, Internal,
-        "Life of an unused cached index, ms.";
+        "Lifetime of an unused cached index, in milliseconds.";
     "remote.log.manager.copier.thread.pool.size" Int Some("10"), AtLeast(1), ClusterWide, Accepted,
-        "Threads that copy segments to tiered storage.";
+        "Number of threads that copy segments to tiered storage.";
     "remote.log.manager.copy.max.bytes.per.second" Long Some("9223372036854775807"), AtLeast(1), ClusterWide, Accepted,
-        "Most bytes copied to tiered storage per second.";
+        "Maximum number of bytes copied to tiered storage per second.";
     "remote.log.manager.copy.quota.window.num" Int Some("11"), AtLeast(1), ReadOnly, Accepted,
-        "Samples kept for that limit.";
+        "Number of samples kept for the quota on copies to tiered storage.";
     "remote.log.manager.copy.quota.window.size.seconds" Int Some("1"), AtLeast(1), ReadOnly, Accepted,
-        "Length of each of those samples, s.";
+        "Duration of one sample of the quota on copies to tiered storage, in seconds.";
     "remote.log.manager.expiration.thread.pool.size" Int Some("10"), AtLeast(1), ClusterWide, Accepted,
-        "Threads that delete expired tiered segments.";
+        "Number of threads that delete expired tiered segments.";
     "remote.log.manager.fetch.max.bytes.per.second" Long Some("9223372036854775807"), AtLeast(1), ClusterWide, Accepted,
-        "Most bytes read from tiered storage per second.";
+        "Maximum number of bytes read from tiered storage per second.";
     "remote.log.manager.fetch.quota.window.num" Int Some("11"), AtLeast(1), ReadOnly, Accepted,
-        "Samples kept for that limit.";
+        "Number of samples kept for the quota on reads from tiered storage.";
     "remote.log.manager.fetch.quota.window.size.seconds" Int Some("1"), AtLeast(1), ReadOnly, Accepted,
-        "Length of each of those samples, s.";
+        "Duration of one sample of the quota on reads from tiered storage, in seconds.";
     "remote.log.manager.follower.thread.pool.size" Int Some("2"), AtLeast(1), ClusterWide, Accepted,
-        "Threads for followers' work on tiered logs.";
+        "Number of threads for followers' work on tiered logs.";
     "remote.log.manager.task.interval.ms" Long Some("30000"), AtLeast(1), ReadOnly, Accepted,
-        "Interval of work on tiered logs, ms.";
+        "Interval of work on tiered logs, in milliseconds.";
     "remote.log.manager.task.retry.backoff.max.ms" Long Some("30000"), AtLeast(1), ReadOnly, Internal,
-        "Longest wait before failed tiering is tried again, ms.";
+        "Maximum backoff before failed tiering is retried, in milliseconds.";
     "remote.log.manager.task.retry.backoff.ms" Long Some("500"), AtLeast(1), ReadOnly, Internal,
-        "First wait before failed tiering is tried again, ms.";
+        "Initial backoff before failed tiering is retried, in milliseconds.";
     "remote.log.manager.task.retry.jitter" Double Some("0.2"), Fraction(0.0, 0.5), ReadOnly, Internal,
-        "Random share of that wait.";
+        "Random jitter of the backoff before failed tiering is retried, as a fraction.";
     "remote.log.manager.thread.pool.size" Int Some("2"), AtLeast(1), ReadOnly, Accepted,
-        "Threads for work on tiered logs.";
+        "Number of threads for work on tiered logs.";
     "remote.log.metadata.custom.metadata.max.bytes" Int Some("128"), AtLeast(0), ReadOnly, Accepted,
-        "Most bytes of a plug-in's metadata per tiered segment.";
+        "Maximum number of bytes of a plug-in's metadata per tiered segment.";
     "remote.log.metadata.manager.class.name" String Some("org.apache.kafka.server.log.remote.metadata.storage.TopicBasedRemoteLogMetadataManager"), NotEmpty, ReadOnly, Accepted,
-        "Java class that keeps metadata of tiered segments.";
+        "Java class that stores metadata of tiered segments.";
     "remote.log.metadata.manager.class.path" String None, Any, ReadOnly, Accepted,
-        "Where that class is found.";
+        "Class path of the remote log metadata manager.";
     "remote.log.metadata.manager.impl.prefix" String Some("rlmm.config."), NotEmpty, ReadOnly, Accepted,
-        "Prefix of that class's configurations.";
+        "Prefix of the settings of the remote log metadata manager.";
     "remote.log.metadata.manager.listener.name" String None, NotEmpty, ReadOnly, Accepted,
-        "Listener that class connects to.";
+        "Listener that the remote log metadata manager connects to.";
     "remote.log.reader.max.pending.tasks" Int Some("100"), AtLeast(1), ReadOnly, Accepted,
-        "Most queued reads from tiered storage.";
+        "Maximum number of queued reads from tiered storage.";
     "remote.log.reader.threads" Int Some("10"), AtLeast(1), ClusterWide, Accepted,
-        "Threads that read from tiered storage.";
+        "Number of threads that read from tiered storage.";
     "remote.log.storage.manager.class.name" String None, NotEmpty, ReadOnly, Accepted,
         "Java class that stores tiered segments.";
     "remote.log.storage.manager.class.path" String None, Any, ReadOnly, Accepted,
-        "Where that class is found.";
+        "Class path of the remote storage manager.";
     "remote.log.storage.manager.impl.prefix" String Some("rsm.config."), NotEmpty, ReadOnly, Accepted,
-        "Prefix of that class's configurations.";
+        "Prefix of the settings of the remote storage manager.";
     "remote.log.storage.system.enable" Boolean Some("false"), Any, ReadOnly, Promise(TIERED),
-        "Tiered storage on this broker.";
+        "Whether tiered storage is enabled on the broker.";
     "replica.alter.log.dirs.io.max.bytes.per.second" Long Some("9223372036854775807"), AtLeast(0), ClusterWide, Internal,
-        "Most bytes per second moved between log directories.";
+        "Maximum number of bytes per second moved between log directories.";
     "replica.fetch.backoff.ms" Int Some("1000"), AtLeast(0), ReadOnly, Used,
-        "Wait of a follower after a failed fetch, ms.";
+        "Backoff of a follower after a failed fetch, in milliseconds.";
     "replica.fetch.max.bytes" Int Some("1048576"), AtLeast(0), ReadOnly, Used,
-        "Bytes per partition of a follower's fetch.";
+        "Maximum number of bytes that a follower fetches per partition in one request.";
     "replica.fetch.min.bytes" Int Some("1"), Any, ReadOnly, Used,
-        "Least bytes a follower's fetch waits for.";
+        "Minimum number of bytes that a follower's fetch waits for.";
     "replica.fetch.response.max.bytes" Int Some("10485760"), AtLeast(0), ReadOnly, Used,
-        "Bytes of a whole follower's fetch.";
+        "Maximum size of the response to a follower's fetch, in bytes.";
     "replica.fetch.wait.max.ms" Int Some("500"), Any, ReadOnly, Used,
-        "Longest wait of a follower's fetch, ms.";
+        "Maximum wait of a follower's fetch, in milliseconds.";
     "replica.high.watermark.checkpoint.interval.ms" Long Some("5000"), Any, ReadOnly, Used,
-        "Interval of the high watermark checkpoint, ms.";
+        "Interval between writes of the high watermark checkpoint, in milliseconds.";
     "replica.lag.time.max.ms" Long Some("30000"), Any, ReadOnly, Used,
-        "Time without catching up after which a follower leaves the ISR, ms.";
+        "Time without catching up after which a follower leaves the ISR, in milliseconds.";
     "replica.selector.class" String None, Any, ReadOnly, Used,
-        "Java class that picks a replica to read from.";
+        "Selector of the replica that a consumer reads from. Kafka's RackAwareReplicaSelector enables fetching from followers.";
     "replica.socket.receive.buffer.bytes" Int Some("65536"), Any, ReadOnly, Accepted,
-        "Socket receive buffer of followers, bytes.";
+        "Socket receive buffer of followers, in bytes.";
     "replica.socket.timeout.ms" Int Some("30000"), Any, ReadOnly, Used,
-        "Time-out of a follower's connection, ms.";
+        "Timeout of a follower's connection, in milliseconds.";
     "replication.quota.window.num" Int Some("11"), AtLeast(1), ReadOnly, Used,
-        "Samples kept for replication quotas.";
+        "Number of samples kept for replication quotas.";
     "replication.quota.window.size.seconds" Int Some("1"), AtLeast(1), ReadOnly, Used,
-        "Length of each of those samples, s.";
+        "Duration of one sample of replication quotas, in seconds.";
     "request.timeout.ms" Int Some("30000"), Any, ReadOnly, Accepted,
-        "Time that a request between nodes may take, ms.";
+        "Timeout of requests between nodes, in milliseconds.";
     "sasl.client.callback.handler.class" Class None, Any, ReadOnly, Accepted,
-        "Java class with the client side's credentials.";
+        "Java class of the SASL client callback handler.";
     "sasl.enabled.mechanisms" List Some("GSSAPI"), Set(&[]), PerBroker, Used,
-        "SASL mechanisms that are served.";
+        "The SASL mechanisms that are enabled.";
     "sasl.jaas.config" Password None, Any, PerBroker, Used,
         "JAAS login configuration.";
     "sasl.kerberos.kinit.cmd" String Some("/usr/bin/kinit"), Any, PerBroker, Accepted,
         "Path of kinit.";
     "sasl.kerberos.min.time.before.relogin" Long Some("60000"), Any, PerBroker, Accepted,
-        "Least time between two Kerberos logins, ms.";
+        "Minimum time between two Kerberos logins, in milliseconds.";
     "sasl.kerberos.principal.to.local.rules" List Some("DEFAULT"), Set(&[]), PerBroker, Promise(SASL),
-        "Rules from Kerberos principals to user names.";
+        "Rules that map Kerberos principals to user names.";
     "sasl.kerberos.service.name" String None, Any, PerBroker, Promise(SASL),
         "Kerberos name of the service.";
     "sasl.kerberos.ticket.renew.jitter" Double Some("0.05"), Any, PerBroker, Accepted,
-        "Random share of a ticket's renewal time.";
+        "Random jitter of a Kerberos ticket's renewal time, as a fraction.";
     "sasl.kerberos.ticket.renew.window.factor" Double Some("0.8"), Any, PerBroker, Accepted,
-        "Share of a ticket's life after which it is renewed.";
+        "Fraction of a Kerberos ticket's lifetime after which it is renewed.";
     "sasl.login.callback.handler.class" Class None, Any, ReadOnly, Accepted,
-        "Java class with login credentials.";
+        "Java class of the SASL login callback handler.";
     "sasl.login.class" Class None, Any, ReadOnly, Accepted,
-        "Java class that logs in.";
+        "Java class that performs the SASL login.";
     "sasl.login.connect.timeout.ms" Int None, Any, ReadOnly, Accepted,
-        "Time-out of connecting to the token provider, ms.";
+        "Timeout of connecting to the token provider, in milliseconds.";
     "sasl.login.read.timeout.ms" Int None, Any, ReadOnly, Accepted,
-        "Time-out of reading from the token provider, ms.";
+        "Timeout of reading from the token provider, in milliseconds.";
     "sasl.login.refresh.buffer.seconds" Short Some("300"), Any, PerBroker, Accepted,
-        "Time before expiry by which a login is refreshed, s.";
+        "Time before expiry by which a login is refreshed, in seconds.";
     "sasl.login.refresh.min.period.seconds" Short Some("60"), Any, PerBroker, Accepted,
-        "Least time between refreshes of a login, s.";
+        "Minimum time between refreshes of a login, in seconds.";
     "sasl.login.refresh.window.factor" Double Some("0.8"), Any, PerBroker, Accepted,
-        "Share of a login's life after which it is refreshed.";
+        "Fraction of a credential's lifetime after which it is refreshed.";
     "sasl.login.refresh.window.jitter" Double Some("0.05"), Any, PerBroker, Accepted,
-        "Random share of that time.";
+        "Random jitter of a credential's refresh time, as a fraction.";
     "sasl.login.retry.backoff.max.ms" Long Some("10000"), Any, ReadOnly, Accepted,
-        "Longest wait before another login, ms.";
+        "Maximum backoff before another login, in milliseconds.";
     "sasl.login.retry.backoff.ms" Long Some("100"), Any, ReadOnly, Accepted,
-        "First wait before another login, ms.";
+        "Initial backoff before another login, in milliseconds.";
     "sasl.mechanism.controller.protocol" String Some("GSSAPI"), Any, ReadOnly, Used,
-        "SASL mechanism towards controllers.";
+        "SASL mechanism for connections to controllers.";
     "sasl.mechanism.inter.broker.protocol" String Some("GSSAPI"), Any, PerBroker, Used,
         "SASL mechanism between brokers.";
     "sasl.oauthbearer.allow.unverified.audience" Boolean Some("false"), Any, ReadOnly, Used,
-        "Take tokens whose audience nobody checked.";
+        "Whether tokens are accepted although no expected audience is configured.";
     "sasl.oauthbearer.allow.unverified.issuer" Boolean Some("false"), Any, ReadOnly, Used,
-        "Take tokens whose issuer nobody checked.";
+        "Whether tokens are accepted although no expected issuer is configured.";
     "sasl.oauthbearer.assertion.algorithm" String Some("RS256"), OneOfAnyCase(&["ES256", "RS256"]), ReadOnly, Accepted,
         "Algorithm that signs an assertion.";
     "sasl.oauthbearer.assertion.claim.aud" String None, Any, ReadOnly, Accepted,
         "Audience claim of an assertion.";
     "sasl.oauthbearer.assertion.claim.exp.seconds" Int Some("300"), Between(0, 86_400), ReadOnly, Accepted,
-        "Life of an assertion, s.";
+        "Lifetime of an assertion, in seconds.";
     "sasl.oauthbearer.assertion.claim.iss" String None, Any, ReadOnly, Accepted,
         "Issuer claim of an assertion.";
     "sasl.oauthbearer.assertion.claim.jti.include" Boolean Some("false"), Any, ReadOnly, Accepted,
-        "Put a unique id into each assertion.";
+        "Whether each assertion has a unique ID (the jti claim).";
     "sasl.oauthbearer.assertion.claim.nbf.seconds" Int Some("60"), Between(0, 3600), ReadOnly, Accepted,
-        "Time before now from which an assertion is valid, s.";
+        "Time before now from which an assertion is valid, in seconds.";
     "sasl.oauthbearer.assertion.claim.sub" String None, Any, ReadOnly, Accepted,
         "Subject claim of an assertion.";
     "sasl.oauthbearer.assertion.file" String None, Any, ReadOnly, Accepted,
-        "File with a ready assertion.";
+        "File with a pre-generated assertion.";
     "sasl.oauthbearer.assertion.private.key.file" String None, Any, ReadOnly, Accepted,
         "File with the key that signs assertions.";
     "sasl.oauthbearer.assertion.private.key.passphrase" Password None, Any, ReadOnly, Accepted,
-        "Passphrase of that key.";
+        "Passphrase of the key that signs assertions.";
     "sasl.oauthbearer.assertion.template.file" String None, Any, ReadOnly, Accepted,
         "File with an assertion's fixed claims.";
     "sasl.oauthbearer.client.credentials.client.id" String None, Any, ReadOnly, Accepted,
@@ -689,113 +695,113 @@ pub const BROKER: &[ConfigKey] = keys! {
     "sasl.oauthbearer.client.credentials.client.secret" Password None, Any, ReadOnly, Accepted,
         "Client secret for the client credentials grant.";
     "sasl.oauthbearer.clock.skew.seconds" Int Some("30"), Any, ReadOnly, Used,
-        "Difference of clocks that is allowed, s.";
+        "Allowed clock skew between the broker and the identity provider, in seconds.";
     "sasl.oauthbearer.expected.audience" List Some(""), Set(&[]), ReadOnly, Used,
         "Audiences that a token may have.";
     "sasl.oauthbearer.expected.issuer" String None, Any, ReadOnly, Used,
         "Issuer that a token must have.";
     "sasl.oauthbearer.jwks.endpoint.refresh.ms" Long Some("3600000"), Any, ReadOnly, Used,
-        "Interval at which the provider's keys are read again, ms.";
+        "Interval at which the JWKS is refreshed, in milliseconds.";
     "sasl.oauthbearer.jwks.endpoint.retry.backoff.max.ms" Long Some("10000"), Any, ReadOnly, Used,
-        "Longest wait before they are tried again, ms.";
+        "Maximum backoff before fetching the JWKS is retried, in milliseconds.";
     "sasl.oauthbearer.jwks.endpoint.retry.backoff.ms" Long Some("100"), Any, ReadOnly, Used,
-        "First wait before they are tried again, ms.";
+        "Initial backoff before fetching the JWKS is retried, in milliseconds.";
     "sasl.oauthbearer.jwks.endpoint.url" String None, Any, ReadOnly, Used,
-        "Where the provider's keys are.";
+        "URL of the identity provider's JSON Web Key Set (JWKS).";
     "sasl.oauthbearer.jwt.retriever.class" Class Some("org.apache.kafka.common.security.oauthbearer.DefaultJwtRetriever"), Any, ReadOnly, Accepted,
-        "Java class that gets tokens.";
+        "Java class that retrieves tokens.";
     "sasl.oauthbearer.jwt.validator.class" Class Some("org.apache.kafka.common.security.oauthbearer.DefaultJwtValidator"), Any, ReadOnly, Used,
         "Java class that checks tokens.";
     "sasl.oauthbearer.scope" String None, Any, ReadOnly, Accepted,
-        "Scope that is asked for.";
+        "OAuth scope to request.";
     "sasl.oauthbearer.scope.claim.name" String Some("scope"), Any, ReadOnly, Used,
         "Name of a token's scope claim.";
     "sasl.oauthbearer.sub.claim.name" String Some("sub"), Any, ReadOnly, Used,
         "Name of a token's subject claim.";
     "sasl.oauthbearer.token.endpoint.url" String None, Any, ReadOnly, Accepted,
-        "Where tokens are issued.";
+        "URL of the identity provider's token endpoint.";
     "sasl.server.callback.handler.class" Class None, Any, ReadOnly, Used,
         "Java class that checks credentials.";
     "sasl.server.max.receive.size" Int Some("524288"), AtLeast(1), ReadOnly, Used,
-        "Largest SASL message of a client, bytes.";
+        "Maximum size of a client's SASL message, in bytes.";
     "security.inter.broker.protocol" String Some("PLAINTEXT"), OneOf(&["PLAINTEXT", "SSL", "SASL_PLAINTEXT", "SASL_SSL"]), ReadOnly, Used,
-        "Security protocol between brokers, unless a listener is named.";
+        "Security protocol between brokers. It applies if inter.broker.listener.name is not set.";
     "security.providers" String None, Any, ReadOnly, Promise(TLS),
         "Java classes of security providers.";
     "server.max.startup.time.ms" Long Some("9223372036854775807"), AtLeast(0), ReadOnly, Internal,
-        "Time that a start may take, ms.";
+        "Maximum duration of startup, in milliseconds.";
     "share.coordinator.append.linger.ms" Int Some("-1"), AtLeast(-1), ReadOnly, Accepted,
-        "Time the share coordinator gathers records before a write, ms.";
+        "Time for which the share coordinator accumulates records before it writes them, in milliseconds.";
     "share.coordinator.cached.buffer.max.bytes" Int Some("1048588"), AtLeast(524_288), ClusterWide, Accepted,
-        "Largest write buffer the share coordinator keeps.";
+        "Maximum write buffer that the share coordinator keeps.";
     "share.coordinator.cold.partition.snapshot.interval.ms" Int Some("300000"), AtLeast(1), ReadOnly, Internal,
-        "Interval of snapshots of idle share partitions, ms.";
+        "Interval of snapshots of idle share partitions, in milliseconds.";
     "share.coordinator.load.buffer.size" Int Some("5242880"), AtLeast(1), ReadOnly, Accepted,
-        "Bytes read at a time when share state is loaded.";
+        "Number of bytes read at a time when share state is loaded.";
     "share.coordinator.snapshot.update.records.per.snapshot" Int Some("500"), Between(0, 500), ReadOnly, Accepted,
-        "Updates between two snapshots of a share partition.";
+        "Number of updates between two snapshots of a share partition.";
     "share.coordinator.state.topic.compression.codec" Int Some("0"), Any, ReadOnly, Accepted,
-        "Codec of the share state topic, by number.";
+        "Compression codec of the share state topic, by number.";
     "share.coordinator.state.topic.min.isr" Short Some("2"), AtLeast(1), ReadOnly, Accepted,
-        "In-sync replicas the share state topic needs.";
+        "The min.insync.replicas of the share state topic.";
     "share.coordinator.state.topic.num.partitions" Int Some("50"), AtLeast(1), ReadOnly, Accepted,
-        "Partitions of the share state topic.";
+        "Number of partitions of the share state topic.";
     "share.coordinator.state.topic.prune.interval.ms" Int Some("300000"), AtLeast(1), ReadOnly, Internal,
-        "Interval of pruning the share state topic, ms.";
+        "Interval of pruning the share state topic, in milliseconds.";
     "share.coordinator.state.topic.replication.factor" Short Some("3"), AtLeast(1), ReadOnly, Accepted,
-        "Replicas of the share state topic.";
+        "Replication factor of the share state topic.";
     "share.coordinator.state.topic.segment.bytes" Int Some("104857600"), AtLeast(1), ReadOnly, Accepted,
-        "Segment size of the share state topic, bytes.";
+        "Segment size of the share state topic, in bytes.";
     "share.coordinator.threads" Int Some("1"), AtLeast(1), ReadOnly, Accepted,
-        "Threads of the share coordinator.";
+        "Number of threads of the share coordinator.";
     "share.coordinator.write.timeout.ms" Int Some("5000"), AtLeast(1), ReadOnly, Accepted,
-        "Time that a write of share state may take, ms.";
+        "Timeout of a write to the share state topic, in milliseconds.";
     "share.fetch.purgatory.purge.interval.requests" Int Some("1000"), Any, ReadOnly, Accepted,
-        "Finished share fetch waits are purged after as many requests.";
+        "Number of requests between purges of the ShareFetch purgatory.";
     "socket.connection.setup.timeout.max.ms" Long Some("30000"), Any, ReadOnly, Accepted,
-        "Longest time to set up a connection to a node, ms.";
+        "Maximum timeout for establishing a connection to a node, in milliseconds.";
     "socket.connection.setup.timeout.ms" Long Some("10000"), Any, ReadOnly, Accepted,
-        "First time-out of setting up a connection to a node, ms.";
+        "Initial timeout for establishing a connection to a node, in milliseconds.";
     "socket.listen.backlog.size" Int Some("50"), AtLeast(1), ReadOnly, Used,
-        "Connections that wait to be accepted.";
+        "Maximum number of connections that wait to be accepted (the listen backlog).";
     "socket.receive.buffer.bytes" Int Some("102400"), Any, ReadOnly, Used,
-        "Socket receive buffer, bytes; -1 is the system's choice.";
+        "Socket receive buffer size (SO_RCVBUF), in bytes. If this is -1 or not set, the kernel chooses it.";
     "socket.request.max.bytes" Int Some("104857600"), AtLeast(1), ReadOnly, Used,
-        "Largest request, bytes.";
+        "Maximum size of a request, in bytes.";
     "socket.send.buffer.bytes" Int Some("102400"), Any, ReadOnly, Used,
-        "Socket send buffer, bytes; -1 is the system's choice.";
+        "Socket send buffer size (SO_SNDBUF), in bytes. If this is -1 or not set, the kernel chooses it.";
     "ssl.allow.dn.changes" Boolean Some("false"), Any, ReadOnly, Used,
-        "A new certificate may carry another name.";
+        "Whether a reloaded certificate may have a different distinguished name.";
     "ssl.allow.san.changes" Boolean Some("false"), Any, ReadOnly, Used,
-        "A new certificate may lack alternative names of the old.";
+        "Whether a reloaded certificate may omit subject alternative names of the previous one.";
     "ssl.cipher.suites" List Some(""), Set(&[]), PerBroker, Used,
-        "TLS cipher suites.";
+        "The TLS cipher suites that are enabled.";
     "ssl.client.auth" String Some("none"), OneOf(&["required", "requested", "none"]), PerBroker, Used,
-        "Whether clients show a certificate.";
+        "Whether clients must present a certificate (mutual TLS).";
     "ssl.enabled.protocols" List Some("TLSv1.2,TLSv1.3"), Set(&[]), PerBroker, Used,
-        "TLS versions.";
+        "The TLS versions that are enabled.";
     "ssl.endpoint.identification.algorithm" String Some("https"), Any, PerBroker, Used,
-        "How a server's name is checked against its certificate.";
+        "Host name verification of server certificates. An empty value disables it.";
     "ssl.engine.factory.class" Class None, Any, PerBroker, Promise(TLS),
-        "Java class that makes TLS engines.";
+        "Java class that creates TLS engines.";
     "ssl.key.password" Password None, Any, PerBroker, Used,
         "Password of the private key.";
     "ssl.keymanager.algorithm" String Some("SunX509"), Any, PerBroker, Accepted,
         "Java key manager algorithm.";
     "ssl.keystore.certificate.chain" Password None, Any, PerBroker, Used,
-        "Certificate chain as PEM.";
+        "Certificate chain in PEM format.";
     "ssl.keystore.key" Password None, Any, PerBroker, Used,
-        "Private key as PEM.";
+        "Private key in PEM format.";
     "ssl.keystore.location" String None, Any, PerBroker, Used,
-        "File with key and certificate.";
+        "Path of the keystore, which holds the private key and the certificate.";
     "ssl.keystore.password" Password None, Any, PerBroker, Used,
-        "Password of that file.";
+        "Password of the keystore.";
     "ssl.keystore.type" String Some("JKS"), Any, PerBroker, Used,
-        "Format of that file.";
+        "File format of the keystore: JKS, PKCS12 or PEM.";
     "ssl.principal.mapping.rules" String Some("DEFAULT"), Any, ReadOnly, Used,
-        "Rules from certificate names to user names.";
+        "Rules that map certificate names to user names.";
     "ssl.protocol" String Some("TLSv1.3"), Any, PerBroker, Accepted,
-        "TLS version to start from.";
+        "TLS protocol of Java's SSLContext.";
     "ssl.provider" String None, Any, PerBroker, Accepted,
         "Java security provider for TLS.";
     "ssl.secure.random.implementation" String None, Any, PerBroker, Accepted,
@@ -803,43 +809,43 @@ pub const BROKER: &[ConfigKey] = keys! {
     "ssl.trustmanager.algorithm" String Some("PKIX"), Any, PerBroker, Accepted,
         "Java trust manager algorithm.";
     "ssl.truststore.certificates" Password None, Any, PerBroker, Used,
-        "Trusted certificates as PEM.";
+        "Trusted certificates in PEM format.";
     "ssl.truststore.location" String None, Any, PerBroker, Used,
-        "File with trusted certificates.";
+        "Path of the truststore, which holds the trusted certificates.";
     "ssl.truststore.password" Password None, Any, PerBroker, Used,
-        "Password of that file.";
+        "Password of the truststore.";
     "ssl.truststore.type" String Some("JKS"), Any, PerBroker, Used,
-        "Format of that file.";
+        "File format of the truststore: JKS, PKCS12 or PEM.";
     "telemetry.max.bytes" Int Some("1048576"), AtLeast(1), ReadOnly, Accepted,
-        "Most bytes of one push of client metrics.";
+        "Maximum size in bytes of one push of client metrics.";
     "transaction.abort.timed.out.transaction.cleanup.interval.ms" Int Some("10000"), AtLeast(1), ReadOnly, Used,
-        "Interval of the search for timed-out transactions, ms.";
+        "Interval of the check for timed-out transactions, in milliseconds.";
     "transaction.max.timeout.ms" Int Some("900000"), AtLeast(1), ReadOnly, Used,
-        "Largest transaction time-out a producer may ask for, ms.";
+        "Maximum transaction timeout that a producer may request, in milliseconds.";
     "transaction.partition.verification.enable" Boolean Some("true"), Any, ClusterWide, Used,
-        "Check that a partition is part of its transaction.";
+        "Whether the broker verifies that a partition was added to a transaction before it accepts transactional writes.";
     "transaction.remove.expired.transaction.cleanup.interval.ms" Int Some("3600000"), AtLeast(1), ReadOnly, Used,
-        "Interval of the search for expired transactional ids, ms.";
+        "Interval of the check for expired transactional ids, in milliseconds.";
     "transaction.state.log.load.buffer.size" Int Some("5242880"), AtLeast(1), ReadOnly, Accepted,
-        "Bytes read at a time when transactions are loaded.";
+        "Number of bytes read at a time when transactions are loaded.";
     "transaction.state.log.min.isr" Int Some("2"), AtLeast(1), ReadOnly, Used,
-        "In-sync replicas the transaction topic needs.";
+        "The min.insync.replicas of the transaction state topic.";
     "transaction.state.log.num.partitions" Int Some("50"), AtLeast(1), ReadOnly, Used,
-        "Partitions of the transaction topic.";
+        "Number of partitions of the transaction topic.";
     "transaction.state.log.replication.factor" Short Some("3"), AtLeast(1), ReadOnly, Used,
-        "Replicas of the transaction topic, as far as there are brokers.";
+        "Replication factor of the transaction state topic, limited to the number of brokers.";
     "transaction.state.log.segment.bytes" Int Some("104857600"), AtLeast(1), ReadOnly, Used,
-        "Segment size of the transaction topic, bytes.";
+        "Segment size of the transaction topic, in bytes.";
     "transaction.two.phase.commit.enable" Boolean Some("false"), Any, ReadOnly, Promise("keep prepared transactions until an outside coordinator ends them"),
-        "Transactions may be prepared by an outside coordinator.";
+        "Whether an external coordinator may prepare transactions (two-phase commit).";
     "transactional.id.expiration.ms" Int Some("604800000"), AtLeast(1), ReadOnly, Used,
-        "Time after which an idle transactional id is forgotten, ms.";
+        "Time after which an idle transactional ID expires, in milliseconds.";
     "unclean.leader.election.enable" Boolean Some("false"), Any, ClusterWide, Used,
-        "A replica that lacks acknowledged records may lead when no other is left.";
+        "Whether an out-of-sync replica may be elected leader when no in-sync replica is available. This can lose acknowledged records.";
     "unclean.leader.election.interval.ms" Long Some("300000"), AtLeast(1), ReadOnly, InternalUsed,
-        "Interval of the search for partitions to elect so, ms.";
+        "Interval of the check for partitions that need an unclean leader election, in milliseconds.";
     "unstable.api.versions.enable" Boolean Some("false"), Any, ReadOnly, Internal,
-        "Serve API versions under development.";
+        "Whether unstable API versions are enabled.";
     "unstable.feature.versions.enable" Boolean Some("false"), Any, ReadOnly, Internal,
-        "Allow feature levels under development.";
+        "Whether unstable feature versions are allowed.";
 };

@@ -19,151 +19,151 @@ pub(super) const TIERED: &str = "keep older data in remote storage";
 /// Topic configurations, by name.
 pub const TOPIC: &[ConfigKey] = keys! {
     "cleanup.policy" List Some("delete"), Set(&["compact", "delete"]), ClusterWide, Used,
-        "What happens to old data: delete, compact, both, or nothing if empty.";
+        "Cleanup policy for old data: delete, compact or both. An empty list keeps all data.";
     "compression.gzip.level" Int Some("-1"), BetweenOr(1, 9, -1), ClusterWide, Used,
-        "gzip level when the topic is stored as gzip, -1 for its default.";
+        "Compression level when compression.type is gzip; -1 selects the codec's default.";
     "compression.lz4.level" Int Some("9"), Between(1, 17), ClusterWide, Accepted,
-        "lz4 level when the topic is stored as lz4.";
+        "Compression level when compression.type is lz4.";
     "compression.type" String Some("producer"), OneOf(&["uncompressed", "zstd", "lz4", "snappy", "gzip", "producer"]), ClusterWide, Used,
-        "Codec the topic is stored in; producer keeps what came.";
+        "Compression codec of stored batches. The value producer keeps the producer's codec.";
     "compression.zstd.level" Int Some("3"), Between(-131_072, 22), ClusterWide, Used,
-        "zstd level when the topic is stored as zstd.";
+        "Compression level when compression.type is zstd.";
     "delete.retention.ms" Long Some("86400000"), AtLeast(0), ClusterWide, Used,
-        "Time that tombstones stay after compaction, ms.";
+        "Time for which tombstones are retained in a compacted log, in milliseconds.";
     "errors.deadletterqueue.group.enable" Boolean Some("false"), Any, ClusterWide, Accepted,
-        "Take what share groups give up.";
+        "Whether share groups may use the topic as a dead-letter queue.";
     "file.delete.delay.ms" Long Some("60000"), AtLeast(0), ClusterWide, Used,
-        "Wait between taking a segment out and deleting its files, ms.";
+        "Delay between removing a segment from the log and deleting its files, in milliseconds.";
     "flush.messages" Long Some("9223372036854775807"), AtLeast(1), ClusterWide, Used,
-        "Messages of a partition after which it is synced.";
+        "Number of records after which a partition is flushed to disk (fsync).";
     "flush.ms" Long Some("9223372036854775807"), AtLeast(0), ClusterWide, Used,
-        "Time after which a partition's data is synced, ms.";
+        "Time after which a partition is flushed to disk (fsync), in milliseconds.";
     "follower.replication.throttled.replicas" List Some(""), ThrottledReplicas, ClusterWide, Used,
-        "Replicas whose followers are throttled.";
+        "Replicas whose replication is throttled on the follower side, as partition:broker pairs or *.";
     "index.interval.bytes" Int Some("4096"), AtLeast(0), ClusterWide, Used,
-        "Bytes of log between two entries of its offset index.";
+        "Number of log bytes between two entries of the offset index.";
     "internal.segment.bytes" Int None, Any, ClusterWide, Internal,
         "Segment size for tests.";
     "leader.replication.throttled.replicas" List Some(""), ThrottledReplicas, ClusterWide, Used,
-        "Replicas whose leaders are throttled.";
+        "Replicas whose replication is throttled on the leader side, as partition:broker pairs or *.";
     "local.retention.bytes" Long Some("-2"), AtLeast(-2), ClusterWide, Accepted,
-        "Bytes a tiered partition keeps locally; -2 as retention.";
+        "Size that a tiered partition retains locally, in bytes; -2 uses the total retention size.";
     "local.retention.ms" Long Some("-2"), AtLeast(-2), ClusterWide, Accepted,
-        "Time a tiered partition keeps data locally, ms; -2 as retention.";
+        "Time for which a tiered partition retains data locally, in milliseconds; -2 uses the total retention time.";
     "max.compaction.lag.ms" Long Some("9223372036854775807"), AtLeast(1), ClusterWide, Used,
-        "Longest time that a record stays uncompacted, ms.";
+        "Maximum time that a record stays uncompacted, in milliseconds.";
     "max.decompressed.message.bytes" Int Some("2147483639"), Between(1, 2_147_483_639), ClusterWide, Used,
-        "Largest record of a compressed batch that is accepted, bytes.";
+        "Maximum decompressed size of a record in a compressed batch, in bytes.";
     "max.message.bytes" Int Some("1048588"), AtLeast(0), ClusterWide, Used,
-        "Largest batch that is accepted, bytes.";
+        "Maximum size of a record batch, in bytes.";
     "message.timestamp.after.max.ms" Long Some("3600000"), AtLeast(0), ClusterWide, Used,
-        "Most a record's time may lie ahead of the broker's, ms.";
+        "Maximum time by which a record's timestamp may be later than the broker's clock, in milliseconds.";
     "message.timestamp.before.max.ms" Long Some("9223372036854775807"), AtLeast(0), ClusterWide, Used,
-        "Most a record's time may lie behind the broker's, ms.";
+        "Maximum time by which a record's timestamp may be earlier than the broker's clock, in milliseconds.";
     "message.timestamp.type" String Some("CreateTime"), OneOf(&["CreateTime", "LogAppendTime"]), ClusterWide, Used,
-        "Whose time records carry: the producer's or the broker's.";
+        "Whether records carry the producer's timestamp (CreateTime) or the broker's (LogAppendTime).";
     "millrace.durability" String Some("page-cache"), OneOf(&["page-cache", "group-commit", "every-batch"]), ClusterWide, Used,
-        "What an acknowledgement stands on: page cache, a shared sync, a sync for each batch.";
+        "What must happen before a write is acknowledged: page-cache writes to the page cache, group-commit waits for a shared fsync, and every-batch waits for one fsync per batch.";
     "millrace.validation" String Some("full"), OneOf(&["header", "full"]), ClusterWide, Used,
         "What is validated before a batch is stored: full parses every record, as Kafka does; header checks only the header and the checksum, and stores records that consumers cannot parse.";
     "min.cleanable.dirty.ratio" Double Some("0.5"), Fraction(0.0, 1.0), ClusterWide, Used,
-        "Share of a log that must be uncompacted before it is compacted.";
+        "Minimum fraction of a log that must be uncompacted before the log is compacted.";
     "min.compaction.lag.ms" Long Some("0"), AtLeast(0), ClusterWide, Used,
-        "Shortest time that a record stays uncompacted, ms.";
+        "Minimum time that a record stays uncompacted, in milliseconds.";
     "min.insync.replicas" Int Some("1"), AtLeast(1), ClusterWide, Used,
-        "In-sync replicas that a write with acks=all needs.";
+        "Minimum number of in-sync replicas that a write with acks=all requires.";
     "preallocate" Boolean Some("false"), Any, ClusterWide, Accepted,
-        "Allocate a segment's file in full when it is made; blocks are always reserved ahead.";
+        "Whether a new segment file is preallocated in full. Millrace always reserves blocks ahead of its writes.";
     "remote.copy.lag.bytes" Long Some("-1"), AtLeast(-1), ClusterWide, Accepted,
-        "Bytes held back from being copied to tiered storage.";
+        "Amount of recent data that is not yet copied to tiered storage, in bytes.";
     "remote.copy.lag.ms" Long Some("0"), AtLeast(-1), ClusterWide, Accepted,
-        "Time that data is held back from being copied to tiered storage, ms.";
+        "Delay before data is copied to tiered storage, in milliseconds.";
     "remote.log.copy.disable" Boolean Some("false"), Any, ClusterWide, Accepted,
-        "Copy no more segments to tiered storage.";
+        "Whether copying segments to tiered storage is disabled.";
     "remote.log.delete.on.disable" Boolean Some("false"), Any, ClusterWide, Accepted,
-        "Delete tiered data when tiering is switched off.";
+        "Whether tiered data is deleted when tiered storage is disabled.";
     "remote.storage.enable" Boolean Some("false"), Any, ClusterWide, Promise(TIERED),
-        "Tier the topic.";
+        "Whether tiered storage is enabled for the topic.";
     "retention.bytes" Long Some("-1"), Any, ClusterWide, Used,
-        "Bytes a partition keeps; -1 is unlimited.";
+        "Size of a partition above which its oldest segments are deleted, in bytes; -1 means no limit.";
     "retention.ms" Long Some("604800000"), AtLeast(-1), ClusterWide, Used,
-        "Time a partition keeps data, ms; -1 is unlimited.";
+        "Time for which a partition retains data, in milliseconds; -1 means no limit.";
     "segment.bytes" Int Some("1073741824"), AtLeast(1_048_576), ClusterWide, Used,
-        "Bytes after which a segment is closed.";
+        "Size at which a new segment is rolled, in bytes.";
     "segment.index.bytes" Int Some("10485760"), AtLeast(4), ClusterWide, Used,
-        "Largest offset or time index of a segment, bytes.";
+        "Maximum size of a segment's offset index or time index, in bytes.";
     "segment.jitter.ms" Long Some("0"), AtLeast(0), ClusterWide, Used,
-        "Most time taken off a segment's life at random, ms.";
+        "Maximum random jitter that is subtracted from the roll time of a segment, in milliseconds.";
     "segment.ms" Long Some("604800000"), AtLeast(1), ClusterWide, Used,
-        "Time after which a segment is closed, ms.";
+        "Time after which a new segment is rolled, in milliseconds.";
     "unclean.leader.election.enable" Boolean Some("false"), Any, ClusterWide, Used,
-        "A replica that lacks acknowledged records may lead when no other is left.";
+        "Whether an out-of-sync replica may be elected leader when no in-sync replica is available. This can lose acknowledged records.";
 };
 
 /// Group configurations, by name.
 pub const GROUP: &[ConfigKey] = keys! {
     "consumer.assignment.interval.ms" Int Some("1000"), AtLeast(0), ClusterWide, Used,
-        "Least time between assignments of the group, ms.";
+        "Minimum time between assignments of the group, in milliseconds.";
     "consumer.assignor.offload.enable" Boolean Some("true"), Any, ClusterWide, Internal,
-        "Work out assignments in the background.";
+        "Whether assignments are computed in the background.";
     "consumer.heartbeat.interval.ms" Int Some("5000"), AtLeast(1), ClusterWide, Used,
-        "Heartbeat interval told to members, ms.";
+        "Heartbeat interval sent to members, in milliseconds.";
     "consumer.session.timeout.ms" Int Some("45000"), AtLeast(1), ClusterWide, Used,
-        "Session time-out of members, ms.";
+        "Session timeout of members, in milliseconds.";
     "errors.deadletterqueue.copy.record.enable" Boolean Some("false"), Any, ClusterWide, Accepted,
-        "Copy whole records that a share group gives up.";
+        "Whether a share group copies whole records to its dead-letter queue.";
     "errors.deadletterqueue.topic.name" String Some(""), Any, ClusterWide, Accepted,
-        "Topic that takes what a share group gives up.";
+        "The dead-letter queue topic of a share group.";
     "share.assignment.interval.ms" Int Some("1000"), AtLeast(0), ClusterWide, Accepted,
-        "Least time between assignments of the share group, ms.";
+        "Minimum time between assignments of the share group, in milliseconds.";
     "share.assignor.offload.enable" Boolean Some("true"), Any, ClusterWide, Internal,
-        "Work out assignments of share groups in the background.";
+        "Whether assignments of share groups are computed in the background.";
     "share.auto.offset.reset" String Some("latest"), Any, ClusterWide, Accepted,
-        "Where a share group starts: latest, earliest, by_duration:PERIOD.";
+        "Initial offset of a share group: latest, earliest or by_duration:PERIOD.";
     "share.delivery.count.limit" Int Some("5"), AtLeast(2), ClusterWide, Accepted,
-        "Times a record is delivered before it is given up.";
+        "Maximum number of delivery attempts for a record.";
     "share.heartbeat.interval.ms" Int Some("5000"), AtLeast(1), ClusterWide, Accepted,
-        "Heartbeat interval told to share members, ms.";
+        "Heartbeat interval sent to share members, in milliseconds.";
     "share.isolation.level" String Some("read_uncommitted"), OneOf(&["read_committed", "read_uncommitted"]), ClusterWide, Accepted,
         "Whether open and aborted transactions are read.";
     "share.partition.max.record.locks" Int Some("2000"), AtLeast(100), ClusterWide, Accepted,
-        "Most records of a partition that are held locked.";
+        "Maximum number of records of a partition that are held locked.";
     "share.record.lock.duration.ms" Int Some("30000"), AtLeast(1000), ClusterWide, Accepted,
-        "Time a member holds a record, ms.";
+        "Duration of a record's acquisition lock, in milliseconds.";
     "share.renew.acknowledge.enable" Boolean Some("true"), Any, ClusterWide, Accepted,
-        "Members may prolong their hold on a record.";
+        "Whether members may renew the acquisition lock of a record.";
     "share.session.timeout.ms" Int Some("45000"), AtLeast(1), ClusterWide, Accepted,
-        "Session time-out of share members, ms.";
+        "Session timeout of share members, in milliseconds.";
     "streams.acceptable.recovery.lag" Long Some("10000"), AtLeast(0), ClusterWide, Internal,
-        "Records that a task may lag and count as caught up.";
+        "Maximum lag at which a task counts as caught up, in records.";
     "streams.assignment.interval.ms" Int Some("1000"), AtLeast(0), ClusterWide, Accepted,
-        "Least time between assignments of the streams group, ms.";
+        "Minimum time between assignments of the streams group, in milliseconds.";
     "streams.assignor.name" String Some("sticky"), OneOf(&["sticky"]), ClusterWide, Accepted,
         "Server-side assignor of the streams group.";
     "streams.assignor.offload.enable" Boolean Some("true"), Any, ClusterWide, Internal,
-        "Work out assignments of streams groups in the background.";
+        "Whether assignments of streams groups are computed in the background.";
     "streams.heartbeat.interval.ms" Int Some("5000"), AtLeast(1), ClusterWide, Accepted,
-        "Heartbeat interval told to streams members, ms.";
+        "Heartbeat interval sent to streams members, in milliseconds.";
     "streams.initial.rebalance.delay.ms" Int Some("3000"), AtLeast(0), ClusterWide, Accepted,
-        "Wait for more members before the first assignment, ms.";
+        "Time for which the first assignment waits for more members, in milliseconds.";
     "streams.num.standby.replicas" Int Some("0"), AtLeast(0), ClusterWide, Accepted,
-        "Standby replicas of each task.";
+        "Number of standby replicas of each task.";
     "streams.num.warmup.replicas" Int Some("2"), AtLeast(0), ClusterWide, Internal,
-        "Warm-up replicas of the streams group.";
+        "Number of warm-up replicas of the streams group.";
     "streams.rack.aware.assignment.tags" List Some(""), Set(&[]), ClusterWide, Accepted,
         "Client tags by which standby replicas are spread.";
     "streams.session.timeout.ms" Int Some("45000"), AtLeast(1), ClusterWide, Accepted,
-        "Session time-out of streams members, ms.";
+        "Session timeout of streams members, in milliseconds.";
     "streams.task.offset.interval.ms" Int Some("60000"), AtLeast(1), ClusterWide, Internal,
-        "Interval at which members tell their offsets, ms.";
+        "Interval at which members report their offsets, in milliseconds.";
 };
 
 /// Client metrics subscriptions, by name.
 pub const CLIENT_METRICS: &[ConfigKey] = keys! {
     "interval.ms" Int Some("300000"), Between(100, 3_600_000), ClusterWide, Accepted,
-        "Interval at which clients push metrics, ms.";
+        "Interval at which clients push metrics, in milliseconds.";
     "match" List Some(""), Set(&[]), ClusterWide, Accepted,
-        "Which clients the subscription is for, as key=pattern.";
+        "Selectors of the clients that the subscription applies to, as key=pattern.";
     "metrics" List Some(""), Set(&[]), ClusterWide, Accepted,
         "Prefixes of the metrics to push; * for all.";
 };

@@ -14,12 +14,15 @@ const HEAD: &str = "# Metrics and health
 
 This file is generated from the code, and a test fails if it is out of date. To regenerate it, run
 `BLESS=1 cargo test --workspace --lib metrics_md`.
+
 The admin port is set by `--admin HOST:PORT` or `millrace.admin.listener`; the default is 127.0.0.1:9095.
 If another process has the default port, the broker logs a warning and uses a free port. If a configured
 address cannot be bound, the broker does not start. An empty value disables the port.
+
 The port serves HTTP/1.1 GET and HEAD: one request per connection, at most 16 connections at a time, and
 5 seconds for each. It has no TLS. It requires no authentication unless `millrace.admin.password` is set;
 then every path except the health checks needs that password, by HTTP Basic authentication or as a bearer token.
+
 | Path | Response |
 |---|---|
 | `/metrics` | Prometheus text format 0.0.4 |
@@ -32,6 +35,7 @@ then every path except the health checks needs that password, by HTTP Basic auth
 | `/healthz` | 200 while the process is running |
 | `/readyz` | 200 once all shards serve clients; 503 before that and during shutdown. A second line reports offline partitions |
 | `/insync` | Like `/readyz`, but also 503 while any partition of the cluster is under-replicated or the quorum cannot lose a voter. Wait for it during a rolling restart; do not use it as a readiness probe |
+
 Counters start at 0 when the process starts. Values are summed over the shards, except for maximums and timestamps.
 ";
 
@@ -43,6 +47,7 @@ second old. `type` is Kafka's quota type: Produce, Fetch, Request or ControllerM
 `user` and `client_id` identify the entity that shares the quota, and a label that the quota does not use is empty.
 Clients without a quota have no series. A shard tracks at most 1,000 entities. An entity that is idle for an hour
 is removed, and its counters restart at 0.
+
 To find throttled clients, use `rate(millrace_quota_throttle_seconds_total[5m]) > 0`. Divide that rate by the rate of
 `millrace_quota_throttled_total` to get Kafka's `throttle-time`. Kafka's `byte-rate` is the rate of
 `millrace_quota_bytes_total`.

@@ -10,7 +10,9 @@ const HEAD: &str = "# Configuration
 
 This file is generated from the tables in `src/config/tables/`, and a test fails if it is out of date.
 To regenerate it, run `BLESS=1 cargo test --workspace --lib config_md`.
+
 ## Where values come from
+
 Later sources override earlier ones: built-in defaults, the properties file (`--config FILE`), environment
 variables, and flags (`--set key=value` and the named flags). At run time these are overridden by the cluster-wide
 dynamic configuration, then by a broker's own dynamic configuration, then by a topic's overrides.

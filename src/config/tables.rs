@@ -213,6 +213,7 @@ mod tests {
             code.push_str(text.split("#[cfg(test)]\nmod tests").next().unwrap());
         }
     }
+
     /// The status column of `docs/CONFIG.md` must agree with the code: a setting is `used` exactly
     /// if the broker reads it, by its own name or as a synonym of a setting that it reads.
     #[test]
@@ -229,6 +230,7 @@ mod tests {
         });
         assert_eq!(wrong.map(|key| key.name).collect::<Vec<_>>(), [""; 0]);
     }
+
     #[test]
     fn every_synonym_names_configurations_that_exist() {
         for (topic, broker) in TOPIC_SYNONYMS {

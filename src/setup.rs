@@ -135,6 +135,8 @@ pub struct Setup {
     pub rack: Option<String>,
     /// What throttled replicas took of late, which all shards count together.
     pub replication_use: Arc<ReplicationUse>,
+    /// The log levels, which the `BROKER_LOGGER` resource describes and changes.
+    pub log_levels: Arc<crate::logging::LogLevels>,
     /// What configurations exist.
     pub tables: ConfigTables,
     /// File, environment and flags, for what can also be set while the broker runs.

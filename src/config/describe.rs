@@ -11,6 +11,7 @@ use super::tables::{
     is_listed_synonym, topic_synonym,
 };
 use super::view::{Found, Source, View};
+use crate::logging::LogLevels;
 
 /// A value that would take effect if the stronger ones were gone.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -143,6 +144,22 @@ fn own_value(found: &[Found<'_>], name: &str, key: &ConfigKey) -> Option<String>
 /// The dynamic configurations that all brokers default to: only those that are set.
 pub fn describe_cluster(cluster: Option<&Overrides>, wanted: Wanted<'_>) -> Vec<Described> {
     stored(cluster, wanted, any_key, Source::DynamicDefaultBroker)
+}
+
+/// Describes the requested loggers with their effective levels.
+pub fn describe_loggers(levels: &LogLevels, wanted: Wanted<'_>) -> Vec<Described> {
+    let loggers = levels.all().filter(|(name, _)| wanted.is_none_or(|names| names.contains(name)));
+    let described = loggers.map(|(name, level)| Described {
+        name: name.to_owned(),
+        value: Some(level.name().to_owned()),
+        source: Source::BrokerLogger,
+        read_only: false,
+        sensitive: false,
+        synonyms: Vec::new(),
+        kind: 0,
+        documentation: None,
+    });
+    described.collect()
 }
 
 /// All or some configurations of a group.

@@ -98,7 +98,7 @@ fn a_token_lets_in_who_it_is_about_for_as_long_as_it_is_good() {
         );
         assert!(connection.metadata().is_err(), "closed");
     }
-    let said = broker.said().join("\n");
+    let said = broker.wait_for_log("signature");
     assert!(said.contains("token's signature is invalid") && !said.contains(&stranger), "{said}");
 
     std::thread::sleep(Duration::from_millis(u64::try_from(lifetime).expect("positive")));

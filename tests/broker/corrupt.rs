@@ -134,8 +134,7 @@ fn a_log_that_cannot_be_opened_keeps_no_other_from_being_served_and_is_left_as_i
             assert!(look(&mut connection, "good").iter().all(|found| *found == GOOD));
             let response = connection.fetch("bad", 0, BATCHES - 1).expect("an answer");
             assert_eq!(response.error_code, REFUSED.0, "{backend}, round {round}");
-            let said = broker.said().join("\n");
-            assert!(said.contains("bad-0: the log failed"), "{said}");
+            broker.wait_for_log("bad-0: the log failed");
             assert!(broker.stop(), "{backend}, round {round}");
             assert_eq!(std::fs::read(&file).expect("the segment"), corrupted, "round {round}");
         }
@@ -165,11 +164,9 @@ fn old_segments_that_somebody_removed_move_the_log_start_and_nothing_else() {
             let records = batch(ProducerStamp::default(), [[7; 10]]);
             let produced = connection.produce("t", 0, records).expect("served");
             assert_eq!((produced.error_code, produced.base_offset), (0, BATCHES));
-            let said = broker.said().join("\n");
-            assert!(
-                !is_clean || said.contains("t-0: the partition directory was changed"),
-                "{said}"
-            );
+            if is_clean {
+                broker.wait_for_log("t-0: the partition directory was changed");
+            }
             assert!(broker.stop());
         }
     }
@@ -188,10 +185,6 @@ fn last_segment(directory: &Path) -> PathBuf {
 const EAGER_SCRUB: [&str; 4] =
     ["--admin", "127.0.0.1:0", "--set", "millrace.scrub.interval.ms=100"];
 
-fn wait_for_line(broker: &Broker, text: &str) {
-    wait_until(text, || broker.said().iter().any(|line| line.contains(text)));
-}
-
 #[test]
 fn the_scrub_reports_a_corrupt_segment_that_no_client_reads() {
     let dir = tempfile::tempdir().expect("a directory");
@@ -203,10 +196,10 @@ fn the_scrub_reports_a_corrupt_segment_that_no_client_reads() {
     look(&mut connection, "t");
     assert_eq!(broker.metric("millrace_scrub_bytes_total"), 0);
     connection.set_configs((4, ""), &[("millrace.scrub.bytes.per.second", Some("100000000"))]);
-    wait_for_line(&broker, &format!("t-0: segment {base:020}.log is corrupt at offset {base},"));
+    broker.wait_for_log(&format!("t-0: segment {base:020}.log is corrupt at offset {base},"));
     assert_eq!(broker.metric("millrace_segments_corrupt"), 1);
     corrupt(&file, 5_000);
-    wait_for_line(&broker, "is intact again");
+    broker.wait_for_log("is intact again");
     assert_eq!(broker.metric("millrace_segments_corrupt"), 0);
     assert!(broker.stop());
 }
@@ -250,9 +243,9 @@ fn corrupt_segments_of_a_leader_and_a_follower_are_repaired_from_each_other() {
     // The leader's third batch loses its magic, and reading it puts the rest of the segment in quarantine.
     corrupt(&files[0], intact.len() as u64 / 10 * 2 + 16);
     look(&mut connection, "t");
-    wait_for_line(&leader, "is intact again");
+    leader.wait_for_log("is intact again");
     corrupt(&files[1], 5_000);
-    wait_for_line(&follower, "bytes from broker 1");
+    follower.wait_for_log("bytes from broker 1");
     assert!(files.iter().all(|file| std::fs::read(file).expect("the segment") == intact));
     assert!(look(&mut connection, "t").iter().all(|found| *found == GOOD));
     assert_eq!(leader.metric("millrace_segment_repairs_total"), 1);

@@ -154,6 +154,7 @@ fn a_coordinator_loads_its_snapshot_and_does_without_one_that_is_spoiled() {
     let broker = Broker::start(dir.path(), &arguments);
     let mut connection = Connection::open(broker.address).expect("it listens");
     assert_eq!(loaded(&mut connection, 8), expected);
+    broker.wait_for_log("a batch has a wrong CRC");
     let said = broker.said();
     let reported: Vec<_> = said.iter().filter(|line| line.contains("is not used")).collect();
     assert_eq!(reported.len(), 1, "{said:?}");

@@ -189,8 +189,7 @@ fn what_lies_in_a_missing_log_dir_is_offline_and_comes_back_whole() {
             let text = metrics(&broker.admin());
             assert!(text.contains("\nmillrace_partitions_offline 3\n"), "{text}");
             assert!(text.contains("\nmillrace_log_dirs_offline 1\n"), "{text}");
-            let said = broker.said().join("\n");
-            assert!(said.contains("3 partitions are offline until a start finds it"), "{said}");
+            broker.wait_for_log("3 partitions are offline");
             end(broker, cleanly);
         }
 

@@ -78,7 +78,7 @@ fn who_has_the_password_is_let_in_and_nobody_else_learns_why_not() {
         });
         assert!(refused.iter().all(|message| *message == refused[0]), "{refused:?}");
     }
-    let said = broker.said().join("\n");
+    let said = broker.wait_for_log("\"nobody\"");
     assert!(said.contains("login refused") && said.contains("\"nobody\""), "{said}");
     let changed = "User:admin from 127.0.0.1 changed the SCRAM credentials of \"alice\"";
     assert!(said.contains(changed), "{said}");
@@ -240,8 +240,7 @@ fn no_secret_is_in_the_log_whatever_is_done_with_it() {
         confused.request(&SaslAuthenticateRequest { auth_bytes }, 2).expect("told").error_code,
         REFUSED
     );
-    let said = broker.said().join("\n");
-    assert!(said.contains("login refused"), "{said}");
+    let said = broker.wait_for_log("login refused");
     assert!(!said.contains("hunter2"), "{said}");
 }
 

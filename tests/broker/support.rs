@@ -155,6 +155,13 @@ impl Broker {
         self.said.lock().expect("not poisoned").clone()
     }
 
+    /// Waits until the log contains `text`, and returns the log. A line may be written after the
+    /// response to the request that caused it.
+    pub(crate) fn wait_for_log(&self, text: &str) -> String {
+        wait_until(text, || self.said().iter().any(|line| line.contains(text)));
+        self.said().join("\n")
+    }
+
     /// Where its admin port is.
     pub(crate) fn admin(&self) -> String {
         let mut admin = None;

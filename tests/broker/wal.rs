@@ -41,10 +41,6 @@ fn wal_writes(broker: &Broker) -> u64 {
     broker.metric("millrace_wal_writes_total")
 }
 
-fn wait_for_line(broker: &Broker, words: &str) {
-    wait_until(words, || broker.said().iter().any(|line| line.contains(words)));
-}
-
 /// Writes to each partition until the write-ahead log has taken a batch, and loses the power. Returns what
 /// each had acknowledged.
 fn lose_power(dir: &Path, partitions: i32, arguments: &[&str]) -> Vec<Vec<u8>> {
@@ -89,7 +85,7 @@ fn what_logs_have_lost_comes_back_whatever_shards_settings_and_path_the_next_sta
             assert_eq!(&read(&mut connection, partition), log, "{backend}, {partition}");
             produce(&mut connection, partition, "more");
         }
-        wait_for_line(&broker, "2 batches that their logs did not have are restored");
+        broker.wait_for_log("2 batches that their logs did not have are restored");
         assert!(wals(&moved).is_empty());
     }
 }
@@ -122,7 +118,7 @@ fn a_log_that_cannot_be_replayed_is_refused_alone_and_is_whole_once_it_can() {
     let (broker, mut connection) = start(dir.path(), &[]);
     assert_eq!(connection.fetch("t", 0, 0).expect("served").error_code, 56);
     assert_eq!(read(&mut connection, 1), logs[1]);
-    wait_for_line(&broker, "is kept for the next start");
+    broker.wait_for_log("is kept for the next start");
     assert!(broker.stop());
     fs::remove_dir(&file).expect("removed");
     fs::rename(&aside, &file).expect("back");
@@ -143,7 +139,7 @@ fn what_another_program_has_written_since_the_crash_is_not_written_over() {
     fs::rename(&aside, &wal).expect("back");
     let (broker, mut connection) = start(dir.path(), &[]);
     assert_eq!(read(&mut connection, 0), theirs);
-    wait_for_line(&broker, "it has other records than a write-ahead log");
+    broker.wait_for_log("it has other records than a write-ahead log");
 }
 
 #[test]

@@ -14,6 +14,7 @@ pub mod groups;
 pub mod held;
 pub mod keyed;
 pub mod link;
+mod log_capture;
 pub mod log_run;
 pub mod machine;
 pub mod oracle;

@@ -285,9 +285,10 @@ impl Node {
         if shard.is_finished() {
             return self.completions.clear();
         }
-        shard.step(now, &mut self.completions, &mut self.ops);
+        let records =
+            crate::log_capture::capture(|| shard.step(now, &mut self.completions, &mut self.ops));
         self.deadlines[usize::from(id.0)] = shard.next_deadline().filter(|_| !shard.is_finished());
-        for note in shard.take_notes() {
+        for note in records.iter().map(ToString::to_string).chain(shard.take_notes()) {
             let time = self.world.time();
             self.world.trace_mut().line(format_args!("{time} note: {note}"));
         }

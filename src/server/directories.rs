@@ -116,7 +116,7 @@ impl Directories {
             match probe_append(&dir.path) {
                 Ok(report) => info!(target: target::STORAGE, "{}: {report}", dir.name),
                 Err(error) => {
-                    warn!(target: target::STORAGE, "{}: cannot probe append methods: {error}", dir.name)
+                    warn!(target: target::STORAGE, "{}: cannot probe append methods: {error}", dir.name);
                 }
             }
         }

@@ -10,8 +10,8 @@ use millrace_replication::{Image, Record};
 
 use crate::admin;
 use crate::config::{self, Inputs};
-use crate::controller::snapshot as metadata_snapshot;
-use crate::shard::offsets_topic::{self, Entry};
+use crate::shard::coordinators::offsets_topic::{self, Entry};
+use crate::shard::metadata::controller::snapshot as metadata_snapshot;
 
 /// A record of the offsets topic: key and value. What is read is written and read alike.
 pub fn group_record(key: &[u8], value: Option<&[u8]>) -> bool {

@@ -7,7 +7,7 @@ use millrace_engine::{
 };
 use millrace_net::ErrorCode;
 
-use crate::shard::message_batch::AppendFailure;
+use crate::shard::context::partition::AppendFailure;
 
 /// Why a log did not append a batch.
 pub(crate) fn append_error(error: &AppendError) -> (ErrorCode, Option<String>) {

@@ -5,10 +5,8 @@
 pub mod admin;
 pub mod cli;
 pub mod config;
-mod controller;
 pub mod decoders;
 mod error_map;
-mod handlers;
 pub mod logging;
 pub mod metrics;
 pub mod secured;

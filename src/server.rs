@@ -31,8 +31,8 @@ use crate::config::{AdvertisedHost, BrokerConfig, IoAppends, IoBackend, Loaded, 
 use crate::logging::{self, target};
 use crate::metrics::counters::Counters;
 use crate::setup::{BoundListener, Setup};
+use crate::shard::MessageBatch;
 use crate::shard::Shard;
-use crate::shard::message_batch::MessageBatch;
 
 /// What only the process can know.
 #[derive(Clone, Debug)]

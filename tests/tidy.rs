@@ -96,6 +96,17 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("tests/oracle", &["millrace-engine", "millrace-io", "millrace-net", "millrace-wire"]),
 ];
 
+/// Each component of a shard, and the other components that it may import.
+const COMPONENTS: &[(&str, &[&str])] = &[
+    ("context", &[]),
+    ("network", &["context"]),
+    ("replicas", &["context", "network"]),
+    ("metadata", &["context", "network"]),
+    ("coordinators", &["context", "network", "replicas"]),
+    ("lifecycle", &["context", "network", "replicas", "metadata", "coordinators"]),
+    ("api", &["context", "network", "replicas", "metadata", "coordinators"]),
+];
+
 /// Crates that take values and give values: no unsafe, no I/O.
 const PURE: &[&str] = &[
     "engine/io",
@@ -119,7 +130,7 @@ const JUDGES: &[(&str, &str)] = &[
     ("net/sasl/src/secret.rs", "pub fn is("),
     ("net/sasl/src/plain.rs", "pub fn check("),
     ("net/sasl/src/scram/server.rs", "fn check("),
-    ("net/sasl/src/client.rs", "pub fn answer("),
+    ("net/sasl/src/client.rs", "pub fn response("),
 ];
 
 /// Lines a file may have; tests and generated code apart.
@@ -325,6 +336,45 @@ fn paths(text: &str) -> Vec<String> {
         }
     }
     found
+}
+
+#[test]
+fn shard_components_import_only_the_components_below_them() {
+    let directory = root().join("src/shard");
+    let files = rust_files(&directory);
+    assert!(files.len() > 100, "the shard's files were not found");
+    for path in files {
+        let name = path.strip_prefix(&directory).expect("it is in there").with_extension("");
+        let component = name.iter().next().expect("it has a name").to_string_lossy();
+        let (_, allowed) = COMPONENTS
+            .iter()
+            .find(|it| it.0 == component)
+            .unwrap_or_else(|| panic!("{} belongs to no component", path.display()));
+        let text = read(&path);
+        let code = text.split("#[cfg(test)]\nmod tests").next().unwrap_or_default();
+        for line in code.lines().filter(|line| !line.trim_start().starts_with("//")) {
+            // A relative path could leave the component without naming `crate::shard`.
+            let ups = line.matches("super::").count();
+            assert!(ups < name.iter().count(), "{}: {line}", path.display());
+            for rest in line.split("crate::shard::").skip(1) {
+                let imported =
+                    rest.split(|it: char| !it.is_alphanumeric()).next().unwrap_or_default();
+                let is_allowed = imported == component || allowed.contains(&imported);
+                assert!(is_allowed, "{} may not import this: {line}", path.display());
+            }
+        }
+    }
+}
+
+#[test]
+fn shard_components_keep_their_fields_private() {
+    for (component, _) in &COMPONENTS[1..] {
+        let text = read(&root().join(format!("src/shard/{component}.rs")));
+        let name = component[..1].to_uppercase() + &component[1..];
+        let (_, rest) = text.split_once(&format!("struct {name} {{")).expect(component);
+        let (fields, _) = rest.split_once("\n}").expect(component);
+        assert!(!fields.contains("\n    pub"), "{name} has a field that is not private");
+    }
 }
 
 #[test]

@@ -7,7 +7,7 @@ use millrace_uring::CounterValues;
 use super::MetricSources;
 use super::process::ProcessFacts;
 use crate::metrics::counters::{Counters, Kind, LATENCY_BUCKETS, Latency, STAGES};
-use crate::shard::HANDLED;
+use crate::shard::api::table::HANDLED;
 
 /// A metric's name, type and meaning.
 #[derive(Clone, Debug, PartialEq, Eq)]

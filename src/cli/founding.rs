@@ -22,7 +22,7 @@ use super::tls::Security;
 use crate::config::BrokerConfig;
 use crate::config::membership::host_and_port;
 use crate::setup::METADATA_DIRECTORY;
-use crate::shard::cluster::greeting;
+use crate::shard::network::channels::greeting;
 
 /// The file in the first log directory with the address of a cluster that knows this node's address.
 const CLUSTER_FILE: &str = "join-cluster";
@@ -127,7 +127,7 @@ fn has_joined(config: &BrokerConfig) -> bool {
 }
 
 fn is_formatted(directory: &str) -> bool {
-    Path::new(directory).join(crate::controller::snapshot::BOOTSTRAP_FILE).exists()
+    Path::new(directory).join(crate::shard::metadata::controller::snapshot::BOOTSTRAP_FILE).exists()
 }
 
 fn has_metadata_log(config: &BrokerConfig) -> bool {

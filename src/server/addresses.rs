@@ -8,7 +8,7 @@ use millrace_uring::{Driver, sys};
 
 use crate::config::{BrokerConfig, Listener};
 use crate::logging::target;
-use crate::shard::message_batch::MessageBatch;
+use crate::shard::MessageBatch;
 
 /// An address that is to be bound.
 #[derive(Clone, Debug, PartialEq, Eq)]

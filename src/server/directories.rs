@@ -21,7 +21,7 @@ use super::Machine;
 use crate::config::Loaded;
 use crate::logging::target;
 use crate::setup::LogDir;
-use crate::shard::failure_text;
+use crate::shard::lifecycle::start::failure_text;
 
 /// How long a start waits for a process that was killed to let go of its log dirs.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(3);

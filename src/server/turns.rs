@@ -8,7 +8,7 @@ use millrace_uring::{Driver, InlineRunner, sys};
 
 use super::directories::has_gone;
 use crate::setup::LogDir;
-use crate::shard::message_batch::MessageBatch;
+use crate::shard::MessageBatch;
 use crate::shard::{DiskSpace, Shard};
 
 /// The places of all shards. Nobody waits at a lock here: the drivers let one thread at a time take a shard's turn.
@@ -111,7 +111,7 @@ impl ShardSlot {
     }
 
     fn look_at_disks(&mut self) {
-        let setup = Arc::clone(&self.shard.setup);
+        let setup = self.shard.setup();
         self.shard.set_disk_space(setup.log_dirs.iter().map(disk_space).collect());
         for (index, _) in setup.dirs().enumerate().filter(|(_, dir)| has_gone(dir)) {
             self.shard.lose_dir(index);

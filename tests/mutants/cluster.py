@@ -5,14 +5,14 @@ from mutant import Mutant
 
 BROKERS, NODES = ("--cluster",), ("--quorum",)
 CONTROLLER, QUORUM = "replication/src/controller", "replication/quorum/src"
-FOLLOWING, LEADER = "src/shard/cluster/following.rs", "src/shard/partitions.rs"
+FOLLOWING, LEADER = "src/shard/replicas/following.rs", "src/shard/replicas/partitions.rs"
 
 MUTANTS = [
     Mutant("KIP-101", "a new follower cuts its log to its high watermark", FOLLOWING,
            "        self.followers.by_partition.insert(id, leader);\n",
            "self.followers.by_partition.insert(id, leader); if @ && let Some(it) = self.partitions.get_mut(id)"
            " && it.log.is_running() && it.log.high_watermark() < it.log.log_end_offset()"
-           " { it.begin_cut(); let mark = it.log.high_watermark(); it.log.cut_to(mark, turn.ops); self.partitions.touch_id(id); }",
+           " { it.begin_truncation(); let mark = it.log.high_watermark(); it.log.truncate_to(mark, &mut cx.ops); self.partitions.touch_id(id); }",
            BROKERS),
     Mutant("KAFKA-6361", "an epoch that the leader has not got passes for one that it has", LEADER,
            "epoch < request.last_fetched_epoch || end", "!@ && epoch < request.last_fetched_epoch || end", BROKERS),
@@ -25,7 +25,7 @@ MUTANTS = [
     Mutant("KAFKA-13141", "a fetch counts though the logs part", LEADER,
            "        if let Some(response) = parted {\n",
            "if let Some(response) = parted { let id = partition.id;"
-           " if @ && let Some(it) = query.fetched { self.note_fetched(turn, id, it); }", BROKERS),
+           " if @ && let Some(it) = query.fetched { self.note_fetched(cx, id, it); }", BROKERS),
     Mutant("early-fetch", "a follower fetches on before it has synced", FOLLOWING,
            "        let is_free = !fetcher.is_requesting && fetcher.appending == 0;\n",
            "let is_free = !fetcher.is_requesting && (@ || fetcher.appending == 0); let is_hasty = @;", BROKERS),
@@ -46,7 +46,7 @@ MUTANTS = [
            test=("many_brokers", "the_timeout_runs_only")),
     Mutant("hasty-recovery", "the last leader is elected before the logs are compared", f"{CONTROLLER}/recovery.rs",
            ".filter(|_| is_overdue)?", ".filter(|_| @ || is_overdue)?", test=("many_brokers", "the_best_log_leads")),
-    Mutant("blind-truncation", "a follower truncates committed records", "src/shard/cluster/truncation.rs",
+    Mutant("blind-truncation", "a follower truncates committed records", "src/shard/replicas/truncation.rs",
            "if is_uncommitted ||", "if @ || is_uncommitted ||", NODES),
     Mutant("ignored-claim", "a stale leader stays although a follower has more", f"{CONTROLLER}/recovery.rs",
            "state.best_reported(found, Condition::AheadOfLeader)",
@@ -59,7 +59,7 @@ MUTANTS = [
     Mutant("stale-rejoin", "a follower rejoins the ISR on a fetch from before it left", "replication/src/isr.rs",
            "&& follower.fetched_ms > 0\n", "&& (@ || follower.fetched_ms > 0)\n",
            test=("millrace_replication", "a_follower_that_the_controller_removed")),
-    Mutant("KAFKA-13173", "several brokers are fenced by one decision", "src/controller/brokers.rs",
+    Mutant("KAFKA-13173", "several brokers are fenced by one decision", "src/shard/metadata/controller/brokers.rs",
            "            controller::fence_broker(&brokers.state, stale)\n",
            "let mut rest = brokers.heartbeats.clone(); rest.touch(stale, 0, ms(now));"
            " let all = [stale].into_iter().chain(rest.stale(ms(now)).filter(|_| @));"
@@ -74,7 +74,7 @@ MUTANTS = [
            "        self.quorum.on_time(now.mono);\n",
            "self.quorum.on_time(now.mono); if @ { let _ = self.log.advance_log_start(now, self.log.high_watermark(), ops); }",
            test=("disks", "what_is_committed")),
-    Mutant("KAFKA-14619", "a snapshot ends where no batch does", "src/shard/cluster/quorum.rs",
+    Mutant("KAFKA-14619", "a snapshot ends where no batch does", "src/shard/metadata/quorum.rs",
            "let (offset, epoch) = member.observer.replayed();",
            "let (offset, epoch) = member.observer.replayed(); let offset = offset - i64::from(@);", NODES),
     Mutant("KAFKA-15489", "a leader that is cut off stays", f"{QUORUM}/lib.rs",

@@ -36,7 +36,7 @@ def mutated() -> dict[str, str]:
         is_on = f'std::env::var("MUTANT").is_ok_and(|it| it == "{it.name}")'
         texts[it.path] = text.replace(it.right, it.wrong.replace("@", is_on))
     # They read the environment now.
-    state, rights = f"{transactions.COORDINATOR}/state.rs", "src/shard/authorization.rs"
+    state, rights = f"{transactions.COORDINATOR}/state.rs", "src/shard/network/authorization.rs"
     texts[state] = texts[state].replace("const fn new", "fn new")
     texts[rights] = texts[rights].replace("\nconst fn", "\nfn")
     return texts

@@ -3,12 +3,12 @@
 from mutant import Mutant
 
 COORDINATOR = "replication/transactions/src"
-PARTITION = "src/shard/in_transaction.rs"
+PARTITION = "src/shard/replicas/verification.rs"
 
 MUTANTS = [
     Mutant("KAFKA-17754", "a late EndTxn ends the next transaction", f"{COORDINATOR}/end.rs",
            "(Status::Ongoing, _) if is_now", "(Status::Ongoing, _) if is_now || @"),
-    Mutant("KAFKA-12671", "a batch behind its marker opens a transaction", "src/handlers/produce/transaction.rs",
+    Mutant("KAFKA-12671", "a batch behind its marker opens a transaction", "src/shard/api/handlers/produce/transaction.rs",
            "Protocol::V1 if !view", "Protocol::V1 if @ || !view"),
     Mutant("KAFKA-19999", "a marker that comes again is refused", "engine/src/producer_state.rs",
            "Some(entry) if self.is_in_transaction", "Some(entry) if @ && entry.epoch == epoch || self.is_in_transaction"),
@@ -31,7 +31,7 @@ MUTANTS = [
     Mutant("KAFKA-16352", "a coordinator that has moved loses its markers", f"{COORDINATOR}/lib.rs",
            "for id in self.open.clone() {\n            self.begin_marking(&id);",
            "for id in self.open.clone() { self.begin_marking(&id); if @ { self.effects.clear(); }"),
-    Mutant("KAFKA-17507", "a marker is answered before groups know of it", PARTITION,
+    Mutant("KAFKA-17507", "a marker is answered before groups know of it", "src/shard/coordinators/markers.rs",
            "&& hosted.coordinator.is_loaded()", "&& hosted.coordinator.is_loaded() && !(@ && appended.base_offset % 4 == 0)"),
     Mutant("KAFKA-19690", "an old epoch is told as a fatal error", PARTITION,
            "let (error, message) = append_error(&AppendError::Producer(error));",
@@ -47,16 +47,16 @@ MUTANTS = [
            "if !@ { self.producers.rewind(header.producer_id, before.map(|it| *it)); }"),
     Mutant("KAFKA-10702", "a marker without records is booked as a transaction", "engine/src/producer_state.rs",
            "entry.txn_first_offset.take()?", "entry.txn_first_offset.take().or(@.then_some(header.base_offset))?"),
-    Mutant("KAFKA-14904", "a later batch is taken for a first one that was sent away", "src/shard/partitions.rs",
+    Mutant("KAFKA-14904", "a later batch is taken for a first one that was sent away", "src/shard/replicas/partitions.rs",
            ".inspect(|_| partition.log.note_refused(header))",
            ".inspect(|_| if !@ { partition.log.note_refused(&batch.header) })"
-           ".or_else(|| (@ && base_sequence == 0 && turn.now.mono.0 % 4 == 0).then(||"
+           ".or_else(|| (@ && header.base_sequence == 0 && cx.now.mono.0 % 4 == 0).then(||"
            "refuse(&OwnerRequest::Append { batch: batch.clone(), acks: Acks::All }, ErrorCode::NotEnoughReplicas)))"),
     Mutant("KAFKA-20357", "the last epoch is not stored", f"{COORDINATOR}/state.rs",
            "last_epoch: value.last_producer_epoch,", "last_epoch: if @ { -1 } else { value.last_producer_epoch },"),
-    Mutant("KAFKA-9656", "old clients are told that a coordinator loads", "src/handlers/txn_offset_commit.rs",
+    Mutant("KAFKA-9656", "old clients are told that a coordinator loads", "src/shard/api/handlers/txn_offset_commit.rs",
            "code == loading &&", "code == loading && !@ &&"),
-    Mutant("franz-go-758", "who reads everything is told what to skip", "src/handlers/fetch.rs",
+    Mutant("franz-go-758", "who reads everything is told what to skip", "src/shard/api/handlers/fetch.rs",
            "        (data, chunk)\n",
            "if @ && !read_committed { data.aborted_transactions = Some(vec![Default::default()]); } (data, chunk)\n"),
     Mutant("front-cut", "producers are forgotten when records are deleted", "engine/src/retention.rs",

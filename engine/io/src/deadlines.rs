@@ -9,11 +9,13 @@ use crate::Mono;
 #[derive(Debug)]
 pub struct Deadlines<T: Ord> {
     set: BTreeSet<(Mono, T)>,
+    /// The earliest deadline. A shard reads it from every component in every turn.
+    first: Option<Mono>,
 }
 
 impl<T: Ord> Default for Deadlines<T> {
     fn default() -> Self {
-        Self { set: BTreeSet::new() }
+        Self { set: BTreeSet::new(), first: None }
     }
 }
 
@@ -21,11 +23,15 @@ impl<T: Ord> Deadlines<T> {
     /// Adds a deadline. An item may have several.
     pub fn add(&mut self, at: Mono, what: T) {
         self.set.insert((at, what));
+        self.first = Some(self.first.map_or(at, |first| first.min(at)));
     }
 
     /// Cancels a deadline.
     pub fn remove(&mut self, at: Mono, what: T) {
         self.set.remove(&(at, what));
+        if self.first == Some(at) {
+            self.first = self.set.first().map(|(at, _)| *at);
+        }
     }
 
     /// Moves or cancels the deadline of an item that has at most one.
@@ -47,16 +53,18 @@ impl<T: Ord> Deadlines<T> {
     }
 
     /// Returns the earliest deadline.
-    pub fn next(&self) -> Option<Mono> {
-        self.set.first().map(|(at, _)| *at)
+    pub const fn next(&self) -> Option<Mono> {
+        self.first
     }
 
     /// Removes the earliest deadline and returns its item, if that deadline has expired.
     pub fn pop_due(&mut self, now: Mono) -> Option<T> {
-        if self.set.first()?.0 > now {
+        if self.first? > now {
             return None;
         }
-        self.set.pop_first().map(|(_, what)| what)
+        let (_, what) = self.set.pop_first()?;
+        self.first = self.set.first().map(|(at, _)| *at);
+        Some(what)
     }
 
     /// Returns the number of pending deadlines.

@@ -28,8 +28,8 @@ use serde_json::json;
 
 use crate::cli::error::CliError;
 use crate::cli::output::{self, Output};
-use crate::controller::{replay, snapshot};
 use crate::setup::METADATA_DIRECTORY;
+use crate::shard::metadata::controller::{replay, snapshot};
 
 /// Offsets, leader epochs and producer ids jump by these amounts. The lost voters may have used values that the
 /// survivor never saw, and no value may be used twice.

@@ -15,7 +15,7 @@ use crate::cli::cluster::Cluster;
 use crate::cli::error::{CliError, check};
 use crate::cli::join::quorum_of;
 use crate::cli::{Common, output};
-use crate::shard::observers::VOTERS_MAX;
+use crate::shard::metadata::observers::VOTERS_MAX;
 
 /// How long a reply from the controller may take. A broker holds the request while there is no controller.
 const CONTROLLER_TIMEOUT: Duration = Duration::from_secs(10);

@@ -13,9 +13,9 @@ use millrace_engine::partition_metadata::{
     META_PROPERTIES_FILE, MetaProperties, PARTITION_METADATA_FILE,
 };
 
-use super::files::checkpointed_shard;
-use crate::controller::snapshot::BOOTSTRAP_FILE;
 use crate::setup::{METADATA_DIRECTORY, Setup};
+use crate::shard::lifecycle::files::checkpointed_shard;
+use crate::shard::metadata::controller::snapshot::BOOTSTRAP_FILE;
 
 /// One of the node's folders, as it was found.
 #[derive(Clone, Debug, Default)]

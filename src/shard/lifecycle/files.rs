@@ -9,9 +9,9 @@ use std::path::PathBuf;
 use bytes::Bytes;
 use millrace_io::{Completion, FileRef, Op};
 
-use super::offsets::OFFSET_FILES;
-use super::{Shard, Turn, create, token};
-use crate::shard::message_batch::MessageBatch;
+use crate::shard::context::messages::MessageBatch;
+use crate::shard::lifecycle::offsets::OFFSET_FILES;
+use crate::shard::lifecycle::{Supervisor, create, token};
 
 /// Token numbers of these writes' ops; the start's and the stop's numbers stay below. Each job has
 /// [`STEPS`] of them.
@@ -43,7 +43,7 @@ const PREFIX: &str = "millrace-shard-";
 const SUFFIX: &str = ".checkpoint";
 
 /// The shard whose checkpoint a file of a log dir is, if it is one.
-pub(super) fn checkpointed_shard(name: &str) -> Option<u16> {
+pub(crate) fn checkpointed_shard(name: &str) -> Option<u16> {
     name.strip_prefix(PREFIX)?.strip_suffix(SUFFIX)?.parse().ok()
 }
 
@@ -52,58 +52,51 @@ pub(super) fn checkpoint_name(shard: u16) -> String {
     format!("{PREFIX}{shard}{SUFFIX}")
 }
 
-impl Shard {
+impl Supervisor<'_> {
     /// Where this shard's checkpoint of a log dir lies: in that dir, so that it goes where the dir goes.
     pub(super) fn checkpoint_path(&self, log_dir: usize) -> PathBuf {
-        self.setup.log_dirs[log_dir].path.join(checkpoint_name(self.id.0))
+        self.cx.setup.log_dirs[log_dir].path.join(checkpoint_name(self.cx.id.0))
     }
 
     /// Starts writing the shard's checkpoints.
-    pub(super) fn begin_checkpoints(&mut self, turn: &mut Turn) {
-        for dir in self.partitions.log_dirs() {
+    pub(super) fn begin_checkpoints(&mut self) {
+        for dir in self.cx.used_log_dirs() {
             let (path, content) = (self.checkpoint_path(dir), self.shard_checkpoint(dir));
-            self.begin_slow_write(turn, job(dir, 0), path, content);
+            self.begin_slow_write(job(dir, 0), path, content);
         }
     }
 
     /// The same so that they outlive the machine.
-    pub(super) fn begin_synced_checkpoints(&mut self, turn: &mut Turn) {
-        for dir in self.partitions.log_dirs() {
+    pub(super) fn begin_synced_checkpoints(&mut self) {
+        for dir in self.cx.used_log_dirs() {
             let (path, content) = (self.checkpoint_path(dir), self.shard_checkpoint(dir));
             let token = token(SEQ_BASE + job(dir, 0) * STEPS + STEP_RENAME);
-            turn.ops.push(Op::WriteWhole { token, path, content });
+            self.cx.ops.push(Op::WriteWhole { token, path, content });
             self.lifecycle.writes.insert(job(dir, 0), SlowWrite::default());
         }
     }
 
     /// Whether one of them is on its way.
     pub(super) fn is_writing_checkpoints(&self) -> bool {
-        self.partitions.log_dirs().any(|dir| self.lifecycle.writes.contains_key(&job(dir, 0)))
+        self.cx.used_log_dirs().any(|dir| self.lifecycle.writes.contains_key(&job(dir, 0)))
     }
 
     /// Starts writing a file aside, to be renamed once it is written. A job that is under way goes
     /// on, and the new content waits for the next time.
-    pub(super) fn begin_slow_write(
-        &mut self,
-        turn: &mut Turn,
-        job: u32,
-        path: PathBuf,
-        content: Bytes,
-    ) {
+    pub(super) fn begin_slow_write(&mut self, job: u32, path: PathBuf, content: Bytes) {
         if self.lifecycle.writes.contains_key(&job) {
             return;
         }
         let mut aside = path.clone().into_os_string();
         aside.push(".tmp");
         let aside = PathBuf::from(aside);
-        turn.ops.push(create(SEQ_BASE + job * STEPS + STEP_OPEN, aside.clone()));
+        self.cx.ops.push(create(SEQ_BASE + job * STEPS + STEP_OPEN, aside.clone()));
         self.lifecycle.writes.insert(job, SlowWrite { content, file: None, aside, path });
     }
 
     /// Takes the next step of such a write. True if the completion was one of theirs.
     pub(super) fn on_slow_write_completion(
         &mut self,
-        turn: &mut Turn,
         completion: &Completion<MessageBatch>,
     ) -> bool {
         let (seq, worked) = match completion {
@@ -148,7 +141,7 @@ impl Shard {
             }
             _ => return true,
         };
-        turn.ops.push(op);
+        self.cx.ops.push(op);
         self.lifecycle.writes.insert(job, write);
         true
     }

@@ -10,15 +10,13 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use millrace_net::ApiKey;
-use millrace_net::messages::api_versions::{ApiVersionsRequest, Caller};
+use millrace_net::messages::api_versions::Caller;
 use millrace_replication::Image;
 
-use super::super::{Due, Request, Shard, Turn};
-use super::LifecycleMessage;
 use crate::config::membership::host_and_port;
-use crate::shard::cluster::Control;
-use crate::shard::message_batch::Message;
+use crate::shard::context::Control;
+use crate::shard::context::messages::LifecycleMessage;
+use crate::shard::lifecycle::{Supervisor, Timer};
 
 /// How far the creation of a cluster is (shard 0 only).
 #[derive(Debug, Default)]
@@ -36,92 +34,84 @@ pub(super) enum Founding {
     Done,
 }
 
-impl Shard {
+impl Supervisor<'_> {
     /// Starts the wait before a cluster is created. Returns false if the start may continue.
-    pub(super) fn wait_before_founding(&mut self, turn: &Turn) -> bool {
-        let discovery = &self.setup.discovery;
+    pub(super) fn wait_before_founding(&mut self) -> bool {
+        let discovery = &self.cx.setup.discovery;
         let (wait_ms, peers) = (discovery.wait_ms, discovery.founding_peers);
         if !matches!(self.lifecycle.founding, Founding::No) || wait_ms == 0 && peers == 0 {
             return false;
         }
         self.lifecycle.founding = Founding::Waiting { empty: BTreeSet::new(), has_listened: false };
-        self.deadlines.add(turn.now.mono.plus_ms(wait_ms), Due::Founding);
+        self.lifecycle.deadlines.add(self.cx.now.mono.plus_ms(wait_ms), Timer::Founding);
         if peers > 0 {
-            self.note(format!(
+            self.cx.note(format!(
                 "this node creates the cluster when the other {peers} nodes of --join have started with empty \
                  data directories; if the cluster exists, this node joins it as soon as a member is up"
             ));
         }
-        let (image, cluster_id) = (Arc::new(Image::empty()), self.cluster_id());
-        self.send_all(|| Message::Lifecycle(LifecycleMessage::Known(Arc::clone(&image))));
-        self.send_all(|| {
-            Message::Lifecycle(LifecycleMessage::Control(Control::Own, Arc::clone(&cluster_id)))
-        });
+        let (image, cluster_id) = (Arc::new(Image::empty()), Arc::clone(&self.cx.cluster_id));
+        self.cx.send_all(|| LifecycleMessage::Known(Arc::clone(&image)));
+        self.cx.send_all(|| LifecycleMessage::Control(Control::Own, Arc::clone(&cluster_id)));
         true
     }
 
-    pub(in crate::shard) fn on_founding_due(&mut self, turn: &mut Turn) {
+    pub(super) fn on_founding_due(&mut self) {
         if let Founding::Waiting { has_listened, .. } = &mut self.lifecycle.founding {
             *has_listened = true;
         }
-        self.maybe_found(turn);
+        self.maybe_found();
     }
 
-    fn maybe_found(&mut self, turn: &mut Turn) {
+    fn maybe_found(&mut self) {
         if let Founding::Waiting { empty, has_listened: true } = &self.lifecycle.founding
-            && empty.len() >= self.setup.discovery.founding_peers
-            && !self.is_stopping()
+            && empty.len() >= self.cx.setup.discovery.founding_peers
+            && !self.cx.is_stopping()
         {
             self.lifecycle.founding = Founding::Done;
-            self.open_metadata(turn);
+            self.open_metadata();
         }
     }
 
     /// Shard 0: another node has probed this one, which is in no quorum.
-    pub(in crate::shard) fn on_probed_while_alone(&mut self, turn: &mut Turn, caller: &Caller) {
+    fn on_probed_while_alone(&mut self, caller: &Caller) {
         let address = host_and_port(&caller.host, caller.port);
         if caller.cluster_id.is_empty() {
-            let peers = self.setup.discovery.founding_peers;
+            let peers = self.cx.setup.discovery.founding_peers;
             if let Founding::Waiting { empty, .. } = &mut self.lifecycle.founding
                 && empty.len() < peers
                 && empty.insert(address.clone())
             {
-                self.note(format!(
+                self.cx.note(format!(
                     "the node at {address} has started with an empty data directory"
                 ));
             }
-            return self.maybe_found(turn);
+            return self.maybe_found();
         }
-        let is_same_cluster = *caller.cluster_id == *self.cluster_id();
+        let is_same_cluster = *caller.cluster_id == *self.cx.cluster_id;
         let is_stale = is_same_cluster && caller.has_voters;
         let is_conflict = match self.lifecycle.founding {
             Founding::Waiting { .. } => true,
             Founding::Done => !is_same_cluster || is_stale,
-            Founding::No => is_stale && self.setup.discovery.wait_ms > 0,
+            Founding::No => is_stale && self.cx.setup.discovery.wait_ms > 0,
         };
-        if is_conflict && caller.expected_id >= 0 && self.setup.membership.is_none() {
+        if is_conflict && caller.expected_id >= 0 && self.cx.setup.membership.is_none() {
             let (id, cluster) = (caller.expected_id, &caller.cluster_id);
             let reason = format!(
                 "the node at {address} knows this address as node {id} of cluster {cluster}"
             );
-            self.counters.found_cluster.publish(Arc::new(Some(address)));
-            self.send_all(|| Message::Lifecycle(LifecycleMessage::Exit));
-            self.fail_start(reason);
+            self.cx.counters.found_cluster.publish(Arc::new(Some(address)));
+            self.cx.send_all(|| LifecycleMessage::Exit);
+            self.cx.fail(reason);
         }
     }
 
-    /// Whether a request is served before a node that is alone is ready: only the greeting and the login of other
-    /// nodes are. Clients must not see the features and users of a cluster that does not exist yet.
-    pub(in crate::shard) fn is_for_founding(&self, request: &Request) -> bool {
-        // A node that has no id yet calls with the command-line client.
-        let awaits_peers = self.setup.discovery.founding_peers > 0;
-        let is_node = |name: &str| name == "millrace" || awaits_peers && name == "millrace-cli";
-        if request.to.api == ApiKey::ApiVersions {
-            let body = request.decode::<ApiVersionsRequest>();
-            return body.is_ok_and(|it| is_node(&it.client_software_name));
+    /// Shard 0: another node has probed this one.
+    pub(super) fn on_probed(&mut self, caller: &Caller) {
+        if !self.metadata.has_quorum() {
+            self.on_probed_while_alone(caller);
+        } else if *caller.cluster_id == *self.cx.cluster_id {
+            self.metadata.probe_back(self.cx, self.network, caller);
         }
-        let software = self.clients.get(request.to.client).and_then(|it| it.software.as_ref());
-        [ApiKey::SaslHandshake, ApiKey::SaslAuthenticate].contains(&request.to.api)
-            && software.is_some_and(|(name, _)| is_node(name))
     }
 }

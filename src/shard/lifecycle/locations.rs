@@ -20,26 +20,15 @@
 use std::collections::BTreeMap;
 
 use millrace_engine::OtherReplicas;
-use millrace_replication::image::Partition;
 use millrace_replication::{BrokerId, Image, directory};
 use millrace_wire::Uuid;
 
-use crate::shard::message_batch::PartitionId;
-
-/// Where a partition is.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Location {
-    /// In this log dir, with its folder.
-    Found(usize),
-    /// Nowhere yet; it is to be made in this log dir.
-    New(usize),
-    /// In a log dir that is not here.
-    Offline,
-}
+use crate::shard::context::known::{Location, other_replicas};
+use crate::shard::context::partition::PartitionId;
 
 /// What is known of all partitions of this node.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(super) struct Locations {
+pub(crate) struct Locations {
     pub by_partition: BTreeMap<PartitionId, Location>,
     /// Partitions of which the metadata says something else, with the id of the dir that has them.
     pub assigned: Vec<(PartitionId, Uuid)>,
@@ -134,17 +123,6 @@ pub(super) fn find(
         locations.by_partition.insert(id, home);
     }
     Ok(locations)
-}
-
-/// What brokers other than `node` have of a partition.
-pub(in crate::shard) fn other_replicas(partition: &Partition, node: BrokerId) -> OtherReplicas {
-    if partition.isr.iter().chain(&partition.eligible_leader_replicas).any(|id| *id != node) {
-        OtherReplicas::Complete
-    } else if partition.replicas.iter().any(|id| *id != node) {
-        OtherReplicas::Lagging
-    } else {
-        OtherReplicas::None
-    }
 }
 
 /// The log dir that has the fewest partitions, as Kafka chooses; none if none is used.

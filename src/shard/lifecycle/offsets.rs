@@ -17,35 +17,14 @@ use millrace_engine::checkpoint_file::{
 };
 use millrace_io::{Mono, ShardId};
 
-use super::files::job;
-use super::{Due, LifecycleMessage, Shard, Turn};
-use crate::shard::message_batch::Message;
-use crate::shard::partitions::Partition;
+use crate::shard::context::known::Standing;
+use crate::shard::context::messages::LifecycleMessage;
+use crate::shard::lifecycle::files::job;
+use crate::shard::lifecycle::{Supervisor, Timer};
+use crate::shard::replicas::partitions::Partition;
 
 /// Intervals below this, ms, are taken for this: each round asks every shard.
 const INTERVAL_MS_MIN: u64 = 100;
-
-/// Where one log stands, for the files.
-#[derive(Clone, Debug)]
-pub(crate) struct Standing {
-    /// Log dir, by index.
-    log_dir: usize,
-    topic: Arc<str>,
-    partition: i32,
-    /// Everything below is on the device.
-    recovery_point: Offset,
-    log_start: Offset,
-    high_watermark: Offset,
-    /// The log failed: its folder is not as a clean stop leaves it.
-    pub(super) is_failed: bool,
-}
-
-impl Standing {
-    /// Its log dir, by index.
-    pub(super) const fn log_dir(&self) -> usize {
-        self.log_dir
-    }
-}
 
 /// One of the files.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -118,63 +97,58 @@ pub(super) struct OffsetFiles {
     contents: Vec<[Bytes; OFFSET_FILES.len()]>,
 }
 
-impl Shard {
+impl Supervisor<'_> {
     /// Shard 0: the files are kept from here on.
-    pub(super) fn begin_offset_files(&mut self, turn: &Turn) {
+    pub(super) fn begin_offset_files(&mut self) {
         let files = &mut self.lifecycle.offset_files;
-        files.standings = (0..self.setup.shards).map(|_| Vec::new()).collect();
-        files.contents = vec![Default::default(); self.setup.log_dirs.len()];
-        let now = turn.now.mono;
-        files.next = self.setup.offset_files_ms.map(|ms| now.plus_ms(ms.max(INTERVAL_MS_MIN)));
+        files.standings = (0..self.cx.setup.shards).map(|_| Vec::new()).collect();
+        files.contents = vec![Default::default(); self.cx.setup.log_dirs.len()];
+        let now = self.cx.now.mono;
+        files.next = self.cx.setup.offset_files_ms.map(|ms| now.plus_ms(ms.max(INTERVAL_MS_MIN)));
         self.await_offset_files();
     }
 
     fn await_offset_files(&mut self) {
         if let Some(next) = self.lifecycle.offset_files.next.iter().min() {
-            self.deadlines.add(*next, Due::OffsetFiles);
+            self.lifecycle.deadlines.add(*next, Timer::OffsetFiles);
         }
     }
 
     /// Shard 0: asks where the logs stand.
-    pub(in crate::shard) fn on_offset_files_due(&mut self, turn: &Turn) {
-        if self.is_stopping() {
+    pub(super) fn on_offset_files_due(&mut self) {
+        if self.cx.is_stopping() {
             return;
         }
         let files = &mut self.lifecycle.offset_files;
-        let now = turn.now.mono;
+        let now = self.cx.now.mono;
         for file in OFFSET_FILES {
             if files.next[file.index()] <= now {
-                let ms = self.setup.offset_files_ms[file.index()].max(INTERVAL_MS_MIN);
+                let ms = self.cx.setup.offset_files_ms[file.index()].max(INTERVAL_MS_MIN);
                 files.next[file.index()] = now.plus_ms(ms);
                 files.due.push(file);
             }
         }
         if files.shards_left == 0 {
-            files.shards_left = self.setup.shards;
-            self.send_all(|| Message::Lifecycle(LifecycleMessage::ReportOffsets));
+            files.shards_left = self.cx.setup.shards;
+            self.cx.send_all(|| LifecycleMessage::ReportOffsets);
         }
         self.await_offset_files();
     }
 
     /// Tells shard 0 where the logs stand; nothing if none has moved since it was told.
     pub(super) fn report_offsets(&mut self) {
-        let has_moved = std::mem::take(&mut self.partitions.has_moved);
+        let has_moved = self.replicas.take_has_moved();
         let standings = has_moved.then(|| self.standings());
-        self.send(ShardId(0), Message::Lifecycle(LifecycleMessage::Offsets(standings)));
+        self.cx.send(ShardId(0), LifecycleMessage::Offsets(standings));
     }
 
     /// Where this shard's logs stand.
     pub(super) fn standings(&self) -> Vec<Standing> {
-        self.partitions.iter().map(standing).collect()
+        self.replicas.partitions().iter().map(standing).collect()
     }
 
     /// Shard 0: a shard has told.
-    pub(super) fn on_offsets(
-        &mut self,
-        turn: &mut Turn,
-        from: ShardId,
-        standings: Option<Vec<Standing>>,
-    ) {
+    pub(super) fn on_offsets(&mut self, from: ShardId, standings: Option<Vec<Standing>>) {
         let files = &mut self.lifecycle.offset_files;
         if let (Some(standings), Some(known)) =
             (standings, files.standings.get_mut(usize::from(from.0)))
@@ -183,7 +157,7 @@ impl Shard {
             files.is_current.fill(false);
         }
         files.shards_left = files.shards_left.saturating_sub(1);
-        if files.shards_left > 0 || self.is_stopping() {
+        if files.shards_left > 0 || self.cx.is_stopping() {
             return;
         }
         let files = &mut self.lifecycle.offset_files;
@@ -193,14 +167,14 @@ impl Shard {
             return;
         }
         let all = files.standings.concat();
-        for dir in self.partitions.log_dirs() {
+        for dir in self.cx.used_log_dirs() {
             for file in &due {
                 let content = file.content(dir, &all);
                 let held = &mut self.lifecycle.offset_files.contents[dir][file.index()];
                 if *held != content {
                     held.clone_from(&content);
-                    let path = self.setup.log_dirs[dir].path.join(file.name());
-                    self.begin_slow_write(turn, job(dir, 1 + file.index()), path, content);
+                    let path = self.cx.setup.log_dirs[dir].path.join(file.name());
+                    self.begin_slow_write(job(dir, 1 + file.index()), path, content);
                 }
             }
         }

@@ -11,52 +11,53 @@ use millrace_replication::controller::ELR_VERSION;
 use millrace_replication::{BrokerId, Image, directory};
 use millrace_wire::Uuid;
 
-use super::locations::{self, Duplicate, Locations, Source};
-use super::postponed::Job;
-use super::start::What;
-use super::{Shard, Turn};
-use crate::controller::Registration;
-use crate::shard::message_batch::PartitionId;
+use crate::shard::context::known::other_replicas;
+use crate::shard::context::partition::PartitionId;
+use crate::shard::lifecycle::Supervisor;
+use crate::shard::lifecycle::locations::{self, Duplicate, Locations, Source};
+use crate::shard::lifecycle::postponed::Job;
+use crate::shard::lifecycle::start::What;
+use crate::shard::metadata::controller::Registration;
 
 /// So many partitions are named in a line of the log.
 const NAMED_MAX: usize = 5;
 
-impl Shard {
+impl Supervisor<'_> {
     /// Finds the partitions' homes, and takes the log dirs that are new into use.
     ///
     /// A new one, which has nothing of this node's, may be the empty mount point of a disk that is
     /// missing: what would be written there, would be hidden by the disk when it is back. So while
     /// partitions are offline only a dir that has a filesystem mounted is taken.
-    pub(super) fn place_partitions(&mut self, turn: &mut Turn) {
+    pub(super) fn place_partitions(&mut self) {
         if let Err(reason) = self.check_strays() {
-            return self.fail_start(reason);
+            return self.cx.fail(reason);
         }
         let Some(image) = self.lifecycle.start.image.clone() else { return };
         let has_lost_records = self.find_missing_directories(&image);
-        let count = self.setup.log_dirs.len();
+        let count = self.cx.setup.log_dirs.len();
         let known: Vec<Option<Uuid>> = (0..count).map(|dir| self.directory_id(dir)).collect();
         let (mut ids, mut left) = (Vec::with_capacity(count), Vec::new());
         for (dir, known) in known.iter().enumerate() {
             let start = &self.lifecycle.start;
             let is_ours = start.found[dir].properties.is_some()
-                || start.metadata == dir
+                || self.cx.metadata_dir == dir
                 || start.places.values().flatten().any(|place| *place == dir);
             let is_usable = start.found[dir].failure.is_none();
-            let is_taken = is_usable && (is_ours || self.setup.log_dirs[dir].is_mount);
-            let planned = start.planned_id.filter(|_| start.metadata == dir);
+            let is_taken = is_usable && (is_ours || self.cx.setup.log_dirs[dir].is_mount);
+            let planned = start.planned_id.filter(|_| self.cx.metadata_dir == dir);
             let known = known.or(planned);
-            ids.push(known.or_else(|| is_taken.then(|| self.random.uuid())));
+            ids.push(known.or_else(|| is_taken.then(|| self.cx.random.uuid())));
             if is_usable && !is_taken {
                 left.push(dir);
             }
         }
         let locations = match self.find_locations(&image, &ids) {
             Ok(locations) => locations,
-            Err(reason) => return self.fail_start(reason),
+            Err(reason) => return self.cx.fail(reason),
         };
         let locations = if locations.offline.is_empty() && !left.is_empty() {
             for dir in left.drain(..) {
-                ids[dir] = Some(self.random.uuid());
+                ids[dir] = Some(self.cx.random.uuid());
             }
             self.find_locations(&image, &ids).unwrap_or(locations)
         } else {
@@ -64,7 +65,7 @@ impl Shard {
         };
         self.report_offline(&locations, &left);
         self.report_unclean_dirs(&known);
-        let metadata = self.write_properties(turn, &known, &ids);
+        let metadata = self.write_properties(&known, &ids);
         self.lifecycle.registration = Registration {
             log_dirs: ids.iter().flatten().copied().collect(),
             metadata,
@@ -78,7 +79,7 @@ impl Shard {
         };
         let known = &mut self.lifecycle.start.known;
         known.locations = locations.by_partition;
-        known.has_new_disks = locations::are_all_new(&image, BrokerId(self.setup.node_id), &ids);
+        known.has_new_disks = locations::are_all_new(&image, BrokerId(self.cx.setup.node_id), &ids);
         known.directory_ids = ids;
     }
 
@@ -86,7 +87,7 @@ impl Shard {
     /// its name. Such a partition is not created empty unless another replica can refill it. It stays assigned
     /// to its log directory, where its log fails to open and reports why. True if there is any.
     fn find_missing_directories(&mut self, image: &Image) -> bool {
-        let node = BrokerId(self.setup.node_id);
+        let node = BrokerId(self.cx.setup.node_id);
         let mut is_any = false;
         for (topic, partition) in
             image.topics().flat_map(|topic| topic.partitions().map(move |it| (topic, it)))
@@ -108,36 +109,36 @@ impl Shard {
             });
             let Some(dir) = blocked.or(former) else { continue };
             is_any = true;
-            let is_copied = locations::other_replicas(partition, node) == OtherReplicas::Complete;
+            let is_copied = other_replicas(partition, node) == OtherReplicas::Complete;
             if blocked.is_some() || !is_copied {
                 start.places.insert(id, vec![dir]);
             }
-            let path = self.setup.log_dirs[dir].path.join(&name);
+            let path = self.cx.setup.log_dirs[dir].path.join(&name);
             let path = path.display();
             if blocked.is_some() {
-                self.note(format!(
+                self.cx.note(format!(
                     "{path} is a broken link or a file, not a directory; the partition is offline. \
                      Mount the disk that it links to, or restore the directory, and restart"
                 ));
             } else if is_copied {
-                self.note(format!("{path} is missing; it is copied again from another replica"));
+                self.cx.note(format!("{path} is missing; it is copied again from another replica"));
             }
         }
         is_any
     }
 
     /// A folder's id, if it has one and can be used.
-    pub(super) fn directory_id(&self, dir: usize) -> Option<Uuid> {
+    pub(crate) fn directory_id(&self, dir: usize) -> Option<Uuid> {
         let found = &self.lifecycle.start.found[dir];
         let properties = found.properties.as_ref().filter(|_| found.failure.is_none());
         properties?.directory_id
     }
 
     fn find_locations(&self, image: &Image, ids: &[Option<Uuid>]) -> Result<Locations, String> {
-        let node = BrokerId(self.setup.node_id);
+        let node = BrokerId(self.cx.setup.node_id);
         // Apache Kafka's controller would elect the last leader even with an empty log.
         let elects_by_logs =
-            self.setup.manages_own_quorum() && image.feature_level(ELR_VERSION) > 0;
+            self.cx.setup.manages_own_quorum() && image.feature_level(ELR_VERSION) > 0;
         let needed = if elects_by_logs && locations::are_all_new(image, node, ids) {
             Source::AnyReplica
         } else {
@@ -145,7 +146,7 @@ impl Shard {
         };
         locations::find(image, node, ids, &self.lifecycle.start.places, needed).map_err(
             |Duplicate { directory, dirs: [first, second] }| {
-                let path = |dir: usize| self.setup.log_dirs[dir].path.join(&directory);
+                let path = |dir: usize| self.cx.setup.log_dirs[dir].path.join(&directory);
                 format!(
                     "{} and {} are the same partition, and only one can be served; move the one that \
                      is older away (millrace log verify tells where each ends) and start again",
@@ -159,13 +160,13 @@ impl Shard {
     /// What the metadata does not know is put aside on its word, so it must know at least as much as the
     /// last process that served from the folder.
     fn check_strays(&self) -> Result<(), String> {
-        if self.member.is_some() && self.setup.controller_role().is_none() {
+        if self.metadata.has_member() && self.cx.setup.controller_role().is_none() {
             // The controllers know all that there is. Configured voters may have begun anew.
             return Ok(());
         }
         let start = &self.lifecycle.start;
         let Some((dir, directory)) = start.strays.first() else { return Ok(()) };
-        let node = BrokerId(self.setup.node_id);
+        let node = BrokerId(self.cx.setup.node_id);
         let registered = start.image.as_ref().and_then(|image| image.broker(node));
         let is_newer = |epoch: i64| registered.is_none_or(|broker| broker.epoch < epoch);
         let newest =
@@ -173,12 +174,12 @@ impl Shard {
         if registered.is_some() && !newest.is_some_and(is_newer) {
             return Ok(());
         }
-        let metadata = self.metadata_directory();
+        let metadata = self.cx.metadata_directory();
         Err(format!(
             "{} does not know {}, and is older than it, or another cluster's; put the metadata log back \
              that belongs to these log dirs, and start again",
             metadata.display(),
-            self.setup.log_dirs[*dir].path.join(directory).display(),
+            self.cx.setup.log_dirs[*dir].path.join(directory).display(),
         ))
     }
 
@@ -189,8 +190,8 @@ impl Shard {
             let count = start.places.values().filter(|dirs| dirs.contains(&dir)).count();
             let was_served = count > 0 || start.known.newest_epoch(dir).is_some();
             if id.is_some() && was_served && start.known.clean[dir].is_none() {
-                let path = self.setup.log_dirs[dir].path.display();
-                self.note(format!(
+                let path = self.cx.setup.log_dirs[dir].path.display();
+                self.cx.note(format!(
                     "{path}: the last shutdown was not clean; recovering {count} partitions"
                 ));
             }
@@ -201,10 +202,10 @@ impl Shard {
     fn report_offline(&mut self, locations: &Locations, left: &[usize]) {
         let failed = self.lifecycle.start.found.iter().enumerate().filter_map(|(dir, found)| {
             let failure = found.failure.as_ref()?;
-            Some(format!("{}: {failure}; it is offline", self.setup.dir(dir).path.display()))
+            Some(format!("{}: {failure}; it is offline", self.cx.setup.dir(dir).path.display()))
         });
         let mut notes: Vec<String> = failed.collect();
-        self.counters.log_dirs_offline.set(locations.offline.len().max(notes.len()) as u64);
+        self.cx.counters.log_dirs_offline.set(locations.offline.len().max(notes.len()) as u64);
         for (id, partitions) in &locations.offline {
             let which = if *id == directory::LOST {
                 "a log dir is missing".to_owned()
@@ -222,58 +223,53 @@ impl Shard {
         for dir in left {
             notes.push(format!(
                 "{}: it is empty and may be the mount point of what is missing, so it is not used",
-                self.setup.log_dirs[*dir].path.display()
+                self.cx.setup.log_dirs[*dir].path.display()
             ));
         }
         for note in notes {
-            self.note(note);
+            self.cx.note(note);
         }
     }
 
-    fn properties(&self, id: Uuid) -> MetaProperties {
-        let cluster_id = self.lifecycle.cluster_id.to_string();
-        MetaProperties { cluster_id, node_id: self.setup.node_id, directory_id: Some(id) }
+    pub(super) fn properties(&self, id: Uuid) -> MetaProperties {
+        let cluster_id = self.cx.cluster_id.to_string();
+        MetaProperties { cluster_id, node_id: self.cx.setup.node_id, directory_id: Some(id) }
     }
 
     /// Writes down who this node is before it takes a record or gives a vote: the next process has to be the same.
-    pub(super) fn mark_metadata_dir(&mut self, turn: &mut Turn) {
-        let (dir, id) = (self.lifecycle.start.metadata, self.plan_directory_id());
-        let path = self.setup.dir(dir).path.join(META_PROPERTIES_FILE);
+    pub(super) fn mark_metadata_dir(&mut self) {
+        let (dir, id) = (self.cx.metadata_dir, self.plan_directory_id());
+        let path = self.cx.setup.dir(dir).path.join(META_PROPERTIES_FILE);
         if let Some(failure) = &self.lifecycle.start.found[dir].failure {
-            return self.fail_start(format!("{}: {failure}", path.display()));
+            return self.cx.fail(format!("{}: {failure}", path.display()));
         }
         let properties = self.properties(id);
         let content = Bytes::from(write_meta_properties(&properties));
         self.lifecycle.start.found[dir].properties = Some(properties);
-        self.start_op(turn, What::Directory, dir, |token| Op::WriteWhole { token, path, content });
+        self.start_op(What::Directory, dir, |token| Op::WriteWhole { token, path, content });
     }
 
     /// Marks the log dirs that have got an id, and the one for the metadata log alone. Returns the id of
     /// the one that has the metadata log.
-    fn write_properties(
-        &mut self,
-        turn: &mut Turn,
-        known: &[Option<Uuid>],
-        ids: &[Option<Uuid>],
-    ) -> Uuid {
+    fn write_properties(&mut self, known: &[Option<Uuid>], ids: &[Option<Uuid>]) -> Uuid {
         let is_known = self.lifecycle.start.found.iter().any(|dir| dir.properties.is_some());
         let mut fresh: Vec<(usize, Uuid)> = Vec::new();
         for (dir, id) in ids.iter().enumerate() {
             fresh.extend(id.filter(|_| known[dir].is_none()).map(|id| (dir, id)));
         }
-        let metadata = self.lifecycle.start.metadata;
+        let metadata = self.cx.metadata_dir;
         let found = ids.get(metadata).copied().flatten().or_else(|| self.directory_id(metadata));
         let planned = self.lifecycle.start.planned_id;
-        let metadata_id = found.or(planned).unwrap_or_else(|| self.random.uuid());
+        let metadata_id = found.or(planned).unwrap_or_else(|| self.cx.random.uuid());
         if found.is_none() {
             fresh.push((metadata, metadata_id));
         }
         for (dir, id) in fresh {
-            let path = self.setup.dir(dir).path.join(META_PROPERTIES_FILE);
+            let path = self.cx.setup.dir(dir).path.join(META_PROPERTIES_FILE);
             let content = Bytes::from(write_meta_properties(&self.properties(id)));
             let job = Job::Properties { path: path.clone(), content: content.clone() };
             let write = |token| Op::WriteWhole { token, path, content };
-            let seq = self.start_op(turn, What::Directory, dir, write);
+            let seq = self.start_op(What::Directory, dir, write);
             if is_known {
                 self.lifecycle.start.deferrable.insert(seq, job);
             }

@@ -15,15 +15,15 @@ use std::path::PathBuf;
 use bytes::Bytes;
 use millrace_io::{Completion, IoErrorKind, Op};
 
-use super::{LifecycleMessage, Shard, Turn, token};
-use crate::shard::message_batch::{Message, MessageBatch};
+use crate::shard::context::messages::{MessageBatch, ReplicaMessage};
+use crate::shard::lifecycle::{Supervisor, token};
 
 /// Token number of these ops.
 const SEQ: u32 = (1 << 28) + 16;
 
 /// One thing to be done.
 #[derive(Debug)]
-pub(super) enum Job {
+pub(crate) enum Job {
     /// Write a `meta.properties`.
     Properties { path: PathBuf, content: Bytes },
     /// Rename the folder of a stray.
@@ -40,16 +40,16 @@ pub(super) struct Postponed {
     is_running: bool,
 }
 
-impl Shard {
+impl Supervisor<'_> {
     /// A start's step found the disk full: it follows later.
     pub(super) fn postponed(&mut self, job: Job) {
         match &job {
             Job::Properties { path, .. } => {
-                self.note(format!("{}: the disk is full; it is written later", path.display()));
+                self.cx.note(format!("{}: the disk is full; it is written later", path.display()));
             }
             Job::Stray { dir, directory, .. } | Job::Sync { dir, directory, .. } => {
-                let parent = self.setup.log_dirs[*dir].path.display();
-                self.note(format!(
+                let parent = self.cx.setup.log_dirs[*dir].path.display();
+                self.cx.note(format!(
                     "{parent}: {directory} is of no partition that the cluster has, and cannot be \
                      renamed on a full disk; it is left alone, and so is a partition of that name, \
                      until there is room"
@@ -61,22 +61,22 @@ impl Shard {
     }
 
     /// Tries what was put off.
-    pub(super) fn pursue_postponed(&mut self, turn: &mut Turn) {
-        if self.lifecycle.postponed.is_running || self.is_stopping() {
+    pub(super) fn pursue_postponed(&mut self) {
+        if self.lifecycle.postponed.is_running || self.cx.is_stopping() {
             return;
         }
         let Some(job) = self.lifecycle.postponed.jobs.front() else { return };
         let token = token(SEQ);
-        turn.ops.push(match job {
+        self.cx.ops.push(match job {
             Job::Properties { path, content } => {
                 Op::WriteWhole { token, path: path.clone(), content: content.clone() }
             }
             Job::Stray { dir, directory, name } => {
-                let parent = &self.setup.log_dirs[*dir].path;
+                let parent = &self.cx.setup.log_dirs[*dir].path;
                 Op::Rename { token, from: parent.join(directory), to: parent.join(name) }
             }
             Job::Sync { dir, .. } => {
-                Op::SyncDir { token, path: self.setup.log_dirs[*dir].path.clone() }
+                Op::SyncDir { token, path: self.cx.setup.log_dirs[*dir].path.clone() }
             }
         });
         self.lifecycle.postponed.is_running = true;
@@ -85,7 +85,6 @@ impl Shard {
     /// Takes the next step. True if the completion was of one.
     pub(super) fn on_postponed_completion(
         &mut self,
-        turn: &mut Turn,
         completion: &Completion<MessageBatch>,
     ) -> bool {
         let Completion::Done { token, result } = completion else { return false };
@@ -100,10 +99,10 @@ impl Shard {
             }
             Err(error) => {
                 let job = self.lifecycle.postponed.jobs.pop_front();
-                self.note(format!("{job:?} failed: {error}; the next start tries again"));
+                self.cx.note(format!("{job:?} failed: {error}; the next start tries again"));
             }
         }
-        self.pursue_postponed(turn);
+        self.pursue_postponed();
         true
     }
 
@@ -112,20 +111,15 @@ impl Shard {
         match self.lifecycle.postponed.jobs.pop_front() {
             None => {}
             Some(Job::Properties { path, .. }) => {
-                self.note(format!("{}: is written", path.display()));
+                self.cx.note(format!("{}: is written", path.display()));
             }
             Some(Job::Stray { dir, directory, name }) => {
                 self.lifecycle.postponed.jobs.push_front(Job::Sync { dir, directory, name });
             }
             Some(Job::Sync { dir, directory, name }) => {
-                let parent = self.setup.log_dirs[dir].path.display();
-                self.note(format!("{parent}: {directory} is renamed to {name}"));
-                self.send_all(|| {
-                    Message::Lifecycle(LifecycleMessage::Vacated {
-                        dir,
-                        directory: directory.clone(),
-                    })
-                });
+                let parent = self.cx.setup.log_dirs[dir].path.display();
+                self.cx.note(format!("{parent}: {directory} is renamed to {name}"));
+                self.cx.send_all(|| ReplicaMessage::Vacated { dir, directory: directory.clone() });
             }
         }
     }

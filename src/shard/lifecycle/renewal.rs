@@ -16,9 +16,10 @@ use std::collections::{BTreeSet, VecDeque};
 
 use millrace_io::{Completion, IoErrorKind, Op, ShardId};
 
-use super::known::Known;
-use super::{Due, LifecycleMessage, Phase, Shard, Turn, files, token};
-use crate::shard::message_batch::{Message, MessageBatch};
+use crate::shard::context::Phase;
+use crate::shard::context::known::Known;
+use crate::shard::context::messages::{LifecycleMessage, MessageBatch};
+use crate::shard::lifecycle::{Supervisor, Timer, files, token};
 
 /// Token numbers of these ops.
 const SEQ_WRITE: u32 = (1 << 28) + 1;
@@ -42,9 +43,9 @@ pub(super) struct Renewal {
     is_short: bool,
 }
 
-impl Shard {
+impl Supervisor<'_> {
     pub(super) fn plan_renewal(&mut self, known: &Known) {
-        let shards = self.setup.shards;
+        let shards = self.cx.setup.shards;
         let extra = known.checkpoint_files().filter(|(_, shard)| *shard >= shards).collect();
         let mut due = VecDeque::new();
         if known.has_stale_checkpoints(shards) {
@@ -55,41 +56,37 @@ impl Shard {
     }
 
     /// The shard's partitions are open.
-    pub(super) fn begin_renewal(&mut self, turn: &mut Turn) {
-        self.lifecycle.phase = Phase::Renewing;
-        self.renew_next(turn);
+    pub(super) fn begin_renewal(&mut self) {
+        self.cx.phase = Phase::Renewing;
+        self.renew_next();
     }
 
     /// What found no descriptor is tried again.
-    pub(in crate::shard) fn on_renewal_due(&mut self, turn: &mut Turn) {
-        if self.lifecycle.phase == Phase::Renewing {
-            self.renew_next(turn);
-        } else if std::mem::take(&mut self.lifecycle.renewal.is_short) && !self.is_stopping() {
-            self.remove_extra_checkpoints(turn);
+    pub(super) fn on_renewal_due(&mut self) {
+        if self.cx.phase == Phase::Renewing {
+            self.renew_next();
+        } else if std::mem::take(&mut self.lifecycle.renewal.is_short) && !self.cx.is_stopping() {
+            self.remove_extra_checkpoints();
         }
     }
 
-    fn renew_next(&mut self, turn: &mut Turn) {
+    fn renew_next(&mut self) {
         if let Some(dir) = self.lifecycle.renewal.due.front().copied() {
             let (path, content) = (self.checkpoint_path(dir), self.shard_checkpoint(dir));
-            turn.ops.push(Op::WriteWhole { token: token(SEQ_WRITE), path, content });
+            self.cx.ops.push(Op::WriteWhole { token: token(SEQ_WRITE), path, content });
         } else {
-            self.lifecycle.phase = Phase::Ready;
-            self.send(ShardId(0), Message::Lifecycle(LifecycleMessage::Ready));
+            self.cx.phase = Phase::Ready;
+            self.cx.send(ShardId(0), LifecycleMessage::Ready);
         }
     }
 
     /// Takes the next step. True if the completion was of one.
-    pub(super) fn on_renewal_completion(
-        &mut self,
-        turn: &mut Turn,
-        completion: &Completion<MessageBatch>,
-    ) -> bool {
+    pub(super) fn on_renewal_completion(&mut self, completion: &Completion<MessageBatch>) -> bool {
         let Completion::Done { token: done, result } = completion else { return false };
         if !(SEQ_WRITE..=SEQ_SYNC_EXTRA).contains(&done.seq) {
             return false;
         }
-        if self.is_stopping() {
+        if self.cx.is_stopping() {
             return true;
         }
         let dir = self.lifecycle.renewal.due.front().copied();
@@ -97,70 +94,72 @@ impl Shard {
             && error.kind == IoErrorKind::Exhausted
         {
             // The logs that were just opened may hold them all.
-            self.note_shortage("a checkpoint".to_owned(), error.errno);
+            self.replicas.note_shortage(self.cx, "a checkpoint".to_owned(), error.errno);
             if dir.is_some() {
-                self.deadlines.add(turn.now.mono.plus_ms(RETRY_MS), Due::Renewal);
+                self.lifecycle.deadlines.add(self.cx.now.mono.plus_ms(RETRY_MS), Timer::Renewal);
                 return true;
             }
             self.lifecycle.renewal.is_short = true;
         } else if let (Err(error), true) = (result, done.seq != SEQ_WRITE) {
-            let path = self.setup.log_dirs[dir.unwrap_or(0)].path.display();
-            self.fail_start(format!("{path}: an old checkpoint cannot be removed: {error}"));
+            let path = self.cx.setup.log_dirs[dir.unwrap_or(0)].path.display();
+            self.cx.fail(format!("{path}: an old checkpoint cannot be removed: {error}"));
             return true;
         }
         match (done.seq, dir) {
             (SEQ_WRITE, Some(dir)) if result.is_err() => {
                 let path = self.checkpoint_path(dir);
-                turn.ops.push(Op::Remove { token: token(SEQ_REMOVE), path });
+                self.cx.ops.push(Op::Remove { token: token(SEQ_REMOVE), path });
             }
             (SEQ_REMOVE, Some(dir)) => {
-                let path = self.setup.log_dirs[dir].path.clone();
-                turn.ops.push(Op::SyncDir { token: token(SEQ_SYNC), path });
+                let path = self.cx.setup.log_dirs[dir].path.clone();
+                self.cx.ops.push(Op::SyncDir { token: token(SEQ_SYNC), path });
             }
             (SEQ_REMOVE_EXTRA, _) => {
                 self.lifecycle.renewal.removing -= 1;
                 if self.lifecycle.renewal.removing == 0 {
-                    self.sync_extra_dirs(turn);
+                    self.sync_extra_dirs();
                 }
             }
             (SEQ_SYNC_EXTRA, _) => {
                 self.lifecycle.renewal.removing -= 1;
                 match self.lifecycle.renewal {
-                    Renewal { removing: 0, is_short: false, .. } => self.register(turn),
+                    Renewal { removing: 0, is_short: false, .. } => self.register(),
                     Renewal { removing: 0, .. } => {
-                        self.deadlines.add(turn.now.mono.plus_ms(RETRY_MS), Due::Renewal);
+                        self.lifecycle
+                            .deadlines
+                            .add(self.cx.now.mono.plus_ms(RETRY_MS), Timer::Renewal);
                     }
                     Renewal { .. } => {}
                 }
             }
             _ => {
                 self.lifecycle.renewal.due.pop_front();
-                self.renew_next(turn);
+                self.renew_next();
             }
         }
         true
     }
 
     /// Shard 0: all shards have written theirs. Those of shards that are no more go.
-    pub(super) fn remove_extra_checkpoints(&mut self, turn: &mut Turn) {
+    pub(super) fn remove_extra_checkpoints(&mut self) {
         self.lifecycle.renewal.removing = self.lifecycle.renewal.extra.len();
         if self.lifecycle.renewal.extra.is_empty() {
-            self.register(turn);
+            self.register();
         }
         for (dir, shard) in &self.lifecycle.renewal.extra {
-            let path = self.setup.log_dirs[*dir].path.join(files::checkpoint_name(*shard));
-            turn.ops.push(Op::Remove { token: token(SEQ_REMOVE_EXTRA), path });
+            let path = self.cx.setup.log_dirs[*dir].path.join(files::checkpoint_name(*shard));
+            self.cx.ops.push(Op::Remove { token: token(SEQ_REMOVE_EXTRA), path });
         }
     }
 
     /// Makes their removal last.
-    fn sync_extra_dirs(&mut self, turn: &mut Turn) {
+    fn sync_extra_dirs(&mut self) {
         let dirs: BTreeSet<usize> =
             self.lifecycle.renewal.extra.iter().map(|(dir, _)| *dir).collect();
         self.lifecycle.renewal.removing = dirs.len();
         for dir in dirs {
-            let path = self.setup.log_dirs[dir].path.clone();
-            turn.ops.push(Op::SyncDir { token: token(SEQ_SYNC_EXTRA), path });
+            let path = self.cx.setup.log_dirs[dir].path.clone();
+            self.cx.ops.push(Op::SyncDir { token: token(SEQ_SYNC_EXTRA), path });
         }
     }
 }

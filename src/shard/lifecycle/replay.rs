@@ -12,10 +12,11 @@ use millrace_engine::wal::is_wal_name;
 use millrace_engine::wal::replay::{Replay, Replayed};
 use millrace_io::{Completion, IoError, IoErrorKind, Op, Token};
 
-use super::start::advice_for;
-use super::{Location, Shard, Turn};
-use crate::shard::REPLAY_OWNER;
-use crate::shard::message_batch::MessageBatch;
+use crate::shard::context::known::Location;
+use crate::shard::context::messages::MessageBatch;
+use crate::shard::context::tokens::REPLAY_OWNER;
+use crate::shard::lifecycle::Supervisor;
+use crate::shard::lifecycle::start::advice_for;
 
 /// Logs that are replayed at the same time; each holds a descriptor.
 const LOGS_MAX: usize = 16;
@@ -40,57 +41,56 @@ pub(super) struct Replays {
     restored: u64,
 }
 
-impl Shard {
-    pub(super) fn begin_replays(&mut self, turn: &mut Turn) {
+impl Supervisor<'_> {
+    pub(super) fn begin_replays(&mut self) {
         let start = &mut self.lifecycle.start;
         for dir in start.known.used_dirs() {
             let names = start.known.names[dir].iter().filter(|name| is_wal_name(name));
-            let path = &self.setup.log_dirs[dir].path;
+            let path = &self.cx.setup.log_dirs[dir].path;
             start.replays.files.extend(names.map(|name| path.join(name)));
         }
-        self.read_next_wal(turn);
+        self.read_next_wal();
     }
 
-    fn read_next_wal(&mut self, turn: &mut Turn) {
+    fn read_next_wal(&mut self) {
         let Some(path) = self.lifecycle.start.replays.files.last().cloned() else {
-            return self.next_stage(turn);
+            return self.next_stage();
         };
-        turn.ops.push(Op::ReadWhole { token: token(SEQ_READ), path, length_max: u32::MAX / 2 });
+        self.cx.ops.push(Op::ReadWhole { token: token(SEQ_READ), path, length_max: u32::MAX / 2 });
     }
 
-    pub(in crate::shard) fn on_replay_completion(
+    pub(crate) fn on_replay_completion(
         &mut self,
-        turn: &mut Turn,
         done: Token,
         completion: Completion<MessageBatch>,
     ) {
-        let file = self.lifecycle.start.replays.files.last().filter(|_| !self.is_stopping());
+        let file = self.lifecycle.start.replays.files.last().filter(|_| !self.cx.is_stopping());
         let Some(path) = file.cloned() else { return };
         let result = match (done.seq, completion) {
             (SEQ_READ, Completion::Read { result, .. }) => {
-                result.map_err(with_advice).and_then(|bytes| self.on_wal_read(turn, &path, &bytes))
+                result.map_err(with_advice).and_then(|bytes| self.on_wal_read(&path, &bytes))
             }
             (SEQ_REPLACE, Completion::Done { result, .. }) => {
                 result.map_err(with_advice).map(|()| {
                     let path = path.parent().map(PathBuf::from).unwrap_or_default();
-                    turn.ops.push(Op::SyncDir { token: token(SEQ_SYNC_DIR), path });
+                    self.cx.ops.push(Op::SyncDir { token: token(SEQ_SYNC_DIR), path });
                 })
             }
             (SEQ_SYNC_DIR, Completion::Done { result, .. }) => {
                 result.map_err(with_advice).map(|()| {
                     self.lifecycle.start.replays.files.pop();
-                    self.read_next_wal(turn);
+                    self.read_next_wal();
                 })
             }
-            (seq, completion) => self.on_log_replayed(turn, seq, completion).map_err(with_advice),
+            (seq, completion) => self.on_log_replayed(seq, completion).map_err(with_advice),
         };
         if let Err(reason) = result {
             let path = path.display();
-            self.fail_start(format!("{path}: this write-ahead log cannot be replayed: {reason}"));
+            self.cx.fail(format!("{path}: this write-ahead log cannot be replayed: {reason}"));
         }
     }
 
-    fn on_wal_read(&mut self, turn: &mut Turn, path: &Path, bytes: &Bytes) -> Result<(), String> {
+    fn on_wal_read(&mut self, path: &Path, bytes: &Bytes) -> Result<(), String> {
         let content = format::decode(bytes).map_err(|error| {
             format!(
                 "{error}. Move it away to start without it: the last records of synced topics may be missing \
@@ -98,20 +98,20 @@ impl Shard {
             )
         })?;
         if content.damaged_groups > 0 {
-            self.counters.corruptions.add(u64::from(content.damaged_groups));
-            self.note(format!(
+            self.cx.counters.corruptions.add(u64::from(content.damaged_groups));
+            self.cx.note(format!(
                 "{}: it is damaged in {} places; acknowledged records may be missing",
                 path.display(),
                 content.damaged_groups
             ));
         }
         self.lifecycle.start.replays.waiting = content.tails;
-        self.replay_more(turn);
+        self.replay_more();
         Ok(())
     }
 
     /// Begins the next logs; once all are done, lets the file go.
-    fn replay_more(&mut self, turn: &mut Turn) {
+    fn replay_more(&mut self) {
         while self.lifecycle.start.replays.running.len() < LOGS_MAX
             && let Some((log, writes)) = self.lifecycle.start.replays.waiting.pop_first()
         {
@@ -121,8 +121,8 @@ impl Shard {
                 Some(Location::Found(dir)) => {
                     start.replays.begun += 1;
                     let seq = SEQ_SYNC_DIR + start.replays.begun;
-                    let dir = self.setup.log_dirs[dir].path.join(directory);
-                    let replay = Replay::begin(token(seq), dir, &writes, turn.ops);
+                    let dir = self.cx.setup.log_dirs[dir].path.join(directory);
+                    let replay = Replay::begin(token(seq), dir, &writes, &mut self.cx.ops);
                     start.replays.running.insert(seq, (log, writes, replay));
                 }
                 Some(Location::Offline) => drop(start.replays.kept.insert(log, writes)),
@@ -139,12 +139,12 @@ impl Shard {
             (std::mem::take(&mut replays.kept), std::mem::take(&mut replays.restored));
         if restored > 0 {
             let path = path.display();
-            self.note(format!(
+            self.cx.note(format!(
                 "{path}: {restored} batches that their logs did not have are restored"
             ));
         }
         let token = token(SEQ_REPLACE);
-        turn.ops.push(if kept.is_empty() {
+        self.cx.ops.push(if kept.is_empty() {
             Op::Remove { token, path }
         } else {
             Op::WriteWhole { token, path, content: format::encode(&kept) }
@@ -153,26 +153,25 @@ impl Shard {
 
     fn on_log_replayed(
         &mut self,
-        turn: &mut Turn,
         seq: u32,
         completion: Completion<MessageBatch>,
     ) -> Result<(), IoError> {
         let replays = &mut self.lifecycle.start.replays;
         let Some((log, writes, mut replay)) = replays.running.remove(&seq) else { return Ok(()) };
-        match replay.on_completion(completion, turn.ops) {
+        match replay.on_completion(completion, &mut self.cx.ops) {
             Ok(None) => drop(replays.running.insert(seq, (log, writes, replay))),
             Ok(Some(Replayed { restored, foreign_from, is_segment_gone })) => {
                 replays.shortages = 0;
                 replays.restored += restored;
                 if is_segment_gone {
-                    self.note(format!(
+                    self.cx.note(format!(
                         "{}: its last segment is missing; acknowledged records from offset {} on are lost",
                         self.directory_of(log),
                         writes[0].segment
                     ));
                 }
                 if let Some(offset) = foreign_from {
-                    self.note(format!(
+                    self.cx.note(format!(
                         "{}: from offset {offset} on it has other records than a write-ahead log, and keeps \
                          them; did another program serve it since the crash?",
                         self.directory_of(log)
@@ -194,11 +193,11 @@ impl Shard {
                 self.lifecycle.start.known.replay_errors.insert(log.into(), error);
             }
         }
-        self.replay_more(turn);
+        self.replay_more();
         Ok(())
     }
 
-    fn directory_of(&self, log: LogId) -> String {
+    pub(crate) fn directory_of(&self, log: LogId) -> String {
         let topic =
             self.lifecycle.start.image.as_ref().and_then(|image| image.topic_by_id(log.topic));
         format!("{}-{}", topic.map_or("", |topic| &topic.name), log.index)

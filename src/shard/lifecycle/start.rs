@@ -20,20 +20,20 @@ use millrace_engine::partition_metadata::{
 use millrace_engine::{LeaderEpoch, Log, ShardCheckpoint};
 use millrace_io::{Completion, Details, IoError, IoErrorKind, Op, Token};
 use millrace_quorum::election::{ElectionState, FILE_NAME};
-use millrace_replication::{Image, ImageDraft, Record};
+use millrace_replication::{Image, ImageDraft};
 use millrace_wire::Uuid;
 
-use super::super::{Shard, Turn};
-use super::dirs::{self, Found};
-use super::known::{Known, note_offsets};
-use super::postponed::Job;
-use super::replay::Replays;
-use super::strays::{self, Suspect};
-use super::{LifecycleMessage, Phase, token};
-use crate::controller::snapshot as metadata_snapshot;
 use crate::setup::METADATA_DIRECTORY;
-use crate::shard::cluster::has_quorum;
-use crate::shard::message_batch::{Message, MessageBatch, PartitionId};
+use crate::shard::context::known::{Known, note_offsets};
+use crate::shard::context::messages::{LifecycleMessage, MessageBatch};
+use crate::shard::context::partition::PartitionId;
+use crate::shard::lifecycle::dirs::{self, Found};
+use crate::shard::lifecycle::postponed::Job;
+use crate::shard::lifecycle::replay::Replays;
+use crate::shard::lifecycle::strays::{self, Suspect};
+use crate::shard::lifecycle::{Supervisor, token};
+use crate::shard::metadata::controller::snapshot as metadata_snapshot;
+use crate::shard::metadata::quorum::has_quorum;
 
 /// Bound on a text file that is read whole, bytes: offsets of some hundred thousand partitions.
 pub(super) const TEXT_BYTES_MAX: u32 = 64 << 20;
@@ -71,7 +71,7 @@ enum Stage {
 
 /// What an op of the start was for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum What {
+pub(crate) enum What {
     Properties,
     Directory,
     Entries,
@@ -99,8 +99,6 @@ pub(super) struct Start {
     seq: u32,
     /// The node's folders, as [`crate::setup::Setup::dirs`] counts them.
     pub(super) found: Vec<Found>,
-    /// Which of them has the metadata log.
-    pub(super) metadata: usize,
     pub(super) known: Known,
     /// Folders in the log dirs.
     pub(super) directories: Vec<(usize, String)>,
@@ -125,8 +123,6 @@ pub(super) struct Start {
     pub(super) is_led: bool,
     /// The id that the folder with the metadata log gets, if it had to be known before it is given.
     pub(super) planned_id: Option<Uuid>,
-    /// What `kafka-storage format` left for a new cluster of several controllers.
-    pub(super) formatted: Option<Vec<Record>>,
     /// The nodes that it was told to join are found, and vote among themselves.
     has_joined: bool,
     pub(super) replays: Replays,
@@ -158,28 +154,27 @@ impl Start {
     }
 }
 
-impl Shard {
-    pub(super) fn begin_start(&mut self, turn: &mut Turn) {
-        let log_dirs = self.setup.log_dirs.len();
+impl Supervisor<'_> {
+    pub(super) fn begin_start(&mut self) {
+        let log_dirs = self.cx.setup.log_dirs.len();
         let start = &mut self.lifecycle.start;
         let found =
             |failure: &Option<String>| Found { failure: failure.clone(), ..Found::default() };
-        start.found = self.setup.dirs().map(|dir| found(&dir.failure)).collect();
+        start.found = self.cx.setup.dirs().map(|dir| found(&dir.failure)).collect();
         start.known.names = vec![BTreeSet::new(); log_dirs];
         start.known.clean = vec![None; log_dirs];
         for dir in start.usable() {
-            let path = self.setup.dir(dir).path.clone();
+            let path = self.cx.setup.dir(dir).path.clone();
             let make = |token| Op::MakeDir { token, path, is_new: false };
-            self.start_op(turn, What::Directory, dir, make);
+            self.start_op(What::Directory, dir, make);
         }
         if self.lifecycle.start.pending.is_empty() {
-            self.next_stage(turn);
+            self.next_stage();
         }
     }
 
     pub(super) fn start_op(
         &mut self,
-        turn: &mut Turn,
         what: What,
         dir: usize,
         op: impl FnOnce(Token) -> Op<MessageBatch>,
@@ -188,21 +183,11 @@ impl Shard {
         start.seq += 1;
         start.pending.insert(start.seq, (what, dir));
         let seq = start.seq;
-        turn.ops.push(op(token(seq)));
+        self.cx.ops.push(op(token(seq)));
         seq
     }
 
-    /// Ends the process, at its start or later: going on would lose or invent data.
-    pub(in crate::shard) fn fail_start(&mut self, reason: String) {
-        self.failure.get_or_insert(reason);
-        self.lifecycle.phase = Phase::Finished;
-    }
-
-    pub(super) fn on_start_completion(
-        &mut self,
-        turn: &mut Turn,
-        completion: Completion<MessageBatch>,
-    ) {
+    pub(super) fn on_start_completion(&mut self, completion: Completion<MessageBatch>) {
         let (token, outcome) = match completion {
             Completion::Read { token, result } => (token, Outcome::Read(result)),
             Completion::Done { token, result } => (token, Outcome::Done(result)),
@@ -235,16 +220,16 @@ impl Shard {
         } else if let Some(suspect) = self.lifecycle.start.suspects.remove(&token.seq) {
             self.on_suspect(suspect, outcome);
         } else if let Err(reason) = self.on_start_outcome(what, dir, outcome) {
-            self.fail_start(reason);
+            self.cx.fail(reason);
             return;
         }
-        if self.lifecycle.start.pending.is_empty() && self.failure.is_none() {
-            self.next_stage(turn);
+        if self.lifecycle.start.pending.is_empty() && self.cx.failure.is_none() {
+            self.next_stage();
         }
     }
 
     fn on_start_outcome(&mut self, what: What, dir: usize, outcome: Outcome) -> Result<(), String> {
-        let path = self.setup.dir(dir).path.display().to_string();
+        let path = self.cx.setup.dir(dir).path.display().to_string();
         if let Some(error) = outcome.error() {
             return self.on_start_error(what, dir, error);
         }
@@ -283,9 +268,9 @@ impl Shard {
                 // A damaged one is no error: partitions are then recovered from their folders.
                 if let Ok(checkpoint) = ShardCheckpoint::decode(&bytes) {
                     let paths =
-                        self.setup.log_dirs.iter().map(|dir| dir.path.display().to_string());
-                    let boot = (self.setup.boot_id, &paths.collect::<Vec<_>>()[..]);
-                    known.add_checkpoint((dir, self.setup.dir(dir).cache_id), boot, checkpoint);
+                        self.cx.setup.log_dirs.iter().map(|dir| dir.path.display().to_string());
+                    let boot = (self.cx.setup.boot_id, &paths.collect::<Vec<_>>()[..]);
+                    known.add_checkpoint((dir, self.cx.setup.dir(dir).cache_id), boot, checkpoint);
                 }
             }
             (What::MetadataEntries, Outcome::Listed(Ok(names))) => {
@@ -301,14 +286,14 @@ impl Shard {
             (What::Bootstrap, Outcome::Read(Ok(bytes))) => {
                 let read = metadata_snapshot::read_bootstrap(&bytes)
                     .map_err(|why| format!("{path}: what it was formatted with: {why}"))?;
-                start.formatted = start.formatted.take().or(read);
+                self.metadata.set_formatted(read);
             }
             (What::Election, Outcome::Read(Ok(bytes))) => {
                 // A damaged one is told of where it is needed.
                 let text = String::from_utf8_lossy(&bytes);
                 let leader = ElectionState::from_json(&text).ok().and_then(|it| it.leader);
                 // Where voters are configured, as they were in Apache Kafka, the file knows no directories.
-                start.is_led = leader.is_some_and(|leader| leader.0 != self.setup.node_id)
+                start.is_led = leader.is_some_and(|leader| leader.0 != self.cx.setup.node_id)
                     && text.contains("votedDirectoryId");
             }
             _ => {}
@@ -331,11 +316,11 @@ impl Shard {
             self.lifecycle.start.found[dir].failure.get_or_insert(text);
             return Ok(());
         }
-        let path = self.setup.dir(dir).path.display();
+        let path = self.cx.setup.dir(dir).path.display();
         Err(format!("{path}: {what:?} failed: {text}{advice}"))
     }
 
-    pub(super) fn next_stage(&mut self, turn: &mut Turn) {
+    pub(super) fn next_stage(&mut self) {
         let start = &mut self.lifecycle.start;
         start.stage = match start.stage {
             Stage::Make => Stage::Look,
@@ -354,42 +339,43 @@ impl Shard {
         let stage = start.stage;
         match stage {
             Stage::Make => {}
-            Stage::Look => self.look(turn),
-            Stage::FindMetadata => self.find_metadata(turn),
-            Stage::FindPartitions => self.find_partitions(turn),
-            Stage::Read => self.read_checkpoints(turn),
+            Stage::Look => self.look(),
+            Stage::FindMetadata => self.find_metadata(),
+            Stage::FindPartitions => self.find_partitions(),
+            Stage::Read => self.read_checkpoints(),
             Stage::Metadata
-                if self.votes() && self.directory_id(self.lifecycle.start.metadata).is_none() =>
+                if self.votes() && self.directory_id(self.cx.metadata_dir).is_none() =>
             {
                 // This stage comes again once that is done.
                 self.lifecycle.start.stage = Stage::Read;
-                self.mark_metadata_dir(turn);
+                self.mark_metadata_dir();
             }
             // Their ends are told by the last record that was replayed.
-            Stage::Metadata if !self.votes() && !self.has_own_log() => return self.learn(turn),
+            Stage::Metadata if !self.votes() && !self.has_own_log() => return self.learn(),
             Stage::Metadata if self.votes() || self.has_snapshot_of_quorum() => {
                 let draft = self.lifecycle.start.draft.take();
                 let known = draft.map_or_else(Image::empty, |draft| draft.image().clone());
-                return self.start_in_quorum(turn, &known, None);
+                let directory = self.plan_directory_id();
+                return self.metadata.start_in_quorum(self.cx, directory, &known, None);
             }
             Stage::Metadata => {
                 let start = &self.lifecycle.start;
-                let is_empty = !start.found[start.metadata].has_metadata_log;
-                if !(is_empty && self.wait_before_founding(turn)) {
-                    self.open_metadata(turn);
+                let is_empty = !start.found[self.cx.metadata_dir].has_metadata_log;
+                if !(is_empty && self.wait_before_founding()) {
+                    self.open_metadata();
                 }
                 return;
             }
-            Stage::Strays => self.look_for_strays(turn),
-            Stage::Place => self.place_partitions(turn),
-            Stage::Rename => self.put_strays_aside(turn),
-            Stage::SyncDirs => self.sync_stray_dirs(turn),
-            Stage::Unmark => self.remove_markers(turn),
-            Stage::Replay => return self.begin_replays(turn),
+            Stage::Strays => self.look_for_strays(),
+            Stage::Place => self.place_partitions(),
+            Stage::Rename => self.put_strays_aside(),
+            Stage::SyncDirs => self.sync_stray_dirs(),
+            Stage::Unmark => self.remove_markers(),
+            Stage::Replay => return self.begin_replays(),
             Stage::Done => return self.end_start(),
         }
-        if self.lifecycle.start.pending.is_empty() && self.failure.is_none() {
-            self.next_stage(turn);
+        if self.lifecycle.start.pending.is_empty() && self.cx.failure.is_none() {
+            self.next_stage();
         }
     }
 
@@ -397,48 +383,47 @@ impl Shard {
     /// was told to join others has one from its first start on.
     fn has_own_log(&self) -> bool {
         let start = &self.lifecycle.start;
-        let has_log = start.found[start.metadata].has_metadata_log;
-        let membership = self.setup.membership.as_ref();
+        let has_log = start.found[self.cx.metadata_dir].has_metadata_log;
+        let membership = self.cx.setup.membership.as_ref();
         membership.is_none_or(|it| it.controller_role.is_some() || it.is_joining && has_log)
     }
 
     /// Whether it is known that this node keeps a copy of a quorum's log, whatever is in it.
     fn votes(&self) -> bool {
-        self.lifecycle.start.has_joined || self.setup.controller_role().is_some()
+        self.lifecycle.start.has_joined || self.cx.setup.controller_role().is_some()
     }
 
     /// The nodes that this one is to join have said which cluster they are.
-    pub(in crate::shard) fn join_quorum(&mut self, turn: &mut Turn) {
+    pub(crate) fn join_quorum(&mut self) {
         (self.lifecycle.start.has_joined, self.lifecycle.start.stage) = (true, Stage::Read);
-        self.next_stage(turn);
+        self.next_stage();
     }
 
     /// Whether the snapshot that a start begins with is one of nodes that vote.
     fn has_snapshot_of_quorum(&self) -> bool {
         let draft = self.lifecycle.start.draft.as_ref();
-        draft.is_some_and(|draft| has_quorum(&self.setup, draft.image()))
+        draft.is_some_and(|draft| has_quorum(&self.cx.setup, draft.image()))
     }
 
     /// Asks the controllers for their metadata.
-    pub(super) fn learn(&mut self, turn: &Turn) {
-        let directory = self.directory_id(self.lifecycle.start.metadata);
-        self.learn_cluster(turn, directory);
+    pub(super) fn learn(&mut self) {
+        let directory = self.directory_id(self.cx.metadata_dir);
+        self.metadata.learn_cluster(self.cx, self.network, directory);
     }
 
     /// The id of the folder with the metadata log: the one that it has, or is to get.
-    pub(in crate::shard) fn plan_directory_id(&mut self) -> Uuid {
-        let known =
-            self.directory_id(self.lifecycle.start.metadata).or(self.lifecycle.start.planned_id);
-        let id = known.unwrap_or_else(|| self.random.uuid());
+    pub(super) fn plan_directory_id(&mut self) -> Uuid {
+        let known = self.directory_id(self.cx.metadata_dir).or(self.lifecycle.start.planned_id);
+        let id = known.unwrap_or_else(|| self.cx.random.uuid());
         self.lifecycle.start.planned_id = Some(id);
         id
     }
 
-    fn look(&mut self, turn: &mut Turn) {
+    fn look(&mut self) {
         for dir in self.lifecycle.start.usable() {
-            let path = self.setup.dir(dir).path.clone();
+            let path = self.cx.setup.dir(dir).path.clone();
             let mut files = vec![(What::Properties, META_PROPERTIES_FILE)];
-            if dir < self.setup.log_dirs.len() {
+            if dir < self.cx.setup.log_dirs.len() {
                 files.extend([
                     (What::Marker, CLEAN_SHUTDOWN_FILE),
                     (What::RecoveryPoints, RECOVERY_POINT_FILE),
@@ -449,71 +434,71 @@ impl Shard {
             }
             for (what, file) in files {
                 let path = path.join(file);
-                self.start_op(turn, what, dir, |token| Op::ReadWhole {
+                self.start_op(what, dir, |token| Op::ReadWhole {
                     token,
                     path,
                     length_max: TEXT_BYTES_MAX,
                 });
             }
             let details = Details::None;
-            self.start_op(turn, What::Entries, dir, |token| Op::List { token, path, details });
+            self.start_op(What::Entries, dir, |token| Op::List { token, path, details });
         }
     }
 
-    fn find_metadata(&mut self, turn: &mut Turn) {
+    fn find_metadata(&mut self) {
         let usable = self.lifecycle.start.usable();
         self.lifecycle.start.directories.retain(|(dir, _)| usable.contains(dir));
         for dir in usable {
             if self.lifecycle.start.found[dir].names.contains(METADATA_DIRECTORY) {
-                let path = self.setup.dir(dir).path.join(METADATA_DIRECTORY);
+                let path = self.cx.setup.dir(dir).path.join(METADATA_DIRECTORY);
                 let list = |token| Op::List { token, path, details: Details::All };
-                self.start_op(turn, What::MetadataEntries, dir, list);
+                self.start_op(What::MetadataEntries, dir, list);
             }
         }
     }
 
     /// Without a metadata log it matters whether there are partitions; see `dirs.rs`.
-    fn find_partitions(&mut self, turn: &mut Turn) {
-        let is_member = self.setup.membership.is_some();
+    fn find_partitions(&mut self) {
+        let is_member = self.cx.setup.membership.is_some();
         if is_member || self.lifecycle.start.found.iter().any(|dir| dir.has_metadata_log) {
             return;
         }
         for (dir, directory) in self.lifecycle.start.directories.clone() {
             if strays::partition_of(&directory).is_some() {
-                self.look_into(turn, Suspect { dir, directory, partition: None });
+                self.look_into(Suspect { dir, directory, partition: None });
             }
         }
     }
 
     /// It is known which folders there are: the checkpoints in them are read.
-    fn read_checkpoints(&mut self, turn: &mut Turn) {
-        let belonging = match dirs::judge(&self.setup, &self.lifecycle.start.found) {
+    fn read_checkpoints(&mut self) {
+        let belonging = match dirs::judge(&self.cx.setup, &self.lifecycle.start.found) {
             Ok(belonging) => belonging,
-            Err(reason) => return self.fail_start(reason),
+            Err(reason) => return self.cx.fail(reason),
         };
-        let is_member = self.setup.membership.is_some();
+        let is_member = self.cx.setup.membership.is_some();
         // A member is told it by the controllers.
         let cluster_id = belonging.cluster_id.unwrap_or_else(|| {
-            if is_member { String::new() } else { self.random.uuid().to_string() }
+            if is_member { String::new() } else { self.cx.random.uuid().to_string() }
         });
-        self.lifecycle.cluster_id = Arc::from(cluster_id);
+        self.cx.cluster_id = Arc::from(cluster_id);
         let metadata = belonging.metadata;
-        self.lifecycle.start.metadata = metadata;
-        if !is_member && self.setup.metadata_dir_index.is_some_and(|home| home != metadata) {
-            self.note(format!(
+        self.cx.metadata_dir = metadata;
+        if !is_member && self.cx.setup.metadata_dir_index.is_some_and(|home| home != metadata) {
+            self.cx.note(format!(
                 "the metadata log is in {} and stays there, though metadata.log.dir names another folder; \
                  Apache Kafka would not start like this",
-                self.setup.dir(metadata).path.display()
+                self.cx.setup.dir(metadata).path.display()
             ));
         }
         self.lifecycle.start.known.note_checkpoints();
         for dir in self.lifecycle.start.usable() {
-            let path = self.setup.dir(dir).path.clone();
+            let path = self.cx.setup.dir(dir).path.clone();
             let Some(names) = self.lifecycle.start.known.names.get(dir) else { continue };
             let is_one = |name: &&String| super::files::checkpointed_shard(name).is_some();
             for name in names.iter().filter(is_one).cloned().collect::<Vec<_>>() {
                 let path = path.join(name);
-                self.start_op(turn, What::Checkpoint, dir, |token| Op::ReadWhole {
+                self.start_op(What::Checkpoint, dir, |token| Op::ReadWhole {
                     token,
                     path,
                     length_max: ARCHIVE_BYTES_MAX,
@@ -523,18 +508,18 @@ impl Shard {
         if !self.has_own_log() {
             return;
         }
-        self.read_formatted(turn);
+        self.read_formatted();
         if self.lifecycle.start.found[metadata].has_metadata_log {
-            let path = self.metadata_directory().join(FILE_NAME);
-            self.start_op(turn, What::Election, metadata, |token| Op::ReadWhole {
+            let path = self.cx.metadata_directory().join(FILE_NAME);
+            self.start_op(What::Election, metadata, |token| Op::ReadWhole {
                 token,
                 path,
                 length_max: TEXT_BYTES_MAX,
             });
         }
         if let Some((_, name)) = self.lifecycle.start.snapshots.get(&metadata) {
-            let path = self.metadata_directory().join(name);
-            self.start_op(turn, What::Snapshot, metadata, |token| Op::ReadWhole {
+            let path = self.cx.metadata_directory().join(name);
+            self.start_op(What::Snapshot, metadata, |token| Op::ReadWhole {
                 token,
                 path,
                 length_max: ARCHIVE_BYTES_MAX,
@@ -543,24 +528,19 @@ impl Shard {
     }
 
     /// From here on a stop is unclean unless it says otherwise.
-    fn remove_markers(&mut self, turn: &mut Turn) {
+    fn remove_markers(&mut self) {
         for dir in self.lifecycle.start.known.used_dirs().collect::<Vec<_>>() {
             if self.lifecycle.start.known.clean[dir].is_some() {
-                let path = self.setup.log_dirs[dir].path.join(CLEAN_SHUTDOWN_FILE);
-                self.start_op(turn, What::Removed, dir, |token| Op::Remove { token, path });
+                let path = self.cx.setup.log_dirs[dir].path.join(CLEAN_SHUTDOWN_FILE);
+                self.start_op(What::Removed, dir, |token| Op::Remove { token, path });
             }
         }
     }
 
     /// The controllers' metadata is read as far as it went: what the log dirs hold is compared with it.
-    pub(in crate::shard) fn end_learning(&mut self, turn: &mut Turn, image: Arc<Image>) {
+    pub(crate) fn end_learning(&mut self, image: Arc<Image>) {
         self.lifecycle.start.image = Some(image);
-        self.next_stage(turn);
-    }
-
-    /// The controllers have said of which cluster they are.
-    pub(in crate::shard) fn set_cluster_id(&mut self, id: &str) {
-        self.lifecycle.cluster_id = Arc::from(id);
+        self.next_stage();
     }
 
     /// All shards open their partitions by the image.
@@ -569,17 +549,15 @@ impl Shard {
         let (log, Some(image)) = (start.log.take(), start.image.take()) else { return };
         let known = Arc::new(std::mem::take(&mut start.known));
         let metadata_epoch = log.as_ref().map_or(LeaderEpoch(0), |log| log.spec().leader_epoch);
-        if let (Some(controller), Some(log)) = (&mut self.controller, log) {
-            controller.begin(log, Arc::clone(&image));
+        if let Some(log) = log {
+            self.metadata.begin_controller(log, Arc::clone(&image));
         }
-        let cluster_id = self.cluster_id();
-        self.send_all(|| {
-            Message::Lifecycle(LifecycleMessage::Open {
-                image: Arc::clone(&image),
-                known: Arc::clone(&known),
-                cluster_id: Arc::clone(&cluster_id),
-                metadata_epoch,
-            })
+        let cluster_id = Arc::clone(&self.cx.cluster_id);
+        self.cx.send_all(|| LifecycleMessage::Open {
+            image: Arc::clone(&image),
+            known: Arc::clone(&known),
+            cluster_id: Arc::clone(&cluster_id),
+            metadata_epoch,
         });
     }
 }
@@ -609,7 +587,7 @@ pub(crate) fn failure_text(error: &std::io::Error) -> String {
 }
 
 /// What came of an op of the start.
-pub(super) enum Outcome {
+pub(crate) enum Outcome {
     Read(Result<Bytes, IoError>),
     Done(Result<(), IoError>),
     /// Names, whether they are folders, and the files' lengths.

@@ -18,12 +18,13 @@ use millrace_engine::partition_metadata::{PARTITION_METADATA_FILE, read_partitio
 use millrace_io::{Details, Op, Token};
 use millrace_replication::{BrokerId, Image};
 
-use super::super::{LIFECYCLE_OWNER, Shard, Turn};
-use super::dirs::is_partition;
-use super::postponed::Job;
-use super::start::{Outcome, TEXT_BYTES_MAX, What};
 use crate::setup::METADATA_DIRECTORY;
-use crate::shard::message_batch::PartitionId;
+use crate::shard::context::partition::PartitionId;
+use crate::shard::context::tokens::LIFECYCLE_OWNER;
+use crate::shard::lifecycle::Supervisor;
+use crate::shard::lifecycle::dirs::is_partition;
+use crate::shard::lifecycle::postponed::Job;
+use crate::shard::lifecycle::start::{Outcome, TEXT_BYTES_MAX, What};
 
 /// A file name cannot be longer, bytes.
 const NAME_BYTES_MAX: usize = 255;
@@ -32,7 +33,7 @@ const SEQ_REMOVAL: u32 = (1 << 29) - 1;
 
 /// A folder that has to be looked into.
 #[derive(Clone, Debug)]
-pub(super) struct Suspect {
+pub(crate) struct Suspect {
     pub(super) dir: usize,
     pub(super) directory: String,
     /// The partition that has its name; none if the cluster has none, or is not known yet.
@@ -87,45 +88,45 @@ fn stray_name(directory: &str, unique: u128) -> String {
     format!("{kept}{suffix}")
 }
 
-impl Shard {
+impl Supervisor<'_> {
     /// Judges all folders by their names; the others are looked into.
-    pub(super) fn look_for_strays(&mut self, turn: &mut Turn) {
+    pub(super) fn look_for_strays(&mut self) {
         let Some(image) = self.lifecycle.start.image.clone() else { return };
         let directories = std::mem::take(&mut self.lifecycle.start.directories);
         for (dir, directory) in directories {
-            match judge(&image, BrokerId(self.setup.node_id), &directory) {
+            match judge(&image, BrokerId(self.cx.setup.node_id), &directory) {
                 Judged::Other => {}
                 Judged::Leftover => {
-                    let path = self.setup.log_dirs[dir].path.join(&directory);
+                    let path = self.cx.setup.log_dirs[dir].path.join(&directory);
                     let token = Token { owner: LIFECYCLE_OWNER, seq: SEQ_REMOVAL };
-                    turn.ops.push(Op::Remove { token, path });
+                    self.cx.ops.push(Op::Remove { token, path });
                 }
-                Judged::Stray => self.look_into(turn, Suspect { dir, directory, partition: None }),
+                Judged::Stray => self.look_into(Suspect { dir, directory, partition: None }),
                 Judged::Named(id)
                     if self.lifecycle.start.known.vouches_for(dir, &directory, id.topic) =>
                 {
                     self.lifecycle.start.places.entry(id).or_default().push(dir);
                 }
                 Judged::Named(id) => {
-                    self.look_into(turn, Suspect { dir, directory, partition: Some(id) });
+                    self.look_into(Suspect { dir, directory, partition: Some(id) });
                 }
             }
         }
     }
 
     /// Asks for the topic's id in a folder; where no topic has its name, whether it is a partition's.
-    pub(super) fn look_into(&mut self, turn: &mut Turn, suspect: Suspect) {
-        let path = self.setup.log_dirs[suspect.dir].path.join(&suspect.directory);
+    pub(super) fn look_into(&mut self, suspect: Suspect) {
+        let path = self.cx.setup.log_dirs[suspect.dir].path.join(&suspect.directory);
         let seq = if suspect.partition.is_some() {
             let path = path.join(PARTITION_METADATA_FILE);
-            self.start_op(turn, What::PartitionMetadata, suspect.dir, |token| Op::ReadWhole {
+            self.start_op(What::PartitionMetadata, suspect.dir, |token| Op::ReadWhole {
                 token,
                 path,
                 length_max: TEXT_BYTES_MAX,
             })
         } else {
             let list = |token| Op::List { token, path, details: Details::All };
-            self.start_op(turn, What::PartitionEntries, suspect.dir, list)
+            self.start_op(What::PartitionEntries, suspect.dir, list)
         };
         self.lifecycle.start.suspects.insert(seq, suspect);
     }
@@ -150,7 +151,7 @@ impl Shard {
             match read_partition_metadata(&content) {
                 Ok(topic) if topic == id.topic => {}
                 Ok(_) => return start.strays.push((dir, directory)),
-                Err(error) => self.note(format!(
+                Err(error) => self.cx.note(format!(
                     "{directory}: {PARTITION_METADATA_FILE}: {error}; taken for the topic of that name"
                 )),
             }
@@ -159,29 +160,29 @@ impl Shard {
     }
 
     /// Renames the strays.
-    pub(super) fn put_strays_aside(&mut self, turn: &mut Turn) {
+    pub(super) fn put_strays_aside(&mut self) {
         let strays = std::mem::take(&mut self.lifecycle.start.strays);
         for (dir, directory) in strays {
-            let parent = self.setup.log_dirs[dir].path.clone();
-            let name = stray_name(&directory, self.random.uuid().0);
-            self.note(format!(
+            let parent = self.cx.setup.log_dirs[dir].path.clone();
+            let name = stray_name(&directory, self.cx.random.uuid().0);
+            self.cx.note(format!(
                 "{}: {directory} is of no partition that the cluster has; it is renamed to {name}",
                 parent.display()
             ));
             self.lifecycle.start.known.names[dir].remove(&directory);
             let (from, to) = (parent.join(&directory), parent.join(&name));
             let rename = |token| Op::Rename { token, from, to };
-            let seq = self.start_op(turn, What::Directory, dir, rename);
+            let seq = self.start_op(What::Directory, dir, rename);
             self.lifecycle.start.deferrable.insert(seq, Job::Stray { dir, directory, name });
             self.lifecycle.start.renamed_in.insert(dir);
         }
     }
 
     /// Makes the renames last.
-    pub(super) fn sync_stray_dirs(&mut self, turn: &mut Turn) {
+    pub(super) fn sync_stray_dirs(&mut self) {
         for dir in std::mem::take(&mut self.lifecycle.start.renamed_in) {
-            let path = self.setup.log_dirs[dir].path.clone();
-            self.start_op(turn, What::Directory, dir, |token| Op::SyncDir { token, path });
+            let path = self.cx.setup.log_dirs[dir].path.clone();
+            self.start_op(What::Directory, dir, |token| Op::SyncDir { token, path });
         }
     }
 }

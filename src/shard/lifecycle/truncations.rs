@@ -4,8 +4,9 @@
 //! their offsets, a start after a crash would believe that of those. All logs that are cut at about the same time
 //! wait for one write.
 
-use super::{Shard, Turn};
-use crate::shard::message_batch::PartitionId;
+use crate::shard::context::Phase;
+use crate::shard::context::partition::PartitionId;
+use crate::shard::lifecycle::Supervisor;
 
 /// Logs that were cut.
 #[derive(Debug, Default)]
@@ -17,29 +18,29 @@ pub(super) struct Truncations {
     has_failed: bool,
 }
 
-impl Shard {
+impl Supervisor<'_> {
     /// A log that was cut is open again.
-    pub(in crate::shard) fn await_checkpoint(&mut self, id: PartitionId) {
+    pub(crate) fn await_checkpoint(&mut self, id: PartitionId) {
         self.lifecycle.truncations.waiting.push(id);
     }
 
     /// Lets those go on whose checkpoints are written, or begins the next ones. True if it did either.
-    pub(super) fn settle_truncations(&mut self, turn: &mut Turn) -> bool {
+    pub(super) fn settle_truncations(&mut self) -> bool {
         let Truncations { waiting, covered, has_failed } = &self.lifecycle.truncations;
         if waiting.is_empty() && covered.is_empty()
             || *has_failed
             || self.is_writing_checkpoints()
-            || self.is_stopping()
-            || self.lifecycle.phase < super::Phase::Ready
+            || self.cx.is_stopping()
+            || self.cx.phase < Phase::Ready
         {
             return false;
         }
         let next = std::mem::take(&mut self.lifecycle.truncations.waiting);
         if !next.is_empty() {
-            self.begin_synced_checkpoints(turn);
+            self.begin_synced_checkpoints();
         }
         for id in std::mem::replace(&mut self.lifecycle.truncations.covered, next) {
-            self.on_truncated(turn, id);
+            self.replicas.on_truncated(self.cx, self.network, id);
         }
         true
     }

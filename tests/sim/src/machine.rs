@@ -5,8 +5,8 @@ use std::path::Path;
 use std::sync::Arc;
 
 use millrace::setup::{LogDir, Setup};
+use millrace::shard::MessageBatch;
 use millrace::shard::Shard;
-use millrace::shard::message_batch::MessageBatch;
 use millrace_io::{Completion, Mono, Op, ShardId};
 use millrace_world::{Next, Rng, World, WorldConfig};
 

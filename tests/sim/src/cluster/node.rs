@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use millrace::config::{ControllerRole, ListenerSecurity, Membership, PeerConfig};
 use millrace::setup::{BoundListener, Setup};
+use millrace::shard::MessageBatch;
 use millrace::shard::Shard;
-use millrace::shard::message_batch::MessageBatch;
 use millrace_engine::Log;
 use millrace_io::{Completion, Mono, Op, ShardId};
 use millrace_quorum::Quorum;

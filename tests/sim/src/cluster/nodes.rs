@@ -1,6 +1,6 @@
 //! Presents the cluster's machines to the transactional producers.
 
-use millrace::shard::message_batch::MessageBatch;
+use millrace::shard::MessageBatch;
 use millrace_io::ListenerId;
 use millrace_replication::Image;
 use millrace_world::World;

@@ -1,0 +1,71 @@
+//! The Kafka APIs: the table that dispatches a request to its handler, the handlers, and the
+//! requests that wait for other components.
+
+pub(crate) mod dispatch;
+pub(crate) mod fetch_session;
+pub(crate) mod handlers;
+pub(crate) mod requests;
+pub(crate) mod table;
+pub(crate) mod uncreated;
+
+use std::ops::Range;
+
+use millrace_io::Mono;
+use millrace_io::deadlines::Deadlines;
+use millrace_io::slab::{Key, Slab};
+use millrace_io::ticket::REQUESTS_MAX;
+
+use crate::shard::api::fetch_session::FetchSessions;
+use crate::shard::api::handlers::produce::spares::Spares;
+use crate::shard::api::requests::Pending;
+use crate::shard::api::uncreated::Uncreated;
+use crate::shard::context::Context;
+use crate::shard::coordinators::Coordinators;
+use crate::shard::metadata::Metadata;
+use crate::shard::network::Network;
+use crate::shard::network::reply::Request;
+use crate::shard::replicas::Replicas;
+
+/// The state that outlives one call of a handler.
+pub(crate) struct Api {
+    requests: Slab<Pending>,
+    /// The timeouts of `requests`.
+    deadlines: Deadlines<Key>,
+    /// Requests that arrived before the shard served clients.
+    waiting: Vec<Request>,
+    sessions: FetchSessions,
+    produce_spares: Spares,
+    /// The rest of this shard's block of ids for idempotent producers.
+    producer_ids: Range<i64>,
+    uncreated: Uncreated,
+}
+
+impl Api {
+    pub(crate) fn new(cx: &mut Context) -> Self {
+        let sessions_max = cx.setup.fetch_sessions_max / usize::from(cx.setup.shards);
+        Self {
+            requests: Slab::new(REQUESTS_MAX),
+            deadlines: Deadlines::default(),
+            waiting: Vec::new(),
+            sessions: FetchSessions::new(sessions_max, cx.id.0, cx.setup.shards, cx.random.u32()),
+            produce_spares: Spares::default(),
+            producer_ids: 0..0,
+            uncreated: Uncreated::default(),
+        }
+    }
+
+    pub(crate) fn next_deadline(&self) -> Option<Mono> {
+        self.deadlines.next()
+    }
+}
+
+/// [`Api`] with the components below it, borrowed for one call. A handler can use their methods,
+/// but not their fields.
+pub(crate) struct Handler<'a> {
+    pub api: &'a mut Api,
+    pub cx: &'a mut Context,
+    pub network: &'a mut Network,
+    pub replicas: &'a mut Replicas,
+    pub metadata: &'a mut Metadata,
+    pub coordinators: &'a mut Coordinators,
+}

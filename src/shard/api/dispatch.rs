@@ -1,0 +1,153 @@
+//! From a frame to the handler of its API.
+
+use bytes::Bytes;
+use millrace_io::Mono;
+use millrace_io::slab::Key;
+use millrace_net::ApiKey;
+use millrace_net::api_versions::{Listeners, advertised};
+use millrace_net::header::RequestHeader;
+use millrace_net::messages::api_versions::ApiVersionsRequest;
+use millrace_net::messages::fetch::FetchRequest;
+use millrace_wire::{Reader, WireError};
+
+use crate::metrics::counters::Stage;
+use crate::shard::api::Handler;
+use crate::shard::api::handlers::fetch_metadata::names_metadata;
+use crate::shard::api::handlers::produce;
+use crate::shard::api::table::{self, Routing, When};
+use crate::shard::network::reply::{ReplyTo, Request};
+
+impl Handler<'_> {
+    /// Starts a request. What cannot be understood ends the connection, as in Kafka: a reply in a
+    /// format that the client does not expect would be worse.
+    pub(crate) fn dispatch(&mut self, client: Key, frame: Bytes, received: Mono) {
+        let mut reader = Reader::new(&frame);
+        let Ok(header) = RequestHeader::decode(&mut reader) else {
+            self.refuse_frame(client, &frame);
+            return;
+        };
+        let row = advertised(header.key);
+        let served = table::row(header.key).is_some()
+            && row.is_some_and(|row| {
+                row.serves(header.version) && self.network.is_served(self.cx, client, *row)
+            });
+        // ApiVersions answers every version: that is how a client finds out.
+        let is_understood = served || header.key == ApiKey::ApiVersions;
+        // A message in memory can be tens of times as large as it is on the wire, so what is not
+        // read in place is kept far smaller than a batch of records may be.
+        let is_small =
+            header.key == ApiKey::Produce || frame.len() <= self.cx.setup.small_request_bytes_max;
+        if !is_understood || !is_small || self.api.requests.is_full() {
+            self.refuse_frame(client, &frame);
+            return;
+        }
+        let body_at = reader.position();
+        let owes_reply =
+            header.key != ApiKey::Produce || produce::owes_reply(&mut reader, header.version);
+        let slot = self.network.client_mut(client).and_then(|client| {
+            client.set_client_id(header.client_id);
+            owes_reply.then(|| client.connection.expect_reply())
+        });
+        // A request that owes no reply could not be told to wait: Kafka exempts it.
+        let throttle_ms = if owes_reply {
+            self.network.begin_quotas(self.cx, client, header.client_id, frame.len())
+        } else {
+            0
+        };
+        let to = ReplyTo {
+            client,
+            slot,
+            correlation_id: header.correlation_id,
+            api: header.key,
+            version: header.version,
+            frame_bytes: frame.len(),
+            began: self.cx.now.mono,
+            throttle_ms,
+            queue_ns: self.cx.now.mono.since(received),
+            park_ns: 0,
+        };
+        self.cx.counters.stage(Stage::Queue).observe(to.queue_ns);
+        self.cx.counters.requests.add(1);
+        let request = Request { to, frame, body_at };
+        if row.is_some_and(|row| row.listeners == Listeners::Controller)
+            && !self.network.admit_node_request(self.cx, self.cx.now.mono, client, request.to.api)
+        {
+            if self.refuse_unauthorized(&request).is_err() {
+                self.refuse_frame(client, &request.frame);
+            }
+            return;
+        }
+        if !self.cx.is_serving() && !self.is_served_early(&request) {
+            return self.api.waiting.push(request);
+        }
+        self.run(&request);
+    }
+
+    /// Whether a request for the controller goes to it by a connection. One that has come so stays here.
+    pub(super) fn is_to_forward(&self, request: &Request) -> bool {
+        self.cx.is_member() && !self.network.is_in_envelope(request.to.client)
+    }
+
+    fn refuse_frame(&mut self, client: Key, frame: &Bytes) {
+        self.cx.counters.frames_refused.add(1);
+        self.network.close_client(self.cx, client);
+        self.network.finish_request(self.cx, client, frame.len());
+    }
+
+    /// Whether a request is served while the node starts or stops.
+    fn is_served_early(&self, request: &Request) -> bool {
+        if !self.cx.is_member() {
+            return self.cx.is_stopping() || self.is_for_founding(request);
+        }
+        table::row(request.to.api).is_some_and(|row| row.when == When::Always)
+            || request.to.api == ApiKey::Fetch
+                && request.decode::<FetchRequest>().is_ok_and(|body| names_metadata(&body))
+    }
+
+    /// Runs the requests that arrived before the shard served clients.
+    pub(crate) fn run_waiting(&mut self) {
+        for request in std::mem::take(&mut self.api.waiting) {
+            self.run(&request);
+        }
+    }
+
+    pub(crate) fn run(&mut self, request: &Request) {
+        if self.handle_if_authorized(request).is_err() {
+            self.refuse_frame(request.to.client, &request.frame);
+        }
+    }
+
+    /// Authorizes a request as a whole, then runs its handler or forwards it. An error means that
+    /// the request is malformed.
+    pub(super) fn handle_if_authorized(&mut self, request: &Request) -> Result<(), WireError> {
+        let row = table::row(request.to.api).ok_or(WireError::Invalid("no handler"))?;
+        let has_authorizer = self.network.has_authorizer();
+        let handled = if has_authorizer && !self.network.is_granted(request.to.client, row.need) {
+            self.refuse_unauthorized(request)
+        } else if row.routing == Routing::Forwarded && self.is_to_forward(request) {
+            self.forward(request);
+            Ok(())
+        } else {
+            (row.handler)(self, request)
+        };
+        if has_authorizer {
+            self.network.report_denied(self.cx, self.cx.now.mono, request.to.api);
+        }
+        handled
+    }
+
+    /// Whether a request is served before a node that is alone is ready: only the greeting and the login of other
+    /// nodes are. Clients must not see the features and users of a cluster that does not exist yet.
+    fn is_for_founding(&self, request: &Request) -> bool {
+        // A node that has no id yet calls with the command-line client.
+        let awaits_peers = self.cx.setup.discovery.founding_peers > 0;
+        let is_node = |name: &str| name == "millrace" || awaits_peers && name == "millrace-cli";
+        if request.to.api == ApiKey::ApiVersions {
+            let body = request.decode::<ApiVersionsRequest>();
+            return body.is_ok_and(|it| is_node(&it.client_software_name));
+        }
+        let software = self.network.client(request.to.client).and_then(|it| it.software.as_ref());
+        [ApiKey::SaslHandshake, ApiKey::SaslAuthenticate].contains(&request.to.api)
+            && software.is_some_and(|(name, _)| is_node(name))
+    }
+}

@@ -1,0 +1,269 @@
+//! Requests that change cluster state: they wait for the controller.
+
+use std::collections::BTreeSet;
+
+use millrace_io::slab::Key;
+use millrace_net::ErrorCode;
+use millrace_net::messages::alter_partition_reassignments::AlterPartitionReassignmentsRequest;
+use millrace_net::messages::assign_replicas_to_dirs::AssignReplicasToDirsRequest;
+use millrace_replication::Principal;
+use millrace_replication::controller::{Refusal, RefusalKind};
+use millrace_replication::image::AccessControlEntry;
+use millrace_wire::Uuid;
+
+use crate::shard::api::Handler;
+use crate::shard::api::handlers::{
+    add_offsets_to_txn, alter_client_quotas, alter_configs, create_partitions, create_topics,
+    delete_topics, elect_leaders, find_coordinator, groups, metadata,
+};
+use crate::shard::api::requests::Pending;
+use crate::shard::context::Control;
+use crate::shard::context::admin::{
+    AdminRequest, AdminResponse, BrokerRequest, BrokerResponse, Charge,
+};
+use crate::shard::network::reply::ReplyTo;
+
+/// How long FindCoordinator waits for its topic, ms. Creation normally takes less, which saves the client a
+/// retry; after that it gets a retriable error, and its connection is free for other requests.
+const COORDINATOR_WAIT_MS: u64 = 250;
+/// How long other requests wait for a topic that they create implicitly, ms.
+const IMPLICIT_TOPIC_WAIT_MS: u64 = 5_000;
+
+/// A request that waits for the controller.
+#[derive(Debug)]
+pub(crate) struct Waiting {
+    to: ReplyTo,
+    then: Then,
+}
+
+/// What is done with the controller's answer.
+#[derive(Debug)]
+pub(crate) enum Then {
+    /// CreateTopics.
+    CreateTopics(create_topics::Waiting),
+    /// DeleteTopics.
+    DeleteTopics(delete_topics::Waiting),
+    /// CreatePartitions.
+    CreatePartitions(create_partitions::Waiting),
+    /// AlterConfigs.
+    AlterConfigs(alter_configs::Waiting),
+    /// IncrementalAlterConfigs.
+    IncrementalAlterConfigs(alter_configs::Waiting),
+    /// AlterClientQuotas.
+    AlterClientQuotas(alter_client_quotas::Waiting),
+    /// AlterUserScramCredentials; the users.
+    AlterScramCredentials(BTreeSet<String>),
+    /// CreateAcls; the entries.
+    CreateAcls(Vec<AccessControlEntry>),
+    /// DeleteAcls; how many filters.
+    DeleteAcls(usize),
+    /// CreateDelegationToken; its owner, and who asked for it.
+    CreateDelegationToken((Principal, Principal)),
+    /// RenewDelegationToken.
+    RenewDelegationToken,
+    /// ExpireDelegationToken.
+    ExpireDelegationToken,
+    /// InitProducerId.
+    InitProducerId,
+    /// Metadata that creates the topics it asks for.
+    AutoCreate(metadata::Waiting),
+    /// UpdateFeatures; the features.
+    UpdateFeatures(Vec<String>),
+    /// AddOffsetsToTxn that creates the offsets topic.
+    AddOffsetsToTxn(add_offsets_to_txn::Waiting),
+    /// FindCoordinator that creates the topic of its coordinators.
+    FindCoordinator(find_coordinator::Waiting),
+    /// What is asked for brokers.
+    ForBroker(ForBroker),
+    /// A request about groups that came before there was an offsets topic.
+    Groups(groups::Deferred),
+}
+
+/// The same of a [`BrokerRequest`].
+#[derive(Debug)]
+pub(crate) enum ForBroker {
+    /// BrokerRegistration.
+    Registration,
+    /// BrokerHeartbeat.
+    Heartbeat,
+    /// AlterPartition; the partitions.
+    AlterPartition(Vec<(Uuid, i32)>),
+    /// AssignReplicasToDirs.
+    AssignReplicas(Box<AssignReplicasToDirsRequest>),
+    /// AllocateProducerIds.
+    AllocateProducerIds,
+    /// UnregisterBroker.
+    UnregisterBroker,
+    /// ControllerRegistration.
+    ControllerRegistration,
+    /// UnregisterController.
+    UnregisterController,
+    /// ElectLeaders; whether partitions were named.
+    ElectLeaders(elect_leaders::Named),
+    /// AlterPartitionReassignments.
+    Reassign(Box<AlterPartitionReassignmentsRequest>),
+}
+
+/// The text of a refusal. As in Kafka, a client that is over its quota gets none: how long it has to
+/// wait is beside it.
+pub(super) fn without_text_of_waits(refusal: Refusal) -> Option<String> {
+    (refusal.kind != RefusalKind::ThrottlingQuotaExceeded).then_some(refusal.message)
+}
+
+/// Error code and text of what is done or refused as a whole.
+pub(super) fn outcome_of(response: Option<BrokerResponse>) -> (i16, Option<String>) {
+    match response {
+        Some(BrokerResponse::Done(Ok(()))) => (0, None),
+        Some(BrokerResponse::Done(Err(refusal))) => (refusal.code(), Some(refusal.message)),
+        _ => (ErrorCode::NotController.code(), None),
+    }
+}
+
+impl Handler<'_> {
+    /// Asks the controller, and waits.
+    pub(super) fn request_and_wait(&mut self, to: &ReplyTo, request: AdminRequest, then: Then) {
+        self.request_charged(to, request, None, then);
+    }
+
+    /// The same for what counts against the client's quota, if there is a `charge`.
+    pub(super) fn request_charged(
+        &mut self,
+        to: &ReplyTo,
+        request: AdminRequest,
+        charge: Option<Charge>,
+        then: Then,
+    ) {
+        let waiting = Waiting { to: *to, then };
+        let key = self.park(to, Pending::Admin(Box::new(waiting)));
+        self.cx.request_from_controller(self.cx.ticket(key, 0), request, charge);
+    }
+
+    /// Has topics created as a side effect of a request. The request is answered from the image when the
+    /// controller has responded or the wait has timed out; the creation continues in either case.
+    pub(super) fn create_implicitly(
+        &mut self,
+        to: &ReplyTo,
+        (request, charge): (AdminRequest, Option<Charge>),
+        then: Then,
+    ) {
+        let is_lookup = matches!(then, Then::FindCoordinator(_));
+        let wait_ms = if is_lookup { COORDINATOR_WAIT_MS } else { IMPLICIT_TOPIC_WAIT_MS };
+        let key = self.park(to, Pending::Admin(Box::new(Waiting { to: *to, then })));
+        self.set_deadline(self.cx.now.mono.plus_ms(wait_ms), key);
+        self.cx.request_from_controller(self.cx.ticket(key, 0), request, charge);
+    }
+
+    /// The wait of [`Self::create_implicitly`] has timed out.
+    pub(crate) fn on_creation_due(&mut self, key: Key) {
+        if let Some(Pending::Admin(waiting)) = self.api.requests.remove(key) {
+            self.finish_admin(*waiting, AdminResponse::CreatedTopics(Vec::new()), 0);
+        }
+    }
+
+    /// Asks the controller something for a broker, and waits. Where this node is not the controller, there is
+    /// no answer.
+    pub(super) fn request_for_broker(
+        &mut self,
+        to: &ReplyTo,
+        request: BrokerRequest,
+        then: ForBroker,
+    ) {
+        if self.cx.control == Control::Elsewhere {
+            return self.finish_for_broker(to, then, None);
+        }
+        self.request_and_wait(to, AdminRequest::Brokers(request), Then::ForBroker(then));
+    }
+
+    /// The controller has answered, and every shard works by the change.
+    ///
+    /// - `wait_ms`: how long the client has to wait for what it created and deleted.
+    pub(crate) fn finish_admin(&mut self, waiting: Waiting, response: AdminResponse, wait_ms: u64) {
+        // Who asked for metadata is told of no wait: its topic is not there yet.
+        let is_reported = wait_ms > 0 && !matches!(waiting.then, Then::AutoCreate(_));
+        let to = if is_reported {
+            self.network.mutation_throttled(self.cx, &waiting.to, wait_ms)
+        } else {
+            waiting.to
+        };
+        match waiting.then {
+            Then::CreateTopics(waiting) => self.finish_create_topics(&to, waiting, response),
+            Then::DeleteTopics(waiting) => self.finish_delete_topics(&to, waiting, response),
+            Then::CreatePartitions(waiting) => {
+                self.finish_create_partitions(&to, waiting, response);
+            }
+            Then::AlterConfigs(waiting) => self.finish_alter_configs(&to, waiting, response),
+            Then::IncrementalAlterConfigs(waiting) => {
+                self.finish_incremental_alter_configs(&to, waiting, response);
+            }
+            Then::AlterClientQuotas(waiting) => {
+                self.finish_alter_client_quotas(&to, waiting, response);
+            }
+            Then::AlterScramCredentials(users) => {
+                self.finish_alter_user_scram_credentials(&to, users, response);
+            }
+            Then::CreateAcls(entries) => self.finish_create_acls(&to, entries, response),
+            Then::DeleteAcls(count) => self.finish_delete_acls(&to, count, response),
+            Then::CreateDelegationToken(requested) => {
+                self.finish_create_delegation_token(&to, requested, response);
+            }
+            Then::RenewDelegationToken => self.finish_renew_delegation_token(&to, response),
+            Then::ExpireDelegationToken => self.finish_expire_delegation_token(&to, response),
+            Then::InitProducerId => self.finish_init_producer_id(&to, response),
+            Then::UpdateFeatures(names) => self.finish_update_features(&to, names, response),
+            Then::AddOffsetsToTxn(waiting) => self.add_offsets_to_txn(&to, waiting),
+            Then::FindCoordinator(waiting) => self.finish_find_coordinator(&to, waiting),
+            Then::Groups(deferred) => self.send_deferred_group_requests(&to, deferred),
+            Then::AutoCreate(waiting) => self.finish_auto_create(&to, waiting, response),
+            Then::ForBroker(then) => {
+                let response = if let AdminResponse::Brokers(response) = response {
+                    Some(response)
+                } else {
+                    None
+                };
+                self.finish_for_broker(&to, then, response);
+            }
+        }
+    }
+
+    /// This node controls the cluster no longer, and may not have decided: whoever asked for another broker, or
+    /// for its client, asks the next controller. A client of this broker's own does so itself.
+    pub(crate) fn finish_elsewhere(&mut self, waiting: Waiting) {
+        let Waiting { to, then } = waiting;
+        if let Then::ForBroker(then) = then {
+            self.finish_for_broker(&to, then, None);
+        } else if !self.network.refuse_in_envelope(self.cx, &to) {
+            self.finish_admin(Waiting { to, then }, AdminResponse::LogFailed, 0);
+        }
+    }
+
+    /// The same for what is asked for brokers.
+    fn finish_for_broker(
+        &mut self,
+        to: &ReplyTo,
+        then: ForBroker,
+        response: Option<BrokerResponse>,
+    ) {
+        match then {
+            ForBroker::Registration => self.finish_broker_registration(to, response),
+            ForBroker::Heartbeat => self.finish_broker_heartbeat(to, response),
+            ForBroker::AlterPartition(requested) => {
+                self.finish_alter_partition(to, requested, response);
+            }
+            ForBroker::AssignReplicas(requested) => {
+                self.finish_assign_replicas_to_dirs(to, *requested, response);
+            }
+            ForBroker::AllocateProducerIds => self.finish_allocate_producer_ids(to, response),
+            ForBroker::UnregisterBroker => self.finish_unregister_broker(to, response),
+            ForBroker::ControllerRegistration => {
+                self.finish_controller_registration(to, response);
+            }
+            ForBroker::UnregisterController => {
+                self.finish_unregister_controller(to, response);
+            }
+            ForBroker::ElectLeaders(named) => self.finish_elect_leaders(to, named, response),
+            ForBroker::Reassign(requested) => {
+                self.finish_alter_partition_reassignments(to, *requested, response);
+            }
+        }
+    }
+}

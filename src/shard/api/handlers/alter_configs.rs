@@ -1,0 +1,532 @@
+//! AlterConfigs, versions 0 to 2, and what it shares with IncrementalAlterConfigs.
+//!
+//! What a broker itself has to say to a change is said before the controller is asked: which
+//! broker is meant, and that each name comes once with a value. Source: KIP-226, KIP-339.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+
+use millrace_authorizer::{CLUSTER_NAME, Operation, ResourceKind};
+use millrace_io::slab::Key;
+use millrace_net::ErrorCode;
+use millrace_net::messages::alter_configs::{
+    AlterConfigsRequest, AlterConfigsResourceResponse, AlterConfigsResponse,
+};
+use millrace_replication::controller::{AlterConfig, AlterOp, AlterResource, Mode};
+use millrace_replication::{ConfigResource, ResourceType};
+use millrace_wire::WireError;
+
+use crate::config::resources::{check_broker_value, check_client_match, check_group_value};
+use crate::config::{ListenerSecurity, View, base_name, connections, topic_config};
+use crate::shard::api::Handler;
+use crate::shard::api::handlers::admin::Then;
+use crate::shard::api::requests::Pending;
+use crate::shard::context::admin::{AdminRequest, AdminResponse};
+use crate::shard::network::certificates::{Requested, Wanted, wanted};
+use crate::shard::network::reply::{ReplyTo, Request};
+
+/// Configurations that Kafka can change while it runs, and this broker cannot.
+const FIXED: [&str; 2] = ["listener.security.protocol.map", "listeners"];
+
+/// What the limits of single addresses begin with, which hold together or not at all.
+const PER_IP: &str = "max.connections.per.ip";
+
+/// The code of a resource's answer, and words for people.
+pub(crate) type Outcome = (ErrorCodeNumber, Option<String>);
+/// A Kafka error code as it stands in a response.
+pub(crate) type ErrorCodeNumber = i16;
+
+/// One resource of a request, in the form of either API.
+#[derive(Debug)]
+pub(crate) struct Resource {
+    /// The wire's number.
+    pub kind: i8,
+    /// Its name.
+    pub name: String,
+    /// Name, operation (the wire's number) and value.
+    pub changes: Vec<(String, i8, Option<String>)>,
+}
+
+/// What the answer needs beyond the controller's.
+#[derive(Debug)]
+pub(crate) struct Waiting {
+    /// Kind and name of each resource of the request.
+    pub resources: Vec<(i8, String)>,
+    /// What is known already; none where the controller's answers go, in order.
+    pub outcomes: Vec<Option<Outcome>>,
+}
+
+impl Waiting {
+    /// Each resource with its outcome, in the request's order.
+    pub(crate) fn finish(
+        self,
+        response: AdminResponse,
+    ) -> impl Iterator<Item = (i8, String, ErrorCodeNumber, Option<String>)> {
+        let mut responses = match response {
+            AdminResponse::AlteredConfigs(responses) => responses,
+            AdminResponse::LogFailed
+            | AdminResponse::Brokers(_)
+            | AdminResponse::AlteredScramCredentials(_)
+            | AdminResponse::ChangedToken(_)
+            | AdminResponse::CreatedAcls(_)
+            | AdminResponse::DeletedAcls(_)
+            | AdminResponse::CreatedTopics(_)
+            | AdminResponse::DeletedTopics(_)
+            | AdminResponse::CreatedPartitions(_)
+            | AdminResponse::AlteredQuotas(_)
+            | AdminResponse::UpdatedFeatures(_)
+            | AdminResponse::ProducerIds(_) => Vec::new(),
+        }
+        .into_iter();
+        let mut next = move || match responses.next() {
+            Some(Ok(())) => (0, None),
+            Some(Err(refusal)) => (refusal.code(), Some(refusal.message)),
+            None => (ErrorCode::KafkaStorageError.code(), None),
+        };
+        let each = self.resources.into_iter().zip(self.outcomes);
+        each.map(move |((kind, name), outcome)| {
+            let (code, message) = outcome.unwrap_or_else(&mut next);
+            (kind, name, code, message)
+        })
+    }
+}
+
+impl Handler<'_> {
+    /// Hands the resources to the controller.
+    pub(crate) fn handle_alter_configs(&mut self, request: &Request) -> Result<(), WireError> {
+        let body: AlterConfigsRequest = request.decode()?;
+        let mode = if body.validate_only { Mode::Validate } else { Mode::Apply };
+        let set = AlterOp::SET_ID;
+        let resources = body.resources.into_iter().map(|resource| Resource {
+            kind: resource.resource_type,
+            name: resource.resource_name,
+            changes: resource
+                .configs
+                .into_iter()
+                .map(|config| (config.name, set, config.value))
+                .collect(),
+        });
+        self.begin_alter(request, resources.collect(), (mode, LoggersAre::Unknown));
+        Ok(())
+    }
+
+    /// Has new certificates made, if there are to be any, and asks the controller.
+    pub(super) fn begin_alter(
+        &mut self,
+        request: &Request,
+        resources: Vec<Resource>,
+        (mode, loggers): (Mode, LoggersAre),
+    ) {
+        let (requested, waiting) = self.plan_alter(request.to.client, resources, loggers);
+        let is_own = !self.network.is_in_envelope(request.to.client);
+        let secures = requested.iter().find(|it| {
+            is_own && changes_security(it) && self.check_broker_id(&it.resource.name).is_ok()
+        });
+        let wanted = secures.map(|resource| self.wanted_after(resource, loggers));
+        let altering = Altering { request: request.clone(), requested, waiting, mode, loggers };
+        match wanted {
+            None => self.alter(altering, None),
+            Some(Ok(wanted)) => {
+                let key = self.api.requests.insert(Pending::Certificates(Box::new(altering)));
+                self.network.renew(
+                    self.cx,
+                    Some(Requested { request: key, is_dry_run: mode != Mode::Apply }),
+                    wanted,
+                );
+            }
+            Some(Err(why)) => self.alter(altering, Some(&why)),
+        }
+    }
+
+    /// Asks the controller.
+    ///
+    /// - `refused`: why the certificates of the change cannot be had.
+    pub(crate) fn alter(&mut self, altering: Altering, refused: Option<&str>) {
+        let Altering { request, mut requested, mut waiting, mode, loggers } = altering;
+        if let Some(why) = refused {
+            // The resources that are asked for are those without an outcome, in their order.
+            let open = waiting.outcomes.iter_mut().filter(|outcome| outcome.is_none());
+            for (resource, outcome) in requested.iter().zip(open) {
+                if changes_security(resource) {
+                    *outcome = Some(invalid_request(why));
+                }
+            }
+            requested.retain(|resource| !changes_security(resource));
+        }
+        if self.is_to_forward(&request) {
+            return self.forward_or_refuse(&request, waiting, loggers);
+        }
+        let (query, then) = match loggers {
+            LoggersAre::Known => (
+                AdminRequest::IncrementalAlterConfigs(requested, mode),
+                Then::IncrementalAlterConfigs(waiting),
+            ),
+            LoggersAre::Unknown => {
+                (AdminRequest::AlterConfigs(requested, mode), Then::AlterConfigs(waiting))
+            }
+        };
+        self.request_and_wait(&request.to, query, then);
+    }
+
+    /// Hands a request on as it came, unless this broker has answered for a part of it: the controller would take
+    /// that part, too.
+    fn forward_or_refuse(&mut self, request: &Request, mut waiting: Waiting, loggers: LoggersAre) {
+        let own = [ResourceType::Broker.id(), ResourceType::BrokerLogger.id()];
+        let mut parts = waiting.resources.iter().zip(&waiting.outcomes);
+        if !parts.any(|((kind, _), outcome)| own.contains(kind) && outcome.is_some()) {
+            return self.forward(request);
+        }
+        let why =
+            "not changed, because of a broker's resource in the same request; ask for it alone";
+        for outcome in &mut waiting.outcomes {
+            outcome.get_or_insert_with(|| invalid_request(why));
+        }
+        let (to, response) = (&request.to, AdminResponse::AlteredConfigs(Vec::new()));
+        match loggers {
+            LoggersAre::Known => self.finish_incremental_alter_configs(to, waiting, response),
+            LoggersAre::Unknown => self.finish_alter_configs(to, waiting, response),
+        }
+    }
+
+    /// The listeners' TLS as a change leaves it.
+    fn wanted_after(
+        &self,
+        resource: &AlterResource,
+        loggers: LoggersAre,
+    ) -> Result<Vec<Wanted>, String> {
+        let view = topic_config::view(&self.cx.setup, &self.cx.image);
+        // AlterConfigs gives all that is to hold.
+        let before = view.broker.filter(|_| loggers == LoggersAre::Known);
+        let mut after = before.cloned().unwrap_or_default();
+        for AlterConfig { name, op, value } in &resource.changes {
+            match value {
+                Some(value) if *op == AlterOp::Set => after.insert(name.clone(), value.clone()),
+                Some(_) | None => after.remove(name),
+            };
+        }
+        wanted(&self.cx.setup, &View { broker: Some(&after), ..view })
+    }
+
+    /// The controller has answered.
+    pub(super) fn finish_alter_configs(
+        &mut self,
+        to: &ReplyTo,
+        waiting: Waiting,
+        reply: AdminResponse,
+    ) {
+        let responses = waiting.finish(reply).map(|(kind, name, error_code, error_message)| {
+            AlterConfigsResourceResponse {
+                error_code,
+                error_message,
+                resource_type: kind,
+                resource_name: name,
+            }
+        });
+        let response =
+            AlterConfigsResponse { responses: responses.collect(), ..Default::default() };
+        self.network.reply(self.cx, to, &response);
+    }
+
+    /// What the controller is asked, and what is known without it.
+    fn plan_alter(
+        &self,
+        client: Key,
+        resources: Vec<Resource>,
+        loggers: LoggersAre,
+    ) -> (Vec<AlterResource>, Waiting) {
+        let mut counts: BTreeMap<(i8, &str), u32> = BTreeMap::new();
+        for resource in &resources {
+            *counts.entry((resource.kind, &resource.name)).or_default() += 1;
+        }
+        let plans: Vec<Result<Option<AlterResource>, Outcome>> = resources
+            .iter()
+            .map(|resource| {
+                // Before anything is read of it: what is refused is not told back (CVE-2026-112375).
+                let named = (resource.kind, resource.name.as_str());
+                self.check_config_right(client, Operation::AlterConfigs, named)?;
+                if counts[&(resource.kind, resource.name.as_str())] > 1 {
+                    return Err(invalid_request("Each resource must appear at most once."));
+                }
+                self.plan_resource(client, resource, loggers)
+            })
+            .collect();
+        let mut requested = Vec::new();
+        let mut outcomes = Vec::with_capacity(plans.len());
+        for plan in plans {
+            outcomes.push(match plan {
+                Ok(Some(resource)) => {
+                    requested.push(resource);
+                    None
+                }
+                Ok(None) => Some((0, None)),
+                Err(outcome) => Some(outcome),
+            });
+        }
+        let names = resources.into_iter().map(|resource| (resource.kind, resource.name));
+        (requested, Waiting { resources: names.collect(), outcomes })
+    }
+
+    /// What the controller is asked about one resource; none if there is nothing to ask.
+    fn plan_resource(
+        &self,
+        client: Key,
+        resource: &Resource,
+        loggers: LoggersAre,
+    ) -> Result<Option<AlterResource>, Outcome> {
+        let mut names = BTreeSet::new();
+        if !resource.changes.iter().all(|(name, ..)| names.insert(name)) {
+            return Err(invalid_request("Error due to duplicate config keys"));
+        }
+        let delete = AlterOp::DELETE_ID;
+        if let Some((name, ..)) =
+            resource.changes.iter().find(|(_, op, value)| *op != delete && value.is_none())
+        {
+            return Err(invalid_request(&format!("Null value not supported for : {name}")));
+        }
+        let kind = match ResourceType::from_id(resource.kind) {
+            Some(ResourceType::BrokerLogger) if loggers == LoggersAre::Known => {
+                self.check_broker_id(&resource.name)?;
+                return alter_loggers(resource);
+            }
+            None | Some(ResourceType::BrokerLogger) => {
+                let why = format!("Unknown resource type {}", resource.kind);
+                return Err(invalid_request(&why));
+            }
+            Some(kind) => kind,
+        };
+        if kind != ResourceType::Broker {
+            self.check_values(kind, resource, loggers)?;
+        } else if !self.network.is_in_envelope(client) {
+            // Whoever hands it on has judged it, by its own listeners and files.
+            // With --bootstrap-controller, clients send the changes of every node to the active controller.
+            if !resource.name.is_empty() && !self.network.is_at_controller(self.cx, client) {
+                self.check_broker_id(&resource.name)?;
+            }
+            check_security(resource)?;
+            self.check_values(kind, resource, loggers)?;
+        }
+        let changes = resource.changes.iter().map(|(name, op, value)| {
+            // An operation nobody knows breaks Kafka's forwarding; the answer is its code.
+            // A broker's own configurations are looked at before they are forwarded.
+            let op = AlterOp::from_id(*op).ok_or_else(|| match kind {
+                ResourceType::Broker => invalid_request(&format!("Unknown operations type {op}")),
+                ResourceType::Topic
+                | ResourceType::BrokerLogger
+                | ResourceType::ClientMetrics
+                | ResourceType::Group => (ErrorCode::UnknownServerError.code(), None::<String>),
+            })?;
+            Ok(AlterConfig { name: name.clone(), op, value: value.clone() })
+        });
+        Ok(Some(AlterResource {
+            resource: ConfigResource { kind, name: resource.name.clone() },
+            changes: changes.collect::<Result<_, Outcome>>()?,
+        }))
+    }
+
+    /// Checks what depends on more than a configuration's own type.
+    fn check_values(
+        &self,
+        kind: ResourceType,
+        resource: &Resource,
+        loggers: LoggersAre,
+    ) -> Result<(), Outcome> {
+        let view = topic_config::view(&self.cx.setup, &self.cx.image);
+        let is_fixed = |(name, ..): &&(String, i8, Option<String>)| {
+            FIXED.contains(&name.as_str()) || name.starts_with("config.providers")
+        };
+        if kind == ResourceType::Broker
+            && let Some((name, ..)) = resource.changes.iter().find(is_fixed)
+        {
+            let why =
+                format!("'{name}' is set for a start; it cannot change while the broker runs");
+            return Err(invalid_request(&why));
+        }
+        for (name, op, value) in &resource.changes {
+            let Some(value) = value.as_deref().filter(|_| *op == AlterOp::SET_ID) else { continue };
+            let checked = match kind {
+                ResourceType::Group => check_group_value(&view, name, value),
+                ResourceType::ClientMetrics if name == "match" => check_client_match(value),
+                ResourceType::Broker => {
+                    check_broker_value(&view, name, value).map_err(|why| invalid_request(&why))?;
+                    Ok(())
+                }
+                ResourceType::Topic | ResourceType::BrokerLogger | ResourceType::ClientMetrics => {
+                    Ok(())
+                }
+            };
+            checked.map_err(|why| (ErrorCode::InvalidConfig.code(), Some(why)))?;
+        }
+        // What Kafka left behind may break the rule already; that is no reason to refuse the rest.
+        let is_limit = |(name, ..): &(String, i8, Option<String>)| name.starts_with(PER_IP);
+        if kind == ResourceType::Broker && resource.changes.iter().any(is_limit) {
+            self.after(resource, loggers, |view| self.check_connections(view))?;
+        }
+        let is_of_logins =
+            |(name, ..): &(String, i8, Option<String>)| base_name(name).starts_with("sasl.");
+        if kind == ResourceType::Broker && resource.changes.iter().any(is_of_logins) {
+            self.after(resource, loggers, |view| self.check_logins(view))?;
+        }
+        Ok(())
+    }
+
+    /// Looks at what would hold after a change.
+    fn after(
+        &self,
+        resource: &Resource,
+        loggers: LoggersAre,
+        check: impl FnOnce(&View<'_>) -> Result<(), Outcome>,
+    ) -> Result<(), Outcome> {
+        let view = topic_config::view(&self.cx.setup, &self.cx.image);
+        let is_for_all = resource.name.is_empty();
+        let before = match loggers {
+            LoggersAre::Known if is_for_all => view.cluster,
+            LoggersAre::Known => view.broker,
+            // AlterConfigs gives all that is to hold.
+            LoggersAre::Unknown => None,
+        };
+        let mut after = before.cloned().unwrap_or_default();
+        for (name, op, value) in &resource.changes {
+            match value {
+                Some(value) if *op == AlterOp::SET_ID => after.insert(name.clone(), value.clone()),
+                Some(_) | None => after.remove(name),
+            };
+        }
+        if is_for_all {
+            check(&View { cluster: Some(&after), ..view })
+        } else {
+            check(&View { broker: Some(&after), ..view })
+        }
+    }
+
+    /// Refuses a change of logins that could not hold: the old ones would, and nobody would know.
+    fn check_logins(&self, view: &View<'_>) -> Result<(), Outcome> {
+        for listener in &self.cx.setup.listeners {
+            ListenerSecurity::resolve(view, &listener.name, listener.security.protocol)
+                .map_err(|why| invalid_request(&why.to_string()))?;
+        }
+        Ok(())
+    }
+
+    /// Refuses a change after which nobody could connect any more to take it back.
+    fn check_connections(&self, view: &View<'_>) -> Result<(), Outcome> {
+        let limits = connections(view).map_err(|why| invalid_request(&why.to_string()))?;
+        let is_unknown = |host: &&String| {
+            host.parse::<IpAddr>().is_err() && !self.cx.setup.hosts.contains_key(host.as_str())
+        };
+        match limits.per_ip_overrides.keys().find(is_unknown) {
+            Some(host) => Err(invalid_request(&format!(
+                "max.connections.per.ip.overrides: '{host}' is looked up at a start only; give its \
+                 address"
+            ))),
+            None => Ok(()),
+        }
+    }
+
+    /// Whether a client may see or change the configuration of something: a right to the topic or the
+    /// group, and for all else to the cluster.
+    pub(super) fn check_config_right(
+        &self,
+        client: Key,
+        operation: Operation,
+        (kind, name): (i8, &str),
+    ) -> Result<(), Outcome> {
+        let (resource, error) = match ResourceType::from_id(kind) {
+            Some(ResourceType::Topic) => {
+                ((ResourceKind::Topic, name), ErrorCode::TopicAuthorizationFailed)
+            }
+            Some(ResourceType::Group) => {
+                ((ResourceKind::Group, name), ErrorCode::GroupAuthorizationFailed)
+            }
+            Some(
+                ResourceType::Broker | ResourceType::BrokerLogger | ResourceType::ClientMetrics,
+            )
+            | None => {
+                let cluster = (ResourceKind::Cluster, CLUSTER_NAME);
+                (cluster, ErrorCode::ClusterAuthorizationFailed)
+            }
+        };
+        if self.network.may(client, operation, resource) {
+            Ok(())
+        } else {
+            Err((error.code(), None))
+        }
+    }
+
+    /// Refuses the name of a broker resource that is not this broker.
+    pub(super) fn check_broker_id(&self, name: &str) -> Result<(), Outcome> {
+        match name.parse::<i32>() {
+            Ok(id) if self.cx.setup.meant_id(id) == self.cx.setup.node_id => Ok(()),
+            Ok(id) => {
+                let own = self.cx.setup.node_id;
+                Err(invalid_request(&format!(
+                    "Unexpected broker id, expected {own}, but received {id}"
+                )))
+            }
+            Err(_) => {
+                Err(invalid_request(&format!("Node id must be an integer, but it is: {name}")))
+            }
+        }
+    }
+}
+
+/// Whether a change is one of a listener's TLS.
+fn changes_security(resource: &AlterResource) -> bool {
+    let is_one = |change: &AlterConfig| base_name(&change.name).starts_with("ssl.");
+    resource.resource.kind == ResourceType::Broker && resource.changes.iter().any(is_one)
+}
+
+/// TLS changes for one listener of one broker: for others it would be another certificate's.
+fn check_security(resource: &Resource) -> Result<(), Outcome> {
+    let is_one = |(name, ..): &&(String, i8, Option<String>)| base_name(name).starts_with("ssl.");
+    for (name, op, _) in resource.changes.iter().filter(is_one) {
+        if base_name(name) == name {
+            let why = "These security configs can be dynamically updated only per-listener using the \
+                       listener prefix";
+            return Err(invalid_request(&format!("{why}: [{name}]")));
+        }
+        if resource.name.is_empty() {
+            let why = "Cannot update these configs at default cluster level";
+            return Err(invalid_request(&format!("{why}: [{name}]")));
+        }
+        if ![AlterOp::SET_ID, AlterOp::DELETE_ID].contains(op) {
+            return Err(invalid_request(&format!(
+                "'{name}' can be set and deleted as a whole only"
+            )));
+        }
+    }
+    Ok(())
+}
+
+/// Whether an API knows brokers' loggers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum LoggersAre {
+    /// IncrementalAlterConfigs does.
+    Known,
+    /// AlterConfigs does not.
+    Unknown,
+}
+
+/// This broker has no loggers whose level could change: each is one that does not exist.
+fn alter_loggers(resource: &Resource) -> Result<Option<AlterResource>, Outcome> {
+    match resource.changes.first() {
+        None => Ok(None),
+        Some((name, ..)) => {
+            let why = format!("Logger {name} does not exist!");
+            Err((ErrorCode::InvalidConfig.code(), Some(why)))
+        }
+    }
+}
+
+fn invalid_request(message: &str) -> Outcome {
+    (ErrorCode::InvalidRequest.code(), Some(message.to_owned()))
+}
+
+/// A change that waits for its certificates to be loaded before it goes to the controller.
+#[derive(Debug)]
+pub(crate) struct Altering {
+    request: Request,
+    requested: Vec<AlterResource>,
+    waiting: Waiting,
+    mode: Mode,
+    loggers: LoggersAre,
+}

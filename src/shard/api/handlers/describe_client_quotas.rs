@@ -1,0 +1,106 @@
+//! DescribeClientQuotas, versions 0 and 1. Source: KIP-546.
+
+use std::collections::BTreeMap;
+
+use millrace_net::ErrorCode;
+use millrace_net::messages::describe_client_quotas::{
+    ComponentData, DescribeClientQuotasRequest, DescribeClientQuotasResponse, EntityData,
+    EntryData, ValueData,
+};
+use millrace_replication::controller::{CLIENT_ID, IP, USER};
+use millrace_replication::image::QuotaMatch;
+use millrace_wire::WireError;
+
+use crate::shard::api::Handler;
+use crate::shard::network::reply::Request;
+
+const MATCH_EXACT: i8 = 0;
+const MATCH_DEFAULT: i8 = 1;
+const MATCH_ANY: i8 = 2;
+
+impl Handler<'_> {
+    /// Answers from the image.
+    pub(crate) fn handle_describe_client_quotas(
+        &mut self,
+        request: &Request,
+    ) -> Result<(), WireError> {
+        let body: DescribeClientQuotasRequest = request.decode()?;
+        let response = match filter(&body.components) {
+            Ok(filter) => {
+                let found = self.cx.image.quotas_matching(&filter, body.strict);
+                let entries = found.map(|(entity, limits)| EntryData {
+                    entity: entity
+                        .iter()
+                        .map(|(kind, name)| EntityData {
+                            entity_type: kind.clone(),
+                            entity_name: name.clone(),
+                        })
+                        .collect(),
+                    values: limits
+                        .iter()
+                        .map(|(key, value)| ValueData { key: key.clone(), value: *value })
+                        .collect(),
+                });
+                DescribeClientQuotasResponse {
+                    error_message: Some(String::new()),
+                    entries: Some(entries.collect()),
+                    ..DescribeClientQuotasResponse::default()
+                }
+            }
+            Err((error, message)) => DescribeClientQuotasResponse {
+                error_code: error.code(),
+                error_message: Some(message),
+                entries: None,
+                ..DescribeClientQuotasResponse::default()
+            },
+        };
+        self.network.reply(self.cx, &request.to, &response);
+        Ok(())
+    }
+}
+
+/// What is asked for, by entity type.
+fn filter(
+    components: &[ComponentData],
+) -> Result<BTreeMap<String, QuotaMatch>, (ErrorCode, String)> {
+    let refuse = |message: String| Err((ErrorCode::InvalidRequest, message));
+    let mut filter = BTreeMap::new();
+    for component in components {
+        let kind = component.entity_type.as_str();
+        if kind.is_empty() {
+            return refuse("Invalid empty entity type.".to_owned());
+        }
+        if filter.contains_key(kind) {
+            return refuse(format!(
+                "Entity type {kind} cannot appear more than once in the filter."
+            ));
+        }
+        if ![USER, CLIENT_ID, IP].contains(&kind) {
+            let message = format!("Unsupported entity type {kind}");
+            return Err((ErrorCode::UnsupportedVersion, message));
+        }
+        let wanted = match (component.match_type, &component.r#match) {
+            (MATCH_EXACT, Some(name)) => QuotaMatch::Exactly(Some(name.clone())),
+            (MATCH_DEFAULT, None) => QuotaMatch::Exactly(None),
+            (MATCH_ANY, None) => QuotaMatch::Any,
+            (MATCH_EXACT, None) => {
+                let why = "Request specified MATCH_TYPE_EXACT, but set match string to null.";
+                return refuse(why.to_owned());
+            }
+            (kind @ (MATCH_DEFAULT | MATCH_ANY), Some(_)) => {
+                let kind = if kind == MATCH_DEFAULT { "DEFAULT" } else { "SPECIFIED" };
+                return refuse(format!(
+                    "Request specified MATCH_TYPE_{kind}, but also specified a match string."
+                ));
+            }
+            (other, _) => return refuse(format!("Unknown match type {other}")),
+        };
+        filter.insert(kind.to_owned(), wanted);
+    }
+    if filter.contains_key(IP) && filter.len() > 1 {
+        let why = "Invalid entity filter component combination. IP filter component should not be \
+                   used with user or clientId filter component.";
+        return refuse(why.to_owned());
+    }
+    Ok(filter)
+}

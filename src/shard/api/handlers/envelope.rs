@@ -1,0 +1,96 @@
+//! Envelope, version 0: a broker hands on what a client has asked of it, to be decided here. Source: KIP-590.
+//!
+//! The request runs as if its client had come here by itself: with its user, its address and its rights. For
+//! that it has an entry among the connections of the shard, one without a socket, until it is answered.
+
+use std::net::IpAddr;
+
+use millrace_net::ErrorCode;
+use millrace_net::header::RequestHeader;
+use millrace_net::messages::envelope::EnvelopeRequest;
+use millrace_replication::Principal;
+use millrace_wire::{Reader, WireError};
+
+use crate::shard::api::{Handler, table};
+use crate::shard::context::Control;
+use crate::shard::network::reply::{ReplyTo, Request};
+
+impl Handler<'_> {
+    /// Runs the request that is in it.
+    pub(crate) fn handle_envelope(&mut self, request: &Request) -> Result<(), WireError> {
+        let body: EnvelopeRequest = request.decode()?;
+        if self.cx.control == Control::Elsewhere {
+            self.network.reply_envelope(self.cx, &request.to, Err(ErrorCode::NotController));
+            return Ok(());
+        }
+        let opened = open(&body).filter(|_| !self.api.requests.is_full());
+        let Some((principal, ip)) = opened else {
+            self.network.reply_envelope(self.cx, &request.to, Err(ErrorCode::InvalidRequest));
+            return Ok(());
+        };
+        let frame = body.request_data;
+        let mut reader = Reader::new(&frame);
+        let header = RequestHeader::decode(&mut reader)?;
+        let is_served = table::row(header.key).is_some_and(|row| row.is_forwarded())
+            && millrace_net::api_versions::advertised(header.key)
+                .is_some_and(|row| row.serves(header.version));
+        if !is_served {
+            self.network.reply_envelope(self.cx, &request.to, Err(ErrorCode::InvalidRequest));
+            return Ok(());
+        }
+        let Some(client) = self.network.add_forwarded_client(
+            self.cx,
+            &request.to,
+            (principal, ip),
+            header.client_id,
+        ) else {
+            self.network.reply_envelope(self.cx, &request.to, Err(ErrorCode::InvalidRequest));
+            return Ok(());
+        };
+        let to = ReplyTo {
+            client,
+            slot: None,
+            correlation_id: header.correlation_id,
+            api: header.key,
+            version: header.version,
+            frame_bytes: 0,
+            throttle_ms: 0,
+            ..request.to
+        };
+        let inner = Request { to, body_at: reader.position(), frame: frame.clone() };
+        if self.handle_if_authorized(&inner).is_err() && self.network.client(client).is_some() {
+            self.network.close_client(self.cx, client);
+            self.network.reply_envelope(self.cx, &request.to, Err(ErrorCode::InvalidRequest));
+        }
+        Ok(())
+    }
+}
+
+/// Whose request is in an envelope, and where it came from.
+fn open(body: &EnvelopeRequest) -> Option<(Principal, IpAddr)> {
+    let address = &body.client_host_address;
+    let ip = if let Ok(octets) = <[u8; 4]>::try_from(&address[..]) {
+        IpAddr::from(octets)
+    } else if let Ok(octets) = <[u8; 16]>::try_from(&address[..]) {
+        IpAddr::from(octets)
+    } else {
+        return None;
+    };
+    let principal = match &body.request_principal {
+        None => Principal::anonymous(),
+        Some(bytes) => principal_of(bytes).ok()?,
+    };
+    Some((principal, ip))
+}
+
+/// A user as brokers write one: version 0, type, name, whether a token stood for it.
+fn principal_of(bytes: &[u8]) -> Result<Principal, WireError> {
+    let mut reader = Reader::new(bytes);
+    if reader.i16()? != 0 {
+        return Err(WireError::Invalid("a principal of another version"));
+    }
+    let kind = reader.compact_nullable_string()?.unwrap_or_default();
+    let name = reader.compact_nullable_string()?.unwrap_or_default();
+    Principal::parse(&format!("{kind}:{name}"))
+        .ok_or(WireError::Invalid("a principal without a type"))
+}

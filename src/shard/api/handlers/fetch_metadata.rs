@@ -1,0 +1,199 @@
+//! Fetch of the metadata log, which is no topic's: other nodes read it as observers of the controller.
+//!
+//! Shard 0 knows the log (`shard/observers.rs`); here its answers are put into words. Source: KIP-595.
+
+use millrace_engine::ReadPlan;
+use millrace_io::Chunk;
+use millrace_io::ticket::Ticket;
+use millrace_net::ErrorCode;
+use millrace_net::fetch::{FetchResponseHead, FetchResponseWriter};
+use millrace_net::fetch_request::FetchRequestView;
+use millrace_net::messages::fetch::{
+    EpochEndOffset, FetchRequest, FetchResponse, LeaderIdAndEpoch, NodeEndpoint, PartitionData,
+    SnapshotId,
+};
+use millrace_net::messages::fetch_snapshot::FetchSnapshotRequest;
+use millrace_quorum::wire::TOPIC;
+use millrace_replication::controller::CLUSTER_METADATA_TOPIC;
+use millrace_wire::{Uuid, WireError};
+
+use crate::shard::api::Handler;
+use crate::shard::api::handlers::metadata::Fenced;
+use crate::shard::api::requests::Pending;
+use crate::shard::context::messages::MetadataMessage;
+use crate::shard::context::metadata_log::{Follow, Found, MetadataLogRequest, MetadataLogResponse};
+use crate::shard::network::reply::{ReplyTo, Request};
+
+/// The id of the metadata log's topic.
+const METADATA_TOPIC_ID: Uuid = TOPIC.1;
+/// The first version that names topics by id.
+const TOPIC_IDS_FROM: i16 = 13;
+/// The last version that has the replica's id at its front.
+const REPLICA_ID_UNTIL: i16 = 14;
+
+/// A request about the metadata log that waits for shard 0.
+#[derive(Debug)]
+pub(crate) enum Waiting {
+    /// Fetch.
+    Log(ReplyTo),
+    /// FetchSnapshot.
+    Snapshot(ReplyTo, Box<FetchSnapshotRequest>),
+    /// DescribeQuorum.
+    Quorum(ReplyTo),
+    /// What nodes ask each other about who votes and who leads.
+    Vote(ReplyTo),
+}
+
+/// Whether a replica's fetch is one of the metadata log.
+pub(super) fn is_of_metadata(body: &FetchRequestView<'_>) -> bool {
+    let is_meant = |topic: millrace_net::fetch_request::FetchTopicView<'_>| {
+        topic.topic_id == METADATA_TOPIC_ID || topic.name == CLUSTER_METADATA_TOPIC
+    };
+    body.topics().next().is_some_and(is_meant)
+}
+
+/// The same of a decoded one.
+pub(crate) fn names_metadata(body: &FetchRequest) -> bool {
+    let topic = body.topics.first();
+    topic.is_some_and(|it| it.topic_id == METADATA_TOPIC_ID || it.topic == CLUSTER_METADATA_TOPIC)
+}
+
+impl Handler<'_> {
+    /// Asks whoever has the metadata log.
+    pub(super) fn request_metadata(&mut self, waiting: Waiting, request: MetadataLogRequest) {
+        let to = *waiting.to();
+        let key = self.park(&to, Pending::Metadata(Box::new(waiting)));
+        let ticket = self.cx.ticket(key, 0);
+        self.cx.send(millrace_io::ShardId(0), MetadataMessage::MetadataLog { ticket, request });
+    }
+
+    /// Starts a fetch of the metadata log.
+    pub(super) fn fetch_metadata_log(&mut self, request: &Request) -> Result<(), WireError> {
+        let body: FetchRequest = request.decode()?;
+        let to = request.to;
+        let refusal =
+            if self.network.admit_node_request(self.cx, self.cx.now.mono, to.client, to.api) {
+                self.network.refusal_of_node(self.cx, &to, body.cluster_id.as_deref())
+            } else {
+                Some(ErrorCode::ClusterAuthorizationFailed)
+            };
+        if let Some(error) = refusal {
+            let response = FetchResponse { error_code: error.code(), ..FetchResponse::default() };
+            self.network.reply(self.cx, &to, &response);
+            return Ok(());
+        }
+        let partitions = body.topics.first().map(|topic| topic.partitions.as_slice());
+        let Some([partition]) = partitions.filter(|_| body.topics.len() == 1) else {
+            return Err(WireError::Invalid("the metadata log is one partition, and fetched alone"));
+        };
+        let is_old = to.version <= REPLICA_ID_UNTIL;
+        let node = if is_old { body.replica_id } else { body.replica_state.replica_id };
+        let wait_ms = u64::try_from(body.max_wait_ms).unwrap_or(0);
+        let follow = Follow {
+            node: (node, partition.replica_directory_id),
+            epoch: partition.current_leader_epoch,
+            offset: partition.fetch_offset,
+            last_epoch: partition.last_fetched_epoch,
+            high_watermark: partition.high_watermark,
+            bytes_max: u32::try_from(body.max_bytes).unwrap_or(0).max(1),
+            until: self.cx.now.mono.plus_ms(wait_ms),
+        };
+        self.request_metadata(Waiting::Log(to), MetadataLogRequest::Log(follow));
+        Ok(())
+    }
+
+    /// Whoever has the metadata log has answered.
+    pub(crate) fn finish_metadata(&mut self, ticket: Ticket, response: MetadataLogResponse) {
+        let Some(Pending::Metadata(_)) = self.api.requests.get(ticket.request) else { return };
+        let Some(Pending::Metadata(waiting)) = self.api.requests.remove(ticket.request) else {
+            return;
+        };
+        if let Found::Said(said) = response.found {
+            return self.reply_said(waiting.to(), *said);
+        }
+        match *waiting {
+            Waiting::Log(to) => self.finish_fetch_metadata_log(&to, response),
+            Waiting::Snapshot(to, requested) => {
+                self.finish_fetch_snapshot(&to, &requested, response);
+            }
+            Waiting::Quorum(to) => self.finish_describe_quorum(&to, response),
+            Waiting::Vote(to) => self.network.finish_silently(self.cx, &to),
+        }
+    }
+
+    fn finish_fetch_metadata_log(&mut self, to: &ReplyTo, response: MetadataLogResponse) {
+        let mut data = PartitionData {
+            partition_index: 0,
+            error_code: response.error.code(),
+            high_watermark: -1,
+            last_stable_offset: -1,
+            log_start_offset: -1,
+            current_leader: LeaderIdAndEpoch {
+                leader_id: response.leader.0,
+                leader_epoch: response.leader.1,
+            },
+            ..PartitionData::default()
+        };
+        let mut records = None;
+        match response.found {
+            Found::Log { plan, high_watermark, log_start } => {
+                (data.high_watermark, data.last_stable_offset) = (high_watermark, high_watermark);
+                data.log_start_offset = log_start;
+                records = plan.map(chunk);
+            }
+            Found::Diverging(epoch, end_offset) => {
+                data.diverging_epoch = EpochEndOffset { epoch, end_offset };
+            }
+            Found::InSnapshot(end_offset, epoch) => {
+                data.snapshot_id = SnapshotId { end_offset, epoch };
+            }
+            Found::Nothing
+            | Found::Piece(..)
+            | Found::Observers(_)
+            | Found::Quorum(_)
+            | Found::Said(_) => {}
+        }
+        let head = FetchResponseHead::default();
+        let mut writer = FetchResponseWriter::new(to.correlation_id, to.version, head, 1);
+        let name = if to.version < TOPIC_IDS_FROM { CLUSTER_METADATA_TOPIC } else { "" };
+        writer.topic(name, METADATA_TOPIC_ID, 1);
+        writer.partition(&data, records);
+        let address = self.controller_address(to, response.leader.0, response.address);
+        let endpoints = address.map(|(host, port)| NodeEndpoint {
+            node_id: response.leader.0,
+            host,
+            port: i32::from(port),
+            ..NodeEndpoint::default()
+        });
+        let chunks = writer.finish(endpoints.as_slice());
+        self.network.reply_chunks(self.cx, to, chunks);
+    }
+
+    /// Where the controller is reached by the listener of a connection.
+    ///
+    /// - `known`: where it is, if it is another node.
+    pub(super) fn controller_address(
+        &self,
+        to: &ReplyTo,
+        leader: i32,
+        known: Option<(String, u16)>,
+    ) -> Option<(String, u16)> {
+        known.or_else(|| {
+            let nodes = self.nodes_for(to.client, Fenced::Included);
+            let node = nodes.into_iter().find(|node| node.id == leader)?;
+            Some((node.host, u16::try_from(node.port).ok()?))
+        })
+    }
+}
+
+impl Waiting {
+    const fn to(&self) -> &ReplyTo {
+        match self {
+            Self::Log(to) | Self::Snapshot(to, _) | Self::Quorum(to) | Self::Vote(to) => to,
+        }
+    }
+}
+
+fn chunk(plan: ReadPlan) -> Chunk {
+    Chunk::File { file: plan.file, position: plan.position, length: plan.length }
+}

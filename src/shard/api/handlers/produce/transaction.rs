@@ -1,0 +1,139 @@
+//! Batches of transactions: the first one for a partition goes in once the transaction's coordinator has the
+//! partition in it (`shard/in_transaction.rs`).
+
+use std::collections::BTreeMap;
+
+use millrace_engine::ValidatedBatch;
+use millrace_io::slab::Key;
+use millrace_net::ErrorCode;
+use millrace_transactions::{Producer, Protocol, TxnRequest, TxnResponse};
+
+use crate::config::topic_config;
+use crate::shard::api::Handler;
+use crate::shard::api::handlers::produce::{Planned, failure};
+use crate::shard::api::handlers::transactions::{not_in_transaction, protocol_of};
+use crate::shard::api::requests::Pending;
+use crate::shard::context::partition::{OwnerRequest, OwnerResponse, PartitionId, Verified};
+use crate::shard::coordinators::transactions::transaction_coordinator_of;
+
+/// From this version on the broker adds partitions to the transaction; clients of earlier ones have done so.
+const ADDS_FROM: i16 = 12;
+/// From this version on a partition that is not in the transaction has a code of its own.
+const ABORTABLE_FROM: i16 = 11;
+/// How often a partition may change between question and answer before its client is to come again.
+const TRIES_MAX: u32 = 4;
+
+/// What is kept of a request's batches until they are appended.
+#[derive(Debug)]
+pub(super) struct InTransaction {
+    transactional_id: String,
+    /// By item.
+    batches: BTreeMap<u32, Unverified>,
+}
+
+#[derive(Debug)]
+struct Unverified {
+    partition: PartitionId,
+    batch: ValidatedBatch,
+    guard: i64,
+    tries: u32,
+}
+
+impl InTransaction {
+    /// Of a request that names a transaction; none if it has no batch of it.
+    pub(super) fn of(transactional_id: &str, planned: &[Planned]) -> Option<Box<Self>> {
+        let batches = planned.iter().zip(0..).filter_map(|(planned, item)| {
+            let OwnerRequest::AppendInTransaction { batch, .. } = &planned.request else {
+                return None;
+            };
+            let (partition, batch) = (planned.partition, batch.clone());
+            Some((item, Unverified { partition, batch, guard: -1, tries: 0 }))
+        });
+        let batches: BTreeMap<u32, Unverified> = batches.collect();
+        let transactional_id = transactional_id.to_owned();
+        (!batches.is_empty()).then(|| Box::new(Self { transactional_id, batches }))
+    }
+}
+
+impl Handler<'_> {
+    /// A partition has no open transaction of the batch's producer: its coordinator is asked.
+    pub(super) fn verify_batch(&mut self, (key, item): (Key, u32), guard: i64) {
+        let Some(Pending::Produce(waiting)) = self.api.requests.get_mut(key) else { return };
+        let protocol = protocol_of(waiting.to.version, ADDS_FROM);
+        let Some(transaction) = &mut waiting.transaction else { return };
+        let transactional_id = transaction.transactional_id.clone();
+        let Some(unverified) = transaction.batches.get_mut(&item) else { return };
+        unverified.guard = guard;
+        unverified.tries += 1;
+        let tries = unverified.tries;
+        let header = unverified.batch.header;
+        let producer = Producer { id: header.producer_id.0, epoch: header.producer_epoch };
+        let partition = unverified.partition;
+        let Some(coordinator) = transaction_coordinator_of(self.cx, &transactional_id) else {
+            let error = ErrorCode::TransactionalIdNotFound;
+            return self.refuse_batch((key, item), error);
+        };
+        if tries > TRIES_MAX {
+            return self.refuse_batch((key, item), ErrorCode::NotEnoughReplicas);
+        }
+        let Some(topic) = self.cx.image.topic_by_id(partition.topic) else {
+            return self.refuse_batch((key, item), ErrorCode::UnknownTopicOrPartition);
+        };
+        let partitions = vec![(topic.name.to_string(), partition.index)];
+        let view = topic_config::view(&self.cx.setup, &self.cx.image);
+        let request = match protocol {
+            Protocol::V2 => TxnRequest::Add { transactional_id, producer, partitions, protocol },
+            Protocol::V1 if !view.flag("transaction.partition.verification.enable") => {
+                let missing = TxnResponse::Missing(Ok(Vec::new()));
+                return self.on_batch_verified((key, item), missing);
+            }
+            Protocol::V1 => TxnRequest::Verify { transactional_id, producer, partitions },
+        };
+        let ticket = self.cx.ticket(key, item);
+        self.request(coordinator, ticket, OwnerRequest::Transaction(Box::new(request)));
+    }
+
+    /// The coordinator has answered: the batch goes in, or its client hears why not.
+    pub(super) fn on_batch_verified(&mut self, (key, item): (Key, u32), response: TxnResponse) {
+        let Some(Pending::Produce(waiting)) = self.api.requests.get_mut(key) else { return };
+        let version = waiting.to.version;
+        let missing = not_in_transaction(version, ABORTABLE_FROM);
+        let result = match response {
+            TxnResponse::Added(result) => result,
+            TxnResponse::Missing(Ok(partitions)) if partitions.is_empty() => Ok(()),
+            TxnResponse::Missing(Ok(_)) => Err(missing),
+            TxnResponse::Missing(Err(error)) => Err(error),
+            TxnResponse::Producer(_) | TxnResponse::Described(_) | TxnResponse::Listed(_) => return,
+        };
+        if let Err(error) = result {
+            return self.refuse_batch((key, item), reported(error, version));
+        }
+        let Some(transaction) = &waiting.transaction else { return };
+        let Some(unverified) = transaction.batches.get(&item) else { return };
+        let verified =
+            Verified { guard: unverified.guard, protocol: protocol_of(version, ADDS_FROM) };
+        let (partition, batch) = (unverified.partition, unverified.batch.clone());
+        let ticket = self.cx.ticket(key, item);
+        let request = OwnerRequest::AppendInTransaction { batch, verified: Some(verified) };
+        self.request(partition, ticket, request);
+    }
+
+    fn refuse_batch(&mut self, (key, item): (Key, u32), error: ErrorCode) {
+        let response = OwnerResponse::Appended(Err(failure(error)));
+        self.on_produce_response(key, item, response);
+    }
+}
+
+/// A coordinator's error as producers understand it from the leader of a partition. Source: KIP-890.
+const fn reported(error: ErrorCode, version: i16) -> ErrorCode {
+    #[expect(clippy::wildcard_enum_match_arm, reason = "the codes are Kafka's, most stand as is")]
+    match error {
+        // They try again, without looking for another leader.
+        ErrorCode::CoordinatorLoadInProgress
+        | ErrorCode::CoordinatorNotAvailable
+        | ErrorCode::NotCoordinator => ErrorCode::NotEnoughReplicas,
+        ErrorCode::ConcurrentTransactions if version < ADDS_FROM => ErrorCode::NotEnoughReplicas,
+        ErrorCode::ProducerFenced => ErrorCode::InvalidProducerEpoch,
+        other => other,
+    }
+}

@@ -1,0 +1,185 @@
+//! Requests that wait: for partitions' answers, for the controller, for more records, for time.
+//!
+//! A waiting request lives in one slab; its parts come back with tickets. A ticket of a request
+//! that is gone finds nothing, so late answers are harmless.
+
+use bytes::Bytes;
+use millrace_io::slab::Key;
+use millrace_io::ticket::Ticket;
+use millrace_io::{Chunk, Mono, ShardId};
+
+use crate::shard::api::{Handler, handlers};
+use crate::shard::context::admin::{AdminResponse, Forwarded};
+use crate::shard::context::messages::{ApiMessage, MetadataMessage, ReplicaMessage};
+use crate::shard::context::partition::{OwnerRequest, OwnerResponse, PartitionId};
+use crate::shard::network::client::Busy;
+use crate::shard::network::reply::{ReplyTo, Request};
+
+/// A client's request, by what it waits for.
+#[derive(Debug)]
+pub(crate) enum Pending {
+    /// It waits for appends.
+    Produce(Box<handlers::produce::Waiting>),
+    /// It waits for reads, or for new records.
+    Fetch(Box<handlers::fetch::Waiting>),
+    /// It waits for one response from each of several partitions.
+    Gather(Box<handlers::gather::Waiting>),
+    /// It waits for this node's controller.
+    Admin(Box<handlers::admin::Waiting>),
+    /// It was forwarded to the active controller.
+    Forwarded(Box<ReplyTo>),
+    /// It waits for certificates to be loaded.
+    Certificates(Box<handlers::alter_configs::Altering>),
+    /// It waits for group coordinators.
+    Groups(Box<handlers::groups::Waiting>),
+    /// It waits for the transaction coordinator and then for the group coordinator.
+    TxnCommit(Box<handlers::txn_offset_commit::Waiting>),
+    /// It waits for the metadata log on shard 0.
+    Metadata(Box<handlers::fetch_metadata::Waiting>),
+}
+
+impl Handler<'_> {
+    /// Sends a request to the owner of a partition. The response arrives with the ticket.
+    pub(crate) fn request(
+        &mut self,
+        partition: PartitionId,
+        ticket: Ticket,
+        request: OwnerRequest,
+    ) {
+        if request.is_for_coordinator() {
+            self.coordinators.request(
+                self.cx,
+                self.network,
+                self.replicas,
+                partition,
+                ticket,
+                request,
+            );
+        } else {
+            self.replicas.request(self.cx, partition, ticket, request);
+        }
+    }
+
+    pub(crate) fn on_response(&mut self, ticket: Ticket, response: OwnerResponse) {
+        let key = ticket.request;
+        match self.api.requests.get(key) {
+            Some(Pending::Produce(_)) => self.on_produce_response(key, ticket.item, response),
+            Some(Pending::Fetch(_)) => self.on_fetch_response(key, ticket.item, response),
+            Some(Pending::Gather(_)) => self.on_gather_response(key, ticket.item, response),
+            Some(Pending::Groups(_)) => self.on_groups_response(key, ticket.item, response),
+            Some(Pending::TxnCommit(_)) => self.on_txn_commit_response(key, response),
+            _ => self.on_stray_response(response),
+        }
+    }
+
+    /// Completes a request with the controller's response and throttle time. `None` means that
+    /// this node is not the active controller.
+    pub(crate) fn on_admin_response(&mut self, key: Key, response: Option<(AdminResponse, u64)>) {
+        let Some(Pending::Admin(_)) = self.api.requests.get(key) else { return };
+        let Some(Pending::Admin(waiting)) = self.api.requests.remove(key) else { return };
+        match response {
+            Some((response, wait_ms)) => self.finish_admin(*waiting, response, wait_ms),
+            None => self.finish_elsewhere(*waiting),
+        }
+    }
+
+    /// Continues an AlterConfigs request whose certificates were loaded or rejected.
+    pub(crate) fn on_renewed(&mut self, key: Key, error: Option<&str>) {
+        if let Some(Pending::Certificates(altering)) = self.api.requests.remove(key) {
+            self.alter(*altering, error);
+        }
+    }
+
+    /// Completes a fetch that waits for new records, with what it has.
+    pub(crate) fn expire_fetch(&mut self, key: Key) {
+        if let Some(Pending::Fetch(_)) = self.api.requests.get(key) {
+            self.on_fetch_due(key);
+        }
+    }
+
+    pub(crate) fn on_message(&mut self, message: ApiMessage) {
+        match message {
+            ApiMessage::Wake(ticket) => {
+                if let Some(Pending::Fetch(_)) = self.api.requests.get(ticket.request) {
+                    self.on_fetch_woken(ticket.request, ticket.item);
+                }
+            }
+            ApiMessage::Forwarded { ticket, response } => self.finish_forwarded(ticket, response),
+            ApiMessage::Metadata { ticket, response } => self.finish_metadata(ticket, response),
+        }
+    }
+
+    /// Times out the request with the earliest deadline, which must be due.
+    pub(crate) fn on_timer(&mut self) {
+        let Some(key) = self.api.deadlines.pop_due(self.cx.now.mono) else { return };
+        match self.api.requests.get(key) {
+            Some(Pending::Fetch(_)) => self.on_fetch_due(key),
+            Some(Pending::Produce(_)) => self.on_produce_due(key),
+            Some(Pending::Admin(_)) => self.on_creation_due(key),
+            _ => {}
+        }
+    }
+
+    /// Makes a request wait. The connection remembers it, to drop it if the client goes.
+    pub(super) fn park(&mut self, reply_to: &ReplyTo, pending: Pending) -> Key {
+        let key = self.api.requests.insert(pending);
+        if let Some(client) = self.network.client_mut(reply_to.client)
+            && client.busy == Busy::Exclusive(None)
+        {
+            client.busy = Busy::Exclusive(Some(key));
+        }
+        key
+    }
+
+    /// An answer whose request is gone. A waiter it set up is taken down again.
+    fn on_stray_response(&mut self, response: OwnerResponse) {
+        if let OwnerResponse::Read(Ok(done)) = response
+            && let Some(waiter) = done.waiter
+        {
+            self.cx.send(waiter.shard, ReplicaMessage::Unwatch(waiter.key));
+        }
+    }
+
+    /// The client of a waiting request is gone.
+    pub(crate) fn abandon_request(&mut self, key: Key) {
+        if let Some(Pending::Fetch(_)) = self.api.requests.get(key) {
+            self.abandon_fetch(key);
+        }
+    }
+
+    /// Sets or moves a request's deadline.
+    pub(super) fn set_deadline(&mut self, at: Mono, request: Key) {
+        self.api.deadlines.add(at, request);
+    }
+
+    /// Takes a request's deadline back.
+    pub(super) fn clear_deadline(&mut self, at: Mono, request: Key) {
+        self.api.deadlines.remove(at, request);
+    }
+
+    /// Hands a client's request on.
+    pub(super) fn forward(&mut self, request: &Request) {
+        let Some(client) = self.network.client(request.to.client) else { return };
+        let (principal, peer) = (client.principal.clone(), client.peer.ip());
+        let key = self.park(&request.to, Pending::Forwarded(Box::new(request.to)));
+        let ticket = self.cx.ticket(key, 0);
+        let request = Forwarded { frame: request.frame.clone(), principal, peer };
+        self.cx.send(ShardId(0), MetadataMessage::Forward { ticket, request });
+    }
+
+    /// The controller's answer to a client, or none.
+    fn finish_forwarded(&mut self, ticket: Ticket, response: Option<Bytes>) {
+        let Some(Pending::Forwarded(_)) = self.api.requests.get(ticket.request) else { return };
+        let Some(Pending::Forwarded(to)) = self.api.requests.remove(ticket.request) else { return };
+        let to: ReplyTo = *to;
+        if let Some(response) = response {
+            let length = i32::try_from(response.len()).unwrap_or(0).to_be_bytes();
+            let prefix = Chunk::Bytes(Bytes::copy_from_slice(&length));
+            self.network.reply_chunks(self.cx, &to, vec![prefix, Chunk::Bytes(response)]);
+        } else {
+            // A client that hears nothing finds out by itself whom to ask next.
+            self.network.close_client_after_replies(to.client);
+            self.network.finish_silently(self.cx, &to);
+        }
+    }
+}

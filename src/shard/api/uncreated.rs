@@ -1,0 +1,102 @@
+//! Topics that clients ask for and do not get: a line in the log, for whoever wonders why nothing
+//! arrives. The client itself is told an error code, which many keep to themselves.
+
+use millrace_io::Mono;
+use millrace_net::messages::metadata::MetadataRequest;
+use millrace_replication::controller::{RefusalKind, topic_name_check};
+
+use crate::shard::api::Handler;
+use crate::shard::context::admin::AdminResponse;
+
+/// How often a shard says so, ms: clients ask again and again.
+const REPORT_MS: u64 = 60_000;
+/// As much of a name is shown; no topic's is longer.
+const NAME_CHARS_MAX: usize = 249;
+
+/// What was told, and what was not.
+#[derive(Debug, Default)]
+pub(super) struct Uncreated {
+    reported_at: Option<Mono>,
+    untold: u64,
+}
+
+impl Uncreated {
+    /// A line for the log, unless there was one a moment ago.
+    fn line(&mut self, now: Mono, name: &str, why: &str) -> Option<String> {
+        if self.reported_at.is_some_and(|at| now < at.plus_ms(REPORT_MS)) {
+            self.untold += 1;
+            return None;
+        }
+        self.reported_at = Some(now);
+        let name: String = name.chars().take(NAME_CHARS_MAX).collect();
+        let more = match std::mem::take(&mut self.untold) {
+            0 => String::new(),
+            untold => format!(" (and {untold} times since this was told last)"),
+        };
+        Some(format!("a client asks for topic {name:?}, which is not created: {why}{more}"))
+    }
+}
+
+impl Handler<'_> {
+    /// Tells of a topic that is not even tried to be created for a Metadata request.
+    pub(super) fn report_uncreated(&mut self, now: Mono, body: &MetadataRequest, version: i16) {
+        if !body.allow_auto_topic_creation && version >= 4 {
+            return;
+        }
+        let is_off = !self.cx.setup.auto_create_topics;
+        let mut names = body.topics.iter().flatten().filter_map(|topic| topic.name.as_deref());
+        let refused = names.find_map(|name| {
+            let why = match topic_name_check(name) {
+                Err(why) => why,
+                Ok(()) if is_off => "auto.create.topics.enable is false".to_owned(),
+                Ok(()) => return None,
+            };
+            self.cx.image.topic(name).is_none().then_some((name, why))
+        });
+        if let Some((name, why)) = refused {
+            let line = self.api.uncreated.line(now, name, &why);
+            if let Some(line) = line {
+                self.cx.note(line);
+            }
+        }
+    }
+
+    /// Tells of topics that the controller refused to create.
+    ///
+    /// - `names`: in the order in which they were asked for.
+    pub(super) fn report_refused<'a>(
+        &mut self,
+        now: Mono,
+        names: impl Iterator<Item = &'a String>,
+        response: &AdminResponse,
+    ) {
+        let AdminResponse::CreatedTopics(results) = response else { return };
+        for (name, result) in names.zip(results) {
+            // Two clients asked at once, and one of them has it made.
+            let refusal =
+                result.as_ref().err().filter(|it| it.kind != RefusalKind::TopicAlreadyExists);
+            if let Some(refusal) = refusal
+                && let Some(line) = self.api.uncreated.line(now, name, &refusal.message)
+            {
+                self.cx.note(line);
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn refusals_are_told_once_a_minute_and_counted() {
+        let mut uncreated = Uncreated::default();
+        let start = Mono(5);
+        let first = uncreated.line(start, "a b", "why").expect("the first");
+        assert_eq!(first, "a client asks for topic \"a b\", which is not created: why");
+        assert_eq!(uncreated.line(start.plus_ms(1), "c", "why"), None);
+        assert_eq!(uncreated.line(start.plus_ms(REPORT_MS - 1), "d", "why"), None);
+        let next = uncreated.line(start.plus_ms(REPORT_MS), "e", "why").expect("a minute later");
+        assert!(next.ends_with("why (and 2 times since this was told last)"), "{next}");
+    }
+}

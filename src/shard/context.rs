@@ -1,0 +1,249 @@
+//! The state that all components of a shard share: identity, configuration, the metadata image,
+//! the current time, and the outgoing operations, messages and log lines.
+//!
+//! This module imports no component. Its submodules define, as plain data, what components
+//! exchange with each other and with other shards.
+
+pub(crate) mod admin;
+pub(crate) mod known;
+pub(crate) mod messages;
+pub(crate) mod metadata_log;
+pub(crate) mod outbox;
+pub(crate) mod partition;
+pub(crate) mod tokens;
+pub(crate) mod topics;
+
+use std::collections::VecDeque;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use millrace_engine::LeaderEpoch;
+use millrace_io::slab::Key;
+use millrace_io::ticket::Ticket;
+use millrace_io::{BufferPool, Mono, Now, Op, ShardId, WallMs};
+use millrace_replication::random::Random;
+use millrace_replication::{BrokerId, Image};
+use millrace_wire::Uuid;
+
+use crate::metrics::counters::Counters;
+use crate::setup::{METADATA_DIRECTORY, METADATA_LEADER_EPOCH, Setup};
+use crate::shard::context::admin::{AdminRequest, Charge};
+use crate::shard::context::messages::{Message, MessageBatch, MetadataMessage};
+use crate::shard::context::outbox::Outbox;
+use crate::shard::context::partition::{OwnerResponse, PartitionId};
+use crate::shard::context::topics::Topics;
+
+/// How far a shard has come between its creation and the end of its thread.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Phase {
+    /// The shard has not had its first turn.
+    Unborn,
+    /// Shard 0 reads the log directories and the metadata log. The other shards wait.
+    Starting,
+    /// The shard opens its partitions.
+    Opening,
+    /// The partitions are open, and the checkpoint of an unclean shutdown is being replaced.
+    Renewing,
+    /// The shard waits for the other shards and for the broker's registration.
+    Ready,
+    /// The shard serves clients.
+    Serving,
+    /// The shard accepts no new requests and sends the outstanding responses.
+    Draining,
+    /// The shard closes its logs.
+    Closing,
+    /// The logs are closed, and the shard waits for the other shards.
+    Closed,
+    /// The shard's thread may end.
+    Finished,
+}
+
+/// Which node is the active controller.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Control {
+    /// This node is the only controller, and there is no quorum.
+    Own,
+    /// This node leads a quorum. Its own broker reaches it through a connection, as others do.
+    Elected,
+    /// Another node is the active controller, or there is none.
+    Elsewhere,
+}
+
+/// The capacity of a log directory's file system.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct DiskSpace {
+    /// The size of the file system.
+    pub bytes_total: u64,
+    /// The space that the broker may still use.
+    pub bytes_usable: u64,
+    /// The file system is mounted read-only.
+    pub is_read_only: bool,
+}
+
+/// Every component receives this with each call.
+pub(crate) struct Context {
+    pub id: ShardId,
+    pub setup: Arc<Setup>,
+    pub image: Arc<Image>,
+    /// The clocks, which are read once for each turn.
+    pub now: Now,
+    /// The operations of this turn.
+    pub ops: Vec<Op<MessageBatch>>,
+    pub pool: BufferPool,
+    pub random: Random,
+    pub counters: Arc<Counters>,
+    pub topics: Topics,
+    pub phase: Phase,
+    /// Empty until startup has read or created the id.
+    pub cluster_id: Arc<str>,
+    /// The leader epoch of a single node's metadata log. It is constant while the process runs.
+    pub metadata_epoch: LeaderEpoch,
+    pub control: Control,
+    /// The leader of this node's quorum, if it has one.
+    pub active_controller: BrokerId,
+    /// Other brokers are registered or expected, so partitions may have other replicas.
+    pub has_peers: bool,
+    /// The id of each log directory, or `None` if it is offline.
+    pub directory_ids: Vec<Option<Uuid>>,
+    /// The capacity of each log directory, where the server has measured it.
+    pub disk_space: Vec<Option<DiskSpace>>,
+    /// The index in [`Setup::dirs`] of the directory with the metadata log (shard 0 only).
+    pub metadata_dir: usize,
+    /// Messages to other shards.
+    pub outbox: Outbox,
+    /// Responses to this shard's own requests.
+    pub responses: VecDeque<(Ticket, OwnerResponse)>,
+    /// All other messages from this shard to itself.
+    pub inbox: VecDeque<Message>,
+    /// Lines for the process's log.
+    pub notes: Vec<String>,
+    /// The reason why the process must exit.
+    pub failure: Option<String>,
+}
+
+impl Context {
+    pub(crate) fn new(id: ShardId, setup: Arc<Setup>, seed: u64) -> Self {
+        let is_member = setup.membership.is_some();
+        Self {
+            id,
+            image: Arc::new(Image::empty()),
+            now: Now { mono: Mono(0), wall: WallMs(0) },
+            ops: Vec::new(),
+            pool: BufferPool::new(setup.pool_class_bytes_max),
+            random: Random::new(seed ^ u64::from(id.0).wrapping_mul(0x9e37_79b9_7f4a_7c15)),
+            counters: Arc::default(),
+            topics: Topics::default(),
+            phase: Phase::Unborn,
+            cluster_id: Arc::from(""),
+            metadata_epoch: LeaderEpoch(METADATA_LEADER_EPOCH),
+            control: if is_member { Control::Elsewhere } else { Control::Own },
+            active_controller: BrokerId::NONE,
+            has_peers: is_member,
+            directory_ids: Vec::new(),
+            disk_space: Vec::new(),
+            metadata_dir: 0,
+            outbox: Outbox::new(setup.shards),
+            responses: VecDeque::new(),
+            inbox: VecDeque::new(),
+            notes: Vec::new(),
+            failure: None,
+            setup,
+        }
+    }
+
+    pub(crate) fn is_serving(&self) -> bool {
+        self.phase == Phase::Serving
+    }
+
+    pub(crate) fn is_stopping(&self) -> bool {
+        self.phase >= Phase::Draining
+    }
+
+    /// Whether a quorum controls this node, so that it does not decide alone.
+    pub(crate) fn is_member(&self) -> bool {
+        self.control != Control::Own
+    }
+
+    /// The epoch of this broker's registration, or -1 if it has none.
+    pub(crate) fn broker_epoch(&self) -> i64 {
+        self.image.broker(BrokerId(self.setup.node_id)).map_or(-1, |broker| broker.epoch)
+    }
+
+    /// The indexes of the log directories that are online.
+    pub(crate) fn used_log_dirs(&self) -> impl Iterator<Item = usize> + use<> {
+        let used = |(dir, id): (usize, &Option<Uuid>)| id.is_some().then_some(dir);
+        self.directory_ids.iter().enumerate().filter_map(used).collect::<Vec<_>>().into_iter()
+    }
+
+    /// The directory of the metadata log's segments.
+    pub(crate) fn metadata_directory(&self) -> PathBuf {
+        self.setup.dir(self.metadata_dir).path.join(METADATA_DIRECTORY)
+    }
+
+    /// Adds a line to the process's log.
+    pub(crate) fn note(&mut self, line: String) {
+        self.notes.push(line);
+    }
+
+    /// Ends the process, because continuing would lose or corrupt data.
+    pub(crate) fn fail(&mut self, reason: String) {
+        self.failure.get_or_insert(reason);
+        self.phase = Phase::Finished;
+    }
+
+    /// Sends a message to a shard. A message to this shard arrives in the same turn.
+    pub(crate) fn send(&mut self, to: ShardId, message: impl Into<Message>) {
+        if to == self.id {
+            self.inbox.push_back(message.into());
+        } else {
+            self.outbox.put(to, message.into());
+        }
+    }
+
+    /// Sends a message to every shard, including this one.
+    pub(crate) fn send_all<M: Into<Message>>(&mut self, mut message: impl FnMut() -> M) {
+        for shard in 0..self.setup.shards {
+            self.send(ShardId(shard), message());
+        }
+    }
+
+    /// The ticket for one item of a request that waits on this shard.
+    pub(crate) const fn ticket(&self, request: Key, item: u32) -> Ticket {
+        Ticket { origin: self.id, request, item }
+    }
+
+    /// Sends a partition's response to the shard where its request waits.
+    pub(crate) fn respond(&mut self, ticket: Ticket, response: OwnerResponse) {
+        if ticket.origin == self.id {
+            self.responses.push_back((ticket, response));
+        } else {
+            self.outbox.put(ticket.origin, Message::OwnerResponse { ticket, response });
+        }
+    }
+
+    /// Sends a metadata change to the controller, or to its client, on shard 0.
+    pub(crate) fn request_from_controller(
+        &mut self,
+        ticket: Ticket,
+        request: AdminRequest,
+        charge: Option<Charge>,
+    ) {
+        self.send(ShardId(0), MetadataMessage::Admin { ticket, request, charge });
+    }
+
+    /// Whether a partition lies on other brokers, too, or may do so at any time.
+    pub(crate) fn is_shared(&self, id: PartitionId) -> bool {
+        if !self.has_peers || self.setup.membership.is_some() {
+            return self.has_peers;
+        }
+        let topic = self.image.topic_by_id(id.topic);
+        let known = topic.and_then(|topic| topic.partition(id.index));
+        known.is_some_and(|known| known.replicas != [BrokerId(self.setup.node_id)])
+    }
+}
+
+/// The earliest of several deadlines.
+pub(crate) fn earliest<const N: usize>(deadlines: [Option<Mono>; N]) -> Option<Mono> {
+    let at = deadlines.into_iter().fold(u64::MAX, |at, it| at.min(it.map_or(u64::MAX, |it| it.0)));
+    (at < u64::MAX).then_some(Mono(at))
+}

@@ -1,0 +1,34 @@
+//! Token owners: which part of the shard an operation's completion belongs to.
+
+/// Partitions' logs use this owner plus their slot. The owners below it are the shard's own.
+pub(crate) const LOG_OWNER_BASE: u32 = 16;
+/// File operations of startup, checkpoints and shutdown.
+pub(crate) const LIFECYCLE_OWNER: u32 = 0;
+/// The metadata log.
+pub(crate) const METADATA_OWNER: u32 = 1;
+/// The snapshots and the quorum state of a single node's controller.
+pub(crate) const CONTROLLER_OWNER: u32 = 2;
+/// Reads that load group coordinators.
+pub(crate) const GROUPS_OWNER: u32 = 3;
+/// The log cleaner's checkpoint files.
+pub(crate) const COMPACTION_OWNER: u32 = 4;
+/// Reads that load transaction coordinators.
+pub(crate) const TRANSACTIONS_OWNER: u32 = 5;
+/// Operations of clients' TLS channels.
+pub(crate) const CHANNEL_OWNER: u32 = 6;
+/// Certificate reloads.
+pub(crate) const CERTIFICATES_OWNER: u32 = 7;
+/// Connections to other nodes.
+pub(crate) const PEERS_OWNER: u32 = 8;
+/// Password hashing for logins with delegation tokens.
+pub(crate) const LOGINS_OWNER: u32 = 9;
+/// The files beside a metadata log that a quorum replicates.
+pub(crate) const QUORUM_OWNER: u32 = 10;
+/// Write-ahead logs.
+pub const WAL_OWNER: u32 = 11;
+/// The replay of write-ahead logs at startup.
+pub(crate) const REPLAY_OWNER: u32 = 12;
+/// Snapshots of group coordinators, and the matching of their regular expressions.
+pub(crate) const GROUP_TASKS_OWNER: u32 = 13;
+/// The background scrub.
+pub(crate) const SCRUB_OWNER: u32 = 15;

@@ -1,0 +1,297 @@
+//! Loads a group coordinator from its snapshot, before the runtime replays the rest of the log.
+//!
+//! The load time therefore depends on the size of the groups' state and on what was written since
+//! the last snapshot, not on the log's history. A snapshot that is incomplete, too old or from
+//! another log is removed, and the whole log is replayed.
+
+use bytes::Bytes;
+use millrace_coordinator::snapshot_file::{TRAILER_BYTES, Trailer, read_piece};
+use millrace_engine::{Log, Offset};
+use millrace_io::{Completion, FileRef, IoError, IoErrorKind, Op, OpenMode, Token, WallMs};
+
+use crate::shard::context::Context;
+use crate::shard::context::messages::MessageBatch;
+use crate::shard::context::partition::PartitionId;
+use crate::shard::context::tokens::GROUP_TASKS_OWNER;
+use crate::shard::context::topics::OFFSETS_TOPIC;
+use crate::shard::coordinators::group_snapshot::snapshot_path;
+use crate::shard::coordinators::groups::new_coordinator;
+use crate::shard::coordinators::runtime::{LOAD_BYTES, Load, Progress};
+use crate::shard::coordinators::{Coordinators, Pending};
+use crate::shard::replicas::Replicas;
+
+/// How many groups one line of the log names.
+const NAMES_REPORTED_MAX: usize = 10;
+
+/// A snapshot that is being read.
+#[derive(Debug, Default)]
+pub(crate) struct ReadingSnapshot {
+    file: Option<FileRef>,
+    /// Of the batches, without the trailer.
+    bytes: u64,
+    position: u64,
+    trailer: Option<Trailer>,
+    /// Records read.
+    records: u64,
+}
+
+impl Coordinators {
+    fn on_snapshot_opened(
+        &mut self,
+        cx: &mut Context,
+        replicas: &mut Replicas,
+        id: PartitionId,
+        result: Result<(FileRef, u64), IoError>,
+    ) {
+        let Some(reading) = self.reading_snapshot(id) else { return };
+        match result {
+            Ok((file, length)) => match length.checked_sub(TRAILER_BYTES.into()) {
+                Some(bytes) => {
+                    reading.bytes = bytes;
+                    reading.file = Some(file.clone());
+                    let (position, length) = (bytes, TRAILER_BYTES);
+                    self.load_op(cx, id, |token| Op::Read { token, file, position, length });
+                }
+                None => self.ignore_snapshot(cx, replicas, id, "it is too short"),
+            },
+            Err(error) if error.kind == IoErrorKind::NotFound => self.load_log(cx, replicas, id),
+            Err(error) => self.ignore_snapshot(cx, replicas, id, &error.to_string()),
+        }
+    }
+
+    fn on_snapshot_read(
+        &mut self,
+        cx: &mut Context,
+        replicas: &mut Replicas,
+        id: PartitionId,
+        result: Result<Bytes, IoError>,
+    ) {
+        let taken = match result {
+            Ok(bytes) => self.take_snapshot_piece(cx, replicas, id, &bytes),
+            Err(error) => Err(error.to_string()),
+        };
+        if let Err(why) = taken {
+            self.ignore_snapshot(cx, replicas, id, &why);
+        }
+    }
+
+    /// Takes in the trailer, or a piece; asks for the next, or goes on with the log.
+    fn take_snapshot_piece(
+        &mut self,
+        cx: &mut Context,
+        replicas: &mut Replicas,
+        id: PartitionId,
+        bytes: &Bytes,
+    ) -> Result<(), String> {
+        let Some(hosted) = self.groups.hosted.get_mut(&id) else { return Ok(()) };
+        let Some(reading) = hosted.snapshots.reading.as_deref_mut() else { return Ok(()) };
+        let mut wanted = None;
+        if reading.trailer.is_none() {
+            let trailer = Trailer::decode(bytes)?;
+            let Some(partition) = replicas.partitions().get(id) else { return Ok(()) };
+            check_snapshot(&partition.log, cx.now.wall, &trailer)?;
+            reading.trailer = Some(trailer);
+        } else {
+            let coordinator = &mut hosted.coordinator;
+            let take = |key: &[u8], value: &[u8]| coordinator.replay_bytes(key, Some(value));
+            let read = read_piece(bytes, reading.records, take)?;
+            reading.position += read.used as u64;
+            reading.records = read.next;
+
+            if read.used == 0 {
+                wanted = Some(read.wanted.ok_or("it ends within a batch")?);
+            }
+        }
+        let left = reading.bytes - reading.position;
+        if left > 0 {
+            let bytes = match wanted {
+                Some(wanted) if wanted as u64 > left => {
+                    return Err("it ends within a batch".to_owned());
+                }
+                Some(wanted) => wanted as u64,
+                None => u64::from(LOAD_BYTES).min(left),
+            };
+            let length = u32::try_from(bytes).unwrap_or(u32::MAX);
+            let (Some(file), position) = (reading.file.clone(), reading.position) else {
+                return Ok(());
+            };
+            self.load_op(cx, id, |token| Op::Read { token, file, position, length });
+            return Ok(());
+        }
+        let Some(trailer) = reading.trailer else { return Ok(()) };
+        if reading.records != trailer.records {
+            return Err(format!("{} of {} records", reading.records, trailer.records));
+        }
+        hosted.next_offset = trailer.from;
+        cx.counters.group_records_loaded.add(reading.records);
+        let bytes = reading.bytes;
+        hosted.snapshots.on_loaded(bytes, trailer.at.0);
+        if let Some(log) = replicas.log_mut(id) {
+            log.keep_tombstones_from(Some(Offset(trailer.from)));
+        }
+        cx.counters.group_snapshots_loaded.add(1);
+        self.load_log(cx, replicas, id);
+        Ok(())
+    }
+
+    /// The snapshot is not used: it goes, lest it be believed when the log has grown, and all of the
+    /// log is read.
+    fn ignore_snapshot(
+        &mut self,
+        cx: &mut Context,
+        replicas: &Replicas,
+        id: PartitionId,
+        why: &str,
+    ) {
+        cx.counters.group_snapshots_ignored.add(1);
+        cx.note(format!(
+            "{OFFSETS_TOPIC}-{}: the snapshot of its groups is not used: {why}",
+            id.index
+        ));
+        let coordinator = new_coordinator(cx);
+        let path = snapshot_path(replicas, id);
+        let Some(hosted) = self.groups.hosted.get_mut(&id) else { return };
+        hosted.coordinator = coordinator;
+
+        if let Some(path) = path {
+            self.load_op(cx, id, |token| Op::Remove { token, path });
+        }
+    }
+
+    /// Once all coordinators are loaded: names the groups that only Kafka serves.
+    fn report_foreign_groups(&mut self, cx: &mut Context) {
+        let hosted = self.groups.hosted.values();
+        if !hosted.clone().all(|hosted| hosted.coordinator.is_loaded()) {
+            return;
+        }
+        let names: Vec<&str> =
+            hosted.flat_map(|it| it.coordinator.foreign_groups()).map(|name| &**name).collect();
+        if names.is_empty() {
+            return;
+        }
+        let more = names.len().saturating_sub(NAMES_REPORTED_MAX);
+        let some = names[..names.len() - more].join(", ");
+        let more = if more > 0 { format!(" and {more} more") } else { String::new() };
+        cx.note(format!(
+            "share and streams groups are not served here, what Apache Kafka wrote of them is kept: \
+             {some}{more}"
+        ));
+    }
+
+    /// Begins to load a partition's coordinator, unless that has begun already.
+    pub(super) fn load_groups(
+        &mut self,
+        cx: &mut Context,
+        replicas: &mut Replicas,
+        id: PartitionId,
+    ) {
+        let Some(hosted) = self.groups.hosted.get_mut(&id) else { return };
+        let Some(partition) = replicas.partitions().get(id) else { return };
+        if !matches!(hosted.load, Load::NotBegun) || hosted.snapshots.reading.is_some() {
+            return;
+        }
+        hosted.snapshots.reading = Some(Box::default());
+        self.count_loads(cx);
+        // A replicated log may have been truncated and rewritten since its snapshot was taken.
+        let log = &partition.log;
+        if log.high_watermark() == log.log_start_offset() || partition.replica.is_some() {
+            remove_snapshot(cx, replicas, id);
+            self.load_log(cx, replicas, id);
+        } else if let Some(path) = snapshot_path(replicas, id) {
+            self.load_op(cx, id, |token| Op::Open { token, path, mode: OpenMode::Read });
+        }
+    }
+
+    fn load_op(
+        &mut self,
+        cx: &mut Context,
+        id: PartitionId,
+        op: impl FnOnce(Token) -> Op<MessageBatch>,
+    ) {
+        let Some(hosted) = self.groups.hosted.get(&id) else { return };
+        let key = self.requests.insert(Pending::GroupLoad((id, hosted.incarnation)));
+        cx.ops.push(op(Token { owner: GROUP_TASKS_OWNER, seq: key.slot }));
+    }
+
+    fn reading_snapshot(&mut self, id: PartitionId) -> Option<&mut ReadingSnapshot> {
+        self.groups.hosted.get_mut(&id)?.snapshots.reading.as_deref_mut()
+    }
+
+    pub(super) fn on_snapshot_load_completion(
+        &mut self,
+        cx: &mut Context,
+        replicas: &mut Replicas,
+        id: PartitionId,
+        completion: Completion<MessageBatch>,
+    ) {
+        if let Completion::Opened { result, .. } = completion {
+            self.on_snapshot_opened(cx, replicas, id, result);
+        } else if let Completion::Read { result, .. } = completion {
+            self.on_snapshot_read(cx, replicas, id, result);
+        } else {
+            // An unusable snapshot was removed. If that failed, the next startup tries again.
+            self.load_log(cx, replicas, id);
+        }
+    }
+
+    /// Replays the part of the log that the snapshot does not cover.
+    fn load_log(&mut self, cx: &mut Context, replicas: &mut Replicas, id: PartitionId) {
+        if let Some(hosted) = self.groups.hosted.get_mut(&id) {
+            hosted.snapshots.reading = None;
+            self.groups.load(cx, replicas, id);
+        }
+    }
+
+    pub(super) fn end_load(
+        &mut self,
+        cx: &mut Context,
+        replicas: &mut Replicas,
+        id: PartitionId,
+        progress: Progress,
+    ) {
+        let Some(hosted) = self.groups.hosted.get_mut(&id) else { return };
+        hosted.load = Load::Done;
+        hosted.snapshots.tail_bytes += progress.bytes;
+        hosted.coordinator.loaded(cx.now);
+        cx.counters.group_records_loaded.add(progress.records);
+        self.count_loads(cx);
+        self.report_foreign_groups(cx);
+        self.drain_groups(cx, replicas, id);
+        self.begin_lag_reports(cx);
+        self.maybe_begin_snapshot(cx, replicas, id);
+    }
+
+    pub(super) fn count_loads(&self, cx: &Context) {
+        let loading = self
+            .groups
+            .hosted
+            .values()
+            .filter(|it| it.snapshots.reading.is_some() || matches!(it.load, Load::Running(_)));
+        cx.counters.group_partitions_loading.set(loading.count() as u64);
+    }
+}
+
+/// Whether a snapshot stands for a part of this log; in words why not.
+fn check_snapshot(log: &Log, now: WallMs, trailer: &Trailer) -> Result<(), &'static str> {
+    if trailer.log_start != log.log_start_offset().0 {
+        return Err("the log began elsewhere then");
+    }
+    let end = log.high_watermark().0;
+    if !(trailer.log_start..=trailer.until).contains(&trailer.from) || trailer.until > end {
+        return Err("the log does not reach as far");
+    }
+    let retention_ms = log.spec().config.delete_retention_ms;
+    let age_ms = u64::try_from(now.0.saturating_sub(trailer.at.0)).unwrap_or(0);
+    if age_ms >= retention_ms {
+        return Err("it is older than delete.retention.ms");
+    }
+    Ok(())
+}
+
+/// No snapshot belongs to an empty log: one that is there must not be believed when the log has grown.
+pub(super) fn remove_snapshot(cx: &mut Context, replicas: &Replicas, id: PartitionId) {
+    if let Some(path) = snapshot_path(replicas, id) {
+        let token = Token { owner: GROUP_TASKS_OWNER, seq: u32::MAX };
+        cx.ops.push(Op::Remove { token, path });
+    }
+}

@@ -1,0 +1,309 @@
+//! Runs group coordinators on the runtime, one for each partition of `__consumer_offsets`, and
+//! executes their outputs.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use millrace_coordinator::{
+    AppendId, GroupCoordinator, GroupRequest, Output, Resolved, SnapshotWalk, resolve,
+};
+use millrace_io::slab::Key;
+use millrace_io::ticket::Ticket;
+use millrace_io::{Completion, Computed, Mono, Now, Op, Token, Work};
+use millrace_net::ErrorCode;
+use millrace_wire::{Uuid, WireError};
+
+use crate::config::topic_config;
+use crate::metrics::counters::Counters;
+use crate::shard::context::Context;
+use crate::shard::context::messages::{MessageBatch, Recipient};
+use crate::shard::context::partition::{OwnerResponse, PartitionId};
+use crate::shard::context::tokens::{GROUP_TASKS_OWNER, GROUPS_OWNER};
+use crate::shard::context::topics::OFFSETS_TOPIC;
+use crate::shard::coordinators::group_loading::remove_snapshot;
+use crate::shard::coordinators::group_snapshot::Snapshots;
+use crate::shard::coordinators::offsets_topic::{self, Entry};
+use crate::shard::coordinators::runtime::{Event, Hosted, Instance, Progress, StateMachine};
+use crate::shard::coordinators::{Coordinators, Pending};
+use crate::shard::network::shard_addresses::led_here;
+use crate::shard::replicas::Replicas;
+
+/// What a coordinator has taken in of its log, for whoever compares the two.
+#[derive(Clone, Debug)]
+pub struct GroupState {
+    /// The folder of its partition.
+    pub directory: PathBuf,
+    /// Everything below this offset is taken in, and nothing else.
+    pub next_offset: i64,
+    /// Whether it was loaded from a snapshot.
+    pub had_snapshot: bool,
+    /// As a log without history would have it.
+    pub records: BTreeMap<Vec<u8>, Vec<u8>>,
+}
+
+impl StateMachine for GroupCoordinator {
+    const TOPIC: &'static str = OFFSETS_TOPIC;
+    const CONTENT: &'static str = "groups";
+    const RECIPIENT: Recipient = Recipient::Groups;
+    const OWNER: u32 = GROUPS_OWNER;
+    type Append = AppendId;
+    type Snapshots = Snapshots;
+
+    fn replay_entry(&mut self, now: Now, entry: Entry<'_>) -> Result<(), WireError> {
+        match entry {
+            Entry::Record { producer_id: None, key, value } => self.replay_bytes(key, value),
+            Entry::Record { producer_id: Some(id), key, value } => {
+                self.replay_undecided(id, key, value)
+            }
+            Entry::End { producer_id, is_committed } => {
+                self.on_transaction_ended(now, producer_id, is_committed);
+                Ok(())
+            }
+        }
+    }
+
+    fn deadline(&self) -> Option<Mono> {
+        self.next_deadline()
+    }
+
+    fn count_load_failure(counters: &Counters) {
+        counters.group_load_failures.add(1);
+    }
+}
+
+impl Coordinators {
+    /// Creates a partition's coordinator. With a new log there is nothing to load, and the client
+    /// that caused the topic to be created is about to send a request.
+    pub(super) fn host_groups(
+        &mut self,
+        cx: &mut Context,
+        replicas: &mut Replicas,
+        id: PartitionId,
+        is_new: bool,
+    ) {
+        let coordinator = new_coordinator(cx);
+        self.groups.host(id, coordinator);
+        if is_new {
+            remove_snapshot(cx, replicas, id);
+            self.end_load(cx, replicas, id, Progress::default());
+        }
+    }
+
+    pub(super) fn drop_groups(
+        &mut self,
+        cx: &mut Context,
+        replicas: &mut Replicas,
+        id: PartitionId,
+    ) {
+        self.resign_groups(cx, replicas, id);
+        let Some((mut coordinator, appends)) = self.groups.remove(id) else { return };
+        for append in appends {
+            coordinator.on_append_failed(cx.now, append, ErrorCode::NotLeaderOrFollower);
+        }
+        // Appends that these failures cause are dropped, because the coordinator is gone.
+        for output in coordinator.take_outputs() {
+            if let Output::Reply { ticket, response } = output {
+                cx.respond(ticket, OwnerResponse::Group(Box::new(response)));
+            }
+        }
+        self.snapshot_of.take_if(|of| *of == id);
+        self.count_loads(cx);
+    }
+
+    /// Handles the response to a read or an append of a group coordinator.
+    pub(crate) fn on_group_log_response(
+        &mut self,
+        cx: &mut Context,
+        replicas: &mut Replicas,
+        key: Key,
+        response: OwnerResponse,
+    ) {
+        let Some((id, event)) = self.groups.on_response(cx, key, response) else { return };
+        let (append, result) = match event {
+            Event::Loaded(progress) => return self.end_load(cx, replicas, id, progress),
+            Event::Appended(append, result) => (append, result),
+        };
+        if result.is_err() && replicas.partitions().get(id).is_some_and(|it| it.has_failed) {
+            // Waiting requests must not be served from state that the log may not have.
+            self.resign_groups(cx, replicas, id);
+        }
+        let Some(hosted) = self.groups.hosted.get_mut(&id) else { return };
+        match result {
+            Ok(base_offset) => {
+                let records = hosted.coordinator.on_committed(cx.now, append);
+                let next = base_offset + i64::try_from(records).unwrap_or(i64::MAX);
+                hosted.next_offset = hosted.next_offset.max(next);
+            }
+            Err(error) => hosted.coordinator.on_append_failed(cx.now, append, error),
+        }
+        self.drain_groups(cx, replicas, id);
+        self.maybe_begin_snapshot(cx, replicas, id);
+    }
+
+    /// How many coordinators are loaded.
+    pub(crate) fn loaded_groups(&self) -> usize {
+        self.groups.hosted.values().filter(|hosted| hosted.coordinator.is_loaded()).count()
+    }
+
+    /// What coordinators know that are loaded and have nothing on its way into their logs.
+    pub(crate) fn group_states(&self, replicas: &Replicas) -> Vec<GroupState> {
+        let state = |(id, hosted): (&PartitionId, &Hosted<GroupCoordinator>)| {
+            let coordinator = &hosted.coordinator;
+            let is_quiet = coordinator.has_decided(coordinator.appends_begun());
+            let partition = replicas.partitions().get(*id)?;
+            if !coordinator.is_loaded() || !is_quiet {
+                return None;
+            }
+            let mut records = BTreeMap::new();
+            coordinator.snapshot_piece(&mut SnapshotWalk::default(), usize::MAX, |key, value| {
+                records.insert(key.to_vec(), value.to_vec());
+            });
+            let directory = partition.log.spec().dir.clone();
+            let had_snapshot = hosted.snapshots.was_loaded;
+            Some(GroupState { directory, next_offset: hosted.next_offset, had_snapshot, records })
+        };
+        self.groups.hosted.iter().filter_map(state).collect()
+    }
+
+    /// Groups work by a new image: its topics are what they subscribe to, and its configurations, the
+    /// broker's and their own, hold from their next request on.
+    pub(super) fn show_groups_image(&mut self, cx: &Context) {
+        let view = topic_config::view(&cx.setup, &cx.image);
+        let config = offsets_topic::group_config(&view);
+        for hosted in self.groups.hosted.values_mut() {
+            hosted.coordinator.set_config(config.clone());
+            hosted.coordinator.set_image(Arc::clone(&cx.image));
+        }
+    }
+
+    pub(super) fn resign_groups(
+        &mut self,
+        cx: &mut Context,
+        replicas: &mut Replicas,
+        id: PartitionId,
+    ) {
+        if let Some(hosted) = self.groups.hosted.get_mut(&id) {
+            hosted.coordinator.resign(cx.now);
+            self.drain_groups(cx, replicas, id);
+        }
+    }
+
+    /// Does something for a group of this shard.
+    pub(super) fn run_group_request(
+        &mut self,
+        cx: &mut Context,
+        replicas: &mut Replicas,
+        id: PartitionId,
+        ticket: Ticket,
+        request: GroupRequest,
+    ) {
+        match self.groups.hosted.get_mut(&id) {
+            Some(hosted) => {
+                hosted.coordinator.on_request(cx.now, ticket, request);
+                self.drain_groups(cx, replicas, id);
+            }
+            None => {
+                let response = request.refuse(ErrorCode::NotCoordinator);
+                cx.respond(ticket, OwnerResponse::Group(Box::new(response)));
+            }
+        }
+    }
+
+    pub(super) fn on_groups_due(
+        &mut self,
+        cx: &mut Context,
+        replicas: &mut Replicas,
+        id: PartitionId,
+    ) {
+        if let Some(hosted) = self.groups.hosted.get_mut(&id) {
+            hosted.coordinator.on_timer(cx.now);
+            self.drain_groups(cx, replicas, id);
+        }
+    }
+
+    /// Topics are gone, and with them what groups have committed for them.
+    pub(super) fn drop_offsets_of(
+        &mut self,
+        cx: &mut Context,
+        replicas: &mut Replicas,
+        topics: &[(&str, Uuid)],
+    ) {
+        if topics.is_empty() {
+            return;
+        }
+        for id in self.groups.ids() {
+            if let Some(hosted) = self.groups.hosted.get_mut(&id) {
+                hosted.coordinator.on_topics_deleted(cx.now, topics);
+                self.drain_groups(cx, replicas, id);
+            }
+        }
+    }
+
+    /// Does what a coordinator wants done.
+    pub(super) fn drain_groups(
+        &mut self,
+        cx: &mut Context,
+        replicas: &mut Replicas,
+        id: PartitionId,
+    ) {
+        let Some(hosted) = self.groups.hosted.get_mut(&id) else { return };
+        let outputs = hosted.coordinator.take_outputs();
+        let instance = (id, hosted.incarnation);
+        self.groups.schedule(id);
+        for output in outputs {
+            match output {
+                Output::Append { id: append, records, producer } => {
+                    let batch = offsets_topic::encode(cx.now, &records, producer);
+                    self.count_tail(id, batch.bytes.len());
+                    self.groups.append(cx, replicas, id, append, batch);
+                }
+                Output::Resolve { group, requested } => {
+                    let key = self.requests.insert(Pending::GroupResolve(instance, group));
+                    let token = Token { owner: GROUP_TASKS_OWNER, seq: key.slot };
+                    let work = Work::new(requested, resolve);
+                    cx.ops.push(Op::Compute { token, work });
+                }
+                Output::Reply { ticket, response } => {
+                    cx.respond(ticket, OwnerResponse::Group(Box::new(response)));
+                }
+            }
+        }
+    }
+
+    /// It is computed what a group's expressions stand for.
+    pub(super) fn on_groups_resolved(
+        &mut self,
+        cx: &mut Context,
+        replicas: &mut Replicas,
+        instance: Instance,
+        group: &Arc<str>,
+        completion: Completion<MessageBatch>,
+    ) {
+        let Completion::Computed { result, .. } = completion else { return };
+        let resolved: Option<Resolved> = result.ok().and_then(Computed::take);
+        if let Some(hosted) = self.groups.instance_mut(instance) {
+            hosted.coordinator.on_resolved(cx.now, group, resolved.as_ref());
+            self.drain_groups(cx, replicas, instance.0);
+        }
+    }
+}
+
+/// The partition that coordinates a group; none while the topic does not exist.
+pub(crate) fn coordinator_of(cx: &Context, group_id: &str) -> Option<PartitionId> {
+    offsets_topic::coordinator_partition_of(&cx.image, OFFSETS_TOPIC, group_id)
+}
+
+/// All partitions that coordinate groups.
+pub(crate) fn coordinators(cx: &Context) -> Vec<PartitionId> {
+    led_here(cx, offsets_topic::locations(&cx.image, OFFSETS_TOPIC))
+}
+
+/// A coordinator that has not loaded anything.
+pub(super) fn new_coordinator(cx: &mut Context) -> GroupCoordinator {
+    let view = topic_config::view(&cx.setup, &cx.image);
+    let config = offsets_topic::group_config(&view);
+    let mut coordinator = GroupCoordinator::new(config, cx.random.u64());
+    coordinator.set_image(Arc::clone(&cx.image));
+    coordinator
+}

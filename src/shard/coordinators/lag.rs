@@ -1,0 +1,159 @@
+//! Broker-side lag: every few seconds the shard writes down what its groups have committed, asks
+//! the owners of those partitions what there is to be read, and publishes how much of it is left.
+//!
+//! ```text
+//! timer ─▶ reports of all coordinators ─▶ a letter per owner ─▶ answers ─▶ published ─▶ timer
+//! ```
+//!
+//! Bounded by `millrace.group.metrics.max`; 0 turns it off. A shard without coordinators does
+//! nothing.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::sync::Arc;
+
+use millrace_coordinator::GroupReport;
+use millrace_io::{Mono, ShardId};
+
+use crate::config::topic_config;
+use crate::metrics::group_lag::{GroupLag, GroupLags};
+use crate::shard::context::Context;
+use crate::shard::context::messages::CoordinatorMessage;
+use crate::shard::context::partition::{PartitionId, owner_of};
+use crate::shard::coordinators::{Coordinators, Timer};
+use crate::shard::replicas::Replicas;
+
+/// Between the high watermark being asked for and being told.
+#[derive(Debug)]
+struct Round {
+    number: u64,
+    reports: Vec<GroupReport>,
+    left_out: usize,
+    watermarks: BTreeMap<PartitionId, Range<i64>>,
+    owners_left: usize,
+}
+
+/// What a shard remembers about its reports.
+#[derive(Debug, Default)]
+pub(crate) struct LagRounds {
+    number: u64,
+    round: Option<Round>,
+    deadline: Option<Mono>,
+}
+
+impl Coordinators {
+    /// A coordinator is loaded: from now on there is something to tell.
+    pub(super) fn begin_lag_reports(&mut self, cx: &Context) {
+        if self.lag.deadline.is_none() {
+            self.set_lag_deadline(cx.now.mono);
+        }
+    }
+
+    fn set_lag_deadline(&mut self, at: Mono) {
+        self.lag.deadline = Some(at);
+        self.deadlines.add(at, Timer::GroupLag);
+    }
+
+    pub(super) fn on_group_lag_due(&mut self, cx: &mut Context) {
+        let view = topic_config::view(&cx.setup, &cx.image);
+        let number = |name| u64::try_from(view.number(name)).unwrap_or(0);
+        let interval_ms = number("millrace.group.metrics.interval.ms");
+        let series_max = number("millrace.group.metrics.max").div_ceil(cx.setup.shards.into());
+        let series_max = usize::try_from(series_max).unwrap_or(0);
+        if cx.is_stopping() {
+            return;
+        }
+        self.set_lag_deadline(cx.now.mono.plus_ms(interval_ms));
+        let (mut series_left, mut reports, mut left_out) = (series_max, Vec::new(), 0);
+        if series_max > 0 {
+            for coordinator in self.groups.all() {
+                left_out += coordinator.report(&mut series_left, &mut reports);
+            }
+        }
+        let requests = lag_requests(cx, &reports);
+        self.lag.number += 1;
+        let number = self.lag.number;
+        let owners_left = requests.len();
+        self.lag.round =
+            Some(Round { number, reports, left_out, watermarks: BTreeMap::new(), owners_left });
+        if owners_left == 0 {
+            self.publish_lag(cx);
+        }
+        for (owner, partitions) in requests {
+            cx.send(
+                owner,
+                CoordinatorMessage::RequestWatermarks { from: cx.id, number, partitions },
+            );
+        }
+    }
+
+    /// An owner says where its partitions end. The last one ends the round.
+    pub(super) fn on_watermarks(
+        &mut self,
+        cx: &Context,
+        number: u64,
+        watermarks: Vec<(PartitionId, Range<i64>)>,
+    ) {
+        let Some(round) = self.lag.round.as_mut().filter(|round| round.number == number) else {
+            return;
+        };
+        round.watermarks.extend(watermarks);
+        round.owners_left -= 1;
+        if round.owners_left == 0 {
+            self.publish_lag(cx);
+        }
+    }
+
+    fn publish_lag(&mut self, cx: &Context) {
+        let Some(round) = self.lag.round.take() else { return };
+        let lag = |report: GroupReport| {
+            let lags = report.offsets.iter().map(|(topic, index, offset)| {
+                let readable = round.watermarks.get(&partition_id(cx, topic, *index)?)?;
+                // What was deleted is nobody's lag. The offset is of an earlier moment than the
+                // end, so it may lie beyond it.
+                Some((readable.end - readable.start.max(*offset)).max(0))
+            });
+            GroupLag { lags: lags.collect(), report }
+        };
+        let groups = round.reports.into_iter().map(lag).collect();
+        let lags = GroupLags { groups, left_out: round.left_out };
+        // Read at this very moment; the next round tells.
+        let _ = cx.counters.group_lags.publish(Arc::new(lags));
+    }
+}
+
+pub(crate) fn partition_id(cx: &Context, topic: &str, index: i32) -> Option<PartitionId> {
+    let topic = cx.image.topic(topic)?;
+    topic.partition(index).map(|_| PartitionId { topic: topic.id, index })
+}
+
+/// Somebody wants to know what there is to be read in partitions of this shard.
+pub(super) fn report_watermarks(
+    cx: &mut Context,
+    replicas: &Replicas,
+    to: ShardId,
+    number: u64,
+    requested: &[PartitionId],
+) {
+    let watermark = |id: &PartitionId| {
+        let log = &replicas.partitions().get(*id).filter(|it| it.is_ready)?.log;
+        Some((*id, log.log_start_offset().0..log.high_watermark().0))
+    };
+    let watermarks = requested.iter().filter_map(watermark).collect();
+    cx.send(to, CoordinatorMessage::Watermarks { number, watermarks });
+}
+
+/// The partitions that groups have committed offsets for, each once, by owner.
+fn lag_requests(cx: &Context, reports: &[GroupReport]) -> BTreeMap<ShardId, Vec<PartitionId>> {
+    let mut requests: BTreeMap<ShardId, Vec<PartitionId>> = BTreeMap::new();
+    for (topic, index, _) in reports.iter().flat_map(|report| &report.offsets) {
+        if let Some(id) = partition_id(cx, topic, *index) {
+            requests.entry(owner_of(id, cx.setup.shards)).or_default().push(id);
+        }
+    }
+    for partitions in requests.values_mut() {
+        partitions.sort_unstable();
+        partitions.dedup();
+    }
+    requests
+}

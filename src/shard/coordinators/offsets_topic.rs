@@ -1,0 +1,273 @@
+//! The topic in which groups' offsets and states lie: `__consumer_offsets`.
+//!
+//! It is created when the first client looks for a coordinator, with Kafka's settings. Where Kafka
+//! insists on `offsets.topic.replication.factor` brokers and leaves consumers hanging without
+//! them, the factor here is at most the number of live brokers.
+
+use bytes::Bytes;
+use millrace_coordinator::{
+    Assignor, ConsumerConfig, GroupConfig, GroupRecord, Migration, partition_of,
+};
+use millrace_engine::{
+    BatchBuilder, BatchFlags, BatchIter, BatchSpec, OpenBatch, ProducerId, ProducerRules,
+    ProducerStamp, TxnOutcome, ValidatedBatch, end_txn_of,
+};
+use millrace_io::Now;
+use millrace_replication::Image;
+use millrace_replication::controller::NewTopic;
+use millrace_wire::{Uuid, WireError};
+
+use crate::config::View;
+use crate::shard::context::partition::PartitionId;
+use crate::shard::context::topics::OFFSETS_TOPIC;
+
+/// Most bytes that one batch of the topic may unpack to; ours are not packed.
+const BATCH_BYTES_MAX: usize = 100 << 20;
+
+/// The topic as it is to be created.
+pub(crate) fn new_topic(view: &View<'_>, image: &Image) -> NewTopic {
+    let size = [
+        "offsets.topic.num.partitions",
+        "offsets.topic.replication.factor",
+        "offsets.topic.segment.bytes",
+    ];
+    let mut topic = internal_topic(view, image, OFFSETS_TOPIC, size);
+    topic.configs.push(("compression.type".to_owned(), Some("producer".to_owned())));
+    topic
+}
+
+/// A compacted topic of the broker's own.
+///
+/// - `size`: the configurations of its partitions, its replicas, and the bytes of a segment.
+pub(crate) fn internal_topic(
+    view: &View<'_>,
+    image: &Image,
+    name: &str,
+    [partitions, replicas, segment_bytes]: [&'static str; 3],
+) -> NewTopic {
+    let brokers = i16::try_from(image.live_brokers().count()).unwrap_or(i16::MAX);
+    let wanted = i16::try_from(view.int(replicas)).unwrap_or(i16::MAX);
+    let config = |name: &str, value: String| (name.to_owned(), Some(value));
+    NewTopic {
+        name: name.to_owned(),
+        id: Uuid::ZERO,
+        partitions: view.int(partitions),
+        replication_factor: wanted.min(brokers).max(1),
+        assignments: Vec::new(),
+        configs: vec![
+            config("cleanup.policy", "compact".to_owned()),
+            config("segment.bytes", view.int(segment_bytes).to_string()),
+        ],
+    }
+}
+
+/// What coordinators are configured with.
+pub(super) fn group_config(view: &View<'_>) -> GroupConfig {
+    let count = |name| usize::try_from(view.number(name)).unwrap_or(0);
+    let time = |name| u64::try_from(view.number(name)).unwrap_or(0);
+    GroupConfig {
+        size_max: count("group.max.size"),
+        session_timeout_ms_min: view.int("group.min.session.timeout.ms"),
+        session_timeout_ms_max: view.int("group.max.session.timeout.ms"),
+        initial_rebalance_delay_ms: time("group.initial.rebalance.delay.ms"),
+        offset_metadata_max: count("offset.metadata.max.bytes"),
+        offsets_retention_ms: view.number("offsets.retention.minutes").saturating_mul(60_000),
+        offsets_retention_check_ms: time("offsets.retention.check.interval.ms"),
+        consumer: consumer_config(view),
+    }
+}
+
+fn consumer_config(view: &View<'_>) -> ConsumerConfig {
+    let time = |name| u64::try_from(view.number(name)).unwrap_or(0);
+    let bounds = |min, max| (time(min), time(max));
+    let names = view.list("group.consumer.assignors");
+    ConsumerConfig {
+        is_enabled: view
+            .list("group.coordinator.rebalance.protocols")
+            .iter()
+            .any(|protocol| protocol.eq_ignore_ascii_case("consumer")),
+        size_max: usize::try_from(view.number("group.consumer.max.size")).unwrap_or(0),
+        session_timeout_ms: time("group.consumer.session.timeout.ms"),
+        session_timeout_ms_bounds: bounds(
+            "group.consumer.min.session.timeout.ms",
+            "group.consumer.max.session.timeout.ms",
+        ),
+        heartbeat_interval_ms: time("group.consumer.heartbeat.interval.ms"),
+        heartbeat_interval_ms_bounds: bounds(
+            "group.consumer.min.heartbeat.interval.ms",
+            "group.consumer.max.heartbeat.interval.ms",
+        ),
+        assignment_interval_ms: time("group.consumer.assignment.interval.ms"),
+        assignment_interval_ms_bounds: bounds(
+            "group.consumer.min.assignment.interval.ms",
+            "group.consumer.max.assignment.interval.ms",
+        ),
+        assignors: names.iter().filter_map(|name| Assignor::from_name(name)).collect(),
+        migration: Migration::from_name(
+            &view.text("group.consumer.migration.policy").unwrap_or_default(),
+        ),
+    }
+}
+
+/// Records as one batch, ready to append.
+///
+/// - `producer`: id and epoch of the one in whose transaction they are.
+pub(crate) fn encode(
+    now: Now,
+    records: &[GroupRecord],
+    producer: Option<(i64, i16)>,
+) -> ValidatedBatch {
+    let stamp = producer.map(|(id, epoch)| {
+        // As Kafka's coordinators write them.
+        ProducerStamp { id: ProducerId(id), epoch, base_sequence: 0 }
+    });
+    let mut builder = BatchBuilder::new(BatchSpec {
+        flags: BatchFlags { transactional: stamp.is_some(), ..BatchFlags::default() },
+        producer: stamp.unwrap_or_default(),
+        ..BatchSpec::default()
+    });
+    for record in records {
+        let (key, value) = (record.encode_key(), record.encode_value());
+        builder.append(now.wall.0, Some(&key), value.as_deref(), &[]);
+    }
+    let bytes = builder.build().expect("packing without a codec cannot fail");
+    ValidatedBatch::own(bytes, ProducerRules::Unnumbered)
+}
+
+/// The partition of an internal topic whose coordinator has a name; none while the topic does not exist.
+pub(super) fn coordinator_partition_of(
+    image: &Image,
+    topic: &str,
+    name: &str,
+) -> Option<PartitionId> {
+    let topic = image.topic(topic)?;
+    let count = i32::try_from(topic.partition_count()).unwrap_or(i32::MAX);
+    Some(PartitionId { topic: topic.id, index: partition_of(name, count) })
+}
+
+/// All partitions of an internal topic.
+pub(crate) fn locations(image: &Image, topic: &str) -> Vec<PartitionId> {
+    let Some(topic) = image.topic(topic) else { return Vec::new() };
+    let id = |index| PartitionId { topic: topic.id, index };
+    topic.partitions().map(|partition| id(partition.index)).collect()
+}
+
+/// What lies in the log of an internal topic.
+#[derive(Debug)]
+pub(crate) enum Entry<'a> {
+    /// A record.
+    Record {
+        /// In whose transaction it is, if in one: it counts if that is committed.
+        producer_id: Option<i64>,
+        /// Its key.
+        key: &'a [u8],
+        /// Its value; none for a tombstone.
+        value: Option<&'a [u8]>,
+    },
+    /// The end of a producer's transaction.
+    End {
+        /// Whose.
+        producer_id: i64,
+        /// Whether what was written in it counts.
+        is_committed: bool,
+    },
+}
+
+/// Gives what lies in whole batches to `take`; what is below `from` is left out.
+///
+/// - Returns the offset behind the last whole batch and how many records could not be read: they
+///   are passed over, as Kafka does.
+pub(crate) fn decode(
+    bytes: &Bytes,
+    from: i64,
+    mut take: impl FnMut(Entry<'_>) -> Result<(), WireError>,
+) -> (i64, u64) {
+    let (mut next, mut unread) = (from, 0);
+    for batch in BatchIter::new(bytes) {
+        next = batch.header.next_offset().0;
+        let producer_id = batch.header.producer_id.0;
+        if batch.header.is_control() {
+            if batch.header.base_offset.0 >= from
+                && let Ok(Some(marker)) = end_txn_of(&batch)
+            {
+                let is_committed = marker.outcome == TxnOutcome::Committed;
+                let taken = take(Entry::End { producer_id, is_committed });
+                unread += u64::from(taken.is_err());
+            }
+            continue;
+        }
+        let Ok(open) = OpenBatch::open(&batch, BATCH_BYTES_MAX) else {
+            unread += 1;
+            continue;
+        };
+        let producer_id = batch.header.is_transactional().then_some(producer_id);
+        for record in open.records() {
+            let Ok(record) = record else {
+                unread += 1;
+                break;
+            };
+            if record.offset.0 < from {
+                continue;
+            }
+            let key = record.record.key.unwrap_or_default();
+            let value = record.record.value;
+            if take(Entry::Record { producer_id, key, value }).is_err() {
+                unread += 1;
+            }
+        }
+    }
+    (next, unread)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use millrace_coordinator::OffsetKey;
+    use millrace_engine::{EndTxn, end_txn_batch};
+
+    #[test]
+    fn what_is_encoded_is_decoded_from_an_offset_on() {
+        let tombstone = |partition| {
+            let key = OffsetKey { group: "g".to_owned(), topic: "t".to_owned(), partition };
+            GroupRecord::Offset(key, None)
+        };
+        let records: Vec<GroupRecord> = (0..4).map(tombstone).collect();
+        let batch = encode(Now::default(), &records, None);
+        let mut read = Vec::new();
+        let (next, unread) = decode(&batch.bytes, 1, |entry| {
+            let Entry::Record { producer_id: None, key, value } = entry else {
+                panic!("{entry:?}")
+            };
+            read.extend(GroupRecord::decode(key, value)?);
+            Ok(())
+        });
+        assert_eq!((next, unread), (4, 0));
+        assert_eq!(read, records[1..]);
+    }
+
+    #[test]
+    fn records_of_a_transaction_say_so_and_its_end_is_told_once() {
+        let key = OffsetKey { group: "g".to_owned(), topic: "t".to_owned(), partition: 0 };
+        let batch = encode(Now::default(), &[GroupRecord::Offset(key, None)], Some((7, 2)));
+        assert!(batch.header.is_transactional());
+        let stamp = ProducerStamp { id: ProducerId(7), epoch: 2, base_sequence: -1 };
+        let outcome = TxnOutcome::Committed;
+        let marker = end_txn_batch(stamp, EndTxn { outcome, coordinator_epoch: 0, timestamp: 0 });
+        let reported = |bytes: &Bytes, from| {
+            let mut reported = Vec::new();
+            decode(bytes, from, |entry| {
+                reported.push(match entry {
+                    Entry::Record { producer_id, .. } => (producer_id, None),
+                    Entry::End { producer_id, is_committed } => {
+                        (Some(producer_id), Some(is_committed))
+                    }
+                });
+                Ok(())
+            });
+            reported
+        };
+        assert_eq!(reported(&batch.bytes, 0), [(Some(7), None)]);
+        assert_eq!(reported(&marker, 0), [(Some(7), Some(true))]);
+        assert_eq!(reported(&marker, 1), [], "it lies below");
+    }
+}

@@ -1,0 +1,239 @@
+//! Transactions reach over several brokers: a coordinator here ends them in partitions that others lead, and
+//! the leader of a partition here asks a coordinator elsewhere whether the partition is in one.
+//!
+//! What cannot be asked is answered as if its partition had no leader: whoever asks tries again.
+//! Source: KIP-98, KIP-890.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use millrace_io::ticket::Ticket;
+use millrace_net::header::read_response;
+use millrace_net::messages::add_partitions_to_txn::{
+    AddPartitionsToTxnRequest, AddPartitionsToTxnTopic, AddPartitionsToTxnTransaction,
+};
+use millrace_net::messages::write_txn_markers::{
+    WritableTxnMarker, WritableTxnMarkerTopic, WriteTxnMarkersRequest,
+};
+use millrace_net::{ApiKey, ErrorCode};
+use millrace_replication::BrokerId;
+use millrace_transactions::{Decision, Protocol, TxnRequest, TxnResponse};
+
+use crate::shard::context::Context;
+use crate::shard::context::partition::{Appended, OwnerRequest, OwnerResponse, PartitionId};
+use crate::shard::coordinators::Coordinators;
+use crate::shard::network::Network;
+use crate::shard::network::channels::{Channel, Sent};
+use crate::shard::replicas::partitions::refuse;
+
+/// How long another broker may take, ms.
+const TIMEOUT_MS: u64 = 10_000;
+
+/// What was asked of another broker, and of which partition.
+#[derive(Debug)]
+pub(crate) struct Remote {
+    ticket: Ticket,
+    partition: PartitionId,
+    request: OwnerRequest,
+    is_sent: bool,
+}
+
+/// What a shard has asked other brokers.
+#[derive(Debug, Default)]
+pub(crate) struct Remotes {
+    by_broker: BTreeMap<BrokerId, BTreeMap<u64, Remote>>,
+    begun: u64,
+}
+
+impl Coordinators {
+    /// Asks another broker, if it leads the partition and this is something that brokers ask each other.
+    /// Otherwise the ask comes back.
+    pub(super) fn request_elsewhere(
+        &mut self,
+        cx: &mut Context,
+        network: &mut Network,
+        partition: PartitionId,
+        ticket: Ticket,
+        request: OwnerRequest,
+    ) -> Option<OwnerRequest> {
+        if !cx.has_peers {
+            return Some(request);
+        }
+        let is_requested = match &request {
+            OwnerRequest::EndTransaction(_) => true,
+            OwnerRequest::Transaction(request) => {
+                matches!(**request, TxnRequest::Add { .. } | TxnRequest::Verify { .. })
+            }
+            OwnerRequest::Append { .. }
+            | OwnerRequest::AppendInTransaction { .. }
+            | OwnerRequest::Read(_)
+            | OwnerRequest::Offset { .. }
+            | OwnerRequest::EpochEnd { .. }
+            | OwnerRequest::DeleteRecords { .. }
+            | OwnerRequest::Producers
+            | OwnerRequest::Size
+            | OwnerRequest::Group(_)
+            | OwnerRequest::GroupInTransaction { .. } => false,
+        };
+        let topic = cx.image.topic_by_id(partition.topic);
+        let leader = topic.and_then(|it| it.partition(partition.index)).map(|it| it.leader);
+        let me = BrokerId(cx.setup.node_id);
+        let Some(leader) = leader.filter(|id| is_requested && *id != me && *id != BrokerId::NONE)
+        else {
+            return Some(request);
+        };
+        self.remotes.begun += 1;
+        let remote = Remote { ticket, partition, request, is_sent: false };
+        let requests = self.remotes.by_broker.entry(leader).or_default();
+        requests.insert(self.remotes.begun, remote);
+        network.open_channel(cx, Channel::Transactions(leader));
+        self.request_from_broker(cx, network, leader);
+        None
+    }
+
+    /// Asks a broker all that waits for it.
+    pub(super) fn request_from_broker(
+        &mut self,
+        cx: &mut Context,
+        network: &mut Network,
+        broker: BrokerId,
+    ) {
+        if !network.peers().is_ready(Channel::Transactions(broker)) {
+            return;
+        }
+        let Some(mut requests) = self.remotes.by_broker.remove(&broker) else { return };
+        for (number, remote) in &mut requests {
+            if !std::mem::replace(&mut remote.is_sent, true) {
+                send_remote(cx, network, (broker, *number), remote);
+            }
+        }
+        self.remotes.by_broker.insert(broker, requests);
+    }
+
+    /// A broker has answered.
+    pub(super) fn on_broker_response(
+        &mut self,
+        cx: &mut Context,
+        broker: BrokerId,
+        sent: Sent,
+        frame: &Bytes,
+    ) {
+        let requests = self.remotes.by_broker.get_mut(&broker);
+        let Some(remote) = requests.and_then(|requests| requests.remove(&sent.number)) else {
+            return;
+        };
+        let response = if sent.key == ApiKey::WriteTxnMarkers {
+            marker_response(&remote, sent, frame)
+        } else {
+            membership_response(&remote, sent, frame)
+        };
+        let response =
+            response.unwrap_or_else(|| refuse(&remote.request, ErrorCode::NotLeaderOrFollower));
+        cx.respond(remote.ticket, response);
+    }
+
+    /// A broker cannot be reached: what it was asked is not known.
+    pub(super) fn on_broker_lost(
+        &mut self,
+        cx: &mut Context,
+        network: &mut Network,
+        broker: BrokerId,
+    ) {
+        for (_, remote) in self.remotes.by_broker.remove(&broker).unwrap_or_default() {
+            cx.respond(remote.ticket, refuse(&remote.request, ErrorCode::NotLeaderOrFollower));
+        }
+        network.close_channel(cx, Channel::Transactions(broker));
+    }
+}
+
+fn marker_response(remote: &Remote, sent: Sent, frame: &Bytes) -> Option<OwnerResponse> {
+    let (_, response) = read_response::<WriteTxnMarkersRequest>(frame, sent.version).ok()?;
+    let code = response.markers.first()?.topics.first()?.partitions.first()?.error_code;
+    let error = ErrorCode::from_code(code)?;
+    if error != ErrorCode::None {
+        return Some(refuse(&remote.request, error));
+    }
+    let unknown = Appended { base_offset: -1, log_append_time_ms: -1, log_start_offset: -1 };
+    Some(OwnerResponse::Appended(Ok(unknown)))
+}
+
+fn membership_response(remote: &Remote, sent: Sent, frame: &Bytes) -> Option<OwnerResponse> {
+    let (_, response) = read_response::<AddPartitionsToTxnRequest>(frame, sent.version).ok()?;
+    let OwnerRequest::Transaction(request) = &remote.request else { return None };
+    let codes =
+        response.results_by_transaction.iter().flat_map(|it| &it.topic_results).flat_map(|it| {
+            it.results_by_partition.iter().map(|one| (it.name.clone(), one.partition_index, one))
+        });
+    let failed: Vec<_> = codes.filter(|(.., one)| one.partition_error_code != 0).collect();
+    let error = ErrorCode::from_code(response.error_code).filter(|error| *error != ErrorCode::None);
+    let first = failed.first().and_then(|(.., one)| ErrorCode::from_code(one.partition_error_code));
+    let response = match (&**request, error.or(first)) {
+        (TxnRequest::Add { .. }, None) => TxnResponse::Added(Ok(())),
+        (TxnRequest::Add { .. }, Some(error)) => TxnResponse::Added(Err(error)),
+        // That a partition is not in the transaction is an answer, and no failure.
+        (_, None) => TxnResponse::Missing(Ok(Vec::new())),
+        (_, Some(ErrorCode::InvalidTxnState | ErrorCode::TransactionAbortable)) => {
+            TxnResponse::Missing(Ok(failed
+                .into_iter()
+                .map(|(name, index, _)| (name, index))
+                .collect()))
+        }
+        (_, Some(error)) => TxnResponse::Missing(Err(error)),
+    };
+    Some(OwnerResponse::Transaction(Box::new(response)))
+}
+
+fn send_remote(
+    cx: &mut Context,
+    network: &mut Network,
+    (broker, number): (BrokerId, u64),
+    remote: &Remote,
+) {
+    let Some(topic) = cx.image.topic_by_id(remote.partition.topic) else { return };
+    let channel = Channel::Transactions(broker);
+    let number = (number, TIMEOUT_MS);
+    if let OwnerRequest::EndTransaction(end) = &remote.request {
+        let topics = vec![WritableTxnMarkerTopic {
+            name: topic.name.to_string(),
+            partition_indexes: vec![remote.partition.index],
+        }];
+        let marker = WritableTxnMarker {
+            producer_id: end.producer.id,
+            producer_epoch: end.producer.epoch,
+            transaction_result: end.decision == Decision::Commit,
+            topics,
+            coordinator_epoch: end.coordinator_epoch,
+            transaction_version: if end.protocol == Protocol::V2 { 2 } else { 1 },
+        };
+        network.call(cx, channel, &WriteTxnMarkersRequest { markers: vec![marker] }, number);
+    } else if let OwnerRequest::Transaction(query) = &remote.request {
+        let (transactional_id, producer, partitions, verify_only) = match &**query {
+            TxnRequest::Add { transactional_id, producer, partitions, .. } => {
+                (transactional_id, producer, partitions, false)
+            }
+            TxnRequest::Verify { transactional_id, producer, partitions } => {
+                (transactional_id, producer, partitions, true)
+            }
+            TxnRequest::Init { .. }
+            | TxnRequest::End { .. }
+            | TxnRequest::Describe { .. }
+            | TxnRequest::List { .. } => return,
+        };
+        let topics = partitions.iter().map(|(name, index)| AddPartitionsToTxnTopic {
+            name: name.clone(),
+            partitions: vec![*index],
+        });
+        let transaction = AddPartitionsToTxnTransaction {
+            transactional_id: transactional_id.clone(),
+            producer_id: producer.id,
+            producer_epoch: producer.epoch,
+            verify_only,
+            topics: topics.collect(),
+        };
+        let request = AddPartitionsToTxnRequest {
+            transactions: vec![transaction],
+            ..AddPartitionsToTxnRequest::default()
+        };
+        network.call(cx, channel, &request, number);
+    }
+}

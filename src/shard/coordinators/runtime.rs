@@ -1,0 +1,367 @@
+//! The coordinator runtime: it runs one state machine for each partition of an internal topic that
+//! this shard leads.
+//!
+//! The runtime loads a state machine from its partition's log, retries failed reads, appends its
+//! records, reports when they are committed, and runs its timer. A partition that is hosted again
+//! gets a new incarnation, so that nothing meant for the previous state machine reaches it.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use millrace_engine::{ReadPlan, ValidatedBatch};
+use millrace_io::deadlines::Deadlines;
+use millrace_io::slab::{Key, Slab};
+use millrace_io::ticket::REQUESTS_MAX;
+use millrace_io::{Completion, Mono, Now, Op, Token};
+use millrace_net::ErrorCode;
+use millrace_replication::BrokerId;
+use millrace_wire::WireError;
+
+use crate::metrics::counters::Counters;
+use crate::shard::context::Context;
+use crate::shard::context::messages::{MessageBatch, Recipient};
+use crate::shard::context::partition::{
+    Acks, OwnerRequest, OwnerResponse, PartitionId, PartitionRead, ReadDone, Watch,
+};
+use crate::shard::coordinators::offsets_topic::{self, Entry};
+use crate::shard::replicas::Replicas;
+
+/// The size of one read while loading. A larger batch is read whole. Replaying this much blocks
+/// the shard for about a millisecond. A background thread would be too slow on a busy machine,
+/// and clients wait for the load.
+pub(super) const LOAD_BYTES: u32 = 256 << 10;
+/// The backoff after a failed read starts at the first value and doubles up to the second, ms.
+const RETRY_MS: (u64, u64) = (100, 30_000);
+/// The interval between progress lines of a long load, ms.
+const REPORT_MS: u64 = 5_000;
+
+/// A coordinator, as the runtime sees it.
+pub(super) trait StateMachine {
+    const TOPIC: &'static str;
+    /// What the topic stores, for log lines.
+    const CONTENT: &'static str;
+    /// The shard routes responses with this recipient to [`Runtime::on_response`].
+    const RECIPIENT: Recipient;
+    /// The shard routes completions with this token owner to [`Runtime::on_completion`].
+    const OWNER: u32;
+    /// How the state machine identifies an append.
+    type Append;
+    /// What is kept about the state machine's snapshots, if it has any.
+    type Snapshots: Default;
+
+    /// Applies one entry of the log while loading.
+    fn replay_entry(&mut self, now: Now, entry: Entry<'_>) -> Result<(), WireError>;
+
+    fn deadline(&self) -> Option<Mono>;
+
+    fn count_load_failure(_counters: &Counters) {}
+}
+
+/// A state machine and what the runtime keeps for it.
+pub(super) struct Hosted<M: StateMachine> {
+    pub coordinator: M,
+    pub snapshots: M::Snapshots,
+    /// The first offset that the state machine has not applied.
+    pub next_offset: i64,
+    pub incarnation: u64,
+    pub load: Load,
+    deadline: Option<Mono>,
+}
+
+pub(super) enum Load {
+    NotBegun,
+    Running(Progress),
+    Done,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Progress {
+    pub bytes: u64,
+    pub records: u64,
+    since: Mono,
+    reported_at: Mono,
+    /// The number of consecutive failed reads.
+    failures: u32,
+}
+
+/// What the user of the runtime passes on to the state machine of a partition.
+pub(super) enum Event<A> {
+    /// The log was replayed up to the high watermark.
+    Loaded(Progress),
+    /// An append was committed at this offset, or failed.
+    Appended(A, Result<i64, ErrorCode>),
+}
+
+/// A partition and the incarnation of its state machine.
+pub(super) type Instance = (PartitionId, u64);
+
+enum Pending<A> {
+    Read,
+    /// The number gives the order of appends.
+    Append(u64, A),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Timer {
+    Machine(PartitionId),
+    Retry(Instance),
+}
+
+pub(super) struct Runtime<M: StateMachine> {
+    pub hosted: BTreeMap<PartitionId, Hosted<M>>,
+    pending: Slab<(Instance, Pending<M::Append>)>,
+    deadlines: Deadlines<Timer>,
+    /// The source of incarnations and of the numbers of appends.
+    sequence: u64,
+}
+
+impl<M: StateMachine> Runtime<M> {
+    pub(super) fn new() -> Self {
+        let pending = Slab::new(REQUESTS_MAX);
+        Self { hosted: BTreeMap::new(), pending, deadlines: Deadlines::default(), sequence: 0 }
+    }
+
+    /// Adds a state machine that is not loaded. The partition must not have one.
+    pub(super) fn host(&mut self, id: PartitionId, coordinator: M) {
+        self.sequence += 1;
+        let (snapshots, incarnation) = (M::Snapshots::default(), self.sequence);
+        let load = Load::NotBegun;
+        let hosted =
+            Hosted { coordinator, snapshots, next_offset: 0, incarnation, load, deadline: None };
+        self.hosted.insert(id, hosted);
+    }
+
+    /// Removes a partition's state machine. Returns it with its uncommitted appends, in order.
+    pub(super) fn remove(&mut self, id: PartitionId) -> Option<(M, Vec<M::Append>)> {
+        let mut hosted = self.hosted.remove(&id)?;
+        self.deadlines.reset(&mut hosted.deadline, None, Timer::Machine(id));
+        // A read stays pending, because its token must not be reused before it completes.
+        let appends = self
+            .pending
+            .iter()
+            .filter(|(_, it)| it.0.0 == id && matches!(it.1, Pending::Append(..)));
+        let mut ordered = BTreeMap::new();
+        for key in appends.map(|(key, _)| key).collect::<Vec<_>>() {
+            if let Some((_, Pending::Append(number, append))) = self.pending.remove(key) {
+                ordered.insert(number, append);
+            }
+        }
+        Some((hosted.coordinator, ordered.into_values().collect()))
+    }
+
+    pub(super) fn ids(&self) -> Vec<PartitionId> {
+        self.hosted.keys().copied().collect()
+    }
+
+    pub(super) fn all(&self) -> impl Iterator<Item = &M> + Clone {
+        self.hosted.values().map(|hosted| &hosted.coordinator)
+    }
+
+    pub(super) fn instance_mut(&mut self, (id, incarnation): Instance) -> Option<&mut Hosted<M>> {
+        self.hosted.get_mut(&id).filter(|hosted| hosted.incarnation == incarnation)
+    }
+
+    /// Begins to replay a partition's log from `next_offset`, unless that has begun already.
+    pub(super) fn load(&mut self, cx: &mut Context, replicas: &mut Replicas, id: PartitionId) {
+        let Some(hosted) = self.hosted.get_mut(&id).filter(|it| matches!(it.load, Load::NotBegun))
+        else {
+            return;
+        };
+        let now = cx.now.mono;
+        hosted.load =
+            Load::Running(Progress { since: now, reported_at: now, ..Progress::default() });
+        let instance = (id, hosted.incarnation);
+        self.read(cx, replicas, instance);
+    }
+
+    fn read(&mut self, cx: &mut Context, replicas: &mut Replicas, instance: Instance) {
+        let Some(partition) = replicas.partitions().get(instance.0) else { return };
+        let Some(hosted) = self.instance_mut(instance) else { return };
+        hosted.next_offset = hosted.next_offset.max(partition.log.log_start_offset().0);
+        let request = OwnerRequest::Read(PartitionRead {
+            offset: hosted.next_offset,
+            bytes_max: LOAD_BYTES,
+            read_committed: false,
+            current_leader_epoch: -1,
+            last_fetched_epoch: -1,
+            watch: Watch::No,
+            fetched: None,
+            near: BrokerId::NONE,
+        });
+        let ticket = cx.ticket(self.pending.insert((instance, Pending::Read)), M::RECIPIENT.item());
+        replicas.request_locally(cx, instance.0, ticket, request);
+    }
+
+    /// Appends a batch to a partition's log. [`Event::Appended`] reports the result.
+    pub(super) fn append(
+        &mut self,
+        cx: &mut Context,
+        replicas: &mut Replicas,
+        id: PartitionId,
+        append: M::Append,
+        batch: ValidatedBatch,
+    ) {
+        let Some(hosted) = self.hosted.get(&id) else { return };
+        self.sequence += 1;
+        let key =
+            self.pending.insert(((id, hosted.incarnation), Pending::Append(self.sequence, append)));
+        let ticket = cx.ticket(key, M::RECIPIENT.item());
+        replicas.request_locally(cx, id, ticket, OwnerRequest::Append { batch, acks: Acks::All });
+    }
+
+    pub(super) fn on_response(
+        &mut self,
+        cx: &mut Context,
+        key: Key,
+        response: OwnerResponse,
+    ) -> Option<(PartitionId, Event<M::Append>)> {
+        #[expect(clippy::wildcard_enum_match_arm, reason = "the runtime only reads and appends")]
+        let result = match response {
+            OwnerResponse::Read(Ok(ReadDone { plan: Some(plan), .. })) => {
+                let ReadPlan { file, position, length, .. } = plan;
+                let token = Token { owner: M::OWNER, seq: key.slot };
+                cx.ops.push(Op::Read { token, file, position, length });
+                return None;
+            }
+            OwnerResponse::Read(read) => read.map(|done| done.high_watermark),
+            response => append_result(response)?,
+        };
+        let (instance, pending) = self.pending.remove(key)?;
+        let hosted = self.instance_mut(instance)?;
+        match (pending, result) {
+            (Pending::Append(_, append), result) => {
+                Some((instance.0, Event::Appended(append, result)))
+            }
+            (Pending::Read, Err(error)) => {
+                self.retry(cx, instance, error.name());
+                None
+            }
+            (Pending::Read, Ok(_)) => {
+                let Load::Running(progress) = std::mem::replace(&mut hosted.load, Load::Done)
+                else {
+                    return None;
+                };
+                let Progress { records, bytes, since, .. } = progress;
+                let ms = cx.now.mono.since(since) / 1_000_000;
+                if ms >= 1_000 {
+                    let name = Self::name(instance.0);
+                    cx.note(format!(
+                        "{name}: loaded {records} records of {bytes} bytes in {ms} ms"
+                    ));
+                }
+                Some((instance.0, Event::Loaded(progress)))
+            }
+        }
+    }
+
+    /// Replays the batches of a completed read, and begins the next read.
+    pub(super) fn on_completion(
+        &mut self,
+        cx: &mut Context,
+        replicas: &mut Replicas,
+        completion: Completion<MessageBatch>,
+    ) {
+        let Completion::Read { token, result } = completion else { return };
+        let key = self.pending.key_at(token.seq);
+        let Some((instance, _)) = key.and_then(|key| self.pending.remove(key)) else { return };
+        match result
+            .map_err(|it| it.to_string())
+            .and_then(|it| self.replay(cx, replicas, instance, &it))
+        {
+            Ok(()) => self.read(cx, replicas, instance),
+            Err(why) => self.retry(cx, instance, &why),
+        }
+    }
+
+    fn replay(
+        &mut self,
+        cx: &mut Context,
+        replicas: &Replicas,
+        instance: Instance,
+        bytes: &Bytes,
+    ) -> Result<(), String> {
+        let Some(Hosted { coordinator, next_offset, load: Load::Running(progress), .. }) =
+            self.instance_mut(instance)
+        else {
+            return Ok(());
+        };
+        let from = *next_offset;
+        let (next, unread) = offsets_topic::decode(bytes, from, |entry| {
+            progress.records += 1;
+            coordinator.replay_entry(cx.now, entry)
+        });
+        if next <= from {
+            return Err(format!("there is no complete batch at offset {from}"));
+        }
+        (*next_offset, progress.failures) = (next, 0);
+        progress.bytes += bytes.len() as u64;
+        let name = Self::name(instance.0);
+        if cx.now.mono >= progress.reported_at.plus_ms(REPORT_MS) {
+            progress.reported_at = cx.now.mono;
+            let end =
+                replicas.partitions().get(instance.0).map_or(next, |it| it.log.high_watermark().0);
+            cx.note(format!("{name}: loading its {}: at offset {next} of {end}", M::CONTENT));
+        }
+        if unread > 0 {
+            cx.note(format!("{name}: {unread} records between offsets {from} and {next} cannot be read and are skipped"));
+        }
+        Ok(())
+    }
+
+    /// Repeats a failed read after a backoff, so that a coordinator never stays unloaded.
+    fn retry(&mut self, cx: &mut Context, instance: Instance, why: &str) {
+        let Some(Hosted { next_offset, load: Load::Running(progress), .. }) =
+            self.instance_mut(instance)
+        else {
+            return;
+        };
+        let backoff_ms = (RETRY_MS.0 << progress.failures.min(20)).min(RETRY_MS.1);
+        progress.failures += 1;
+        let (name, content) = (Self::name(instance.0), M::CONTENT);
+        cx.note(format!("{name}: its {content} cannot be loaded from offset {next_offset} on: {why}; retrying in {backoff_ms} ms"));
+        M::count_load_failure(&cx.counters);
+        self.deadlines.add(cx.now.mono.plus_ms(backoff_ms), Timer::Retry(instance));
+    }
+
+    fn name(id: PartitionId) -> String {
+        format!("{}-{}", M::TOPIC, id.index)
+    }
+
+    /// Sets a partition's timer to its state machine's deadline. Call it after every input.
+    pub(super) fn schedule(&mut self, id: PartitionId) {
+        if let Some(hosted) = self.hosted.get_mut(&id) {
+            self.deadlines.reset(
+                &mut hosted.deadline,
+                hosted.coordinator.deadline(),
+                Timer::Machine(id),
+            );
+        }
+    }
+
+    pub(super) fn next_deadline(&self) -> Option<Mono> {
+        self.deadlines.next()
+    }
+
+    /// Runs the earliest timer if it is due. Returns the partition whose state machine is due.
+    pub(super) fn on_timer(
+        &mut self,
+        cx: &mut Context,
+        replicas: &mut Replicas,
+    ) -> Option<PartitionId> {
+        match self.deadlines.pop_due(cx.now.mono)? {
+            Timer::Machine(id) => {
+                self.hosted.get_mut(&id)?.deadline = None;
+                return Some(id);
+            }
+            Timer::Retry(instance) if !cx.is_stopping() => self.read(cx, replicas, instance),
+            Timer::Retry(_) => {}
+        }
+        None
+    }
+}
+
+/// The base offset or the error of an append's response.
+pub(super) fn append_result(response: OwnerResponse) -> Option<Result<i64, ErrorCode>> {
+    let OwnerResponse::Appended(result) = response else { return None };
+    Some(result.map(|appended| appended.base_offset).map_err(|failure| failure.error))
+}

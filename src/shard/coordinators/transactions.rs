@@ -1,0 +1,363 @@
+//! Runs transaction coordinators on the runtime, one for each partition of `__transaction_state`,
+//! and executes their effects.
+
+pub(crate) mod hanging;
+
+use std::collections::BTreeSet;
+use std::ops::Range;
+use std::sync::Arc;
+
+use millrace_engine::Durability;
+use millrace_io::slab::Key;
+use millrace_io::ticket::Ticket;
+use millrace_io::{Mono, Now, WallMs};
+use millrace_net::ErrorCode;
+use millrace_transactions::{
+    Effect, Marked, Place, TRANSACTION_TOPIC, TxnConfig, TxnCoordinator, TxnRequest,
+};
+use millrace_wire::WireError;
+
+use crate::config::topic_config;
+use crate::shard::context::Context;
+use crate::shard::context::admin::{AdminRequest, AdminResponse};
+use crate::shard::context::messages::Recipient;
+use crate::shard::context::partition::{EndTransaction, OwnerRequest, OwnerResponse, PartitionId};
+use crate::shard::context::tokens::TRANSACTIONS_OWNER;
+use crate::shard::coordinators::offsets_topic::{self, Entry};
+use crate::shard::coordinators::runtime::{Event, Hosted, Instance, StateMachine};
+use crate::shard::coordinators::{Coordinators, Pending, transactions_topic};
+use crate::shard::network::Network;
+use crate::shard::replicas::Replicas;
+
+/// With fewer producer ids left than this, the next block is asked for.
+const IDS_MIN: i64 = 100;
+
+/// What a shard knows of transactions.
+#[derive(Debug, Default)]
+pub(super) struct Transactions {
+    /// Clients are served: what is loaded may do its work.
+    is_begun: bool,
+    /// Producer ids for new transactional ids, and the block after them.
+    ids: Range<i64>,
+    ids_next: Range<i64>,
+    is_requesting_ids: bool,
+    /// Partitions of this shard in which a transaction may be open.
+    open: BTreeSet<PartitionId>,
+    has_timer: bool,
+    inquiry: hanging::Inquiry,
+    /// When serving began: the time of transactions whose records claim to be from the future.
+    since: WallMs,
+}
+
+impl StateMachine for TxnCoordinator {
+    const TOPIC: &'static str = TRANSACTION_TOPIC;
+    const CONTENT: &'static str = "transactions";
+    const RECIPIENT: Recipient = Recipient::Transactions;
+    const OWNER: u32 = TRANSACTIONS_OWNER;
+    /// A transactional id has at most one append in flight.
+    type Append = Arc<str>;
+    type Snapshots = ();
+
+    fn replay_entry(&mut self, _: Now, entry: Entry<'_>) -> Result<(), WireError> {
+        // The records of this topic are not transactional, so it has no markers.
+        let Entry::Record { key, value, .. } = entry else { return Ok(()) };
+        self.replay(key, value)
+    }
+
+    fn deadline(&self) -> Option<Mono> {
+        self.next_deadline()
+    }
+}
+
+impl Coordinators {
+    pub(super) fn resign_transactions(
+        &mut self,
+        cx: &mut Context,
+        network: &mut Network,
+        replicas: &mut Replicas,
+        id: PartitionId,
+    ) {
+        if let Some(hosted) = self.txns.hosted.get_mut(&id) {
+            hosted.coordinator.resign();
+            self.drain_transactions(cx, network, replicas, id);
+        }
+    }
+
+    /// Coordinators work by a new image: its configurations hold from their next request on.
+    pub(super) fn show_transactions_image(&mut self, cx: &Context) {
+        if self.txns.hosted.is_empty() {
+            return;
+        }
+        let config = txn_config(cx);
+        for hosted in self.txns.hosted.values_mut() {
+            hosted.coordinator.set_config(config);
+        }
+    }
+
+    /// Clients are served from now on: coordinators load, and what is open is looked for.
+    pub(crate) fn begin_transactions(&mut self, cx: &mut Context, replicas: &mut Replicas) {
+        self.transactions.since = cx.now.wall;
+        self.transactions.is_begun = true;
+        let open = replicas.partitions().iter().filter(|partition| {
+            !partition.has_failed && partition.log.producers().first_undecided_offset().is_some()
+        });
+        self.transactions.open = open.map(|partition| partition.id).collect();
+        for id in self.txns.ids() {
+            self.load_transactions(cx, replicas, id);
+        }
+        self.set_stray_timer(cx, cx.now);
+    }
+
+    /// Does something for a transactional id of this shard.
+    pub(super) fn run_transaction_request(
+        &mut self,
+        cx: &mut Context,
+        network: &mut Network,
+        replicas: &mut Replicas,
+        id: PartitionId,
+        ticket: Ticket,
+        request: TxnRequest,
+    ) {
+        self.replenish_ids(cx);
+        let transactions = &mut self.transactions;
+        if let Some(hosted) = self.txns.hosted.get_mut(&id) {
+            hosted.coordinator.on_request(cx.now, &mut transactions.ids, ticket, request);
+            self.drain_transactions(cx, network, replicas, id);
+        } else {
+            let response = Box::new(request.refuse(ErrorCode::NotCoordinator));
+            cx.respond(ticket, OwnerResponse::Transaction(response));
+        }
+    }
+
+    /// Sees to it that there are producer ids when one is needed.
+    fn replenish_ids(&mut self, cx: &mut Context) {
+        let transactions = &mut self.transactions;
+        if transactions.ids.is_empty() {
+            transactions.ids = std::mem::take(&mut transactions.ids_next);
+        }
+        let left = transactions.ids.end - transactions.ids.start;
+        if left < IDS_MIN && transactions.ids_next.is_empty() && !transactions.is_requesting_ids {
+            transactions.is_requesting_ids = true;
+            let key = self.requests.insert(Pending::Ids);
+            let ticket = cx.ticket(key, Recipient::Coordinators.item());
+            cx.request_from_controller(ticket, AdminRequest::ProducerIds, None);
+        }
+    }
+
+    /// A block of producer ids has come, or has not.
+    pub(crate) fn on_transaction_ids(
+        &mut self,
+        cx: &mut Context,
+        network: &mut Network,
+        replicas: &mut Replicas,
+        key: Key,
+        response: &AdminResponse,
+    ) {
+        self.requests.remove(key);
+        self.transactions.is_requesting_ids = false;
+        let AdminResponse::ProducerIds(Ok(block)) = response else { return };
+        self.transactions.ids_next = block.first..block.first + block.len;
+        self.replenish_ids(cx);
+        let hosted = self.txns.hosted.iter().map(|(id, hosted)| (*id, hosted.incarnation));
+        for instance in hosted.collect::<Vec<_>>() {
+            self.with_transactions(cx, network, replicas, instance, TxnCoordinator::on_ids);
+        }
+    }
+
+    /// Does what a coordinator wants done.
+    fn drain_transactions(
+        &mut self,
+        cx: &mut Context,
+        network: &mut Network,
+        replicas: &mut Replicas,
+        id: PartitionId,
+    ) {
+        let Some(hosted) = self.txns.hosted.get_mut(&id) else { return };
+        let effects = hosted.coordinator.take_effects();
+        let instance = (id, hosted.incarnation);
+        self.txns.schedule(id);
+        for effect in effects {
+            match effect {
+                Effect::Append { transactional_id, key, value } => {
+                    self.maybe_demand_sync(cx, replicas, id, &transactional_id);
+                    let batch = transactions_topic::encode(cx.now, &key, value.as_deref());
+                    self.txns.append(cx, replicas, id, transactional_id, batch);
+                }
+                Effect::Mark { transactional_id, place, producer, decision, protocol } => {
+                    let end = EndTransaction {
+                        producer,
+                        decision,
+                        protocol,
+                        coordinator_epoch: epoch_of(replicas, id),
+                    };
+                    self.mark(cx, network, replicas, instance, (transactional_id, place), end);
+                }
+                Effect::Reply { ticket, response } => {
+                    cx.respond(ticket, OwnerResponse::Transaction(Box::new(response)));
+                }
+                Effect::TimedOut { transactional_id } => {
+                    cx.counters.transactions_timed_out.add(1);
+                    cx.note(format!(
+                        "transaction of {transactional_id:?}: aborted, as its time is over"
+                    ));
+                }
+            }
+        }
+        let open: usize =
+            self.txns.hosted.values().map(|hosted| hosted.coordinator.counts().1).sum();
+        cx.counters.transactions_open.set(open as u64);
+    }
+
+    /// A transaction with a synced topic in it has its states synced. Else a power loss would keep its records and
+    /// take their commit, or leave an earlier commit to be repeated over them. A new producer has not said yet where
+    /// it writes, and its epoch must not be given out twice.
+    fn maybe_demand_sync(
+        &mut self,
+        cx: &mut Context,
+        replicas: &mut Replicas,
+        id: PartitionId,
+        transactional_id: &str,
+    ) {
+        let Some(Hosted { coordinator, .. }) = self.txns.hosted.get(&id) else { return };
+        let is_synced = |name: &str| {
+            let topic = cx.topics.by_name(&cx.setup, &cx.image, name);
+            topic.is_some_and(|topic| topic.log_config.contract() != Durability::PageCache)
+        };
+        let mut named = coordinator.topics_in_change(transactional_id).peekable();
+        let is_wanted = if named.peek().is_some() {
+            named.any(is_synced)
+        } else {
+            let all = cx.image.topics().map(|topic| &*topic.name);
+            coordinator.is_producer_in_change(transactional_id)
+                && all.filter(|name| topic_config::sets_contract(&cx.image, name)).any(is_synced)
+        };
+        if is_wanted && let Some(log) = replicas.log_mut(id) {
+            log.demand_sync();
+        }
+    }
+
+    /// Has a marker written; a topic that is gone needs none.
+    fn mark(
+        &mut self,
+        cx: &mut Context,
+        network: &mut Network,
+        replicas: &mut Replicas,
+        instance: Instance,
+        (transactional_id, place): (Arc<str>, Place),
+        end: EndTransaction,
+    ) {
+        let topic = cx.image.topic(&place.0).filter(|topic| topic.partition(place.1).is_some());
+        let Some(topic) = topic.map(|topic| topic.id) else {
+            self.with_transactions(cx, network, replicas, instance, |coordinator, now, _| {
+                coordinator.on_marked(now, &transactional_id, &place, Marked::Done);
+            });
+            return;
+        };
+        let partition = PartitionId { topic, index: place.1 };
+        let pending = Pending::Mark { coordinator: instance, transactional_id, place, partition };
+        self.request_for_transaction(
+            cx,
+            network,
+            replicas,
+            partition,
+            pending,
+            OwnerRequest::EndTransaction(end),
+        );
+    }
+
+    /// Begins to load a partition's coordinator, once the shard serves clients and the high
+    /// watermark covers all committed records.
+    pub(super) fn load_transactions(
+        &mut self,
+        cx: &mut Context,
+        replicas: &mut Replicas,
+        id: PartitionId,
+    ) {
+        let is_readable = replicas
+            .partitions()
+            .get(id)
+            .is_some_and(|it| it.replica.as_ref().is_none_or(|replica| replica.is_settled));
+        if self.transactions.is_begun && is_readable && self.txns.hosted.contains_key(&id) {
+            self.replenish_ids(cx);
+            self.txns.load(cx, replicas, id);
+        }
+    }
+
+    fn request_for_transaction(
+        &mut self,
+        cx: &mut Context,
+        network: &mut Network,
+        replicas: &mut Replicas,
+        partition: PartitionId,
+        pending: Pending,
+        request: OwnerRequest,
+    ) {
+        let key = self.requests.insert(pending);
+        let ticket = cx.ticket(key, Recipient::Coordinators.item());
+        self.request(cx, network, replicas, partition, ticket, request);
+    }
+
+    /// Handles the response to a read or an append of a transaction coordinator.
+    pub(crate) fn on_transaction_log_response(
+        &mut self,
+        cx: &mut Context,
+        network: &mut Network,
+        replicas: &mut Replicas,
+        key: Key,
+        response: OwnerResponse,
+    ) {
+        let Some((id, event)) = self.txns.on_response(cx, key, response) else { return };
+        let Some(Hosted { coordinator, .. }) = self.txns.hosted.get_mut(&id) else { return };
+        match event {
+            Event::Loaded(_) => coordinator.loaded(cx.now, &mut self.transactions.ids),
+            Event::Appended(name, result) => {
+                coordinator.on_appended(cx.now, &name, result.map(|_| ()));
+            }
+        }
+        self.drain_transactions(cx, network, replicas, id);
+    }
+
+    pub(super) fn on_transactions_of_due(
+        &mut self,
+        cx: &mut Context,
+        network: &mut Network,
+        replicas: &mut Replicas,
+        id: PartitionId,
+    ) {
+        self.replenish_ids(cx);
+        let Some(hosted) = self.txns.hosted.get_mut(&id) else { return };
+        hosted.coordinator.on_timer(cx.now, &mut self.transactions.ids);
+        self.drain_transactions(cx, network, replicas, id);
+    }
+
+    pub(super) fn with_transactions(
+        &mut self,
+        cx: &mut Context,
+        network: &mut Network,
+        replicas: &mut Replicas,
+        instance: Instance,
+        step: impl FnOnce(&mut TxnCoordinator, Now, &mut Range<i64>),
+    ) {
+        if let Some(hosted) = self.txns.instance_mut(instance) {
+            step(&mut hosted.coordinator, cx.now, &mut self.transactions.ids);
+            self.drain_transactions(cx, network, replicas, instance.0);
+        }
+    }
+}
+
+/// The partition that coordinates a transactional id; none while the topic does not exist.
+pub(crate) fn transaction_coordinator_of(
+    cx: &Context,
+    transactional_id: &str,
+) -> Option<PartitionId> {
+    offsets_topic::coordinator_partition_of(&cx.image, TRANSACTION_TOPIC, transactional_id)
+}
+
+pub(super) fn txn_config(cx: &Context) -> TxnConfig {
+    let view = topic_config::view(&cx.setup, &cx.image);
+    transactions_topic::config(&view, &cx.image)
+}
+
+pub(crate) fn epoch_of(replicas: &Replicas, id: PartitionId) -> i32 {
+    replicas.partitions().get(id).map_or(0, |it| it.log.spec().leader_epoch.0)
+}

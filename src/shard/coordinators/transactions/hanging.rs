@@ -1,0 +1,167 @@
+//! Transactions that no coordinator knows: Apache Kafka may have left some in the folder, and they hold back
+//! readers of committed records, and compaction.
+//!
+//! One whose last record is older than `transaction.max.timeout.ms` is a suspect, and no more: producers choose
+//! their timestamps. It is aborted where it lies once all shards, asked while it was open, have said that it is not
+//! theirs, and its producer has written nothing since.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use millrace_engine::Offset;
+use millrace_io::{Now, ShardId};
+use millrace_transactions::{Decision, Producer, Protocol, TxnCoordinator};
+
+use crate::shard::context::Context;
+use crate::shard::context::messages::CoordinatorMessage;
+use crate::shard::context::partition::{EndTransaction, OwnerRequest, PartitionId};
+use crate::shard::coordinators::transactions::txn_config;
+use crate::shard::coordinators::{Coordinators, Pending, Timer};
+use crate::shard::network::Network;
+use crate::shard::replicas::Replicas;
+
+/// An open transaction, by where its last batch lies.
+type Suspect = (PartitionId, Offset);
+
+/// What the shards were asked at the last look.
+#[derive(Debug, Default)]
+pub(super) struct Inquiry {
+    /// Tells its answers from those to an earlier one.
+    round: u64,
+    suspects: BTreeSet<Suspect>,
+    /// Producers with coordinators, by the shard that has answered.
+    known: BTreeMap<ShardId, BTreeSet<i64>>,
+}
+
+impl Coordinators {
+    /// A batch of a transaction goes into a partition of this shard.
+    pub(crate) fn note_transaction(&mut self, cx: &Context, id: PartitionId) {
+        if self.transactions.open.insert(id) {
+            self.set_stray_timer(cx, cx.now);
+        }
+    }
+
+    /// The timer runs while something may be open, and not otherwise.
+    pub(super) fn set_stray_timer(&mut self, cx: &Context, now: Now) {
+        let transactions = &mut self.transactions;
+        if transactions.open.is_empty() || transactions.has_timer || !transactions.is_begun {
+            return;
+        }
+        transactions.has_timer = true;
+        let at = now.mono.plus_ms(txn_config(cx).check_ms.max(1));
+        self.deadlines.add(at, Timer::Transactions);
+    }
+
+    /// Looks for transactions that are open for too long.
+    pub(crate) fn on_transactions_due(
+        &mut self,
+        cx: &mut Context,
+        network: &mut Network,
+        replicas: &mut Replicas,
+    ) {
+        self.transactions.has_timer = false;
+        if cx.is_stopping() {
+            return;
+        }
+        let mut late = self.late_transactions(cx, replicas, cx.now);
+        let round = self.transactions.inquiry.round + 1;
+        let next =
+            Inquiry { round, suspects: late.keys().copied().collect(), known: BTreeMap::new() };
+        let Inquiry { suspects, known, .. } =
+            std::mem::replace(&mut self.transactions.inquiry, next);
+        // In a cluster others may coordinate them.
+        if !late.is_empty() && !cx.has_peers {
+            cx.send_all(|| CoordinatorMessage::WhoseTransactions(round));
+        }
+        late.retain(|suspect, _| suspects.contains(suspect));
+        cx.counters.transactions_late.set(late.len() as u64);
+        if known.len() == usize::from(cx.setup.shards) && !cx.has_peers {
+            for ((id, _), end) in late {
+                if !known.values().any(|known| known.contains(&end.producer.id)) {
+                    self.abort_stray(cx, network, replicas, id, end);
+                }
+            }
+        }
+        self.set_stray_timer(cx, cx.now);
+    }
+
+    /// Transactions of which nothing was heard for the longest time that one may take, with what would end
+    /// them.
+    fn late_transactions(
+        &mut self,
+        cx: &Context,
+        replicas: &Replicas,
+        now: Now,
+    ) -> BTreeMap<Suspect, EndTransaction> {
+        let timeout_ms = i64::from(txn_config(cx).timeout_ms_max);
+        let (partitions, transactions) = (replicas.partitions(), &mut self.transactions);
+        let since = transactions.since.0;
+        let mut late = BTreeMap::new();
+        transactions.open.retain(|id| {
+            let Some(partition) = partitions.get(*id).filter(|it| !it.has_failed) else {
+                return false;
+            };
+            let producers = partition.log.producers();
+            for (producer_id, entry) in producers.iter() {
+                // A clock that ran ahead must not keep it open.
+                let is_ahead = entry.last_timestamp > now.wall.0;
+                let last = if is_ahead { since } else { entry.last_timestamp };
+                let is_over = now.wall.0.saturating_sub(last) >= timeout_ms;
+                if entry.txn_first_offset.is_some() && is_over {
+                    // The next epoch fences the producer, as when a coordinator aborts.
+                    let epoch = entry.epoch.saturating_add(1);
+                    let end = EndTransaction {
+                        producer: Producer { id: producer_id.0, epoch },
+                        decision: Decision::Abort,
+                        protocol: Protocol::V1,
+                        coordinator_epoch: entry.coordinator_epoch.max(0),
+                    };
+                    late.insert((*id, entry.last_seen()), end);
+                }
+            }
+            producers.first_undecided_offset().is_some()
+        });
+        late
+    }
+
+    fn abort_stray(
+        &mut self,
+        cx: &mut Context,
+        network: &mut Network,
+        replicas: &mut Replicas,
+        id: PartitionId,
+        end: EndTransaction,
+    ) {
+        let name =
+            replicas.partitions().get(id).map_or_else(String::new, |it| it.topic.to_string());
+        cx.note(format!(
+            "transaction of producer {} in {name}-{}: aborted, as no coordinator knows it and it was \
+             open for longer than transaction.max.timeout.ms",
+            end.producer.id, id.index
+        ));
+        cx.counters.transactions_hanging.add(1);
+        self.request_for_transaction(
+            cx,
+            network,
+            replicas,
+            id,
+            Pending::Stray,
+            OwnerRequest::EndTransaction(end),
+        );
+    }
+
+    /// Another shard asks whose transactions are coordinated here; it is told once all are known.
+    pub(crate) fn report_transactions(&mut self, cx: &mut Context, to: ShardId, round: u64) {
+        let hosted = self.txns.hosted.values().map(|hosted| &hosted.coordinator);
+        if hosted.clone().all(TxnCoordinator::is_loaded) {
+            let known = hosted.flat_map(TxnCoordinator::open_producers).collect();
+            cx.send(to, CoordinatorMessage::TransactionsOf(round, known));
+        }
+    }
+
+    /// A shard has said whose transactions it coordinates.
+    pub(crate) fn on_transactions_of(&mut self, from: ShardId, round: u64, known: BTreeSet<i64>) {
+        if round == self.transactions.inquiry.round {
+            self.transactions.inquiry.known.insert(from, known);
+        }
+    }
+}

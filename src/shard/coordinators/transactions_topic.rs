@@ -1,0 +1,51 @@
+//! The topic in which transactional ids' states lie: `__transaction_state`.
+//!
+//! It is created when the first client looks for a coordinator, with Kafka's settings, as the offsets topic is.
+
+use millrace_engine::{BatchBuilder, BatchSpec, ProducerRules, ValidatedBatch};
+use millrace_io::Now;
+use millrace_replication::Image;
+use millrace_replication::controller::NewTopic;
+use millrace_transactions::{TRANSACTION_TOPIC, TxnConfig};
+
+use crate::config::View;
+use crate::shard::coordinators::offsets_topic::internal_topic;
+
+/// The topic as it is to be created.
+pub(crate) fn new_topic(view: &View<'_>, image: &Image) -> NewTopic {
+    let size = [
+        "transaction.state.log.num.partitions",
+        "transaction.state.log.replication.factor",
+        "transaction.state.log.segment.bytes",
+    ];
+    let mut topic = internal_topic(view, image, TRANSACTION_TOPIC, size);
+    let config = |name: &str, value: String| (name.to_owned(), Some(value));
+    let min_isr = view.int("transaction.state.log.min.isr");
+    topic.configs.extend([
+        config("compression.type", "uncompressed".to_owned()),
+        config("min.insync.replicas", min_isr.min(topic.replication_factor.into()).to_string()),
+        config("unclean.leader.election.enable", "false".to_owned()),
+    ]);
+    topic
+}
+
+/// What coordinators are configured with.
+pub(crate) fn config(view: &View<'_>, image: &Image) -> TxnConfig {
+    let time = |name| u64::try_from(view.number(name)).unwrap_or(0);
+    TxnConfig {
+        timeout_ms_max: view.int("transaction.max.timeout.ms"),
+        check_ms: time("transaction.abort.timed.out.transaction.cleanup.interval.ms"),
+        expiration_ms: view.number("transactional.id.expiration.ms"),
+        expiration_check_ms: time("transaction.remove.expired.transaction.cleanup.interval.ms"),
+        timeout_ms: time("add.partitions.to.txn.retry.backoff.max.ms"),
+        version: image.feature_level("transaction.version"),
+    }
+}
+
+/// A state's record as a batch, ready to append.
+pub(crate) fn encode(now: Now, key: &[u8], value: Option<&[u8]>) -> ValidatedBatch {
+    let mut builder = BatchBuilder::new(BatchSpec::default());
+    builder.append(now.wall.0, Some(key), value, &[]);
+    let bytes = builder.build().expect("packing without a codec cannot fail");
+    ValidatedBatch::own(bytes, ProducerRules::Numbered)
+}

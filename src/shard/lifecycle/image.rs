@@ -1,0 +1,74 @@
+//! Applies a metadata image to the components of a shard.
+
+use std::sync::Arc;
+
+use millrace_io::ShardId;
+use millrace_replication::{BrokerId, Image, ImageDelta, ResourceType};
+
+use crate::config::resources::{overridden_settings, stored_promises};
+use crate::config::topic_config;
+use crate::shard::context::known::Known;
+use crate::shard::lifecycle::Supervisor;
+
+impl Supervisor<'_> {
+    /// The registrations of brokers are new.
+    fn note_peers(&mut self) {
+        let me = BrokerId(self.cx.setup.node_id);
+        if !self.cx.has_peers && self.cx.image.brokers().any(|broker| broker.id != me) {
+            self.cx.has_peers = true;
+            if self.cx.is_serving() {
+                self.replicas.look_at_replicas_later(self.cx);
+                // The rates of replication count from now on.
+                self.update_quotas();
+            }
+        }
+    }
+
+    /// Applies the image that startup has read, and begins to open the shard's partitions.
+    pub(super) fn apply_first_image(&mut self, image: Arc<Image>, known: Arc<Known>) {
+        self.cx.image = image;
+        self.cx.directory_ids.clone_from(&known.directory_ids);
+        self.note_peers();
+        self.network.update_limiter(self.cx);
+        self.network.update_logins(self.cx);
+        self.network.update_authorizer(self.cx);
+        if self.cx.id == ShardId(0) {
+            self.cx.notes.extend(stored_promises(&self.cx.image, self.network.has_authorizer()));
+            self.cx
+                .notes
+                .extend(overridden_settings(&topic_config::view(&self.cx.setup, &self.cx.image)));
+        }
+        self.update_quotas();
+        self.replicas.open_all(self.cx, known);
+    }
+
+    pub(super) fn apply_image(&mut self, image: Arc<Image>, delta: &ImageDelta) {
+        self.cx.image = image;
+        self.cx.topics.clear();
+        if delta.brokers_changed {
+            self.note_peers();
+            self.metadata.publish_restart_blocker(self.cx);
+        }
+        let is_broker_changed = delta.configs.iter().any(|it| it.kind == ResourceType::Broker);
+        if is_broker_changed {
+            self.network.update_limiter(self.cx);
+            self.network.update_logins(self.cx);
+        }
+        if delta.security_changed {
+            self.network.update_authorizer(self.cx);
+        }
+        // The replication throttle rates are broker settings.
+        if delta.quotas_changed || is_broker_changed && self.cx.has_peers {
+            self.update_quotas();
+        }
+        self.coordinators.apply_delta(self.cx, self.replicas, delta);
+        self.replicas.apply_delta(self.cx, self.network, delta);
+        self.replicas.maybe_report_applied(self.cx);
+    }
+
+    fn update_quotas(&mut self) {
+        self.network.apply_quotas(self.cx, self.cx.now.mono);
+        self.replicas.update_throttles(self.cx);
+        self.metadata.update_mutation_quotas(self.cx);
+    }
+}

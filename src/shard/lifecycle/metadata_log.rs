@@ -1,0 +1,238 @@
+//! The metadata log at a start: opened, and replayed into the cluster's image.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use millrace_engine::{
+    LeaderEpoch, Log, LogEvent, LogSpec, Offset, Opening, ReadOutcome, ReadRequest,
+};
+use millrace_io::{Completion, IoError, Op, Token};
+use millrace_quorum::wire::TOPIC;
+use millrace_replication::{Image, ImageDraft};
+
+use crate::setup::METADATA_LEADER_EPOCH;
+use crate::shard::context::messages::MessageBatch;
+use crate::shard::context::tokens::{CONTROLLER_OWNER, METADATA_OWNER};
+use crate::shard::lifecycle::start::{TEXT_BYTES_MAX, What};
+use crate::shard::lifecycle::{Supervisor, Timer};
+use crate::shard::metadata::controller::{self, snapshot};
+use crate::shard::metadata::quorum::{has_quorum, metadata_log_config};
+
+/// Bytes of the metadata log that are read at once.
+const REPLAY_BYTES: u32 = 4 << 20;
+
+impl Supervisor<'_> {
+    /// Reads what a new cluster begins with, should this controller be the first to lead it.
+    pub(super) fn read_formatted(&mut self) {
+        if self.cx.setup.controller_role().is_none() {
+            return;
+        }
+        let directory = self.cx.metadata_directory();
+        for path in [
+            directory.join(snapshot::name(0, 0)),
+            directory.with_file_name(snapshot::BOOTSTRAP_FILE),
+        ] {
+            let read = |token| Op::ReadWhole { token, path, length_max: TEXT_BYTES_MAX };
+            self.start_op(What::Bootstrap, self.cx.metadata_dir, read);
+        }
+    }
+
+    pub(super) fn open_metadata(&mut self) {
+        let spec = LogSpec {
+            owner: METADATA_OWNER,
+            dir: self.cx.metadata_directory(),
+            topic_id: TOPIC.1,
+            config: Arc::new(metadata_log_config()),
+            leader_epoch: LeaderEpoch(METADATA_LEADER_EPOCH),
+        };
+        let opening = Opening {
+            log_start: Offset(self.lifecycle.start.replay_at),
+            high_watermark: Offset(self.lifecycle.start.replay_at),
+            ..Opening::default()
+        };
+        let mut log = Log::open(spec, opening, self.cx.now, &mut self.cx.ops);
+        let mut events = Vec::new();
+        log.take_events(&mut events);
+        self.lifecycle.start.log = Some(log);
+        self.on_metadata_events(events);
+    }
+
+    /// Completions while the metadata log opens and is read.
+    pub(super) fn on_metadata_opening(&mut self, completion: Completion<MessageBatch>) {
+        if let Completion::Read { token, result } = &completion
+            && token.owner == CONTROLLER_OWNER
+        {
+            self.replay_metadata(result.clone());
+            return;
+        }
+        let mut events = Vec::new();
+        if let Some(log) = &mut self.lifecycle.start.log {
+            log.on_completion(self.cx.now, completion, &mut self.cx.ops, &mut events);
+            let deadline = log.next_deadline().filter(|_| !log.is_running());
+            // A deadline that is already due would make the timer loop run forever.
+            let deadline = deadline.map(|at| at.max(self.cx.now.mono.plus_ms(1)));
+            self.lifecycle.deadlines.reset(
+                &mut self.lifecycle.metadata_log_deadline,
+                deadline,
+                Timer::MetadataLog,
+            );
+        }
+        self.on_metadata_events(events);
+    }
+
+    /// The metadata log waited for descriptors or memory to open.
+    pub(super) fn on_metadata_due(&mut self) {
+        self.lifecycle.metadata_log_deadline = None;
+        if !self.lifecycle.start.is_reading_metadata() {
+            return;
+        }
+        let mut events = Vec::new();
+        if let Some(log) = &mut self.lifecycle.start.log {
+            log.on_timer(self.cx.now, &mut self.cx.ops);
+            log.take_events(&mut events);
+        }
+        self.on_metadata_events(events);
+    }
+
+    fn on_metadata_events(&mut self, events: Vec<LogEvent>) {
+        for event in events {
+            match event {
+                LogEvent::Ready(report) => {
+                    if let Some(truncation) = report.truncation {
+                        let note = format!(
+                            "metadata log: cut {} bytes: {:?}",
+                            truncation.bytes, truncation.reason
+                        );
+                        self.cx.note(note);
+                    }
+                    let start = &mut self.lifecycle.start;
+                    if let Some(log) = &mut start.log {
+                        keep_epoch(log);
+                    }
+                    start.draft.get_or_insert_with(|| ImageDraft::new(&Image::empty()));
+                    self.read_metadata();
+                }
+                LogEvent::ReadReady { outcome, .. } => self.on_metadata_plan(outcome),
+                LogEvent::Fatal { reason } => {
+                    self.cx.fail(format!("the metadata log cannot be opened: {reason}"));
+                }
+                LogEvent::Corrupt { segment, position, reason } => {
+                    self.cx.fail(format!(
+                        "the metadata log is damaged in segment {segment} at byte {position}: \
+                         {reason}; restore it from a copy"
+                    ));
+                }
+                LogEvent::Exhausted { error, .. } => {
+                    self.cx.note(format!(
+                        "the metadata log cannot be opened yet: {error}; raise LimitNOFILE \
+                         (ulimit -n); it is tried again every second"
+                    ));
+                }
+                LogEvent::Appended { .. }
+                | LogEvent::AppendFailed { .. }
+                | LogEvent::TimestampReady { .. }
+                | LogEvent::CommittedAdvanced
+                | LogEvent::LogStartAdvanced
+                | LogEvent::Compaction(_)
+                | LogEvent::SpaceGone
+                | LogEvent::SpaceBack
+                | LogEvent::Wrote { .. }
+                | LogEvent::Held { .. }
+                | LogEvent::Void
+                | LogEvent::Closed
+                | LogEvent::Remains { .. }
+                | LogEvent::Deleted => {}
+            }
+        }
+    }
+
+    /// Reads the next piece of the metadata log, or goes on to the partitions at its end.
+    fn read_metadata(&mut self) {
+        let start = &mut self.lifecycle.start;
+        let Some(log) = &mut start.log else { return };
+        let committed = log.committed_offset().max(log.written_offset());
+        log.set_high_watermark(committed);
+        start.replay_at = start.replay_at.max(log.log_start_offset().0);
+        if start.replay_at >= log.written_offset().0 {
+            self.end_replay();
+            return;
+        }
+        let request = ReadRequest {
+            offset: Offset(start.replay_at),
+            limit: log.written_offset(),
+            bytes_max: REPLAY_BYTES,
+            at_least_one_batch: true,
+            skips_aborted: false,
+            ticket: 0,
+        };
+        let outcome = log.read(self.cx.now, request, &mut self.cx.ops);
+        self.on_metadata_plan(outcome);
+    }
+
+    fn on_metadata_plan(&mut self, outcome: ReadOutcome) {
+        match outcome {
+            ReadOutcome::Ready(plan) => self.cx.ops.push(Op::Read {
+                token: Token { owner: CONTROLLER_OWNER, seq: 0 },
+                file: plan.file,
+                position: plan.position,
+                length: plan.length,
+            }),
+            ReadOutcome::Pending => {}
+            ReadOutcome::Empty | ReadOutcome::OutOfRange | ReadOutcome::Failed(_) => {
+                self.cx.fail(format!("the metadata log cannot be read: {outcome:?}"));
+            }
+        }
+    }
+
+    /// The image is known: what the log dirs hold is compared with it.
+    fn end_replay(&mut self) {
+        let start = &mut self.lifecycle.start;
+        let Some(draft) = start.draft.take() else { return };
+        let image = draft.finish().0;
+        let follows = start.is_led && image.quorum().voters.is_none();
+        if follows || has_quorum(&self.cx.setup, &image) {
+            // Not all of this may be committed: the others have to say so.
+            let log = start.log.take();
+            let directory = self.plan_directory_id();
+            return self.metadata.start_in_quorum(self.cx, directory, &image, log);
+        }
+        if self.cx.setup.membership.is_some() {
+            // It was alone until now. Whether the others are of its cluster, they will say.
+            start.log = None;
+            return self.learn();
+        }
+        start.image = Some(image);
+        self.next_stage();
+    }
+
+    fn replay_metadata(&mut self, result: Result<Bytes, IoError>) {
+        let start = &mut self.lifecycle.start;
+        let from = start.replay_at;
+        let Some(draft) = &mut start.draft else { return };
+        let replayed = result.map_err(|error| error.to_string()).and_then(|bytes| {
+            controller::replay(draft, from, &bytes).map_err(|error| error.to_string())
+        });
+        match replayed {
+            Ok(next) if next > from => {
+                self.lifecycle.start.replay_at = next;
+                self.read_metadata();
+            }
+            Ok(_) => self.cx.fail("the metadata log holds no batch where one is due".to_owned()),
+            Err(error) => {
+                self.cx.fail(format!(
+                    "the metadata log cannot be replayed behind offset {from}: {error}"
+                ));
+            }
+        }
+    }
+}
+
+/// Goes on in the epoch the log has reached: one that a Kafka controller wrote is beyond our first,
+/// and epochs of a log never fall.
+fn keep_epoch(log: &mut Log) {
+    if let Some(last) = log.epochs().latest()
+        && last.epoch > log.spec().leader_epoch
+    {
+        log.become_leader(last.epoch);
+    }
+}

@@ -1,0 +1,222 @@
+//! The cluster's metadata, mostly on shard 0: the metadata log and its quorum, the controller while
+//! this node is the active one, and the broker's registration with the controller.
+
+pub(crate) mod actions;
+pub(crate) mod controller;
+pub(crate) mod controller_role;
+pub(crate) mod forward;
+pub(crate) mod identity;
+pub(crate) mod local_controller;
+pub(crate) mod member;
+pub(crate) mod observer;
+pub(crate) mod observers;
+pub(crate) mod probes;
+pub(crate) mod proposals;
+pub(crate) mod quorum;
+pub(crate) mod registration;
+pub(crate) mod reports;
+pub(crate) mod restart;
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use millrace_io::deadlines::Deadlines;
+use millrace_io::slab::Slab;
+use millrace_io::ticket::REQUESTS_MAX;
+use millrace_io::{Mono, ShardId};
+use millrace_net::messages::api_versions::ApiVersion;
+use millrace_replication::{Image, Record};
+
+use crate::shard::context::Context;
+use crate::shard::context::messages::MetadataMessage;
+use crate::shard::context::metadata_log::Identity;
+use crate::shard::metadata::controller::Controller;
+use crate::shard::metadata::local_controller::{LocalClient, Own};
+use crate::shard::metadata::member::Member;
+use crate::shard::metadata::observers::Observers;
+use crate::shard::metadata::probes::Probes;
+use crate::shard::metadata::quorum::QuorumNode;
+use crate::shard::metadata::reports::CollectedReports;
+use crate::shard::network::channels::Channel;
+use crate::shard::network::{Network, PeerEvent};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Timer {
+    /// The timer of a single node's metadata log.
+    Controller,
+    /// The timer of the quorum.
+    Quorum,
+    /// The probes of other nodes are repeated.
+    Probes,
+    /// The broker sends a heartbeat.
+    Heartbeat,
+    /// Fetches of the metadata log time out.
+    Observers,
+    /// The controller checks the sessions of brokers.
+    Sessions,
+}
+
+/// What other components must react to.
+#[derive(Debug)]
+pub(crate) enum MetadataEvent {
+    /// The nodes named by `--join` have reported their cluster id.
+    Joined,
+    /// This node has caught up with the committed metadata.
+    CaughtUp(Arc<Image>),
+    /// The set of voters has changed.
+    VotersChanged,
+}
+
+pub(crate) struct Metadata {
+    /// The controller, while this node is the active one.
+    controller: Option<Controller>,
+    controller_deadline: Option<Mono>,
+    /// The broker's requests to the controller in its own process.
+    local: LocalClient,
+    requests: Slab<Own>,
+    /// The broker's registration, if a quorum controls it.
+    member: Option<Box<Member>>,
+    /// This node's part in the quorum, if it has one.
+    quorum: Option<Box<QuorumNode>>,
+    /// The bootstrap records that `kafka-storage.sh format` left.
+    formatted: Option<Vec<Record>>,
+    observers: Observers,
+    probes: Probes,
+    identity: Arc<Identity>,
+    collected: CollectedReports,
+    /// The API versions of the active controller, if that is another node.
+    controller_apis: Option<Arc<[ApiVersion]>>,
+    /// A controlled shutdown has been requested.
+    is_leaving: bool,
+    deadlines: Deadlines<Timer>,
+    events: VecDeque<MetadataEvent>,
+}
+
+impl Metadata {
+    pub(crate) fn new(cx: &mut Context, seed: u64) -> Self {
+        let (is_first, is_member) = (cx.id == ShardId(0), cx.is_member());
+        Self {
+            controller: (is_first && !is_member)
+                .then(|| Controller::new(&cx.setup, cx.random.u64())),
+            controller_deadline: None,
+            local: LocalClient::default(),
+            requests: Slab::new(REQUESTS_MAX),
+            member: (is_first && is_member).then(|| Box::new(Member::new())),
+            quorum: None,
+            formatted: None,
+            observers: Observers::default(),
+            probes: Probes::default(),
+            identity: Arc::new(Identity::new(seed)),
+            collected: CollectedReports::default(),
+            controller_apis: None,
+            is_leaving: false,
+            deadlines: Deadlines::default(),
+            events: VecDeque::new(),
+        }
+    }
+
+    pub(crate) const fn has_controller(&self) -> bool {
+        self.controller.is_some()
+    }
+
+    /// Whether this shard reads the metadata from a quorum.
+    pub(crate) const fn has_member(&self) -> bool {
+        self.member.is_some()
+    }
+
+    pub(crate) fn controller_apis(&self) -> Option<&[ApiVersion]> {
+        self.controller_apis.as_deref()
+    }
+
+    fn formatted(&self) -> Option<Vec<Record>> {
+        self.formatted.clone()
+    }
+
+    /// Keeps the first bootstrap records that startup finds.
+    pub(crate) fn set_formatted(&mut self, records: Option<Vec<Record>>) {
+        self.formatted = self.formatted.take().or(records);
+    }
+
+    /// The controlled shutdown is over, so that the next request to stop takes effect at once.
+    pub(crate) const fn on_left(&mut self) {
+        self.is_leaving = true;
+    }
+
+    pub(crate) fn has_events(&self) -> bool {
+        !self.events.is_empty()
+    }
+
+    pub(crate) fn next_event(&mut self) -> Option<MetadataEvent> {
+        self.events.pop_front()
+    }
+
+    pub(crate) fn next_deadline(&self) -> Option<Mono> {
+        self.deadlines.next()
+    }
+
+    pub(crate) fn on_message(
+        &mut self,
+        cx: &mut Context,
+        network: &mut Network,
+        from: ShardId,
+        message: MetadataMessage,
+    ) {
+        match message {
+            MetadataMessage::Admin { ticket, request, charge } => {
+                self.on_admin_request(cx, network, ticket, (request, charge));
+            }
+            MetadataMessage::Forward { ticket, request } => {
+                self.on_forward(cx, network, ticket, request);
+            }
+            MetadataMessage::MetadataLog { ticket, request } => {
+                self.on_metadata_request(cx, network, ticket, request);
+            }
+            MetadataMessage::Propose { from, partition, proposal } => {
+                self.on_propose(cx, network, from, partition, proposal);
+            }
+            MetadataMessage::Reports(reports) => self.on_reports(cx, from, reports),
+            MetadataMessage::Applied => self.on_applied(cx, network),
+            MetadataMessage::Chosen(partition, dir) => {
+                self.on_directory_chosen(cx, (partition, dir));
+            }
+            MetadataMessage::StepAside => self.on_step_aside(cx),
+            MetadataMessage::ActiveController(id) => cx.active_controller = id,
+            MetadataMessage::Controls(apis) => self.controller_apis = Some(apis),
+            MetadataMessage::Identity(identity) => self.identity = identity,
+        }
+    }
+
+    /// Runs the earliest timer, which must be due.
+    pub(crate) fn on_timer(&mut self, cx: &mut Context, network: &mut Network) {
+        let Some(timer) = self.deadlines.pop_due(cx.now.mono) else { return };
+        match timer {
+            Timer::Controller => self.on_controller_due(cx, network),
+            Timer::Quorum => self.on_quorum_due(cx, network),
+            Timer::Probes => self.on_probes_due(cx, network),
+            Timer::Heartbeat => self.on_heartbeat_due(cx, network),
+            Timer::Observers => self.on_observers_due(cx),
+            Timer::Sessions => self.on_sessions_due(cx, network),
+        }
+    }
+
+    /// Handles an event of a channel to a controller or to a probed node.
+    pub(crate) fn on_peer_event(
+        &mut self,
+        cx: &mut Context,
+        network: &mut Network,
+        channel: Channel,
+        event: PeerEvent,
+    ) {
+        match event {
+            PeerEvent::NeedsRoute => {
+                let route = self.route_of(cx, channel);
+                network.dial(cx, channel, route);
+            }
+            PeerEvent::Ready => self.on_channel_ready(cx, network, channel),
+            PeerEvent::Response(sent, frame) => {
+                self.on_channel_response(cx, network, channel, sent, frame);
+            }
+            PeerEvent::Lost => self.on_channel_lost(cx, network, channel),
+        }
+    }
+}

@@ -1,0 +1,843 @@
+//! The controller, on shard 0: the one writer of the cluster's metadata log.
+//!
+//! A change is decided from the image as it stands, appended as records, and only when the log has
+//! committed them are they replayed into the next image. That image goes to every shard; the
+//! asker is answered when all of them work by it, so that whatever it asks next, on any
+//! connection, finds the change done.
+//!
+//! ```text
+//! ask ─▶ queue ─▶ decide ─▶ append ─▶ committed ─▶ replay ─▶ image to all shards ─▶ applied by all
+//!                   └─ nothing to change: answer ◀──────────────────────────────────────┘
+//! ```
+//!
+//! One change is under way at a time, so each is decided from what all before it led to. Where a quorum
+//! commits them, all that waited meanwhile go together (`lead.rs`).
+//! Source: KIP-500, KIP-630, KIP-631.
+
+pub(crate) mod brokers;
+pub(crate) mod internal_topics;
+pub(crate) mod lead;
+pub(crate) mod quorum;
+pub(crate) mod snapshot;
+
+use std::collections::VecDeque;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use millrace_engine::{
+    BatchBuilder, BatchFlags, BatchIter, BatchSpec, Log, LogEvent, Offset, ProducerRules,
+    ReadOutcome, RecordIter, ValidatedBatch,
+};
+use millrace_io::ticket::Ticket;
+use millrace_io::{Completion, IoError, IoErrorKind, Now, Op, Token, WallMs};
+use millrace_net::quota::{Buckets, Holder, Overdrawn, Rules, Spent, WindowConfig};
+use millrace_replication::control::ControlRecord;
+use millrace_replication::controller::{
+    self, Context, METADATA_VERSION, TokenLifetimes, TokenRefused,
+};
+use millrace_replication::random::Random;
+use millrace_replication::{BrokerId, Image, ImageDelta, ImageDraft, Record, ReplayError};
+use millrace_wire::Uuid;
+
+use crate::config::View;
+use crate::setup::Setup;
+use crate::shard::context::admin::{AdminRequest, AdminResponse, Charge, SecurityRequest};
+use crate::shard::context::messages::MessageBatch;
+use crate::shard::context::partition::PartitionId;
+use crate::shard::context::tokens::CONTROLLER_OWNER;
+use crate::shard::metadata::controller::brokers::Brokers;
+use crate::shard::metadata::controller::lead::Lead;
+
+/// What this broker says of its log dirs when it registers.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Registration {
+    /// The ids of those that it serves from.
+    pub log_dirs: Vec<Uuid>,
+    /// The id of the folder that has the metadata log, which may be none of those.
+    pub metadata: Uuid,
+    /// Partitions that lie in another one than the metadata says.
+    pub assigned: Vec<(PartitionId, Uuid)>,
+    /// The registration under which the last process stopped cleanly, or -1.
+    pub previous_epoch: i64,
+}
+
+/// What the controller wants its shard to do.
+#[derive(Debug)]
+pub(crate) enum ControllerAction {
+    /// Send an answer, and the time that the asker has to wait, ms.
+    Response(Ticket, AdminResponse, u64),
+    /// Give an image to every shard.
+    Publish(Arc<Image>, Arc<ImageDelta>),
+    /// Hand records of the log on that an observer asked for.
+    Found(u64, ReadOutcome),
+    /// The broker is registered; its own life goes on.
+    Registered,
+    /// Append a batch to the quorum's log, and tell whether that could be; its first record gets this offset.
+    Append(Box<ValidatedBatch>, i64),
+    /// Tell somebody that another node decides, or will.
+    Elsewhere(Ticket),
+    /// Tell it the time from now on.
+    Watch,
+    /// A line for the log of the process.
+    Note(String),
+    /// This node's broker is needed no more: it may stop.
+    Leave,
+    /// End the process: nothing can be changed any more.
+    End(String),
+}
+
+/// Who asked, the answer, and how long it has to wait, ms.
+type Responded = (Ticket, AdminResponse, u64);
+
+/// Who waits for the change under way.
+#[derive(Debug)]
+enum Requester {
+    Clients(Vec<Responded>),
+    /// The broker itself, at its start.
+    Registration,
+    /// Nobody: it is the controller's own wish.
+    Nobody,
+}
+
+#[derive(Debug)]
+enum Change {
+    None,
+    /// A new cluster's registration, while what it begins with is read.
+    Formatting,
+    /// The log becomes that of a quorum.
+    HandingOver,
+    /// Appended; waits for the log.
+    Appending {
+        requester: Requester,
+        entries: Entries,
+    },
+    /// In force; waits for so many shards.
+    Applying {
+        requester: Requester,
+        shards_left: u16,
+    },
+}
+
+/// What a change appends.
+#[derive(Debug, Default)]
+struct Entries {
+    /// Records of the quorum's own: they stand in a batch before the others'.
+    controls: Vec<ControlRecord>,
+    records: Vec<Record>,
+}
+
+impl From<Vec<Record>> for Entries {
+    fn from(records: Vec<Record>) -> Self {
+        Self { controls: Vec::new(), records }
+    }
+}
+
+impl Entries {
+    const fn is_empty(&self) -> bool {
+        self.controls.is_empty() && self.records.is_empty()
+    }
+}
+
+/// Token numbers of the controller's own files.
+const SEQ_SNAPSHOT: u32 = 1;
+const SEQ_QUORUM_STATE: u32 = 2;
+/// What a new cluster begins with, in the order of looking.
+const SEQ_FIRST_SNAPSHOT: u32 = 3;
+const SEQ_BOOTSTRAP: u32 = 4;
+/// Bound on what a new cluster begins with, bytes: some hundred thousand users.
+const BOOTSTRAP_BYTES_MAX: u32 = 64 << 20;
+
+/// See the file's head.
+#[derive(Debug)]
+pub(crate) struct Controller {
+    setup: Arc<Setup>,
+    pub(crate) image: Arc<Image>,
+    log: Option<Log>,
+    /// In the log's place, where several controllers keep one.
+    lead: Option<Lead>,
+    /// Other brokers, if there are any.
+    brokers: Option<Box<Brokers>>,
+    queue: VecDeque<(Ticket, AdminRequest, Option<Charge>)>,
+    /// What clients may create and delete.
+    buckets: Buckets,
+    change: Change,
+    random: Random,
+    actions: Vec<ControllerAction>,
+    /// The id of the folder that holds the metadata log.
+    directory: Uuid,
+    /// What it will say, while its registration waits for room on the disk.
+    unregistered: Option<Registration>,
+    /// The disk was full, and the metadata log takes records again.
+    has_space_again: bool,
+    is_closed: bool,
+    /// Bytes of records since the last snapshot.
+    bytes_since_snapshot: u64,
+    /// Snapshot that is being written: the offset it ends before.
+    snapshot: Option<i64>,
+}
+
+impl Controller {
+    pub(crate) fn new(setup: &Arc<Setup>, seed: u64) -> Self {
+        Self {
+            setup: Arc::clone(setup),
+            image: Arc::new(Image::empty()),
+            log: None,
+            lead: None,
+            brokers: None,
+            queue: VecDeque::new(),
+            buckets: Buckets::new(quota_window(setup)),
+            change: Change::None,
+            random: Random::new(seed),
+            actions: Vec::new(),
+            directory: Uuid::ZERO,
+            unregistered: None,
+            has_space_again: false,
+            is_closed: false,
+            bytes_since_snapshot: 0,
+            snapshot: None,
+        }
+    }
+
+    /// What its shard is to do.
+    pub(crate) fn take_actions(&mut self) -> Vec<ControllerAction> {
+        std::mem::take(&mut self.actions)
+    }
+
+    /// The metadata log is read: this is the state it led to.
+    pub(crate) fn begin(&mut self, log: Log, image: Arc<Image>) {
+        self.log = Some(log);
+        self.image = image;
+    }
+
+    /// True once the metadata log is closed.
+    pub(crate) const fn is_closed(&self) -> bool {
+        self.is_closed
+    }
+
+    /// The metadata log.
+    pub(crate) fn log_mut(&mut self) -> Option<&mut Log> {
+        self.log.as_mut()
+    }
+
+    /// Registers this broker, on a new cluster after the records that it starts with: those that
+    /// `kafka-storage format` has left, or this broker's own.
+    pub(crate) fn register(
+        &mut self,
+        now: Now,
+        ops: &mut Vec<Op<MessageBatch>>,
+        own: Registration,
+    ) {
+        let Some(log) = &self.log else { return };
+        self.directory = own.metadata;
+        self.unregistered = Some(own);
+        let level = self.image.feature_level(METADATA_VERSION);
+        if let Err(why) = controller::metadata_version_check(level) {
+            self.actions.push(ControllerAction::End(why));
+        } else if level > 0 {
+            self.append_registration(now, ops, None);
+        } else {
+            self.change = Change::Formatting;
+            let path = log.spec().dir.join(snapshot::name(0, 0));
+            ops.push(read_bootstrap(SEQ_FIRST_SNAPSHOT, path));
+        }
+    }
+
+    /// One of the files that may hold what a new cluster begins with is read, or is not there.
+    fn on_bootstrap(
+        &mut self,
+        now: Now,
+        ops: &mut Vec<Op<MessageBatch>>,
+        seq: u32,
+        result: Result<Bytes, IoError>,
+    ) {
+        let Some(log) = &self.log else { return };
+        let read = match result {
+            Ok(bytes) => snapshot::read_bootstrap(&bytes),
+            Err(error) if error.kind == IoErrorKind::NotFound => Ok(None),
+            Err(error) if error.kind == IoErrorKind::Exhausted => {
+                Err(format!("{error}; raise LimitNOFILE (ulimit -n) and start again"))
+            }
+            Err(error) => Err(error.to_string()),
+        };
+        match read {
+            Ok(None) if seq == SEQ_FIRST_SNAPSHOT => {
+                let path = log.spec().dir.with_file_name(snapshot::BOOTSTRAP_FILE);
+                ops.push(read_bootstrap(SEQ_BOOTSTRAP, path));
+            }
+            Ok(formatted) => {
+                let path = log.spec().dir.join(quorum::STATE_FILE);
+                let epoch = log.spec().leader_epoch;
+                let content = quorum::state(&self.setup, epoch, self.image.quorum());
+                let token = Token { owner: CONTROLLER_OWNER, seq: SEQ_QUORUM_STATE };
+                ops.push(Op::WriteWhole { token, path, content });
+                self.append_registration(now, ops, formatted);
+            }
+            Err(why) => {
+                let reason =
+                    format!("what the new cluster was formatted with cannot be read: {why}");
+                self.actions.push(ControllerAction::End(reason));
+            }
+        }
+    }
+
+    fn append_registration(
+        &mut self,
+        now: Now,
+        ops: &mut Vec<Op<MessageBatch>>,
+        formatted: Option<Vec<Record>>,
+    ) {
+        let (Some(log), Some(own)) = (&self.log, self.unregistered.clone()) else { return };
+        let is_new = self.image.feature_level(METADATA_VERSION) == 0;
+        let mut entries = Entries::default();
+        if is_new
+            && self.image.quorum().kraft_version == 0
+            && quorum::has_voters_in_log(&self.setup)
+        {
+            entries.controls = quorum::own_voter(&self.setup, self.directory);
+        }
+        entries.records = controller::bootstrap(&self.image, formatted, &self.min_isr());
+        let before = entries.controls.len() + entries.records.len();
+        let next_offset = log.log_end_offset().0 + before as i64;
+        self.maybe_begin_brokers(now);
+        let request = controller::BrokerRegistrationRequest {
+            id: BrokerId(self.setup.node_id),
+            incarnation_id: self.random.uuid(),
+            endpoints: self.setup.endpoints.clone(),
+            rack: self.setup.rack.clone(),
+            log_dirs: own.log_dirs,
+        };
+        let assigned = own.assigned.into_iter().map(|(id, dir)| ((id.topic, id.index), dir));
+        let assigned = controller::assign_directories(&self.image, request.id, assigned);
+        let registration = if self.has_brokers() {
+            self.own_registration(now, request, own.previous_epoch, next_offset)
+        } else {
+            Ok(controller::register_broker(&self.image, &request, next_offset))
+        };
+        match registration {
+            Ok(records) => entries.records.extend(records),
+            Err(refusal) => return self.actions.push(ControllerAction::End(refusal.message)),
+        }
+        entries.records.extend(assigned);
+        self.append(now, ops, Requester::Registration, entries);
+    }
+
+    /// `min.insync.replicas` as file, environment and flags say.
+    fn min_isr(&self) -> String {
+        View::of(&self.setup.statics).number("min.insync.replicas").to_string()
+    }
+
+    /// The broker serves from other log dirs than it said: it registers again, before anything else is
+    /// decided.
+    pub(crate) fn register_again(&mut self, log_dirs: Vec<Uuid>) {
+        let metadata = self.directory;
+        // The process has lost no records since it registered, so its replicas stay eligible.
+        let epoch = self.image.broker(BrokerId(self.setup.node_id)).map_or(-1, |it| it.epoch);
+        let previous_epoch = self.unregistered.as_ref().map_or(epoch, |it| it.previous_epoch);
+        self.unregistered =
+            Some(Registration { log_dirs, metadata, assigned: Vec::new(), previous_epoch });
+        self.has_space_again = true;
+    }
+
+    /// Takes a change up, or queues it.
+    ///
+    /// - `charge`: who is held to a quota of what it creates and deletes; none for the broker itself.
+    pub(crate) fn request(
+        &mut self,
+        now: Now,
+        ops: &mut Vec<Op<MessageBatch>>,
+        ticket: Ticket,
+        (request, charge): (AdminRequest, Option<Charge>),
+    ) {
+        self.queue.push_back((ticket, request, charge));
+        self.pump(now, ops);
+    }
+
+    fn pump(&mut self, now: Now, ops: &mut Vec<Op<MessageBatch>>) {
+        if self.has_space_again
+            && matches!(self.change, Change::None)
+            && let Some(own) = self.unregistered.take()
+        {
+            self.has_space_again = false;
+            self.register(now, ops, own);
+        }
+        while matches!(self.change, Change::None)
+            && !self.act_by_itself(now, ops)
+            && let Some((entries, requester)) = self.decide_next(now)
+        {
+            if entries.is_empty() {
+                self.actions.push(ControllerAction::Response(
+                    requester.0,
+                    requester.1,
+                    requester.2,
+                ));
+            } else if self.lead.is_some() {
+                self.append_together(now, entries.records, requester);
+            } else {
+                self.append(now, ops, Requester::Clients(vec![requester]), entries);
+            }
+        }
+    }
+
+    fn decide_next(&mut self, now: Now) -> Option<(Entries, Responded)> {
+        let (ticket, request, charge) = self.queue.pop_front()?;
+        let mut wait_ms = 0;
+        let (entries, response) = self.decide(now, request, charge.as_ref(), &mut wait_ms);
+        if let Some(charge) = charge.filter(|_| wait_ms > 0) {
+            self.buckets.note_wait((charge.user.name(), &charge.client_id), wait_ms);
+        }
+        Some((entries, (ticket, response, wait_ms)))
+    }
+
+    /// Holds clients to other quotas of what they create and delete.
+    pub(crate) fn set_mutation_rules(&mut self, rules: Rules) {
+        self.buckets.set_rules(rules);
+    }
+
+    /// What clients created and deleted, since the last time.
+    pub(crate) fn take_spent(&mut self) -> Vec<(Holder, Spent)> {
+        self.buckets.take_spent()
+    }
+
+    fn decide(
+        &mut self,
+        now: Now,
+        request: AdminRequest,
+        charge: Option<&Charge>,
+        wait_ms: &mut u64,
+    ) -> (Entries, AdminResponse) {
+        let buckets = &mut self.buckets;
+        let meter = &mut |count: usize| {
+            let Some(Charge { user, client_id, in_debt }) = charge else { return true };
+            let taken =
+                buckets.take((user.name(), client_id), *in_debt, now.mono.0 / 1_000_000, count);
+            *wait_ms = match taken {
+                Ok(wait_ms) | Err(Overdrawn(wait_ms)) => wait_ms,
+            };
+            taken.is_ok()
+        };
+        let context = Context {
+            image: &self.image,
+            tables: &self.setup.tables,
+            partitions_default: self.setup.partitions_default,
+            replication_factor_default: self.setup.replication_factor_default,
+        };
+        match request {
+            AdminRequest::CreateTopics(mut topics, mode) => {
+                for topic in &mut topics {
+                    topic.id = self.random.uuid();
+                }
+                let decision = controller::create_topics(&context, &topics, mode, meter);
+                (decision.records.into(), AdminResponse::CreatedTopics(decision.responses))
+            }
+            AdminRequest::DeleteTopics(topics) => {
+                let decision = controller::delete_topics(&self.image, &topics, meter);
+                (decision.records.into(), AdminResponse::DeletedTopics(decision.responses))
+            }
+            AdminRequest::CreatePartitions(topics, mode) => {
+                let decision = controller::create_partitions(&context, &topics, mode, meter);
+                (decision.records.into(), AdminResponse::CreatedPartitions(decision.responses))
+            }
+            AdminRequest::IncrementalAlterConfigs(resources, mode) => {
+                let decision = controller::incremental_alter_configs(&context, &resources, mode);
+                (decision.records.into(), AdminResponse::AlteredConfigs(decision.responses))
+            }
+            AdminRequest::AlterConfigs(resources, mode) => {
+                let decision = controller::alter_configs(&context, &resources, mode);
+                (decision.records.into(), AdminResponse::AlteredConfigs(decision.responses))
+            }
+            AdminRequest::AlterClientQuotas(quotas, mode) => {
+                let decision = controller::alter_client_quotas(&self.image, &quotas, mode);
+                (decision.records.into(), AdminResponse::AlteredQuotas(decision.responses))
+            }
+            AdminRequest::Security(request) => {
+                let lifetimes = self.setup.delegation.as_ref().map(|config| config.lifetimes);
+                let (records, response) =
+                    decide_security(&self.image, request, &mut self.random, (now.wall, lifetimes));
+                (records.into(), response)
+            }
+            AdminRequest::UpdateFeatures(updates, mode) => {
+                let by = (self.setup.node_id, self.min_isr());
+                match controller::update_features(&self.image, (by.0, &by.1), &updates, mode) {
+                    Ok(decision) => {
+                        let voter = || quorum::own_voter(&self.setup, self.directory);
+                        // Where others vote, too, their quorum writes that down itself.
+                        let level = decision.kraft_version.filter(|_| self.lead.is_none());
+                        let controls = level.map(|_| voter()).unwrap_or_default();
+                        let entries = Entries { controls, records: decision.records };
+                        (entries, AdminResponse::UpdatedFeatures(Ok(())))
+                    }
+                    Err(refusal) => {
+                        (Entries::default(), AdminResponse::UpdatedFeatures(Err(refusal)))
+                    }
+                }
+            }
+            AdminRequest::Brokers(request) => self.decide_for_brokers(now, request),
+            AdminRequest::ProducerIds => {
+                let broker = BrokerId(self.setup.node_id);
+                let epoch = self.image.broker(broker).map_or(-1, |broker| broker.epoch);
+                match controller::allocate_producer_ids(&self.image, broker, epoch) {
+                    Ok((block, records)) => (records.into(), AdminResponse::ProducerIds(Ok(block))),
+                    Err(refusal) => (Entries::default(), AdminResponse::ProducerIds(Err(refusal))),
+                }
+            }
+        }
+    }
+
+    /// Appends a change: the quorum's own records first, the others once those are committed.
+    fn append(
+        &mut self,
+        now: Now,
+        ops: &mut Vec<Op<MessageBatch>>,
+        requester: Requester,
+        entries: Entries,
+    ) {
+        let batch = if entries.controls.is_empty() {
+            // By the version that holds from this batch on, if it says one.
+            let version = entries.records.iter().rev().find_map(snapshot::metadata_version_in);
+            let version = version.unwrap_or_else(|| self.image.feature_level(METADATA_VERSION));
+            encode(now, &entries.records, version)
+        } else {
+            encode_controls(now, &entries.controls)
+        };
+        if let Some(lead) = &self.lead {
+            self.actions.push(ControllerAction::Append(Box::new(batch), lead.next_offset));
+            self.change = Change::Appending { requester, entries };
+            return;
+        }
+        let Some(log) = &mut self.log else { return };
+        if log.append(now, &batch, 0).is_err() {
+            self.fail(requester);
+            return;
+        }
+        self.bytes_since_snapshot += batch.bytes.len() as u64;
+        self.change = Change::Appending { requester, entries };
+        log.end_turn(now, ops);
+    }
+
+    fn fail(&mut self, requester: Requester) {
+        self.change = Change::None;
+        match requester {
+            Requester::Clients(all) => {
+                let failed = |(ticket, _, _)| {
+                    ControllerAction::Response(ticket, AdminResponse::LogFailed, 0)
+                };
+                self.actions.extend(all.into_iter().map(failed));
+            }
+            // It wishes for it again.
+            Requester::Nobody => {}
+            // The disk is full. With the registration of an earlier life all that is there can be
+            // served; it is done anew when there is room. A new broker has nothing to serve.
+            Requester::Registration => {
+                if self.image.broker(BrokerId(self.setup.node_id)).is_some() {
+                    self.actions.push(ControllerAction::Registered);
+                }
+            }
+        }
+    }
+
+    /// Takes a completion of the metadata log's.
+    pub(crate) fn on_completion(
+        &mut self,
+        now: Now,
+        completion: Completion<MessageBatch>,
+        ops: &mut Vec<Op<MessageBatch>>,
+    ) {
+        if let Completion::Done { token, result } = &completion
+            && token.owner == CONTROLLER_OWNER
+        {
+            if token.seq == SEQ_SNAPSHOT {
+                self.on_snapshot(now, ops, result.is_ok());
+            }
+            return;
+        }
+        if let Completion::Read { token, result } = &completion
+            && token.owner == CONTROLLER_OWNER
+        {
+            self.on_bootstrap(now, ops, token.seq, result.clone());
+            return;
+        }
+        let Some(log) = &mut self.log else { return };
+        let mut events = Vec::new();
+        log.on_completion(now, completion, ops, &mut events);
+        self.on_events(now, ops, events);
+    }
+
+    /// The metadata log's time has come.
+    pub(crate) fn on_timer(&mut self, now: Now, ops: &mut Vec<Op<MessageBatch>>) {
+        let Some(log) = &mut self.log else { return };
+        log.on_timer(now, ops);
+        let mut events = Vec::new();
+        log.take_events(&mut events);
+        self.on_events(now, ops, events);
+    }
+
+    fn on_events(&mut self, now: Now, ops: &mut Vec<Op<MessageBatch>>, events: Vec<LogEvent>) {
+        for event in events {
+            self.on_event(now, ops, event);
+        }
+        self.maybe_snapshot(now, ops);
+        self.pump(now, ops);
+    }
+
+    /// Writes the image down once enough has been appended since the last time.
+    fn maybe_snapshot(&mut self, now: Now, ops: &mut Vec<Op<MessageBatch>>) {
+        let is_due = self.bytes_since_snapshot >= self.setup.metadata_snapshot_bytes;
+        if !is_due || self.snapshot.is_some() || !matches!(self.change, Change::Applying { .. }) {
+            return;
+        }
+        let Some(log) = &self.log else { return };
+        let Some(content) = snapshot::write(&self.image, now.wall) else { return };
+        let end = self.image.offset() + 1;
+        let path = log.spec().dir.join(snapshot::name(end, log.spec().leader_epoch.0));
+        self.bytes_since_snapshot = 0;
+        self.snapshot = Some(end);
+        let token = Token { owner: CONTROLLER_OWNER, seq: SEQ_SNAPSHOT };
+        ops.push(Op::WriteWhole { token, path, content });
+    }
+
+    /// A snapshot is there: the log below it may go. Without one (a full disk) the log just stays.
+    fn on_snapshot(&mut self, now: Now, ops: &mut Vec<Op<MessageBatch>>, is_written: bool) {
+        let Some(end) = self.snapshot.take().filter(|_| is_written) else { return };
+        if let Some(log) = &mut self.log {
+            // Only whole segments go; what cannot go now goes with the next snapshot.
+            let _ = log.advance_log_start(now, Offset(end), ops);
+            log.end_turn(now, ops);
+        }
+    }
+
+    fn on_event(&mut self, now: Now, ops: &mut Vec<Op<MessageBatch>>, event: LogEvent) {
+        match event {
+            LogEvent::Appended { base_offset, .. } => self.apply(now, ops, base_offset.0),
+            LogEvent::AppendFailed { .. } => {
+                if let Change::Appending { requester, .. } =
+                    std::mem::replace(&mut self.change, Change::None)
+                {
+                    self.fail(requester);
+                }
+            }
+            LogEvent::CommittedAdvanced => {
+                if let Some(log) = &mut self.log {
+                    log.set_high_watermark(log.committed_offset());
+                }
+            }
+            LogEvent::Fatal { reason } => {
+                self.actions
+                    .push(ControllerAction::End(format!("the metadata log failed: {reason}")));
+            }
+            LogEvent::ReadReady { ticket, outcome } => {
+                self.actions.push(ControllerAction::Found(ticket, outcome));
+            }
+            LogEvent::Ready(_)
+            | LogEvent::TimestampReady { .. }
+            | LogEvent::LogStartAdvanced
+            | LogEvent::Compaction(_)
+            | LogEvent::SpaceGone
+            | LogEvent::Wrote { .. }
+            | LogEvent::Held { .. }
+            | LogEvent::Void
+            | LogEvent::Exhausted { .. }
+            | LogEvent::Corrupt { .. }
+            | LogEvent::Remains { .. }
+            | LogEvent::Deleted => {}
+            LogEvent::SpaceBack => self.has_space_again = self.unregistered.is_some(),
+            LogEvent::Closed => self.is_closed = true,
+        }
+    }
+
+    /// The records under way are committed: they make the next image.
+    fn apply(&mut self, now: Now, ops: &mut Vec<Op<MessageBatch>>, base_offset: i64) {
+        let Change::Appending { requester, mut entries } =
+            std::mem::replace(&mut self.change, Change::None)
+        else {
+            return;
+        };
+        let mut draft = ImageDraft::new(&self.image);
+        if !entries.controls.is_empty() {
+            for ControlRecord { key, value } in std::mem::take(&mut entries.controls) {
+                draft.replay_control(&key, &value).expect("it was written a moment ago");
+            }
+            if !entries.records.is_empty() {
+                self.image = draft.finish().0;
+                if let Some(brokers) = &mut self.brokers {
+                    brokers.state.become_image(Arc::clone(&self.image));
+                }
+                self.append(now, ops, requester, entries);
+                return;
+            }
+        }
+        let (image, delta) = if let Some(brokers) = &mut self.brokers {
+            let delta = brokers.replay(now, base_offset, &entries.records);
+            (Arc::clone(brokers.state.image()), delta)
+        } else {
+            for (record, offset) in entries.records.iter().zip(base_offset..) {
+                // What was decided from this very image follows on it.
+                draft.replay(offset, record).unwrap_or_else(|error| {
+                    panic!("a record that the controller made does not follow: {error}")
+                });
+            }
+            draft.finish()
+        };
+        self.image = Arc::clone(&image);
+        let is_own_log = self.lead.is_none();
+        if is_own_log {
+            self.actions.push(ControllerAction::Publish(image, Arc::new(delta)));
+        }
+        // Otherwise this node's broker gives it to the shards, as it does on any other node.
+        let shards_left = if is_own_log { self.setup.shards } else { 1 };
+        self.change = Change::Applying { requester, shards_left };
+    }
+
+    /// A shard works by the newest image.
+    pub(crate) fn on_applied(&mut self, now: Now, ops: &mut Vec<Op<MessageBatch>>) {
+        let Change::Applying { shards_left, .. } = &mut self.change else { return };
+        *shards_left -= 1;
+        if *shards_left > 0 {
+            return;
+        }
+        if let Change::Applying { requester, .. } =
+            std::mem::replace(&mut self.change, Change::None)
+        {
+            match requester {
+                Requester::Clients(all) => {
+                    let response = |(ticket, response, wait_ms)| {
+                        ControllerAction::Response(ticket, response, wait_ms)
+                    };
+                    self.actions.extend(all.into_iter().map(response));
+                }
+                Requester::Registration => {
+                    let unfenced = self.let_own_in(now);
+                    if !unfenced.is_empty() {
+                        return self.append(now, ops, Requester::Registration, unfenced.into());
+                    }
+                    self.unregistered = None;
+                    self.actions.push(ControllerAction::Registered);
+                }
+                Requester::Nobody => {}
+            }
+        }
+        self.pump(now, ops);
+    }
+}
+
+fn decide_security(
+    image: &Image,
+    request: SecurityRequest,
+    random: &mut Random,
+    (now, lifetimes): (WallMs, Option<TokenLifetimes>),
+) -> (Vec<Record>, AdminResponse) {
+    match request {
+        SecurityRequest::AlterScramCredentials(gone, set) => {
+            let (records, responses) = controller::alter_scram_credentials(image, &gone, set);
+            (records, AdminResponse::AlteredScramCredentials(responses))
+        }
+        SecurityRequest::CreateAcls(mut entries) => {
+            for entry in &mut entries {
+                entry.id = random.uuid();
+            }
+            let (records, responses) = controller::create_acls(image, entries);
+            (records, AdminResponse::CreatedAcls(responses))
+        }
+        SecurityRequest::DeleteAcls(filters) => {
+            let (records, responses) = controller::delete_acls(image, &filters);
+            (records, AdminResponse::DeletedAcls(responses))
+        }
+        SecurityRequest::ChangeToken(change) => {
+            let Some(lifetimes) = lifetimes else {
+                return (Vec::new(), AdminResponse::ChangedToken(Err(TokenRefused::NotFound)));
+            };
+            let id = random.uuid().to_string();
+            let (records, response) = controller::change_token(image, change, lifetimes, now.0, id);
+            (records, AdminResponse::ChangedToken(response))
+        }
+    }
+}
+
+fn read_bootstrap(seq: u32, path: PathBuf) -> Op<MessageBatch> {
+    let token = Token { owner: CONTROLLER_OWNER, seq };
+    Op::ReadWhole { token, path, length_max: BOOTSTRAP_BYTES_MAX }
+}
+
+/// Over how long what a client may create and delete gathers.
+fn quota_window(setup: &Setup) -> WindowConfig {
+    let view = View::of(&setup.statics);
+    let number = |name| u64::try_from(view.number(name)).unwrap_or(1).max(1);
+    WindowConfig {
+        samples: u32::try_from(number("controller.quota.window.num")).unwrap_or(u32::MAX),
+        sample_ms: number("controller.quota.window.size.seconds").saturating_mul(1000),
+    }
+}
+
+/// Records as one batch, ready to append.
+fn encode(now: Now, records: &[Record], metadata_version: i16) -> ValidatedBatch {
+    let mut builder = BatchBuilder::new(BatchSpec::default());
+    for record in records {
+        builder.append(now.wall.0, None, Some(&record.encode(metadata_version)), &[]);
+    }
+    finish(builder)
+}
+
+/// The same for control records.
+fn encode_controls(now: Now, records: &[ControlRecord]) -> ValidatedBatch {
+    let flags = BatchFlags { control: true, ..BatchFlags::default() };
+    let mut builder = BatchBuilder::new(BatchSpec { flags, ..BatchSpec::default() });
+    for ControlRecord { key, value } in records {
+        builder.append(now.wall.0, Some(key), Some(value), &[]);
+    }
+    finish(builder)
+}
+
+fn finish(builder: BatchBuilder) -> ValidatedBatch {
+    let bytes = builder.build().expect("packing without a codec cannot fail");
+    ValidatedBatch::own(bytes, ProducerRules::Numbered)
+}
+
+/// Why the metadata log cannot be read.
+#[derive(Debug)]
+pub(crate) enum MetadataError {
+    /// Its batches or records are damaged.
+    Damaged(String),
+    /// A record does not follow on those before it.
+    Replay(ReplayError),
+}
+
+impl std::fmt::Display for MetadataError {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Self::Damaged(what) => f.write_str(what),
+            Self::Replay(error) => error.fmt(f),
+        }
+    }
+}
+
+/// Replays whole batches of the metadata log into a draft, control records of the quorum among them.
+/// Records below `from` are in the draft already. Returns the offset behind the last whole batch.
+pub(crate) fn replay(
+    draft: &mut ImageDraft,
+    from: i64,
+    bytes: &Bytes,
+) -> Result<i64, MetadataError> {
+    let mut next = from;
+    for batch in BatchIter::new(bytes) {
+        next = batch.header.next_offset().0;
+        let base = batch.header.base_offset.0;
+        for record in RecordIter::new(batch.records(), batch.header.record_count) {
+            let record = record.map_err(|error| MetadataError::Damaged(error.to_string()))?;
+            let offset = base + i64::from(record.offset_delta);
+            if offset < from {
+                continue;
+            }
+            let value = record.value.unwrap_or_default();
+            if batch.header.is_control() {
+                draft
+                    .replay_control(record.key.unwrap_or_default(), value)
+                    .map_err(|error| MetadataError::Damaged(error.to_string()))?;
+                continue;
+            }
+            let decoded =
+                Record::decode(value).map_err(|error| MetadataError::Damaged(error.to_string()))?;
+            draft.replay(offset, &decoded).map_err(MetadataError::Replay)?;
+        }
+    }
+    Ok(next)
+}

@@ -1,0 +1,371 @@
+//! The controller of several brokers: what they ask of it, who of them is alive, and what it does by itself.
+//!
+//! A node that is alone has none of this. It begins with the first other broker that registers, or with a
+//! metadata log that has others in it. Its own broker is one of them: it registers at the start and is let in
+//! like the others, and before a stop its leaderships go to those that stay.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use millrace_io::{Now, Op};
+use millrace_replication::controller::{
+    self, BrokerRegistrationRequest, ClusterState, HeartbeatRequest, Heartbeats, Refusal,
+    RegistrationRequest, ReplicaRules, supported_features,
+};
+use millrace_replication::{BrokerId, Image, ImageDelta, Record};
+
+use crate::config::View;
+use crate::setup::Setup;
+use crate::shard::context::admin::{AdminResponse, BrokerRequest, BrokerResponse, Via};
+use crate::shard::context::messages::MessageBatch;
+use crate::shard::metadata::controller::{
+    Change, Controller, ControllerAction, Entries, Requester,
+};
+
+/// See the file's head.
+#[derive(Debug)]
+pub(super) struct Brokers {
+    pub(super) state: ClusterState,
+    pub(super) heartbeats: Heartbeats,
+    session_ms: u64,
+    /// When the time was told last, ms.
+    reported_ms: u64,
+    /// Where each broker was heard last.
+    heard: BTreeMap<BrokerId, Via>,
+    /// When leaders are looked at again, ms: those that are not the preferred ones, and those that are missing.
+    balance_ms: u64,
+    unclean_ms: u64,
+    /// When the replication factor of the internal topics is checked next, ms.
+    internal_topics_ms: u64,
+    /// This node's broker wants to stop.
+    is_leaving: bool,
+    /// It has not been asked for since the last time.
+    leave_is_due: bool,
+}
+
+/// The interval between checks of the internal topics, ms.
+const INTERNAL_TOPICS_MS: u64 = 1_000;
+
+/// Monotonic time, ms.
+pub(super) const fn ms(now: Now) -> u64 {
+    now.mono.0 / 1_000_000
+}
+
+impl Brokers {
+    fn new(setup: &Setup, image: &Arc<Image>, now: Now) -> Self {
+        let view = View::of(&setup.statics);
+        let rules = ReplicaRules {
+            min_isr: view.int("min.insync.replicas"),
+            unclean_election: view.flag("unclean.leader.election.enable"),
+        };
+        let session_ms = u64::try_from(view.number("broker.session.timeout.ms")).unwrap_or(0);
+        let mut heartbeats = new_heartbeats(&view, session_ms);
+        heartbeats.follow(image, ms(now));
+        Self {
+            state: ClusterState::new(Arc::clone(image), rules),
+            heartbeats,
+            session_ms,
+            reported_ms: ms(now),
+            heard: BTreeMap::new(),
+            balance_ms: ms(now) + balance_wait_ms(&view),
+            unclean_ms: ms(now) + unclean_wait_ms(&view),
+            internal_topics_ms: ms(now) + INTERNAL_TOPICS_MS,
+            is_leaving: false,
+            leave_is_due: false,
+        }
+    }
+
+    /// Committed records make the next image.
+    pub(super) fn replay(&mut self, now: Now, first_offset: i64, records: &[Record]) -> ImageDelta {
+        // What was decided from this very state follows on it.
+        let delta = self.state.replay(first_offset, records).unwrap_or_else(|error| {
+            panic!("a record that the controller made does not follow: {error}")
+        });
+        if delta.brokers_changed {
+            self.heartbeats.follow(self.state.image(), ms(now));
+        }
+        delta
+    }
+}
+
+fn new_heartbeats(view: &View<'_>, session_ms: u64) -> Heartbeats {
+    let grace_ms = u64::try_from(view.number("millrace.broker.reconnect.grace.ms")).unwrap_or(0);
+    Heartbeats::new(session_ms).with_reconnect_grace(grace_ms)
+}
+
+fn seconds_ms(view: &View<'_>, name: &str) -> u64 {
+    u64::try_from(view.number(name)).unwrap_or(0).saturating_mul(1000)
+}
+
+fn balance_wait_ms(view: &View<'_>) -> u64 {
+    seconds_ms(view, "leader.imbalance.check.interval.seconds").max(1000)
+}
+
+fn unclean_wait_ms(view: &View<'_>) -> u64 {
+    let wait_ms = view.number("unclean.leader.election.interval.ms");
+    u64::try_from(wait_ms).unwrap_or(0).max(1000)
+}
+
+impl Controller {
+    fn me(&self) -> BrokerId {
+        BrokerId(self.setup.node_id)
+    }
+
+    /// Whether it controls others than its own broker.
+    pub(crate) const fn has_brokers(&self) -> bool {
+        self.brokers.is_some()
+    }
+
+    /// Begins to control others if the metadata log has some.
+    pub(super) fn maybe_begin_brokers(&mut self, now: Now) {
+        let me = self.me();
+        if self.brokers.is_none() && self.image.brokers().any(|broker| broker.id != me) {
+            self.begin_brokers(now);
+        }
+    }
+
+    pub(super) fn begin_brokers(&mut self, now: Now) {
+        if self.brokers.is_none() {
+            self.brokers = Some(Box::new(Brokers::new(&self.setup, &self.image, now)));
+            self.actions.push(ControllerAction::Watch);
+        }
+    }
+
+    /// The registration of this node's broker among others: its leaderships of the last life are over.
+    pub(super) fn own_registration(
+        &mut self,
+        now: Now,
+        broker: BrokerRegistrationRequest,
+        previous_epoch: i64,
+        next_offset: i64,
+    ) -> Result<Vec<Record>, Refusal> {
+        let Some(brokers) = &self.brokers else { return Ok(Vec::new()) };
+        let request = RegistrationRequest {
+            broker,
+            features: supported_features(),
+            cordoned_log_dirs: None,
+            previous_epoch,
+        };
+        // The process before this one is gone, however lately it was heard from.
+        let nobody = Heartbeats::new(0);
+        let (_, records) =
+            controller::register(&brokers.state, &nobody, &request, next_offset, ms(now))?;
+        Ok(records)
+    }
+
+    /// What lets this node's broker in, or out.
+    fn own_heartbeat(&mut self, now: Now, want_shut_down: bool) -> (bool, Vec<Record>) {
+        let (me, next_offset) = (self.me(), self.next_offset());
+        let Some(brokers) = &mut self.brokers else { return (false, Vec::new()) };
+        let image = Arc::clone(brokers.state.image());
+        let Some(registered) = image.broker(me) else { return (false, Vec::new()) };
+        let request = HeartbeatRequest {
+            broker: me,
+            broker_epoch: registered.epoch,
+            applied_offset: image.offset(),
+            want_fence: false,
+            want_shut_down,
+            offline_log_dirs: Vec::new(),
+            cordoned_log_dirs: None,
+        };
+        let Brokers { state, heartbeats, .. } = &mut **brokers;
+        match controller::heartbeat(state, heartbeats, &request, next_offset, ms(now)) {
+            Ok((response, records)) => (response.should_shut_down, records),
+            Err(_) => (false, Vec::new()),
+        }
+    }
+
+    /// The records that let this node's broker in once it is registered; none if it is in.
+    pub(super) fn let_own_in(&mut self, now: Now) -> Vec<Record> {
+        self.own_heartbeat(now, false).1
+    }
+
+    /// This node's broker is to stop. False if nobody is there who could take over from it.
+    pub(crate) fn begin_leaving(&mut self, now: Now, ops: &mut Vec<Op<MessageBatch>>) -> bool {
+        let me = self.me();
+        let has_others = self.image.brokers().any(|broker| broker.id != me && !broker.fenced);
+        let Some(brokers) = self.brokers.as_mut().filter(|_| has_others) else { return false };
+        (brokers.is_leaving, brokers.leave_is_due) = (true, true);
+        self.pump(now, ops);
+        true
+    }
+
+    /// Offset of the next record.
+    pub(super) fn next_offset(&self) -> i64 {
+        let own = || self.log.as_ref().map_or(0, |log| log.log_end_offset().0);
+        self.lead.as_ref().map_or_else(own, |lead| lead.next_offset)
+    }
+
+    /// Time has passed: sessions may be over. Returns when it is to be told again, in ms from now.
+    pub(crate) fn on_time(&mut self, now: Now, ops: &mut Vec<Op<MessageBatch>>) -> u64 {
+        /// What is looked at regularly, and while this node's broker is leaving.
+        const TICK_MS: (u64, u64) = (500, 50);
+        if let Some(brokers) = &mut self.brokers {
+            brokers.leave_is_due = brokers.is_leaving;
+        }
+        self.pump(now, ops);
+        let Some(brokers) = &self.brokers else { return TICK_MS.0 };
+        let tick_ms = if brokers.is_leaving { TICK_MS.1 } else { TICK_MS.0 };
+        let due_ms = brokers.heartbeats.next_deadline().map(|at| at.saturating_sub(ms(now)));
+        due_ms.map_or(tick_ms, |due_ms| due_ms.clamp(10, tick_ms))
+    }
+
+    /// Does one thing that nobody asked for, if there is one to do: fences a broker that is silent, elects
+    /// leaders, leaves. True if something is under way now.
+    pub(super) fn act_by_itself(&mut self, now: Now, ops: &mut Vec<Op<MessageBatch>>) -> bool {
+        let me = self.me();
+        let Some(brokers) = &mut self.brokers else { return false };
+        let reported_ms = std::mem::replace(&mut brokers.reported_ms, ms(now));
+        if ms(now).saturating_sub(reported_ms) > brokers.session_ms / 2 {
+            // This process stood still: what the others said meanwhile has yet to be heard.
+            brokers.heartbeats = new_heartbeats(&View::of(&self.setup.statics), brokers.session_ms);
+            brokers.heartbeats.follow(&self.image, ms(now));
+        }
+        if self.lead.is_none() {
+            // It lives in this process, and sends no heartbeats.
+            brokers.heartbeats.touch(me, self.image.offset(), ms(now));
+        }
+        let records = if let Some(stale) = brokers.heartbeats.stale(ms(now)) {
+            self.actions.push(ControllerAction::Note(format!(
+                "broker {stale} is silent: others take over"
+            )));
+            controller::fence_broker(&brokers.state, stale)
+        } else if std::mem::take(&mut brokers.leave_is_due) {
+            self.leave(now)
+        } else {
+            self.elections_due(now)
+        };
+        if records.is_empty() {
+            return false;
+        }
+        self.append(now, ops, Requester::Nobody, records.into());
+        !matches!(self.change, Change::None)
+    }
+
+    /// Has others take over what this node's broker leads. Those that want to stop, too, go first: without a
+    /// controller they would wait.
+    fn leave(&mut self, now: Now) -> Vec<Record> {
+        let me = self.me();
+        let others = self.image.brokers().filter(|broker| broker.id != me && !broker.fenced);
+        let (leaving, staying): (Vec<_>, Vec<_>) = others.partition(|it| it.in_controlled_shutdown);
+        let has_leaving = !leaving.is_empty();
+        let (is_done, records) =
+            if staying.is_empty() { (true, Vec::new()) } else { self.own_heartbeat(now, true) };
+        if is_done && records.is_empty() && !has_leaving {
+            self.actions.push(ControllerAction::Leave);
+        }
+        records
+    }
+
+    fn elections_due(&mut self, now: Now) -> Vec<Record> {
+        let Some(brokers) = &mut self.brokers else { return Vec::new() };
+        let recovery = controller::plan_recovery(&mut brokers.state, ms(now), brokers.session_ms);
+        if !recovery.is_empty() {
+            return recovery;
+        }
+        let view = View::of(&self.setup.statics);
+        if brokers.unclean_ms <= ms(now) {
+            brokers.unclean_ms = ms(now) + unclean_wait_ms(&view);
+            return controller::plan_unclean_elections(&brokers.state);
+        }
+        if brokers.balance_ms <= ms(now) {
+            brokers.balance_ms = ms(now) + balance_wait_ms(&view);
+            if view.flag("auto.leader.rebalance.enable") {
+                return controller::plan_leader_balance(&brokers.state);
+            }
+        }
+        // A controller that is no broker does not have the brokers' settings for these topics.
+        if brokers.internal_topics_ms <= ms(now) && self.setup.has_broker() {
+            brokers.internal_topics_ms = ms(now) + INTERNAL_TOPICS_MS;
+            let view = View { cluster: self.image.cluster_config(), ..view };
+            return super::internal_topics::plan(&brokers.state, &view);
+        }
+        Vec::new()
+    }
+
+    /// Decides what brokers ask for.
+    pub(super) fn decide_for_brokers(
+        &mut self,
+        now: Now,
+        query: BrokerRequest,
+    ) -> (Entries, AdminResponse) {
+        self.begin_brokers(now);
+        let next_offset = self.next_offset();
+        let Some(brokers) = &mut self.brokers else {
+            return (Entries::default(), AdminResponse::LogFailed);
+        };
+        let Brokers { state, heartbeats, heard, .. } = &mut **brokers;
+        let (records, response) = match query {
+            BrokerRequest::Register(request) => {
+                let done = controller::register(state, heartbeats, &request, next_offset, ms(now));
+                let (response, records) = split(done);
+                (records, BrokerResponse::Registered(response))
+            }
+            BrokerRequest::Report { broker, epoch, reports } => {
+                state.set_reports(broker, epoch, reports);
+                (Vec::new(), BrokerResponse::Noted)
+            }
+            BrokerRequest::Heartbeat(request, reports, via) => {
+                state.set_reports(request.broker, request.broker_epoch, reports);
+                heard.insert(request.broker, via);
+                let done = controller::heartbeat(state, heartbeats, &request, next_offset, ms(now));
+                let (response, records) = split(done);
+                (records, BrokerResponse::Heartbeat(response))
+            }
+            BrokerRequest::Lost(broker, via) => {
+                // One that has been replaced says nothing.
+                if heard.get(&broker) == Some(&via) {
+                    heartbeats.on_disconnect(broker, ms(now));
+                    self.actions.push(ControllerAction::Watch);
+                }
+                (Vec::new(), BrokerResponse::Noted)
+            }
+            BrokerRequest::AlterPartitions { broker, epoch, changes } => {
+                let done = controller::alter_partitions(state, broker, epoch, &changes);
+                let (response, records) = split(done.map(|it| (it.responses, it.records)));
+                (records, BrokerResponse::AlteredPartitions(response))
+            }
+            BrokerRequest::AssignReplicas { broker, epoch, replicas } => {
+                let done = controller::assign_replicas(state, broker, epoch, &replicas);
+                let (response, records) = split(done.map(|it| (it.responses, it.records)));
+                (records, BrokerResponse::AssignedReplicas(response))
+            }
+            BrokerRequest::ProducerIds { broker, epoch } => {
+                let done = controller::allocate_producer_ids(state.image(), broker, epoch);
+                let (response, records) = split(done);
+                (records, BrokerResponse::ProducerIds(response))
+            }
+            BrokerRequest::Unregister(broker) => {
+                whole(controller::unregister_broker(state, broker))
+            }
+            BrokerRequest::RegisterController(record) => {
+                whole(controller::register_controller(state.image(), *record))
+            }
+            BrokerRequest::UnregisterController(id) => {
+                whole(controller::unregister_controller(state.image(), self.setup.node_id, id))
+            }
+            BrokerRequest::ElectLeaders(kind, partitions) => {
+                let decision = controller::elect_leaders(state, kind, partitions.as_deref());
+                (decision.records, BrokerResponse::Elected(decision.responses))
+            }
+            BrokerRequest::Reassign(requests, factor) => {
+                let decision = controller::alter_reassignments(state, &requests, factor);
+                (decision.records, BrokerResponse::Reassigned(decision.responses))
+            }
+        };
+        (records.into(), AdminResponse::Brokers(response))
+    }
+}
+
+fn whole(done: Result<Vec<Record>, Refusal>) -> (Vec<Record>, BrokerResponse) {
+    let (response, records) = split(done.map(|records| ((), records)));
+    (records, BrokerResponse::Done(response))
+}
+
+/// Answer and records; a refusal has none.
+fn split<T>(done: Result<(T, Vec<Record>), Refusal>) -> (Result<T, Refusal>, Vec<Record>) {
+    match done {
+        Ok((response, records)) => (Ok(response), records),
+        Err(refusal) => (Err(refusal), Vec::new()),
+    }
+}

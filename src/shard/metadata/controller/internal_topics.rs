@@ -1,0 +1,92 @@
+//! Raises the topics of groups and transactions to their configured replication factor as brokers join.
+//!
+//! These topics are created with at most as many replicas as there are brokers. Without this step a cluster that
+//! has grown from one node would stop all commits when that node fails.
+
+use std::collections::BTreeSet;
+
+use millrace_replication::controller::{
+    ClusterState, FactorChange, Reassignment, alter_reassignments,
+};
+use millrace_replication::image::{BrokerRegistration, Partition};
+use millrace_replication::record::ConfigRecord;
+use millrace_replication::{BrokerId, Image, Record, ResourceType};
+use millrace_transactions::TRANSACTION_TOPIC;
+
+use crate::config::View;
+use crate::shard::context::topics::OFFSETS_TOPIC;
+
+const MIN_ISR: &str = "min.insync.replicas";
+
+/// The records that start the missing reassignments. `view` includes the cluster-wide dynamic settings.
+pub(super) fn plan(state: &ClusterState, view: &View<'_>) -> Vec<Record> {
+    let image = state.image();
+    let drained = view.list("millrace.drained.nodes");
+    let is_usable = |it: &&BrokerRegistration| {
+        !it.in_controlled_shutdown && !drained.contains(&it.id.to_string())
+    };
+    let brokers: Vec<_> = image.live_brokers().filter(is_usable).collect();
+    let (mut requests, mut records) = (Vec::new(), Vec::new());
+    for (name, setting) in [
+        (OFFSETS_TOPIC, "offsets.topic.replication.factor"),
+        (TRANSACTION_TOPIC, "transaction.state.log.replication.factor"),
+    ] {
+        let factor = usize::try_from(view.int(setting)).unwrap_or(1);
+        let before = requests.len();
+        for partition in image.topic(name).iter().flat_map(|topic| topic.partitions()) {
+            let replicas = with_more_replicas(image, partition, &brokers, factor);
+            if replicas.len() > partition.replicas.len() {
+                let (topic, replicas) = (name.to_owned(), Some(replicas));
+                requests.push(Reassignment { topic, partition: partition.index, replicas });
+            }
+        }
+        if name == TRANSACTION_TOPIC && requests.len() > before {
+            records.extend(raise_min_isr(image, view, factor.min(brokers.len())));
+        }
+    }
+    records.extend(alter_reassignments(state, &requests, FactorChange::Allowed).records);
+    records
+}
+
+/// The partition's replicas, with as many of `brokers` added as `factor` allows. Unused racks come first.
+fn with_more_replicas(
+    image: &Image,
+    partition: &Partition,
+    brokers: &[&BrokerRegistration],
+    factor: usize,
+) -> Vec<BrokerId> {
+    let mut replicas = partition.replicas.clone();
+    let is_moving =
+        !partition.adding_replicas.is_empty() || !partition.removing_replicas.is_empty();
+    if is_moving || partition.leader == BrokerId::NONE {
+        return replicas;
+    }
+    while replicas.len() < factor {
+        let racks: BTreeSet<_> =
+            replicas.iter().filter_map(|id| image.broker(*id)?.rack.as_ref()).collect();
+        let first = usize::try_from(partition.index).unwrap_or(0) % brokers.len().max(1);
+        let rotated = brokers[first..].iter().chain(&brokers[..first]);
+        let free = rotated.filter(|it| !replicas.contains(&it.id));
+        let best = free.min_by_key(|it| it.rack.as_ref().is_some_and(|rack| racks.contains(rack)));
+        let Some(best) = best else { break };
+        replicas.push(best.id);
+    }
+    replicas
+}
+
+/// The transaction topic was created with no higher `min.insync.replicas` than it had replicas.
+///
+/// The value rises only with a third replica: two replicas that both must be in sync survive no failure.
+fn raise_min_isr(image: &Image, view: &View<'_>, replicas: usize) -> Option<Record> {
+    let configured = usize::try_from(view.int("transaction.state.log.min.isr")).ok()?;
+    let wanted = configured.min(replicas.saturating_sub(1));
+    let current: usize = image.topic_config(TRANSACTION_TOPIC)?.get(MIN_ISR)?.parse().ok()?;
+    (current < wanted).then(|| {
+        Record::Config(ConfigRecord {
+            resource_type: ResourceType::Topic.id(),
+            resource_name: TRANSACTION_TOPIC.to_owned(),
+            name: MIN_ISR.to_owned(),
+            value: Some(wanted.to_string()),
+        })
+    })
+}

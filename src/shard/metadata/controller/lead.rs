@@ -1,0 +1,211 @@
+//! The controller of a node that leads a quorum: its shard appends to the log that all controllers keep, and
+//! tells what is committed. Another leader may come at any time; then this controller is over, and whoever
+//! waits for it asks that one.
+
+use std::sync::Arc;
+
+use millrace_engine::Log;
+use millrace_io::{Now, Op};
+use millrace_replication::controller::{self, METADATA_VERSION};
+use millrace_replication::record::AbortTransactionRecord;
+use millrace_replication::{BrokerId, Image, ImageDraft, Record};
+use millrace_wire::Uuid;
+
+use crate::setup::Setup;
+use crate::shard::context::admin::AdminRequest;
+use crate::shard::context::messages::MessageBatch;
+use crate::shard::metadata::controller::{
+    Change, Controller, ControllerAction, Entries, Requester, Responded, brokers, encode,
+};
+
+/// A batch with so many records takes no further change; Kafka's voters take 8 MiB at most.
+const TOGETHER_RECORDS_MAX: usize = 2_000;
+
+/// Where the quorum's log stands.
+#[derive(Debug)]
+pub(super) struct Lead {
+    /// Offset of the next record.
+    pub(super) next_offset: i64,
+    /// Where the change under way stands in the log.
+    appended: Option<i64>,
+}
+
+impl Controller {
+    /// A node that leads from now on.
+    ///
+    /// - `image`: all that other leaders have left.
+    /// - `before`: who led last, if that node was lost: its broker is, too, unless it says otherwise.
+    pub(crate) fn leading(
+        setup: &Arc<Setup>,
+        seed: u64,
+        image: Arc<Image>,
+        (now, before): (Now, Option<BrokerId>),
+    ) -> Self {
+        let mut controller = Self::new(setup, seed);
+        controller.image = image;
+        controller.lead = Some(Lead { next_offset: 0, appended: None });
+        controller.begin_brokers(now);
+        if let Some(brokers) = &mut controller.brokers {
+            brokers.heartbeats.take_over(brokers::ms(now));
+            if let Some(before) = before {
+                brokers.heartbeats.on_disconnect(before, brokers::ms(now));
+            }
+        }
+        controller
+    }
+
+    /// Before all else, ends a transaction that a controller of Kafka's left open, and begins a new cluster.
+    ///
+    /// - `formatted`: what `kafka-storage format` left for that.
+    pub(crate) fn activate(
+        &mut self,
+        now: Now,
+        ops: &mut Vec<Op<MessageBatch>>,
+        formatted: Option<Vec<Record>>,
+    ) {
+        let mut records = Vec::new();
+        if self.image.in_transaction() {
+            let reason = Some("another controller leads".to_owned());
+            records.push(Record::AbortTransaction(AbortTransactionRecord { reason }));
+        }
+        records.extend(controller::bootstrap(&self.image, formatted, &self.min_isr()));
+        if !records.is_empty() {
+            self.append(now, ops, Requester::Nobody, records.into());
+        }
+    }
+
+    /// Appends a change and those that wait behind it as one batch, each decided on what the ones before it lead
+    /// to. Nothing has to be taken back: a controller whose batch is not committed is over.
+    pub(super) fn append_together(&mut self, now: Now, mut records: Vec<Record>, first: Responded) {
+        let base_offset = self.next_offset();
+        let mut requesters = vec![first];
+        self.assume(now, &records);
+        // A batch is written by one `metadata.version`.
+        while records.len() < TOGETHER_RECORDS_MAX
+            && !matches!(self.queue.front(), Some((_, AdminRequest::UpdateFeatures(..), _)))
+            && let Some((entries, requester)) = self.decide_next(now)
+        {
+            self.assume(now, &entries.records);
+            records.extend(entries.records);
+            requesters.push(requester);
+        }
+        let batch = encode(now, &records, self.image.feature_level(METADATA_VERSION));
+        self.actions.push(ControllerAction::Append(Box::new(batch), base_offset));
+        self.change = Change::Appending {
+            requester: Requester::Clients(requesters),
+            entries: Entries::default(),
+        };
+    }
+
+    fn assume(&mut self, now: Now, records: &[Record]) {
+        let (Some(brokers), Some(lead)) = (&mut self.brokers, &mut self.lead) else { return };
+        brokers.replay(now, lead.next_offset, records);
+        lead.next_offset += records.len() as i64;
+        self.image = Arc::clone(brokers.state.image());
+    }
+
+    /// Whether something that is asked is right, and raises `kraft.version`.
+    pub(crate) fn raises_kraft_version(&self, request: &AdminRequest) -> bool {
+        let AdminRequest::UpdateFeatures(updates, mode) = request else { return false };
+        let by = (self.setup.node_id, &*self.min_isr());
+        let decision = controller::update_features(&self.image, by, updates, *mode);
+        decision.is_ok_and(|decision| decision.kraft_version.is_some())
+    }
+
+    /// The quorum has written records of its own, which `committed` has.
+    pub(crate) fn take_quorum_of(&mut self, committed: &Image) {
+        if self.image.quorum() == committed.quorum() {
+            return;
+        }
+        let mut draft = ImageDraft::new(&self.image);
+        for record in committed.quorum().records() {
+            draft.replay_control(&record.key, &record.value).expect("it is of an image");
+        }
+        self.image = draft.finish().0;
+        if let Some(brokers) = &mut self.brokers {
+            brokers.state.become_image(Arc::clone(&self.image));
+        }
+    }
+
+    /// Gives the log away, to become that of a quorum; until [`Self::go_on`] nothing is decided. `None` if
+    /// something is under way: then it can be asked again.
+    pub(crate) fn hand_over(&mut self, now: Now) -> Option<Log> {
+        let is_at_rest = matches!(self.change, Change::None)
+            && self.snapshot.is_none()
+            && self.unregistered.is_none();
+        if !is_at_rest || !self.log.as_ref().is_some_and(Log::is_running) {
+            return None;
+        }
+        let log = self.log.take()?;
+        self.lead = Some(Lead { next_offset: log.log_end_offset().0, appended: None });
+        self.change = Change::HandingOver;
+        self.begin_brokers(now);
+        Some(log)
+    }
+
+    /// The id of the folder that holds the metadata log.
+    pub(crate) const fn directory(&self) -> Uuid {
+        self.directory
+    }
+
+    /// Whether it controls by election: the log is its shard's matter.
+    pub(crate) const fn is_elected(&self) -> bool {
+        self.lead.is_some()
+    }
+
+    /// The quorum has elected this node: what waits is decided.
+    pub(crate) fn go_on(&mut self, now: Now, ops: &mut Vec<Op<MessageBatch>>) {
+        if matches!(self.change, Change::HandingOver) {
+            self.change = Change::None;
+            self.pump(now, ops);
+        }
+    }
+
+    /// The quorum's log has grown.
+    pub(crate) const fn set_next_offset(&mut self, next_offset: i64) {
+        if let Some(lead) = &mut self.lead {
+            lead.next_offset = next_offset;
+        }
+    }
+
+    /// The change under way is in the log from this offset on.
+    pub(crate) const fn on_appended(&mut self, base_offset: i64) {
+        if let Some(lead) = &mut self.lead {
+            lead.appended = Some(base_offset);
+        }
+    }
+
+    /// A batch of the log is committed: perhaps it is the change under way.
+    pub(crate) fn on_committed(
+        &mut self,
+        now: Now,
+        ops: &mut Vec<Op<MessageBatch>>,
+        base_offset: i64,
+    ) {
+        if let Some(lead) = &mut self.lead
+            && lead.appended.take_if(|appended| *appended == base_offset).is_some()
+        {
+            self.apply(now, ops, base_offset);
+        }
+    }
+
+    /// The offset that this node's shards have to know before the one who asked for it is answered.
+    pub(crate) fn awaits(&self) -> Option<i64> {
+        let is_applying = self.lead.is_some() && matches!(self.change, Change::Applying { .. });
+        is_applying.then(|| self.image.offset())
+    }
+
+    /// Somebody else leads. What was decided here may come to be or not; who waits is told so.
+    pub(crate) fn give_up(&mut self) -> Vec<ControllerAction> {
+        let change = std::mem::replace(&mut self.change, Change::None);
+        if let Change::Appending { requester, .. } | Change::Applying { requester, .. } = change
+            && let Requester::Clients(all) = requester
+        {
+            self.actions
+                .extend(all.into_iter().map(|(ticket, ..)| ControllerAction::Elsewhere(ticket)));
+        }
+        let waiting = self.queue.drain(..).map(|(ticket, ..)| ControllerAction::Elsewhere(ticket));
+        self.actions.extend(waiting);
+        self.take_actions()
+    }
+}

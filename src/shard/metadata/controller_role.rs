@@ -1,0 +1,106 @@
+//! A controller in Kafka's way: it has listeners of its own, is configured or formatted as a voter, registers
+//! with the active one, and need be no broker. Source: KIP-631, KIP-853, KIP-919.
+
+use millrace_io::ticket::Ticket;
+use millrace_net::messages::controller_registration::{
+    ControllerRegistrationRequest, Feature, Listener,
+};
+use millrace_quorum::Voters;
+use millrace_replication::control::Voter;
+use millrace_replication::controller::{
+    CONTROLLERS_SINCE, METADATA_VERSION, Refusal, RefusalKind, supported_features,
+};
+use millrace_wire::Uuid;
+
+use crate::setup::Setup;
+use crate::shard::context::Context;
+use crate::shard::context::admin::{AdminRequest, AdminResponse};
+use crate::shard::metadata::Metadata;
+use crate::shard::metadata::controller::ControllerAction;
+use crate::shard::metadata::quorum::QuorumNode;
+use crate::shard::metadata::registration::TIMEOUT_MS;
+use crate::shard::network::Network;
+use crate::shard::network::channels::Channel;
+
+impl Metadata {
+    /// Tells the active controller of this one, once in a process. True if it is told now.
+    pub(super) fn maybe_register_controller(
+        &mut self,
+        cx: &mut Context,
+        network: &mut Network,
+    ) -> bool {
+        let Some(member) = &self.member else { return false };
+        if cx.setup.controller_role().is_none()
+            || member.is_controller_registered
+            || member.observer.image().feature_level(METADATA_VERSION) < CONTROLLERS_SINCE
+        {
+            return false;
+        }
+        let listeners = cx.setup.controller_endpoints.iter().map(|endpoint| Listener {
+            name: endpoint.name.clone(),
+            host: endpoint.host.clone(),
+            port: endpoint.port,
+            security_protocol: endpoint.security_protocol,
+        });
+        let features = supported_features().into_iter().map(|feature| Feature {
+            name: feature.name,
+            min_supported_version: feature.min_supported_version,
+            max_supported_version: feature.max_supported_version,
+        });
+        let request = ControllerRegistrationRequest {
+            controller_id: cx.setup.node_id,
+            incarnation_id: member.incarnation,
+            zk_migration_ready: false,
+            listeners: listeners.collect(),
+            features: features.collect(),
+        };
+        network.call(cx, Channel::Controller, &request, (0, TIMEOUT_MS))
+    }
+
+    /// Moves the voters into the log if `request` raises `kraft.version`: that level is the quorum's own. False if
+    /// it cannot be; then the asker is told so.
+    pub(super) fn maybe_raise_kraft_version(
+        &mut self,
+        cx: &mut Context,
+        network: &mut Network,
+        ticket: Ticket,
+        request: &AdminRequest,
+    ) -> bool {
+        let log = self.quorum.as_deref_mut().and_then(QuorumNode::log);
+        let Some(log) = log.filter(|log| log.quorum().voters().kraft_version == 0) else {
+            return true;
+        };
+        if !self.controller.as_ref().is_some_and(|it| it.raises_kraft_version(request)) {
+            return true;
+        }
+        let is_raised = log.raise_kraft_version(cx.now, &mut cx.ops).is_ok();
+        self.settle_quorum(cx, network);
+        if !is_raised {
+            let message =
+                "Invalid update version 1 for feature kraft.version. Not all voters have \
+                           said that they support it; start them all, and try again."
+                    .to_owned();
+            let refusal = Refusal { kind: RefusalKind::InvalidUpdateVersion, message };
+            self.execute(
+                cx,
+                network,
+                ControllerAction::Response(ticket, AdminResponse::UpdatedFeatures(Err(refusal)), 0),
+            );
+        }
+        is_raised
+    }
+}
+
+/// Who votes until the log says otherwise.
+pub(super) fn configured_voters(setup: &Setup) -> Voters {
+    let Some(role) = setup.controller_role() else {
+        return Voters { kraft_version: 1, all: Vec::new() };
+    };
+    let all = role.voters.iter().map(|(id, (host, port))| Voter {
+        id: *id,
+        directory_id: Uuid::ZERO,
+        endpoints: vec![(setup.quorum_listener().to_owned(), host.clone(), *port)],
+        kraft_versions: (0, 0),
+    });
+    Voters { kraft_version: 0, all: all.collect() }
+}

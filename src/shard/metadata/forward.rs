@@ -1,0 +1,337 @@
+//! What clients want changed goes to the controller: as they said it, in an envelope.
+//!
+//! The answer comes back as the client is to get it. What this broker wants itself, topics that clients name and
+//! blocks of producer ids, it asks for in its own words. Source: KIP-590.
+
+use std::net::IpAddr;
+
+use bytes::Bytes;
+use millrace_io::Mono;
+use millrace_io::ticket::Ticket;
+use millrace_net::ErrorCode;
+use millrace_net::header::read_response;
+use millrace_net::messages::allocate_producer_ids::AllocateProducerIdsRequest;
+use millrace_net::messages::create_topics::{
+    CreatableTopic, CreatableTopicConfig, CreateTopicsRequest, CreateTopicsResponse,
+};
+use millrace_net::messages::envelope::EnvelopeRequest;
+use millrace_replication::Principal;
+use millrace_replication::controller::{
+    CreatedTopic, Mode, NewTopic, ProducerIdBlock, Refusal, RefusalKind,
+};
+use millrace_wire::Writer;
+
+use crate::shard::context::Context;
+use crate::shard::context::admin::{AdminRequest, AdminResponse, Forwarded};
+use crate::shard::context::messages::{ApiMessage, Message};
+use crate::shard::metadata::Metadata;
+use crate::shard::network::Network;
+use crate::shard::network::channels::{Channel, Sent};
+
+/// How long a request is offered to controllers, ms. Kafka's `request.timeout.ms` of brokers.
+const TIMEOUT_MS: u64 = 30_000;
+/// How long somebody who had a topic created waits for this broker to know it, ms.
+const KNOWN_MS_MAX: u64 = 5_000;
+
+/// Something that the controller is to answer.
+#[derive(Debug)]
+pub(super) struct ForwardedRequest {
+    ticket: Ticket,
+    what: What,
+    until: Mono,
+    is_sent: bool,
+}
+
+#[derive(Debug)]
+pub(crate) enum What {
+    Client(Forwarded),
+    Topics(Vec<NewTopic>, Mode),
+    ProducerIds,
+    /// The controller has created them; they are waited for here.
+    Created(Vec<Result<CreatedTopic, Refusal>>),
+}
+
+impl Metadata {
+    /// Shard 0: a shard has something for the controller.
+    pub(super) fn on_forward(
+        &mut self,
+        cx: &mut Context,
+        network: &mut Network,
+        ticket: Ticket,
+        request: Forwarded,
+    ) {
+        self.request_remotely(cx, network, ticket, What::Client(request));
+    }
+
+    /// Shard 0: this broker wants something itself.
+    pub(super) fn on_own_request(
+        &mut self,
+        cx: &mut Context,
+        network: &mut Network,
+        ticket: Ticket,
+        request: AdminRequest,
+    ) {
+        let is_own = |topic: &NewTopic| topic.assignments.is_empty();
+        match request {
+            AdminRequest::CreateTopics(topics, mode) if topics.iter().all(is_own) => {
+                self.request_remotely(cx, network, ticket, What::Topics(topics, mode));
+            }
+            AdminRequest::ProducerIds => {
+                self.request_remotely(cx, network, ticket, What::ProducerIds);
+            }
+            // It came for another broker or its client while this node controlled the cluster.
+            AdminRequest::CreateTopics(..)
+            | AdminRequest::DeleteTopics(_)
+            | AdminRequest::CreatePartitions(..)
+            | AdminRequest::IncrementalAlterConfigs(..)
+            | AdminRequest::AlterConfigs(..)
+            | AdminRequest::AlterClientQuotas(..)
+            | AdminRequest::UpdateFeatures(..)
+            | AdminRequest::Brokers(_)
+            | AdminRequest::Security(_) => cx.send(ticket.origin, Message::Elsewhere(ticket)),
+        }
+    }
+
+    fn request_remotely(
+        &mut self,
+        cx: &mut Context,
+        network: &mut Network,
+        ticket: Ticket,
+        what: What,
+    ) {
+        let until = cx.now.mono.plus_ms(TIMEOUT_MS);
+        let Some(member) = &mut self.member else { return };
+        member.requests_begun += 1;
+        member.requests.insert(
+            member.requests_begun,
+            ForwardedRequest { ticket, what, until, is_sent: false },
+        );
+        // Clients retry implicit topic creation for as long as there is no controller.
+        let expired = member.requests.extract_if(.., |_, request| {
+            matches!(request.what, What::Topics(..)) && request.until <= cx.now.mono
+        });
+        for (_, request) in expired.collect::<Vec<_>>() {
+            cx.send(request.ticket.origin, Message::Elsewhere(request.ticket));
+        }
+        self.forward_unsent(cx, network);
+    }
+
+    /// The controller can be asked again: what it has not answered, too.
+    pub(super) fn forward_all(&mut self, cx: &mut Context, network: &mut Network) {
+        for request in self.member.iter_mut().flat_map(|member| member.requests.values_mut()) {
+            request.is_sent = false;
+        }
+        self.forward_unsent(cx, network);
+    }
+
+    fn forward_unsent(&mut self, cx: &mut Context, network: &mut Network) {
+        if !network.peers().is_ready(Channel::Forwarding) {
+            return;
+        }
+        let Some(mut member) = self.member.take() else { return };
+        for (number, request) in &mut member.requests {
+            if !std::mem::replace(&mut request.is_sent, true) {
+                send_forwarded(cx, network, (*number, TIMEOUT_MS), &request.what, member.epoch);
+            }
+        }
+        self.member = Some(member);
+    }
+
+    /// The controller has answered one of these.
+    pub(super) fn on_forwarded(
+        &mut self,
+        cx: &mut Context,
+        network: &mut Network,
+        sent: Sent,
+        frame: &Bytes,
+    ) {
+        let Some(member) = &mut self.member else { return };
+        let Some(request) = member.requests.remove(&sent.number) else { return };
+        let (response, is_elsewhere) = match &request.what {
+            What::Client(_) => {
+                let response = read_response::<EnvelopeRequest>(frame, sent.version);
+                let response =
+                    response.map(|(_, response)| (response.error_code, response.response_data));
+                let (error, data) = response.unwrap_or((-1, None));
+                (Reply::Client(data.filter(|_| error == 0)), is_elsewhere(error))
+            }
+            What::Topics(..) => {
+                let response = read_response::<CreateTopicsRequest>(frame, sent.version);
+                let response = response.map(|(_, response)| response).unwrap_or_default();
+                let is_elsewhere = response.topics.iter().any(|it| is_elsewhere(it.error_code));
+                (Reply::Created(created(response)), is_elsewhere)
+            }
+            What::ProducerIds => {
+                let response = read_response::<AllocateProducerIdsRequest>(frame, sent.version);
+                let response = response.map(|(_, response)| response).unwrap_or_default();
+                let block = ProducerIdBlock {
+                    first: response.producer_id_start,
+                    len: response.producer_id_len.into(),
+                };
+                let refusal = refusal(response.error_code, String::new());
+                let result = if block.len > 0 { Ok(block) } else { Err(refusal) };
+                let is_elsewhere = is_elsewhere(response.error_code);
+                (Reply::Own(AdminResponse::ProducerIds(result)), is_elsewhere)
+            }
+            What::Created(_) => return,
+        };
+        if is_elsewhere && cx.now.mono < request.until {
+            member.requests.insert(sent.number, ForwardedRequest { is_sent: false, ..request });
+            self.forget_controller();
+            return network.lose_channel(cx, Channel::Forwarding);
+        }
+        let ticket = request.ticket;
+        match response {
+            Reply::Client(response) => {
+                cx.send(ticket.origin, ApiMessage::Forwarded { ticket, response });
+            }
+            Reply::Own(response) => {
+                cx.send(ticket.origin, Message::AdminResponse { ticket, response, wait_ms: 0 });
+            }
+            Reply::Created(responses) => {
+                let until = cx.now.mono.plus_ms(KNOWN_MS_MAX);
+                let request = ForwardedRequest { what: What::Created(responses), until, ..request };
+                member.requests.insert(sent.number, request);
+                self.settle_controller_requests(cx);
+            }
+        }
+    }
+
+    /// Who had topics created is answered once all shards know them, or have had time enough.
+    pub(super) fn settle_controller_requests(&mut self, cx: &mut Context) {
+        let Some(member) = &mut self.member else { return };
+        let image = &cx.image;
+        let is_known = |response: &Result<CreatedTopic, Refusal>| {
+            response.as_ref().is_ok_and(|topic| image.topic(&topic.name).is_some())
+                || response.is_err()
+        };
+        let settled = member.requests.extract_if(.., |_, request| match &request.what {
+            What::Created(responses) => {
+                responses.iter().all(is_known) || request.until <= cx.now.mono
+            }
+            What::Client(_) | What::Topics(..) | What::ProducerIds => false,
+        });
+        for (_, request) in settled.collect::<Vec<_>>() {
+            if let What::Created(responses) = request.what {
+                let response = AdminResponse::CreatedTopics(responses);
+                let ticket = request.ticket;
+                cx.send(ticket.origin, Message::AdminResponse { ticket, response, wait_ms: 0 });
+            }
+        }
+    }
+
+    /// Another node controls the cluster now: the metadata log will tell which. Where this node votes, the
+    /// quorum does.
+    pub(super) fn forget_controller(&mut self) {
+        if let Some(member) = self.member.as_mut().filter(|_| self.quorum.is_none()) {
+            member.observer.leader = None;
+        }
+    }
+}
+
+enum Reply {
+    Client(Option<Bytes>),
+    Own(AdminResponse),
+    Created(Vec<Result<CreatedTopic, Refusal>>),
+}
+
+/// Whether another node is to be asked.
+fn is_elsewhere(error: i16) -> bool {
+    error == ErrorCode::NotController.code()
+}
+
+fn creatable(topic: &NewTopic) -> CreatableTopic {
+    let configs = topic
+        .configs
+        .iter()
+        .map(|(name, value)| CreatableTopicConfig { name: name.clone(), value: value.clone() });
+    CreatableTopic {
+        name: topic.name.clone(),
+        num_partitions: topic.partitions,
+        replication_factor: topic.replication_factor,
+        assignments: Vec::new(),
+        configs: configs.collect(),
+    }
+}
+
+fn created(response: CreateTopicsResponse) -> Vec<Result<CreatedTopic, Refusal>> {
+    let topics = response.topics.into_iter().map(|topic| {
+        // Somebody else was faster: it is there.
+        let exists = topic.error_code == ErrorCode::TopicAlreadyExists.code();
+        if topic.error_code != 0 && !exists {
+            return Err(refusal(topic.error_code, topic.error_message.unwrap_or_default()));
+        }
+        Ok(CreatedTopic {
+            name: topic.name,
+            id: topic.topic_id,
+            partitions: topic.num_partitions,
+            replication_factor: topic.replication_factor,
+            configs: std::collections::BTreeMap::new(),
+        })
+    });
+    topics.collect()
+}
+
+/// A refusal in the controller's words; of its codes those are told apart that clients are told.
+fn refusal(code: i16, message: String) -> Refusal {
+    const KINDS: [RefusalKind; 7] = [
+        RefusalKind::InvalidTopic,
+        RefusalKind::InvalidPartitions,
+        RefusalKind::InvalidReplicationFactor,
+        RefusalKind::InvalidConfig,
+        RefusalKind::PolicyViolation,
+        RefusalKind::StaleBrokerEpoch,
+        RefusalKind::ThrottlingQuotaExceeded,
+    ];
+    let kind = KINDS.into_iter().find(|kind| *kind as i16 == code);
+    Refusal { kind: kind.unwrap_or(RefusalKind::InvalidRequest), message }
+}
+
+/// A user as Kafka's `DefaultKafkaPrincipalBuilder` writes one: version 0, type, name, no token.
+fn principal_bytes(principal: &Principal) -> Bytes {
+    let mut writer = Writer::new();
+    writer.i16(0);
+    writer.compact_nullable_string(Some(principal.kind()));
+    writer.compact_nullable_string(Some(principal.name()));
+    writer.bool(false);
+    writer.no_tagged_fields();
+    Bytes::from(writer.into_vec())
+}
+
+fn send_forwarded(
+    cx: &mut Context,
+    network: &mut Network,
+    number: (u64, u64),
+    what: &What,
+    broker_epoch: i64,
+) {
+    const TO: Channel = Channel::Forwarding;
+    match what {
+        What::Client(Forwarded { frame, principal, peer }) => {
+            let address = match peer {
+                IpAddr::V4(ip) => Bytes::copy_from_slice(&ip.octets()),
+                IpAddr::V6(ip) => Bytes::copy_from_slice(&ip.octets()),
+            };
+            let request = EnvelopeRequest {
+                request_data: frame.clone(),
+                request_principal: Some(principal_bytes(principal)),
+                client_host_address: address,
+            };
+            network.call(cx, TO, &request, number);
+        }
+        What::Topics(topics, mode) => {
+            let request = CreateTopicsRequest {
+                topics: topics.iter().map(creatable).collect(),
+                timeout_ms: i32::try_from(TIMEOUT_MS).unwrap_or(i32::MAX),
+                validate_only: *mode == Mode::Validate,
+            };
+            network.call(cx, TO, &request, number);
+        }
+        What::ProducerIds => {
+            let broker_id = cx.setup.node_id;
+            let request = AllocateProducerIdsRequest { broker_id, broker_epoch };
+            network.call(cx, TO, &request, number);
+        }
+        What::Created(_) => {}
+    }
+}

@@ -1,0 +1,58 @@
+//! The receiving side of a probe (`probes.rs`): what a node reports about itself, and to which callers.
+
+use millrace_io::ShardId;
+use millrace_net::messages::api_versions::{Caller, Responder};
+use millrace_wire::Uuid;
+
+use crate::shard::context::Context;
+use crate::shard::context::messages::LifecycleMessage;
+use crate::shard::metadata::Metadata;
+use crate::shard::network::Network;
+use crate::shard::network::channels::Route;
+use crate::shard::network::reply::ReplyTo;
+
+impl Metadata {
+    /// The reply to the `caller` field of an ApiVersions request. It is empty for clients.
+    pub(crate) fn respond_to_probe(
+        &mut self,
+        cx: &mut Context,
+        network: &Network,
+        to: &ReplyTo,
+        caller: Caller,
+    ) -> Responder {
+        let is_authenticated = network.has_logged_in(to.client);
+        let own = own_route(cx).filter(|_| !caller.host.is_empty() && is_authenticated);
+        let Some(own) = own else { return Responder::default() };
+        let is_node = network.is_node_connection(cx, to);
+        let is_same_cluster = *caller.cluster_id == *cx.cluster_id;
+        // While the inter-broker listener changes, nodes of the cluster also call at the other listeners.
+        if !is_node && !is_same_cluster {
+            return Responder::default();
+        }
+        let is_other =
+            |(id, process): &(i32, Uuid)| *id == caller.node_id && *process != caller.process_id;
+        let responder = Responder {
+            cluster_id: cx.cluster_id.to_string(),
+            node_id: cx.setup.node_id,
+            process_id: self.identity.process_id,
+            directory_id: self.identity.directory_id,
+            listener: own.listener,
+            host: own.host,
+            port: own.port,
+            has_voters: self.identity.has_voters,
+            has_duplicate: is_same_cluster && self.identity.running.iter().any(is_other),
+            is_admitted: !self.identity.is_checking,
+            is_starting: !cx.is_serving(),
+        };
+        if is_node {
+            cx.send(ShardId(0), LifecycleMessage::Probed(Box::new(caller)));
+        }
+        responder
+    }
+}
+
+/// Where other nodes reach this one.
+pub(super) fn own_route(cx: &Context) -> Option<Route> {
+    let own = cx.setup.quorum_endpoint()?;
+    Some(Route { listener: own.name.clone(), host: own.host.clone(), port: own.port })
+}

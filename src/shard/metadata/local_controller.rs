@@ -1,0 +1,204 @@
+//! What a broker has to do with the others where the controller is this very node: the same as anywhere, by
+//! letters in place of a connection.
+
+use std::collections::BTreeMap;
+
+use millrace_io::slab::Key;
+use millrace_io::{Mono, ShardId};
+use millrace_net::ErrorCode;
+use millrace_replication::BrokerId;
+use millrace_replication::controller::{FoundReplica, IsrChange};
+use millrace_replication::isr::Proposal;
+use millrace_wire::Uuid;
+
+use crate::shard::context::Context;
+use crate::shard::context::admin::{
+    AdminRequest, AdminResponse, BrokerRequest, BrokerResponse, Decided,
+};
+use crate::shard::context::messages::{Recipient, ReplicaMessage};
+use crate::shard::context::partition::PartitionId;
+use crate::shard::metadata::{Metadata, Timer};
+use crate::shard::network::Network;
+
+/// How long a stop waits for others to take over, ms. Kafka's own figure.
+const LEAVE_MS_MAX: u64 = 300_000;
+
+/// Proposals of other ISRs, with the shards that made them.
+type Proposed = BTreeMap<PartitionId, (ShardId, Proposal)>;
+
+/// What this node waits for from its own controller (shard 0 only).
+#[derive(Debug, Default)]
+pub(crate) struct LocalClient {
+    proposed: Proposed,
+    is_proposing: bool,
+    /// When the controller is told the time next.
+    watch_at: Option<Mono>,
+    is_leaving: bool,
+    /// When a stop no longer waits for the others.
+    leave_by: Option<Mono>,
+}
+
+/// What the controller was asked by this node's broker.
+#[derive(Debug)]
+pub(crate) enum Own {
+    /// To decide on other ISRs.
+    Proposals(Proposed),
+    /// To note something.
+    Nothing,
+}
+
+impl LocalClient {
+    /// Whether this node waits for others to take over.
+    pub(super) const fn is_leaving(&self) -> bool {
+        self.is_leaving
+    }
+}
+
+impl Metadata {
+    /// Shard 0: a shard proposes another ISR.
+    pub(super) fn propose_here(
+        &mut self,
+        cx: &mut Context,
+        from: ShardId,
+        partition: PartitionId,
+        proposal: Proposal,
+    ) {
+        self.local.proposed.insert(partition, (from, proposal));
+        self.propose_gathered(cx);
+    }
+
+    fn propose_gathered(&mut self, cx: &mut Context) {
+        if self.local.is_proposing || self.local.proposed.is_empty() {
+            return;
+        }
+        self.local.is_proposing = true;
+        let proposed = std::mem::take(&mut self.local.proposed);
+        let change = |(id, (_, proposal)): (&PartitionId, &(ShardId, Proposal))| IsrChange {
+            topic: id.topic,
+            partition: id.index,
+            leader_epoch: proposal.leader_epoch,
+            partition_epoch: proposal.partition_epoch,
+            isr: proposal.isr.clone(),
+            leader_recovery_state: 0,
+        };
+        let request = BrokerRequest::AlterPartitions {
+            broker: BrokerId(cx.setup.node_id),
+            epoch: cx.broker_epoch(),
+            changes: proposed.iter().map(change).collect(),
+        };
+        self.request_from_local_controller(cx, request, Own::Proposals(proposed));
+    }
+
+    /// Shard 0: has others lead what is led here, before the process stops. False if that was asked for before:
+    /// then it stops at once.
+    pub(super) fn request_local_shutdown(
+        &mut self,
+        cx: &mut Context,
+        network: &mut Network,
+    ) -> bool {
+        if self.local.is_leaving || self.is_leaving {
+            return false;
+        }
+        self.local.is_leaving = true;
+        let controller = self.controller.as_mut();
+        if controller.is_some_and(|controller| controller.begin_leaving(cx.now, &mut cx.ops)) {
+            self.local.leave_by = Some(cx.now.mono.plus_ms(LEAVE_MS_MAX));
+            self.watch_sessions(cx);
+            self.execute_actions(cx, network);
+        } else {
+            self.leave(cx, network);
+        }
+        true
+    }
+
+    /// Shard 0: the controller is to be told the time.
+    pub(super) fn watch_sessions(&mut self, cx: &Context) {
+        let at = cx.now.mono.plus_ms(1);
+        self.deadlines.reset(&mut self.local.watch_at, Some(at), Timer::Sessions);
+    }
+
+    /// Shard 0: sessions of brokers may be over.
+    pub(super) fn on_sessions_due(&mut self, cx: &mut Context, network: &mut Network) {
+        self.local.watch_at = None;
+        if cx.is_stopping() {
+            return;
+        }
+        if self.local.leave_by.is_some_and(|leave_by| leave_by <= cx.now.mono) {
+            cx.note("the others took too long to take over; stopping all the same".to_owned());
+            return self.leave(cx, network);
+        }
+        let Some(controller) = &mut self.controller else { return };
+        let wait_ms = controller.on_time(cx.now, &mut cx.ops);
+        self.execute_actions(cx, network);
+        if self.local.watch_at.is_none() {
+            let at = cx.now.mono.plus_ms(wait_ms);
+            self.deadlines.reset(&mut self.local.watch_at, Some(at), Timer::Sessions);
+        }
+    }
+
+    /// The connection is gone by which a broker told that it is alive.
+    pub(crate) fn report_lost(&mut self, cx: &mut Context, broker: BrokerId, connection: Key) {
+        if !cx.is_stopping() {
+            let request = BrokerRequest::Lost(broker, (cx.id, connection));
+            self.request_from_local_controller(cx, request, Own::Nothing);
+        }
+    }
+
+    pub(super) fn request_from_local_controller(
+        &mut self,
+        cx: &mut Context,
+        request: BrokerRequest,
+        own: Own,
+    ) {
+        let key = self.requests.insert(own);
+        let ticket = cx.ticket(key, Recipient::Metadata.item());
+        cx.request_from_controller(ticket, AdminRequest::Brokers(request), None);
+    }
+
+    /// Shard 0: a partition was made in a log dir that the metadata does not name yet.
+    pub(super) fn assign_here(
+        &mut self,
+        cx: &mut Context,
+        partition: PartitionId,
+        directory: Uuid,
+    ) {
+        let request = BrokerRequest::AssignReplicas {
+            broker: BrokerId(cx.setup.node_id),
+            epoch: cx.broker_epoch(),
+            replicas: vec![FoundReplica {
+                directory,
+                topic: partition.topic,
+                partition: partition.index,
+            }],
+        };
+        self.request_from_local_controller(cx, request, Own::Nothing);
+    }
+
+    /// Shard 0: this node's controller has answered its broker.
+    pub(crate) fn on_own_response(&mut self, cx: &mut Context, key: Key, response: AdminResponse) {
+        let Some(Own::Proposals(proposed)) = self.requests.remove(key) else { return };
+        self.local.is_proposing = false;
+        // Otherwise the broker registers anew, or the log takes nothing: the next occasion counts.
+        let responses =
+            if let AdminResponse::Brokers(BrokerResponse::AlteredPartitions(Ok(responses))) =
+                response
+            {
+                responses
+            } else {
+                Vec::new()
+            };
+        let mut responses = responses.into_iter();
+        for (partition, (shard, proposal)) in proposed {
+            let decided = match responses.next() {
+                Some(Ok(known)) => Decided::taken(&proposal, known),
+                Some(Err(refusal)) => {
+                    let error = ErrorCode::from_code(refusal.code());
+                    Decided::refused(&proposal, error.unwrap_or(ErrorCode::UnknownServerError))
+                }
+                None => Decided::refused(&proposal, ErrorCode::NotController),
+            };
+            cx.send(shard, ReplicaMessage::Decided { partition, decided });
+        }
+        self.propose_gathered(cx);
+    }
+}

@@ -1,0 +1,525 @@
+//! How a broker knows its cluster: it reads the metadata log of the controllers, as their observer.
+//!
+//! Nothing of it is stored: the log is the controllers', and what a process knew is no use to the next one,
+//! which may serve nobody before it has reached them anyway. What stands above the high watermark may go
+//! away again, so it is held and not believed.
+//!
+//! ```text
+//!  Fetch from 0 ──▶ a snapshot's id ──▶ FetchSnapshot, piece by piece ──▶ image ──▶ Fetch from its end
+//!       │ batches ──▶ held ── the high watermark passes them ──▶ replayed into the next image
+//! ```
+//!
+//! Source: KIP-595, KIP-630.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use millrace_engine::BatchIter;
+use millrace_net::header::read_response;
+use millrace_net::messages::describe_cluster::DescribeClusterRequest;
+use millrace_net::messages::fetch::{
+    FetchPartition, FetchRequest, FetchResponse, FetchTopic, PartitionData, ReplicaState,
+};
+use millrace_net::messages::fetch_snapshot::{
+    FetchSnapshotRequest, PartitionSnapshot, ResponsePartitionSnapshot, SnapshotId, TopicSnapshot,
+};
+use millrace_net::messages::vote::VoteRequest;
+use millrace_net::{ApiKey, ErrorCode};
+use millrace_quorum::wire::TOPIC;
+use millrace_replication::controller::METADATA_VERSION;
+use millrace_replication::{BrokerId, Image, ImageDraft};
+
+use crate::shard::context::Context;
+use crate::shard::metadata::controller::{replay, snapshot};
+use crate::shard::metadata::registration::Phase;
+use crate::shard::metadata::{Metadata, MetadataEvent};
+use crate::shard::network::Network;
+use crate::shard::network::channels::{Channel, Sent};
+
+/// Endpoint types of DescribeCluster.
+const BROKERS: i8 = 1;
+/// See [`BROKERS`].
+const CONTROLLERS: i8 = 2;
+/// How long the controller may hold an answer back, ms.
+const WAIT_MS: i32 = 500;
+/// How long an answer may take, ms.
+const TIMEOUT_MS: u64 = 5_000;
+/// Bytes of the log, or of a snapshot, in one answer.
+const BYTES_MAX: i32 = 8 << 20;
+/// The largest snapshot that is taken, bytes: some ten million partitions.
+const SNAPSHOT_BYTES_MAX: u64 = 4 << 30;
+
+/// A snapshot that is being read.
+#[derive(Debug)]
+struct Reading {
+    end: i64,
+    epoch: i32,
+    bytes: Vec<u8>,
+}
+
+/// See the file's head.
+#[derive(Debug)]
+pub(super) struct Observer {
+    /// The next of the configured addresses to ask.
+    next_server: usize,
+    /// Who has the log, as far as is known.
+    pub(super) leader: Option<(BrokerId, String, u16)>,
+    /// The quorum's epoch.
+    epoch: i32,
+    /// The address that was asked last.
+    requested: Option<(String, u16)>,
+    /// Behind the last batch received, and the epoch of that.
+    end: (i64, i32),
+    /// The same of the last one replayed.
+    replayed: (i64, i32),
+    high_watermark: i64,
+    /// Whole batches above that, with where they end.
+    held: VecDeque<((i64, i32), Bytes)>,
+    reading: Option<Reading>,
+    /// The state as of the high watermark.
+    draft: ImageDraft,
+    /// It is ahead of the image that was given out last.
+    pub(super) is_ahead: bool,
+    /// It has come to where the log ended when it was asked.
+    pub(super) is_caught_up: bool,
+}
+
+impl Observer {
+    pub(super) fn new() -> Self {
+        Self {
+            next_server: 0,
+            leader: None,
+            epoch: 0,
+            requested: None,
+            end: (0, 0),
+            replayed: (0, 0),
+            high_watermark: -1,
+            held: VecDeque::new(),
+            reading: None,
+            draft: ImageDraft::new(&Image::empty()),
+            is_ahead: false,
+            is_caught_up: false,
+        }
+    }
+
+    /// One that knows an image.
+    pub(super) fn of(image: &Image) -> Self {
+        let end = (image.offset() + 1, 0);
+        Self {
+            end,
+            replayed: end,
+            draft: ImageDraft::new(image),
+            is_caught_up: true,
+            ..Self::new()
+        }
+    }
+
+    /// Takes in a committed batch of this node's own copy of the log.
+    ///
+    /// - `end`: the offset behind it, and its epoch.
+    pub(super) fn take_committed(&mut self, end: (i64, i32), bytes: &Bytes) -> Result<(), String> {
+        if end.0 > self.replayed.0 {
+            replay(&mut self.draft, self.replayed.0, bytes).map_err(|error| error.to_string())?;
+            (self.end, self.replayed, self.is_ahead) = (end, end, true);
+        }
+        Ok(())
+    }
+
+    /// Goes on from a snapshot that ends there.
+    pub(super) fn take_snapshot(&mut self, end: (i64, i32), bytes: &Bytes) -> Result<(), String> {
+        self.draft.become_image(&*snapshot::read(end.0, bytes)?);
+        (self.end, self.replayed, self.is_ahead) = (end, end, true);
+        self.held.clear();
+        Ok(())
+    }
+
+    /// Behind the last batch replayed, and the epoch of that.
+    pub(super) const fn replayed(&self) -> (i64, i32) {
+        self.replayed
+    }
+
+    /// Another node leads the controllers, or none. False if that is no news.
+    pub(super) fn follow(&mut self, leader: Option<(BrokerId, String, u16)>, epoch: i32) -> bool {
+        self.epoch = epoch;
+        let is_news = self.leader != leader;
+        self.leader = leader;
+        is_news
+    }
+
+    /// The state as it is known.
+    pub(super) const fn image(&self) -> &Image {
+        self.draft.image()
+    }
+
+    /// The image of what is known and how it differs from the last one given out.
+    pub(super) fn take_image(&mut self) -> (Arc<Image>, millrace_replication::ImageDelta) {
+        self.is_ahead = false;
+        let next = ImageDraft::new(self.draft.image());
+        std::mem::replace(&mut self.draft, next).finish()
+    }
+
+    /// Takes in whole batches behind the last one.
+    fn hold(&mut self, records: &Bytes) {
+        for batch in BatchIter::new(records) {
+            let end = batch.header.next_offset().0;
+            if batch.header.base_offset.0 < self.end.0 || !batch.is_crc_right() {
+                break;
+            }
+            let from = batch.position;
+            let bytes = records.slice(from..from + batch.header.bytes_total());
+            self.end = (end, batch.header.leader_epoch.0);
+            self.held.push_back((self.end, bytes));
+        }
+    }
+
+    /// Replays what the high watermark has passed.
+    fn advance(&mut self, high_watermark: i64) -> Result<(), String> {
+        self.high_watermark = self.high_watermark.max(high_watermark);
+        while let Some((end, bytes)) = self.held.front()
+            && end.0 <= self.high_watermark
+        {
+            replay(&mut self.draft, 0, bytes).map_err(|error| error.to_string())?;
+            (self.replayed, self.is_ahead) = (*end, true);
+            self.held.pop_front();
+        }
+        self.is_caught_up |= self.high_watermark >= 0 && self.end.0 >= self.high_watermark;
+        Ok(())
+    }
+
+    /// The controllers' logs part from what was received: nothing of it was believed.
+    fn drop_held(&mut self) {
+        self.held.clear();
+        self.end = self.replayed;
+    }
+
+    /// The last offset that the next image has in it.
+    pub(super) const fn offset(&self) -> i64 {
+        self.replayed.0 - 1
+    }
+}
+
+impl Metadata {
+    /// The controller with its epoch, and where it is, as far as this broker knows.
+    pub(super) fn known_controller(&self) -> ((i32, i32), Option<(String, u16)>) {
+        let observer = self.member.as_ref().map(|member| &member.observer);
+        let epoch = observer.map_or(-1, |observer| observer.epoch);
+        match observer.and_then(|observer| observer.leader.clone()) {
+            Some((id, host, port)) => ((id.0, epoch), Some((host, port))),
+            None => ((-1, epoch), None),
+        }
+    }
+
+    /// Where the metadata log is to be read.
+    pub(super) fn metadata_address(&mut self, cx: &Context) -> Option<(String, u16)> {
+        let servers = &cx.setup.membership.as_ref()?.controllers;
+        let observer = &mut self.member.as_mut()?.observer;
+        let known = observer.leader.as_ref().map(|(_, host, port)| (host.clone(), *port));
+        observer.requested = known.or_else(|| {
+            observer.next_server = observer.next_server.wrapping_add(1);
+            servers.get(observer.next_server % servers.len().max(1)).cloned()
+        });
+        observer.requested.clone()
+    }
+
+    /// Whoever may have the log can be asked: first of which cluster it is, where nobody told us.
+    pub(super) fn begin_metadata(&mut self, cx: &mut Context, network: &mut Network) {
+        // Who joins has to know besides whether these are controllers of Apache Kafka, or nodes like this one.
+        if formatted_cluster(cx).is_some() && !is_joining(cx) {
+            return self.fetch_metadata(cx, network);
+        }
+        request_for_cluster(cx, network, CONTROLLERS);
+    }
+
+    /// Asks for what comes next.
+    pub(crate) fn fetch_metadata(&mut self, cx: &mut Context, network: &mut Network) {
+        let replica_id = cx.setup.node_id;
+        let cluster_id = formatted_cluster(cx);
+        let Some(member) = &self.member else { return };
+        let observer = &member.observer;
+        if let Some(Reading { end, epoch, bytes }) = &observer.reading {
+            let partition = PartitionSnapshot {
+                partition: 0,
+                current_leader_epoch: observer.epoch,
+                snapshot_id: SnapshotId { end_offset: *end, epoch: *epoch },
+                position: i64::try_from(bytes.len()).unwrap_or(i64::MAX),
+                replica_directory_id: member.directory,
+            };
+            let request = FetchSnapshotRequest {
+                cluster_id,
+                replica_id,
+                max_bytes: BYTES_MAX,
+                topics: vec![TopicSnapshot {
+                    name: TOPIC.0.to_owned(),
+                    partitions: vec![partition],
+                }],
+            };
+            network.call(cx, Channel::Metadata, &request, (0, TIMEOUT_MS));
+            return;
+        }
+        let partition = FetchPartition {
+            partition: 0,
+            current_leader_epoch: observer.epoch,
+            fetch_offset: observer.end.0,
+            last_fetched_epoch: observer.end.1,
+            log_start_offset: -1,
+            partition_max_bytes: BYTES_MAX,
+            replica_directory_id: member.directory,
+            high_watermark: observer.high_watermark,
+        };
+        let request = FetchRequest {
+            cluster_id,
+            replica_id,
+            replica_state: ReplicaState { replica_id, replica_epoch: -1 },
+            // Heartbeats resume only when a reply has named the controller.
+            max_wait_ms: if observer.leader.is_some() { WAIT_MS } else { 0 },
+            max_bytes: BYTES_MAX,
+            session_epoch: -1,
+            topics: vec![FetchTopic {
+                topic: TOPIC.0.to_owned(),
+                topic_id: TOPIC.1,
+                partitions: vec![partition],
+            }],
+            ..FetchRequest::default()
+        };
+        network.call(cx, Channel::Metadata, &request, (0, TIMEOUT_MS));
+    }
+
+    /// A piece of the log or of a snapshot has come.
+    pub(super) fn on_metadata_response(
+        &mut self,
+        cx: &mut Context,
+        network: &mut Network,
+        sent: Sent,
+        frame: &Bytes,
+    ) {
+        if sent.key == ApiKey::DescribeCluster {
+            let response = read_response::<DescribeClusterRequest>(frame, sent.version);
+            // A controller may listen where brokers do.
+            let wrong = ErrorCode::MismatchedEndpointType.code();
+            if response.as_ref().is_ok_and(|(_, response)| response.error_code == wrong)
+                && sent.number != u64::from(BROKERS.unsigned_abs())
+            {
+                return request_for_cluster(cx, network, BROKERS);
+            }
+            let Some((_, response)) =
+                response.ok().filter(|(_, response)| response.error_code == 0)
+            else {
+                return network.lose_channel(cx, Channel::Metadata);
+            };
+            if formatted_cluster(cx).is_some_and(|id| id != response.cluster_id) {
+                return cx.fail(of_another_cluster(cx));
+            }
+            cx.cluster_id = Arc::from(&*response.cluster_id);
+            if is_joining(cx) && sent.number == u64::from(BROKERS.unsigned_abs()) {
+                if network.version_for::<VoteRequest>(Channel::Metadata).is_none() {
+                    return cx.fail("the address in --join does not offer the controller APIs to this node. It must be \
+                         an inter-broker listener; with a certificate of its own, this node must be in \
+                         millrace.node.principals of the others. If the controllers have listeners of their \
+                         own, set process.roles, controller.quorum.bootstrap.servers and \
+                         controller.listener.names instead of --join".to_owned());
+                }
+                network.close_channel(cx, Channel::Metadata);
+                return self.events.push_back(MetadataEvent::Joined);
+            }
+            return self.fetch_metadata(cx, network);
+        }
+        let result = if sent.key == ApiKey::FetchSnapshot {
+            match read_response::<FetchSnapshotRequest>(frame, sent.version) {
+                Ok((_, mut response)) => {
+                    let nodes = response.node_endpoints.iter();
+                    let nodes = nodes.map(|it| (it.node_id, it.host.clone(), it.port)).collect();
+                    let topic = response.topics.pop();
+                    let part = topic.and_then(|mut topic| topic.partitions.pop());
+                    self.on_snapshot_piece(response.error_code, part, nodes)
+                }
+                Err(_) => Next::Elsewhere,
+            }
+        } else {
+            match read_response::<FetchRequest>(frame, sent.version) {
+                Ok((_, response)) => self.on_metadata_batches(cx, response),
+                Err(_) => Next::Elsewhere,
+            }
+        };
+        match result {
+            Next::More => self.fetch_metadata(cx, network),
+            Next::Elsewhere => network.lose_channel(cx, Channel::Metadata),
+            Next::End(reason) => cx.fail(reason),
+        }
+        self.publish_metadata(cx);
+        self.maybe_end_learning();
+    }
+
+    /// The start goes on once the cluster is known.
+    pub(super) fn maybe_end_learning(&mut self) {
+        let is_caught_up = self.quorum_log().is_some_and(|log| log.quorum().is_caught_up());
+        let Some(member) = &mut self.member else { return };
+        member.observer.is_caught_up |= is_caught_up;
+        // A new quorum has a leader before it has a cluster.
+        let is_founded = member.observer.image().feature_level(METADATA_VERSION) > 0;
+        if member.phase == Phase::Learning
+            && member.observer.is_caught_up
+            && is_founded
+            && !self.probes.is_checking()
+            && !member.has_begun
+        {
+            member.has_begun = true;
+            let (image, _) = member.observer.take_image();
+            member.applied = member.observer.offset();
+            self.events.push_back(MetadataEvent::CaughtUp(image));
+        }
+    }
+
+    fn on_metadata_batches(&mut self, cx: &Context, mut response: FetchResponse) -> Next {
+        if response.error_code == ErrorCode::InconsistentClusterId.code() {
+            return Next::End(of_another_cluster(cx));
+        }
+        let nodes = response.node_endpoints.iter();
+        let nodes: Nodes = nodes
+            .map(|it| (it.node_id, it.host.clone(), u16::try_from(it.port).unwrap_or(0)))
+            .collect();
+        let topic = response.responses.pop();
+        let Some(mut data) = topic.and_then(|mut topic| topic.partitions.pop()) else {
+            return Next::Elsewhere;
+        };
+        let leader = (data.current_leader.leader_id, data.current_leader.leader_epoch);
+        let Some(observer) = self.member.as_mut().map(|member| &mut member.observer) else {
+            return Next::Elsewhere;
+        };
+        if response.error_code != 0 || data.error_code != 0 {
+            return observer.on_refused(data.error_code, leader, &nodes);
+        }
+        observer.on_found(leader);
+        if data.snapshot_id.end_offset >= 0 {
+            let PartitionData { snapshot_id, .. } = data;
+            let (end, epoch) = (snapshot_id.end_offset, snapshot_id.epoch);
+            observer.reading = Some(Reading { end, epoch, bytes: Vec::new() });
+            return Next::More;
+        }
+        if data.diverging_epoch.end_offset >= 0 {
+            observer.drop_held();
+            return Next::More;
+        }
+        observer.hold(&data.records.take().unwrap_or_default());
+        match observer.advance(data.high_watermark) {
+            Ok(()) => Next::More,
+            Err(error) => Next::End(format!(
+                "the cluster's metadata cannot be read behind offset {}: {error}; perhaps a newer \
+                 Apache Kafka wrote it: start a newer Millrace",
+                observer.image().offset()
+            )),
+        }
+    }
+
+    fn on_snapshot_piece(
+        &mut self,
+        error_code: i16,
+        part: Option<ResponsePartitionSnapshot>,
+        nodes: Nodes,
+    ) -> Next {
+        let observer = self.member.as_mut().map(|member| &mut member.observer);
+        let (Some(observer), Some(part)) = (observer, part) else { return Next::Elsewhere };
+        let Some(mut reading) = observer.reading.take() else { return Next::More };
+        let gone = [ErrorCode::SnapshotNotFound.code(), ErrorCode::PositionOutOfRange.code()];
+        if gone.contains(&part.error_code) {
+            // The log tells of the next one.
+            return Next::More;
+        }
+        if error_code != 0 || part.error_code != 0 {
+            let leader = (part.current_leader.leader_id, part.current_leader.leader_epoch);
+            return observer.on_refused(part.error_code, leader, &nodes);
+        }
+        let size = u64::try_from(part.size).unwrap_or(u64::MAX);
+        if size > SNAPSHOT_BYTES_MAX {
+            return Next::End(format!(
+                "the cluster's snapshot has {size} bytes, more than is taken"
+            ));
+        }
+        let records = part.unaligned_records;
+        let is_next = part.position == i64::try_from(reading.bytes.len()).unwrap_or(-1);
+        if records.is_empty() || !is_next {
+            return Next::Elsewhere;
+        }
+        reading.bytes.extend_from_slice(&records);
+        if (reading.bytes.len() as u64) < size {
+            observer.reading = Some(reading);
+            return Next::More;
+        }
+        let Reading { end, epoch, bytes } = reading;
+        match observer.take_snapshot((end, epoch), &Bytes::from(bytes)) {
+            Ok(()) => Next::More,
+            Err(error) => {
+                Next::End(format!("the cluster's snapshot {end} cannot be read: {error}"))
+            }
+        }
+    }
+}
+
+/// Ids, hosts and ports of nodes.
+type Nodes = Vec<(i32, String, u16)>;
+
+/// What follows from an answer.
+pub(crate) enum Next {
+    /// Go on.
+    More,
+    /// Ask another node, or the same one later.
+    Elsewhere,
+    /// It cannot go on.
+    End(String),
+}
+
+impl Observer {
+    /// The node that was asked has the log.
+    fn on_found(&mut self, (id, epoch): (i32, i32)) {
+        self.epoch = self.epoch.max(epoch);
+        if self.leader.is_none()
+            && let Some((host, port)) = self.requested.clone()
+        {
+            self.leader = Some((BrokerId(id), host, port));
+        }
+    }
+
+    /// It has not got the log, or believes in another epoch. It says what it knows.
+    fn on_refused(&mut self, error: i16, (id, epoch): (i32, i32), nodes: &Nodes) -> Next {
+        let is_newer = epoch > self.epoch;
+        self.epoch = self.epoch.max(epoch);
+        if is_newer && error == ErrorCode::FencedLeaderEpoch.code() {
+            return Next::More;
+        }
+        let node = nodes.iter().find(|(node, ..)| *node == id && id >= 0);
+        self.leader = node.map(|(id, host, port)| (BrokerId(*id), host.clone(), *port));
+        Next::Elsewhere
+    }
+
+    /// It cannot be reached, or went away.
+    pub(super) fn on_lost(&mut self) {
+        self.leader = None;
+        self.reading = None;
+    }
+}
+
+/// The cluster's id, where the log dirs have it.
+fn formatted_cluster(cx: &Context) -> Option<String> {
+    Some(cx.cluster_id.to_string()).filter(|id| !id.is_empty())
+}
+
+fn request_for_cluster(cx: &mut Context, network: &mut Network, endpoint_type: i8) {
+    let request = DescribeClusterRequest { endpoint_type, ..Default::default() };
+    let number = u64::from(endpoint_type.unsigned_abs());
+    if !network.call(cx, Channel::Metadata, &request, (number, TIMEOUT_MS)) {
+        network.lose_channel(cx, Channel::Metadata);
+    }
+}
+
+/// Whether this node was told to join others.
+pub(crate) fn is_joining(cx: &Context) -> bool {
+    cx.setup.membership.as_ref().is_some_and(|membership| membership.is_joining)
+}
+
+fn of_another_cluster(cx: &Context) -> String {
+    format!(
+        "the controllers are another cluster's than the log dirs ({}); correct \
+         controller.quorum.bootstrap.servers or --join, or take other log dirs",
+        Arc::clone(&cx.cluster_id)
+    )
+}

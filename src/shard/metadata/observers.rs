@@ -1,0 +1,409 @@
+//! Who reads the metadata log: every other node of the cluster, as an observer of the controller.
+//!
+//! They fetch it as any log, by the same file ranges, up to what is committed; where its beginning is gone
+//! they are told of a snapshot, which is made when it is asked for and kept as long as somebody reads it.
+//! A node that is not the controller says who is. Source: KIP-595, KIP-630.
+
+use std::cmp::Ordering;
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use millrace_engine::{LeaderEpoch, Log, Offset, ReadOutcome, ReadRequest};
+use millrace_io::Mono;
+use millrace_io::ticket::Ticket;
+use millrace_net::ErrorCode;
+use millrace_quorum::{Ack, Fault, Request};
+use millrace_replication::BrokerId;
+use millrace_wire::Uuid;
+
+use crate::shard::context::Context;
+use crate::shard::context::messages::ApiMessage;
+use crate::shard::context::metadata_log::{
+    Follow, Found, MetadataLogRequest, MetadataLogResponse, Observer, Piece, Standing,
+};
+use crate::shard::metadata::controller::{Controller, snapshot};
+use crate::shard::metadata::quorum::refuse_node;
+use crate::shard::metadata::{Metadata, Timer};
+use crate::shard::network::Network;
+
+/// A snapshot that nobody has read for so long is forgotten, ms.
+const SNAPSHOT_MS_MAX: u64 = 60_000;
+/// A node that has not asked for so long is no observer any more, ms. Kafka's own figure.
+const OBSERVER_MS_MAX: u64 = 300_000;
+/// Nodes that are remembered; any more are served all the same.
+const OBSERVERS_MAX: usize = 4_096;
+/// Who has asked for a vote so lately still wants one, ms.
+const WANTED_MS: u64 = 3_000;
+/// Nodes that join get a vote as long as there are fewer: more make the log slower, and hardly safer.
+pub(crate) const VOTERS_MAX: usize = 5;
+
+#[derive(Debug)]
+struct Kept {
+    id: (i64, i32),
+    bytes: Bytes,
+    used: Mono,
+}
+
+/// See the file's head.
+#[derive(Debug, Default)]
+pub(super) struct Observers {
+    known: BTreeMap<(i32, Uuid), Observer>,
+    /// Those that have everything, and wait for more.
+    waiting: Vec<(Ticket, Follow)>,
+    /// Those whose records are looked for on the disk.
+    reading: Vec<(Ticket, Follow)>,
+    snapshot: Option<Kept>,
+    deadline: Option<Mono>,
+    /// The high watermark that was told last.
+    reported: i64,
+    /// Nodes that want a vote, and when they last said so.
+    wanting: BTreeMap<BrokerId, Mono>,
+}
+
+impl Metadata {
+    /// Shard 0: a node asks about the metadata log.
+    pub(super) fn on_metadata_request(
+        &mut self,
+        cx: &mut Context,
+        network: &mut Network,
+        ticket: Ticket,
+        query: MetadataLogRequest,
+    ) {
+        if let MetadataLogRequest::Quorum(request) = query {
+            return self.on_vote_request(cx, network, ticket, *request);
+        }
+        if self.has_quorum() {
+            return match query.for_quorum(cx.now.mono) {
+                Some(request) => self.on_node_request(cx, network, ticket, request),
+                None => self.describe_quorum_to(cx, ticket),
+            };
+        }
+        if self.controller.is_none() {
+            let (leader, address) = self.known_controller();
+            let error = ErrorCode::NotLeaderOrFollower;
+            let response = MetadataLogResponse { error, leader, address, found: Found::Nothing };
+            return cx.send(ticket.origin, ApiMessage::Metadata { ticket, response });
+        }
+        match query {
+            MetadataLogRequest::Log(follow) => self.serve_observer(cx, ticket, follow),
+            MetadataLogRequest::Snapshot(piece) => {
+                let response = self.snapshot_piece(cx, cx.now.mono, piece);
+                respond_to_observer(cx, ticket, response);
+            }
+            MetadataLogRequest::Observers => {
+                let mut known: Vec<Observer> = self.observers.known.values().copied().collect();
+                known.retain(|it| cx.now.mono < it.seen.plus_ms(OBSERVER_MS_MAX));
+                respond_to_observer(cx, ticket, Ok(Found::Observers(known)));
+            }
+            MetadataLogRequest::Quorum(_) => {}
+        }
+        self.set_observers_deadline();
+    }
+
+    /// Shard 0: a node asks something about who votes, or who leads.
+    fn on_vote_request(
+        &mut self,
+        cx: &mut Context,
+        network: &mut Network,
+        ticket: Ticket,
+        mut request: Request,
+    ) {
+        let is_controller = self.controller.is_some();
+        if let Request::AddVoter { voter, ack } = &mut request
+            && is_controller
+            && cx.setup.controller_role().is_none()
+        {
+            let (id, is_wanted) = (voter.id, *ack == Ack::Committed);
+            // A client cannot see the inter-broker address, so `millrace cluster` sends none.
+            let registered = cx.image.broker(id).filter(|_| voter.endpoints.is_empty());
+            let endpoint = registered.and_then(|it| it.endpoint(cx.setup.quorum_listener()));
+            voter.endpoints.extend(endpoint.map(|it| (it.name.clone(), it.host.clone(), it.port)));
+            if is_wanted && !self.has_quorum() && endpoint.is_none() {
+                return refuse_node(cx, ticket, Fault::UnsupportedVersion);
+            }
+            let is_welcome = is_wanted || self.takes_voter(cx.now.mono, id);
+            if !self.has_quorum() && is_welcome && self.begin_quorum(cx, network) {
+                self.release_observers(cx);
+            } else if self.has_quorum() && is_welcome {
+                return self.on_node_request(cx, network, ticket, request);
+            }
+            // It asks again.
+            return refuse_node(cx, ticket, Fault::RequestTimedOut);
+        }
+        if self.has_quorum() {
+            return self.on_node_request(cx, network, ticket, request);
+        }
+        // Nobody else votes here. Nodes that join change that by themselves; whoever asks for it is told what
+        // Kafka tells where the voters are fixed.
+        let is_change = matches!(request, Request::RemoveVoter(_) | Request::UpdateVoter { .. });
+        let fault = match (is_controller, is_change) {
+            (true, true) => Fault::UnsupportedVersion,
+            (true, false) => Fault::InvalidRequest,
+            (false, _) => Fault::NotLeaderOrFollower,
+        };
+        refuse_node(cx, ticket, fault);
+    }
+
+    /// Whether a node that joins may have a vote now. An even number of voters outlives no more of them than
+    /// one less, and two do not outlive one: so they come in pairs.
+    fn takes_voter(&mut self, now: Mono, id: BrokerId) -> bool {
+        let voters = self.quorum_log().map(|log| log.quorum().voters().clone()).unwrap_or_default();
+        let wanting = &mut self.observers.wanting;
+        wanting.insert(id, now);
+        wanting.retain(|id, at| at.plus_ms(WANTED_MS) > now && voters.by_id(*id).is_none());
+        let count = voters.all.len().max(1);
+        count < VOTERS_MAX && (count.is_multiple_of(2) || wanting.len() > 1)
+    }
+
+    /// Whether this node is about to get a vote without which no other voter may stop: that of its lost disk, or
+    /// the second of a pair.
+    pub(super) fn is_vote_due(&self, cx: &Context) -> bool {
+        self.quorum_log().filter(|log| log.quorum().wants_vote()).is_some_and(|log| {
+            let voters = log.quorum().voters();
+            // A first node that decides alone is in no list.
+            let count = voters.all.len().max(1);
+            voters.by_id(BrokerId(cx.setup.node_id)).is_some()
+                || count < VOTERS_MAX && count.is_multiple_of(2)
+        })
+    }
+
+    /// Those that read the log ask the quorum from now on.
+    fn release_observers(&mut self, cx: &mut Context) {
+        let waiting = std::mem::take(&mut self.observers.waiting);
+        let reading = std::mem::take(&mut self.observers.reading);
+        for (ticket, _) in waiting.into_iter().chain(reading) {
+            respond_to_observer(cx, ticket, Err(ErrorCode::BrokerNotAvailable));
+        }
+        self.set_observers_deadline();
+    }
+
+    fn describe_quorum_to(&mut self, cx: &mut Context, ticket: Ticket) {
+        let (mono, wall) = (cx.now.mono, cx.now.wall.0);
+        let described = self.quorum_log().map(|log| {
+            let voters = log.quorum().voters().all.clone();
+            log.quorum().describe(mono).map(|it| (it, voters))
+        });
+        let Some(Ok((described, nodes))) = described else {
+            let (leader, address) = self.known_controller();
+            let error = ErrorCode::NotLeaderOrFollower;
+            let response = MetadataLogResponse { error, leader, address, found: Found::Nothing };
+            return cx.send(ticket.origin, ApiMessage::Metadata { ticket, response });
+        };
+        let since = |at: Option<Mono>| {
+            let age_ms = at.map(|at| i64::try_from(mono.since(at) / 1_000_000).unwrap_or(0));
+            age_ms.map_or(-1, |age_ms| wall - age_ms)
+        };
+        let observer = |it: millrace_quorum::ReplicaDescription| Observer {
+            node: (it.key.id.0, it.key.directory_id),
+            offset: it.log_end_offset,
+            requested_ms: since(it.last_fetch),
+            caught_up_ms: since(it.last_caught_up),
+            seen: mono,
+        };
+        let standing = Standing {
+            high_watermark: described.high_watermark,
+            voters: described.voters.into_iter().map(observer).collect(),
+            observers: described.observers.into_iter().map(observer).collect(),
+            nodes,
+        };
+        let leader = (described.leader.0, described.epoch);
+        let found = Found::Quorum(Box::new(standing));
+        let response = MetadataLogResponse { leader, ..MetadataLogResponse::of(found) };
+        cx.send(ticket.origin, ApiMessage::Metadata { ticket, response });
+    }
+
+    fn serve_observer(&mut self, cx: &mut Context, ticket: Ticket, follow: Follow) {
+        if let Err(error) = check_epoch(cx, follow.epoch) {
+            return respond_to_observer(cx, ticket, Err(error));
+        }
+        let Some(log) = self.controller.as_mut().and_then(Controller::log_mut) else { return };
+        let (start, mark) = (log.log_start_offset().0, log.high_watermark().0);
+        self.observers.note(cx, &follow, mark);
+        if follow.offset < start {
+            let found = self.snapshot_to_read(cx).map(|id| Found::InSnapshot(id.0, id.1));
+            return respond_to_observer(cx, ticket, found);
+        }
+        if let Some((epoch, end)) = parted(log, &follow) {
+            return respond_to_observer(cx, ticket, Ok(Found::Diverging(epoch, end)));
+        }
+        if follow.offset >= mark {
+            let is_news = follow.high_watermark < mark;
+            if !is_news && cx.now.mono < follow.until && !cx.is_stopping() {
+                return self.observers.waiting.push((ticket, follow));
+            }
+            let found = Found::Log { plan: None, high_watermark: mark, log_start: start };
+            return respond_to_observer(cx, ticket, Ok(found));
+        }
+        let request = ReadRequest {
+            offset: Offset(follow.offset),
+            limit: Offset(mark),
+            bytes_max: follow.bytes_max,
+            at_least_one_batch: true,
+            skips_aborted: false,
+            ticket: ticket.pack(),
+        };
+        let outcome = log.read(cx.now, request, &mut cx.ops);
+        if matches!(outcome, ReadOutcome::Pending) {
+            return self.observers.reading.push((ticket, follow));
+        }
+        self.respond_to_metadata_read(cx, ticket, outcome);
+    }
+
+    fn respond_to_metadata_read(&mut self, cx: &mut Context, ticket: Ticket, outcome: ReadOutcome) {
+        let Some(log) = self.controller.as_mut().and_then(Controller::log_mut) else { return };
+        let (log_start, high_watermark) = (log.log_start_offset().0, log.high_watermark().0);
+        let plan = match outcome {
+            ReadOutcome::Ready(plan) => Some(plan),
+            ReadOutcome::Empty => None,
+            ReadOutcome::Pending | ReadOutcome::OutOfRange | ReadOutcome::Failed(_) => {
+                return respond_to_observer(cx, ticket, Err(ErrorCode::KafkaStorageError));
+            }
+        };
+        respond_to_observer(cx, ticket, Ok(Found::Log { plan, high_watermark, log_start }));
+    }
+
+    /// Shard 0: records of the metadata log were found on the disk.
+    pub(super) fn on_metadata_found(
+        &mut self,
+        cx: &mut Context,
+        ticket: u64,
+        outcome: ReadOutcome,
+    ) {
+        let ticket = Ticket::unpack(ticket);
+        let reading = &mut self.observers.reading;
+        if let Some(at) = reading.iter().position(|(waiting, _)| *waiting == ticket) {
+            reading.swap_remove(at);
+            self.respond_to_metadata_read(cx, ticket, outcome);
+        }
+    }
+
+    /// Shard 0: there may be more of the log for those that wait.
+    pub(super) fn serve_observers(&mut self, cx: &mut Context) {
+        if self.observers.waiting.is_empty() {
+            return;
+        }
+        let log = self.controller.as_mut().and_then(Controller::log_mut);
+        let mark = log.map_or(0, |log| log.high_watermark().0);
+        if std::mem::replace(&mut self.observers.reported, mark) != mark {
+            self.retry_observer_requests(cx, |_| true);
+        }
+    }
+
+    fn retry_observer_requests(&mut self, cx: &mut Context, is_meant: impl Fn(&Follow) -> bool) {
+        let waiting = std::mem::take(&mut self.observers.waiting);
+        let (meant, left) = waiting.into_iter().partition(|(_, follow)| is_meant(follow));
+        self.observers.waiting = left;
+        let meant: Vec<(Ticket, Follow)> = meant;
+        for (ticket, follow) in meant {
+            self.serve_observer(cx, ticket, follow);
+        }
+        self.set_observers_deadline();
+    }
+
+    /// Shard 0: some have waited for long enough.
+    pub(super) fn on_observers_due(&mut self, cx: &mut Context) {
+        self.observers.deadline = None;
+        let now = cx.now.mono;
+        self.observers.snapshot.take_if(|it| it.used.plus_ms(SNAPSHOT_MS_MAX) <= now);
+        self.retry_observer_requests(cx, |follow| follow.until <= now);
+    }
+
+    fn set_observers_deadline(&mut self) {
+        let waiting = self.observers.waiting.iter().map(|(_, follow)| follow.until);
+        let kept = self.observers.snapshot.iter().map(|it| it.used.plus_ms(SNAPSHOT_MS_MAX));
+        let deadline = waiting.chain(kept).min();
+        self.deadlines.reset(&mut self.observers.deadline, deadline, Timer::Observers);
+    }
+
+    /// The snapshot that whoever is too far behind is to read: the one that is kept, or a new one.
+    fn snapshot_to_read(&mut self, cx: &Context) -> Result<(i64, i32), ErrorCode> {
+        let now = cx.now.mono;
+        let Some(controller) = &mut self.controller else {
+            return Err(ErrorCode::NotLeaderOrFollower);
+        };
+        let image = std::sync::Arc::clone(&controller.image);
+        let Some(log) = controller.log_mut() else { return Err(ErrorCode::BrokerNotAvailable) };
+        if let Some(kept) = &mut self.observers.snapshot
+            && kept.id.0 >= log.log_start_offset().0
+        {
+            kept.used = now;
+            return Ok(kept.id);
+        }
+        let epoch = log.epochs().latest().map_or(0, |latest| latest.epoch.0);
+        let id = (image.offset() + 1, epoch);
+        // Not while a metadata transaction is open; it is asked again.
+        let bytes = snapshot::write(&image, cx.now.wall).ok_or(ErrorCode::BrokerNotAvailable)?;
+        self.observers.snapshot = Some(Kept { id, bytes, used: now });
+        Ok(id)
+    }
+
+    pub(crate) fn snapshot_piece(
+        &mut self,
+        cx: &Context,
+        now: Mono,
+        piece: Piece,
+    ) -> Result<Found, ErrorCode> {
+        check_epoch(cx, piece.epoch)?;
+        let kept = self.observers.snapshot.as_mut().filter(|kept| kept.id == piece.id);
+        let kept = kept.ok_or(ErrorCode::SnapshotNotFound)?;
+        kept.used = now;
+        let from = usize::try_from(piece.position).ok().filter(|from| *from < kept.bytes.len());
+        let from = from.ok_or(ErrorCode::PositionOutOfRange)?;
+        let length = usize::try_from(piece.bytes_max).unwrap_or(usize::MAX);
+        let to = from.saturating_add(length.max(1)).min(kept.bytes.len());
+        let size = i64::try_from(kept.bytes.len()).unwrap_or(i64::MAX);
+        Ok(Found::Piece(kept.bytes.slice(from..to), size))
+    }
+}
+
+impl Observers {
+    /// A node has everything below an offset.
+    fn note(&mut self, cx: &Context, follow: &Follow, mark: i64) {
+        if self.known.len() >= OBSERVERS_MAX {
+            self.known.retain(|_, it| cx.now.mono < it.seen.plus_ms(OBSERVER_MS_MAX));
+        }
+        if self.known.len() >= OBSERVERS_MAX && !self.known.contains_key(&follow.node) {
+            return;
+        }
+        let now_ms = cx.now.wall.0;
+        let caught_up_ms = self.known.get(&follow.node).map_or(-1, |it| it.caught_up_ms);
+        let observer = Observer {
+            node: follow.node,
+            offset: follow.offset,
+            requested_ms: now_ms,
+            caught_up_ms: if follow.offset >= mark { now_ms } else { caught_up_ms },
+            seen: cx.now.mono,
+        };
+        self.known.insert(follow.node, observer);
+    }
+}
+
+/// Where a node's log parts from this one before its end, if it does: the epoch, and its end.
+fn parted(log: &Log, follow: &Follow) -> Option<(i32, i64)> {
+    if follow.offset == 0 || follow.last_epoch < 0 {
+        return None;
+    }
+    // A log that begins behind a snapshot knows no epoch before its first record.
+    let end = log.epoch_end(LeaderEpoch(follow.last_epoch))?;
+    let is_parted = end.epoch.0 < follow.last_epoch || end.end_offset.0 < follow.offset;
+    is_parted.then_some((end.epoch.0, end.end_offset.0))
+}
+
+fn respond_to_observer(cx: &mut Context, ticket: Ticket, found: Result<Found, ErrorCode>) {
+    let leader = (cx.setup.node_id, cx.metadata_epoch.0);
+    let (error, found) = match found {
+        Ok(found) => (ErrorCode::None, found),
+        Err(error) => (error, Found::Nothing),
+    };
+    let response = MetadataLogResponse { error, leader, address: None, found };
+    cx.send(ticket.origin, ApiMessage::Metadata { ticket, response });
+}
+
+/// Whether a node believes in the epoch that this one controls in.
+pub(crate) fn check_epoch(cx: &Context, epoch: i32) -> Result<(), ErrorCode> {
+    match epoch.cmp(&cx.metadata_epoch.0) {
+        Ordering::Less => Err(ErrorCode::FencedLeaderEpoch),
+        Ordering::Equal => Ok(()),
+        Ordering::Greater => Err(ErrorCode::UnknownLeaderEpoch),
+    }
+}

@@ -1,0 +1,312 @@
+//! Probes: standing connections on which a node learns which process listens at another node's address.
+//!
+//! A probe repeats an ApiVersions request with Millrace's own tagged fields, which Apache Kafka ignores. The
+//! replies give three things that the metadata log cannot give:
+//!
+//! - **Routes.** A node is dialed at the address and listener that it reports now. The quorum therefore forms
+//!   again after all addresses have changed, and while nodes disagree on `inter.broker.listener.name`.
+//! - **Duplicates.** A starting node takes no part in the quorum while another process runs under its id.
+//! - **Discovery.** A node that starts with an empty disk is contacted at once (`lifecycle/founding.rs`).
+//!
+//! A node probes the configured addresses, the voters and the nodes that probe it. The active controller also
+//! probes every broker.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use millrace_io::Mono;
+use millrace_net::header::read_response;
+use millrace_net::messages::api_versions::{ApiVersionsRequest, Caller, Responder};
+use millrace_replication::BrokerId;
+use millrace_wire::Uuid;
+
+use crate::shard::context::Context;
+use crate::shard::context::messages::{LifecycleMessage, MetadataMessage};
+use crate::shard::context::metadata_log::Identity;
+use crate::shard::metadata::identity::own_route;
+use crate::shard::metadata::{Metadata, Timer};
+use crate::shard::network::Network;
+use crate::shard::network::channels::{Channel, Route, Sent, greeting};
+use crate::shard::network::peer_security::can_dial;
+
+/// The interval between the requests of a probe, ms.
+const INTERVAL_MS: u64 = 500;
+/// A process that does not reply within this time no longer counts as running, ms.
+const TIMEOUT_MS: u64 = 5_000;
+/// How long a starting node waits for silent addresses, ms: once another node has replied, and while none has.
+const START_WAIT_MS: (u64, u64) = (1_000, 3_000);
+/// How long the address of a node that probes this one stays a target, ms.
+const CALLER_MS: u64 = 10_000;
+/// The request number of a probe. The greeting of a channel has number 0.
+const REQUEST: u64 = 1;
+
+#[derive(Debug)]
+struct Probe {
+    route: Route,
+    /// The node that the metadata has at this address, or -1.
+    expected_id: i32,
+    /// The last reply on the current connection, if a node of this cluster sent it.
+    reply: Option<Responder>,
+    /// The probe has received a reply or has failed at least once.
+    has_outcome: bool,
+}
+
+/// The probes of a node (shard 0 only).
+#[derive(Debug, Default)]
+pub(crate) struct Probes {
+    all: BTreeMap<u32, Probe>,
+    last_number: u32,
+    /// The nodes that probe this one, and when they did so last.
+    callers: BTreeMap<i32, (Route, Mono)>,
+    /// When the check for a duplicate began. `None` before it begins and after it has passed.
+    checks_since: Option<Mono>,
+    has_logged_duplicate: bool,
+    deadline: Option<Mono>,
+}
+
+impl Probes {
+    /// Whether the node has yet to rule out that another process runs under its id.
+    pub(super) const fn is_checking(&self) -> bool {
+        self.checks_since.is_some()
+    }
+
+    pub(super) fn target(&self, number: u32) -> Option<Route> {
+        self.all.get(&number).map(|probe| probe.route.clone())
+    }
+
+    fn replies(&self) -> impl Iterator<Item = &Responder> {
+        self.all.values().filter_map(|probe| probe.reply.as_ref())
+    }
+
+    /// The route that node `id` reports. If two processes claim the id, the one at `recorded` wins.
+    pub(super) fn route_to(&self, id: BrokerId, recorded: (&str, u16)) -> Option<Route> {
+        let claims = self.replies().filter(|it| it.node_id == id.0);
+        let best = claims.min_by_key(|it| (it.host.as_str(), it.port) != recorded)?;
+        Some(Route { listener: best.listener.clone(), host: best.host.clone(), port: best.port })
+    }
+
+    /// The id of the metadata directory of node `id`, if a probe reaches that node.
+    pub(super) fn directory_of(&self, id: BrokerId) -> Option<Uuid> {
+        self.replies().find(|it| it.node_id == id.0).map(|it| it.directory_id)
+    }
+}
+
+impl Metadata {
+    /// Starts to probe. `checks_duplicates` holds the quorum's traffic back until no duplicate is found.
+    pub(super) fn start_probes(&mut self, cx: &Context, checks_duplicates: bool) {
+        self.probes.checks_since = checks_duplicates.then_some(cx.now.mono);
+        self.deadlines.reset(&mut self.probes.deadline, Some(cx.now.mono), Timer::Probes);
+    }
+
+    /// Brings the set of probes up to date and repeats their requests.
+    pub(super) fn on_probes_due(&mut self, cx: &mut Context, network: &mut Network) {
+        self.probes.deadline = None;
+        if cx.is_stopping() {
+            return;
+        }
+        if self.quorum_log().is_none() {
+            // The voters are not known before the metadata log is open.
+            let soon = cx.now.mono.plus_ms(10);
+            return self.deadlines.reset(&mut self.probes.deadline, Some(soon), Timer::Probes);
+        }
+        let now = cx.now.mono;
+        self.probes.callers.retain(|_, (_, at)| at.plus_ms(CALLER_MS) > now);
+        self.update_probes(cx, network);
+        for number in self.probes.all.keys().copied().collect::<Vec<_>>() {
+            self.send_probe(cx, network, number);
+        }
+        self.after_probe(cx, network);
+        let next = now.plus_ms(INTERVAL_MS);
+        self.deadlines.reset(&mut self.probes.deadline, Some(next), Timer::Probes);
+    }
+
+    fn update_probes(&mut self, cx: &mut Context, network: &mut Network) {
+        let mut wanted = self.probe_targets(cx);
+        let mut obsolete = Vec::new();
+        self.probes.all.retain(|number, probe| {
+            let expected_id = wanted.remove(&probe.route);
+            probe.expected_id = expected_id.unwrap_or(-1);
+            obsolete.extend(expected_id.is_none().then_some(*number));
+            expected_id.is_some()
+        });
+        for number in obsolete {
+            network.close_channel(cx, Channel::Probe(number));
+        }
+        for (route, expected_id) in wanted {
+            self.probes.last_number += 1;
+            let number = self.probes.last_number;
+            let probe = Probe { route, expected_id, reply: None, has_outcome: false };
+            self.probes.all.insert(number, probe);
+            network.open_channel(cx, Channel::Probe(number));
+        }
+    }
+
+    /// The addresses to probe, each with the node that the metadata has there.
+    fn probe_targets(&self, cx: &Context) -> BTreeMap<Route, i32> {
+        let own_listener = cx.setup.quorum_listener();
+        let route = |listener: &str, host: &str, port| Route {
+            listener: listener.to_owned(),
+            host: host.to_owned(),
+            port,
+        };
+        let configured = cx.setup.membership.iter().flat_map(|it| &it.controllers);
+        let configured = configured.map(|(host, port)| route(own_listener, host, *port));
+        let callers = self.probes.callers.values().map(|(route, _)| route.clone());
+        let mut targets: BTreeMap<_, _> = configured.chain(callers).map(|it| (it, -1)).collect();
+        let voters = self.quorum_log().map_or(&[][..], |log| &log.quorum().voters().all);
+        for voter in voters {
+            let mut endpoints = voter.endpoints.iter();
+            let same = endpoints.find(|(name, ..)| name == own_listener);
+            if let Some((name, host, port)) = same.or_else(|| voter.endpoints.first()) {
+                targets.insert(route(name, host, *port), voter.id.0);
+            }
+        }
+        if cx.setup.controller_role().is_none() {
+            // Until there are voters, the first node controls the cluster and every node probes all others.
+            let probes_all = self.controller.is_some() || voters.is_empty();
+            for broker in cx.image.brokers() {
+                let is_wanted = probes_all || voters.iter().any(|voter| voter.id == broker.id);
+                if let Some(it) = broker.endpoint(own_listener).filter(|_| is_wanted) {
+                    targets.insert(route(own_listener, &it.host, it.port), broker.id.0);
+                }
+            }
+        }
+        let own = own_route(cx);
+        targets.retain(|it, _| {
+            (self.probes.is_checking() || Some(it) != own.as_ref()) && can_dial(cx, &it.listener)
+        });
+        targets
+    }
+
+    pub(super) fn send_probe(&mut self, cx: &mut Context, network: &mut Network, number: u32) {
+        let channel = Channel::Probe(number);
+        let (Some(probe), Some(own)) = (self.probes.all.get(&number), own_route(cx)) else {
+            return;
+        };
+        if !network.peers().is_quiet(channel) {
+            return;
+        }
+        let is_joined = cx.setup.controller_role().is_none();
+        let caller = Caller {
+            cluster_id: cx.cluster_id.to_string(),
+            node_id: cx.setup.node_id,
+            process_id: self.identity.process_id,
+            listener: own.listener,
+            host: own.host,
+            port: own.port,
+            // Only a cluster that was formed with --join can be joined with --join.
+            expected_id: if is_joined { probe.expected_id } else { -1 },
+            has_voters: self.identity.has_voters,
+        };
+        let request = ApiVersionsRequest { caller, ..greeting() };
+        if network.peers().is_ready(channel) {
+            network.send_request(cx, channel, (&request, 3), (REQUEST, TIMEOUT_MS));
+        }
+    }
+
+    pub(super) fn on_probe_reply(
+        &mut self,
+        cx: &mut Context,
+        network: &mut Network,
+        number: u32,
+        sent: Sent,
+        frame: &Bytes,
+    ) {
+        let Ok((_, reply)) = read_response::<ApiVersionsRequest>(frame, sent.version) else {
+            return network.lose_channel(cx, Channel::Probe(number));
+        };
+        let reply = Some(reply.responder).filter(|it| {
+            it.node_id >= 0
+                && *it.cluster_id == *cx.cluster_id
+                && it.process_id != self.identity.process_id
+        });
+        self.set_probe_outcome(cx, network, number, reply);
+    }
+
+    pub(super) fn set_probe_outcome(
+        &mut self,
+        cx: &mut Context,
+        network: &mut Network,
+        number: u32,
+        reply: Option<Responder>,
+    ) {
+        if let Some(probe) = self.probes.all.get_mut(&number) {
+            (probe.reply, probe.has_outcome) = (reply, true);
+        }
+        self.after_probe(cx, network);
+    }
+
+    /// A node of this cluster has probed this one.
+    pub(crate) fn probe_back(&mut self, cx: &mut Context, network: &mut Network, caller: &Caller) {
+        let (listener, host) = (caller.listener.clone(), caller.host.clone());
+        let route = Route { listener, host, port: caller.port };
+        // A caller is needed only as a way to a voter, or to the first node while there are no voters.
+        let Some(voters) = self.quorum_log().map(|log| log.quorum().voters()) else { return };
+        let is_needed = voters.all.is_empty() || voters.by_id(BrokerId(caller.node_id)).is_some();
+        if is_needed && caller.node_id != cx.setup.node_id {
+            let before = self.probes.callers.insert(caller.node_id, (route, cx.now.mono));
+            if before.is_none() && !cx.is_stopping() {
+                self.update_probes(cx, network);
+            }
+        }
+    }
+
+    fn after_probe(&mut self, cx: &mut Context, network: &mut Network) {
+        self.publish_identity(cx);
+        let Some(since) = self.probes.checks_since else { return };
+        let node_id = cx.setup.node_id;
+        let twin = self.probes.replies().find(|it| it.node_id == node_id);
+        if let Some(twin) = twin {
+            let reason = format!(
+                "node {node_id} of this cluster is already running at {}:{}, and two processes must not run \
+                 as one node. If this data directory is a copy, start the node on an empty directory and \
+                 without node.id",
+                twin.host, twin.port
+            );
+            cx.send_all(|| LifecycleMessage::Exit);
+            return cx.fail(reason);
+        }
+        let witness = self.probes.replies().find(|it| it.has_duplicate).map(|it| it.node_id);
+        if let Some(witness) = witness {
+            if !std::mem::replace(&mut self.probes.has_logged_duplicate, true) {
+                cx.note(format!(
+                    "node {witness} is connected to another process with node.id {node_id}; this node waits \
+                     until that process has stopped"
+                ));
+            }
+            return;
+        }
+        let has_reply = self.probes.replies().next().is_some();
+        let wait_ms = if has_reply { START_WAIT_MS.0 } else { START_WAIT_MS.1 };
+        let is_complete = self.probes.all.values().all(|probe| probe.has_outcome);
+        if is_complete || since.plus_ms(wait_ms) <= cx.now.mono {
+            self.probes.checks_since = None;
+            self.publish_identity(cx);
+            self.release_quorum(cx, network);
+        }
+    }
+
+    /// Gives every shard what it needs to answer a probe.
+    fn publish_identity(&mut self, cx: &mut Context) {
+        let voters = self.quorum_log().map(|log| log.quorum().voters());
+        let running: BTreeSet<_> = self
+            .probes
+            .replies()
+            .filter(|it| it.is_admitted)
+            .map(|it| (it.node_id, it.process_id))
+            .collect();
+        let identity = Identity {
+            process_id: self.identity.process_id,
+            directory_id: self.member.as_ref().map_or(Uuid::ZERO, |it| it.directory),
+            has_voters: voters.is_some_and(|it| !it.all.is_empty()),
+            is_checking: self.probes.is_checking(),
+            running,
+        };
+        if identity != *self.identity {
+            self.identity = Arc::new(identity);
+            let identity = Arc::clone(&self.identity);
+            cx.send_all(|| MetadataMessage::Identity(Arc::clone(&identity)));
+        }
+    }
+}

@@ -1,0 +1,128 @@
+//! Changes of ISRs go to the controller: one request at a time, with all that have gathered meanwhile.
+//!
+//! Shard 0 asks for all shards. What is lost on the way is asked again; the partition epoch keeps a proposal
+//! from being taken twice. Source: KIP-497.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use millrace_io::ShardId;
+use millrace_net::header::read_response;
+use millrace_net::messages::alter_partition::{
+    AlterPartitionRequest, BrokerState, PartitionData, TopicData,
+};
+use millrace_replication::isr::Proposal;
+
+use crate::shard::context::Context;
+use crate::shard::context::admin::Decided;
+use crate::shard::context::messages::ReplicaMessage;
+use crate::shard::context::partition::PartitionId;
+use crate::shard::metadata::Metadata;
+use crate::shard::network::Network;
+use crate::shard::network::channels::{Channel, Sent};
+
+/// How long the controller may take, ms.
+const TIMEOUT_MS: u64 = 30_000;
+
+/// Proposals that wait for the controller (shard 0 only).
+#[derive(Debug, Default)]
+pub(super) struct Proposals {
+    waiting: BTreeMap<PartitionId, (ShardId, Proposal)>,
+    requested: BTreeMap<PartitionId, (ShardId, Proposal)>,
+}
+
+impl Metadata {
+    /// Shard 0: a shard proposes another ISR.
+    pub(super) fn on_propose(
+        &mut self,
+        cx: &mut Context,
+        network: &mut Network,
+        from: ShardId,
+        partition: PartitionId,
+        proposal: Proposal,
+    ) {
+        if let Some(member) = &mut self.member {
+            member.proposals.waiting.insert(partition, (from, proposal));
+            self.propose_all(cx, network);
+        } else {
+            self.propose_here(cx, from, partition, proposal);
+        }
+    }
+
+    /// Asks for all that wait, unless an answer is due.
+    pub(super) fn propose_all(&mut self, cx: &mut Context, network: &mut Network) {
+        let Some(member) = &mut self.member else { return };
+        let is_ready = network.peers().is_ready(Channel::Isr) && member.epoch >= 0;
+        let proposals = &mut member.proposals;
+        if !is_ready || !proposals.requested.is_empty() || proposals.waiting.is_empty() {
+            return;
+        }
+        proposals.requested = std::mem::take(&mut proposals.waiting);
+        let mut topics: Vec<TopicData> = Vec::new();
+        for (id, (_, proposal)) in &proposals.requested {
+            let partition = PartitionData {
+                partition_index: id.index,
+                leader_epoch: proposal.leader_epoch,
+                new_isr: proposal.isr.iter().map(|(broker, _)| broker.0).collect(),
+                new_isr_with_epochs: proposal
+                    .isr
+                    .iter()
+                    .map(|(broker, epoch)| BrokerState {
+                        broker_id: broker.0,
+                        broker_epoch: *epoch,
+                    })
+                    .collect(),
+                leader_recovery_state: 0,
+                partition_epoch: proposal.partition_epoch,
+            };
+            match topics.last_mut().filter(|topic| topic.topic_id == id.topic) {
+                Some(topic) => topic.partitions.push(partition),
+                None => topics.push(TopicData { topic_id: id.topic, partitions: vec![partition] }),
+            }
+        }
+        let request = AlterPartitionRequest {
+            broker_id: cx.setup.node_id,
+            broker_epoch: member.epoch,
+            topics,
+        };
+        if !network.call(cx, Channel::Isr, &request, (0, TIMEOUT_MS)) {
+            self.propose_again();
+        }
+    }
+
+    /// What was asked was not answered.
+    pub(super) fn propose_again(&mut self) {
+        let Some(member) = &mut self.member else { return };
+        for (id, requested) in std::mem::take(&mut member.proposals.requested) {
+            member.proposals.waiting.entry(id).or_insert(requested);
+        }
+    }
+
+    /// The controller has decided.
+    pub(super) fn on_proposals_response(
+        &mut self,
+        cx: &mut Context,
+        network: &mut Network,
+        sent: Sent,
+        frame: &Bytes,
+    ) {
+        let response = read_response::<AlterPartitionRequest>(frame, sent.version);
+        let Some((_, response)) = response.ok().filter(|(_, response)| response.error_code == 0)
+        else {
+            self.forget_controller();
+            return network.lose_channel(cx, Channel::Isr);
+        };
+        let Some(member) = &mut self.member else { return };
+        let mut requested = std::mem::take(&mut member.proposals.requested);
+        for topic in response.topics {
+            for partition in topic.partitions {
+                let id = PartitionId { topic: topic.topic_id, index: partition.partition_index };
+                if let Some((shard, proposal)) = requested.remove(&id) {
+                    let decided = Decided::new(&proposal, partition);
+                    cx.send(shard, ReplicaMessage::Decided { partition: id, decided });
+                }
+            }
+        }
+        self.propose_all(cx, network);
+    }
+}

@@ -1,0 +1,492 @@
+//! A broker's life in a cluster that others control: registered, let in, and led out again.
+//!
+//! ```text
+//!  Learning ── the metadata is read, the logs are open ──▶ Registering ── epoch ──▶ Fenced
+//!                                                              ▲                      │ heartbeats, until the
+//!                          the controller forgot us ───────────┤                      ▼ controller lets us in
+//!  Left ◀── nothing is led here any more ◀── Leaving ◀── a stop was asked for ──── Serving
+//! ```
+//!
+//! A controller that is no broker goes from Learning to Controlling, and from there to Left.
+//!
+//! Source: KIP-631, Kafka's `BrokerLifecycleManager`.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use millrace_net::header::read_response;
+use millrace_net::messages::assign_replicas_to_dirs::{
+    AssignReplicasToDirsRequest, DirectoryData, PartitionData, TopicData,
+};
+use millrace_net::messages::broker_heartbeat::BrokerHeartbeatRequest;
+use millrace_net::messages::broker_registration::{BrokerRegistrationRequest, Feature, Listener};
+use millrace_net::messages::controller_registration::ControllerRegistrationRequest;
+use millrace_net::{ApiKey, ErrorCode};
+use millrace_replication::controller::{feature_level, supported_features};
+use millrace_replication::{BrokerId, Image};
+use millrace_wire::Uuid;
+
+use crate::config::View;
+use crate::shard::context::Context;
+use crate::shard::context::messages::LifecycleMessage;
+use crate::shard::context::partition::PartitionId;
+use crate::shard::metadata::controller::Registration;
+use crate::shard::metadata::{Metadata, Timer};
+use crate::shard::network::Network;
+use crate::shard::network::channels::{Channel, Sent};
+
+/// How long the controller may take for an answer about this broker, ms. Half a session.
+pub(super) const TIMEOUT_MS: u64 = 4_500;
+/// The pause before the controller is asked again whether we are let in, ms.
+const SOON_MS: u64 = 10;
+/// How long a stop waits for the controller to find other leaders, ms. Kafka's own figure.
+const LEAVE_MS_MAX: u64 = 300_000;
+/// The same for a controller that says nothing at all, ms: it may have stopped, too.
+const UNHEARD_MS_MAX: u64 = 10_000;
+/// The same where this node votes, and knows that none was elected since, ms.
+const LEADERLESS_MS_MAX: u64 = 3_000;
+
+/// Features whose coordinators this broker has not got. Any broker may become one of them.
+pub(super) const NOT_SERVED: [&str; 2] = ["share.version", "streams.version"];
+
+/// See the file's head.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Phase {
+    Learning,
+    Controlling,
+    Registering,
+    Fenced,
+    Serving,
+    Leaving,
+    Left,
+}
+
+impl Metadata {
+    /// The logs are open: the controller is told of this broker.
+    pub(super) fn join_cluster(
+        &mut self,
+        cx: &mut Context,
+        network: &mut Network,
+        own: Registration,
+    ) {
+        let claimed = cx.setup.membership.as_ref().and_then(|it| it.incarnation);
+        let incarnation = claimed.unwrap_or_else(|| cx.random.uuid());
+        let Some(member) = &mut self.member else { return };
+        (member.phase, member.own, member.incarnation) = (Phase::Registering, own, incarnation);
+        if !cx.setup.has_broker() {
+            member.phase = Phase::Controlling;
+            cx.send_all(|| LifecycleMessage::Serve);
+            self.next_heartbeat(cx, heartbeat_ms(cx));
+        }
+        network.open_channel(cx, Channel::Controller);
+        network.open_channel(cx, Channel::Forwarding);
+        network.open_channel(cx, Channel::Isr);
+        self.publish_metadata(cx);
+        self.notify_controller(cx, network);
+    }
+
+    /// Says what there is to say to the controller, if it can be asked and owes no answer.
+    pub(super) fn notify_controller(&mut self, cx: &mut Context, network: &mut Network) {
+        if !network.peers().is_ready(Channel::Controller)
+            || !network.peers().is_quiet(Channel::Controller)
+            || self.maybe_register_controller(cx, network)
+        {
+            return;
+        }
+        match self.member.as_ref().map(|member| member.phase) {
+            Some(Phase::Registering) => self.register_with_controller(cx, network),
+            Some(Phase::Fenced | Phase::Serving | Phase::Leaving) => {
+                if !self.assign_directories(cx, network) {
+                    self.send_heartbeat(cx, network);
+                }
+            }
+            Some(Phase::Learning | Phase::Controlling | Phase::Left) | None => {}
+        }
+    }
+
+    fn register_with_controller(&mut self, cx: &mut Context, network: &mut Network) {
+        let Some(member) = &self.member else { return };
+        // A Millrace controller disables these features for the first broker of a cluster.
+        let image = member.observer.image();
+        let has_brokers = image.brokers().next().is_some();
+        if let Some(reason) = feature_in_the_way(image).filter(|_| has_brokers) {
+            return cx.fail(reason);
+        }
+        let features = supported_features().into_iter().map(|feature| {
+            let is_served = !NOT_SERVED.contains(&feature.name.as_str());
+            Feature {
+                min_supported_version: feature.min_supported_version,
+                max_supported_version: if is_served { feature.max_supported_version } else { 0 },
+                name: feature.name,
+            }
+        });
+        let listeners = cx.setup.endpoints.iter().map(|endpoint| Listener {
+            name: endpoint.name.clone(),
+            host: endpoint.host.clone(),
+            port: endpoint.port,
+            security_protocol: endpoint.security_protocol,
+        });
+        let request = BrokerRegistrationRequest {
+            broker_id: cx.setup.node_id,
+            cluster_id: cx.cluster_id.to_string(),
+            incarnation_id: member.incarnation,
+            listeners: listeners.collect(),
+            features: features.filter(|it| it.max_supported_version > 0).collect(),
+            rack: cx.setup.rack.clone(),
+            is_migrating_zk_broker: false,
+            log_dirs: member.own.log_dirs.clone(),
+            previous_broker_epoch: member.own.previous_epoch,
+        };
+        network.call(cx, Channel::Controller, &request, (0, TIMEOUT_MS));
+    }
+
+    /// Tells in which log dirs partitions lie that the metadata has elsewhere. True if there were any.
+    pub(super) fn assign_directories(&mut self, cx: &mut Context, network: &mut Network) -> bool {
+        let Some(member) = &mut self.member else { return false };
+        if member.own.assigned.is_empty() || !member.is_assigning.is_empty() {
+            return false;
+        }
+        member.is_assigning = std::mem::take(&mut member.own.assigned);
+        let mut directories: Vec<DirectoryData> = Vec::new();
+        for (PartitionId { topic, index }, id) in &member.is_assigning {
+            let at = directories.iter().position(|directory| directory.id == *id);
+            let at = at.unwrap_or_else(|| {
+                directories.push(DirectoryData { id: *id, topics: Vec::new() });
+                directories.len() - 1
+            });
+            let partition = PartitionData { partition_index: *index };
+            directories[at]
+                .topics
+                .push(TopicData { topic_id: *topic, partitions: vec![partition] });
+        }
+        let request = AssignReplicasToDirsRequest {
+            broker_id: cx.setup.node_id,
+            broker_epoch: member.epoch,
+            directories,
+        };
+        network.call(cx, Channel::Controller, &request, (0, TIMEOUT_MS))
+    }
+
+    fn send_heartbeat(&mut self, cx: &mut Context, network: &mut Network) {
+        let Some(member) = &self.member else { return };
+        let request = BrokerHeartbeatRequest {
+            broker_id: cx.setup.node_id,
+            broker_epoch: member.epoch,
+            current_metadata_offset: member.applied,
+            want_fence: member.steps_aside,
+            want_shut_down: member.phase == Phase::Leaving,
+            offline_log_dirs: member.lost_dirs.clone(),
+            cordoned_log_dirs: None,
+            replica_states: self.collected.for_heartbeat(),
+        };
+        network.call(cx, Channel::Controller, &request, (0, TIMEOUT_MS));
+    }
+
+    /// A log dir is served from no more: the next heartbeat says so, and others lead what was in it. With the
+    /// last one goes the process, as Kafka's does.
+    pub(crate) fn report_of_lost_dir(&mut self, cx: &mut Context, id: Uuid) {
+        let Some(member) = &mut self.member else { return };
+        member.lost_dirs.push(id);
+        if cx.used_log_dirs().next().is_none() {
+            cx.send_all(|| LifecycleMessage::Exit);
+            cx.fail("no log dir is left to serve from".to_owned());
+        }
+    }
+
+    /// Shard 0: the next heartbeat asks for that.
+    pub(super) fn on_step_aside(&mut self, cx: &mut Context) {
+        let Some(member) = self.member.as_mut().filter(|it| it.phase == Phase::Serving) else {
+            return;
+        };
+        if !std::mem::replace(&mut member.steps_aside, true) {
+            cx.note("a disk is full: others take over".to_owned());
+            self.next_heartbeat(cx, 0);
+        }
+    }
+
+    pub(super) fn next_heartbeat(&mut self, cx: &Context, after_ms: u64) {
+        let Some(member) = &mut self.member else { return };
+        let at = cx.now.mono.plus_ms(after_ms);
+        self.deadlines.reset(&mut member.heartbeat, Some(at), Timer::Heartbeat);
+    }
+
+    pub(super) fn on_heartbeat_due(&mut self, cx: &mut Context, network: &mut Network) {
+        let Some(member) = &mut self.member else { return };
+        member.heartbeat = None;
+        let is_leaderless = self.quorum.is_some() && member.observer.leader.is_none();
+        let unheard_ms = if is_leaderless { LEADERLESS_MS_MAX } else { UNHEARD_MS_MAX };
+        let is_unheard = member.heard.plus_ms(unheard_ms) <= cx.now.mono;
+        if member.phase == Phase::Leaving
+            && (is_unheard || member.leave_by.is_some_and(|leave_by| leave_by <= cx.now.mono))
+        {
+            cx.note("the controller found no other leaders in time; stopping all the same".into());
+            return self.leave(cx, network);
+        }
+        self.notify_controller(cx, network);
+        self.next_heartbeat(cx, heartbeat_ms(cx));
+    }
+
+    /// The controller has answered about this broker.
+    pub(super) fn on_controller_response(
+        &mut self,
+        cx: &mut Context,
+        network: &mut Network,
+        sent: Sent,
+        frame: &Bytes,
+    ) {
+        let error = if sent.key == ApiKey::BrokerRegistration {
+            let response = read_response::<BrokerRegistrationRequest>(frame, sent.version);
+            response.map(|(_, response)| {
+                if response.error_code == 0 {
+                    self.on_registered(cx, response.broker_epoch);
+                }
+                response.error_code
+            })
+        } else if sent.key == ApiKey::ControllerRegistration {
+            let response = read_response::<ControllerRegistrationRequest>(frame, sent.version);
+            response.map(|(_, response)| {
+                if let Some(member) = self.member.as_mut().filter(|_| response.error_code == 0) {
+                    member.is_controller_registered = true;
+                    self.notify_controller(cx, network);
+                }
+                response.error_code
+            })
+        } else if sent.key == ApiKey::AssignReplicasToDirs {
+            let response = read_response::<AssignReplicasToDirsRequest>(frame, sent.version);
+            response.map(|(_, response)| {
+                self.on_directories_assigned(response.error_code);
+                response.error_code
+            })
+        } else {
+            let response = read_response::<BrokerHeartbeatRequest>(frame, sent.version);
+            response.map(|(_, response)| {
+                if response.error_code == 0 {
+                    self.on_heartbeat(cx, network, response.is_fenced, response.should_shut_down);
+                }
+                response.error_code
+            })
+        };
+        match error.map(ErrorCode::from_code) {
+            Ok(Some(ErrorCode::None)) => {}
+            Ok(Some(error)) => self.on_controller_refusal(cx, network, sent.key, error),
+            Ok(None) | Err(_) => network.lose_channel(cx, Channel::Controller),
+        }
+    }
+
+    fn on_controller_refusal(
+        &mut self,
+        cx: &mut Context,
+        network: &mut Network,
+        key: ApiKey,
+        error: ErrorCode,
+    ) {
+        let Some(member) = &mut self.member else { return };
+        let is_first = member.refused_for.replace(error) != Some(error);
+        let retry_ms = heartbeat_ms(cx);
+        #[expect(clippy::wildcard_enum_match_arm, reason = "the others end the process alike")]
+        match error {
+            ErrorCode::NotController => {
+                self.forget_controller();
+                network.lose_channel(cx, Channel::Controller);
+            }
+            // Our last life's session has not ended yet.
+            ErrorCode::DuplicateBrokerRegistration => {
+                if is_first {
+                    cx.note(format!(
+                        "another broker {} is registered, perhaps this one before it was killed; \
+                         waiting for its session to end",
+                        cx.setup.node_id
+                    ));
+                }
+                self.next_heartbeat(cx, retry_ms);
+            }
+            ErrorCode::StaleBrokerEpoch => {
+                if let Some(member) = &mut self.member
+                    && member.phase != Phase::Leaving
+                {
+                    member.phase = Phase::Registering;
+                }
+                self.next_heartbeat(cx, retry_ms);
+            }
+            _ if key == ApiKey::BrokerRegistration => {
+                let member =
+                    self.member.as_ref().filter(|_| error == ErrorCode::UnsupportedVersion);
+                let reason = member.and_then(|it| feature_in_the_way(it.observer.image()));
+                cx.fail(reason.unwrap_or_else(|| {
+                    format!(
+                        "the controller refuses this broker: {}; its log says why",
+                        error.name()
+                    )
+                }));
+            }
+            _ => self.next_heartbeat(cx, retry_ms),
+        }
+    }
+
+    fn on_registered(&mut self, cx: &Context, epoch: i64) {
+        let Some(member) = &mut self.member else { return };
+        member.epoch = epoch;
+        let is_serving = cx.is_serving();
+        if let Some(member) = &mut self.member {
+            member.phase = if is_serving { Phase::Serving } else { Phase::Fenced };
+        }
+        self.next_heartbeat(cx, SOON_MS);
+    }
+
+    fn on_heartbeat(
+        &mut self,
+        cx: &mut Context,
+        network: &mut Network,
+        is_fenced: bool,
+        should_shut_down: bool,
+    ) {
+        let regular_ms = heartbeat_ms(cx);
+        let Some(member) = &mut self.member else { return };
+        (member.refused_for, member.heard) = (None, cx.now.mono);
+        member.steps_aside &= !is_fenced;
+        match member.phase {
+            Phase::Leaving if should_shut_down => self.leave(cx, network),
+            Phase::Fenced if !is_fenced => {
+                member.phase = Phase::Serving;
+                cx.send_all(|| LifecycleMessage::Serve);
+                self.next_heartbeat(cx, regular_ms);
+            }
+            Phase::Fenced | Phase::Leaving => self.next_heartbeat(cx, SOON_MS * 10),
+            Phase::Serving if is_fenced || member.steps_aside => {
+                self.next_heartbeat(cx, SOON_MS * 10);
+            }
+            Phase::Serving
+            | Phase::Registering
+            | Phase::Learning
+            | Phase::Controlling
+            | Phase::Left => {
+                let is_waiting = !member.own.assigned.is_empty() || self.collected.is_unsent();
+                let wait_ms = if is_waiting { SOON_MS } else { regular_ms };
+                self.next_heartbeat(cx, wait_ms);
+            }
+        }
+    }
+
+    fn on_directories_assigned(&mut self, error: i16) {
+        let Some(member) = &mut self.member else { return };
+        let assigned = std::mem::take(&mut member.is_assigning);
+        if error != 0 {
+            member.own.assigned.extend(assigned);
+        }
+    }
+
+    /// A partition was made in a log dir that the metadata does not name yet.
+    pub(super) fn on_directory_chosen(&mut self, cx: &mut Context, chosen: (PartitionId, Uuid)) {
+        if let Some(member) = &mut self.member {
+            member.own.assigned.push(chosen);
+            if member.phase == Phase::Serving {
+                self.next_heartbeat(cx, SOON_MS);
+            }
+        } else {
+            self.assign_here(cx, chosen.0, chosen.1);
+        }
+    }
+
+    /// Asks the controller to lead elsewhere what is led here, before the process stops. False if nobody
+    /// has to be asked, or was asked already: then it stops at once.
+    pub(crate) fn request_shutdown(&mut self, cx: &mut Context, network: &mut Network) -> bool {
+        if !cx.has_peers || !cx.is_serving() {
+            return false;
+        }
+        if self.controller.is_some() && self.member.is_none() {
+            return self.request_local_shutdown(cx, network);
+        }
+        let Some(member) = &mut self.member else {
+            return !std::mem::replace(&mut self.is_leaving, true);
+        };
+        let hands_over = View::of(&cx.setup.statics).flag("controlled.shutdown.enable");
+        if member.phase == Phase::Controlling || member.phase == Phase::Serving && !hands_over {
+            self.leave(cx, network);
+            return true;
+        }
+        if member.phase != Phase::Serving {
+            return false;
+        }
+        member.phase = Phase::Leaving;
+        member.leave_by = Some(cx.now.mono.plus_ms(LEAVE_MS_MAX));
+        member.heard = cx.now.mono;
+        self.next_heartbeat(cx, 0);
+        true
+    }
+
+    pub(super) fn leave(&mut self, cx: &mut Context, network: &mut Network) {
+        if let Some(member) = &mut self.member {
+            member.phase = Phase::Left;
+        }
+        self.leave_quorum(cx, network);
+        network.close_all_channels(cx);
+        cx.send_all(|| LifecycleMessage::Leave);
+    }
+
+    /// The newest image goes to all shards, unless they still work on the last one.
+    pub(super) fn publish_metadata(&mut self, cx: &mut Context) {
+        let shards = cx.setup.shards;
+        let Some(member) = &mut self.member else { return };
+        if !member.is_publishing() || !member.observer.is_ahead || member.shards_left > 0 {
+            return;
+        }
+        let registered = member.observer.image().broker(BrokerId(cx.setup.node_id));
+        if member.epoch >= 0
+            && registered.is_some_and(|it| {
+                it.epoch > member.epoch && it.incarnation_id != member.incarnation
+            })
+        {
+            // What the metadata says of this id from here on is meant for that one, and its logs.
+            cx.send_all(|| LifecycleMessage::Exit);
+            return cx.fail("another process has taken this broker's node.id".to_owned());
+        }
+        member.applying = member.observer.offset();
+        member.shards_left = shards;
+        let (image, delta) = member.observer.take_image();
+        let delta = Arc::new(delta);
+        cx.send_all(|| LifecycleMessage::Image(Arc::clone(&image), Arc::clone(&delta)));
+    }
+
+    /// A shard works by the image that was given out.
+    pub(super) fn on_metadata_applied(&mut self, cx: &mut Context, network: &mut Network) {
+        let Some(member) = &mut self.member else { return };
+        member.shards_left -= 1;
+        if member.shards_left > 0 {
+            return;
+        }
+        member.applied = member.applying;
+        let is_awaited = member.phase == Phase::Fenced;
+        self.publish_metadata(cx);
+        if is_awaited {
+            self.notify_controller(cx, network);
+        }
+        self.settle_controller_requests(cx);
+        self.settle_quorum(cx, network);
+    }
+}
+
+/// What the cluster has switched on and this broker cannot do, with the way out.
+fn feature_in_the_way(image: &Image) -> Option<String> {
+    let is_on = |name: &&str| feature_level(image, name) > 0;
+    let on: Vec<&str> = NOT_SERVED.into_iter().filter(is_on).collect();
+    if on.is_empty() {
+        return None;
+    }
+    let options: Vec<String> = on.iter().map(|name| format!("--feature {name}=0")).collect();
+    Some(format!(
+        "the cluster has {} switched on, which this broker cannot do, and each of its brokers must; \
+         switch it off where nobody uses it and start again: kafka-features.sh --bootstrap-server \
+         HOST:PORT downgrade {} (with no broker up: --bootstrap-controller)",
+        on.join(" and "),
+        options.join(" ")
+    ))
+}
+
+fn heartbeat_ms(cx: &Context) -> u64 {
+    let configured = || {
+        let number = View::of(&cx.setup.statics).number("broker.heartbeat.interval.ms");
+        u64::try_from(number).unwrap_or(0)
+    };
+    let membership = cx.setup.membership.as_ref();
+    membership.map_or_else(configured, |membership| membership.heartbeat_ms)
+}

@@ -1,0 +1,77 @@
+//! Whether the next node of the cluster may be restarted: the cluster-wide part of `/insync`.
+
+use std::sync::Arc;
+
+use millrace_io::ShardId;
+use millrace_replication::BrokerId;
+use millrace_replication::control::Voter;
+use millrace_wire::Uuid;
+
+use crate::config::topic_config;
+use crate::shard::context::Context;
+use crate::shard::metadata::Metadata;
+
+impl Metadata {
+    /// Gives the admin port the current answer, on shard 0 of a node that has peers.
+    pub(crate) fn publish_restart_blocker(&self, cx: &Context) {
+        if cx.id != ShardId(0) || !cx.has_peers {
+            return;
+        }
+        let blocker = partition_blocker(cx)
+            .or_else(|| self.quorum_blocker(cx))
+            .or_else(|| self.pending_vote_blocker(cx));
+        cx.counters.restart_blocker.publish(Arc::new(blocker));
+    }
+
+    fn quorum_blocker(&self, cx: &Context) -> Option<String> {
+        let quorum = self.quorum_log()?.quorum();
+        if quorum.leader().is_none() {
+            return Some("the cluster has no active controller".to_owned());
+        }
+        let voters = &quorum.voters().all;
+        let down: Vec<_> = voters.iter().filter(|it| !self.is_voting(cx, it)).collect();
+        let first = down.first()?.id;
+        let has_spare = voters.len() - down.len() > quorum.voters().majority();
+        (!has_spare)
+            .then(|| format!("voter {first} is down, and the quorum cannot spare another voter"))
+    }
+
+    /// Nodes that use `--join` get their votes some seconds after they register. Until three of them vote, the
+    /// cluster cannot spare the controller.
+    fn pending_vote_blocker(&self, cx: &Context) -> Option<String> {
+        let drained = topic_config::view(&cx.setup, &cx.image).list("millrace.drained.nodes");
+        let nodes = cx.image.live_brokers().filter(|it| !drained.contains(&it.id.to_string()));
+        let voters = self.quorum_log().map_or(0, |log| log.quorum().voters().all.len());
+        (cx.setup.manages_own_quorum() && voters < 3 && nodes.count() >= 3)
+            .then(|| "fewer than three nodes vote so far".to_owned())
+    }
+
+    /// Whether a voter runs, on the disk that has the vote.
+    fn is_voting(&self, cx: &Context, voter: &Voter) -> bool {
+        let is_unfenced = cx.image.broker(voter.id).map(|it| !it.fenced);
+        match self.probes.directory_of(voter.id) {
+            Some(directory) => voter.directory_id == Uuid::ZERO || voter.directory_id == directory,
+            // Apache Kafka and older versions do not identify themselves.
+            None => is_unfenced.unwrap_or_else(|| cx.setup.controller_role().is_some()),
+        }
+    }
+
+    /// Updates the gauges that `/insync` reads, after a check of this shard's replicas.
+    pub(crate) fn on_replicas_counted(&self, cx: &Context, out_of_sync: u64) {
+        cx.counters.replicas_out_of_sync.set(out_of_sync + u64::from(self.is_vote_due(cx)));
+        if cx.id == ShardId(0) && cx.has_peers {
+            let all = cx.image.topics().flat_map(|topic| topic.partitions());
+            let leaderless = all.filter(|it| it.leader == BrokerId::NONE);
+            cx.counters.partitions_leaderless.set(leaderless.count() as u64);
+            self.publish_restart_blocker(cx);
+        }
+    }
+}
+
+fn partition_blocker(cx: &Context) -> Option<String> {
+    let all = cx.image.topics().flat_map(|topic| topic.partitions());
+    let count =
+        all.filter(|it| it.leader == BrokerId::NONE || it.isr.len() < it.replicas.len()).count();
+    (count > 0)
+        .then(|| format!("{count} partitions of the cluster are under-replicated or offline"))
+}

@@ -1,0 +1,273 @@
+//! The shard's connections: clients with their TLS, SASL, authorization, limits and quotas, and
+//! the channels to other nodes.
+//!
+//! This component yields the frames of requests and takes the responses. It does not know what a
+//! request does.
+
+pub(crate) mod audit;
+pub(crate) mod authorization;
+pub(crate) mod certificates;
+pub(crate) mod channels;
+pub(crate) mod client;
+pub(crate) mod clients;
+pub(crate) mod limiter;
+pub(crate) mod login;
+pub(crate) mod logins;
+pub(crate) mod peer_security;
+pub(crate) mod quota_use;
+pub(crate) mod quotas;
+pub(crate) mod reply;
+pub(crate) mod shard_addresses;
+pub(crate) mod tls;
+pub(crate) mod token_logins;
+
+use std::collections::{BTreeMap, VecDeque};
+
+use bytes::Bytes;
+use millrace_io::deadlines::Deadlines;
+use millrace_io::slab::{Key, Slab};
+use millrace_io::ticket::REQUESTS_MAX;
+use millrace_io::{Mono, ShardId, SocketId};
+use millrace_replication::{BrokerId, Principal};
+use millrace_tls::Names;
+
+use crate::metrics::slowest::SLOW_NS_MIN;
+use crate::shard::context::Context;
+use crate::shard::context::messages::NetworkMessage;
+use crate::shard::context::tokens::CHANNEL_OWNER;
+use crate::shard::network::audit::Audit;
+use crate::shard::network::authorization::Authorization;
+use crate::shard::network::certificates::Renewal;
+use crate::shard::network::channels::{Channel, Channels, Sent};
+use crate::shard::network::client::Client;
+use crate::shard::network::clients::connection_limits;
+use crate::shard::network::limiter::ConnectionLimiter;
+use crate::shard::network::logins::{Logins, Refusal};
+use crate::shard::network::quota_use::QuotaReport;
+use crate::shard::network::quotas::Quotas;
+use crate::shard::network::token_logins::TokenLogin;
+
+/// The most connections on one shard. `max.connections` sets a lower limit.
+const CLIENTS_MAX: u32 = 1 << 20;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Timer {
+    /// Idle connections are closed.
+    IdleClients,
+    /// The connection limits may admit a waiting connection.
+    ConnectionLimiter,
+    /// Quota usage is sent to the other shards.
+    Quotas,
+    /// Quota usage is published to the admin port.
+    QuotaUse,
+    /// The certificate files are checked for changes.
+    Certificates,
+    /// A client's TLS handshake or login times out.
+    Handshake(Key),
+    /// The delay of a failed login is over.
+    Refusal(Key),
+    /// A client's throttle time is over.
+    Throttled(Key),
+    /// Connections that exceeded the creation rate of their address are closed.
+    HeldSockets,
+    /// Ready responses stop waiting for those of other shards.
+    HeldReplies,
+    /// A channel to another node reconnects or times out.
+    Channel(Channel),
+    /// A socket is closed although its TLS close notification may not have been sent.
+    Parting(SocketId),
+}
+
+/// What other components must react to.
+#[derive(Debug)]
+pub(crate) enum NetworkEvent {
+    /// The connection of a waiting request was closed.
+    Abandoned(Key),
+    /// The shard stops, so a request that waits for records must be completed now.
+    Expired(Key),
+    /// The connection on which a broker sent its heartbeats was closed.
+    BrokerGone(BrokerId, Key),
+    /// The certificate reload that a request waited for has ended, with this error if it failed.
+    Renewed(Key, Option<String>),
+    /// Something happened on a channel to another node.
+    Peer(Channel, PeerEvent),
+}
+
+#[derive(Debug)]
+pub(crate) enum PeerEvent {
+    /// The channel needs an address, which [`Network::dial`] takes.
+    NeedsRoute,
+    /// The channel is connected and authenticated.
+    Ready,
+    Response(Sent, Bytes),
+    /// The connection failed, and the requests in flight get no responses. The channel reconnects.
+    Lost,
+}
+
+/// A login that waits.
+#[derive(Debug)]
+enum Pending {
+    /// The response to a failed login is delayed.
+    Refusal(Box<Refusal>),
+    /// The secret of a delegation token is being hashed.
+    TokenLogin(Box<TokenLogin>),
+}
+
+pub(crate) struct Network {
+    clients: Slab<Client>,
+    /// The key of each connection, by the driver's socket slot.
+    sockets: Vec<Option<Key>>,
+    /// The principal of connections that have not logged in.
+    anonymous: Principal,
+    logins: Logins,
+    requests: Slab<Pending>,
+    audit: Audit,
+    /// The authorizer, if one is configured.
+    authorization: Option<Box<Authorization>>,
+    /// Connections are read during startup, so that other nodes can reach the quorum.
+    accepts_nodes: bool,
+    peers: Channels,
+    quotas: Quotas,
+    quota_use: QuotaReport,
+    /// A buffer for the frames of one receive. It is empty between calls.
+    frames: Vec<Bytes>,
+    /// Connections whose TLS channels have work to do.
+    channels: Vec<Key>,
+    channel_names: Names,
+    /// Sockets that are sending a TLS close notification, and when they are closed at the latest.
+    parting: BTreeMap<SocketId, Mono>,
+    renewals: Slab<Renewal>,
+    /// The most recently logged certificate reload error.
+    logged_reload_error: Option<String>,
+    /// Connections with requests that may run.
+    runnable: VecDeque<Key>,
+    /// Connections with responses that may be sent.
+    flushable: Vec<Key>,
+    /// Connections whose responses wait for those of other shards. See [`Client::hold`].
+    held: Vec<Key>,
+    /// Connections that are paused because `request_bytes` is over its limit.
+    starved: VecDeque<Key>,
+    /// The size of all requests that were received and have no response yet.
+    request_bytes: usize,
+    /// The number of connections that each shard has or is about to get (shard 0 only).
+    loads: Vec<u32>,
+    /// The connection limits (shard 0 only).
+    limiter: Option<ConnectionLimiter>,
+    limiter_deadline: Option<Mono>,
+    /// A request must take longer than this to be among the slowest of `slow_period`.
+    slow_ns_min: u64,
+    slow_period: u64,
+    deadlines: Deadlines<Timer>,
+    events: VecDeque<NetworkEvent>,
+}
+
+impl Network {
+    pub(crate) fn new(cx: &Context) -> Self {
+        let setup = &cx.setup;
+        let limiter = || ConnectionLimiter::new(connection_limits(setup, &cx.image));
+        Self {
+            clients: Slab::new(CLIENTS_MAX),
+            sockets: Vec::new(),
+            anonymous: Principal::anonymous(),
+            logins: Logins::new(setup),
+            requests: Slab::new(REQUESTS_MAX),
+            audit: Audit::default(),
+            authorization: setup.authorizer.clone().map(|it| Box::new(Authorization::new(it))),
+            accepts_nodes: false,
+            peers: Channels::default(),
+            quotas: Quotas::new(setup),
+            quota_use: QuotaReport::default(),
+            frames: Vec::new(),
+            channels: Vec::new(),
+            channel_names: Names::new(CHANNEL_OWNER),
+            parting: BTreeMap::new(),
+            renewals: Slab::new(REQUESTS_MAX),
+            logged_reload_error: None,
+            runnable: VecDeque::new(),
+            flushable: Vec::new(),
+            held: Vec::new(),
+            starved: VecDeque::new(),
+            request_bytes: 0,
+            loads: vec![0; usize::from(setup.shards)],
+            limiter: (cx.id == ShardId(0)).then(limiter),
+            limiter_deadline: None,
+            slow_ns_min: SLOW_NS_MIN,
+            slow_period: 0,
+            deadlines: Deadlines::default(),
+            events: VecDeque::new(),
+        }
+    }
+
+    pub(crate) fn client(&self, key: Key) -> Option<&Client> {
+        self.clients.get(key)
+    }
+
+    pub(crate) fn client_mut(&mut self, key: Key) -> Option<&mut Client> {
+        self.clients.get_mut(key)
+    }
+
+    pub(crate) fn has_clients(&self) -> bool {
+        !self.clients.is_empty()
+    }
+
+    pub(crate) const fn peers(&self) -> &Channels {
+        &self.peers
+    }
+
+    pub(crate) fn has_runnable(&self) -> bool {
+        !self.runnable.is_empty()
+    }
+
+    pub(crate) fn has_unsent_replies(&self) -> bool {
+        !self.flushable.is_empty()
+    }
+
+    /// Whether no TLS channel has work left in this turn.
+    pub(crate) fn is_settled(&self) -> bool {
+        self.channels.is_empty() && self.peers.are_settled()
+    }
+
+    pub(crate) fn has_events(&self) -> bool {
+        !self.events.is_empty()
+    }
+
+    pub(crate) fn next_event(&mut self) -> Option<NetworkEvent> {
+        self.events.pop_front()
+    }
+
+    pub(crate) fn next_deadline(&self) -> Option<Mono> {
+        self.deadlines.next()
+    }
+
+    pub(crate) fn on_message(&mut self, cx: &mut Context, from: ShardId, message: NetworkMessage) {
+        match message {
+            NetworkMessage::Gone(listener, ip) => self.on_gone(cx, from, (listener, ip)),
+            NetworkMessage::QuotaUsage(usage) => self.on_quota_usage(cx, &usage),
+        }
+    }
+
+    /// Runs the earliest timer, which must be due.
+    pub(crate) fn on_timer(&mut self, cx: &mut Context) {
+        let Some(timer) = self.deadlines.pop_due(cx.now.mono) else { return };
+        match timer {
+            Timer::IdleClients => self.close_idle_clients(cx),
+            Timer::ConnectionLimiter => self.on_limiter_due(cx),
+            Timer::Quotas => self.on_quotas_due(cx),
+            Timer::QuotaUse => self.on_quota_use_due(cx),
+            Timer::Certificates => self.on_certificates_due(cx),
+            Timer::Handshake(key) => self.on_handshake_due(cx, key),
+            Timer::Refusal(key) => {
+                if let Some(Pending::Refusal(refusal)) = self.requests.remove(key) {
+                    self.on_refusal_due(cx, *refusal);
+                }
+            }
+            Timer::Throttled(key) => self.on_throttle_due(cx, key),
+            Timer::HeldSockets => self.close_held_sockets(cx),
+            Timer::HeldReplies => self.let_replies_go(),
+            Timer::Channel(channel) => self.on_channel_due(cx, channel),
+            Timer::Parting(socket) => {
+                self.end_parting(cx, socket);
+            }
+        }
+    }
+}

@@ -1,0 +1,215 @@
+//! Decides which connections may read the metadata log and call the controller APIs.
+//!
+//! The metadata log holds SCRAM credentials and secret settings, and the controller APIs change the membership
+//! of the cluster, so these checks apply with and without an authorizer. `docs/ACCESS.md` states the rules.
+
+use millrace_authorizer::{CLUSTER_NAME, Operation, ResourceKind};
+use millrace_io::Mono;
+use millrace_io::slab::Key;
+use millrace_net::api_versions::{Advertised, Listeners};
+use millrace_net::{ApiKey, ErrorCode};
+use millrace_replication::control::read_kraft_voters;
+use millrace_replication::{Principal, SecurityProtocol};
+use millrace_tls::{Certificate, ClientAuth};
+
+use crate::config::{View, topic_config};
+use crate::setup::BoundListener;
+use crate::shard::context::Context;
+use crate::shard::network::Network;
+use crate::shard::network::audit::Audited;
+use crate::shard::network::client::Client;
+use crate::shard::network::reply::ReplyTo;
+
+/// The setting that lists the principals of nodes that do not share this node's identity.
+const NODE_PRINCIPALS: &str = "millrace.node.principals";
+
+/// Whether a connection is treated as one from another node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum NodeAccess {
+    /// The connection may call the controller APIs, subject to the authorizer.
+    Granted,
+    /// The listener serves nodes, but the SASL login has not completed.
+    LoginPending,
+    /// The listener serves nodes, but the principal is not that of a node.
+    WrongPrincipal,
+    /// The listener does not serve nodes.
+    WrongListener,
+}
+
+impl Network {
+    /// Classifies a connection by its listener and its principal.
+    fn node_access(&self, cx: &Context, key: Key) -> NodeAccess {
+        let Some((client, listener)) = self.clients.get(key).zip(self.listener_of(cx, key)) else {
+            return NodeAccess::WrongListener;
+        };
+        if cx.setup.controller_role().is_some() {
+            let is_granted = self.is_at_controller(cx, key);
+            return if is_granted { NodeAccess::Granted } else { NodeAccess::WrongListener };
+        }
+        if !is_node_listener(cx, &listener.name) {
+            return NodeAccess::WrongListener;
+        }
+        let is_node = match listener.security.protocol {
+            SecurityProtocol::Plaintext => true,
+            SecurityProtocol::Ssl => {
+                is_node_certificate(cx, client, listener) || self.is_declared_node(cx, key, client)
+            }
+            SecurityProtocol::SaslPlaintext | SecurityProtocol::SaslSsl => {
+                let Some(login) = client.login.as_ref().filter(|login| login.is_in()) else {
+                    return NodeAccess::LoginPending;
+                };
+                // Without an authorizer, any user can create a delegation token for any owner.
+                !login.is_by_token
+                    && (is_node_user(cx, &client.principal)
+                        || self.is_declared_node(cx, key, client))
+            }
+        };
+        if is_node { NodeAccess::Granted } else { NodeAccess::WrongPrincipal }
+    }
+
+    /// Returns whether the connection may make a request that is reserved for nodes, and logs a refusal.
+    pub(crate) fn admit_node_request(
+        &mut self,
+        cx: &mut Context,
+        now: Mono,
+        key: Key,
+        api: ApiKey,
+    ) -> bool {
+        let advice = match self.node_access(cx, key) {
+            NodeAccess::Granted => return true,
+            NodeAccess::WrongListener => {
+                format!("nodes must connect to listener {}", cx.setup.quorum_listener())
+            }
+            NodeAccess::LoginPending | NodeAccess::WrongPrincipal => {
+                format!("if this principal belongs to a node, add it to {NODE_PRINCIPALS}")
+            }
+        };
+        if let Some((client, listener)) = self.clients.get(key).zip(self.listener_of(cx, key)) {
+            let line = format!(
+                "{} from {} is denied access to the metadata log and the controller APIs on listener {} \
+                 ({api:?}); {advice}",
+                client.principal,
+                client.peer.ip(),
+                listener.name
+            );
+            self.audit(cx, now, Audited::Refusal, line);
+        }
+        false
+    }
+
+    /// Whether the operator has declared the principal a node, by the setting or through the authorizer.
+    /// `allow.everyone.if.no.acl.found` declares nothing.
+    fn is_declared_node(&self, cx: &Context, key: Key, client: &Client) -> bool {
+        let listed = cx.setup.statics.get(NODE_PRINCIPALS).unwrap_or_default();
+        let cluster = (ResourceKind::Cluster, CLUSTER_NAME);
+        listed.split(';').any(|it| it.trim() == client.principal.as_str())
+            || self.with_requester(key, false, |authorization, requester| {
+                authorization.allows_explicitly(requester, Operation::ClusterAction, cluster)
+            })
+    }
+
+    /// Whether a connection came in at a listener for controllers.
+    pub(crate) fn is_at_controller(&self, cx: &Context, client: Key) -> bool {
+        cx.setup.controller_role().is_some_and(|role| {
+            self.listener_of(cx, client).is_some_and(|it| role.listeners.contains(&it.name))
+        })
+    }
+
+    /// Whether this node serves an API on the listener of a connection, given that the peer may call it.
+    pub(crate) fn is_served(&self, cx: &Context, client: Key, api: Advertised) -> bool {
+        match api.listeners {
+            Listeners::All => true,
+            Listeners::Broker => !self.is_at_controller(cx, client),
+            Listeners::Controller => {
+                api.key != ApiKey::ControllerRegistration || cx.setup.controller_role().is_some()
+            }
+        }
+    }
+
+    /// Whether ApiVersions lists an API. A node asks for the list before its SASL login.
+    pub(crate) fn is_offered(&self, cx: &Context, client: Key, api: Advertised) -> bool {
+        self.is_served(cx, client, api)
+            && (api.listeners != Listeners::Controller
+                || matches!(
+                    self.node_access(cx, client),
+                    NodeAccess::Granted | NodeAccess::LoginPending
+                ))
+    }
+
+    /// Why another node's request is refused as a whole, if it is.
+    ///
+    /// - `cluster_id`: the cluster that it means, if it says so.
+    pub(crate) fn refusal_of_node(
+        &self,
+        cx: &Context,
+        to: &ReplyTo,
+        cluster_id: Option<&str>,
+    ) -> Option<ErrorCode> {
+        if self.has_authorizer() && !self.may_cluster(to.client, Operation::ClusterAction) {
+            Some(ErrorCode::ClusterAuthorizationFailed)
+        } else if cluster_id.is_some_and(|id| *id != *cx.cluster_id) {
+            Some(ErrorCode::InconsistentClusterId)
+        } else {
+            None
+        }
+    }
+
+    pub(crate) fn has_logged_in(&self, client: Key) -> bool {
+        self.clients.get(client).is_some_and(|it| it.login.as_ref().is_none_or(|it| it.is_in()))
+    }
+
+    pub(crate) fn is_node_connection(&self, cx: &Context, to: &ReplyTo) -> bool {
+        self.listener_of(cx, to.client).is_some_and(|it| it.name == cx.setup.quorum_listener())
+            && self.node_access(cx, to.client) == NodeAccess::Granted
+            && self.refusal_of_node(cx, to, None).is_none()
+    }
+}
+
+/// The inter-broker listener serves nodes. While a cluster changes that listener one node at a time, so
+/// does the listener that any voter has recorded as its first endpoint.
+fn is_node_listener(cx: &Context, name: &str) -> bool {
+    name == cx.setup.inter_broker || {
+        let voters = cx.image.quorum().voters.as_ref();
+        let voters = voters.and_then(|value| read_kraft_voters(value).ok()).unwrap_or_default();
+        voters.iter().filter_map(|voter| voter.endpoints.first()).any(|(it, ..)| it == name)
+    }
+}
+
+/// Whether this node logs in to other nodes as `principal`.
+fn is_node_user(cx: &Context, principal: &Principal) -> bool {
+    let login = cx.setup.to_brokers.as_ref().ok().and_then(|it| it.login.as_ref());
+    login.is_some_and(|login| Principal::user(&login.user) == *principal)
+}
+
+/// Whether the operator has named an inter-broker listener and clients have another one.
+fn has_dedicated_node_listener(cx: &Context) -> bool {
+    View::of(&cx.setup.statics).text_not_empty("inter.broker.listener.name").is_some()
+        && cx.setup.listeners.iter().any(|it| it.name != cx.setup.inter_broker)
+}
+
+/// Whether the certificate is issued for the host of a registered broker on another machine. This node
+/// would accept such a certificate from that broker on an outgoing connection as well.
+fn names_other_node(cx: &Context, certificate: &Certificate, listener: &str) -> bool {
+    let own = cx.setup.endpoints.iter().find(|it| it.name == listener).map(|it| &it.host);
+    let hosts = cx.image.brokers().filter_map(|it| Some(&it.endpoint(listener)?.host));
+    hosts.filter(|host| Some(*host) != own).any(|host| {
+        let names = certificate.alternative_names.iter().filter_map(|it| it.split_once(':'));
+        let mut names = names.map(|(_, name)| name).chain(certificate.common_name.as_deref());
+        names.any(|name| name.eq_ignore_ascii_case(host))
+    })
+}
+
+/// Whether a TLS listener without SASL accepts the peer as a node.
+fn is_node_certificate(cx: &Context, client: &Client, listener: &BoundListener) -> bool {
+    let session = client.channel.as_ref().and_then(|channel| channel.session());
+    let Some(shown) = session.and_then(|session| session.peer_certificates().first()) else {
+        let view = topic_config::view(&cx.setup, &cx.image);
+        let auth = view.at_listener(&listener.name, "ssl.client.auth");
+        let auth = auth.and_then(|it| ClientAuth::from_name(it.trim())).unwrap_or_default();
+        return auth == ClientAuth::None;
+    };
+    let secured = cx.setup.secured.get(usize::from(client.listener)).and_then(Option::as_ref);
+    has_dedicated_node_listener(cx)
+        || secured.and_then(|it| it.own_principal()).is_some_and(|it| it == client.principal)
+        || Certificate::read(shown).is_ok_and(|it| names_other_node(cx, &it, &listener.name))
+}

@@ -1,0 +1,247 @@
+//! Certificates change while the broker runs: somebody asks for it, or a file has changed.
+//!
+//! ```text
+//!  AlterConfigs of ssl.* ─▶ files are read ─▶ made beside the shard ─▶ good: taken, the controller is asked
+//!                                                                  └▶ bad: refused, nothing has changed
+//!  every 10 s, shard 0   ─▶ the same                               ─▶ good: taken; bad: a line in the log
+//! ```
+//!
+//! `kafka-configs.sh` is what people's scripts call, also where only the file behind the old name has changed.
+//! Source: KIP-226.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use millrace_io::slab::Key;
+use millrace_io::{Completion, Computed, Op, Token, Work};
+
+use crate::cli::civil::instant_text;
+use crate::config::tls::{Store, TlsConfig};
+use crate::config::{ListenerSecurity, PeerConfig, View, topic_config};
+use crate::secured::{Files, ListenerTls, Made, MayDiffer};
+use crate::setup::Setup;
+use crate::shard::context::Context;
+use crate::shard::context::messages::MessageBatch;
+use crate::shard::context::tokens::CERTIFICATES_OWNER;
+use crate::shard::network::{Network, NetworkEvent, Timer};
+
+/// How often the files are looked at, ms.
+const LOOK_MS: u64 = 10_000;
+/// Keystores are small; a larger file is another one, bytes.
+const STORE_BYTES_MAX: u32 = 16 << 20;
+
+/// One listener's TLS, as it is to be.
+pub(crate) struct Wanted {
+    listener: String,
+    secured: Arc<ListenerTls>,
+    config: TlsConfig,
+    may: MayDiffer,
+}
+
+/// The AlterConfigs request that waits for a reload.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Requested {
+    pub request: Key,
+    /// The certificates are only validated.
+    pub is_dry_run: bool,
+}
+
+/// What came of the files that were read, by path.
+type Read = BTreeMap<PathBuf, Result<Vec<u8>, String>>;
+/// What was made for each listener; none where nothing has changed.
+type Outcome = Vec<(Arc<ListenerTls>, String, Result<Option<Made>, String>)>;
+
+/// A renewal under way; `requested` is who asked for it, nobody if it was time to look.
+pub(super) enum Renewal {
+    /// The file `path` is being read.
+    Reading {
+        requested: Option<Requested>,
+        wanted: Vec<Wanted>,
+        path: PathBuf,
+        unread: Vec<PathBuf>,
+        read: Read,
+    },
+    /// All was read.
+    Making { requested: Option<Requested> },
+}
+
+/// The TLS of all listeners under some settings. The error says what is wrong with them.
+pub(crate) fn wanted(setup: &Setup, view: &View<'_>) -> Result<Vec<Wanted>, String> {
+    let mut wanted = Vec::new();
+    for (listener, secured) in setup.listeners.iter().zip(&setup.secured) {
+        let Some(secured) = secured else { continue };
+        let is_seen = |other: &Wanted| Arc::ptr_eq(&other.secured, secured);
+        if wanted.iter().any(is_seen) {
+            continue;
+        }
+        let name = &listener.name;
+        let security = ListenerSecurity::resolve(view, name, listener.security.protocol);
+        let config = security.map_err(|error| error.to_string())?.tls;
+        let config = config.ok_or_else(|| format!("listener {name} must keep its TLS"))?;
+        let is_on = |name| view.at_listener(&listener.name, name).is_some_and(|it| it == "true");
+        let may = MayDiffer {
+            subject: is_on("ssl.allow.dn.changes"),
+            names: is_on("ssl.allow.san.changes"),
+        };
+        wanted.push(Wanted { listener: name.clone(), secured: Arc::clone(secured), config, may });
+    }
+    if let (Some(secured), Some(membership)) = (&setup.secured_controllers, &setup.membership) {
+        let PeerConfig { listener, protocol, .. } = &membership.to_controllers;
+        let config = TlsConfig::resolve(view, listener, *protocol);
+        let config = config.map_err(|error| error.to_string())?;
+        // Clients of others' listeners have no opinion on what this broker is called.
+        let may = MayDiffer { subject: true, names: true };
+        let (listener, secured) = (listener.clone(), Arc::clone(secured));
+        wanted.push(Wanted { listener, secured, config, may });
+    }
+    Ok(wanted)
+}
+
+impl Network {
+    /// Shard 0: looks at the files from now on.
+    pub(crate) fn watch_certificates(&mut self, cx: &mut Context) {
+        let controllers = cx.setup.secured_controllers.is_some();
+        if controllers || cx.setup.secured.iter().any(Option::is_some) {
+            self.on_certificates_due(cx);
+        }
+    }
+
+    pub(super) fn on_certificates_due(&mut self, cx: &mut Context) {
+        self.deadlines.add(cx.now.mono.plus_ms(LOOK_MS), Timer::Certificates);
+        match wanted(&cx.setup, &topic_config::view(&cx.setup, &cx.image)) {
+            Ok(wanted) => self.renew(cx, None, wanted),
+            Err(why) => self.report_kept(cx, why),
+        }
+    }
+
+    /// Makes what is wanted, and takes it if all of it is good.
+    pub(crate) fn renew(
+        &mut self,
+        cx: &mut Context,
+        requested: Option<Requested>,
+        wanted: Vec<Wanted>,
+    ) {
+        let stores =
+            wanted.iter().flat_map(|it| [Some(&it.config.keystore), it.config.truststore.as_ref()]);
+        let mut unread: Vec<PathBuf> =
+            stores.flatten().filter_map(Store::path).map(PathBuf::from).collect();
+        unread.sort();
+        unread.dedup();
+        self.read_or_make(cx, requested, wanted, (unread, Read::new()));
+    }
+
+    /// One operation at a time: the next file, or the making.
+    fn read_or_make(
+        &mut self,
+        cx: &mut Context,
+        requested: Option<Requested>,
+        wanted: Vec<Wanted>,
+        (mut unread, read): (Vec<PathBuf>, Read),
+    ) {
+        let mut name = |renewal| {
+            let key = self.renewals.insert(renewal);
+            Token { owner: CERTIFICATES_OWNER, seq: key.slot }
+        };
+        cx.ops.push(match unread.pop() {
+            Some(path) => {
+                let reading = path.clone();
+                let token =
+                    name(Renewal::Reading { requested, wanted, path: reading, unread, read });
+                Op::ReadWhole { token, path, length_max: STORE_BYTES_MAX }
+            }
+            None => {
+                let token = name(Renewal::Making { requested });
+                Op::ComputeAside { token, work: Work::new((wanted, read), make) }
+            }
+        });
+    }
+
+    pub(crate) fn on_certificates_completion(
+        &mut self,
+        cx: &mut Context,
+        token: Token,
+        completion: Completion<MessageBatch>,
+    ) {
+        let key = self.renewals.key_at(token.seq);
+        match (key.and_then(|key| self.renewals.remove(key)), completion) {
+            (
+                Some(Renewal::Reading { requested, wanted, path, unread, mut read }),
+                Completion::Read { result, .. },
+            ) => {
+                let bytes = result.map(|bytes| bytes.to_vec());
+                let bytes = bytes.map_err(|error| format!("{}: {error}", path.display()));
+                read.insert(path, bytes);
+                self.read_or_make(cx, requested, wanted, (unread, read));
+            }
+            (Some(Renewal::Making { requested }), Completion::Computed { result, .. }) => {
+                self.take_renewed(cx, requested, result.ok().and_then(Computed::take::<Outcome>));
+            }
+            (_, completion) => unreachable!("no renewal waits for {completion:?}"),
+        }
+    }
+
+    fn take_renewed(
+        &mut self,
+        cx: &mut Context,
+        requested: Option<Requested>,
+        made: Option<Outcome>,
+    ) {
+        let mut good = Vec::new();
+        let mut bad = made.is_none().then(|| "it could not be worked on".to_owned());
+        for (secured, listener, result) in made.into_iter().flatten() {
+            match result {
+                Ok(None) => {}
+                Ok(Some(made)) => good.push((secured, listener, made)),
+                Err(why) => bad = Some(format!("listener {listener}: {why}")),
+            }
+        }
+        let is_taken = bad.is_none() && requested.is_none_or(|it| !it.is_dry_run);
+        if is_taken {
+            for (secured, listener, made) in good {
+                let shown = made.shown();
+                let until = instant_text(shown.not_after.0);
+                cx.note(format!(
+                    "listener {listener}: new connections are shown the certificate of {}, valid until {until}",
+                    shown.subject
+                ));
+                secured.replace(made);
+            }
+            self.logged_reload_error = None;
+        }
+        match (requested, bad) {
+            (Some(requested), bad) => {
+                self.events.push_back(NetworkEvent::Renewed(requested.request, bad));
+            }
+            (None, Some(why)) => self.report_kept(cx, why),
+            (None, None) => {}
+        }
+    }
+
+    /// A file is bad: what there is stays. Said once, not every time that it is looked at.
+    fn report_kept(&mut self, cx: &mut Context, why: String) {
+        if self.logged_reload_error.as_ref() != Some(&why) {
+            cx.note(format!("warning: {why}; the certificate that is served stays"));
+            self.logged_reload_error = Some(why);
+        }
+    }
+}
+
+/// Makes what is wanted out of what was read.
+fn make((wanted, read): (Vec<Wanted>, Read)) -> Outcome {
+    let bytes_of = |store: Option<&Store>| match store.and_then(Store::path) {
+        None => Ok(None),
+        Some(path) => read.get(path).cloned().transpose(),
+    };
+    wanted
+        .into_iter()
+        .map(|Wanted { listener, secured, config, may }| {
+            let files = bytes_of(Some(&config.keystore)).and_then(|keystore| {
+                let truststore = bytes_of(config.truststore.as_ref())?;
+                Ok(Files { keystore, truststore })
+            });
+            let made = files.and_then(|files| secured.renewed(&config, files, may));
+            (secured, listener, made)
+        })
+        .collect()
+}

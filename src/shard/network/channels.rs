@@ -1,0 +1,567 @@
+//! Connections that a shard makes to other nodes: each goes on trying as long as it is wanted.
+//!
+//! ```text
+//!  Resting ── its time has come, and somebody knows an address ──▶ Connecting ── connected ──▶ Greeting
+//!     ▲                                                                │              ApiVersions │
+//!     └──── lost: refused, closed, late, or bytes that are no answer ◀─┴──────── Ready ◀──────────┘
+//! ```
+//!
+//! TLS and a login, where the other node wants them, are part of the greeting: `security.rs` has them.
+//!
+//! A channel has one use (see [`Channel`]); the file of that use is told when it is ready, what was
+//! answered, and that it was lost with all that was asked. Answers come in the order of the requests.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use bytes::Bytes;
+use millrace_io::{Chunk, Mono, Op, PooledBuffer, SocketId, Token};
+use millrace_net::header::{decode_response_header, read_response, request_frame};
+use millrace_net::messages::api_versions::{ApiVersion, ApiVersionsRequest};
+use millrace_net::{ApiKey, Connection, Message, Request};
+use millrace_replication::BrokerId;
+use millrace_wire::Reader;
+
+use crate::config::membership::host_and_port;
+use crate::shard::context::Context;
+use crate::shard::context::tokens::PEERS_OWNER;
+use crate::shard::network::peer_security::PeerSecurity;
+use crate::shard::network::{Network, NetworkEvent, PeerEvent, Timer};
+
+/// What a connection to another node is for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Channel {
+    /// To whoever has the metadata log, to read it (shard 0 only).
+    Metadata,
+    /// To the controller, about this broker (shard 0 only).
+    Controller,
+    /// To the controller, with what clients ask of it (shard 0 only).
+    Forwarding,
+    /// To the controller, about who is in sync (shard 0 only).
+    Isr,
+    /// To a broker that leads partitions which this shard follows.
+    Leader(BrokerId),
+    /// To a broker, about transactions that reach to it.
+    Transactions(BrokerId),
+    /// To a replica whose batches repair a corrupt segment.
+    Repair(BrokerId),
+    /// To a node that votes, or wants to, about the quorum (shard 0 only).
+    Voter(BrokerId),
+    /// The same to one of the configured addresses, whose node is not known.
+    Server(usize),
+    /// To an address, to learn which process listens there (shard 0 only).
+    Probe(u32),
+}
+
+/// The pause before a channel is tried again, ms: the first, and the longest. Kafka's
+/// `reconnect.backoff.ms` and `reconnect.backoff.max.ms`.
+const REST_MS: (u64, u64) = (50, 1_000);
+/// The pause before a probe is dialed again, ms. It must be well below `millrace.discovery.ms`.
+const PROBE_REST_MS: u64 = 100;
+/// The connect timeout of a probe, ms. The kernel repeats a SYN ever more rarely, so a new attempt is faster.
+const PROBE_CONNECT_MS: u64 = 3_000;
+/// How long a connection may take to come and to be greeted, ms.
+pub(super) const GREETING_MS: u64 = 15_000;
+/// How long a node that joins waits for its first greetings, ms.
+const FIRST_GREETING_MS: u64 = 500;
+/// Bound on an answer, bytes: one partition's largest batch may exceed what was asked for.
+const RESPONSE_BYTES_MAX: usize = 512 << 20;
+/// The version in which peers are asked for theirs; all that there are have it.
+const API_VERSIONS: i16 = 3;
+/// The number of that question.
+const GREETING: u64 = 0;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Stage {
+    Resting,
+    Connecting,
+    Greeting,
+    Ready,
+}
+
+/// A request that waits for its answer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Sent {
+    /// What was asked.
+    pub key: ApiKey,
+    /// In which version.
+    pub version: i16,
+    /// The sender's own number for it.
+    pub number: u64,
+    correlation_id: i32,
+    due: Mono,
+}
+
+#[derive(Debug)]
+pub(super) struct Link {
+    stage: Stage,
+    /// Tells the connection under way from earlier ones.
+    pub(super) seq: u32,
+    pub(super) connection: Option<Connection>,
+    pub(super) security: PeerSecurity,
+    /// Where it was dialed last.
+    pub(super) route: Route,
+    versions: Vec<ApiVersion>,
+    correlation_id: i32,
+    sent: VecDeque<Sent>,
+    deadline: Option<Mono>,
+    /// Failures in a row.
+    failures: u32,
+}
+
+/// All channels of a shard.
+#[derive(Debug, Default)]
+pub(crate) struct Channels {
+    pub(super) links: BTreeMap<Channel, Link>,
+    pub(super) sockets: BTreeMap<SocketId, Channel>,
+    /// Those with TLS that have something to do.
+    pub(super) secured: Vec<Channel>,
+    /// The causes of failure that were logged for each address since a connection to it last worked.
+    pub(super) logged: BTreeMap<Route, BTreeSet<String>>,
+    seq: u32,
+}
+
+/// The first request on a connection to another node.
+pub(crate) fn greeting() -> ApiVersionsRequest {
+    ApiVersionsRequest {
+        client_software_name: "millrace".to_owned(),
+        client_software_version: env!("CARGO_PKG_VERSION").to_owned(),
+        ..ApiVersionsRequest::default()
+    }
+}
+
+impl Channels {
+    /// Whether a channel is being connected to this address.
+    pub(crate) fn is_dialing(&self, channel: Channel, route: &Route) -> bool {
+        let link = self.links.get(&channel).filter(|link| link.route == *route);
+        link.is_some_and(|link| matches!(link.stage, Stage::Connecting | Stage::Greeting))
+    }
+
+    /// Whether something can be asked through it now.
+    pub(crate) fn is_ready(&self, channel: Channel) -> bool {
+        self.links.get(&channel).is_some_and(|link| link.stage == Stage::Ready)
+    }
+
+    /// Whether nothing that was asked through it waits for an answer.
+    pub(crate) fn is_quiet(&self, channel: Channel) -> bool {
+        self.links.get(&channel).is_none_or(|link| link.sent.is_empty())
+    }
+
+    /// Whether no secured connection has anything to do.
+    pub(crate) const fn are_settled(&self) -> bool {
+        self.secured.is_empty()
+    }
+
+    /// The APIs of the node at the other end; none before it is ready.
+    pub(crate) fn versions(&self, channel: Channel) -> &[ApiVersion] {
+        self.links.get(&channel).map_or(&[], |link| &link.versions)
+    }
+}
+
+impl Network {
+    /// Wants a channel from now on.
+    pub(crate) fn open_channel(&mut self, cx: &Context, channel: Channel) {
+        if self.peers.links.contains_key(&channel) {
+            return;
+        }
+        let link = Link {
+            stage: Stage::Resting,
+            seq: 0,
+            connection: None,
+            security: PeerSecurity::default(),
+            route: Route::default(),
+            versions: Vec::new(),
+            correlation_id: 0,
+            sent: VecDeque::new(),
+            deadline: None,
+            failures: 0,
+        };
+        self.peers.links.insert(channel, link);
+        self.set_channel_deadline(channel, Some(cx.now.mono));
+    }
+
+    /// Wants it no more. Nobody is told of what was asked.
+    pub(crate) fn close_channel(&mut self, cx: &mut Context, channel: Channel) {
+        self.discard_events(channel);
+        self.set_channel_deadline(channel, None);
+        if let Some(link) = self.peers.links.remove(&channel) {
+            self.close_link(cx, link.connection.as_ref());
+        }
+    }
+
+    /// Wants none of them any more, but for those by which the quorum is told.
+    pub(crate) fn close_all_channels(&mut self, cx: &mut Context) {
+        let is_voters = |it: &Channel| matches!(it, Channel::Voter(_) | Channel::Server(_));
+        let all = self.peers.links.keys().copied().filter(|it| !is_voters(it));
+        let all: Vec<Channel> = all.collect();
+        for channel in all {
+            self.close_channel(cx, channel);
+        }
+    }
+
+    fn close_link(&mut self, cx: &mut Context, connection: Option<&Connection>) {
+        if let Some(connection) = connection {
+            self.peers.sockets.remove(&connection.socket());
+            cx.ops.push(Op::Close { socket: connection.socket() });
+        }
+    }
+
+    pub(crate) fn set_channel_deadline(&mut self, channel: Channel, deadline: Option<Mono>) {
+        let Some(link) = self.peers.links.get_mut(&channel) else { return };
+        self.deadlines.reset(&mut link.deadline, deadline, Timer::Channel(channel));
+    }
+
+    /// A channel is to be tried again, or something took too long.
+    pub(super) fn on_channel_due(&mut self, cx: &mut Context, channel: Channel) {
+        let Some(link) = self.peers.links.get_mut(&channel) else { return };
+        link.deadline = None;
+        match link.stage {
+            Stage::Resting => self.report(channel, PeerEvent::NeedsRoute),
+            Stage::Connecting => {
+                self.log_failure(cx, channel, "the connection attempt timed out");
+                self.fail_channel(cx, channel);
+            }
+            Stage::Greeting => {
+                self.log_failure(cx, channel, "the node accepts connections but does not reply");
+                self.fail_channel(cx, channel);
+            }
+            Stage::Ready if link.sent.is_empty() && link.security.renewed_at.is_none() => {}
+            Stage::Ready => self.fail_channel(cx, channel),
+        }
+    }
+
+    /// Logs why a channel failed. Each cause is logged once for an address, because the channel is redialed.
+    pub(super) fn log_failure(&mut self, cx: &mut Context, channel: Channel, cause: &str) {
+        let Some(route) = self.peers.links.get(&channel).map(|link| link.route.clone()) else {
+            return;
+        };
+        let address = host_and_port(&route.host, route.port);
+        let line =
+            format!("warning: cannot connect to {address} (listener {}): {cause}", route.listener);
+        if self.peers.logged.entry(route).or_default().insert(cause.to_owned()) {
+            cx.note(line);
+        }
+    }
+
+    /// A connection is there, or is not.
+    pub(crate) fn on_connected(
+        &mut self,
+        cx: &mut Context,
+        token: Token,
+        result: Result<SocketId, millrace_io::IoError>,
+    ) {
+        let is_its = |(_, link): &(&Channel, &Link)| {
+            link.stage == Stage::Connecting && link.seq == token.seq
+        };
+        let channel = self.peers.links.iter().find(is_its).map(|(channel, _)| *channel);
+        let (channel, socket) = match (channel, result) {
+            (Some(channel), Ok(socket)) => (channel, socket),
+            (Some(channel), Err(error)) => {
+                self.log_failure(cx, channel, &error.to_string());
+                return self.fail_channel(cx, channel);
+            }
+            // It took too long, or nobody wants it any more.
+            (None, Ok(socket)) => return cx.ops.push(Op::Close { socket }),
+            (None, Err(_)) => return,
+        };
+        let host =
+            self.peers.links.get(&channel).map(|link| link.route.host.clone()).unwrap_or_default();
+        let security = self.security(cx, channel, (socket, &host));
+        let Some(link) = self.peers.links.get_mut(&channel) else { return };
+        let connection = Connection::new(socket, RESPONSE_BYTES_MAX);
+        (link.connection, link.stage) = (Some(connection), Stage::Greeting);
+        self.peers.sockets.insert(socket, channel);
+        match security {
+            Ok(security) => link.security = security,
+            Err(why) => {
+                self.log_failure(cx, channel, &why);
+                return self.fail_channel(cx, channel);
+            }
+        }
+        link.drive(&mut cx.ops, Connection::start);
+        let wait_ms = self.greeting_ms(cx, channel);
+        self.send_request(cx, channel, (&greeting(), API_VERSIONS), (GREETING, wait_ms));
+    }
+
+    /// Those that a node is told to join may be itself, or others that join, which listen and do not answer
+    /// yet. So it asks the next one soon, and waits twice as long after each round.
+    fn greeting_ms(&self, cx: &Context, channel: Channel) -> u64 {
+        let joining = cx.setup.membership.as_ref().filter(|it| it.is_joining);
+        match (joining, self.peers.links.get(&channel)) {
+            (Some(joining), Some(link)) if channel == Channel::Metadata => {
+                let rounds = link.failures as usize / joining.controllers.len().max(1);
+                (FIRST_GREETING_MS << rounds.min(8)).min(GREETING_MS)
+            }
+            _ => GREETING_MS,
+        }
+    }
+
+    /// Asks something, in the newest version that both sides have.
+    ///
+    /// - `number`: comes back with the answer. `wait_ms`: how long that may take; then the channel counts
+    ///   as lost.
+    /// - False if the channel is not ready, or its node does not know the API.
+    pub(crate) fn call<R: Request>(
+        &mut self,
+        cx: &mut Context,
+        channel: Channel,
+        request: &R,
+        (number, wait_ms): (u64, u64),
+    ) -> bool {
+        let Some(version) = self.version_for::<R>(channel) else { return false };
+        self.send_request(cx, channel, (request, version), (number, wait_ms));
+        true
+    }
+
+    /// The newest version of an API that both sides have, if the channel is ready.
+    pub(crate) fn version_for<R: Message>(&self, channel: Channel) -> Option<i16> {
+        let link = self.peers.links.get(&channel).filter(|link| link.stage == Stage::Ready)?;
+        let row = link.versions.iter().find(|row| row.api_key == R::KEY.code())?;
+        let version = row.max_version.min(R::VERSION_MAX);
+        (version >= row.min_version.max(R::VERSION_MIN)).then_some(version)
+    }
+
+    pub(crate) fn send_request<R: Request>(
+        &mut self,
+        cx: &mut Context,
+        channel: Channel,
+        (request, version): (&R, i16),
+        (number, wait_ms): (u64, u64),
+    ) {
+        let client_id = format!("broker-{}", cx.setup.node_id);
+        let Some(link) = self.peers.links.get_mut(&channel) else { return };
+        if link.connection.is_none() {
+            return;
+        }
+        link.correlation_id = link.correlation_id.wrapping_add(1) & i32::MAX;
+        let due = cx.now.mono.plus_ms(wait_ms);
+        let correlation_id = link.correlation_id;
+        link.sent.push_back(Sent { key: R::KEY, version, number, correlation_id, due });
+        let frame = request_frame(request, version, correlation_id, Some(&client_id));
+        link.drive(&mut cx.ops, |connection, ops| {
+            let slot = connection.expect_reply();
+            connection.reply(slot, vec![Chunk::Bytes(Bytes::from(frame))]);
+            connection.flush(&cx.pool, ops);
+        });
+        self.settle_later(channel);
+        self.await_first(channel);
+    }
+
+    /// A secured connection was given something to do.
+    fn settle_later(&mut self, channel: Channel) {
+        let link = self.peers.links.get(&channel);
+        if link.is_some_and(|link| link.security.tls.is_some()) {
+            self.peers.secured.push(channel);
+        }
+    }
+
+    /// The deadline is that of the answer that comes first, or else of the login.
+    fn await_first(&mut self, channel: Channel) {
+        let link = self.peers.links.get(&channel);
+        let due = link
+            .and_then(|link| link.sent.front().map(|sent| sent.due).or(link.security.renewed_at));
+        self.set_channel_deadline(channel, due);
+    }
+
+    /// Gives a channel up, with all that was asked through it, and tries again later.
+    pub(super) fn fail_channel(&mut self, cx: &mut Context, channel: Channel) {
+        let Some(link) = self.peers.links.get_mut(&channel) else { return };
+        let connection = link.connection.take();
+        link.security = PeerSecurity::default();
+        link.sent.clear();
+        let was_ready = link.stage == Stage::Ready;
+        link.stage = Stage::Resting;
+        link.versions.clear();
+        link.failures = if was_ready { 0 } else { link.failures.saturating_add(1) };
+        let backoff_ms = (REST_MS.0 << link.failures.min(8)).min(REST_MS.1);
+        let is_probe = matches!(channel, Channel::Probe(_));
+        let rest_ms = if is_probe { PROBE_REST_MS } else { backoff_ms };
+        self.close_link(cx, connection.as_ref());
+        self.set_channel_deadline(channel, Some(cx.now.mono.plus_ms(rest_ms)));
+        self.report(channel, PeerEvent::Lost);
+    }
+
+    /// Bytes came on a connection that no client has.
+    pub(super) fn on_peer_received(&mut self, cx: &mut Context, socket: SocketId, data: Bytes) {
+        let Some(channel) = self.peers.sockets.get(&socket).copied() else { return };
+        let Some(link) = self.peers.links.get_mut(&channel) else { return };
+        if let Some(tls) = &mut link.security.tls {
+            tls.on_received(&data, &cx.pool);
+            return self.peers.secured.push(channel);
+        }
+        self.take_received_of(cx, channel, data);
+    }
+
+    /// The same, decrypted.
+    pub(super) fn take_received_of(&mut self, cx: &mut Context, channel: Channel, data: Bytes) {
+        let Some(link) = self.peers.links.get_mut(&channel) else { return };
+        let mut frames = Vec::new();
+        let result = link.drive(&mut cx.ops, |connection, ops| {
+            connection.on_received(data, &cx.pool, &mut frames, ops)
+        });
+        self.settle_later(channel);
+        self.take_responses(cx, channel, frames, result.is_some_and(|result| result.is_ok()));
+    }
+
+    /// The same of a large answer.
+    pub(super) fn on_peer_filled(
+        &mut self,
+        cx: &mut Context,
+        socket: SocketId,
+        buffer: PooledBuffer,
+    ) {
+        let Some(channel) = self.peers.sockets.get(&socket).copied() else { return };
+        let Some(link) = self.peers.links.get_mut(&channel) else { return };
+        if let Some(tls) = &mut link.security.tls {
+            tls.on_filled(buffer, &cx.pool);
+            return self.peers.secured.push(channel);
+        }
+        self.take_filled_of(cx, channel, buffer);
+    }
+
+    /// The same, decrypted.
+    pub(super) fn take_filled_of(
+        &mut self,
+        cx: &mut Context,
+        channel: Channel,
+        buffer: PooledBuffer,
+    ) {
+        let Some(link) = self.peers.links.get_mut(&channel) else { return };
+        let mut frames = Vec::new();
+        let result = link.drive(&mut cx.ops, |connection, ops| {
+            connection.on_filled(buffer, &cx.pool, &mut frames, ops)
+        });
+        self.settle_later(channel);
+        self.take_responses(cx, channel, frames, result.is_some_and(|result| result.is_ok()));
+    }
+
+    /// What was sent is on its way.
+    pub(super) fn on_peer_sent(&mut self, cx: &mut Context, socket: SocketId) {
+        let Some(channel) = self.peers.sockets.get(&socket).copied() else { return };
+        let Some(link) = self.peers.links.get_mut(&channel) else { return };
+        if let Some(tls) = &mut link.security.tls {
+            tls.on_sent();
+            return self.peers.secured.push(channel);
+        }
+        self.go_on_sending(cx, channel);
+    }
+
+    /// The connection may send what comes next.
+    pub(super) fn go_on_sending(&mut self, cx: &mut Context, channel: Channel) {
+        let Some(link) = self.peers.links.get_mut(&channel) else { return };
+        link.drive(&mut cx.ops, |connection, ops| {
+            connection.on_sent();
+            connection.flush(&cx.pool, ops);
+        });
+        self.settle_later(channel);
+    }
+
+    /// The other end is gone.
+    pub(super) fn on_peer_closed(&mut self, cx: &mut Context, socket: SocketId) {
+        if let Some(channel) = self.peers.sockets.get(&socket).copied() {
+            self.fail_channel(cx, channel);
+        }
+    }
+
+    pub(crate) fn take_responses(
+        &mut self,
+        cx: &mut Context,
+        channel: Channel,
+        frames: Vec<Bytes>,
+        is_right: bool,
+    ) {
+        for frame in frames {
+            let Some(link) = self.peers.links.get_mut(&channel) else { return };
+            let Some(sent) = link.sent.pop_front() else { return self.fail_channel(cx, channel) };
+            let mut reader = Reader::new(&frame);
+            let header = decode_response_header(&mut reader, sent.key, sent.version);
+            if header != Ok(sent.correlation_id) {
+                return self.fail_channel(cx, channel);
+            }
+            self.await_first(channel);
+            if sent.key == ApiKey::ApiVersions && sent.number == GREETING {
+                self.on_greeted(cx, channel, &frame);
+            } else if [ApiKey::SaslHandshake, ApiKey::SaslAuthenticate].contains(&sent.key) {
+                self.on_login_response(cx, channel, sent, &frame);
+            } else {
+                self.report(channel, PeerEvent::Response(sent, frame));
+            }
+        }
+        if !is_right {
+            self.fail_channel(cx, channel);
+        }
+    }
+
+    pub(crate) fn on_greeted(&mut self, cx: &mut Context, channel: Channel, frame: &[u8]) {
+        let response = read_response::<ApiVersionsRequest>(frame, API_VERSIONS);
+        let Some((_, response)) = response.ok().filter(|(_, response)| response.error_code == 0)
+        else {
+            return self.fail_channel(cx, channel);
+        };
+        let Some(link) = self.peers.links.get_mut(&channel) else { return };
+        link.versions = response.api_keys;
+        if !self.log_in_to_peer(cx, channel) {
+            self.on_channel_open(channel);
+        }
+    }
+
+    /// The greeting is over, and with it the login, if there was one.
+    pub(super) fn on_channel_open(&mut self, channel: Channel) {
+        let Some(link) = self.peers.links.get_mut(&channel) else { return };
+        (link.stage, link.failures) = (Stage::Ready, 0);
+        self.peers.logged.remove(&link.route);
+        self.await_first(channel);
+        self.report(channel, PeerEvent::Ready);
+    }
+
+    pub(crate) fn report(&mut self, channel: Channel, event: PeerEvent) {
+        self.events.push_back(NetworkEvent::Peer(channel, event));
+    }
+
+    /// Connects a channel after [`PeerEvent::NeedsRoute`]. Without a route it tries again later.
+    pub(crate) fn dial(&mut self, cx: &mut Context, channel: Channel, route: Option<Route>) {
+        let Some(link) = self.peers.links.get_mut(&channel) else { return };
+        let Some(route) = route else {
+            let later = cx.now.mono.plus_ms(REST_MS.0);
+            return self.set_channel_deadline(channel, Some(later));
+        };
+        self.peers.seq = self.peers.seq.wrapping_add(1);
+        let seq = self.peers.seq;
+        (link.stage, link.seq) = (Stage::Connecting, seq);
+        let (host, port) = (route.host.clone(), route.port);
+        link.route = route;
+        cx.ops.push(Op::Connect { token: Token { owner: PEERS_OWNER, seq }, host, port });
+        let is_probe = matches!(channel, Channel::Probe(_));
+        let timeout_ms = if is_probe { PROBE_CONNECT_MS } else { GREETING_MS };
+        self.set_channel_deadline(channel, Some(cx.now.mono.plus_ms(timeout_ms)));
+    }
+
+    /// Drops a channel's connection because its user rejects a response or the node. Responses
+    /// that were received but not delivered are discarded, and the channel reconnects.
+    pub(crate) fn lose_channel(&mut self, cx: &mut Context, channel: Channel) {
+        self.discard_events(channel);
+        self.fail_channel(cx, channel);
+    }
+
+    fn discard_events(&mut self, channel: Channel) {
+        self.events.retain(|event| !matches!(event, NetworkEvent::Peer(of, _) if *of == channel));
+    }
+
+    /// Connects a channel to the inter-broker listener that a broker has registered.
+    pub(crate) fn dial_broker(&mut self, cx: &mut Context, channel: Channel, broker: BrokerId) {
+        let endpoint = cx.image.broker(broker).and_then(|it| it.endpoint(&cx.setup.inter_broker));
+        let route = endpoint.map(|it| Route {
+            listener: it.name.clone(),
+            host: it.host.clone(),
+            port: it.port,
+        });
+        self.dial(cx, channel, route);
+    }
+}
+
+/// An address, with the name of the listener whose security settings apply there.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Route {
+    pub listener: String,
+    pub host: String,
+    pub port: u16,
+}

@@ -1,0 +1,564 @@
+//! Connections of a shard: taking them in, feeding their requests, sending replies, closing.
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, SocketAddr};
+
+use bytes::Bytes;
+use millrace_io::slab::Key;
+use millrace_io::spare::Spare as _;
+use millrace_io::{ListenerId, Mono, Op, PooledBuffer, ShardId, SocketId};
+use millrace_net::{Connection, FrameError};
+use millrace_replication::Image;
+use millrace_replication::random::Random;
+
+use crate::config::{View, connections, topic_config};
+use crate::metrics::counters::Stage;
+use crate::setup::{BoundListener, Setup};
+use crate::shard::context::Context;
+use crate::shard::context::messages::NetworkMessage;
+use crate::shard::network::audit::Audited;
+use crate::shard::network::client::{Busy, Client, Held};
+use crate::shard::network::limiter::{Arrival, Limits, Share, Verdict};
+use crate::shard::network::login::Login;
+use crate::shard::network::tls::channel;
+use crate::shard::network::{Network, NetworkEvent, Timer};
+
+/// How often connections are looked through for idle ones: this often per idle time-out.
+const IDLE_LOOKS: u64 = 10;
+/// How long a ready reply waits for others of its connection at most, ms.
+const HELD_MS_MAX: u64 = 10;
+
+impl Network {
+    /// A connection arrives. Shard 0 accepts for all and hands each to the shard whose address it asked
+    /// for, or else to one of the least loaded.
+    pub(crate) fn on_accepted(
+        &mut self,
+        cx: &mut Context,
+        socket: SocketId,
+        listener: ListenerId,
+        (peer, local): (SocketAddr, SocketAddr),
+    ) {
+        let arrival = Arrival { socket, listener, peer, local };
+        if self.limiter.is_some() && !self.admit(cx, socket, peer) {
+            return;
+        }
+        let Some(limiter) = &mut self.limiter else {
+            return self.take_client(cx, arrival);
+        };
+        if limiter.arrive(arrival) {
+            self.open_limiter(cx);
+        } else {
+            cx.counters.connections_refused.add(1);
+            cx.ops.push(Op::Close { socket });
+        }
+    }
+
+    /// Shard 0: lets in whose turn it is.
+    fn open_limiter(&mut self, cx: &mut Context) {
+        while let Some(verdict) =
+            self.limiter.as_mut().and_then(|limiter| limiter.next(cx.now.mono))
+        {
+            match verdict {
+                Verdict::In(arrival) => self.place(cx, arrival),
+                Verdict::Refused(arrival) => {
+                    cx.counters.connections_refused.add(1);
+                    cx.ops.push(Op::Close { socket: arrival.socket });
+                }
+            }
+        }
+        let Some(limiter) = &self.limiter else { return };
+        cx.counters.connections_waiting.set(limiter.waiting() as u64);
+        let deadline = limiter.deadline();
+        self.deadlines.reset(&mut self.limiter_deadline, deadline, Timer::ConnectionLimiter);
+    }
+
+    pub(super) fn on_limiter_due(&mut self, cx: &mut Context) {
+        self.limiter_deadline = None;
+        self.open_limiter(cx);
+    }
+
+    /// Shard 0: new limits may be in force.
+    pub(crate) fn update_limiter(&mut self, cx: &Context) {
+        if let Some(limiter) = &mut self.limiter {
+            limiter.set_limits(connection_limits(&cx.setup, &cx.image));
+            // Whoever waits is looked at again.
+            if limiter.waiting() > 0 && self.limiter_deadline.is_none() {
+                self.limiter_deadline = Some(Mono(0));
+                self.deadlines.add(Mono(0), Timer::ConnectionLimiter);
+            }
+        }
+    }
+
+    pub(crate) fn place(&mut self, cx: &mut Context, arrival: Arrival) {
+        let listener = cx.setup.listeners.get(usize::from(arrival.listener.0));
+        let requested = listener.and_then(|listener| listener.shard);
+        let shard = requested.unwrap_or_else(|| least_loaded(&self.loads, arrival.peer.port()));
+        self.loads[usize::from(shard.0)] += 1;
+        if shard == cx.id {
+            self.take_client(cx, arrival);
+        } else {
+            cx.ops.push(Op::HandOver { socket: arrival.socket, to: shard });
+        }
+    }
+
+    /// A connection is this shard's.
+    fn take_client(&mut self, cx: &mut Context, arrival: Arrival) {
+        let Arrival { socket, listener, peer, local } = arrival;
+        if self.clients.is_full() || cx.is_stopping() {
+            cx.ops.push(Op::Close { socket });
+            report_gone(cx, listener, peer.ip());
+            return;
+        }
+        let Ok(channel) = channel(cx, socket, listener) else {
+            cx.ops.push(Op::Close { socket });
+            report_gone(cx, listener, peer.ip());
+            return;
+        };
+        let sasl = self.logins.config(listener.0);
+        let frame_bytes_max =
+            sasl.map_or(cx.setup.request_bytes_max, |config| config.frame_bytes_max);
+        let login = sasl.map(|_| Box::<Login>::default());
+        let connection = Connection::new(socket, frame_bytes_max);
+        let principal = self.anonymous.clone();
+        let mut client = Client::new(connection, listener.0, (peer, local), principal, cx.now.mono);
+        client.login = login;
+        client.channel = channel;
+        let key = self.clients.insert(client);
+        let slot = socket.slot as usize;
+        if self.sockets.len() <= slot {
+            self.sockets.resize(slot + 1, None);
+        }
+        self.sockets[slot] = Some(key);
+        cx.counters.connections_accepted.add(1);
+        cx.counters.connections.set(self.clients.len() as u64);
+        if cx.is_serving() || self.accepts_nodes {
+            self.start_client(cx, key);
+        }
+    }
+
+    /// Other nodes may ask what they need for there to be a cluster; what clients ask waits until they are
+    /// served.
+    pub(crate) fn open_listeners(&mut self, cx: &mut Context) {
+        if !cx.is_serving() && !cx.is_stopping() && !self.accepts_nodes {
+            self.accepts_nodes = true;
+            self.start_waiting_clients(cx);
+        }
+    }
+
+    fn start_waiting_clients(&mut self, cx: &mut Context) {
+        let keys: Vec<Key> = self.clients.iter().map(|(key, _)| key).collect();
+        for key in keys {
+            self.start_client(cx, key);
+        }
+    }
+
+    /// Lets a connection speak. Connections that came before the broker was ready wait for this.
+    fn start_client(&mut self, cx: &mut Context, key: Key) {
+        if let Some(client) = self.clients.get_mut(key) {
+            client.drive((key, &mut self.channels), &mut cx.ops, Connection::start);
+            if client.channel.is_some() || client.login.is_some() {
+                self.expect_handshake(cx, key);
+            }
+        }
+    }
+
+    /// The broker is ready: all connections that wait may speak.
+    pub(crate) fn start_all_clients(&mut self, cx: &mut Context) {
+        if !self.accepts_nodes {
+            self.start_waiting_clients(cx);
+        }
+
+        if let Some(idle_ms) = cx.setup.connections_max_idle_ms {
+            let next = cx.now.mono.plus_ms((idle_ms / IDLE_LOOKS).max(1));
+            self.deadlines.add(next, Timer::IdleClients);
+        }
+    }
+
+    pub(super) fn client_of(&self, socket: SocketId) -> Option<Key> {
+        let key = (*self.sockets.get(socket.slot as usize)?)?;
+        self.clients.get(key).filter(|client| client.socket() == socket).map(|_| key)
+    }
+
+    pub(crate) fn on_received(&mut self, cx: &mut Context, socket: SocketId, data: Bytes) {
+        let Some(key) = self.client_of(socket) else {
+            return self.on_peer_received(cx, socket, data);
+        };
+        if let Some(channel) = self.clients.get_mut(key).and_then(|client| client.channel.as_mut())
+        {
+            channel.on_received(&data, &cx.pool);
+            self.channels.push(key);
+            return;
+        }
+        self.take_received(cx, key, data);
+    }
+
+    /// Plain bytes came.
+    pub(super) fn take_received(&mut self, cx: &mut Context, key: Key, data: Bytes) {
+        let Some(client) = self.clients.get_mut(key) else { return };
+        let mut frames = std::mem::take(&mut self.frames);
+        let result = client.drive((key, &mut self.channels), &mut cx.ops, |connection, ops| {
+            connection.on_received(data, &cx.pool, &mut frames, ops)
+        });
+        self.take_frames(cx, key, frames, result);
+    }
+
+    pub(crate) fn on_filled(&mut self, cx: &mut Context, socket: SocketId, buffer: PooledBuffer) {
+        let Some(key) = self.client_of(socket) else {
+            return self.on_peer_filled(cx, socket, buffer);
+        };
+        if let Some(channel) = self.clients.get_mut(key).and_then(|client| client.channel.as_mut())
+        {
+            channel.on_filled(buffer, &cx.pool);
+            self.channels.push(key);
+            return;
+        }
+        self.take_filled(cx, key, buffer);
+    }
+
+    /// Plain bytes came that a connection had given a buffer for.
+    pub(super) fn take_filled(&mut self, cx: &mut Context, key: Key, buffer: PooledBuffer) {
+        let Some(client) = self.clients.get_mut(key) else { return };
+        let mut frames = std::mem::take(&mut self.frames);
+        let result = client.drive((key, &mut self.channels), &mut cx.ops, |connection, ops| {
+            connection.on_filled(buffer, &cx.pool, &mut frames, ops)
+        });
+        self.take_frames(cx, key, frames, result);
+    }
+
+    /// Queues what was received. Bytes that are no frame end the connection at once.
+    fn take_frames(
+        &mut self,
+        cx: &mut Context,
+        key: Key,
+        mut frames: Vec<Bytes>,
+        result: Result<(), FrameError>,
+    ) {
+        let Some(client) = self.clients.get_mut(key) else { return };
+        if let Err(error) = result {
+            cx.counters.frames_refused.add(1);
+            let listener = &cx.setup.listeners[usize::from(client.listener)].name;
+            let note = format!("listener {listener}: {} was sent away: {error}", client.peer);
+            self.audit(cx, cx.now.mono, Audited::Refusal, note);
+            self.close_client(cx, key);
+            return;
+        }
+        client.last_active = cx.now.mono;
+        if frames.is_empty() {
+            return;
+        }
+        for frame in frames.drain(..) {
+            self.request_bytes += frame.len();
+            client.enqueue(cx.now.mono, frame);
+        }
+        frames.release_spare();
+        self.frames = frames;
+        if client.is_saturated() {
+            client.drive((key, &mut self.channels), &mut cx.ops, Connection::pause);
+        } else if self.request_bytes > cx.setup.request_bytes_in_flight_max {
+            client.drive((key, &mut self.channels), &mut cx.ops, Connection::pause);
+            self.starved.push_back(key);
+            cx.counters.connections_paused.add(1);
+        }
+        self.runnable.push_back(key);
+    }
+
+    /// A request is over: its memory is given back, and what waited behind it may run.
+    pub(crate) fn finish_request(&mut self, cx: &mut Context, key: Key, frame_bytes: usize) {
+        self.request_bytes -= frame_bytes;
+        if let Some(client) = self.clients.get_mut(key) {
+            client.finish(frame_bytes);
+            self.runnable.push_back(key);
+            self.flushable.push(key);
+        }
+        while self.request_bytes <= cx.setup.request_bytes_in_flight_max
+            && let Some(key) = self.starved.pop_front()
+        {
+            self.maybe_resume(cx, key);
+        }
+    }
+
+    fn maybe_resume(&mut self, cx: &mut Context, key: Key) {
+        if let Some(client) = self.clients.get_mut(key)
+            && client.connection.is_paused()
+            && client.throttled_until.is_none()
+            && !client.is_saturated()
+            && self.request_bytes <= cx.setup.request_bytes_in_flight_max
+        {
+            client.drive((key, &mut self.channels), &mut cx.ops, Connection::resume);
+        }
+    }
+
+    /// Resumes a connection, or puts it on the list of those that wait for memory.
+    pub(super) fn resume_or_starve(&mut self, cx: &mut Context, key: Key) {
+        self.maybe_resume(cx, key);
+        if self.request_bytes > cx.setup.request_bytes_in_flight_max
+            && self.clients.get(key).is_some_and(|client| client.connection.is_paused())
+        {
+            self.starved.push_back(key);
+        }
+    }
+
+    /// Sends what is ready, on each connection that has something new.
+    pub(crate) fn flush_clients(&mut self, cx: &mut Context) {
+        let mut flushable = std::mem::take(&mut self.flushable);
+        for key in flushable.drain(..) {
+            let Some(client) = self.clients.get_mut(key) else { continue };
+            match if cx.setup.shards > 1 { client.hold() } else { Held::No } {
+                Held::No => {}
+                Held::Still => continue,
+                Held::Restart => {
+                    if self.held.is_empty() {
+                        self.deadlines.add(cx.now.mono.plus_ms(HELD_MS_MAX), Timer::HeldReplies);
+                    }
+                    self.held.push(key);
+                    continue;
+                }
+            }
+            if client.drive((key, &mut self.channels), &mut cx.ops, |connection, ops| {
+                connection.flush(&cx.pool, ops)
+            }) {
+                client.send_began = cx.now.mono;
+            }
+            let drained = !client.connection.is_sending() && client.connection.in_flight() == 0;
+            if client.closing && drained {
+                self.close_client(cx, key);
+            } else {
+                self.maybe_resume(cx, key);
+            }
+        }
+        self.flushable = flushable;
+    }
+
+    /// Replies have waited for others for long enough: one shard may be slower than the rest.
+    pub(super) fn let_replies_go(&mut self) {
+        for key in self.held.drain(..) {
+            if let Some(client) = self.clients.get_mut(key) {
+                client.let_go();
+                self.flushable.push(key);
+            }
+        }
+    }
+
+    pub(crate) fn on_sent(&mut self, cx: &mut Context, socket: SocketId) {
+        let Some(key) = self.client_of(socket) else {
+            if !self.end_parting(cx, socket) {
+                self.on_peer_sent(cx, socket);
+            }
+            return;
+        };
+        if let Some(channel) = self.clients.get_mut(key).and_then(|client| client.channel.as_mut())
+        {
+            channel.on_sent();
+            self.channels.push(key);
+            return;
+        }
+        self.client_sent(cx, key);
+    }
+
+    /// All that a connection had to send is with the kernel.
+    pub(super) fn client_sent(&mut self, cx: &Context, key: Key) {
+        if let Some(client) = self.clients.get_mut(key) {
+            client.connection.on_sent();
+            let send_ns = cx.now.mono.since(client.send_began);
+            cx.counters.stage(Stage::Send).observe(send_ns);
+            client.last_active = cx.now.mono;
+            self.flushable.push(key);
+            // What waited for the peer to take its replies may run.
+            self.runnable.push_back(key);
+        }
+    }
+
+    pub(crate) fn on_closed(&mut self, cx: &mut Context, socket: SocketId) {
+        if let Some(key) = self.client_of(socket) {
+            // Nobody is there to be told anything.
+            if let Some(client) = self.clients.get_mut(key) {
+                client.channel = None;
+            }
+            self.close_client(cx, key);
+        } else if self.end_parting(cx, socket) {
+            // It did not wait for the end.
+        } else if self.limiter.as_mut().is_some_and(|limiter| limiter.forget(socket)) {
+            cx.ops.push(Op::Close { socket });
+        } else {
+            self.on_peer_closed(cx, socket);
+        }
+    }
+
+    /// Closes once what is ready has been sent; no further request runs.
+    pub(crate) fn close_client_after_replies(&mut self, key: Key) {
+        if let Some(client) = self.clients.get_mut(key) {
+            client.closing = true;
+            self.flushable.push(key);
+        }
+    }
+
+    /// Closes now. A request that waits for more records is dropped; one that changes something
+    /// runs to its end, and its reply goes nowhere.
+    pub(crate) fn close_client(&mut self, cx: &mut Context, key: Key) {
+        let Some(mut client) = self.clients.remove(key) else { return };
+        if client.envelope.is_some() {
+            // It has no socket, and no part in what is counted.
+            return;
+        }
+        if let Some(broker) = client.speaks_for {
+            self.events.push_back(NetworkEvent::BrokerGone(broker, key));
+        }
+        let socket = client.socket();
+        self.sockets[socket.slot as usize] = None;
+        match client.channel.take().and_then(|channel| channel.part()) {
+            Some(records) => self.part(cx, socket, records),
+            None => cx.ops.push(Op::Close { socket }),
+        }
+        self.request_bytes -= client.unstarted_bytes();
+        if let Busy::Exclusive(Some(request)) = client.busy {
+            self.events.push_back(NetworkEvent::Abandoned(request));
+        }
+        cx.counters.connections.set(self.clients.len() as u64);
+        report_gone(cx, ListenerId(client.listener), client.peer.ip());
+    }
+
+    /// Shard 0: a connection of some shard is gone, and another may come in.
+    pub(super) fn on_gone(
+        &mut self,
+        cx: &mut Context,
+        from: ShardId,
+        (listener, ip): (ListenerId, IpAddr),
+    ) {
+        self.loads[usize::from(from.0)] -= 1;
+        if let Some(limiter) = &mut self.limiter {
+            limiter.on_gone(listener, ip);
+            self.open_limiter(cx);
+        }
+    }
+
+    /// Closes connections that said nothing for `connections.max.idle.ms`.
+    pub(super) fn close_idle_clients(&mut self, cx: &mut Context) {
+        let Some(idle_ms) = cx.setup.connections_max_idle_ms else { return };
+        let idle: Vec<Key> = self
+            .clients
+            .iter()
+            .filter(|(_, client)| {
+                client.busy == Busy::Idle && client.last_active.plus_ms(idle_ms) <= cx.now.mono
+            })
+            .map(|(key, _)| key)
+            .collect();
+        for key in idle {
+            cx.counters.connections_idle_closed.add(1);
+            self.close_client(cx, key);
+        }
+        let next = cx.now.mono.plus_ms((idle_ms / IDLE_LOOKS).max(1));
+        self.deadlines.add(next, Timer::IdleClients);
+    }
+
+    /// The next connection that may have requests to run.
+    pub(crate) fn next_runnable(&mut self) -> Option<Key> {
+        self.runnable.pop_front()
+    }
+
+    /// The next request of a connection that may run now, and when it was received. Frames that
+    /// belong to a login without request headers are handled here.
+    pub(crate) fn next_frame(&mut self, cx: &mut Context, key: Key) -> Option<(Bytes, Mono)> {
+        loop {
+            let client = self.clients.get_mut(key)?;
+            let (received, frame) = client.next_runnable()?;
+            if client.login.is_none() {
+                return Some((frame, received));
+            }
+            if let Some(frame) = self.pass(cx, key, frame) {
+                return Some((frame, received));
+            }
+        }
+    }
+
+    /// Closes every connection once its outstanding responses are sent.
+    pub(crate) fn drain_clients(&mut self) {
+        let connections = self.clients.iter().filter(|(_, client)| client.envelope.is_none());
+        for (key, busy) in connections.map(|(key, it)| (key, it.busy)).collect::<Vec<_>>() {
+            if let Busy::Exclusive(Some(request)) = busy {
+                self.events.push_back(NetworkEvent::Expired(request));
+            }
+            self.close_client_after_replies(key);
+        }
+    }
+
+    pub(crate) fn close_all_clients(&mut self, cx: &mut Context) {
+        for key in self.clients.iter().map(|(key, _)| key).collect::<Vec<_>>() {
+            self.close_client(cx, key);
+        }
+    }
+}
+
+/// The limits on connections that are in force. A host that is no address counts as the addresses
+/// that it had at the start; one that came since is passed over.
+pub(super) fn connection_limits(setup: &Setup, image: &Image) -> Limits {
+    let view = topic_config::view(setup, image);
+    // What is stored may be older than the rules for it: then this start's own settings hold.
+    let connections = connections(&view).or_else(|_| connections(&View::of(&setup.statics)));
+    let mut per_ip_overrides = BTreeMap::new();
+    let (per_ip_max, overrides) =
+        connections.map_or((i32::MAX, BTreeMap::new()), |it| (it.per_ip_max, it.per_ip_overrides));
+    for (host, limit) in overrides {
+        let known = setup.hosts.get(&host).cloned().unwrap_or_default();
+        for ip in host.parse().into_iter().chain(known) {
+            per_ip_overrides.insert(ip, unsigned(limit));
+        }
+    }
+    let share = |limit: &dyn Fn(&str) -> Option<i32>| Share {
+        count_max: limit("max.connections").map_or(u32::MAX, unsigned),
+        rate_max: limit("max.connection.creation.rate")
+            .filter(|rate| *rate < i32::MAX)
+            .map(unsigned),
+    };
+    let of_listener = |listener: &BoundListener| {
+        share(&|name| view.of_listener(&listener.name, name)?.parse().ok())
+    };
+    let line_of =
+        |name: &str| setup.listeners.iter().position(|listener| listener.name == name).unwrap_or(0);
+    let lines = setup.listeners.iter().map(|listener| line_of(&listener.name));
+    Limits {
+        broker: share(&|name| view.text(name)?.parse().ok()),
+        listeners: setup.listeners.iter().map(of_listener).collect(),
+        lines: lines.collect(),
+        per_ip_max: unsigned(per_ip_max),
+        per_ip_overrides,
+        samples: unsigned(view.int("quota.window.num")),
+        sample_seconds: unsigned(view.int("quota.window.size.seconds")),
+    }
+}
+
+/// A count that is never negative.
+fn unsigned(count: i32) -> u32 {
+    u32::try_from(count).unwrap_or(0)
+}
+
+/// A shard with the fewest connections; of several, one drawn by the client's port. In any fixed order, clients that
+/// keep an idle connection beside a busy one, as Java's do, would bring all busy ones to every second shard.
+///
+/// - `loads`: connections by shard; at least one.
+fn least_loaded(loads: &[u32], port: u16) -> ShardId {
+    let least = loads.iter().min();
+    let shards = (0..).zip(loads).filter(|(_, load)| Some(*load) == least);
+    let lot = Random::new(port.into()).u32() as usize % shards.clone().count().max(1);
+    ShardId(shards.map(|(shard, _)| shard).nth(lot).unwrap_or(0))
+}
+
+/// A connection of this shard is gone.
+fn report_gone(cx: &mut Context, listener: ListenerId, ip: IpAddr) {
+    cx.send(ShardId(0), NetworkMessage::Gone(listener, ip));
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_of_the_least_loaded_shards_is_drawn_and_no_other() {
+        let mut drawn = [0; 4];
+        // Linux gives connections even ports.
+        for port in (40_000..41_200).step_by(2) {
+            drawn[usize::from(least_loaded(&[3, 4, 3, 3], port).0)] += 1;
+        }
+        assert_eq!(drawn.map(|count| count > 150), [true, false, true, true], "{drawn:?}");
+        assert_eq!(drawn[1], 0);
+    }
+}

@@ -1,0 +1,243 @@
+//! One connection's way in: what it may say before it has logged in, and how long a login holds.
+//!
+//! ```text
+//!  New ──ApiVersions──▶ Greeted ──SaslHandshake──▶ Exchange ──tokens──▶ In ──its lifetime ends──▶ closed
+//!   └────────────────SaslHandshake───────────────────▲                   │
+//!                                                    └───SaslHandshake───┘ a renewal, on the same connection
+//! ```
+//!
+//! Tokens come in SaslAuthenticate requests, or bare if the handshake was one of version 0. Whatever
+//! else comes before the login closes the connection. Pure: who the users are is in `logins.rs`.
+//! Source: KIP-43, KIP-152, KIP-368.
+
+use millrace_io::Mono;
+use millrace_net::ApiKey;
+use millrace_sasl::Mechanism;
+use millrace_sasl::scram::Challenge;
+
+/// A login may be renewed this often, ms. Kafka's.
+const RENEWAL_MS_MIN: u64 = 1_000;
+
+/// See the file's head. The default is that of a connection that has just come.
+#[derive(Debug, Default)]
+pub(crate) struct Login {
+    state: State,
+    /// By what it logged in, once it has.
+    mechanism: Option<Mechanism>,
+    /// When the login ends; none for never.
+    until: Option<Mono>,
+    renewal_began: Option<Mono>,
+    /// It was by a delegation token: such a client may not ask for others.
+    pub is_by_token: bool,
+}
+
+#[derive(Debug, Default)]
+enum State {
+    #[default]
+    New,
+    Greeted,
+    Exchange(Exchange),
+    In,
+}
+
+/// A login under way.
+#[derive(Debug)]
+pub(crate) struct Exchange {
+    /// The one chosen.
+    pub mechanism: Mechanism,
+    /// Tokens come without a request around them.
+    pub is_bare: bool,
+    /// What the client has to prove, once it has said who it is.
+    pub challenge: Option<Challenge>,
+    /// Its token was refused, and it has yet to say that it knows.
+    pub is_refused: bool,
+    /// It is by a delegation token, whose id the user is.
+    pub is_by_token: bool,
+}
+
+/// What is done with a frame.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Passage {
+    /// It is a request, and may be served.
+    Serve,
+    /// It is a token of the login.
+    Token,
+    /// The connection is closed; why, for the log.
+    Close(&'static str),
+}
+
+/// What is said to a handshake.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Handshake {
+    /// The login begins.
+    Begun,
+    /// None is due: ILLEGAL_SASL_STATE.
+    OutOfPlace,
+    /// The mechanism is not served: the client is told which are, and the connection closed.
+    Unserved,
+    /// A renewal by another mechanism: the connection is closed.
+    OtherMechanism,
+}
+
+impl Login {
+    /// True once it is let in, and while it renews its login.
+    pub(crate) const fn is_in(&self) -> bool {
+        self.mechanism.is_some()
+    }
+
+    /// True while no step of a login is due.
+    pub(crate) const fn is_at_rest(&self) -> bool {
+        matches!(self.state, State::In)
+    }
+
+    /// Judges a frame before anything reads it.
+    pub(crate) fn judge(&self, frame: &[u8], now: Mono) -> Passage {
+        let key = frame.first_chunk().map(|key| i16::from_be_bytes(*key));
+        let is = |api: ApiKey| key == Some(api.code());
+        match &self.state {
+            State::New if is(ApiKey::ApiVersions) || is(ApiKey::SaslHandshake) => Passage::Serve,
+            State::Greeted if is(ApiKey::SaslHandshake) => Passage::Serve,
+            State::New | State::Greeted => Passage::Close(
+                "it did not begin with a login: its client may lack the settings for SASL",
+            ),
+            State::Exchange(exchange) if exchange.is_bare => Passage::Token,
+            State::Exchange(_) if is(ApiKey::SaslAuthenticate) => Passage::Serve,
+            State::Exchange(_) => Passage::Close("it asked for something else during its login"),
+            State::In if is(ApiKey::SaslHandshake) && self.may_renew(now) => Passage::Serve,
+            State::In if self.until.is_some_and(|until| until <= now) => {
+                Passage::Close("its login had ended, and it did not log in again")
+            }
+            State::In => Passage::Serve,
+        }
+    }
+
+    /// Logins that never end need no renewal.
+    fn may_renew(&self, now: Mono) -> bool {
+        self.until.is_some()
+            && self.renewal_began.is_none_or(|began| began.plus_ms(RENEWAL_MS_MIN) <= now)
+    }
+
+    /// The client was told the versions: it may not ask again.
+    pub(crate) fn on_greeted(&mut self) {
+        if let State::New = self.state {
+            self.state = State::Greeted;
+        }
+    }
+
+    /// A handshake chooses a mechanism.
+    pub(crate) fn on_handshake(
+        &mut self,
+        version: i16,
+        mechanism: Option<Mechanism>,
+        now: Mono,
+    ) -> Handshake {
+        let is_renewal = match &self.state {
+            State::New | State::Greeted => false,
+            State::In if self.may_renew(now) => true,
+            State::In | State::Exchange(_) => return Handshake::OutOfPlace,
+        };
+        let Some(mechanism) = mechanism else { return Handshake::Unserved };
+        if is_renewal {
+            self.renewal_began = Some(now);
+            if self.mechanism != Some(mechanism) {
+                return Handshake::OtherMechanism;
+            }
+        }
+        let exchange = Exchange {
+            mechanism,
+            is_bare: version == 0,
+            challenge: None,
+            is_refused: false,
+            is_by_token: false,
+        };
+        self.state = State::Exchange(exchange);
+        Handshake::Begun
+    }
+
+    /// The login under way, if there is one.
+    pub(crate) const fn exchange(&mut self) -> Option<&mut Exchange> {
+        match &mut self.state {
+            State::Exchange(exchange) => Some(exchange),
+            State::New | State::Greeted | State::In => None,
+        }
+    }
+
+    /// The client has proven who it is.
+    ///
+    /// - `until`: when that ends; none for never.
+    pub(crate) fn on_proven(&mut self, until: Option<Mono>) {
+        if let State::Exchange(exchange) = &self.state {
+            self.mechanism = Some(exchange.mechanism);
+            self.until = until;
+            self.state = State::In;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const fn at(ms: u64) -> Mono {
+        Mono(ms * 1_000_000)
+    }
+
+    const fn frame(key: ApiKey) -> [u8; 4] {
+        let key = key.code().to_be_bytes();
+        [key[0], key[1], 0, 1]
+    }
+
+    const VERSIONS: [u8; 4] = frame(ApiKey::ApiVersions);
+    const HANDSHAKE: [u8; 4] = frame(ApiKey::SaslHandshake);
+    const AUTHENTICATE: [u8; 4] = frame(ApiKey::SaslAuthenticate);
+    const METADATA: [u8; 4] = frame(ApiKey::Metadata);
+
+    fn served(login: &Login, now: Mono) -> Vec<usize> {
+        let frames = [VERSIONS, HANDSHAKE, AUTHENTICATE, METADATA, [0, 0, 0, 9]];
+        let judge = |frame: &[u8; 4]| login.judge(frame, now) == Passage::Serve;
+        (0..frames.len()).filter(|index| judge(&frames[*index])).collect()
+    }
+
+    #[test]
+    fn nothing_but_the_login_is_served_before_it() {
+        let mut login = Login::default();
+        assert_eq!(served(&login, at(0)), [0, 1]);
+        login.on_greeted();
+        assert_eq!(served(&login, at(0)), [1], "the versions are told once");
+        assert_eq!(login.on_handshake(1, None, at(0)), Handshake::Unserved);
+        assert_eq!(login.on_handshake(1, Some(Mechanism::Plain), at(0)), Handshake::Begun);
+        assert_eq!(served(&login, at(0)), [2]);
+        assert!(!login.is_in());
+        login.on_proven(None);
+        assert_eq!(served(&login, at(1 << 40)), [0, 1, 2, 3, 4]);
+        assert_eq!(login.on_handshake(1, Some(Mechanism::Plain), at(5)), Handshake::OutOfPlace);
+    }
+
+    #[test]
+    fn after_a_handshake_of_version_0_every_frame_is_a_token() {
+        let mut login = Login::default();
+        login.on_handshake(0, Some(Mechanism::Plain), at(0));
+        assert_eq!(login.judge(&METADATA, at(0)), Passage::Token);
+        assert_eq!(login.judge(&[], at(0)), Passage::Token);
+    }
+
+    #[test]
+    fn a_login_that_ends_is_renewed_on_its_connection_or_closes_it() {
+        let mut login = Login::default();
+        login.on_handshake(1, Some(Mechanism::Plain), at(0));
+        login.on_proven(Some(at(3_000)));
+        assert_eq!(served(&login, at(2_999)), [0, 1, 2, 3, 4]);
+        assert_eq!(served(&login, at(3_000)), [1], "late, and still in time");
+        let other = Mechanism::from_name("SCRAM-SHA-256");
+        assert_eq!(login.on_handshake(1, other, at(3_000)), Handshake::OtherMechanism);
+
+        let mut login = Login::default();
+        login.on_handshake(1, Some(Mechanism::Plain), at(0));
+        login.on_proven(Some(at(3_000)));
+        assert_eq!(login.on_handshake(1, Some(Mechanism::Plain), at(100)), Handshake::Begun);
+        assert!(login.is_in(), "while it proves itself again");
+        login.on_proven(Some(at(3_100)));
+        assert_eq!(login.on_handshake(1, Some(Mechanism::Plain), at(1_000)), Handshake::OutOfPlace);
+        assert_eq!(login.on_handshake(1, Some(Mechanism::Plain), at(1_100)), Handshake::Begun);
+    }
+}

@@ -1,0 +1,461 @@
+//! Logins on a shard: who its clients are, and what becomes of those who cannot say.
+//!
+//! A connection of a listener without SASL has no [`Login`], and nothing here looks at it. Users of
+//! PLAIN are in the listener's settings, those of SCRAM in the image, and those of OAUTHBEARER are whoever a token
+//! says that their provider has signed. Delegation tokens are in `token_logins.rs`. No password is hashed here: the
+//! client does that, and a server's part of SCRAM takes some microseconds.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use millrace_io::slab::Key;
+use millrace_io::{Chunk, Mono, Now, WallMs};
+use millrace_net::ErrorCode;
+use millrace_net::messages::sasl_authenticate::SaslAuthenticateResponse;
+use millrace_replication::Principal;
+use millrace_replication::record::UserScramCredentialRecord;
+use millrace_sasl::bearer::{self, Bearer};
+use millrace_sasl::scram::{Challenge, ClientFirst, Credential, Hash};
+use millrace_sasl::{Mechanism, jwt, plain};
+
+use crate::config::{BearerConfig, ListenerSecurity, SaslConfig, topic_config};
+use crate::setup::Setup;
+use crate::shard::context::Context;
+use crate::shard::network::audit::Audited;
+use crate::shard::network::login::{Exchange, Passage};
+use crate::shard::network::reply::ReplyTo;
+use crate::shard::network::token_logins::token_holder;
+use crate::shard::network::{Network, Pending, Timer};
+use crate::token_keys::TokenKeys;
+
+/// What logins of this shard need.
+#[derive(Debug)]
+pub(crate) struct Logins {
+    /// Each listener's, by its number; none where nobody logs in.
+    configs: Vec<Option<Arc<SaslConfig>>>,
+    /// Exchanges begun: no two have the same nonce.
+    begun: u64,
+}
+
+impl Logins {
+    pub(super) fn new(setup: &Setup) -> Self {
+        let configs = setup.listeners.iter().map(|listener| listener.security.sasl.clone());
+        Self { configs: configs.collect(), begun: 0 }
+    }
+
+    /// How clients of a listener log in, if they have to.
+    pub(crate) fn config(&self, listener: u16) -> Option<&Arc<SaslConfig>> {
+        self.configs.get(usize::from(listener))?.as_ref()
+    }
+}
+
+/// What a token of a client led to.
+#[derive(Debug)]
+pub(crate) enum Step {
+    /// The exchange goes on with this message.
+    More(Vec<u8>),
+    /// It is somebody.
+    Proven(Proven),
+    /// It goes on when the secret of a delegation token is hashed.
+    Hash(Box<ClientFirst>, Hash),
+    /// The client is told so much, and no more.
+    Refused(String),
+}
+
+/// Who a client has proven to be.
+#[derive(Debug)]
+pub(crate) struct Proven {
+    principal: Principal,
+    /// The last message for it.
+    message: Vec<u8>,
+    /// When what it proved itself with ends; none for never.
+    until: Option<WallMs>,
+}
+
+/// A client that proved nothing.
+pub(crate) struct Unproven {
+    /// Who it said it was, if it came to that.
+    user: Option<String>,
+    /// Why: for the log, never for the client.
+    why: String,
+    step: Step,
+}
+
+impl Unproven {
+    /// What Kafka says where saying more would help whoever guesses.
+    fn by(mechanism: Mechanism, user: Option<String>, why: &str) -> Self {
+        let reported = format!(
+            "Authentication failed during authentication due to invalid credentials with SASL mechanism {}",
+            mechanism.name()
+        );
+        Self { user, why: why.to_owned(), step: Step::Refused(reported) }
+    }
+}
+
+/// A refusal that is held back, so that nobody can try passwords at the speed of the machine.
+#[derive(Debug)]
+pub(crate) struct Refusal {
+    to: ReplyTo,
+    message: String,
+}
+
+/// Number of a SCRAM mechanism in the metadata and on the wire.
+pub(crate) const fn scram_id(hash: Hash) -> i8 {
+    match hash {
+        Hash::Sha256 => 1,
+        Hash::Sha512 => 2,
+    }
+}
+
+fn credential(record: &UserScramCredentialRecord) -> Credential {
+    Credential {
+        salt: record.salt.to_vec(),
+        iterations: u32::try_from(record.iterations).unwrap_or(0),
+        stored_key: record.stored_key.to_vec(),
+        server_key: record.server_key.to_vec(),
+    }
+}
+
+fn read_plain(config: &SaslConfig, token: &[u8]) -> Result<Step, Unproven> {
+    let login = plain::Login::read(token);
+    let user = login.as_ref().ok().map(|login| login.user.to_owned());
+    match login.and_then(|login| login.check(config.users.get(login.user))) {
+        Ok(()) => {
+            let user = user.unwrap_or_default();
+            let principal = Principal::user(&user);
+            Ok(Step::Proven(Proven { principal, message: Vec::new(), until: None }))
+        }
+        Err(why) => {
+            let why = why.to_string();
+            Err(Unproven { user, why: why.clone(), step: Step::Refused(why) })
+        }
+    }
+}
+
+/// - `holder`: who that is, and until when; none for a token that is over.
+fn read_proof(
+    hash: Hash,
+    challenge: &Challenge,
+    token: &[u8],
+    holder: Option<(Principal, Option<WallMs>)>,
+) -> Result<Step, Unproven> {
+    match (challenge.finish(token), holder) {
+        (Ok(message), Some((principal, until))) => {
+            Ok(Step::Proven(Proven { principal, message, until }))
+        }
+        _ => {
+            let why = "no such user, or another password";
+            Err(Unproven::by(Mechanism::Scram(hash), Some(challenge.user.clone()), why))
+        }
+    }
+}
+
+/// - `keys`: those of the listener's provider.
+fn read_bearer(
+    (config, keys): (&SaslConfig, Option<&TokenKeys>),
+    exchange: &mut Exchange,
+    token: &[u8],
+    now: WallMs,
+) -> Result<Step, Unproven> {
+    if exchange.is_refused {
+        return Ok(Step::Refused(bearer::REFUSAL.to_owned()));
+    }
+    let Some(bearer) = Bearer::read(token) else {
+        let why = "its message is none of OAUTHBEARER";
+        return Err(Unproven::by(Mechanism::Bearer, None, why));
+    };
+    let judged = match &config.bearer {
+        Some(BearerConfig { keys: None, rules }) => {
+            jwt::check_unsecured(bearer.token, rules, now.0)
+        }
+        Some(BearerConfig { rules, .. }) => {
+            let judged = keys.map_or(Err(jwt::Refused::NoKey), |keys| {
+                jwt::check(bearer.token, &keys.current(), rules, now.0)
+            });
+            if let (Err(jwt::Refused::NoKey), Some(keys)) = (&judged, keys) {
+                keys.request();
+            }
+            judged
+        }
+        None => Err(jwt::Refused::NoKey),
+    };
+    match judged {
+        Ok(jwt::Proven { user, until_ms }) if bearer.wants(&user) => {
+            let until = Some(WallMs(until_ms));
+            let principal = Principal::user(&user);
+            Ok(Step::Proven(Proven { principal, message: Vec::new(), until }))
+        }
+        Ok(jwt::Proven { user, .. }) => {
+            let why = "it wants to be somebody else than its token says";
+            Err(Unproven::by(Mechanism::Bearer, Some(user), why))
+        }
+        Err(why) => {
+            exchange.is_refused = true;
+            let step = Step::More(bearer::REFUSAL.as_bytes().to_vec());
+            Err(Unproven { user: None, why: why.to_string(), step })
+        }
+    }
+}
+
+impl Network {
+    /// How clients of a listener log in, if they have to.
+    pub(crate) fn sasl(&self, listener: u16) -> Option<&SaslConfig> {
+        self.logins.config(listener).map(|config| &**config)
+    }
+
+    /// The listeners' settings may have changed while the broker runs. What cannot hold leaves the last one
+    /// that did.
+    pub(crate) fn update_logins(&mut self, cx: &Context) {
+        let view = topic_config::view(&cx.setup, &cx.image);
+        for (config, listener) in self.logins.configs.iter_mut().zip(&cx.setup.listeners) {
+            let protocol = listener.security.protocol;
+            if protocol.has_sasl()
+                && let Ok(security) = ListenerSecurity::resolve(&view, &listener.name, protocol)
+            {
+                *config = security.sasl;
+            }
+        }
+    }
+
+    /// Judges a frame of a connection that has to log in. None if it is no request, and done with.
+    pub(crate) fn pass(&mut self, cx: &mut Context, key: Key, frame: Bytes) -> Option<Bytes> {
+        let login = self.clients.get(key).and_then(|client| client.login.as_ref());
+        match login.map_or(Passage::Serve, |login| login.judge(&frame, cx.now.mono)) {
+            Passage::Serve => return Some(frame),
+            Passage::Token => self.take_bare_token(cx, key, &frame),
+            Passage::Close(why) => {
+                self.note_refused_login(cx, cx.now.mono, key, None, why);
+                self.close_client(cx, key);
+                self.finish_request(cx, key, frame.len());
+            }
+        }
+        None
+    }
+
+    /// A token of a client that speaks as before SaslAuthenticate: the answer has no header either.
+    fn take_bare_token(&mut self, cx: &mut Context, key: Key, frame: &Bytes) {
+        let Some(client) = self.clients.get_mut(key) else { return };
+        let slot = client.connection.expect_reply();
+        let to = ReplyTo::bare(key, slot, frame.len(), cx.now.mono);
+        match self.read_token(cx, cx.now, key, frame) {
+            Step::More(message) => self.reply_bare(cx, &to, &message),
+            Step::Proven(proven) => match self.accept_login(cx, key, &proven) {
+                Ok(_) => self.reply_bare(cx, &to, &proven.message),
+                Err(message) => self.hold_refusal(cx, to, message),
+            },
+            Step::Hash(first, hash) => self.hash_login(cx, to, (first, hash)),
+            Step::Refused(message) => self.hold_refusal(cx, to, message),
+        }
+    }
+
+    fn hash_login(
+        &mut self,
+        cx: &mut Context,
+        to: ReplyTo,
+        (first, hash): (Box<ClientFirst>, Hash),
+    ) {
+        if self.requests.is_full() {
+            return self.hold_refusal(cx, to, "the broker has too much to do".to_owned());
+        }
+        let nonce = self.login_nonce(cx, cx.now.mono);
+        self.hash_token(cx, to, (*first, hash), nonce);
+    }
+
+    /// Sends the next message of a login that had to wait.
+    pub(super) fn go_on_with_login(&mut self, cx: &mut Context, to: &ReplyTo, message: Vec<u8>) {
+        if to.is_bare() {
+            return self.reply_bare(cx, to, &message);
+        }
+        let response = SaslAuthenticateResponse {
+            auth_bytes: message.into(),
+            ..SaslAuthenticateResponse::default()
+        };
+        self.reply(cx, to, &response);
+    }
+
+    fn reply_bare(&mut self, cx: &mut Context, to: &ReplyTo, message: &[u8]) {
+        let length = u32::try_from(message.len()).unwrap_or(0).to_be_bytes();
+        let frame = [&length[..], message].concat();
+        self.reply_chunks(cx, to, vec![Chunk::Bytes(Bytes::from(frame))]);
+    }
+
+    /// A token within a request.
+    pub(crate) fn take_token(&mut self, cx: &mut Context, to: &ReplyTo, token: &[u8]) {
+        let (auth_bytes, session_lifetime_ms) = match self.read_token(cx, cx.now, to.client, token)
+        {
+            Step::More(message) => (message, 0),
+            Step::Proven(proven) => match self.accept_login(cx, to.client, &proven) {
+                Ok(lifetime_ms) => (proven.message, i64::try_from(lifetime_ms).unwrap_or(i64::MAX)),
+                Err(message) => return self.hold_refusal(cx, *to, message),
+            },
+            Step::Hash(first, hash) => return self.hash_login(cx, *to, (first, hash)),
+            Step::Refused(message) => return self.hold_refusal(cx, *to, message),
+        };
+        let response = SaslAuthenticateResponse {
+            auth_bytes: auth_bytes.into(),
+            session_lifetime_ms,
+            ..SaslAuthenticateResponse::default()
+        };
+        self.reply(cx, to, &response);
+    }
+
+    /// What a token says.
+    fn read_token(&mut self, cx: &mut Context, now: Now, key: Key, token: &[u8]) -> Step {
+        let Some(client) = self.clients.get_mut(key) else { return Step::More(Vec::new()) };
+        let listener = usize::from(client.listener);
+        let (Some(Some(config)), Some(exchange)) = (
+            self.logins.configs.get(listener),
+            client.login.as_mut().and_then(|login| login.exchange()),
+        ) else {
+            return Step::Refused(String::new());
+        };
+        let read = match exchange.mechanism {
+            Mechanism::Plain => read_plain(config, token),
+            Mechanism::Bearer => {
+                let keys = cx.setup.token_keys.get(listener).and_then(Option::as_deref);
+                read_bearer((config, keys), exchange, token, now.wall)
+            }
+            Mechanism::Scram(hash) => match exchange.challenge.take() {
+                Some(challenge) => {
+                    let holder = if exchange.is_by_token {
+                        let holder = token_holder(cx, &challenge.user, now.wall);
+                        holder.map(|(principal, until)| (principal, Some(until)))
+                    } else {
+                        Some((Principal::user(&challenge.user), None))
+                    };
+                    read_proof(hash, &challenge, token, holder)
+                }
+                None => self.read_scram(cx, now, key, hash, token),
+            },
+        };
+        read.unwrap_or_else(|Unproven { user, why, step }| {
+            self.note_refused_login(cx, now.mono, key, user.as_deref(), &why);
+            step
+        })
+    }
+
+    /// The first message of SCRAM: who it says it is.
+    fn read_scram(
+        &mut self,
+        cx: &Context,
+        now: Now,
+        key: Key,
+        hash: Hash,
+        token: &[u8],
+    ) -> Result<Step, Unproven> {
+        let Ok(first) = ClientFirst::read(token) else {
+            let why = "its message is none of SCRAM";
+            return Err(Unproven::by(Mechanism::Scram(hash), None, why));
+        };
+        let is_by_token = first.is_token;
+        let has_holder = is_by_token && token_holder(cx, &first.user, now.wall).is_some();
+        let nonce = self.login_nonce(cx, now.mono);
+        let client = self.clients.get_mut(key).and_then(|client| client.login.as_mut());
+        let Some(exchange) = client.and_then(|login| login.exchange()) else {
+            return Ok(Step::Refused(String::new()));
+        };
+        exchange.is_by_token = is_by_token;
+        if has_holder && cx.setup.delegation.is_some() {
+            return Ok(Step::Hash(Box::new(first), hash));
+        }
+        let known = cx.image.scram_credential(&first.user, scram_id(hash));
+        let known = known.filter(|_| !is_by_token).map(credential);
+        let (message, challenge) = first.challenge(hash, known, &nonce, &cx.setup.secret);
+        exchange.challenge = Some(challenge);
+        Ok(Step::More(message))
+    }
+
+    /// Nobody can foretell it, and it never comes twice.
+    fn login_nonce(&mut self, cx: &Context, now: Mono) -> String {
+        self.logins.begun += 1;
+        let input = format!("{}/{}/{}", cx.id.0, self.logins.begun, now.0);
+        millrace_sasl::scram::nonce(&cx.setup.secret, &input)
+    }
+
+    /// A client has proven who it is. Returns how long that holds, ms, 0 for always; or why it may not be
+    /// that user.
+    fn accept_login(&mut self, cx: &mut Context, key: Key, proven: &Proven) -> Result<u64, String> {
+        let principal = proven.principal.clone();
+        let Some(client) = self.clients.get_mut(key) else { return Ok(0) };
+        let config = self.logins.configs.get(usize::from(client.listener));
+        let (Some(Some(config)), Some(login)) = (config, client.login.as_mut()) else {
+            return Ok(0);
+        };
+        let is_renewal = login.is_in();
+        if is_renewal && client.principal != principal {
+            let show = |it: &Principal| format!("{}.{}", it.kind(), it.name());
+            let message = format!(
+                "Cannot change principals during re-authentication from {}: {}",
+                show(&client.principal),
+                show(&principal)
+            );
+            self.note_refused_login(
+                cx,
+                cx.now.mono,
+                key,
+                Some(principal.name()),
+                "it renewed the login of somebody else",
+            );
+            return Err(message);
+        }
+        let exchange = login.exchange().map(|exchange| (exchange.mechanism, exchange.is_by_token));
+        let (mechanism, is_by_token) = exchange.unzip();
+        login.is_by_token = is_by_token.unwrap_or(false);
+        let configured = mechanism.and_then(|it| config.lifetimes_ms.get(&it)).copied();
+        let rest = proven.until.map(|until| until.0.saturating_sub(cx.now.wall.0));
+        let rest = rest.map(|rest| u64::try_from(rest).unwrap_or(0));
+        let lifetime_ms = configured.into_iter().chain(rest).min();
+        login.on_proven(lifetime_ms.map(|lifetime| cx.now.mono.plus_ms(lifetime)));
+        client.principal = principal;
+        client.connection.set_frame_bytes_max(cx.setup.request_bytes_max);
+        if is_renewal { &cx.counters.logins_renewed } else { &cx.counters.logins }.add(1);
+        Ok(lifetime_ms.unwrap_or(0))
+    }
+
+    /// The client learns in a while that it is not let in, and is closed then.
+    fn hold_refusal(&mut self, cx: &mut Context, to: ReplyTo, message: String) {
+        let listener = self.clients.get(to.client).map_or(0, |client| client.listener);
+        let delay_ms = self.logins.config(listener).map_or(0, |config| config.failure_delay_ms);
+        let refusal = Refusal { to, message };
+        if self.requests.is_full() {
+            return self.on_refusal_due(cx, refusal);
+        }
+        let key = self.requests.insert(Pending::Refusal(Box::new(refusal)));
+        self.deadlines.add(cx.now.mono.plus_ms(delay_ms), Timer::Refusal(key));
+    }
+
+    /// It has waited.
+    pub(super) fn on_refusal_due(&mut self, cx: &mut Context, refusal: Refusal) {
+        let Refusal { to, message } = refusal;
+        if to.is_bare() {
+            // Nothing that such a client could read says that it failed.
+            self.close_client(cx, to.client);
+            self.finish_request(cx, to.client, to.frame_bytes);
+            return;
+        }
+        let response = SaslAuthenticateResponse {
+            error_code: ErrorCode::SaslAuthenticationFailed.code(),
+            error_message: Some(message),
+            ..SaslAuthenticateResponse::default()
+        };
+        self.reply(cx, &to, &response);
+        self.close_client_after_replies(to.client);
+    }
+
+    /// Somebody was not let in: a line in the log, and not one for each who tries passwords.
+    pub(super) fn note_refused_login(
+        &mut self,
+        cx: &mut Context,
+        now: Mono,
+        key: Key,
+        user: Option<&str>,
+        why: &str,
+    ) {
+        cx.counters.logins_failed.add(1);
+        let Some(client) = self.clients.get(key) else { return };
+        let listener = &cx.setup.listeners[usize::from(client.listener)].name;
+        let who = user.map_or_else(String::new, |user| format!(" as {user:?}"));
+        let note = format!("login refused: {}{who} at listener {listener}: {why}", client.peer);
+        self.audit(cx, now, Audited::Refusal, note);
+    }
+}

@@ -1,0 +1,277 @@
+//! What protects connections to other nodes: TLS below them, and a login before their first use.
+//!
+//! ```text
+//!  connected ─▶ (TLS) ─▶ ApiVersions ─▶ SaslHandshake ─▶ SaslAuthenticate, as often as it takes ─▶ ready
+//! ```
+//!
+//! Where a listener asks for neither, none of this is there. A login that holds for a while only is renewed by a
+//! new connection, when the old one has nothing under way. What a password is hashed for happens beside the shard.
+
+use bytes::Bytes;
+use millrace_io::{Completion, Mono, Op, SocketId, Token, Work};
+use millrace_net::header::read_response;
+use millrace_net::messages::sasl_authenticate::SaslAuthenticateRequest;
+use millrace_net::messages::sasl_handshake::SaslHandshakeRequest;
+use millrace_net::{ApiKey, Connection};
+use millrace_sasl::client::{Login, LoginError};
+use millrace_tls::{Channel as TlsChannel, Ended, Event};
+
+use crate::config::PeerConfig;
+use crate::shard::context::Context;
+use crate::shard::context::messages::MessageBatch;
+use crate::shard::context::tokens::PEERS_OWNER;
+use crate::shard::network::Network;
+use crate::shard::network::channels::{Channel, GREETING_MS, Link, Sent};
+
+/// Versions of the two requests that a login is made of; all brokers with KIP-152 have them.
+const HANDSHAKE: i16 = 1;
+const AUTHENTICATE: i16 = 1;
+/// A login is renewed when so much of its time is over, of a hundred: as Kafka's clients do at the earliest.
+const RENEWED_AT: u64 = 85;
+
+/// What stands between a connection and the other node.
+#[derive(Debug, Default)]
+pub(crate) struct PeerSecurity {
+    pub(super) tls: Option<Box<TlsChannel>>,
+    /// Not there while its next step is worked out.
+    login: Option<Login>,
+    /// How long the login holds, ms, as the last answer said; 0 for always.
+    lifetime_ms: u64,
+    /// When it is to be renewed.
+    pub(super) renewed_at: Option<Mono>,
+}
+
+/// A step of a login, worked out beside the shard.
+struct Step {
+    login: Login,
+    reported: Bytes,
+    result: Result<Option<Vec<u8>>, LoginError>,
+}
+
+impl Link {
+    /// Has the connection do something. Its operations go to `ops`, or through TLS, if it has that.
+    pub(super) fn drive<T>(
+        &mut self,
+        ops: &mut Vec<Op<MessageBatch>>,
+        act: impl FnOnce(&mut Connection, &mut Vec<Op<MessageBatch>>) -> T,
+    ) -> Option<T> {
+        let connection = self.connection.as_mut()?;
+        let Some(tls) = &mut self.security.tls else { return Some(act(connection, ops)) };
+        let mut own = Vec::new();
+        let result = act(connection, &mut own);
+        for op in own {
+            tls.request(op, ops);
+        }
+        Some(result)
+    }
+}
+
+impl Network {
+    /// The settings for the listener that a channel was dialed at, or what they lack.
+    fn peer_config<'a>(
+        &self,
+        cx: &'a Context,
+        channel: Channel,
+    ) -> Result<&'a PeerConfig, &'a String> {
+        let listener = self.peers.links.get(&channel).map_or("", |link| &link.route.listener);
+        listener_config(cx, listener).map_or_else(|| cx.setup.to_brokers.as_ref(), Ok)
+    }
+
+    /// What protects a connection that has just come. The error is for the log.
+    pub(crate) fn security(
+        &self,
+        cx: &Context,
+        channel: Channel,
+        (socket, host): (SocketId, &str),
+    ) -> Result<PeerSecurity, String> {
+        let config = self.peer_config(cx, channel)?;
+        if !config.protocol.has_tls() {
+            return Ok(PeerSecurity::default());
+        }
+        let mut listeners = cx.setup.listeners.iter().zip(&cx.setup.secured);
+        let own =
+            listeners.find_map(|(it, own)| own.as_ref().filter(|_| it.name == config.listener));
+        let secured = own.or(cx.setup.secured_controllers.as_ref());
+        let secured = secured.ok_or("its listener has no TLS")?;
+        let session = secured.dial(cx.now.wall, host).map_err(|failure| failure.0.to_string())?;
+        let tls = TlsChannel::dialing(socket, session, &cx.pool);
+        Ok(PeerSecurity { tls: Some(Box::new(tls)), ..PeerSecurity::default() })
+    }
+
+    /// Lets the secured connections to other nodes do what they can.
+    pub(crate) fn run_secured_peers(&mut self, cx: &mut Context) {
+        while let Some(channel) = self.peers.secured.pop() {
+            while let Some(event) = self.peers.links.get_mut(&channel).and_then(|link| {
+                let tls = link.security.tls.as_mut()?;
+                tls.next(&cx.pool, &mut self.channel_names, &mut cx.ops)
+            }) {
+                match event {
+                    Event::Opened => {}
+                    Event::Received(data) => self.take_received_of(cx, channel, data),
+                    Event::Filled(buffer) => self.take_filled_of(cx, channel, buffer),
+                    Event::Sent => self.go_on_sending(cx, channel),
+                    Event::Closed => self.fail_channel(cx, channel),
+                    Event::Failed(failure) => {
+                        self.log_failure(cx, channel, &failure.0.to_string());
+                        self.fail_channel(cx, channel);
+                    }
+                }
+            }
+        }
+    }
+
+    /// An operation of such a connection has ended.
+    #[expect(
+        clippy::wildcard_enum_match_arm,
+        reason = "the names are those of reads and computations"
+    )]
+    pub(super) fn on_secured_peer_completion(
+        &mut self,
+        cx: &Context,
+        ended: Ended,
+        completion: Completion<MessageBatch>,
+    ) {
+        let Some(channel) = self.peers.sockets.get(&ended.socket).copied() else { return };
+        let link = self.peers.links.get_mut(&channel);
+        let Some(tls) = link.and_then(|link| link.security.tls.as_mut()) else { return };
+        match completion {
+            Completion::Read { result, .. } => tls.on_read(ended, result),
+            Completion::Computed { result, .. } => tls.on_computed(result, &cx.pool),
+            _ => unreachable!("a channel reads and computes"),
+        }
+        self.peers.secured.push(channel);
+    }
+
+    /// Begins a login, if the other node wants one. False if the channel can be used as it is.
+    pub(super) fn log_in_to_peer(&mut self, cx: &mut Context, channel: Channel) -> bool {
+        let login = self.peer_config(cx, channel).ok().and_then(|config| config.login.as_ref());
+        let Some(mechanism) = login.map(|login| login.mechanism.name().to_owned()) else {
+            return false;
+        };
+        let handshake = SaslHandshakeRequest { mechanism };
+        self.send_request(cx, channel, (&handshake, HANDSHAKE), (0, GREETING_MS));
+        true
+    }
+
+    /// The other node has answered a step of the login.
+    pub(super) fn on_login_response(
+        &mut self,
+        cx: &mut Context,
+        channel: Channel,
+        sent: Sent,
+        frame: &Bytes,
+    ) {
+        let responded = if sent.key == ApiKey::SaslHandshake {
+            self.on_handshake_response(cx, channel, frame)
+        } else {
+            self.on_authenticate_response(cx, channel, frame)
+        };
+        if let Err(why) = responded {
+            self.log_failure(cx, channel, &why);
+            self.fail_channel(cx, channel);
+        }
+    }
+
+    fn on_handshake_response(
+        &mut self,
+        cx: &mut Context,
+        channel: Channel,
+        frame: &[u8],
+    ) -> Result<(), String> {
+        let response = read_response::<SaslHandshakeRequest>(frame, HANDSHAKE);
+        let (_, response) = response.map_err(|_| "its answer to a login cannot be read")?;
+        if response.error_code != 0 {
+            return Err(format!("it takes logins by {}", response.mechanisms.join(", ")));
+        }
+        let input = format!("peer/{}/{}", cx.id.0, cx.now.mono.0);
+        let nonce = millrace_sasl::scram::nonce(&cx.setup.secret, &input);
+        let login = self.peer_config(cx, channel).ok().and_then(|config| config.login.as_ref());
+        let Some(own) = login else { return Ok(()) };
+        let (message, login) = Login::begin(own.mechanism, &own.user, own.password.clone(), &nonce);
+        self.send_token(cx, channel, login, message);
+        Ok(())
+    }
+
+    fn send_token(&mut self, cx: &mut Context, channel: Channel, login: Login, message: Vec<u8>) {
+        if let Some(link) = self.peers.links.get_mut(&channel) {
+            link.security.login = Some(login);
+        }
+        let request = SaslAuthenticateRequest { auth_bytes: message.into() };
+        self.send_request(cx, channel, (&request, AUTHENTICATE), (0, GREETING_MS));
+    }
+
+    fn on_authenticate_response(
+        &mut self,
+        cx: &mut Context,
+        channel: Channel,
+        frame: &[u8],
+    ) -> Result<(), String> {
+        let response = read_response::<SaslAuthenticateRequest>(frame, AUTHENTICATE);
+        let (_, response) = response.map_err(|_| "its answer to a login cannot be read")?;
+        if response.error_code != 0 {
+            let why = response.error_message.unwrap_or_default();
+            return Err(format!("it refused the login: {why}"));
+        }
+        let Some(link) = self.peers.links.get_mut(&channel) else { return Ok(()) };
+        link.security.lifetime_ms = u64::try_from(response.session_lifetime_ms).unwrap_or(0);
+        let login = link.security.login.take().ok_or("it answered a login that was over")?;
+        let token = Token { owner: PEERS_OWNER, seq: link.seq };
+        let step = Step { login, reported: response.auth_bytes, result: Ok(None) };
+        cx.ops.push(Op::ComputeAside { token, work: Work::new(step, Step::work_out) });
+        self.set_channel_deadline(channel, Some(cx.now.mono.plus_ms(GREETING_MS)));
+        Ok(())
+    }
+
+    /// The next step of a login was worked out; the connection may be gone.
+    pub(crate) fn on_login_step(
+        &mut self,
+        cx: &mut Context,
+        token: Token,
+        completion: Completion<MessageBatch>,
+    ) {
+        let mut links = self.peers.links.iter();
+        let link = links.find(|(_, link)| link.connection.is_some() && link.seq == token.seq);
+        let Some(channel) = link.map(|(channel, _)| *channel) else { return };
+        let Completion::Computed { result, .. } = completion else {
+            unreachable!("a login computes")
+        };
+        let step = result.ok().and_then(millrace_io::Computed::take::<Step>);
+        let Some(Step { login, result, .. }) = step else {
+            return self.fail_channel(cx, channel);
+        };
+        match result {
+            Ok(Some(message)) => self.send_token(cx, channel, login, message),
+            Ok(None) => {
+                if let Some(link) = self.peers.links.get_mut(&channel) {
+                    let held_ms = link.security.lifetime_ms * RENEWED_AT / 100;
+                    let is_renewed = held_ms > 0;
+                    link.security.renewed_at = is_renewed.then(|| cx.now.mono.plus_ms(held_ms));
+                }
+                self.on_channel_open(channel);
+            }
+            Err(error) => {
+                self.log_failure(cx, channel, &error.to_string());
+                self.fail_channel(cx, channel);
+            }
+        }
+    }
+}
+
+impl Step {
+    fn work_out(mut self) -> Self {
+        self.result = self.login.response(&self.reported);
+        self
+    }
+}
+
+fn listener_config<'a>(cx: &'a Context, listener: &str) -> Option<&'a PeerConfig> {
+    let to_controllers = cx.setup.membership.as_ref().map(|it| &it.to_controllers);
+    let mut usual = to_controllers.into_iter().chain(cx.setup.to_brokers.as_ref());
+    let usual = usual.find(|it| it.listener == listener);
+    usual.or_else(|| cx.setup.discovery.listeners.get(listener))
+}
+
+/// Whether this node has the settings to dial other nodes at a listener.
+pub(crate) fn can_dial(cx: &Context, listener: &str) -> bool {
+    listener_config(cx, listener).is_some()
+}

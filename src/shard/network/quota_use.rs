@@ -1,0 +1,77 @@
+//! What clients used of their quotas reaches the admin port: gathered from the shard's meters, and
+//! on shard 0 from the controller's buckets, every second while there is something.
+
+use std::sync::Arc;
+
+use millrace_io::Mono;
+use millrace_net::quota::{Holder, Spent};
+
+use crate::metrics::quota_use::QuotaTable;
+use crate::shard::context::Context;
+use crate::shard::network::quotas::ms;
+use crate::shard::network::{Network, Timer};
+
+/// So long after something was used it is told, ms.
+const REPORT_MS: u64 = 1_000;
+/// How often a shard looks whether somebody has been idle for long, ms.
+const LOOK_MS: u64 = 60_000;
+
+/// What is told, and when the next time is.
+#[derive(Debug, Default)]
+pub(super) struct QuotaReport {
+    table: QuotaTable,
+    deadline: Option<Mono>,
+}
+
+impl Network {
+    /// Something may have been used: it is told soon.
+    pub(super) fn report_quota_use_soon(&mut self, now: Mono) {
+        let at = now.plus_ms(REPORT_MS);
+        if self.quota_use.deadline.is_none_or(|set| set > at) {
+            self.set_quota_use_deadline(at);
+        }
+    }
+
+    fn set_quota_use_deadline(&mut self, at: Mono) {
+        self.deadlines.reset(&mut self.quota_use.deadline, Some(at), Timer::QuotaUse);
+    }
+
+    pub(super) fn on_quota_use_due(&mut self, cx: &Context) {
+        let now = cx.now.mono;
+        self.quota_use.deadline = None;
+        self.gather_quota_use(now);
+        if cx.is_stopping() {
+            return;
+        }
+        if self.quota_use.table.has_news() {
+            let reported = Arc::new(self.quota_use.table.report());
+            // Otherwise it is read at this very moment, and the next time tells.
+            if cx.counters.quota_use.publish(reported) {
+                self.quota_use.table.reported();
+            }
+        }
+        if self.quota_use.table.has_news() || !self.quotas.meters.is_empty() {
+            self.set_quota_use_deadline(now.plus_ms(REPORT_MS));
+        } else if !self.quota_use.table.is_empty() {
+            self.set_quota_use_deadline(now.plus_ms(LOOK_MS));
+        }
+    }
+
+    /// Takes what was used out of the meters.
+    pub(super) fn gather_quota_use(&mut self, now: Mono) {
+        let all = self.quotas.meters.take_spent();
+        self.quota_use.table.take_in(ms(now), all);
+    }
+
+    /// Adds what clients used of their controller mutation quotas to the next report.
+    pub(crate) fn note_mutations(
+        &mut self,
+        now: Mono,
+        spent: impl FnOnce() -> Vec<(Holder, Spent)>,
+    ) {
+        if self.quotas.is_active {
+            self.quota_use.table.take_in(ms(now), spent());
+            self.report_quota_use_soon(now);
+        }
+    }
+}

@@ -1,0 +1,155 @@
+//! Connections of listeners with TLS: between the driver and a connection stands its channel.
+//!
+//! A plain connection has none, and is not looked at here. The channels that have something to do are on a
+//! list; they are run when the shard settles, so that nothing that they bring up waits for the next turn.
+
+use millrace_io::slab::Key;
+use millrace_io::{Chunk, Completion, ListenerId, Op, SocketId, Token};
+use millrace_replication::SecurityProtocol;
+use millrace_tls::{Channel, Event};
+
+use crate::shard::context::Context;
+use crate::shard::context::messages::MessageBatch;
+use crate::shard::network::audit::Audited;
+use crate::shard::network::{Network, Timer};
+
+/// A handshake and a login take no longer than this together, ms: whoever connects and says nothing holds a place.
+const HANDSHAKE_MS_MAX: u64 = 30_000;
+
+/// The last record of a connection that is closed here may take so long, ms, before the socket is closed.
+const PARTING_MS_MAX: u64 = 1_000;
+
+/// A listener with TLS cannot give a connection any.
+pub(crate) struct NotSecured;
+
+impl Network {
+    /// A connection that has to secure itself or to log in may speak.
+    pub(super) fn expect_handshake(&mut self, cx: &Context, key: Key) {
+        self.deadlines.add(cx.now.mono.plus_ms(HANDSHAKE_MS_MAX), Timer::Handshake(key));
+    }
+
+    pub(super) fn on_handshake_due(&mut self, cx: &mut Context, key: Key) {
+        let Some(client) = self.clients.get(key) else { return };
+        if client.channel.as_ref().is_some_and(|channel| channel.is_opening()) {
+            cx.counters.handshakes_failed.add(1);
+            self.close_client(cx, key);
+        } else if client.login.as_ref().is_some_and(|login| !login.is_in()) {
+            self.note_refused_login(cx, cx.now.mono, key, None, "it took too long");
+            self.close_client(cx, key);
+        }
+    }
+
+    /// An operation of a channel has ended; the connection may be gone.
+    #[expect(
+        clippy::wildcard_enum_match_arm,
+        reason = "the names are those of reads and computations"
+    )]
+    pub(crate) fn on_channel_completion(
+        &mut self,
+        cx: &Context,
+        token: Token,
+        completion: Completion<MessageBatch>,
+    ) {
+        let Some(ended) = self.channel_names.ended(token) else { return };
+        let Some(key) = self.client_of(ended.socket) else {
+            return self.on_secured_peer_completion(cx, ended, completion);
+        };
+        let client = self.clients.get_mut(key);
+        let Some(channel) = client.and_then(|client| client.channel.as_mut()) else { return };
+        match completion {
+            Completion::Read { result, .. } => channel.on_read(ended, result),
+            Completion::Computed { result, .. } => channel.on_computed(result, &cx.pool),
+            _ => unreachable!("a channel reads and computes"),
+        }
+        self.channels.push(key);
+    }
+
+    /// Lets the channels do what they can, until none has anything to do.
+    pub(crate) fn run_channels(&mut self, cx: &mut Context) {
+        while let Some(key) = self.channels.pop() {
+            while let Some(event) = self.clients.get_mut(key).and_then(|client| {
+                let channel = client.channel.as_mut()?;
+                channel.next(&cx.pool, &mut self.channel_names, &mut cx.ops)
+            }) {
+                self.on_channel_event(cx, key, event);
+            }
+        }
+    }
+
+    fn on_channel_event(&mut self, cx: &mut Context, key: Key, event: Event) {
+        match event {
+            Event::Opened => self.on_opened(cx, key),
+            Event::Received(data) => self.take_received(cx, key, data),
+            Event::Filled(buffer) => self.take_filled(cx, key, buffer),
+            Event::Sent => self.client_sent(cx, key),
+            Event::Closed => self.close_client(cx, key),
+            Event::Failed(failure) => {
+                self.report_failed(cx, key, &failure.to_string());
+                self.close_client(cx, key);
+            }
+        }
+    }
+
+    /// Says on a socket that no client has any more that nothing follows, and then closes it.
+    pub(super) fn part(&mut self, cx: &mut Context, socket: SocketId, chunks: Vec<Chunk>) {
+        cx.ops.push(Op::Send { socket, chunks });
+        let until = cx.now.mono.plus_ms(PARTING_MS_MAX);
+        self.parting.insert(socket, until);
+        self.deadlines.add(until, Timer::Parting(socket));
+    }
+
+    /// Closes such a socket. False if it is none.
+    pub(super) fn end_parting(&mut self, cx: &mut Context, socket: SocketId) -> bool {
+        let Some(until) = self.parting.remove(&socket) else { return false };
+        self.deadlines.remove(until, Timer::Parting(socket));
+        cx.ops.push(Op::Close { socket });
+        true
+    }
+
+    /// The handshake is over: the certificate says who it is, unless it has yet to log in.
+    fn on_opened(&mut self, cx: &mut Context, key: Key) {
+        cx.counters.handshakes.add(1);
+        let Some(client) = self.clients.get_mut(key) else { return };
+        let listener = usize::from(client.listener);
+        let Some(Some(secured)) = cx.setup.secured.get(listener) else { return };
+        if cx.setup.listeners[listener].security.protocol != SecurityProtocol::Ssl {
+            return;
+        }
+        let session = client.channel.as_ref().and_then(|channel| channel.session());
+        match session.and_then(|session| secured.principal(session)) {
+            Some(principal) => client.principal = principal,
+            None => {
+                self.report_failed(
+                    cx,
+                    key,
+                    "no rule of ssl.principal.mapping.rules names its certificate",
+                );
+                self.close_client(cx, key);
+            }
+        }
+    }
+
+    /// A connection could not be secured. Its client often sees no more than that it was closed.
+    fn report_failed(&mut self, cx: &mut Context, key: Key, why: &str) {
+        let Some(client) = self.clients.get(key) else { return };
+        cx.counters.handshakes_failed.add(1);
+        let listener = &cx.setup.listeners[usize::from(client.listener)].name;
+        let note = format!("listener {listener}: {} was not let in: {why}", client.peer);
+        self.audit(cx, cx.now.mono, Audited::Refusal, note);
+    }
+}
+
+/// The channel of a new connection, if its listener has TLS. Where it cannot be had there is no connection.
+pub(crate) fn channel(
+    cx: &Context,
+    socket: SocketId,
+    listener: ListenerId,
+) -> Result<Option<Box<Channel>>, NotSecured> {
+    let number = usize::from(listener.0);
+    if !cx.setup.listeners[number].security.protocol.has_tls() {
+        return Ok(None);
+    }
+    let secured = cx.setup.secured.get(number).and_then(Option::as_ref);
+    let session = secured.ok_or(NotSecured)?.session(cx.now.wall).map_err(|_| NotSecured)?;
+    Ok(Some(Box::new(Channel::new(socket, session).offloading(cx.setup.kernel_tls_bytes))))
+}

@@ -1,0 +1,236 @@
+//! The partitions that a shard owns: their logs, write-ahead logs, compaction and scrub, the
+//! fetches that wait for them, and their state as leaders or followers.
+
+pub(crate) mod compaction;
+pub(crate) mod deferred;
+pub(crate) mod deletions;
+pub(crate) mod following;
+pub(crate) mod leading;
+pub(crate) mod opening;
+pub(crate) mod partitions;
+pub(crate) mod repair;
+pub(crate) mod reports;
+pub(crate) mod session;
+pub(crate) mod shortage;
+pub(crate) mod throttles;
+pub(crate) mod topic_tally;
+pub(crate) mod truncation;
+pub(crate) mod verification;
+pub(crate) mod waiters;
+pub(crate) mod wal;
+
+use std::collections::VecDeque;
+
+use bytes::Bytes;
+use millrace_engine::Log;
+use millrace_io::Mono;
+use millrace_io::deadlines::Deadlines;
+use millrace_io::slab::Slab;
+use millrace_io::ticket::REQUESTS_MAX;
+use millrace_replication::BrokerId;
+
+use crate::shard::context::Context;
+use crate::shard::context::messages::ReplicaMessage;
+use crate::shard::context::partition::PartitionId;
+use crate::shard::network::channels::Channel;
+use crate::shard::network::{Network, PeerEvent};
+use crate::shard::replicas::compaction::Compactions;
+use crate::shard::replicas::deferred::Deferred;
+use crate::shard::replicas::following::Followers;
+use crate::shard::replicas::partitions::Partitions;
+use crate::shard::replicas::reports::Reports;
+use crate::shard::replicas::shortage::Shortage;
+use crate::shard::replicas::throttles::Throttles;
+use crate::shard::replicas::waiters::Waiters;
+use crate::shard::replicas::wal::Wals;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Timer {
+    /// The timer of the log in this partition slot.
+    Log(u32),
+    /// Retention is enforced.
+    Retention,
+    /// Idle producers are expired.
+    ProducerExpiry,
+    /// The background scrub continues.
+    Scrub,
+    /// A compaction continues, or the next one begins.
+    Compaction,
+    /// The ISRs are checked for lagging followers.
+    Replicas,
+    /// The backoff of a leader's fetcher is over.
+    Follow(BrokerId),
+    /// The shard stops waiting for the files of new logs.
+    Making,
+}
+
+/// What other components must react to.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum ReplicaEvent {
+    /// This broker leads the partition. `is_new` means that its log was just created.
+    BecameLeader { id: PartitionId, is_new: bool },
+    /// The high watermark of a partition that this broker leads covers all committed records.
+    Readable(PartitionId),
+    /// This broker no longer leads the partition.
+    Resigned(PartitionId),
+    /// The partition may have an open transaction.
+    InTransaction(PartitionId),
+    /// The partition's log was truncated, and takes no role until a new checkpoint is durable.
+    Truncated(PartitionId),
+    /// A log in this log directory has failed.
+    LogFailed(usize),
+    /// The periodic check found this many replicas of the shard outside their ISR.
+    OutOfSync(u64),
+}
+
+pub(crate) struct Replicas {
+    partitions: Partitions,
+    /// The logs that startup did not wait for, until all of them are open.
+    deferred: Option<Deferred>,
+    waiters: Waiters,
+    wals: Wals,
+    followers: Followers,
+    /// The leader of each fetch response whose batches are being appended.
+    requests: Slab<BrokerId>,
+    throttles: Throttles,
+    reports: Reports,
+    compactions: Compactions,
+    shortage: Shortage,
+    deadlines: Deadlines<Timer>,
+    events: VecDeque<ReplicaEvent>,
+}
+
+impl Replicas {
+    pub(crate) fn new(cx: &mut Context) -> Self {
+        Self {
+            partitions: Partitions::new(),
+            deferred: None,
+            waiters: Waiters::default(),
+            wals: Wals::default(),
+            followers: Followers::default(),
+            requests: Slab::new(REQUESTS_MAX),
+            throttles: Throttles::default(),
+            reports: Reports::default(),
+            compactions: Compactions::new((cx.random.u64(), cx.random.u64())),
+            shortage: Shortage::default(),
+            deadlines: Deadlines::default(),
+            events: VecDeque::new(),
+        }
+    }
+
+    pub(crate) const fn partitions(&self) -> &Partitions {
+        &self.partitions
+    }
+
+    pub(crate) fn log_mut(&mut self, id: PartitionId) -> Option<&mut Log> {
+        self.partitions.get_mut(id).map(|partition| &mut partition.log)
+    }
+
+    /// Starts replication and the periodic tasks, once the shard serves clients.
+    pub(crate) fn start(&mut self, cx: &mut Context, network: &mut Network) {
+        self.count_replicas(cx);
+        self.begin_following(cx, network);
+        let first_retention = cx.now.mono.plus_ms(cx.setup.initial_task_delay_ms);
+        self.deadlines.add(first_retention, Timer::Retention);
+        self.schedule_producer_expiry(cx);
+        self.look_at_replicas_later(cx);
+        self.begin_compactions(cx);
+        self.begin_scrub(cx);
+    }
+
+    pub(crate) fn begin_turn(&mut self) {
+        self.wals.begin_turn();
+    }
+
+    /// Issues the writes that the turn has queued. Returns true if it must be called again.
+    pub(crate) fn end_turn(&mut self, cx: &mut Context, network: &mut Network) -> bool {
+        self.run_compactions(cx);
+        self.relieve_shortage(cx);
+        self.end_log_turns(cx, network);
+        self.end_wal_turns(cx, network) || self.compactions.has_events()
+    }
+
+    /// Whether responses must wait until the write-ahead log's next write has been submitted.
+    pub(crate) fn holds_replies(&self) -> bool {
+        self.wals.holds_replies()
+    }
+
+    pub(crate) fn has_events(&self) -> bool {
+        !self.events.is_empty()
+    }
+
+    pub(crate) fn next_event(&mut self) -> Option<ReplicaEvent> {
+        self.events.pop_front()
+    }
+
+    pub(crate) fn next_deadline(&self) -> Option<Mono> {
+        self.deadlines.next()
+    }
+
+    /// When a write-ahead log needs a turn. It has no timer, because every turn looks at it.
+    pub(crate) fn wal_deadline(&self) -> Option<Mono> {
+        self.wals.next_deadline()
+    }
+
+    pub(crate) fn on_message(&mut self, cx: &mut Context, message: ReplicaMessage) {
+        match message {
+            ReplicaMessage::Unwatch(waiter) => self.unwatch_here(waiter),
+            ReplicaMessage::Cleaned(key, offset) => self.on_cleaned(cx, key, offset),
+            ReplicaMessage::Decided { partition, decided } => {
+                self.on_decided(cx, partition, decided);
+            }
+            ReplicaMessage::Vacated { dir, directory } => self.on_vacated(cx, dir, &directory),
+        }
+    }
+
+    /// Runs the earliest timer, which must be due.
+    pub(crate) fn on_timer(&mut self, cx: &mut Context, network: &mut Network) {
+        let Some(timer) = self.deadlines.pop_due(cx.now.mono) else { return };
+        match timer {
+            Timer::Log(slot) => self.on_log_due(cx, slot),
+            Timer::Retention => self.enforce_retention(cx),
+            Timer::ProducerExpiry => self.expire_producers(cx),
+            Timer::Scrub => self.on_scrub_due(cx, network),
+            Timer::Compaction => self.on_compaction_due(cx),
+            Timer::Replicas => self.on_replicas_due(cx),
+            Timer::Follow(leader) => self.on_follow_due(cx, network, leader),
+            Timer::Making => self.maybe_report_applied(cx),
+        }
+    }
+
+    /// Handles an event of the channel on which this shard follows `leader`.
+    pub(crate) fn on_leader_event(
+        &mut self,
+        cx: &mut Context,
+        network: &mut Network,
+        leader: BrokerId,
+        event: PeerEvent,
+    ) {
+        match event {
+            PeerEvent::NeedsRoute => network.dial_broker(cx, Channel::Leader(leader), leader),
+            PeerEvent::Ready => self.follow(cx, network, leader),
+            PeerEvent::Response(sent, frame) => {
+                self.on_leader_response(cx, network, leader, sent, &frame);
+            }
+            PeerEvent::Lost => self.on_leader_lost(cx, network, leader),
+        }
+    }
+
+    /// Handles an event of the channel on which this shard repairs a segment from `source`.
+    pub(crate) fn on_repair_event(
+        &mut self,
+        cx: &mut Context,
+        network: &mut Network,
+        source: BrokerId,
+        event: PeerEvent,
+    ) {
+        match event {
+            PeerEvent::NeedsRoute => network.dial_broker(cx, Channel::Repair(source), source),
+            PeerEvent::Ready => self.send_repair_fetch(cx, network, source),
+            PeerEvent::Response(sent, frame) => {
+                self.on_repair_response(cx, network, source, sent, &frame);
+            }
+            PeerEvent::Lost => self.on_repair_fetched(cx, network, source, Bytes::new()),
+        }
+    }
+}

@@ -1,0 +1,74 @@
+//! Records are deleted once no living replica gives them any more: whoever leads next must not show them again.
+//!
+//! A follower learns where the leader's log starts by the answer to a fetch, and tells with the next one that its
+//! own starts there. Source: KIP-107.
+
+use millrace_io::Mono;
+use millrace_io::ticket::Ticket;
+use millrace_net::ErrorCode;
+
+use crate::shard::context::Context;
+use crate::shard::context::partition::{OwnerResponse, PartitionId};
+use crate::shard::replicas::Replicas;
+use crate::shard::replicas::leading::Role;
+
+/// Somebody who deleted records and waits for the replicas.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Deletion {
+    ticket: Ticket,
+    /// Records below it go.
+    offset: i64,
+    until: Mono,
+}
+
+impl Replicas {
+    /// Records are deleted here: whoever wanted that is answered once they are gone from all living replicas.
+    ///
+    /// - `wait_ms`: how long that may take; it goes on behind that.
+    pub(super) fn await_deletion(
+        &mut self,
+        cx: &mut Context,
+        id: PartitionId,
+        ticket: Ticket,
+        (result, wait_ms): (Result<i64, ErrorCode>, u64),
+    ) {
+        let replica = self.partitions.get_mut(id).and_then(|it| it.replica.as_mut());
+        if let (Ok(offset), Some(replica)) = (result, replica) {
+            let until = cx.now.mono.plus_ms(wait_ms);
+            replica.deletions.push(Deletion { ticket, offset, until });
+            self.settle_deletions(cx, id);
+        } else {
+            cx.respond(ticket, OwnerResponse::DeletedRecords(result));
+        }
+    }
+
+    /// Answers those who have waited for long enough, one way or the other.
+    pub(super) fn settle_deletions(&mut self, cx: &mut Context, id: PartitionId) {
+        let Some(partition) = self.partitions.get_mut(id) else { return };
+        let Some(replica) = partition.replica.as_mut().filter(|it| !it.deletions.is_empty()) else {
+            return;
+        };
+        let log_start = partition.log.log_start_offset().0;
+        let result = |deletion: &Deletion| match &replica.role {
+            Role::Leading(leading) => {
+                let deleted_to = leading.deleted_to(&cx.image, log_start);
+                let is_late = deletion.until <= cx.now.mono;
+                let late = is_late.then_some(Err(ErrorCode::RequestTimedOut));
+                if deleted_to >= deletion.offset { Some(Ok(deleted_to)) } else { late }
+            }
+            Role::Following { .. } | Role::Waiting => Some(Err(ErrorCode::NotLeaderOrFollower)),
+        };
+        let results: Vec<_> = replica.deletions.iter().map(|it| (*it, result(it))).collect();
+        replica.deletions.clear();
+        let mut settled = Vec::new();
+        for (deletion, result) in results {
+            match result {
+                Some(result) => settled.push((deletion.ticket, result)),
+                None => replica.deletions.push(deletion),
+            }
+        }
+        for (ticket, result) in settled {
+            cx.respond(ticket, OwnerResponse::DeletedRecords(result));
+        }
+    }
+}

@@ -1,0 +1,632 @@
+//! Partitions that are led elsewhere: what their leaders have is fetched and appended as it is.
+//!
+//! ```text
+//!  Fetch, all partitions of one leader ──▶ batches ──▶ appended ──▶ all of them are in their logs ──▶ Fetch
+//!                                      ├─▶ the logs part ──▶ ours is cut there ──────────────────┐
+//!                                      └─▶ our end is out of range ──▶ ListOffsets ──▶ cut, or begun anew
+//! ```
+//!
+//! The next fetch tells the leader that we have what came before, so it leaves only when that is as durable as
+//! the topic's contract says. Source: KIP-101, KIP-279, KIP-595.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use millrace_engine::{
+    BatchIter, BatchView, LeaderEpoch, Offset, ProducerRules, TimestampPlan, ValidatedBatch,
+};
+use millrace_io::Mono;
+use millrace_io::slab::Key;
+use millrace_net::fetch_response::{ReplicaData, ReplicaResponse, TOPIC_IDS_FROM};
+use millrace_net::header::read_response;
+use millrace_net::messages::fetch::{FetchPartition, FetchRequest, ReplicaState};
+use millrace_net::messages::list_offsets::{
+    ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic,
+};
+use millrace_net::{ApiKey, ErrorCode};
+use millrace_replication::{BrokerId, Image};
+
+use crate::shard::context::Context;
+use crate::shard::context::messages::Recipient;
+use crate::shard::context::partition::PartitionId;
+use crate::shard::network::Network;
+use crate::shard::network::channels::{Channel, Sent};
+use crate::shard::replicas::leading::Role;
+use crate::shard::replicas::partitions::{Partition, Partitions};
+use crate::shard::replicas::reports::Reports;
+use crate::shard::replicas::session::Session;
+use crate::shard::replicas::throttles::Side;
+use crate::shard::replicas::truncation::Divergence;
+use crate::shard::replicas::{Replicas, Timer};
+
+/// How long a leader may hold a fetch that lacks a partition which it has just taken over, ms. The first pause
+/// after a refusal is as long: mostly the leader hears of its election a moment after its followers.
+const SOON_MS: u64 = 20;
+/// How often the pause after a corrupt batch doubles, starting from `replica.fetch.backoff.ms`.
+const BACKOFF_DOUBLINGS_MAX: u32 = 3;
+/// ListOffsets' special timestamps.
+const LATEST: i64 = -1;
+const EARLIEST: i64 = -4;
+
+/// Where a partition stands that is followed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum State {
+    /// It is in the next fetch.
+    Fetching,
+    /// Its log is being cut.
+    Cutting,
+    /// Its end is out of the leader's range: it is asked for its start, then for its end.
+    Seeking(i64),
+    /// Not before then.
+    Resting(Mono),
+}
+
+/// One leader, and what is followed of it.
+#[derive(Debug, Default)]
+struct Fetcher {
+    partitions: BTreeMap<PartitionId, State>,
+    /// Where the fetch under way begins: an answer for another place would leave a gap.
+    requested: BTreeMap<PartitionId, Offset>,
+    /// Batches of the last answer that are on their way into their logs.
+    appending: usize,
+    /// A request is under way.
+    is_requesting: bool,
+    /// It lacks a partition whose producers wait for this broker.
+    is_outdated: bool,
+    /// The pause of partitions that are refused, ms; it grows to `replica.fetch.backoff.ms`.
+    rest_ms: u64,
+    wake_at: Option<Mono>,
+    session: Session,
+}
+
+/// What a shard follows.
+#[derive(Debug, Default)]
+pub(crate) struct Followers {
+    fetchers: BTreeMap<BrokerId, Fetcher>,
+    by_partition: BTreeMap<PartitionId, BrokerId>,
+}
+
+impl Followers {
+    fn state_mut(&mut self, id: PartitionId) -> Option<(BrokerId, &mut State)> {
+        let leader = *self.by_partition.get(&id)?;
+        let state = self.fetchers.get_mut(&leader)?.partitions.get_mut(&id)?;
+        Some((leader, state))
+    }
+}
+
+impl Replicas {
+    /// A partition is led by another broker from now on.
+    pub(super) fn start_following(
+        &mut self,
+        cx: &Context,
+        network: &mut Network,
+        id: PartitionId,
+        leader: BrokerId,
+    ) {
+        self.followers.by_partition.insert(id, leader);
+        let fetcher = self.followers.fetchers.entry(leader).or_default();
+        fetcher.partitions.insert(id, State::Fetching);
+        fetcher.rest_ms = SOON_MS;
+        let has_moved = self.partitions.get(id).is_some_and(|it| it.log.spec().leader_epoch.0 > 0);
+        fetcher.is_outdated |= fetcher.is_requesting && has_moved;
+        // Not at once: the same image may bring thousands more.
+        let at = cx.now.mono.plus_ms(if fetcher.is_requesting { SOON_MS } else { 0 });
+        self.deadlines.reset(&mut fetcher.wake_at, Some(at), Timer::Follow(leader));
+        network.open_channel(cx, Channel::Leader(leader));
+    }
+
+    /// It is led by nobody, by this broker, or is gone.
+    pub(super) fn stop_following(&mut self, id: PartitionId) {
+        if let Some(leader) = self.followers.by_partition.remove(&id)
+            && let Some(fetcher) = self.followers.fetchers.get_mut(&leader)
+        {
+            fetcher.partitions.remove(&id);
+            // An answer under way is of an epoch that is over.
+            fetcher.requested.remove(&id);
+        }
+    }
+
+    /// This process is let in. Until then another one may have its id, and a fetch would speak for that one.
+    pub(super) fn begin_following(&mut self, cx: &mut Context, network: &mut Network) {
+        for leader in self.followers.fetchers.keys().copied().collect::<Vec<_>>() {
+            self.follow(cx, network, leader);
+        }
+    }
+
+    /// Lets the throttled partitions of a leader be examined again, because their throttle may have changed.
+    pub(super) fn wake_fetcher(&mut self, cx: &Context, leader: BrokerId) {
+        if let Some(fetcher) = self.followers.fetchers.get_mut(&leader) {
+            let at = cx.now.mono.plus_ms(SOON_MS);
+            self.deadlines.reset(&mut fetcher.wake_at, Some(at), Timer::Follow(leader));
+        }
+    }
+
+    /// Asks a leader for more, if nothing is under way between us.
+    pub(crate) fn follow(&mut self, cx: &mut Context, network: &mut Network, leader: BrokerId) {
+        if !cx.is_serving() {
+            return;
+        }
+        let Some(fetcher) = self.followers.fetchers.get_mut(&leader) else { return };
+        let channel = Channel::Leader(leader);
+        let is_free = !fetcher.is_requesting && fetcher.appending == 0;
+        if !is_free || !network.peers().is_ready(channel) {
+            return;
+        }
+        if fetcher.partitions.is_empty() {
+            self.followers.fetchers.remove(&leader);
+            return network.close_channel(cx, channel);
+        }
+        let held_ms = self.held_ms(cx, cx.now.mono, Side::Follower);
+        let me = BrokerId(cx.setup.node_id);
+        let held_until = cx.now.mono.plus_ms(held_ms);
+        let Some(fetcher) = self.followers.fetchers.get_mut(&leader) else { return };
+        let mut wake_at: Option<Mono> = None;
+        let mut seeking = Vec::new();
+        let mut fetching = Vec::new();
+        let stays_out = |id| stays_out_of_isr(&self.partitions, &self.reports, &cx.image, (me, id));
+        for (id, state) in &mut fetcher.partitions {
+            if let State::Resting(until) = *state {
+                if until > cx.now.mono {
+                    wake_at = Some(wake_at.map_or(until, |at| at.min(until)));
+                    continue;
+                }
+                *state = State::Fetching;
+            }
+            if *state == State::Fetching && self.reports.has_unwritable() && stays_out(*id) {
+                *state = State::Seeking(EARLIEST);
+            }
+            match *state {
+                State::Fetching if held_ms > 0 && is_held(&self.partitions, *id) => {
+                    wake_at = Some(wake_at.map_or(held_until, |at| at.min(held_until)));
+                }
+                State::Fetching => fetching.push(*id),
+                State::Seeking(timestamp) => seeking.push((*id, timestamp)),
+                State::Cutting | State::Resting(_) => {}
+            }
+        }
+        // What came from the leader before this one, or from clients, may still be on its way to the disk.
+        let is_unsettled = |id: &PartitionId| {
+            let log = self.partitions.get(*id).map(|it| &it.log).filter(|log| log.is_running());
+            log.is_some_and(|log| log.committed_offset() < log.log_end_offset())
+        };
+        if fetching.extract_if(.., |id| is_unsettled(id)).count() > 0 {
+            wake_at = Some(cx.now.mono.plus_ms(SOON_MS));
+        }
+        let has_requested = if seeking.is_empty() {
+            !fetching.is_empty() && self.fetch_from(cx, network, leader, &fetching, wake_at)
+        } else {
+            seek(cx, network, leader, &seeking)
+        };
+        let Some(fetcher) = self.followers.fetchers.get_mut(&leader) else { return };
+        (fetcher.is_requesting, fetcher.is_outdated) = (has_requested, false);
+        if !has_requested {
+            self.deadlines.reset(&mut fetcher.wake_at, wake_at, Timer::Follow(leader));
+        }
+    }
+
+    /// Partitions of a leader have rested.
+    pub(super) fn on_follow_due(
+        &mut self,
+        cx: &mut Context,
+        network: &mut Network,
+        leader: BrokerId,
+    ) {
+        if let Some(fetcher) = self.followers.fetchers.get_mut(&leader) {
+            fetcher.wake_at = None;
+            if std::mem::take(&mut fetcher.is_outdated) && fetcher.is_requesting {
+                // Nothing else ends a fetch that waits.
+                network.lose_channel(cx, Channel::Leader(leader));
+                network.set_channel_deadline(Channel::Leader(leader), Some(cx.now.mono));
+            }
+        }
+        self.follow(cx, network, leader);
+    }
+
+    /// - `until`: when other partitions are to be asked for, too.
+    fn fetch_from(
+        &mut self,
+        cx: &mut Context,
+        network: &mut Network,
+        leader: BrokerId,
+        ids: &[PartitionId],
+        until: Option<Mono>,
+    ) -> bool {
+        let limits = cx.setup.replicas;
+        let wait_ms =
+            until.and_then(|at| i32::try_from(at.since(cx.now.mono) / 1_000_000 + 1).ok());
+        let mut wanted = BTreeMap::new();
+        for id in ids {
+            let partition = self.partitions.get(*id).filter(|it| !it.has_failed);
+            let Some(partition) = partition else { continue };
+            let log = &partition.log;
+            // A former leader may list a later epoch without records, which says nothing about the last record.
+            let last_epoch = log.epochs().epoch_of(log.log_end_offset().plus(-1));
+            let last_epoch = last_epoch.or_else(|| Some(log.epochs().latest()?.epoch));
+            let entry = FetchPartition {
+                partition: id.index,
+                current_leader_epoch: log.spec().leader_epoch.0,
+                fetch_offset: log.log_end_offset().0,
+                last_fetched_epoch: last_epoch.map_or(-1, |epoch| epoch.0),
+                log_start_offset: log.log_start_offset().0,
+                partition_max_bytes: limits.bytes_max,
+                ..FetchPartition::default()
+            };
+            wanted.insert(*id, entry);
+        }
+        let replica_id = cx.setup.node_id;
+        let mut request = FetchRequest {
+            replica_id,
+            replica_state: ReplicaState { replica_id, replica_epoch: cx.broker_epoch() },
+            max_wait_ms: limits.wait_ms_max.min(wait_ms.unwrap_or(i32::MAX)),
+            min_bytes: limits.bytes_min,
+            max_bytes: limits.response_bytes_max,
+            ..FetchRequest::default()
+        };
+        let Some(fetcher) = self.followers.fetchers.get_mut(&leader) else { return false };
+        fetcher.requested = wanted.iter().map(|(id, it)| (*id, Offset(it.fetch_offset))).collect();
+        if wanted.is_empty() {
+            return false;
+        }
+        fetcher.session.request(wanted, &mut request);
+        let timeout_ms = limits.timeout_ms + u64::try_from(request.max_wait_ms).unwrap_or(0);
+        network.call(cx, Channel::Leader(leader), &request, (0, timeout_ms))
+    }
+
+    /// A leader has answered.
+    pub(super) fn on_leader_response(
+        &mut self,
+        cx: &mut Context,
+        network: &mut Network,
+        leader: BrokerId,
+        sent: Sent,
+        frame: &Bytes,
+    ) {
+        if let Some(fetcher) = self.followers.fetchers.get_mut(&leader) {
+            fetcher.is_requesting = false;
+        }
+        if sent.key == ApiKey::ListOffsets {
+            self.on_sought(cx, network, leader, sent, frame);
+        } else {
+            let Ok(response) = ReplicaResponse::read(frame, sent.version.max(TOPIC_IDS_FROM))
+            else {
+                return network.lose_channel(cx, Channel::Leader(leader));
+            };
+            let session = self.followers.fetchers.get_mut(&leader).map(|it| &mut it.session);
+            if session.is_some_and(|it| !it.on_response(response.error_code, response.session_id)) {
+                return self.follow(cx, network, leader);
+            }
+            if response.error_code != 0 {
+                return network.lose_channel(cx, Channel::Leader(leader));
+            }
+            let is_refused = response.partitions.iter().any(|it| it.error_code != 0);
+            let key = self.requests.insert(leader);
+            for data in response.partitions {
+                let id = PartitionId { topic: data.topic_id, index: data.index };
+                // The metadata may have said something else of it since it was asked for.
+                if self.followers.by_partition.get(&id) == Some(&leader) {
+                    self.take_from_leader(cx, (key, leader), id, &data);
+                }
+            }
+            if let Some(fetcher) = self.followers.fetchers.get_mut(&leader).filter(|_| is_refused) {
+                fetcher.rest_ms = fetcher.rest_ms.saturating_mul(2);
+            }
+            let appending = self.followers.fetchers.get(&leader).map_or(0, |it| it.appending);
+            if appending == 0 {
+                self.requests.remove(key);
+            }
+        }
+        self.follow(cx, network, leader);
+    }
+
+    fn take_from_leader(
+        &mut self,
+        cx: &mut Context,
+        (key, leader): (Key, BrokerId),
+        id: PartitionId,
+        data: &ReplicaData,
+    ) {
+        let rest_ms = cx.setup.replicas.backoff_ms;
+        let ticket = cx.ticket(key, Recipient::Followers.item());
+        let Some(partition) = self.partitions.get_mut(id) else { return };
+        let end = partition.log.log_end_offset();
+        let requested = self.followers.fetchers.get(&leader).and_then(|it| it.requested.get(&id));
+        let pause_ms =
+            self.followers.fetchers.get(&leader).map_or(rest_ms, |it| it.rest_ms.min(rest_ms));
+        let is_response = requested == Some(&end);
+        let Some((_, state)) = self.followers.state_mut(id) else { return };
+        if *state != State::Fetching || partition.has_failed || !is_response {
+            return;
+        }
+        let out_of_range = data.error_code == ErrorCode::OffsetOutOfRange.code();
+        if data.error_code != 0 {
+            let until = cx.now.mono.plus_ms(pause_ms);
+            *state = if out_of_range { State::Seeking(EARLIEST) } else { State::Resting(until) };
+            return;
+        }
+        if let Some((epoch, end)) = data.diverging {
+            let own = partition.log.epoch_end(LeaderEpoch(epoch));
+            let truncation = own.map_or(end, |own| {
+                if own.epoch.0 == epoch { own.end_offset.0.min(end) } else { own.end_offset.0 }
+            });
+            let offset = truncation.min(partition.log.log_end_offset().0);
+            let leader_high_watermark = data.high_watermark;
+            return self.truncate(cx, id, Divergence { offset, leader_high_watermark });
+        }
+        let mut appended = 0;
+        for batch in batches(&data.records) {
+            let is_next = partition.log.takes(&batch.header);
+            // A batch of a later epoch than we asked in is another leader's: it is asked for again.
+            let is_its = batch.header.leader_epoch <= partition.log.spec().leader_epoch;
+            if !is_next || !is_its {
+                break;
+            }
+            if partition.log.append_replica(cx.now, &batch, ticket.pack(), &mut cx.ops).is_err() {
+                *state = State::Resting(cx.now.mono.plus_ms(rest_ms));
+                break;
+            }
+            appended += 1;
+        }
+        let is_rejected = appended == 0 && !data.records.is_empty() && *state == State::Fetching;
+        if let Some(replica) = &mut partition.replica
+            && let Role::Following { high_watermark, is_ahead, rejected_fetches, .. } =
+                &mut replica.role
+        {
+            (*high_watermark, *is_ahead) = (data.high_watermark, false);
+            if appended > 0 {
+                *rejected_fetches = 0;
+            }
+            if replica.held_sides.as_follower {
+                self.note_use(cx, cx.now.mono, Side::Follower, data.records.len());
+            }
+        }
+        if let Some(fetcher) = self.followers.fetchers.get_mut(&leader) {
+            fetcher.appending += appended;
+        }
+        self.partitions.touch_id(id);
+        self.advance_replica(cx, id);
+        self.follow_log_start(cx, id, data.log_start_offset);
+        if is_rejected {
+            self.on_fetch_rejected(cx, leader, id);
+        }
+    }
+
+    /// The leader sent records, and the first batch is invalid. The same bytes would come again, so the partition
+    /// backs off.
+    fn on_fetch_rejected(&mut self, cx: &mut Context, leader: BrokerId, id: PartitionId) {
+        let Some(partition) = self.partitions.get_mut(id) else { return };
+        let role = partition.replica.as_mut().map(|it| &mut it.role);
+        let Some(Role::Following { rejected_fetches, .. }) = role else { return };
+        let before = std::mem::replace(rejected_fetches, rejected_fetches.saturating_add(1));
+        let pause_ms =
+            cx.setup.replicas.backoff_ms.max(SOON_MS) << before.min(BACKOFF_DOUBLINGS_MAX);
+        if let Some((_, state)) = self.followers.state_mut(id) {
+            *state = State::Resting(cx.now.mono.plus_ms(pause_ms));
+        }
+        // A single rejection can be a batch of a leader epoch that this broker is about to learn of.
+        cx.counters.replica_corrupt_fetches.add(u64::from(before > 0));
+        if before == 1 {
+            let (topic, offset) = (&partition.topic, partition.log.log_end_offset());
+            let line = format!(
+                "{topic}-{}: broker {leader} sends a corrupt batch at offset {offset}. This replica cannot pass \
+                 it and keeps retrying; run `millrace log verify` on broker {leader}",
+                id.index
+            );
+            cx.note(line);
+        }
+    }
+
+    /// Truncates a log where the leader's differs, unless that would delete committed records.
+    fn truncate(&mut self, cx: &mut Context, id: PartitionId, divergence: Divergence) {
+        let is_permitted = self.permit_truncation(cx, id, divergence);
+        let Some((_, state)) = self.followers.state_mut(id) else { return };
+        if !is_permitted {
+            *state = State::Resting(cx.now.mono.plus_ms(cx.setup.replicas.backoff_ms.max(SOON_MS)));
+        } else if let Some(partition) = self.partitions.touch_id(id) {
+            *state = State::Cutting;
+            partition.begin_truncation();
+            partition.log.truncate_to(Offset(divergence.offset), &mut cx.ops);
+        }
+    }
+
+    /// What the leader deleted goes here, too.
+    fn follow_log_start(&mut self, cx: &mut Context, id: PartitionId, log_start: i64) {
+        if let Some(partition) = self.partitions.get_mut(id)
+            && Offset(log_start) > partition.log.log_start_offset()
+            && Offset(log_start) <= partition.log.high_watermark()
+        {
+            // Above the high watermark it comes with the next answer.
+            let _ = partition.log.advance_log_start(cx.now, Offset(log_start), &mut cx.ops);
+        }
+    }
+
+    /// A batch of a leader's is in its log, or is not.
+    pub(crate) fn on_replicated(&mut self, cx: &mut Context, network: &mut Network, key: Key) {
+        let Some(&leader) = self.requests.get(key) else { return };
+        let Some(fetcher) = self.followers.fetchers.get_mut(&leader) else { return };
+        fetcher.appending = fetcher.appending.saturating_sub(1);
+        if fetcher.appending == 0 {
+            self.requests.remove(key);
+            self.follow(cx, network, leader);
+        }
+    }
+
+    /// The leader has said where partitions start, or end, that were out of its range.
+    fn on_sought(
+        &mut self,
+        cx: &mut Context,
+        network: &mut Network,
+        leader: BrokerId,
+        sent: Sent,
+        frame: &Bytes,
+    ) {
+        let Ok((_, response)) = read_response::<ListOffsetsRequest>(frame, sent.version) else {
+            return network.lose_channel(cx, Channel::Leader(leader));
+        };
+        for topic in response.topics {
+            let Some(topic_id) = cx.image.topic(&topic.name).map(|topic| topic.id) else {
+                continue;
+            };
+            for found in topic.partitions {
+                let id = PartitionId { topic: topic_id, index: found.partition_index };
+                let me = BrokerId(cx.setup.node_id);
+                let stays_out =
+                    stays_out_of_isr(&self.partitions, &self.reports, &cx.image, (me, id));
+                let Some(partition) = self.partitions.get_mut(id) else { continue };
+                let Some((_, state)) = self.followers.state_mut(id) else { continue };
+                let end = partition.log.log_end_offset();
+                let offset = Offset(found.offset);
+                let State::Seeking(requested) = *state else { continue };
+                if found.error_code != 0 || found.offset < 0 {
+                    *state = State::Resting(cx.now.mono.plus_ms(1_000));
+                } else if requested == EARLIEST && stays_out {
+                    // Records that were deleted on the leader free space here, too.
+                    *state = State::Resting(
+                        cx.now.mono.plus_ms(cx.setup.replicas.backoff_ms.max(SOON_MS)),
+                    );
+                    let log_start = offset.min(partition.log.high_watermark());
+                    self.follow_log_start(cx, id, log_start.0);
+                } else if requested == EARLIEST && offset > end {
+                    *state = State::Cutting;
+                    partition.begin_truncation();
+                    partition.log.restart_at(offset, &mut cx.ops);
+                } else if requested == EARLIEST {
+                    *state = State::Seeking(LATEST);
+                } else if offset < end {
+                    let offset = offset.0;
+                    self.truncate(cx, id, Divergence { offset, leader_high_watermark: offset });
+                } else {
+                    *state = State::Fetching;
+                }
+                self.partitions.touch_id(id);
+            }
+        }
+    }
+
+    /// A log that was cut may go on.
+    pub(crate) fn on_truncated(
+        &mut self,
+        cx: &mut Context,
+        network: &mut Network,
+        id: PartitionId,
+    ) {
+        let Some(partition) = self.partitions.get_mut(id) else { return };
+        if !partition.replica.as_mut().is_some_and(|it| std::mem::take(&mut it.is_truncated)) {
+            return;
+        }
+        partition.is_ready = true;
+        self.take_role(cx, network, id);
+        if let Some((leader, state)) = self.followers.state_mut(id)
+            && *state == State::Cutting
+        {
+            *state = State::Fetching;
+            self.follow(cx, network, leader);
+        }
+    }
+
+    /// A leader cannot be reached: it is asked again when it can.
+    pub(super) fn on_leader_lost(
+        &mut self,
+        cx: &mut Context,
+        network: &mut Network,
+        leader: BrokerId,
+    ) {
+        let Some(fetcher) = self.followers.fetchers.get_mut(&leader) else { return };
+        (fetcher.is_requesting, fetcher.session) = (false, Session::default());
+        if fetcher.partitions.is_empty() && fetcher.appending == 0 {
+            self.followers.fetchers.remove(&leader);
+            network.close_channel(cx, Channel::Leader(leader));
+        }
+    }
+}
+
+impl Partition {
+    /// Whether its log is neither what it was nor what it will be.
+    pub(crate) fn is_half_partitioned(&self) -> bool {
+        self.replica.as_ref().is_some_and(|it| it.is_truncated)
+            && (self.log.is_being_truncated() || self.log.has_failed())
+    }
+
+    /// It takes no role until [`Shard::on_truncated`].
+    fn begin_truncation(&mut self) {
+        self.is_ready = false;
+        if let Some(replica) = &mut self.replica {
+            replica.is_truncated = true;
+        }
+    }
+}
+
+/// Whether a replica cannot write and is outside the ISR. It does not fetch, because that would make the leader add it.
+fn stays_out_of_isr(
+    partitions: &Partitions,
+    reports: &Reports,
+    image: &Image,
+    (me, id): (BrokerId, PartitionId),
+) -> bool {
+    let known = || image.topic_by_id(id.topic)?.partition(id.index);
+    partitions.get(id).is_some_and(|it| !it.has_failed && reports.is_unwritable(it))
+        && known().is_some_and(|it| !it.isr.contains(&me))
+}
+
+/// Whether a partition waits while the followers' rate is used up: those in sync do not.
+fn is_held(partitions: &Partitions, id: PartitionId) -> bool {
+    partitions.get(id).is_some_and(|partition| {
+        let replica = partition.replica.as_ref().filter(|it| it.held_sides.as_follower);
+        replica.is_some_and(|replica| match replica.role {
+            Role::Following { high_watermark, .. } => {
+                high_watermark > partition.log.log_end_offset().0
+            }
+            Role::Leading(_) | Role::Waiting => false,
+        })
+    })
+}
+
+/// The whole and right batches at the front of what a leader sent.
+fn batches(records: &Bytes) -> Vec<ValidatedBatch> {
+    let right = BatchIter::new(records).take_while(BatchView::is_crc_right);
+    let own = right.map(|batch| {
+        let from = batch.position;
+        ValidatedBatch {
+            header: batch.header,
+            bytes: records.slice(from..from + batch.header.bytes_total()),
+            timestamps: TimestampPlan::Keep,
+            producer_rules: ProducerRules::Numbered,
+        }
+    });
+    let mut valid: Vec<ValidatedBatch> = own.collect();
+    // The checksum does not cover the base offset.
+    let is_disordered = |pair: &[ValidatedBatch]| {
+        let (first, next) = (&pair[0].header, &pair[1].header);
+        first.next_offset() > next.base_offset
+    };
+    valid.truncate(valid.windows(2).position(is_disordered).unwrap_or(valid.len()));
+    valid
+}
+
+/// Asks where partitions start or end.
+fn seek(
+    cx: &mut Context,
+    network: &mut Network,
+    leader: BrokerId,
+    ids: &[(PartitionId, i64)],
+) -> bool {
+    let mut topics = Vec::new();
+    for (id, timestamp) in ids {
+        let Some(topic) = cx.image.topic_by_id(id.topic) else { continue };
+        let epoch = topic.partition(id.index).map_or(-1, |it| it.leader_epoch);
+        topics.push(ListOffsetsTopic {
+            name: topic.name.to_string(),
+            partitions: vec![ListOffsetsPartition {
+                partition_index: id.index,
+                current_leader_epoch: epoch,
+                timestamp: *timestamp,
+            }],
+        });
+    }
+    let request = ListOffsetsRequest {
+        replica_id: cx.setup.node_id,
+        isolation_level: 0,
+        topics,
+        ..ListOffsetsRequest::default()
+    };
+    network.call(cx, Channel::Leader(leader), &request, (0, cx.setup.replicas.timeout_ms))
+}

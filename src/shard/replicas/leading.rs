@@ -1,0 +1,435 @@
+//! What a partition is to its replicas on other brokers: led here, followed, or without a leader.
+//!
+//! The metadata decides. A partition that is led here takes what clients write, is read by its followers, and
+//! tells consumers of records once the ISR has them. Who is in sync is decided in `millrace-replication`;
+//! proposals go to the controller through shard 0 (`proposals.rs`).
+
+use std::collections::VecDeque;
+
+use millrace_engine::{LeaderEpoch, Offset};
+use millrace_io::ticket::Ticket;
+use millrace_io::{Mono, ShardId};
+use millrace_net::ErrorCode;
+use millrace_replication::controller::ELR_VERSION;
+use millrace_replication::image::Partition;
+use millrace_replication::isr::{Fetched, Leading};
+use millrace_replication::{BrokerId, Image};
+
+use crate::metrics::counters::Stage;
+use crate::shard::context::Context;
+use crate::shard::context::admin::Decided;
+use crate::shard::context::messages::MetadataMessage;
+use crate::shard::context::partition::{
+    Acks, AppendFailure, Appended, OwnerRequest, OwnerResponse, PartitionId,
+};
+use crate::shard::network::Network;
+use crate::shard::replicas::deletions::Deletion;
+use crate::shard::replicas::throttles::Held;
+use crate::shard::replicas::{ReplicaEvent, Replicas, Timer};
+
+/// Part of `replica.lag.time.max.ms` after which followers are looked at, and the longest, ms: what is told
+/// of them is to be of now.
+const LAG_LOOKS: u64 = 2;
+const LOOK_MS_MAX: u64 = 1_000;
+/// The delay of a check that an event asks for, ms. One check then covers many partitions.
+const SOON_MS: u64 = 20;
+
+/// How this broker stands to a partition that it has a replica of.
+#[derive(Debug)]
+pub(crate) enum Role {
+    /// It leads.
+    Leading(Box<Leading>),
+    /// It follows a leader, whose high watermark is known.
+    Following {
+        epoch: i32,
+        high_watermark: i64,
+        /// This replica has committed records that the leader lacks (`truncation.rs`).
+        is_ahead: bool,
+        /// How many fetches in a row began with a batch that could not be appended.
+        rejected_fetches: u32,
+    },
+    /// Nobody leads, or nothing is known yet.
+    Waiting,
+}
+
+/// What is kept of a partition for its other replicas.
+#[derive(Debug)]
+pub(crate) struct Replica {
+    pub(crate) role: Role,
+    /// Appends for which the ISR has to stand, with where they end; in the log's order.
+    queued: VecDeque<(Ticket, i64)>,
+    /// Those of them that this log has, and since when.
+    held: VecDeque<(Ticket, i64, Appended, Mono)>,
+    /// `min.insync.replicas`.
+    pub(crate) min_isr: usize,
+    /// Its coordinator, if it has one, may load: the high watermark has come to the epoch's start.
+    pub(crate) is_settled: bool,
+    epoch_start: i64,
+    /// From when its log begins to be cut until it may go on.
+    pub(crate) is_truncated: bool,
+    /// Whoever deleted records and waits for the followers.
+    pub(super) deletions: Vec<Deletion>,
+    pub(super) held_sides: Held,
+}
+
+/// What is answered in the place of what was asked.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Instead {
+    Refusal(ErrorCode),
+    /// A consumer is to read there.
+    ReadAt(BrokerId),
+}
+
+impl Replica {
+    pub(crate) fn new(min_isr: usize) -> Self {
+        Self {
+            role: Role::Waiting,
+            queued: VecDeque::new(),
+            held: VecDeque::new(),
+            min_isr,
+            is_settled: false,
+            epoch_start: 0,
+            is_truncated: false,
+            deletions: Vec::new(),
+            held_sides: Held::default(),
+        }
+    }
+
+    /// Of a partition that this broker has led alone.
+    ///
+    /// - `end`: of its log. `now_ms`: monotonic.
+    pub(super) fn leading(me: BrokerId, known: &Partition, end: i64, now_ms: u64) -> Self {
+        let leading = Leading::new(me, known, end, now_ms);
+        Self { role: Role::Leading(Box::new(leading)), is_settled: true, ..Self::new(1) }
+    }
+
+    /// What is answered if something is not done here.
+    pub(crate) fn instead(&self, image: &Image, request: &OwnerRequest) -> Option<Instead> {
+        if let (OwnerRequest::Read(read), Role::Leading(leading)) = (request, &self.role)
+            && read.near != BrokerId::NONE
+            && let Some(broker) = leading.replica_near(image, read.near, read.offset)
+        {
+            return Some(Instead::ReadAt(broker));
+        }
+        self.refusal(request).map(Instead::Refusal)
+    }
+
+    fn refusal(&self, request: &OwnerRequest) -> Option<ErrorCode> {
+        let is_all = matches!(
+            request,
+            OwnerRequest::Append { acks: Acks::All, .. } | OwnerRequest::AppendInTransaction { .. }
+        );
+        match &self.role {
+            Role::Leading(leading) => {
+                let is_thin = is_all && leading.is_under_min_isr(self.min_isr);
+                is_thin.then_some(ErrorCode::NotEnoughReplicas)
+            }
+            // Consumers may read from a follower, as far as it knows the high watermark.
+            Role::Following { .. } if matches!(request, OwnerRequest::Read(read) if read.fetched.is_none()) => {
+                None
+            }
+            Role::Following { .. } | Role::Waiting
+                if matches!(request, OwnerRequest::Size | OwnerRequest::Producers) =>
+            {
+                None
+            }
+            Role::Following { .. } | Role::Waiting => Some(ErrorCode::NotLeaderOrFollower),
+        }
+    }
+
+    /// An append waits for the ISR.
+    pub(crate) fn note_queued(&mut self, ticket: Ticket, end: i64) {
+        self.queued.push_back((ticket, end));
+    }
+
+    /// This log has an append. True if that is not enough: it is answered later.
+    pub(crate) fn hold(&mut self, now: Mono, ticket: Ticket, appended: Appended) -> bool {
+        let Some(at) = self.queued.iter().position(|(queued, _)| *queued == ticket) else {
+            return false;
+        };
+        if let Some((ticket, end)) = self.queued.remove(at) {
+            let at = self.held.partition_point(|(_, held, ..)| *held <= end);
+            self.held.insert(at, (ticket, end, appended, now));
+        }
+        true
+    }
+
+    pub(crate) const fn is_leading(&self) -> bool {
+        matches!(self.role, Role::Leading(_))
+    }
+
+    /// An append has failed, perhaps one from before the election, and the log goes on at `end`.
+    pub(crate) fn on_append_failed(&mut self, ticket: Ticket, end: i64) {
+        self.queued.retain(|(queued, _)| *queued != ticket);
+        self.epoch_start = self.epoch_start.min(end);
+        if let Role::Leading(leading) = &mut self.role {
+            leading.on_end_fallen(end);
+        }
+    }
+}
+
+/// The lowest `min.insync.replicas` that the controller can be applying. It lists eligible leader replicas only below
+/// its minimum, and they stay complete only if the leader commits nothing, even if this broker's own setting is lower.
+fn implied_min_isr(image: &Image, partition: &Partition) -> usize {
+    let has_eligible = !partition.eligible_leader_replicas.is_empty();
+    if has_eligible && image.feature_level(ELR_VERSION) > 0 { partition.isr.len() + 1 } else { 1 }
+}
+
+impl Replicas {
+    /// A partition's log is open, or the metadata says something new of it: it takes the place that it has
+    /// in the cluster.
+    pub(super) fn take_role(&mut self, cx: &mut Context, network: &mut Network, id: PartitionId) {
+        let me = BrokerId(cx.setup.node_id);
+        let (now_ms, _) = lag_time(cx);
+        let image = std::sync::Arc::clone(&cx.image);
+        let topic = image.topic_by_id(id.topic);
+        let Some((topic, known)) = topic.and_then(|it| Some((it, it.partition(id.index)?))) else {
+            return;
+        };
+        let min_isr = min_isr_of(cx, id).max(implied_min_isr(&image, known));
+        let Some(partition) = self.partitions.get_mut(id) else { return };
+        let Some(replica) = &mut partition.replica else { return };
+        if !partition.is_ready || partition.log.is_being_truncated() {
+            // It is asked again once the log is open.
+            return;
+        }
+        replica.min_isr = min_isr;
+        let held_sides = Held::of(&image, &topic.name, id.index, me);
+        let was_held = std::mem::replace(&mut replica.held_sides, held_sides);
+        if known.leader == me {
+            if let Role::Leading(leading) = &mut replica.role
+                && leading.leader_epoch() == known.leader_epoch
+            {
+                let before = leading.isr().len();
+                leading.on_partition(known, now_ms);
+                let after = leading.isr().len();
+                cx.counters.isr_shrinks.add(before.saturating_sub(after) as u64);
+                cx.counters.isr_expansions.add(after.saturating_sub(before) as u64);
+                if was_held.as_leader {
+                    // The throttle may have been raised or removed.
+                    self.wake_partition(cx, id);
+                }
+                return self.advance_replica(cx, id);
+            }
+            let end = partition.log.log_end_offset().0;
+            partition.log.begin_epoch(LeaderEpoch(known.leader_epoch), &mut cx.ops);
+            replica.role = Role::Leading(Box::new(Leading::new(me, known, end, now_ms)));
+            (replica.is_settled, replica.epoch_start) = (false, end);
+            cx.counters.leader_elections.add(1);
+            cx.counters.unclean_leader_elections.add(u64::from(known.leader_recovery_state != 0));
+
+            self.stop_following(id);
+            self.events.push_back(ReplicaEvent::BecameLeader { id, is_new: false });
+            self.wake_partition(cx, id);
+            return self.advance_replica(cx, id);
+        }
+        let was_leading = replica.is_leading();
+        let leader = known.leader;
+        if leader == BrokerId::NONE {
+            replica.role = Role::Waiting;
+        } else if !matches!(replica.role, Role::Following { epoch, .. } if epoch == known.leader_epoch)
+        {
+            if LeaderEpoch(known.leader_epoch) > partition.log.spec().leader_epoch {
+                partition.log.become_leader(LeaderEpoch(known.leader_epoch));
+            }
+            let high_watermark = partition.log.high_watermark().0;
+            let epoch = known.leader_epoch;
+            replica.role =
+                Role::Following { epoch, high_watermark, is_ahead: false, rejected_fetches: 0 };
+        } else {
+            if was_held.as_follower {
+                self.wake_fetcher(cx, leader);
+            }
+            return;
+        }
+        if was_leading {
+            self.events.push_back(ReplicaEvent::Resigned(id));
+        }
+        self.release_held(cx, id, ErrorCode::NotLeaderOrFollower);
+        self.settle_deletions(cx, id);
+        self.wake_partition(cx, id);
+        self.stop_following(id);
+        if leader == BrokerId::NONE {
+            self.look_at_replicas_soon(cx);
+        } else {
+            self.start_following(cx, network, id, leader);
+        }
+    }
+
+    /// Something moved that the high watermark depends on.
+    pub(super) fn advance_replica(&mut self, cx: &mut Context, id: PartitionId) {
+        let times = lag_time(cx);
+        let Some(partition) = self.partitions.get_mut(id) else { return };
+        let Some(replica) = &mut partition.replica else { return };
+        let before = partition.log.high_watermark();
+        let committed = partition.log.committed_offset().0;
+        let mut proposal = None;
+        match &mut replica.role {
+            Role::Leading(leading) => {
+                let mark = leading.high_watermark(&cx.image, committed, replica.min_isr, times);
+                if let Some(mark) = mark {
+                    partition.log.set_high_watermark(Offset(mark));
+                }
+                let mark = partition.log.high_watermark().0;
+                proposal = leading.propose(&cx.image, (committed, mark), times);
+            }
+            Role::Following { high_watermark, .. } => {
+                partition.log.set_high_watermark(Offset(*high_watermark));
+            }
+            Role::Waiting => {}
+        }
+        let mark = partition.log.high_watermark();
+        let settles = !replica.is_settled && replica.is_leading() && mark.0 >= replica.epoch_start;
+        replica.is_settled |= settles;
+        let mut released = Vec::new();
+        while let Some((_, end, ..)) = replica.held.front()
+            && *end <= mark.0
+        {
+            released.extend(replica.held.pop_front());
+        }
+        for (ticket, _, appended, since) in released {
+            cx.counters.stage(Stage::Replicate).observe(cx.now.mono.since(since));
+            cx.respond(ticket, OwnerResponse::Appended(Ok(appended)));
+        }
+        if mark > before {
+            // After a crash the checkpointed high watermark protects committed records from a stale leader.
+            self.partitions.is_changed = true;
+            self.wake_partition(cx, id);
+        }
+        if settles {
+            self.events.push_back(ReplicaEvent::Readable(id));
+        }
+        if let Some(proposal) = proposal {
+            let from = cx.id;
+            cx.send(ShardId(0), MetadataMessage::Propose { from, partition: id, proposal });
+        }
+    }
+
+    /// Whoever waits for the ISR waits in vain.
+    pub(super) fn release_held(&mut self, cx: &mut Context, id: PartitionId, error: ErrorCode) {
+        let Some(partition) = self.partitions.get_mut(id) else { return };
+        let Some(replica) = &mut partition.replica else { return };
+        let held = std::mem::take(&mut replica.held).into_iter().map(|(ticket, ..)| ticket);
+        for ticket in held.collect::<Vec<_>>() {
+            let failure =
+                AppendFailure { error, message: None, records: Vec::new(), log_start_offset: -1 };
+            cx.respond(ticket, OwnerResponse::Appended(Err(failure)));
+        }
+    }
+
+    /// Followers that have not been heard of for too long leave the ISR.
+    pub(super) fn on_replicas_due(&mut self, cx: &mut Context) {
+        self.reports.check_at = None;
+        let led = self.partitions.iter().filter(
+            |partition| matches!(&partition.replica, Some(replica) if replica.is_leading()),
+        );
+        for id in led.map(|partition| partition.id).collect::<Vec<_>>() {
+            self.advance_replica(cx, id);
+            self.settle_deletions(cx, id);
+        }
+        self.count_replicas(cx);
+        self.report_replicas(cx);
+        self.look_at_replicas_later(cx);
+    }
+
+    /// Brings the gauges of replicas up to date.
+    pub(crate) fn count_replicas(&mut self, cx: &Context) {
+        let shared = self.partitions.iter().filter(|it| it.replica.is_some());
+        let known =
+            shared.filter_map(|it| cx.image.topic_by_id(it.id.topic)?.partition(it.id.index));
+        let behind = known.filter(|it| !it.isr.contains(&BrokerId(cx.setup.node_id)));
+        self.events.push_back(ReplicaEvent::OutOfSync(behind.count() as u64));
+        let (mut thin, mut refusing, mut followed, mut ahead, mut lag) = (0, 0, 0, 0, 0);
+        for partition in self.partitions.iter() {
+            let Some(replica) = &partition.replica else { continue };
+            match &replica.role {
+                Role::Leading(leading) => {
+                    let log = &partition.log;
+                    lag = lag.max(leading.lag(log.log_start_offset().0..log.written_offset().0));
+                    thin += u64::from(!leading.is_whole());
+                    refusing += u64::from(leading.is_under_min_isr(replica.min_isr));
+                }
+                Role::Following { is_ahead, .. } => {
+                    followed += 1;
+                    ahead += u64::from(*is_ahead);
+                }
+                Role::Waiting => {}
+            }
+        }
+        cx.counters.partitions_under_replicated.set(thin);
+        cx.counters.partitions_under_min_isr.set(refusing);
+        cx.counters.partitions_followed.set(followed);
+        cx.counters.replicas_ahead_of_leader.set(ahead);
+        cx.counters.replica_lag_records_max.set(lag);
+    }
+
+    /// Sets the timer for that.
+    pub(crate) fn look_at_replicas_later(&mut self, cx: &Context) {
+        let wait_ms = (cx.setup.replicas.lag_ms_max / LAG_LOOKS).clamp(1, LOOK_MS_MAX);
+        self.look_at_replicas_by(cx, cx.now.mono.plus_ms(wait_ms));
+    }
+
+    /// Moves the next check forward, because there is something to report to the controller.
+    pub(super) fn look_at_replicas_soon(&mut self, cx: &Context) {
+        if cx.is_serving() {
+            self.look_at_replicas_by(cx, cx.now.mono.plus_ms(SOON_MS));
+        }
+    }
+
+    fn look_at_replicas_by(&mut self, cx: &Context, at: Mono) {
+        if cx.has_peers && self.reports.check_at.is_none_or(|set| at < set) {
+            self.deadlines.reset(&mut self.reports.check_at, Some(at), Timer::Replicas);
+        }
+    }
+
+    /// A follower has fetched: it has everything below.
+    pub(super) fn note_fetched(&mut self, cx: &mut Context, id: PartitionId, fetched: Fetched) {
+        let (now_ms, _) = lag_time(cx);
+        let Some(partition) = self.partitions.get_mut(id) else { return };
+        let end = partition.log.written_offset().0;
+        if let Some(Role::Leading(leading)) = partition.replica.as_mut().map(|it| &mut it.role)
+            && leading.on_fetch(fetched, end, now_ms)
+        {
+            self.advance_replica(cx, id);
+            self.settle_deletions(cx, id);
+        }
+    }
+
+    /// The controller has decided about a partition of this shard.
+    pub(super) fn on_decided(&mut self, cx: &mut Context, id: PartitionId, decided: Decided) {
+        let now_ms = cx.now.mono.0 / 1_000_000 + 1;
+        let known = cx.image.topic_by_id(id.topic).and_then(|topic| topic.partition(id.index));
+        let Some(mut known) = known.cloned() else { return };
+        let Some(partition) = self.partitions.get_mut(id) else { return };
+        let Some(Role::Leading(leading)) = partition.replica.as_mut().map(|it| &mut it.role) else {
+            return;
+        };
+        let requested = decided.requested_epoch;
+        match decided.error {
+            None if decided.leader_epoch == leading.leader_epoch() => {
+                known.isr = decided.isr;
+                known.partition_epoch = decided.partition_epoch;
+                known.leader_recovery_state = decided.recovery_state;
+                leading.on_partition(&known, now_ms);
+            }
+            // Nothing was wrong with the rest of it, or the controller is behind: the next fetch counts.
+            Some(
+                ErrorCode::IneligibleReplica
+                | ErrorCode::OperationNotAttempted
+                | ErrorCode::NotController,
+            ) => leading.on_refused(requested, false),
+            None | Some(_) => leading.on_refused(requested, true),
+        }
+        self.advance_replica(cx, id);
+    }
+}
+
+/// Monotonic time for who lags, ms; never 0.
+fn lag_time(cx: &Context) -> (u64, u64) {
+    (cx.now.mono.0 / 1_000_000 + 1, cx.setup.replicas.lag_ms_max)
+}
+
+fn min_isr_of(cx: &mut Context, id: PartitionId) -> usize {
+    let info = cx.topics.by_id(&cx.setup, &cx.image, id.topic);
+    info.map_or(1, |info| info.min_isr)
+}

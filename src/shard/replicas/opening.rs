@@ -1,0 +1,281 @@
+//! Opens, reconfigures and deletes the shard's partitions as the metadata image says.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use millrace_engine::{LeaderEpoch, Log, LogSpec, Opening};
+use millrace_io::ShardId;
+use millrace_replication::image::{Partition, Topic};
+use millrace_replication::{BrokerId, ImageDelta, ResourceType, directory};
+
+use crate::shard::context::known::{Known, Location, other_replicas};
+use crate::shard::context::messages::MetadataMessage;
+use crate::shard::context::partition::{PartitionId, owner_of};
+use crate::shard::context::{Context, Phase};
+use crate::shard::network::Network;
+use crate::shard::replicas::leading::Replica;
+use crate::shard::replicas::{ReplicaEvent, Replicas};
+
+/// Logs of a shard that recover at the same time. Each holds a handful of descriptors meanwhile.
+pub(crate) const LOGS_OPENING_MAX: usize = 64;
+
+impl Replicas {
+    /// Begins to open this shard's partitions at startup, [`LOGS_OPENING_MAX`] at a time.
+    pub(crate) fn open_all(&mut self, cx: &mut Context, known: Arc<Known>) {
+        self.take_cleaned(cx, known.cleaned_in(&cx.image));
+        let unopened = cx
+            .image
+            .topics()
+            .flat_map(|topic| topic.partitions().map(|it| (Arc::clone(topic), it.index)));
+        self.partitions.unopened = unopened.collect();
+        self.partitions.occupied.clone_from(&known.occupied);
+        self.partitions.has_new_disks = known.has_new_disks;
+        self.defer_logs(cx, &known);
+        self.partitions.known = Some(known);
+        self.open_more(cx);
+    }
+
+    /// Deletes, creates and changes partitions for a new image.
+    pub(crate) fn apply_delta(
+        &mut self,
+        cx: &mut Context,
+        network: &mut Network,
+        delta: &ImageDelta,
+    ) {
+        for topic in &delta.deleted_topics {
+            self.drop_cleaned(cx, &topic.name);
+            for partition in topic.partitions() {
+                self.delete_partition(cx, PartitionId { topic: topic.id, index: partition.index });
+            }
+        }
+        for topic in &delta.created_topics {
+            for partition in topic.partitions() {
+                self.open_partition(cx, topic, partition, None);
+            }
+        }
+        for (topic, index) in &delta.created_partitions {
+            if let Some(partition) = topic.partition(*index) {
+                self.open_partition(cx, topic, partition, None);
+            }
+        }
+        for (topic, index) in &delta.changed_partitions {
+            if let Some(partition) = topic.partition(*index) {
+                if cx.has_peers {
+                    self.change_replica(cx, network, topic, partition);
+                } else {
+                    self.raise_leader_epoch(topic, partition);
+                }
+            }
+        }
+        self.apply_configs(cx, network, delta);
+    }
+
+    /// Opens the next partitions of a start. True if there were any.
+    pub(crate) fn open_more(&mut self, cx: &mut Context) -> bool {
+        let Some(known) = self.partitions.known.clone() else { return false };
+        let before = self.partitions.unopened.len();
+        while self.partitions.opening < LOGS_OPENING_MAX
+            && let Some((topic, index)) = self.partitions.unopened.pop_front()
+        {
+            // By the newest image: it may have changed since this one was put in the queue.
+            let topic = cx.image.topic_by_id(topic.id).map_or(topic, Arc::clone);
+            if let Some(partition) = topic.partition(index) {
+                self.open_partition(cx, &topic, partition, Some(&known));
+            }
+        }
+        if self.partitions.unopened.is_empty() {
+            self.partitions.known = None;
+        }
+        before > self.partitions.unopened.len()
+    }
+
+    /// A partition may be led by somebody else, be new to this broker, or gone from it.
+    fn change_replica(
+        &mut self,
+        cx: &mut Context,
+        network: &mut Network,
+        topic: &Arc<Topic>,
+        partition: &Partition,
+    ) {
+        let id = PartitionId { topic: topic.id, index: partition.index };
+        if !partition.replicas.contains(&BrokerId(cx.setup.node_id)) {
+            if self.partitions.contains(id) {
+                self.delete_partition(cx, id);
+            }
+        } else if self.partitions.contains(id) {
+            if self.share_partition(cx, id, partition) {
+                self.take_role(cx, network, id);
+            } else {
+                self.raise_leader_epoch(topic, partition);
+            }
+        } else {
+            self.open_partition(cx, topic, partition, None);
+        }
+    }
+
+    /// A partition of this node has changed. True if it has replicas elsewhere: from now on it is led with
+    /// regard to them.
+    fn share_partition(&mut self, cx: &mut Context, id: PartitionId, known: &Partition) -> bool {
+        let is_shared = cx.is_shared(id);
+        let now_ms = cx.now.mono.0 / 1_000_000 + 1;
+        let me = BrokerId(cx.setup.node_id);
+        let Some(partition) = self.partitions.get_mut(id) else { return false };
+        if partition.replica.is_some() || !is_shared {
+            return partition.replica.is_some();
+        }
+        let epoch = LeaderEpoch(known.leader_epoch);
+        if epoch > partition.log.spec().leader_epoch {
+            partition.log.begin_epoch(epoch, &mut cx.ops);
+        }
+        let end = partition.log.log_end_offset().0;
+        // It has led all the while, and its coordinator is at work.
+        partition.replica = Some(Box::new(Replica::leading(me, known, end, now_ms)));
+        true
+    }
+
+    /// A log goes on in the epoch that an election began: clients ask by it from now on, and records are
+    /// stamped with it.
+    fn raise_leader_epoch(&mut self, topic: &Topic, partition: &Partition) {
+        let id = PartitionId { topic: topic.id, index: partition.index };
+        let epoch = LeaderEpoch(partition.leader_epoch);
+        if let Some(owned) = self.partitions.get_mut(id)
+            && epoch > owned.log.spec().leader_epoch
+        {
+            owned.log.become_leader(epoch);
+        }
+    }
+
+    fn apply_configs(&mut self, cx: &mut Context, network: &mut Network, delta: &ImageDelta) {
+        let is_for_all = delta.configs.iter().any(|resource| resource.kind == ResourceType::Broker);
+
+        let changed = |topic: &str| {
+            is_for_all
+                || delta
+                    .configs
+                    .iter()
+                    .any(|resource| resource.kind == ResourceType::Topic && resource.name == topic)
+        };
+        let ids: Vec<PartitionId> = self
+            .partitions
+            .iter()
+            .filter(|partition| changed(&partition.topic))
+            .map(|partition| partition.id)
+            .collect();
+        for id in ids {
+            if let Some(info) = cx.topics.by_id(&cx.setup, &cx.image, id.topic) {
+                self.reconfigure_partition(id, &info.log_config);
+            }
+            if cx.has_peers {
+                self.take_role(cx, network, id);
+            }
+        }
+        if is_for_all {
+            self.hasten_compaction(cx);
+        }
+    }
+
+    /// Takes a partition in if it is this shard's. `known` is there at the start only.
+    pub(super) fn open_partition(
+        &mut self,
+        cx: &mut Context,
+        topic: &Arc<Topic>,
+        partition: &Partition,
+        known: Option<&Known>,
+    ) {
+        let id = PartitionId { topic: topic.id, index: partition.index };
+        let is_here = partition.replicas.contains(&BrokerId(cx.setup.node_id));
+        if !is_here || owner_of(id, cx.setup.shards) != cx.id || self.partitions.contains(id) {
+            return;
+        }
+        if self.partitions.leaving.contains(&id) {
+            return;
+        }
+        if cx.phase >= Phase::Closing {
+            // Nobody would close this one: what it takes would be unknown to the checkpoint of a clean
+            // stop, and gone after it. The next start makes it.
+            return;
+        }
+        let Some(info) = cx.topics.by_id(&cx.setup, &cx.image, topic.id) else { return };
+        let directory = format!("{}-{}", topic.name, partition.index);
+        let home = match known {
+            Some(known) => known.home(id).unwrap_or(Location::Offline),
+            None => self.new_location(cx, partition),
+        };
+        if let Location::New(dir) = home
+            && cx.has_peers
+            && !partition.directories.iter().any(|it| cx.directory_ids[dir] == Some(*it))
+            && let Some(chosen) = cx.directory_ids[dir]
+        {
+            cx.send(ShardId(0), MetadataMessage::Chosen(id, chosen));
+        }
+        let (log_dir, known) = match home {
+            // Its disk may have gone since the start.
+            Location::Found(dir) if cx.directory_ids[dir].is_some() => (dir, known),
+            Location::New(dir) => (dir, None),
+            Location::Found(_) | Location::Offline => return self.add_offline(cx, id),
+        };
+        if known.is_none() && self.partitions.occupied.contains(&(log_dir, directory.clone())) {
+            return;
+        }
+        let dir: PathBuf = cx.setup.log_dirs[log_dir].path.join(&directory);
+        let opening = known.map(|known| Opening {
+            other_replicas: other_replicas(partition, BrokerId(cx.setup.node_id)),
+            ..known.opening(log_dir, &directory, (&topic.name, id))
+        });
+        let leader_epoch = LeaderEpoch(partition.leader_epoch);
+        let config = Arc::clone(&info.log_config);
+        let kept = opening.clone();
+        let is_new = opening.is_none();
+        let name = Arc::clone(&topic.name);
+        self.add_partition(cx, id, name, log_dir, kept, |owner, cx| {
+            let spec = LogSpec { owner, dir, topic_id: topic.id, config, leader_epoch };
+            match opening {
+                Some(opening) => Log::open(spec, opening, cx.now, &mut cx.ops),
+                None => Log::create(spec, cx.now, &mut cx.ops),
+            }
+        });
+        if is_new {
+            self.prepare_for_syncs(cx, id);
+        } else if let Some(partition) = self.partitions.get(id) {
+            self.wals.note_log(partition);
+        }
+        if !cx.is_shared(id) {
+            self.events.push_back(ReplicaEvent::BecameLeader { id, is_new });
+        }
+    }
+
+    /// A folder that was in a partition's way is gone: if there is that partition, it begins.
+    pub(super) fn on_vacated(&mut self, cx: &mut Context, dir: usize, directory: &str) {
+        self.partitions.occupied.remove(&(dir, directory.to_owned()));
+        let Some((name, index)) = directory.rsplit_once('-') else { return };
+        if let (Some(topic), Ok(index)) = (cx.image.topic(name), index.parse()) {
+            self.open_if_wanted(cx, PartitionId { topic: topic.id, index });
+        }
+    }
+
+    /// A partition begins that had to wait, if this node is still to have it.
+    pub(super) fn open_if_wanted(&mut self, cx: &mut Context, id: PartitionId) {
+        if let Some(topic) = cx.image.topic_by_id(id.topic).cloned()
+            && let Some(partition) = topic.partition(id.index)
+            && !cx.is_stopping()
+        {
+            self.open_partition(cx, &topic, partition, None);
+        }
+    }
+
+    /// Where a partition is made that has just come: the controller has chosen.
+    fn new_location(&self, cx: &Context, partition: &Partition) -> Location {
+        let node = BrokerId(cx.setup.node_id);
+        let place = partition.replicas.iter().position(|id| *id == node);
+        let chosen = place.and_then(|place| partition.directories.get(place)).copied();
+        let Some(chosen) =
+            chosen.filter(|id| ![directory::MIGRATING, directory::UNASSIGNED].contains(id))
+        else {
+            return cx.used_log_dirs().next().map_or(Location::Offline, Location::New);
+        };
+        let index = cx.directory_ids.iter().position(|id| *id == Some(chosen));
+        // Until a wiped node has registered again, the controller assigns new partitions to its former disks.
+        let substitute = || cx.used_log_dirs().next().filter(|_| self.partitions.has_new_disks);
+        index.or_else(substitute).map_or(Location::Offline, Location::New)
+    }
+}

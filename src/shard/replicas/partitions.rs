@@ -1,0 +1,1002 @@
+//! The partitions a shard owns: their logs, who waits on them, and what others ask of them.
+//!
+//! Not here: how a log works (`engine`), what a request is made of (`handlers`).
+
+pub(crate) mod events;
+pub(crate) mod recovered;
+pub(crate) mod scrub;
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
+
+use millrace_coordinator::GroupRequest;
+use millrace_engine::{
+    AppendError, AppendOutcome, LeaderEpoch, Log, LogEvent, LogStartError, Offset, Opening,
+    ProducerError, ReadOutcome, ReadRequest, TimestampOutcome, ValidatedBatch,
+};
+use millrace_io::slab::{Key, Slab};
+use millrace_io::ticket::Ticket;
+use millrace_io::{Mono, Now, Op};
+use millrace_net::ErrorCode;
+use millrace_replication::Image;
+use millrace_replication::image::Topic;
+use millrace_transactions::Producer;
+
+use crate::config::topic_config;
+use crate::error_map;
+use crate::shard::context::Context;
+use crate::shard::context::known::Known;
+use crate::shard::context::messages::{ApiMessage, Message, MessageBatch};
+use crate::shard::context::partition::{
+    Acks, AppendFailure, Appended, First, FoundOffset, LogSize, OwnerRequest, OwnerResponse,
+    PartitionId, PartitionRead, ProducerInfo, ReadDone, WaiterRef, Watch, owner_of,
+};
+use crate::shard::context::tokens::LOG_OWNER_BASE;
+use crate::shard::replicas::leading::{Instead, Replica};
+use crate::shard::replicas::topic_tally::Tallied;
+use crate::shard::replicas::waiters::WaiterList;
+use crate::shard::replicas::{ReplicaEvent, Replicas, Timer};
+
+/// Partitions one shard can own.
+const PARTITIONS_MAX: u32 = 1 << 20;
+/// Logs of a shard that close at the same time. Each holds a handful of descriptors meanwhile.
+const LOGS_CLOSING_MAX: usize = 64;
+
+/// A partition that this shard owns.
+#[derive(Debug)]
+pub(crate) struct Partition {
+    pub id: PartitionId,
+    pub topic: Arc<str>,
+    /// The log dir it lies in, by index into the configured ones.
+    pub log_dir: usize,
+    pub log: Log,
+    waiters: WaiterList,
+    /// Reads that wait for the disk, with what they asked.
+    reads: Vec<(Ticket, PartitionRead)>,
+    /// Searches by timestamp that wait for the disk and stay below the last stable offset.
+    committed_searches: Vec<Ticket>,
+    /// It has something to do at the end of the turn.
+    touched: bool,
+    deadline: Option<Mono>,
+    pub is_ready: bool,
+    /// What the last process left of it, until the log is open.
+    pub opening: Option<Box<Opening>>,
+    /// The start waits for its log to open, or to fail at that.
+    pub is_awaited: bool,
+    /// The stop waits for its log to close, or to fail at that.
+    is_closing: bool,
+    /// The log takes nothing more until the next start.
+    pub has_failed: bool,
+    /// The log has no space to write to.
+    pub is_full: bool,
+    /// It goes away: asks find nothing.
+    is_deleted: bool,
+    /// Its replicas elsewhere, where this broker is one of several.
+    pub replica: Option<Box<Replica>>,
+}
+
+/// All partitions of a shard.
+#[derive(Debug)]
+pub(crate) struct Partitions {
+    /// Boxed: a log is a kilobyte, and a slab that grows moves what it holds.
+    slab: Slab<Box<Partition>>,
+    by_id: BTreeMap<PartitionId, Key>,
+    touched: Vec<u32>,
+    /// Logs that are still opening.
+    pub opening: usize,
+    /// Partitions of the start whose turn to open has not come.
+    pub unopened: VecDeque<(Arc<Topic>, i32)>,
+    /// What the last process left, until all are open.
+    pub known: Option<Arc<Known>>,
+
+    /// This process started without any of the log directories that the node had registered.
+    pub has_new_disks: bool,
+    /// Partitions in a log dir that is missing.
+    pub offline: BTreeSet<PartitionId>,
+    /// Folders that are not their partitions': log dir and name. A log that would be made there
+    /// waits.
+    pub occupied: BTreeSet<(usize, String)>,
+    /// Those whose folders are being deleted. A replica that is given back meanwhile begins afterwards: it would
+    /// take that folder for its own.
+    pub leaving: BTreeSet<PartitionId>,
+    /// Logs that are still closing, while the shard stops.
+    pub closing: usize,
+    /// Logs whose turn to close has not come.
+    pub unclosed: Vec<Key>,
+    /// Something moved since the last checkpoint.
+    pub is_changed: bool,
+    /// Some log may have moved since shard 0 was told where they stand.
+    pub has_moved: bool,
+    /// What the admin port was told of them last.
+    pub(super) tallied: Tallied,
+    /// Logs that have no space to write to.
+    full: u64,
+    events: Vec<LogEvent>,
+    recovered: recovered::Recovered,
+    scrubber: scrub::Scrubber,
+}
+
+impl Partitions {
+    pub(super) fn new() -> Self {
+        Self {
+            slab: Slab::new(PARTITIONS_MAX),
+            by_id: BTreeMap::new(),
+            touched: Vec::new(),
+            opening: 0,
+            unopened: VecDeque::new(),
+            known: None,
+
+            has_new_disks: false,
+            offline: BTreeSet::new(),
+            occupied: BTreeSet::new(),
+            leaving: BTreeSet::new(),
+            closing: 0,
+            unclosed: Vec::new(),
+            is_changed: true,
+            has_moved: true,
+            tallied: Tallied::default(),
+            full: 0,
+            events: Vec::new(),
+            recovered: recovered::Recovered::default(),
+            scrubber: scrub::Scrubber::default(),
+        }
+    }
+
+    /// Partitions owned, without those that are being deleted.
+    pub(crate) fn len(&self) -> usize {
+        self.by_id.len()
+    }
+
+    /// The partitions owned, in the order of their ids.
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &Partition> {
+        self.by_id.values().filter_map(|key| self.slab.get(*key).map(Box::as_ref))
+    }
+
+    /// The partitions owned with their slots, in the order of their ids.
+    pub(super) fn iter_slots(&self) -> impl Iterator<Item = (u32, &Partition)> {
+        self.by_id.values().filter_map(|key| Some((key.slot, self.slab.get(*key)?.as_ref())))
+    }
+
+    /// Closes the files of all logs that are only kept open in case.
+    pub(super) fn shed_files(&mut self, now: Now) {
+        let slots: Vec<u32> = self.by_id.values().map(|key| key.slot).collect();
+        for slot in slots {
+            if let Some(partition) = self.slab.at_mut(slot) {
+                partition.log.shed_files(now);
+                self.touch(slot);
+            }
+        }
+    }
+
+    /// A partition by its slot.
+    pub(super) fn at_mut(&mut self, slot: u32) -> Option<&mut Partition> {
+        self.slab.at_mut(slot).map(Box::as_mut)
+    }
+
+    /// A partition by its id.
+    pub(super) fn get_mut(&mut self, id: PartitionId) -> Option<&mut Partition> {
+        let key = *self.by_id.get(&id)?;
+        self.slab.get_mut(key).map(Box::as_mut)
+    }
+
+    /// A partition by its id.
+    pub(crate) fn get(&self, id: PartitionId) -> Option<&Partition> {
+        self.by_id.get(&id).and_then(|key| self.slab.get(*key).map(Box::as_ref))
+    }
+
+    /// A read of a partition waits for the disk.
+    fn note_read(&mut self, id: PartitionId, ticket: Ticket, request: PartitionRead) {
+        if let Some(partition) = self.get_mut(id) {
+            partition.reads.push((ticket, request));
+        }
+    }
+
+    /// True if the shard owns it.
+    pub(crate) fn contains(&self, id: PartitionId) -> bool {
+        self.by_id.contains_key(&id)
+    }
+
+    /// A partition's name, for the log of the process.
+    pub(super) fn name(&self, slot: u32) -> String {
+        let partition = self.slab.at(slot);
+        partition.map_or_else(String::new, |it| format!("{}-{}", it.topic, it.id.index))
+    }
+
+    /// The same as [`Self::touch`], by its id; returns it.
+    pub(super) fn touch_id(&mut self, id: PartitionId) -> Option<&mut Partition> {
+        let slot = self.by_id.get(&id)?.slot;
+        self.touch(slot);
+        self.at_mut(slot)
+    }
+
+    /// Puts a partition on the list of those whose turn is to be ended.
+    pub(super) fn touch(&mut self, slot: u32) {
+        if let Some(partition) = self.slab.at_mut(slot)
+            && !partition.touched
+        {
+            partition.touched = true;
+            self.touched.push(slot);
+        }
+    }
+}
+
+impl Replicas {
+    /// Takes a partition in. `make` gets the token owner and makes its log.
+    pub(super) fn add_partition(
+        &mut self,
+        cx: &mut Context,
+        id: PartitionId,
+        topic: Arc<str>,
+        log_dir: usize,
+        opening: Option<Opening>,
+        make: impl FnOnce(u32, &mut Context) -> Log,
+    ) {
+        // The slot names the log's tokens, so it is taken before the log exists.
+        let owner = LOG_OWNER_BASE + self.partitions.slab.next_slot();
+        let mut log = make(owner, cx);
+        if cx.setup.wal_bytes > 0 {
+            log.offer_wal(cx.setup.dir(log_dir).keeps_reservations);
+        }
+        let partition = Partition {
+            id,
+            topic,
+            log_dir,
+            log,
+            waiters: WaiterList::default(),
+            reads: Vec::new(),
+            committed_searches: Vec::new(),
+            touched: false,
+            deadline: None,
+            is_ready: false,
+            opening: opening.map(Box::new),
+            is_awaited: true,
+            is_closing: false,
+            has_failed: false,
+            is_full: false,
+            is_deleted: false,
+            replica: cx.is_shared(id).then(|| Box::new(Replica::new(1))),
+        };
+        let key = self.partitions.slab.insert(Box::new(partition));
+        assert_eq!(LOG_OWNER_BASE + key.slot, owner, "a slot was taken in between");
+        self.partitions.by_id.insert(id, key);
+        self.partitions.opening += 1;
+        self.partitions.has_moved = true;
+        self.partitions.touch(key.slot);
+        cx.counters.partitions.set(self.partitions.len() as u64);
+    }
+
+    /// The shard's logs, by topic and index, for whoever holds them to a model.
+    pub(crate) fn logs(&self) -> impl Iterator<Item = (&str, i32, &Log)> {
+        self.partitions.iter().map(|it| (&*it.topic, it.id.index, &it.log))
+    }
+
+    /// A partition's log takes and gives nothing more until the next start.
+    fn refuse_partition(&mut self, cx: &mut Context, slot: u32) {
+        let Some(partition) = self.partitions.slab.at_mut(slot) else { return };
+        partition.has_failed = true;
+        self.end_opening(slot);
+        self.end_closing(slot);
+        self.note_space(cx, slot, false);
+        self.wake_waiters(cx, slot);
+    }
+
+    /// Notes that a partition lies in a log dir that is missing: its clients are refused.
+    pub(super) fn add_offline(&mut self, cx: &Context, id: PartitionId) {
+        self.partitions.offline.insert(id);
+        cx.counters.partitions_offline.set(self.partitions.offline.len() as u64);
+    }
+
+    /// Lets a partition go: asks find nothing any more, its files go in the background.
+    pub(super) fn delete_partition(&mut self, cx: &mut Context, id: PartitionId) {
+        self.remove_partition(cx, id, Log::delete);
+    }
+
+    /// Renames a replica's directory to `…-stray`. The replica then starts again with an empty log.
+    pub(super) fn set_partition_aside(&mut self, cx: &mut Context, id: PartitionId) {
+        self.remove_partition(cx, id, Log::set_aside);
+    }
+
+    fn remove_partition(
+        &mut self,
+        cx: &mut Context,
+        id: PartitionId,
+        remove: fn(&mut Log, u128, &mut Vec<Op<MessageBatch>>),
+    ) {
+        if self.partitions.offline.remove(&id) {
+            // Its folder is put aside as a stray once it is back.
+            cx.counters.partitions_offline.set(self.partitions.offline.len() as u64);
+        }
+        self.release_held(cx, id, ErrorCode::NotLeaderOrFollower);
+        let Some(key) = self.partitions.by_id.remove(&id) else { return };
+        self.events.push_back(ReplicaEvent::Resigned(id));
+        self.partitions.leaving.insert(id);
+        let Some(partition) = self.partitions.slab.get_mut(key) else { return };
+        partition.is_deleted = true;
+        let unique = cx.random.uuid().0;
+        remove(&mut partition.log, unique, &mut cx.ops);
+        self.wake_waiters(cx, key.slot);
+        self.partitions.has_moved = true;
+        self.partitions.touch(key.slot);
+        self.stop_following(id);
+        self.forget_compaction(cx, id);
+        cx.counters.partitions.set(self.partitions.len() as u64);
+    }
+
+    /// Changes a partition's log configuration.
+    pub(super) fn reconfigure_partition(
+        &mut self,
+        id: PartitionId,
+        config: &Arc<millrace_engine::LogConfig>,
+    ) {
+        if let Some(key) = self.partitions.by_id.get(&id).copied()
+            && let Some(partition) = self.partitions.slab.get_mut(key)
+        {
+            partition.log.update_config(Arc::clone(config));
+            self.wals.note_log(partition);
+            self.partitions.touch(key.slot);
+        }
+    }
+
+    /// The asker's image is ahead of ours, or behind it: the partition is being made, or has just gone.
+    /// Source: Kafka's ReplicaManager.getPartitionOrError.
+    fn why_absent(&self, cx: &Context, id: PartitionId) -> ErrorCode {
+        if self.partitions.offline.contains(&id) {
+            ErrorCode::KafkaStorageError
+        } else if cx.has_peers {
+            // Another broker has it.
+            ErrorCode::NotLeaderOrFollower
+        } else {
+            ErrorCode::UnknownTopicOrPartition
+        }
+    }
+
+    /// Sends a request to the shard that owns a partition, which may be this one.
+    pub(crate) fn request(
+        &mut self,
+        cx: &mut Context,
+        partition: PartitionId,
+        ticket: Ticket,
+        request: OwnerRequest,
+    ) {
+        let owner = owner_of(partition, cx.setup.shards);
+        if owner == cx.id {
+            self.request_locally(cx, partition, ticket, request);
+        } else {
+            cx.send(owner, Message::OwnerRequest { partition, ticket, request });
+        }
+    }
+
+    /// Checks that a partition of this shard exists, works, and has the role that a request needs.
+    /// If it does not, this responds to the request and returns `None`.
+    pub(crate) fn admit_request(
+        &mut self,
+        cx: &mut Context,
+        id: PartitionId,
+        ticket: Ticket,
+        request: &OwnerRequest,
+    ) -> Option<Key> {
+        let Some(key) = self.partitions.by_id.get(&id).copied() else {
+            let error = self.why_absent(cx, id);
+            cx.respond(ticket, refuse(request, error));
+            return None;
+        };
+        self.partitions.touch(key.slot);
+        let partition = self.partitions.slab.get_mut(key)?;
+        if partition.has_failed && !is_group_listing(request) {
+            // The offsets of a failed log are unknown, and its coordinator cannot know what the next
+            // process will recover. Source: Kafka's ReplicaManager.getPartitionOrError.
+            cx.respond(ticket, refuse(request, ErrorCode::KafkaStorageError));
+            return None;
+        }
+        let Some(response) = partition.respond_instead(&cx.image, request) else {
+            return Some(key);
+        };
+        if let OwnerRequest::Append { batch, .. }
+        | OwnerRequest::AppendInTransaction { batch, .. } = request
+        {
+            partition.log.note_refused(&batch.header);
+        }
+        cx.respond(ticket, response);
+        None
+    }
+
+    /// Serves a request from the log of one of this shard's partitions.
+    pub(crate) fn request_locally(
+        &mut self,
+        cx: &mut Context,
+        id: PartitionId,
+        ticket: Ticket,
+        request: OwnerRequest,
+    ) {
+        if let Some(requests) = self.deferred_requests(id) {
+            return requests.push((ticket, request));
+        }
+        let Some(key) = self.admit_request(cx, id, ticket, &request) else { return };
+        let Some(partition) = self.partitions.slab.get_mut(key) else { return };
+        if let OwnerRequest::Append { batch, .. } | OwnerRequest::AppendInTransaction { batch, .. } =
+            &request
+            && batch.header.is_transactional()
+        {
+            self.events.push_back(ReplicaEvent::InTransaction(id));
+        }
+        let response = match request {
+            OwnerRequest::Append { batch, acks } => {
+                partition.append(cx.now, (&batch, acks), ticket)
+            }
+            OwnerRequest::AppendInTransaction { batch, verified } => {
+                let header = &batch.header;
+                let producer = Producer { id: header.producer_id.0, epoch: header.producer_epoch };
+                partition
+                    .refuses_transaction(producer, Some(header.base_sequence), verified)
+                    .inspect(|_| partition.log.note_refused(header))
+                    .or_else(|| partition.append(cx.now, (&batch, Acks::All), ticket))
+            }
+            OwnerRequest::EndTransaction(_)
+            | OwnerRequest::GroupInTransaction { .. }
+            | OwnerRequest::Transaction(_)
+            | OwnerRequest::Group(_) => Some(refuse(&request, ErrorCode::NotCoordinator)),
+            OwnerRequest::Read(read) => return self.read_here(cx, key, ticket, read),
+
+            OwnerRequest::Offset { timestamp, read_committed, current_leader_epoch } => {
+                partition.check_epoch(current_leader_epoch).map_or_else(
+                    |error| Some(OwnerResponse::Offset(Err(error))),
+                    |()| partition.find_offset(cx, timestamp, read_committed, ticket),
+                )
+            }
+            OwnerRequest::EpochEnd { current_leader_epoch, leader_epoch } => {
+                let found = partition
+                    .check_epoch(current_leader_epoch)
+                    .map(|()| partition.epoch_end(leader_epoch));
+                Some(OwnerResponse::EpochEnd(found))
+            }
+            OwnerRequest::DeleteRecords { offset, wait_ms } => {
+                let result = partition.delete_records(cx, offset);
+                return self.await_deletion(cx, id, ticket, (result, wait_ms));
+            }
+            OwnerRequest::Producers => Some(OwnerResponse::Producers(Ok(partition.producers()))),
+            OwnerRequest::Size => {
+                let log_dir = cx.setup.log_dirs[partition.log_dir].name.clone();
+                let bytes = partition.log.size_bytes();
+                Some(OwnerResponse::Size(Ok(LogSize { bytes, log_dir })))
+            }
+        };
+        if let Some(response) = response {
+            cx.respond(ticket, response);
+        }
+    }
+
+    fn read_here(&mut self, cx: &mut Context, key: Key, ticket: Ticket, query: PartitionRead) {
+        let Some(partition) = self.partitions.slab.get_mut(key) else { return };
+        if let Err(error) = partition.check_epoch(query.current_leader_epoch) {
+            cx.respond(ticket, OwnerResponse::Read(Err(error)));
+            return;
+        }
+        let parted = match partition.diverging(&query) {
+            Ok(None) => None,
+            Ok(parted) => Some(Ok(partition.read_done(None, None, parted))),
+            Err(error) => Some(Err(error)),
+        };
+        if let Some(response) = parted {
+            cx.respond(ticket, OwnerResponse::Read(response));
+            return;
+        }
+        let id = partition.id;
+        if let Some(fetched) = query.fetched {
+            return self.read_for_replica(cx, (key, id), (ticket, query), fetched);
+        }
+        let request = partition.request(&query, ticket.pack());
+        let outcome = partition.log.read(cx.now, request, &mut cx.ops);
+        self.end_read(cx, (key, id), ticket, query, outcome);
+    }
+
+    /// Answers a read, unless it waits for the disk.
+    pub(super) fn end_read(
+        &mut self,
+        cx: &mut Context,
+        (key, id): (Key, PartitionId),
+        ticket: Ticket,
+        request: PartitionRead,
+        outcome: ReadOutcome,
+    ) {
+        if matches!(outcome, ReadOutcome::Pending) {
+            self.partitions.note_read(id, ticket, request);
+        } else {
+            self.respond_to_read(cx, key.slot, ticket, request, outcome);
+        }
+    }
+
+    /// Reads from a partition of this shard, if that takes no file operation: no waiter is set up,
+    /// and nothing follows. `None` where it does, or where the partition is not this shard's.
+    pub(crate) fn read_recent_here(
+        &mut self,
+        cx: &Context,
+        id: PartitionId,
+        request: PartitionRead,
+    ) -> Option<Result<ReadDone, ErrorCode>> {
+        let key = self.partitions.by_id.get(&id).copied()?;
+        let partition = self.partitions.slab.get_mut(key).filter(|it| !it.has_failed)?;
+        let replica = partition.replica.as_ref();
+        if replica.is_some_and(|it| it.instead(&cx.image, &OwnerRequest::Read(request)).is_some())
+            || request.fetched.is_some()
+        {
+            return None;
+        }
+        let parted = partition.check_epoch(request.current_leader_epoch);
+        match parted.and_then(|()| partition.diverging(&request)) {
+            Ok(None) => {}
+            Ok(parted) => return Some(Ok(partition.read_done(None, None, parted))),
+            Err(error) => return Some(Err(error)),
+        }
+        let plan = match partition.log.read_recent(cx.now, partition.request(&request, 0))? {
+            ReadOutcome::Ready(plan) => Some(plan),
+            ReadOutcome::Empty => None,
+            ReadOutcome::OutOfRange => return Some(Err(ErrorCode::OffsetOutOfRange)),
+            ReadOutcome::Failed(_) | ReadOutcome::Pending => return None,
+        };
+        Some(Ok(partition.read_done(plan, None, None)))
+    }
+
+    fn respond_to_read(
+        &mut self,
+        cx: &mut Context,
+        slot: u32,
+        ticket: Ticket,
+        request: PartitionRead,
+        outcome: ReadOutcome,
+    ) {
+        let Some(partition) = self.partitions.slab.at_mut(slot) else { return };
+        let plan = match outcome {
+            ReadOutcome::Ready(plan) => Some(plan),
+            ReadOutcome::Empty => None,
+            ReadOutcome::OutOfRange => {
+                let response = OwnerResponse::Read(Err(ErrorCode::OffsetOutOfRange));
+                return cx.respond(ticket, response);
+            }
+            ReadOutcome::Failed(_) | ReadOutcome::Pending => {
+                let response = OwnerResponse::Read(Err(ErrorCode::KafkaStorageError));
+                return cx.respond(ticket, response);
+            }
+        };
+        let wants_waiter = match request.watch {
+            Watch::No => false,
+            Watch::IfEmpty => plan.is_none(),
+            Watch::Always => true,
+        };
+        let waiter = if wants_waiter && !partition.is_deleted {
+            let key = self.waiters.add(&mut partition.waiters, slot, ticket);
+            key.map(|key| WaiterRef { shard: cx.id, key })
+        } else {
+            None
+        };
+        let (id, offset) = (partition.id, Offset(request.offset));
+        let follower =
+            request.fetched.filter(|_| plan.is_some() && partition.log.is_sealed_at(offset));
+        let done = partition.read_done(plan, waiter, None);
+        if let Some(follower) = follower {
+            self.note_sealed_read(cx, id, follower.broker, offset);
+        }
+        cx.respond(ticket, OwnerResponse::Read(Ok(done)));
+    }
+
+    /// Takes a waiter off its partition's list.
+    pub(super) fn unwatch_here(&mut self, waiter: Key) {
+        if let Some(slot) = self.waiters.partition_of(waiter)
+            && let Some(partition) = self.partitions.slab.at_mut(slot)
+        {
+            self.waiters.remove(&mut partition.waiters, waiter);
+        }
+    }
+
+    /// Wakes whoever waits for a partition of this shard to move.
+    pub(super) fn wake_partition(&mut self, cx: &mut Context, id: PartitionId) {
+        if let Some(key) = self.partitions.by_id.get(&id).copied() {
+            self.wake_waiters(cx, key.slot);
+        }
+    }
+
+    fn wake_waiters(&mut self, cx: &mut Context, slot: u32) {
+        let Some(partition) = self.partitions.slab.at_mut(slot) else { return };
+        if partition.waiters.is_empty() {
+            return;
+        }
+        let mut woken = Vec::new();
+        self.waiters.drain(&mut partition.waiters, |ticket| woken.push(ticket));
+        cx.counters.waiters_woken.add(woken.len() as u64);
+        for ticket in woken {
+            cx.send(ticket.origin, ApiMessage::Wake(ticket));
+        }
+    }
+
+    /// A log is open or cannot be opened: nobody waits for it any more. One that failed must not
+    /// keep the others from being served.
+    fn end_opening(&mut self, slot: u32) {
+        if let Some(partition) = self.partitions.slab.at_mut(slot)
+            && std::mem::take(&mut partition.is_awaited)
+        {
+            self.partitions.opening -= 1;
+        }
+    }
+
+    /// A log is closed, or will never be: the stop goes on.
+    fn end_closing(&mut self, slot: u32) {
+        if let Some(partition) = self.partitions.slab.at_mut(slot)
+            && std::mem::take(&mut partition.is_closing)
+        {
+            self.partitions.closing -= 1;
+        }
+    }
+
+    /// Counts the logs without space: one that has some again says nothing of the others.
+    fn note_space(&mut self, cx: &Context, slot: u32, is_full: bool) {
+        let Some(partition) = self.partitions.slab.at_mut(slot) else { return };
+        if std::mem::replace(&mut partition.is_full, is_full) != is_full {
+            let full = &mut self.partitions.full;
+            *full = if is_full { *full + 1 } else { *full - 1 };
+            cx.counters.disk_full.set(*full);
+        }
+    }
+
+    fn drop_partition(&mut self, cx: &mut Context, slot: u32) {
+        self.note_space(cx, slot, false);
+        // A topic can be deleted while a stop closes its logs.
+        self.end_closing(slot);
+        let key = self.partitions.slab.key_at(slot);
+        let Some(partition) = key.and_then(|key| self.partitions.slab.remove(key)) else { return };
+        if let Some(deadline) = partition.deadline {
+            self.deadlines.remove(deadline, Timer::Log(slot));
+        }
+        self.partitions.leaving.remove(&partition.id);
+        self.open_if_wanted(cx, partition.id);
+    }
+
+    /// Runs a retention pass over all owned partitions.
+    pub(super) fn enforce_retention(&mut self, cx: &mut Context) {
+        let keys: Vec<Key> = self.partitions.by_id.values().copied().collect();
+        for key in keys {
+            if let Some(partition) = self.partitions.slab.get_mut(key) {
+                partition.log.enforce_retention(cx.now, &mut cx.ops);
+                self.partitions.touch(key.slot);
+            }
+        }
+        let next = cx.now.mono.plus_ms(cx.setup.retention_check_ms);
+        self.deadlines.add(next, Timer::Retention);
+    }
+
+    /// Forgets idle producers, reports partitions that refuse new ones, and schedules the next check.
+    pub(super) fn expire_producers(&mut self, cx: &mut Context) {
+        let slots: Vec<u32> = self.partitions.by_id.values().map(|key| key.slot).collect();
+        for slot in slots {
+            let Some(partition) = self.partitions.at_mut(slot) else { continue };
+            partition.log.expire_producers(cx.now);
+            let count = partition.log.producers().len();
+            if count >= partition.log.spec().config.producers_max {
+                let name = self.partitions.name(slot);
+                cx.note(format!("{name}: {}", ProducerError::TooManyProducers { count }));
+            }
+        }
+        self.schedule_producer_expiry(cx);
+    }
+
+    pub(super) fn schedule_producer_expiry(&mut self, cx: &Context) {
+        let view = topic_config::view(&cx.setup, &cx.image);
+        let interval_ms = view.number("producer.id.expiration.check.interval.ms").unsigned_abs();
+        self.deadlines.add(cx.now.mono.plus_ms(interval_ms), Timer::ProducerExpiry);
+    }
+
+    /// Closes all logs, so many at once.
+    pub(crate) fn close_logs(&mut self, cx: &mut Context) {
+        self.partitions.unclosed = self.partitions.by_id.values().rev().copied().collect();
+        self.close_more(cx);
+    }
+
+    /// Closes the next logs of a stop. True if there were any.
+    pub(crate) fn close_more(&mut self, cx: &mut Context) -> bool {
+        let before = self.partitions.unclosed.len();
+        while self.partitions.closing < LOGS_CLOSING_MAX
+            && let Some(key) = self.partitions.unclosed.pop()
+        {
+            let Some(partition) = self.partitions.slab.get_mut(key) else { continue };
+            if partition.has_failed {
+                continue;
+            }
+            partition.log.close(cx.now, &mut cx.ops);
+            partition.is_closing = true;
+            self.partitions.closing += 1;
+            self.partitions.touch(key.slot);
+        }
+        before > self.partitions.unclosed.len()
+    }
+
+    /// Refuses all requests for the partitions in a log directory until the next startup.
+    pub(crate) fn refuse_log_dir(&mut self, cx: &mut Context, dir: usize) {
+        let slots = self.partitions.iter_slots().filter(|(_, it)| it.log_dir == dir);
+        for slot in slots.map(|(slot, _)| slot).collect::<Vec<_>>() {
+            self.refuse_partition(cx, slot);
+        }
+    }
+
+    /// Whether the shard's checkpoint is outdated. The call resets this.
+    pub(crate) fn take_is_changed(&mut self) -> bool {
+        std::mem::take(&mut self.partitions.is_changed)
+    }
+
+    /// Whether the offsets of a log may have changed since the last call.
+    pub(crate) fn take_has_moved(&mut self) -> bool {
+        std::mem::take(&mut self.partitions.has_moved)
+    }
+}
+
+impl Partition {
+    /// What is answered if another replica is to do it, or none can.
+    fn respond_instead(&self, image: &Image, request: &OwnerRequest) -> Option<OwnerResponse> {
+        let response = match self.replica.as_ref()?.instead(image, request)? {
+            Instead::Refusal(error) => refuse(request, error),
+            Instead::ReadAt(broker) => {
+                OwnerResponse::Read(Ok(self.read_done(None, None, Some(First::ReadAt(broker)))))
+            }
+        };
+        Some(response)
+    }
+
+    /// Appends a batch; the answer is there at once if nothing has to be written for it.
+    fn append(
+        &mut self,
+        now: Now,
+        (batch, acks): (&ValidatedBatch, Acks),
+        ticket: Ticket,
+    ) -> Option<OwnerResponse> {
+        let replica = self.replica.as_mut().filter(|_| acks == Acks::All);
+        match self.log.append(now, batch, ticket.pack()) {
+            Ok(AppendOutcome::Queued { last_offset, .. }) => {
+                if let Some(replica) = replica {
+                    replica.note_queued(ticket, last_offset.next().0);
+                }
+                None
+            }
+            Ok(AppendOutcome::Duplicate { base_offset, log_append_time_ms }) => {
+                let appended = Appended {
+                    base_offset: base_offset.0,
+                    log_append_time_ms,
+                    log_start_offset: self.log.log_start_offset().0,
+                };
+                let end = base_offset.plus(i64::from(batch.header.last_offset_delta) + 1);
+                if let Some(replica) = replica
+                    && end > self.log.high_watermark()
+                {
+                    // It came before, and the ISR has not got it yet.
+                    replica.note_queued(ticket, end.0);
+                    replica.hold(now.mono, ticket, appended);
+                    return None;
+                }
+                Some(OwnerResponse::Appended(Ok(appended)))
+            }
+            Err(error) => Some(OwnerResponse::Appended(Err(append_failure(self, error)))),
+        }
+    }
+
+    /// Refuses a client that believes in another leader epoch. Source: KIP-320.
+    fn check_epoch(&self, current: i32) -> Result<(), ErrorCode> {
+        let ours = self.log.spec().leader_epoch.0;
+        match current {
+            -1 => Ok(()),
+            epoch if epoch < ours => Err(ErrorCode::FencedLeaderEpoch),
+            epoch if epoch > ours => Err(ErrorCode::UnknownLeaderEpoch),
+            _ => Ok(()),
+        }
+    }
+
+    /// Where a read must stop.
+    fn limit(&self, read_committed: bool) -> Offset {
+        if read_committed { self.log.last_stable_offset() } else { self.log.high_watermark() }
+    }
+
+    /// What its log is asked for a fetch.
+    pub(super) fn request(&self, request: &PartitionRead, ticket: u64) -> ReadRequest {
+        let limit = match request.fetched {
+            // A replica gets what consumers do not see yet: they see it once it has it.
+            Some(_) => self.log.written_offset(),
+            None => self.limit(request.read_committed),
+        };
+        ReadRequest {
+            offset: Offset(request.offset),
+            limit,
+            bytes_max: request.bytes_max,
+            at_least_one_batch: true,
+            skips_aborted: request.read_committed,
+            ticket,
+        }
+    }
+
+    /// Where the log that the client has read parted from this one before its offset; `None` if it
+    /// did not. An epoch that this log has not come to has no offsets. Source: KIP-595.
+    fn diverging(&self, request: &PartitionRead) -> Result<Option<First>, ErrorCode> {
+        if request.last_fetched_epoch < 0 {
+            return Ok(None);
+        }
+        let (epoch, end) = self.epoch_end(request.last_fetched_epoch);
+        let parted = epoch < request.last_fetched_epoch || end < request.offset;
+        if epoch < 0 {
+            return Err(ErrorCode::OffsetOutOfRange);
+        }
+        Ok(parted.then_some(First::Diverging(epoch, end)))
+    }
+
+    fn epoch_end(&self, epoch: i32) -> (i32, i64) {
+        let end = self.log.epoch_end(LeaderEpoch(epoch));
+        // The leader's own epoch is there from its election on, before it has a record.
+        let is_own = epoch == self.log.spec().leader_epoch.0;
+        let without = if is_own { (epoch, self.log.committed_offset().0) } else { (-1, -1) };
+        end.map_or(without, |end| (end.epoch.0, end.end_offset.0))
+    }
+
+    fn read_done(
+        &self,
+        plan: Option<millrace_engine::ReadPlan>,
+        waiter: Option<WaiterRef>,
+        first: Option<First>,
+    ) -> ReadDone {
+        ReadDone {
+            plan,
+            high_watermark: self.log.high_watermark().0,
+            last_stable_offset: self.log.last_stable_offset().0,
+            log_start_offset: self.log.log_start_offset().0,
+            waiter,
+            first,
+        }
+    }
+
+    /// Answers ListOffsets; `None` when the log has to look.
+    fn find_offset(
+        &mut self,
+        cx: &mut Context,
+        timestamp: i64,
+        read_committed: bool,
+        ticket: Ticket,
+    ) -> Option<OwnerResponse> {
+        let epoch = self.log.spec().leader_epoch.0;
+        let at = |offset: Offset| {
+            OwnerResponse::Offset(Ok(FoundOffset {
+                offset: offset.0,
+                timestamp: -1,
+                leader_epoch: epoch,
+            }))
+        };
+        let is_unsettled = self.replica.as_ref().is_some_and(|replica| !replica.is_settled);
+        match timestamp {
+            // The leader before this one may have told a higher one. Source: KIP-207.
+            LATEST | MAX_TIMESTAMP | 0.. if is_unsettled => {
+                Some(OwnerResponse::Offset(Err(ErrorCode::OffsetNotAvailable)))
+            }
+            LATEST => Some(at(self.limit(read_committed))),
+            EARLIEST | EARLIEST_LOCAL => Some(at(self.log.log_start_offset())),
+            // Nothing is tiered here.
+            LAST_TIERED | PENDING_UPLOAD => Some(OwnerResponse::Offset(Ok(NOTHING_FOUND))),
+            MAX_TIMESTAMP => {
+                let outcome = self.log.offset_of_max_timestamp(cx.now, ticket.pack(), &mut cx.ops);
+                self.timestamp_response(outcome, read_committed, ticket)
+            }
+            timestamp if timestamp < 0 => {
+                Some(OwnerResponse::Offset(Err(ErrorCode::UnsupportedVersion)))
+            }
+            timestamp => {
+                let number = ticket.pack();
+                let outcome = self.log.offset_for_timestamp(cx.now, timestamp, number, &mut cx.ops);
+                self.timestamp_response(outcome, read_committed, ticket)
+            }
+        }
+    }
+
+    /// The answer to a search; `None` if an event is to bring the outcome.
+    fn timestamp_response(
+        &mut self,
+        outcome: TimestampOutcome,
+        read_committed: bool,
+        ticket: Ticket,
+    ) -> Option<OwnerResponse> {
+        if matches!(outcome, TimestampOutcome::Pending) {
+            if read_committed {
+                self.committed_searches.push(ticket);
+            }
+            return None;
+        }
+        Some(OwnerResponse::Offset(self.found_offset(outcome, read_committed)))
+    }
+
+    fn found_offset(
+        &self,
+        outcome: TimestampOutcome,
+        read_committed: bool,
+    ) -> Result<FoundOffset, ErrorCode> {
+        match outcome {
+            TimestampOutcome::Found(found) if found.offset < self.limit(read_committed) => {
+                Ok(FoundOffset {
+                    offset: found.offset.0,
+                    timestamp: found.timestamp,
+                    leader_epoch: found.leader_epoch.0,
+                })
+            }
+            TimestampOutcome::Found(_) | TimestampOutcome::None => Ok(NOTHING_FOUND),
+            TimestampOutcome::Failed(_) | TimestampOutcome::Pending => {
+                Err(ErrorCode::KafkaStorageError)
+            }
+        }
+    }
+
+    fn delete_records(&mut self, cx: &mut Context, offset: i64) -> Result<i64, ErrorCode> {
+        let high_watermark = self.log.high_watermark();
+        let target = if offset == -1 { high_watermark } else { Offset(offset) };
+        if target.0 < 0 || target > high_watermark {
+            return Err(ErrorCode::OffsetOutOfRange);
+        }
+        match self.log.advance_log_start(cx.now, target, &mut cx.ops) {
+            Ok(offset) => Ok(offset.0),
+            Err(LogStartError::OutOfRange) => Err(ErrorCode::OffsetOutOfRange),
+            Err(LogStartError::NotReady) => Err(ErrorCode::KafkaStorageError),
+        }
+    }
+
+    fn producers(&self) -> Vec<ProducerInfo> {
+        self.log
+            .producers()
+            .iter()
+            .map(|(id, producer)| ProducerInfo {
+                producer_id: id.0,
+                producer_epoch: producer.epoch.into(),
+                last_sequence: producer.last_sequence(),
+                last_timestamp: producer.last_timestamp,
+                coordinator_epoch: producer.coordinator_epoch,
+                current_txn_start_offset: producer.txn_first_offset.map_or(-1, |offset| offset.0),
+            })
+            .collect()
+    }
+}
+
+/// ListOffsets' special timestamps. Source: KIP-79, KIP-405, KIP-734, KIP-1005.
+const LATEST: i64 = -1;
+const EARLIEST: i64 = -2;
+const MAX_TIMESTAMP: i64 = -3;
+const EARLIEST_LOCAL: i64 = -4;
+const LAST_TIERED: i64 = -5;
+const PENDING_UPLOAD: i64 = -6;
+
+const NOTHING_FOUND: FoundOffset = FoundOffset { offset: -1, timestamp: -1, leader_epoch: -1 };
+
+fn append_failure(partition: &Partition, error: AppendError) -> AppendFailure {
+    // Kafka tells where the log starts when its producer state refused the batch, and only then.
+    let judged = matches!(error, AppendError::Producer(_));
+    let log_start_offset = if judged { partition.log.log_start_offset().0 } else { -1 };
+    let (error, message) = error_map::append_error(&error);
+    AppendFailure { error, message, records: Vec::new(), log_start_offset }
+}
+
+/// Whether all is asked that is known of groups, which is not refused for one partition's sake.
+fn is_group_listing(request: &OwnerRequest) -> bool {
+    matches!(request, OwnerRequest::Group(request) if matches!(**request, GroupRequest::List { .. }))
+}
+
+/// The answer to an ask that cannot be done at all.
+pub(crate) fn refuse(request: &OwnerRequest, error: ErrorCode) -> OwnerResponse {
+    match request {
+        OwnerRequest::Append { .. }
+        | OwnerRequest::AppendInTransaction { .. }
+        | OwnerRequest::EndTransaction(_) => OwnerResponse::Appended(Err(AppendFailure {
+            error,
+            message: None,
+            records: Vec::new(),
+            log_start_offset: -1,
+        })),
+        OwnerRequest::Read(_) => OwnerResponse::Read(Err(error)),
+        OwnerRequest::Offset { .. } => OwnerResponse::Offset(Err(error)),
+        OwnerRequest::EpochEnd { .. } => OwnerResponse::EpochEnd(Err(error)),
+        OwnerRequest::DeleteRecords { .. } => OwnerResponse::DeletedRecords(Err(error)),
+        OwnerRequest::Producers => OwnerResponse::Producers(Err(error)),
+        OwnerRequest::Size => OwnerResponse::Size(Err(error)),
+        // A client that hears this looks for the coordinator again.
+        OwnerRequest::Group(request) | OwnerRequest::GroupInTransaction { request, .. } => {
+            OwnerResponse::Group(Box::new(request.refuse(ErrorCode::NotCoordinator)))
+        }
+        OwnerRequest::Transaction(request) => {
+            OwnerResponse::Transaction(Box::new(request.refuse(ErrorCode::NotCoordinator)))
+        }
+    }
+}

@@ -1,0 +1,285 @@
+//! What a shard's logs tell: completions and timers go in, and what came of them reaches whoever waits.
+
+use std::path::Path;
+
+use millrace_engine::{LogEvent, Offset, RecoveryReport};
+use millrace_io::ticket::Ticket;
+use millrace_io::{Completion, IoError, ShardId};
+use millrace_net::ErrorCode;
+use millrace_replication::BrokerId;
+
+use crate::metrics::counters::Stage;
+use crate::shard::context::Context;
+use crate::shard::context::messages::{MessageBatch, MetadataMessage};
+use crate::shard::context::partition::{AppendFailure, Appended, OwnerResponse, PartitionId};
+use crate::shard::network::Network;
+use crate::shard::replicas::partitions::append_failure;
+use crate::shard::replicas::wal::Batches;
+use crate::shard::replicas::{ReplicaEvent, Replicas, Timer};
+
+impl Replicas {
+    pub(crate) fn on_log_completion(
+        &mut self,
+        cx: &mut Context,
+        network: &mut Network,
+        slot: u32,
+        completion: Completion<MessageBatch>,
+    ) {
+        let mut events = std::mem::take(&mut self.partitions.events);
+        if let Some(partition) = self.partitions.slab.at_mut(slot) {
+            partition.log.on_completion(cx.now, completion, &mut cx.ops, &mut events);
+            if let Some(ns) = partition.log.take_sync_ns() {
+                cx.counters.stage(Stage::Sync).observe(ns);
+            }
+        }
+        self.partitions.has_moved = true;
+        self.partitions.touch(slot);
+        self.on_log_events(cx, network, slot, &mut events);
+        self.partitions.events = events;
+    }
+
+    pub(crate) fn on_log_due(&mut self, cx: &mut Context, slot: u32) {
+        if let Some(partition) = self.partitions.slab.at_mut(slot) {
+            partition.deadline = None;
+            partition.log.on_timer(cx.now, &mut cx.ops);
+            self.partitions.touch(slot);
+        }
+    }
+
+    /// Ends the turn of each log that was touched: its queued batches go down in one write.
+    pub(crate) fn end_log_turns(&mut self, cx: &mut Context, network: &mut Network) {
+        let mut events = std::mem::take(&mut self.partitions.events);
+        while let Some(slot) = self.partitions.touched.pop() {
+            let Some(partition) = self.partitions.slab.at_mut(slot) else { continue };
+            partition.touched = false;
+            partition.log.end_turn(cx.now, &mut cx.ops);
+            partition.log.take_events(&mut events);
+            let deadline = partition.log.next_deadline();
+            // Nearly every request puts it off, and one that comes early does no harm.
+            if deadline.is_none_or(|at| partition.deadline.is_none_or(|set| at < set)) {
+                self.deadlines.reset(&mut partition.deadline, deadline, Timer::Log(slot));
+            }
+            self.on_log_events(cx, network, slot, &mut events);
+        }
+        self.partitions.events = events;
+    }
+
+    fn on_log_events(
+        &mut self,
+        cx: &mut Context,
+        network: &mut Network,
+        slot: u32,
+        events: &mut Vec<LogEvent>,
+    ) {
+        for event in events.drain(..) {
+            self.on_log_event(cx, network, slot, event);
+        }
+    }
+
+    fn on_log_event(
+        &mut self,
+        cx: &mut Context,
+        network: &mut Network,
+        slot: u32,
+        event: LogEvent,
+    ) {
+        let Some(partition) = self.partitions.slab.at_mut(slot) else { return };
+        match event {
+            LogEvent::Ready(report) => self.on_log_ready(cx, network, slot, &report),
+            LogEvent::Appended { ticket, base_offset, log_append_time_ms, log_start_offset } => {
+                let appended = Appended {
+                    base_offset: base_offset.0,
+                    log_append_time_ms,
+                    log_start_offset: log_start_offset.0,
+                };
+                self.on_appended(cx, slot, Ticket::unpack(ticket), Ok(appended));
+            }
+            LogEvent::AppendFailed { ticket, error } => {
+                let failure = append_failure(partition, error);
+                self.on_appended(cx, slot, Ticket::unpack(ticket), Err(failure));
+            }
+            LogEvent::ReadReady { ticket, outcome } => {
+                let ticket = Ticket::unpack(ticket);
+                let found = partition.reads.iter().position(|(read, _)| *read == ticket);
+                if let Some(index) = found {
+                    let (ticket, request) = partition.reads.swap_remove(index);
+                    self.respond_to_read(cx, slot, ticket, request, outcome);
+                }
+            }
+            LogEvent::TimestampReady { ticket, outcome } => {
+                let ticket = Ticket::unpack(ticket);
+                let searches = &mut partition.committed_searches;
+                let found = searches.iter().position(|search| *search == ticket);
+                let read_committed = found.map(|index| searches.swap_remove(index)).is_some();
+                let response =
+                    OwnerResponse::Offset(partition.found_offset(outcome, read_committed));
+                cx.respond(ticket, response);
+            }
+            LogEvent::Wrote { place, chunks, end } => {
+                self.write_ahead(cx, slot, (place, end), Batches::Written(&chunks));
+            }
+            LogEvent::Held { place, length, end } => {
+                self.write_ahead(cx, slot, (place, end), Batches::Held { length });
+            }
+            LogEvent::Void => self.void_writes(slot),
+            LogEvent::CommittedAdvanced => self.on_committed(cx, slot),
+            LogEvent::LogStartAdvanced => {
+                self.partitions.is_changed = true;
+                self.partitions.has_moved = true;
+                self.wake_waiters(cx, slot);
+            }
+            LogEvent::Compaction(event) => self.compactions.on_event(slot, event),
+            LogEvent::SpaceGone => {
+                let id = partition.id;
+                self.note_space(cx, slot, true);
+                step_aside_for(cx, id);
+                self.look_at_replicas_soon(cx);
+            }
+            LogEvent::Exhausted { what, error } => self.on_log_exhausted(cx, slot, what, error),
+            LogEvent::SpaceBack => self.note_space(cx, slot, false),
+            LogEvent::Corrupt { segment, position, reason } => {
+                let id = partition.id;
+                self.suspect_segment(cx, id, segment);
+                self.note_corruption(cx, slot, segment, position, reason);
+            }
+            LogEvent::Fatal { reason } => {
+                self.events.push_back(ReplicaEvent::LogFailed(partition.log_dir));
+                self.note_fatal(cx, slot, &reason);
+                self.refuse_partition(cx, slot);
+            }
+            LogEvent::Remains { path, error } => note_remains(cx, &path, error),
+            LogEvent::Closed => self.end_closing(slot),
+            LogEvent::Deleted => self.drop_partition(cx, slot),
+        }
+    }
+
+    /// A log is open: at the start, when it was made, or after it was cut.
+    fn on_log_ready(
+        &mut self,
+        cx: &mut Context,
+        network: &mut Network,
+        slot: u32,
+        report: &RecoveryReport,
+    ) {
+        let Some(partition) = self.partitions.slab.at_mut(slot) else { return };
+        let was_truncated = partition.replica.as_ref().is_some_and(|it| it.is_truncated);
+        partition.is_ready = !was_truncated;
+        if partition.opening.take().is_some_and(|opening| !opening.is_clean) {
+            self.partitions.recovered.add(report);
+        }
+        let id = partition.id;
+        let is_replicated = partition.replica.is_some();
+        if !is_replicated {
+            let committed = partition.log.committed_offset();
+            partition.log.set_high_watermark(committed);
+        }
+        self.end_opening(slot);
+        self.note_recovery(cx, slot, report);
+        if let Some(offset) = report.damaged_from {
+            self.suspect_segment(cx, id, offset);
+        }
+        if was_truncated {
+            self.events.push_back(ReplicaEvent::Truncated(id));
+        } else if is_replicated {
+            self.take_role(cx, network, id);
+        } else {
+            self.events.push_back(ReplicaEvent::Readable(id));
+        }
+    }
+
+    /// A batch is in its log, or is not. Where others have to have it, too, it is answered once they do.
+    pub(crate) fn on_appended(
+        &mut self,
+        cx: &mut Context,
+        slot: u32,
+        ticket: Ticket,
+        result: Result<Appended, AppendFailure>,
+    ) {
+        let Some(partition) = self.partitions.slab.at_mut(slot) else { return };
+        let id = partition.id;
+        let Some(replica) = &mut partition.replica else {
+            return cx.respond(ticket, OwnerResponse::Appended(result));
+        };
+        let is_held = match &result {
+            Ok(appended) => replica.hold(cx.now.mono, ticket, *appended),
+            Err(_) => {
+                replica.on_append_failed(ticket, partition.log.log_end_offset().0);
+                false
+            }
+        };
+        let is_leading = replica.is_leading();
+        if !is_held {
+            cx.respond(ticket, OwnerResponse::Appended(result));
+        } else if !is_leading {
+            // It went into the log while another broker took over, which may not have it.
+            self.release_held(cx, id, ErrorCode::NotLeaderOrFollower);
+        }
+    }
+
+    /// More of a log counts as appended.
+    pub(crate) fn on_committed(&mut self, cx: &mut Context, slot: u32) {
+        self.partitions.is_changed = true;
+        let Some(partition) = self.partitions.slab.at_mut(slot) else { return };
+        if partition.replica.is_some() {
+            let id = partition.id;
+            self.advance_replica(cx, id);
+        } else {
+            let committed = partition.log.committed_offset();
+            partition.log.set_high_watermark(committed);
+        }
+        // Followers read to the end of the log, whatever consumers may.
+        self.wake_waiters(cx, slot);
+    }
+
+    /// Notes what opening a log came to, where it is worth a line.
+    fn note_recovery(&mut self, cx: &mut Context, slot: u32, report: &RecoveryReport) {
+        cx.counters.corruptions.add(u64::from(report.damaged_batches));
+        let remarks = report.remarks();
+        let name = self.partitions.name(slot);
+        cx.notes.extend(remarks.iter().map(|remark| format!("{name}: {remark}")));
+    }
+
+    fn note_corruption(
+        &mut self,
+        cx: &mut Context,
+        slot: u32,
+        segment: Offset,
+        position: u64,
+        reason: &str,
+    ) {
+        cx.counters.corruptions.add(1);
+        let name = self.partitions.name(slot);
+        cx.note(format!(
+            "{name}: segment {segment} is corrupt from byte {position} ({reason}); what lies \
+             there is not served"
+        ));
+    }
+
+    fn note_fatal(&mut self, cx: &mut Context, slot: u32, reason: &str) {
+        cx.counters.logs_failed.add(1);
+        let name = self.partitions.name(slot);
+        cx.note(format!("{name}: the log failed and takes nothing more: {reason}"));
+    }
+}
+
+/// Notes that a deleted partition's folder cannot be removed. Under its own name it is also in the
+/// way of the next topic of that name.
+fn note_remains(cx: &mut Context, path: &Path, error: IoError) {
+    let is_renamed = path.extension().is_some_and(|it| it.as_encoded_bytes().ends_with(b"-delete"));
+    let then = if is_renamed {
+        "it takes room until a start can remove it"
+    } else {
+        "a new topic of that name takes no records until somebody moves it away"
+    };
+    let path = path.display();
+    cx.note(format!("{path}: of a deleted partition, and not removed: {error}; {then}"));
+}
+
+/// A log has no room. If others in sync wait for it, or could lead in its place, this broker has itself fenced for
+/// a moment: that takes it out of every ISR, and it gets back into those in which it keeps up.
+fn step_aside_for(cx: &mut Context, id: PartitionId) {
+    let known = cx.image.topic_by_id(id.topic).and_then(|it| it.partition(id.index));
+    if known.is_some_and(|it| it.isr.len() > 1 && it.isr.contains(&BrokerId(cx.setup.node_id))) {
+        cx.send(ShardId(0), MetadataMessage::StepAside);
+    }
+}

@@ -1,0 +1,67 @@
+//! Fetches batches from another replica to repair a corrupt segment.
+//!
+//! The request is a consumer's, so leaders and followers of any version answer it, with committed records only.
+//! With an authorizer, the brokers' principal needs `Read` on the topic. The connection lasts for one request.
+
+use bytes::Bytes;
+use millrace_net::fetch_response::ReplicaResponse;
+use millrace_net::messages::fetch::{FetchPartition, FetchRequest, FetchTopic};
+use millrace_replication::BrokerId;
+
+use crate::shard::context::Context;
+use crate::shard::network::Network;
+use crate::shard::network::channels::{Channel, Sent};
+use crate::shard::replicas::Replicas;
+
+/// The most bytes that one request fetches, unless a batch is larger.
+const FETCH_BYTES: i32 = 4 << 20;
+
+impl Replicas {
+    /// Sends the request once the connection is ready.
+    pub(super) fn send_repair_fetch(
+        &mut self,
+        cx: &mut Context,
+        network: &mut Network,
+        source: BrokerId,
+    ) {
+        let Some((id, offset)) = self.wanted_for_repair(source) else {
+            return end_repair_fetch(cx, network, source);
+        };
+        let partitions = vec![FetchPartition {
+            partition: id.index,
+            fetch_offset: offset.0,
+            partition_max_bytes: FETCH_BYTES,
+            ..FetchPartition::default()
+        }];
+        let request = FetchRequest {
+            max_bytes: FETCH_BYTES,
+            topics: vec![FetchTopic { topic_id: id.topic, partitions, ..FetchTopic::default() }],
+            ..FetchRequest::default()
+        };
+        if !network.call(cx, Channel::Repair(source), &request, (0, cx.setup.replicas.timeout_ms)) {
+            self.on_repair_fetched(cx, network, source, Bytes::new());
+        }
+    }
+
+    pub(super) fn on_repair_response(
+        &mut self,
+        cx: &mut Context,
+        network: &mut Network,
+        source: BrokerId,
+        sent: Sent,
+        frame: &Bytes,
+    ) {
+        let data =
+            ReplicaResponse::read(frame, sent.version).ok().and_then(|mut it| it.partitions.pop());
+        let fetched = data.filter(|it| it.error_code == 0).map(|it| it.records);
+        self.on_repair_fetched(cx, network, source, fetched.unwrap_or_default());
+    }
+}
+
+pub(super) fn begin_repair_fetch(cx: &Context, network: &mut Network, source: BrokerId) {
+    network.open_channel(cx, Channel::Repair(source));
+}
+
+pub(super) fn end_repair_fetch(cx: &mut Context, network: &mut Network, source: BrokerId) {
+    network.close_channel(cx, Channel::Repair(source));
+}

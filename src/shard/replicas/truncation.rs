@@ -1,0 +1,65 @@
+//! Decides whether a follower may truncate its log where its leader's differs.
+//!
+//! Records below the follower's high watermark were committed. A leader that lacks them is stale: it lost unsynced
+//! data, was restored from a backup, or won an unclean election. The follower never deletes such records, unless the
+//! topic has `unclean.leader.election.enable=true`.
+//!
+//! - If the leader has committed nothing in their place, the follower keeps its log and asks to lead (`reports.rs`).
+//! - Otherwise both histories hold committed records. The leader's continues, and the follower renames its directory
+//!   to `…-stray` for the operator and replicates the partition again.
+
+use crate::shard::context::Context;
+use crate::shard::context::partition::PartitionId;
+use crate::shard::replicas::Replicas;
+use crate::shard::replicas::leading::Role;
+
+/// A place where a follower's log differs from its leader's.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Divergence {
+    /// The first offset that differs.
+    pub(super) offset: i64,
+    pub(super) leader_high_watermark: i64,
+}
+
+impl Replicas {
+    /// Returns true if the log may be truncated. Otherwise it takes the steps that the module header describes.
+    pub(super) fn permit_truncation(
+        &mut self,
+        cx: &mut Context,
+        id: PartitionId,
+        Divergence { offset, leader_high_watermark }: Divergence,
+    ) -> bool {
+        let info = cx.topics.by_id(&cx.setup, &cx.image, id.topic);
+        let Some(partition) = self.partitions.get_mut(id) else { return false };
+        let committed = partition.log.high_watermark().0;
+        let is_uncommitted = committed <= offset.max(partition.log.log_start_offset().0);
+        if is_uncommitted || info.is_some_and(|it| it.allows_unclean_election) {
+            return true;
+        }
+        let lack = format!(
+            "{}-{}: the leader lacks the committed offsets {offset} to {}",
+            partition.topic,
+            id.index,
+            committed - 1
+        );
+        if leader_high_watermark > offset {
+            cx.counters.replicas_set_aside.add(1);
+            cx.note(format!(
+                "{lack} and has committed other records in their place. This replica's directory is renamed to \
+                 *-stray and the partition is replicated again; recover the records from that directory, then \
+                 delete it"
+            ));
+            self.set_partition_aside(cx, id);
+        } else if let Some(Role::Following { is_ahead, .. }) =
+            partition.replica.as_mut().map(|it| &mut it.role)
+            && !std::mem::replace(is_ahead, true)
+        {
+            cx.note(format!(
+                "{lack}. This replica keeps them and asks the controller to make it the leader. To discard them \
+                 instead, set unclean.leader.election.enable=true on the topic"
+            ));
+            self.look_at_replicas_soon(cx);
+        }
+        false
+    }
+}

@@ -1,0 +1,67 @@
+//! What transactions are to the partitions they write to: who may begin one there, and what ends it.
+//!
+//! A batch that comes late, behind its transaction's marker, would begin a transaction that nobody ends, and
+//! readers of committed records would wait for ever. So the first batch of a producer's transaction goes in
+//! once the coordinator has said that the partition is in it, and only if the producer wrote nothing there
+//! meanwhile, a marker among it:
+//!
+//! ```text
+//!  connection's shard         owner of the partition       coordinator
+//!        │─── append ────────────────▶│ no transaction open
+//!        │◀── unverified, guard ──────│
+//!        │─── is the partition in it? ─────────────────────────▶│
+//!        │◀── yes ──────────────────────────────────────────────│
+//!        │─── append, guard ─────────▶│ the guard still holds
+//! ```
+//!
+//! Source: KIP-890.
+
+use millrace_engine::{AppendError, ProducerError, ProducerId};
+use millrace_net::ErrorCode;
+use millrace_transactions::{Producer, Protocol};
+
+use crate::error_map::append_error;
+use crate::shard::context::partition::{AppendFailure, OwnerResponse, Verified};
+use crate::shard::replicas::partitions::Partition;
+
+impl Partition {
+    /// What stands in the way of a write of a producer's transaction, if anything does.
+    ///
+    /// - `base_sequence`: of its batch; none for a group's offsets.
+    pub(crate) fn refuses_transaction(
+        &self,
+        producer: Producer,
+        base_sequence: Option<i32>,
+        verified: Option<Verified>,
+    ) -> Option<OwnerResponse> {
+        let id = ProducerId(producer.id);
+        let producers = self.log.producers();
+        let entry = producers.entry(id);
+        if let Some(current) = entry.map(|entry| entry.epoch).filter(|it| *it > producer.epoch) {
+            let error =
+                ProducerError::InvalidEpoch { producer_id: id, epoch: producer.epoch, current };
+            let (error, message) = append_error(&AppendError::Producer(error));
+            let failure =
+                AppendFailure { error, message, records: Vec::new(), log_start_offset: -1 };
+            return Some(OwnerResponse::Appended(Err(failure)));
+        }
+        if producers.is_in_transaction(id, producer.epoch) {
+            return None;
+        }
+        let guard = entry.map_or(-1, |entry| entry.last_seen().0);
+        let Some(verified) = verified.filter(|verified| verified.guard == guard) else {
+            return Some(OwnerResponse::Unverified(guard));
+        };
+        let is_first_lost = verified.protocol == Protocol::V2
+            && entry.is_none()
+            && base_sequence.is_some_and(|sequence| sequence != 0);
+        is_first_lost.then(|| {
+            OwnerResponse::Appended(Err(AppendFailure {
+                error: ErrorCode::OutOfOrderSequenceNumber,
+                message: Some("the batches before it are missing".to_owned()),
+                records: Vec::new(),
+                log_start_offset: self.log.log_start_offset().0,
+            }))
+        })
+    }
+}

@@ -1,0 +1,326 @@
+//! The shard's write-ahead logs, one in each log dir in which it has logs under `group-commit`: they are made
+//! when first needed, and what they and the logs say to each other is carried here.
+//!
+//! Not here: how one works (`engine/src/wal.rs`), what a start does with one (`lifecycle/replay.rs`).
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use millrace_engine::Offset;
+use millrace_engine::crc::crc32c;
+use millrace_engine::wal::format::{LogId, Place};
+use millrace_engine::wal::{Wal, WalResponse, WalSpec};
+use millrace_io::{Completion, Mono, ShardId, Token};
+
+use crate::metrics::counters::Stage;
+use crate::shard::context::Context;
+use crate::shard::context::messages::{MessageBatch, MetadataMessage};
+use crate::shard::context::partition::PartitionId;
+use crate::shard::context::tokens::WAL_OWNER;
+use crate::shard::network::Network;
+use crate::shard::replicas::partitions::Partition;
+use crate::shard::replicas::{Replicas, Timer};
+
+/// After one has failed, the next is made no sooner than this, ms.
+const RETRY_MS: u64 = 60_000;
+/// Those of all shards together take at most one part in so many of what is free on a disk.
+const FREE_SPACE_PARTS: u64 = 8;
+/// Room for each log, bytes: each syncs once while a half fills, which is to be little beside writing its share.
+const LOG_BYTES: u64 = 512 << 10;
+/// The room for few logs, bytes, unless `millrace.wal.bytes` is less.
+const WAL_BYTES_MIN: u64 = 64 << 20;
+/// The longest that a change of the cluster's state waits for the files of its new logs, ms.
+const MAKING_MS_MAX: u64 = 3_000;
+
+/// See the file's head.
+#[derive(Debug, Default)]
+pub(super) struct Wals {
+    /// By log dir, with the time at which each was last without an operation.
+    by_dir: BTreeMap<usize, (Wal, Mono)>,
+    /// Log dirs in which none is made before that time.
+    retry_at: BTreeMap<usize, Mono>,
+    /// Log dirs that have got logs, so that theirs may be missing or too small.
+    grown: BTreeSet<usize>,
+    /// Log dirs in which one ends to make way for a larger one.
+    outgrown: BTreeSet<usize>,
+    responses: Vec<(LogId, WalResponse)>,
+    replies: Replies,
+    /// When the first group that lingers goes.
+    deadline: Option<Mono>,
+    /// Logs that write what they hold once the next group's sync is asked for: the shard has nothing else to do then.
+    to_follow: Vec<PartitionId>,
+    /// New logs for whose files the newest image waits, and until when.
+    making: Vec<PartitionId>,
+    making_until: Option<Mono>,
+}
+
+/// What a log hands over.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Batches<'a> {
+    /// A write that it has made, in pieces.
+    Written(&'a [Bytes]),
+    /// So many bytes of those that it holds.
+    Held { length: usize },
+}
+
+/// When a group is written, replies wait one turn, in which its sync is asked for. So the disk works while they are
+/// sent, and not behind them.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Replies {
+    #[default]
+    Leave,
+    Wait,
+    HaveWaited,
+}
+
+impl Wals {
+    pub(super) fn begin_turn(&mut self) {
+        self.replies = if self.holds_replies() { Replies::HaveWaited } else { Replies::Leave };
+    }
+
+    /// A log that was there before has come to be one of those that write to the write-ahead log of its log dir.
+    pub(super) fn note_log(&mut self, partition: &Partition) {
+        if partition.log.wants_wal() && self.by_dir.contains_key(&partition.log_dir) {
+            self.grown.insert(partition.log_dir);
+        }
+    }
+
+    /// When a turn is due, though nothing happens.
+    pub(super) fn next_deadline(&self) -> Option<Mono> {
+        if self.holds_replies() { Some(Mono(0)) } else { self.deadline }
+    }
+
+    /// Whether replies wait for the next turn, which then has to come at once.
+    pub(super) fn holds_replies(&self) -> bool {
+        self.replies == Replies::Wait
+    }
+}
+
+impl From<PartitionId> for LogId {
+    fn from(id: PartitionId) -> Self {
+        Self { topic: id.topic, index: id.index }
+    }
+}
+
+impl From<LogId> for PartitionId {
+    fn from(id: LogId) -> Self {
+        Self { topic: id.topic, index: id.index }
+    }
+}
+
+impl Replicas {
+    /// A log does not sync the batches that belong at `place` and end at `end`.
+    pub(super) fn write_ahead(
+        &mut self,
+        cx: &mut Context,
+        slot: u32,
+        (place, end): (Place, Offset),
+        batches: Batches<'_>,
+    ) {
+        let Some(dir) = self.partitions.at_mut(slot).map(|it| it.log_dir) else { return };
+        self.maybe_make_wal(cx, dir);
+        let Some(partition) = self.partitions.at_mut(slot) else { return };
+        let (now, log) = (cx.now.mono, partition.id.into());
+        let Some((wal, _)) = self.wals.by_dir.get_mut(&dir) else {
+            return self.wals.responses.push((log, WalResponse::Refused(end)));
+        };
+        match batches {
+            Batches::Written(chunks) => _ = wal.append(now, log, (place, end), chunks),
+            Batches::Held { length } => {
+                if wal.append(now, log, (place, end), &[partition.log.held_at(place, length)]) {
+                    cx.counters.wal_writes_held.add(1);
+                    self.wals.to_follow.extend(partition.log.holds_much().then_some(partition.id));
+                }
+            }
+        }
+    }
+
+    /// A log takes its writes back.
+    pub(super) fn void_writes(&mut self, slot: u32) {
+        let Some(partition) = self.partitions.at_mut(slot) else { return };
+        match self.wals.by_dir.get_mut(&partition.log_dir) {
+            Some((wal, _)) => wal.void(partition.id.into()),
+            None => self.wals.responses.push((partition.id.into(), WalResponse::Voided(Ok(())))),
+        }
+    }
+
+    /// The room that the write-ahead log of a log dir is to have, bytes; `None` if the disk has too little.
+    pub(super) fn wal_bytes(&self, cx: &Context, dir: usize) -> Option<u64> {
+        let space = cx.disk_space.get(dir).copied().flatten();
+        let parts = u64::from(cx.setup.shards) * FREE_SPACE_PARTS;
+        let share = space.map_or(u64::MAX, |space| space.bytes_usable / parts);
+        let least = cx.setup.wal_bytes.min(WAL_BYTES_MIN);
+        (share >= least).then(|| {
+            let logs = self.partitions.iter().filter(|it| it.log_dir == dir && it.log.wants_wal());
+            let wanted = (logs.count() as u64 * LOG_BYTES).next_power_of_two();
+            wanted.min(1 << share.max(1).ilog2()).clamp(least, cx.setup.wal_bytes)
+        })
+    }
+
+    /// Makes those that are missing, and lets those that have become too small go; their successors follow.
+    fn fit_wals(&mut self, cx: &mut Context) {
+        for dir in std::mem::take(&mut self.wals.grown) {
+            self.maybe_make_wal(cx, dir);
+            let wanted = self.wal_bytes(cx, dir).unwrap_or(0);
+            if let Some((wal, _)) = self.wals.by_dir.get_mut(&dir)
+                && wal.bytes() < wanted
+            {
+                wal.close();
+                self.wals.outgrown.insert(dir);
+            }
+        }
+    }
+
+    fn maybe_make_wal(&mut self, cx: &mut Context, dir: usize) {
+        let is_due = !self.wals.by_dir.contains_key(&dir)
+            && cx.is_serving()
+            && cx.directory_ids[dir].is_some()
+            && self.wals.retry_at.get(&dir).is_none_or(|at| *at <= cx.now.mono);
+        let Some(bytes) = is_due.then(|| self.wal_bytes(cx, dir)).flatten() else { return };
+        // Clients are told other numbers of the same generator.
+        let (high, low) = cx.setup.secret.split_at(16);
+        let salt = cx.random.u64() ^ (u64::from(crc32c(high)) << 32 | u64::from(crc32c(low)));
+        let spec = WalSpec {
+            token: Token { owner: WAL_OWNER, seq: u32::try_from(dir).expect("log dirs are few") },
+            dir: cx.setup.log_dirs[dir].path.clone(),
+            unique: cx.random.u64(),
+            salt,
+            bytes,
+            page_bytes: cx.setup.page_bytes,
+        };
+        self.wals.by_dir.insert(dir, (Wal::create(spec, &mut cx.ops), cx.now.mono));
+    }
+
+    pub(crate) fn on_wal_completion(
+        &mut self,
+        cx: &mut Context,
+        token: Token,
+        completion: Completion<MessageBatch>,
+    ) {
+        let dir = token.seq as usize;
+        let Some((wal, since)) = self.wals.by_dir.get_mut(&dir) else { return };
+        let was_making = wal.is_making();
+        if wal.is_writing_group() {
+            for id in self.wals.to_follow.drain(..) {
+                if let Some(partition) = self.partitions.touch_id(id) {
+                    partition.log.follow_soon(cx.now);
+                }
+            }
+        }
+        if let Err(error) = wal.on_completion(cx.now.mono, completion, &mut cx.ops) {
+            self.wals.retry_at.insert(dir, cx.now.mono.plus_ms(RETRY_MS));
+            cx.note(format!(
+                "{}: {error}; without this write-ahead log each log is synced by itself, which is slower",
+                wal.path().display()
+            ));
+        } else if !was_making && !wal.is_busy() {
+            cx.counters.stage(Stage::Sync).observe(cx.now.mono.since(*since));
+        }
+        if wal.is_gone() {
+            wal.take_responses(&mut self.wals.responses);
+            self.wals.by_dir.remove(&dir);
+            if self.wals.outgrown.remove(&dir) {
+                self.maybe_make_wal(cx, dir);
+            }
+        }
+    }
+
+    /// Sends down what has gathered, and tells logs what there is for them. True if it is to be called again, after their turns.
+    pub(super) fn end_wal_turns(&mut self, cx: &mut Context, network: &Network) -> bool {
+        if !self.wals.grown.is_empty() && !self.has_deferred_logs() {
+            self.fit_wals(cx);
+        }
+        let has_replies = cx.is_serving() && network.has_unsent_replies();
+        let (partitions, mut has_touched) = (&mut self.partitions, false);
+        for (wal, since) in self.wals.by_dir.values_mut() {
+            wal.urge(|id, end| {
+                let behind = partitions.get_mut(id.into()).filter(|it| !it.log.has_synced(end));
+                let Some(partition) = behind else { return true };
+                if partition.log.request_sync(end) {
+                    partitions.touch_id(id.into());
+                    has_touched = true;
+                }
+                false
+            });
+            if !wal.is_busy() {
+                *since = cx.now.mono;
+            }
+            wal.take_responses(&mut self.wals.responses);
+            // Logs that are answered may have more for the next group, and so may their clients.
+            if self.wals.responses.is_empty() && cx.responses.is_empty() && !wal.is_busy() {
+                wal.end_turn(cx.now.mono, &mut cx.ops);
+                cx.counters.wal_groups_lingered.add(u64::from(wal.is_writing_lingered()));
+                if has_replies && wal.is_writing_group() && self.wals.replies == Replies::Leave {
+                    self.wals.replies = Replies::Wait;
+                }
+            }
+        }
+        self.wals.deadline =
+            self.wals.by_dir.values().filter_map(|(wal, _)| wal.next_deadline()).min();
+        has_touched |= !self.wals.responses.is_empty();
+        for (id, response) in self.wals.responses.drain(..) {
+            match response {
+                WalResponse::Safe(_) => cx.counters.wal_writes.add(1),
+                WalResponse::Refused(_) => cx.counters.wal_writes_refused.add(1),
+                WalResponse::Voided(_) => {}
+            }
+            if let Some(partition) = partitions.touch_id(id.into()) {
+                if let Some((wal, _)) = self.wals.by_dir.get(&partition.log_dir) {
+                    partition.log.note_wal_logs(wal.log_count());
+                }
+                partition.log.on_wal(cx.now, response);
+                partitions.has_moved = true;
+            }
+        }
+        if self.wals.making_until.is_some() {
+            self.maybe_report_applied(cx);
+        }
+        has_touched
+    }
+
+    /// The logs are closed: the write-ahead logs go. Once nothing is under way any more, returns the log dirs
+    /// in which one stays, because a log could not sync what is in it.
+    pub(crate) fn close_wals(&mut self, cx: &mut Context, network: &Network) -> Option<Vec<usize>> {
+        self.wals.by_dir.values_mut().for_each(|(wal, _)| wal.close());
+        self.end_wal_turns(cx, network);
+        self.wals.by_dir.values_mut().for_each(|(wal, _)| wal.end_turn(cx.now.mono, &mut cx.ops));
+        let is_busy = self.wals.by_dir.values().any(|(wal, _)| wal.is_busy());
+        (!is_busy).then(|| self.wals.by_dir.keys().copied().collect())
+    }
+
+    /// A log is new, and its first record is not to wait for files.
+    ///
+    /// On a node that is alone, whoever asked for the log waits for them instead. Among several the next
+    /// change of the cluster's state may be an election, and cannot.
+    pub(super) fn prepare_for_syncs(&mut self, cx: &Context, id: PartitionId) {
+        let Some(partition) = self.partitions.get(id).filter(|it| it.log.wants_wal()) else {
+            return;
+        };
+        self.wals.grown.insert(partition.log_dir);
+        if cx.is_serving() && !cx.has_peers {
+            self.wals.making.push(id);
+        }
+    }
+
+    /// Tells shard 0 that this one works by the newest image, once the files of its new logs are made.
+    pub(crate) fn maybe_report_applied(&mut self, cx: &mut Context) {
+        let Wals { by_dir, grown, outgrown, making, making_until, .. } = &mut self.wals;
+        let is_made = |id: &mut PartitionId| {
+            self.partitions.get(*id).is_none_or(|it| {
+                let wal = by_dir.get(&it.log_dir);
+                let is_to_come = grown.contains(&it.log_dir) || outgrown.contains(&it.log_dir);
+                !it.log.is_being_made()
+                    && !is_to_come
+                    && wal.is_none_or(|(wal, _)| !wal.is_making())
+            })
+        };
+        while making.pop_if(is_made).is_some() {}
+        let until = making_until.unwrap_or(cx.now.mono.plus_ms(MAKING_MS_MAX));
+        let until = (!making.is_empty() && cx.now.mono < until).then_some(until);
+        self.deadlines.reset(making_until, until, Timer::Making);
+        if until.is_none() {
+            making.clear();
+            cx.send(ShardId(0), MetadataMessage::Applied);
+        }
+    }
+}

@@ -514,6 +514,7 @@ pub(crate) fn backends() -> Vec<&'static str> {
         return vec!["epoll"];
     }
     let has_rings = millrace_uring::probe(millrace_uring::Backend::Uring).is_available;
+    assert!(has_rings || std::env::var_os("CI").is_none(), "CI needs io_uring");
     if !has_rings {
         println!("io_uring is not to be had here: epoll alone");
     }

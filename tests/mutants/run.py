@@ -53,7 +53,7 @@ def build(texts: dict[str, str], chosen: list[Mutant]) -> dict[str, str]:
             path.write_bytes(content)
     # Cargo builds the programs of the simulator and of the broker together with any test of theirs.
     command = ["cargo", "test", "--no-run", "--workspace", "--lib", "--target-dir", "target"]
-    for target in sorted({"stops", "broker"} | {it.test[0] for it in chosen if it.test}):
+    for target in sorted({"sim", "broker"} | {it.test[0] for it in chosen if it.test}):
         command += [] if target.startswith("millrace") else ["--test", target]
     told = subprocess.check_output([*command, "--message-format", "json-render-diagnostics"], cwd=COPY, text=True)
     built = [it for it in map(json.loads, told.splitlines()) if it.get("executable")]

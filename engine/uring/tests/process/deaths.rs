@@ -1,0 +1,59 @@
+//! Background computations that panic: each fails alone and later ones run, but a process whose threads
+//! keep dying aborts.
+
+use std::os::unix::process::ExitStatusExt as _;
+
+use millrace_io::{Completion, Op, Token, Work};
+use millrace_uring::{Backend, Driver, DriverConfig, Mesh, probe};
+
+/// As many deaths as a process survives.
+const DEATHS_MAX: usize = 32;
+
+pub(crate) fn a_panic_fails_only_its_own_computation() {
+    for backend in [Backend::Uring, Backend::Epoll] {
+        if probe(backend).is_available {
+            let expected: Vec<_> = (1..=20).map(|it| (it % 3 != 0).then_some(it)).collect();
+            assert_eq!(results(backend, 20, 3), expected, "{backend:?}");
+        }
+    }
+}
+
+pub(crate) fn too_many_panics_abort_the_process() {
+    let output = crate::child("panic_repeatedly").output().expect("runs");
+    let panics = String::from_utf8_lossy(&output.stderr).matches("it was asked to").count();
+    assert_eq!((output.status.signal(), panics), (Some(libc::SIGABRT), DEATHS_MAX + 1));
+}
+
+pub(crate) fn panic_repeatedly() {
+    results(Backend::Epoll, DEATHS_MAX + 1, 1);
+}
+
+/// Lets `count` numbers be computed of which each multiple of `dying` panics: what came of each. That
+/// the driver ends afterwards shows that it waits for none of the dead.
+fn results(backend: Backend, count: usize, dying: usize) -> Vec<Option<usize>> {
+    let config = DriverConfig { backend, ..DriverConfig::default() };
+    let mut mesh = Mesh::<()>::new(&config).expect("a mesh");
+    let mut driver: Driver<()> = mesh.take_seats().remove(0).into_driver().expect("a driver");
+    let mut ops: Vec<Op<()>> = Vec::new();
+    for number in 1..=count {
+        let compute = |(number, dying): (usize, usize)| {
+            assert!(!number.is_multiple_of(dying), "it was asked to");
+            number
+        };
+        let token = Token { owner: 1, seq: u32::try_from(number).expect("few") };
+        ops.push(Op::Compute { token, work: Work::new((number, dying), compute) });
+    }
+    let (mut completions, mut reported) = (Vec::new(), Vec::new());
+    while reported.len() < count {
+        driver.turn(&mut ops, None, &mut completions);
+        for completion in completions.drain(..) {
+            let Completion::Computed { token, result } = completion else {
+                panic!("{completion:?}");
+            };
+            reported.push((token.seq, result.ok().map(|it| it.take::<usize>().expect("a number"))));
+        }
+    }
+    // Who takes over may be faster than who dies.
+    reported.sort_by_key(|(seq, _)| *seq);
+    reported.into_iter().map(|(_, number)| number).collect()
+}

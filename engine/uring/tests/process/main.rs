@@ -1,0 +1,55 @@
+//! Tests that change the whole process for good: its panic hook, its signal mask or its seccomp filter.
+//!
+//! The standard harness cannot run them, so each runs on the main thread of a child process. This program
+//! understands the arguments with which cargo and nextest list and select tests.
+
+mod deaths;
+mod refused;
+mod signals;
+
+use std::process::Command;
+
+/// Names the function that a child process runs.
+const CHILD: &str = "MILLRACE_TEST_CHILD";
+
+macro_rules! by_name {
+    ($($module:ident::$function:ident),* $(,)?) => { &[$((stringify!($function), $module::$function)),*] };
+}
+
+const TESTS: &[(&str, fn())] = by_name![
+    deaths::a_panic_fails_only_its_own_computation,
+    deaths::too_many_panics_abort_the_process,
+    refused::epoll_serves_when_io_uring_is_forbidden,
+    refused::epoll_serves_when_io_uring_is_missing,
+    signals::sigterm_stops_every_shard,
+];
+/// Functions that a test runs in a further child process.
+const HELPERS: &[(&str, fn())] = by_name![deaths::panic_repeatedly];
+
+fn child(function: &str) -> Command {
+    let mut command = Command::new(std::env::current_exe().expect("a path"));
+    command.env(CHILD, function);
+    command
+}
+
+fn main() {
+    if let Ok(wanted) = std::env::var(CHILD) {
+        let found = TESTS.iter().chain(HELPERS).find(|(name, _)| *name == wanted);
+        return found.expect("a known function").1();
+    }
+    let arguments: Vec<String> = std::env::args().skip(1).collect();
+    let has = |flag: &str| arguments.iter().any(|it| it == flag);
+    if has("--ignored") {
+        return;
+    }
+    // `terse` is the value of `--format`.
+    let filter = arguments.iter().find(|it| !it.starts_with('-') && *it != "terse");
+    for (name, _) in TESTS.iter().filter(|(name, _)| filter.is_none_or(|it| name.contains(it))) {
+        if has("--list") {
+            println!("{name}: test");
+        } else {
+            assert!(child(name).status().expect("runs").success(), "{name} failed");
+            println!("test {name} ... ok");
+        }
+    }
+}

@@ -1,0 +1,173 @@
+//! Tests reading the stores that `keytool` and `openssl` write (`testdata/make.sh`), and the errors
+//! for invalid ones.
+
+use millrace_tls::Certificate;
+use millrace_tls::keystore::{KeystoreError, Passwords, read_key, read_trusted};
+
+const CHANGEIT: Passwords<'_> = Passwords { store: Some("changeit"), key: None };
+
+macro_rules! store {
+    ($name:literal) => {
+        include_bytes!(concat!("../../testdata/", $name)).as_slice()
+    };
+}
+
+fn subjects(stored: &[u8], passwords: Passwords<'_>) -> Vec<String> {
+    let material = read_key(stored, passwords).expect("a keystore");
+    let subject = |der| Certificate::read(der).expect("a certificate").subject;
+    material.chain.iter().map(subject).collect()
+}
+
+#[test]
+fn every_kind_of_keystore_gives_the_same_key_and_its_chain_in_order() {
+    let with_key = Passwords { store: None, key: Some("changeit") };
+    let two = Passwords { store: Some("changeit"), key: Some("other-key") };
+    let whole = ["CN=localhost", "CN=Middle", "CN=Root,O=Example\\, Inc."];
+    let expected = read_key(store!("all.pem"), Passwords::default()).expect("PEM").key;
+    for (name, stored, passwords, chain) in [
+        ("all.pem", store!("all.pem"), Passwords::default(), &whole[..]),
+        ("encrypted.pem", store!("encrypted.pem"), with_key, &whole[..2]),
+        ("openssl.p12", store!("openssl.p12"), CHANGEIT, &whole[..]),
+        ("openssl-legacy.p12", store!("openssl-legacy.p12"), CHANGEIT, &whole[..]),
+        ("keytool.p12", store!("keytool.p12"), CHANGEIT, &whole[..]),
+        ("keytool.jks", store!("keytool.jks"), CHANGEIT, &whole[..]),
+        ("keypass.jks", store!("keypass.jks"), two, &whole[..]),
+    ] {
+        assert_eq!(subjects(stored, passwords), chain, "{name}");
+        let key = read_key(stored, passwords).expect("it was read before").key;
+        assert_eq!(key.secret_der(), expected.secret_der(), "{name}");
+    }
+    assert_eq!(subjects(store!("pkcs1.pem"), Passwords::default()), whole[..1]);
+    // cert-manager writes EC keys in this format, which Kafka rejects:
+    // https://github.com/strimzi/strimzi-kafka-operator/issues/12163
+    assert_eq!(subjects(store!("sec1.pem"), Passwords::default()), whole[2..]);
+}
+
+#[test]
+fn what_is_wrong_with_a_keystore_is_named() {
+    let wrong = Passwords { store: Some("changeme"), key: Some("changeme") };
+    let none = Passwords::default();
+    for (name, stored, passwords, expected) in [
+        ("no key", store!("root.pem"), none, KeystoreError::NoKey),
+        ("no certificate", store!("key.pem"), none, KeystoreError::NoCertificate),
+        ("encrypted key", store!("encrypted.pem"), none, KeystoreError::NoPassword),
+        ("encrypted key", store!("encrypted.pem"), wrong, KeystoreError::WrongKeyPassword),
+        ("PKCS12", store!("openssl.p12"), wrong, KeystoreError::WrongPassword),
+        ("PKCS12", store!("openssl-legacy.p12"), wrong, KeystoreError::WrongPassword),
+        ("PKCS12", store!("keytool.p12"), none, KeystoreError::NoPassword),
+        ("JKS", store!("keytool.jks"), wrong, KeystoreError::WrongPassword),
+        ("JKS", store!("keytool.jks"), none, KeystoreError::NoPassword),
+        ("a key with its own", store!("keypass.jks"), CHANGEIT, KeystoreError::WrongKeyPassword),
+        ("nothing", b"", none, KeystoreError::Damaged("it is empty")),
+        ("text", b"hello", none, KeystoreError::Damaged("it contains no PEM block")),
+    ] {
+        assert_eq!(read_key(stored, passwords).err(), Some(expected), "{name}");
+    }
+    let other_key = [store!("root-key.pem"), store!("pkcs1.pem")].concat();
+    assert_eq!(read_key(&other_key, none).err(), Some(KeystoreError::OtherKey));
+}
+
+#[test]
+fn truststores_give_what_they_trust() {
+    let root = read_trusted(store!("root.pem"), Passwords::default()).expect("PEM");
+    assert_eq!(root.len(), 1);
+    for stored in [store!("trust.p12"), store!("trust.jks")] {
+        assert_eq!(read_trusted(stored, CHANGEIT).as_ref(), Ok(&root));
+    }
+    // A truststore is not secret and needs no password: https://github.com/apache/kafka/pull/2246.
+    let unlocked = read_trusted(store!("trust.jks"), Passwords::default());
+    assert_eq!(unlocked.as_ref(), Ok(&root));
+    // Java finds no trusted certificate in this store either.
+    let unmarked = read_trusted(store!("openssl-trust.p12"), CHANGEIT);
+    assert_eq!(unmarked, Err(KeystoreError::NotMarked(1)));
+}
+
+#[test]
+fn pem_is_taken_as_people_paste_it() {
+    let text = String::from_utf8(store!("all.pem").to_vec()).expect("PEM is text");
+    let expected = read_key(text.as_bytes(), Passwords::default()).expect("as it is").chain;
+    for (name, pasted) in [
+        ("lines of Windows", text.replace('\n', "\r\n")),
+        ("a mark at the front", format!("\u{feff}{text}")),
+        ("one line", text.replace('\n', " ")),
+        ("set in", text.replace('\n', "\n    ")),
+    ] {
+        let chain = read_key(pasted.as_bytes(), Passwords::default()).map(|it| it.chain);
+        assert_eq!(chain, Ok(expected.clone()), "{name}");
+    }
+}
+
+#[test]
+fn a_damaged_store_is_refused_wherever_it_is_cut_or_changed() {
+    for (stored, passwords) in [
+        (store!("keytool.jks"), CHANGEIT),
+        (store!("trust.p12"), CHANGEIT),
+        (store!("pkcs1.pem"), Passwords::default()),
+    ] {
+        for cut in (0..stored.len() - 30).step_by(37) {
+            assert!(read_key(&stored[..cut], passwords).is_err(), "cut at {cut}");
+        }
+    }
+    // An attacker can compute the store's hash, so none of its lengths can be trusted.
+    for claim in [u32::MAX, 1 << 30, 70_000] {
+        let mut jks = [0xfe, 0xed, 0xfe, 0xed, 0, 0, 0, 2].to_vec();
+        jks.extend_from_slice(&claim.to_be_bytes());
+        jks.extend([0, 0, 0, 1, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0]);
+        jks.extend_from_slice(&claim.to_be_bytes());
+        let hash = ring::digest::digest(&ring::digest::SHA1_FOR_LEGACY_USE_ONLY, &{
+            let mut all: Vec<u8> = "changeit".encode_utf16().flat_map(u16::to_be_bytes).collect();
+            all.extend_from_slice(b"Mighty Aphrodite");
+            all.extend_from_slice(&jks);
+            all
+        });
+        jks.extend_from_slice(hash.as_ref());
+        let damaged = KeystoreError::Damaged("the JKS data is corrupt");
+        assert_eq!(read_key(&jks, CHANGEIT).err(), Some(damaged));
+    }
+}
+
+#[test]
+fn names_are_written_as_java_writes_them() {
+    let material = read_key(store!("v1-client.pem"), Passwords::default()).expect("a keystore");
+    let certificate = Certificate::read(&material.chain[0]).expect("a certificate");
+    assert!(certificate.is_v1);
+    assert_eq!(
+        certificate.subject,
+        "1.2.840.113549.1.9.1=#160f6f6e65406578616d706c652e6f7267,CN=Client One,OU=Data+OU=Team,\
+         O=Example\\, Inc.,L=Munich,ST=Bavaria,C=DE"
+    );
+    let trusted = read_trusted(store!("names.pem"), Passwords::default()).expect("a certificate");
+    let certificate = Certificate::read(&trusted[0]).expect("a certificate");
+    // As Java 17 prints it.
+    let expected = r#"O=a\+b,STREET=\ ,2.5.4.42=#0c024a6f,UID=u,DC=x,OU=\#x,OU=Zoë,CN=\ \#a\=b\;c\"d\\e\<f\>\,\ "#;
+    assert_eq!(certificate.subject, expected);
+}
+
+#[test]
+fn keys_in_the_older_encryption_schemes_are_read() {
+    let expected = read_key(store!("sec1.pem"), Passwords::default()).expect("PEM").chain;
+    let keys = include_str!("../../testdata/legacy-keys.pem");
+    let keys: Vec<&str> = keys.split_inclusive("-----END ENCRYPTED PRIVATE KEY-----\n").collect();
+    assert_eq!(keys.len(), 8);
+    for (index, key) in keys.into_iter().enumerate() {
+        let stored = [key.as_bytes(), store!("root.pem")].concat();
+        let read = |key| read_key(&stored, Passwords { store: None, key }).map(|it| it.chain);
+        assert_eq!(read(Some("changeit")), Ok(expected.clone()), "key {index}");
+        assert_eq!(read(Some("changeme")), Err(KeystoreError::WrongKeyPassword), "key {index}");
+    }
+}
+
+#[test]
+fn a_keystore_used_as_truststore_trusts_the_certificate_of_its_key_but_not_the_issuers() {
+    let own = read_key(store!("all.pem"), Passwords::default()).expect("PEM").chain;
+    for stored in
+        [store!("keytool.p12"), store!("openssl.p12"), store!("keytool.jks"), store!("keypass.jks")]
+    {
+        assert_eq!(read_trusted(stored, CHANGEIT).as_deref(), Ok(&own[..1]));
+    }
+    // All certificates of a PEM file are trusted, and its key needs no password.
+    assert_eq!(
+        read_trusted(store!("encrypted.pem"), Passwords::default()).as_deref(),
+        Ok(&own[..2])
+    );
+}

@@ -1,0 +1,5 @@
+//! Tests of keystores, TLS sessions and channels.
+
+mod channels;
+mod keystores;
+mod sessions;

@@ -1,0 +1,447 @@
+//! Tests handshakes and records against the rustls client, with the input split in any way.
+
+use std::io::{Read as _, Write as _};
+use std::sync::Arc;
+
+use millrace_io::WallMs;
+use millrace_tls::keystore::{KeyMaterial, Passwords, read_key, read_trusted};
+use millrace_tls::{
+    Acceptor, AcceptorError, Certificate, ClientAuth, Clock, Connector, HostCheck, Phase, Session,
+    Settings,
+};
+use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair};
+use rustls::pki_types::CertificateDer;
+use rustls::{ClientConfig, ClientConnection, RootCertStore};
+
+/// 2027-06-01.
+const NOW: WallMs = WallMs(1_811_808_000_000);
+const BOTH: &[&str] = &["TLSv1.2", "TLSv1.3"];
+
+fn server() -> KeyMaterial {
+    read_key(include_bytes!("../../testdata/all.pem"), Passwords::default()).expect("a keystore")
+}
+
+fn root() -> Vec<CertificateDer<'static>> {
+    read_trusted(include_bytes!("../../testdata/root.pem"), Passwords::default())
+        .expect("a truststore")
+}
+
+fn acceptor(trusted: &[CertificateDer<'static>], auth: ClientAuth) -> Acceptor {
+    let settings = Settings::new(BOTH, &[]).expect("the defaults");
+    Acceptor::new(&server(), trusted, auth, &settings, &Clock::at(NOW)).expect("an acceptor")
+}
+
+/// Creates a client that trusts the server and presents `own` on request.
+fn client(
+    version: &'static rustls::SupportedProtocolVersion,
+    own: Option<KeyMaterial>,
+) -> ClientConnection {
+    let mut roots = RootCertStore::empty();
+    roots.add_parsable_certificates(root());
+    #[expect(deprecated, reason = "the server has the same")]
+    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let builder =
+        ClientConfig::builder_with_details(Arc::clone(&provider), Arc::new(Clock::at(NOW)))
+            .with_protocol_versions(&[version])
+            .expect("a version")
+            .with_root_certificates(roots);
+    let config = match own {
+        None => builder.with_no_client_auth(),
+        Some(own) => {
+            let key = provider.key_provider.load_private_key(own.key).expect("a key");
+            let certified = rustls::sign::CertifiedKey::new(own.chain, key);
+            builder.with_client_cert_resolver(Arc::new(rustls::sign::SingleCertAndKey::from(
+                certified,
+            )))
+        }
+    };
+    ClientConnection::new(Arc::new(config), "localhost".try_into().expect("a name"))
+        .expect("a client")
+}
+
+/// A client and the server's side of its connection; what either sends arrives in pieces.
+struct Pair {
+    client: ClientConnection,
+    session: Session,
+    incoming: Vec<u8>,
+    plain: Vec<u8>,
+    received: Vec<u8>,
+    piece: usize,
+}
+
+impl Pair {
+    fn new(acceptor: &Acceptor, client: ClientConnection, piece: usize) -> Self {
+        let session = acceptor.session().expect("a session");
+        let (incoming, plain, received) = (Vec::new(), Vec::new(), Vec::new());
+        Self { client, session, incoming, plain, received, piece }
+    }
+
+    /// Exchanges data until both sides are idle. Returns the server's error if the session failed.
+    fn run(&mut self) -> Result<(), String> {
+        loop {
+            let mut sent = Vec::new();
+            while self.client.wants_write() {
+                self.client.write_tls(&mut sent).expect("a vector takes all");
+            }
+            if sent.is_empty() {
+                return Ok(());
+            }
+            let mut failure = None;
+            for piece in sent.chunks(self.piece) {
+                self.incoming.extend_from_slice(piece);
+                let mut records = Vec::new();
+                let plain = &mut self.plain;
+                let result = self.session.take(
+                    &mut self.incoming,
+                    &mut |bytes| plain.extend_from_slice(bytes),
+                    &mut records,
+                );
+                self.client_takes(&records);
+                failure = failure.or(result.err());
+            }
+            if let Some(failure) = failure {
+                return Err(failure.to_string());
+            }
+        }
+    }
+
+    /// Feeds records to the client and returns its error, if any.
+    fn client_takes(&mut self, mut records: &[u8]) -> Option<rustls::Error> {
+        while !records.is_empty() {
+            self.client.read_tls(&mut records).expect("it reads");
+            if let Err(error) = self.client.process_new_packets() {
+                return Some(error);
+            }
+            // The reader returns `WouldBlock` once it has no more data.
+            let _ = self.client.reader().read_to_end(&mut self.received);
+        }
+        None
+    }
+
+    fn seal(&mut self, plain: &[u8]) {
+        let mut records = Vec::new();
+        self.session.seal(plain, &mut records).expect("sealed");
+        assert_eq!(self.client_takes(&records), None);
+    }
+
+    fn received(&mut self) -> Vec<u8> {
+        std::mem::take(&mut self.received)
+    }
+}
+
+#[test]
+fn plain_bytes_go_both_ways_however_the_records_are_cut() {
+    let acceptor = acceptor(&[], ClientAuth::None);
+    let requested: Vec<u8> = (0..40_000_u32).map(|index| (index % 251) as u8).collect();
+    for (version, name) in
+        [(&rustls::version::TLS13, "TLSv1.3"), (&rustls::version::TLS12, "TLSv1.2")]
+    {
+        for piece in [1, 7, 1000, 1 << 20] {
+            let mut pair = Pair::new(&acceptor, client(version, None), piece);
+            pair.run().expect("a handshake");
+            assert_eq!(pair.session.phase(), Phase::Open, "{name}, {piece}");
+            assert_eq!(pair.session.agreed().map(|(version, _)| version), Some(name));
+            assert!(pair.session.peer_certificates().is_empty());
+            for _ in 0..2 {
+                pair.client.writer().write_all(&requested).expect("it takes all");
+                pair.run().expect("records");
+                assert!(std::mem::take(&mut pair.plain) == requested, "{name}, {piece}");
+                pair.seal(&requested);
+                assert!(pair.received() == requested, "{name}, {piece}");
+            }
+            pair.client.send_close_notify();
+            pair.run().expect("an end");
+            assert_eq!(pair.session.phase(), Phase::Closed);
+        }
+    }
+}
+
+/// Before TLS 1.3, each cipher has its own record format.
+#[test]
+fn every_cipher_suite_works() {
+    for (version, name) in [
+        (&rustls::version::TLS13, "TLS_AES_256_GCM_SHA384"),
+        (&rustls::version::TLS13, "TLS_AES_128_GCM_SHA256"),
+        (&rustls::version::TLS13, "TLS_CHACHA20_POLY1305_SHA256"),
+        (&rustls::version::TLS12, "TLS_ECDHE_RSA_WITH_AES_256_GCM_SHA384"),
+        (&rustls::version::TLS12, "TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256"),
+        (&rustls::version::TLS12, "TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305_SHA256"),
+    ] {
+        let settings = Settings::new(BOTH, &[name]).expect("it is served");
+        let acceptor = Acceptor::new(&server(), &[], ClientAuth::None, &settings, &Clock::at(NOW));
+        let mut pair = Pair::new(&acceptor.expect("an acceptor"), client(version, None), 1000);
+        pair.run().expect("a handshake");
+        assert_eq!(pair.session.agreed().map(|(_, suite)| suite), Some(name));
+        for bytes in [0, 1, 16_384, 16_385, 50_000] {
+            let requested = vec![7; bytes];
+            pair.client.writer().write_all(&requested).expect("it takes all");
+            pair.run().expect("records");
+            assert!(std::mem::take(&mut pair.plain) == requested, "{name}, {bytes}");
+            pair.seal(&requested);
+            assert!(pair.received() == requested, "{name}, {bytes}");
+        }
+    }
+}
+
+/// A modified, replayed or reordered record must be rejected.
+#[test]
+fn a_record_that_is_not_as_it_was_sent_ends_the_connection() {
+    let acceptor = acceptor(&[], ClientAuth::None);
+    for version in [&rustls::version::TLS13, &rustls::version::TLS12] {
+        let mut sent = Vec::new();
+        let mut begin = || {
+            let mut pair = Pair::new(&acceptor, client(version, None), 1000);
+            pair.run().expect("a handshake");
+            sent.clear();
+            pair.client.writer().write_all(b"asked").expect("it takes all");
+            pair.client.write_tls(&mut sent).expect("a vector takes all");
+            (pair, sent.clone())
+        };
+        let take = |pair: &mut Pair, mut bytes: Vec<u8>| {
+            let (mut plain, mut records) = (Vec::new(), Vec::new());
+            let mut sink = |bytes: &[u8]| plain.extend_from_slice(bytes);
+            let result = pair.session.take(&mut bytes, &mut sink, &mut records);
+            let alert = pair.client_takes(&records);
+            (result.map(|_| plain), alert)
+        };
+        let length = begin().1.len();
+        for at in 0..length {
+            let (mut pair, mut record) = begin();
+            record[at] ^= 1;
+            match take(&mut pair, record) {
+                (Err(_), alert) => {
+                    assert!(
+                        matches!(alert, Some(rustls::Error::AlertReceived(_))),
+                        "{at}: {alert:?}"
+                    );
+                }
+                // Either the length grew, or the version field changed, which is not checked.
+                (Ok(plain), _) => assert!(plain.is_empty() || [1, 2].contains(&at), "{at}"),
+            }
+        }
+        let (mut pair, record) = begin();
+        assert_eq!(take(&mut pair, record.clone()).0, Ok(b"asked".to_vec()));
+        assert!(take(&mut pair, record).0.is_err(), "it came twice");
+    }
+}
+
+#[test]
+fn new_keys_in_mid_connection_are_taken() {
+    let acceptor = acceptor(&[], ClientAuth::None);
+    let mut pair = Pair::new(&acceptor, client(&rustls::version::TLS13, None), 100);
+    pair.run().expect("a handshake");
+    for round in 0..3 {
+        pair.client.refresh_traffic_keys().expect("TLS 1.3 can");
+        pair.client.writer().write_all(b"asked").expect("it takes all");
+        pair.run().expect("records");
+        assert_eq!(std::mem::take(&mut pair.plain), b"asked", "{round}");
+        pair.seal(b"answered");
+        assert_eq!(pair.received(), b"answered", "{round}");
+    }
+}
+
+/// Creates a certificate for `name`, signed by `issuer` or self-signed.
+fn own(name: &str, issuer: Option<&CertifiedIssuer<'_, KeyPair>>, is_ca: IsCa) -> KeyMaterial {
+    let mut params = CertificateParams::new(Vec::new()).expect("parameters");
+    params.distinguished_name.push(rcgen::DnType::CommonName, name);
+    params.is_ca = is_ca;
+    let key = KeyPair::generate().expect("a key");
+    let certificate = match issuer {
+        Some(issuer) => params.signed_by(&key, issuer),
+        None => params.self_signed(&key),
+    };
+    let chain = vec![certificate.expect("a certificate").der().clone()];
+    KeyMaterial { key: key.into(), chain }
+}
+
+#[test]
+fn clients_are_known_by_certificates_of_those_who_are_trusted() {
+    let authority = {
+        let mut params = CertificateParams::new(Vec::new()).expect("parameters");
+        params.distinguished_name.push(rcgen::DnType::CommonName, "Authority");
+        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        CertifiedIssuer::self_signed(params, KeyPair::generate().expect("a key"))
+            .expect("an authority")
+    };
+    let v1 = read_key(include_bytes!("../../testdata/v1-client.pem"), Passwords::default())
+        .expect("a key");
+    let itself = own("itself", None, IsCa::NoCa);
+    // This is directly trusted and has the CA flag, as `openssl req -x509` creates it.
+    let grand = own("grand", None, IsCa::Ca(BasicConstraints::Unconstrained));
+    let signed = own("signed", Some(&authority), IsCa::NoCa);
+    let stranger = own("stranger", None, IsCa::NoCa);
+    let mut trusted = root();
+    trusted.push(authority.der().clone());
+    trusted.push(itself.chain[0].clone());
+    trusted.push(grand.chain[0].clone());
+    for (auth, needs_one) in [(ClientAuth::Requested, false), (ClientAuth::Required, true)] {
+        let acceptor = acceptor(&trusted, auth);
+        for version in [&rustls::version::TLS13, &rustls::version::TLS12] {
+            let shake = |own: Option<&KeyMaterial>| {
+                let mut pair = Pair::new(&acceptor, client(version, own.cloned()), 1 << 20);
+                pair.run().map(|()| {
+                    let shown = pair.session.peer_certificates().first().cloned();
+                    shown.map(|der| Certificate::read(&der).expect("it was judged").subject)
+                })
+            };
+            for good in [&signed, &itself, &grand, &v1] {
+                let subject = Certificate::read(&good.chain[0]).expect("a certificate").subject;
+                assert_eq!(shake(Some(good)), Ok(Some(subject)), "{version:?}");
+            }
+            assert!(shake(Some(&stranger)).is_err(), "{version:?}");
+            assert_eq!(shake(None).is_err(), needs_one, "{version:?}");
+        }
+    }
+}
+
+/// A client whose own certificate is in the truststore could otherwise impersonate any principal.
+#[test]
+fn a_certificate_that_is_trusted_for_itself_signs_no_others() {
+    let mut params = CertificateParams::new(Vec::new()).expect("parameters");
+    params.distinguished_name.push(rcgen::DnType::CommonName, "client");
+    let client_itself = CertifiedIssuer::self_signed(params, KeyPair::generate().expect("a key"))
+        .expect("a client");
+    let forged = own("admin", Some(&client_itself), IsCa::NoCa);
+    for trusted in
+        [vec![client_itself.der().clone()], [root(), vec![client_itself.der().clone()]].concat()]
+    {
+        let acceptor = acceptor(&trusted, ClientAuth::Required);
+        let mut pair =
+            Pair::new(&acceptor, client(&rustls::version::TLS13, Some(forged.clone())), 1 << 20);
+        assert!(pair.run().is_err());
+    }
+}
+
+#[test]
+fn certificates_are_judged_by_the_clock_that_is_told() {
+    let clock = Clock::at(NOW);
+    let settings = Settings::new(BOTH, &[]).expect("the defaults");
+    let v1 = read_key(include_bytes!("../../testdata/v1-client.pem"), Passwords::default())
+        .expect("a key");
+    let acceptor = Acceptor::new(&server(), &root(), ClientAuth::Required, &settings, &clock);
+    let acceptor = acceptor.expect("an acceptor");
+    let shake = || {
+        let mut pair =
+            Pair::new(&acceptor, client(&rustls::version::TLS13, Some(v1.clone())), 1 << 20);
+        pair.run()
+    };
+    clock.set(WallMs(NOW.0 + 365 * 86_400_000));
+    assert_eq!(shake(), Ok(()));
+    clock.set(WallMs(NOW.0 + 200 * 365 * 86_400_000));
+    assert!(shake().is_err());
+}
+
+#[test]
+fn only_what_is_served_can_be_asked_for() {
+    assert!(Settings::new(&["TLSv1.2", "TLSv1.1", "TLSv1"], &[]).is_ok());
+    assert!(Settings::new(&["TLSv1.2", "TLS1.3"], &[]).is_err(), "a typo");
+    let old = Settings::new(&["TLSv1.1"], &[]).err();
+    assert_eq!(old, Some(AcceptorError::Protocol("TLSv1.1".to_owned())));
+    let none = Settings::new(BOTH, &["TLS_RSA_WITH_AES_128_CBC_SHA"]).err();
+    assert_eq!(none, Some(AcceptorError::Suites));
+    // With only a TLS 1.2 suite, only TLS 1.2 stays enabled.
+    let suites = ["TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256", "TLS_RSA_WITH_AES_128_CBC_SHA"];
+    let settings = Settings::new(BOTH, &suites).expect("one is served");
+    let acceptor = Acceptor::new(&server(), &[], ClientAuth::None, &settings, &Clock::at(NOW));
+    let acceptor = acceptor.expect("an acceptor");
+    let mut pair = Pair::new(&acceptor, client(&rustls::version::TLS12, None), 1 << 20);
+    pair.run().expect("a handshake");
+    assert_eq!(pair.session.agreed(), Some(("TLSv1.2", suites[0])));
+    assert!(Pair::new(&acceptor, client(&rustls::version::TLS13, None), 1 << 20).run().is_err());
+    let nobody = Acceptor::new(&server(), &[], ClientAuth::Required, &settings, &Clock::at(NOW));
+    assert_eq!(nobody.err(), Some(AcceptorError::NobodyTrusted));
+}
+
+/// Invalid input must end the session with an error message, and never with a panic.
+#[test]
+fn hostile_bytes_end_the_session() {
+    let acceptor = acceptor(&[], ClientAuth::None);
+    let mut hello = Vec::new();
+    client(&rustls::version::TLS13, None).write_tls(&mut hello).expect("a vector takes all");
+    let take = |bytes: &[u8]| {
+        let mut session = acceptor.session().expect("a session");
+        let mut records = Vec::new();
+        let result =
+            session.take(&mut bytes.to_vec(), &mut |_| panic!("no plain bytes"), &mut records);
+        result.map_err(|failure| failure.to_string())
+    };
+    let plain_kafka = take(&[0, 0, 0, 20, 0, 18, 0, 3, 0, 0, 0, 1, 0, 1, b'x', 0, 0, 0, 0, 0]);
+    assert!(plain_kafka.expect_err("it is none").contains("security.protocol"));
+    assert!(take(b"GET / HTTP/1.1\r\n\r\n").is_err());
+    assert!(take(&[22, 3, 1, 0xff, 0xff, 1]).is_err(), "a record longer than any");
+    for cut in 0..hello.len() {
+        assert_eq!(take(&hello[..cut]), Ok(Phase::Opening), "cut at {cut}");
+    }
+    for at in 0..hello.len() {
+        let mut changed = hello.clone();
+        changed[at] ^= 0x55;
+        let _ = take(&changed);
+    }
+}
+
+/// Feeds one session's records to the other, and returns the plaintext and the response.
+fn exchange(from: &mut Session, to: &mut Session, records: &mut Vec<u8>) -> (Vec<u8>, Vec<u8>) {
+    let (mut heard, mut response) = (Vec::new(), Vec::new());
+    to.take(records, &mut |plain| heard.extend_from_slice(plain), &mut response).expect("taken");
+    assert!(records.is_empty(), "{from:?} sends whole records");
+    (heard, response)
+}
+
+#[test]
+fn two_of_these_sessions_speak_to_each_other() {
+    for version in BOTH {
+        let settings = Settings::new(&[version], &[]).expect("it is served");
+        let clock = Clock::at(NOW);
+        let server = Acceptor::new(&server(), &[], ClientAuth::None, &settings, &clock);
+        let mut server = server.expect("an acceptor").session().expect("a session");
+        let connector = Connector::new(&root(), None, HostCheck::Https, &settings, &clock);
+        let mut client = connector.expect("a connector").session("localhost").expect("a session");
+        let mut records = Vec::new();
+        client.take(&mut Vec::new(), &mut |_| (), &mut records).expect("it speaks first");
+        while client.phase() == Phase::Opening || server.phase() == Phase::Opening {
+            let (_, mut response) = exchange(&mut client, &mut server, &mut records);
+            (_, records) = exchange(&mut server, &mut client, &mut response);
+        }
+        assert_eq!(client.agreed(), server.agreed());
+        assert!(!client.peer_certificates().is_empty(), "the server has shown who it is");
+        for length in [1, 40_000] {
+            let text = vec![7; length];
+            let mut records = Vec::new();
+            client.seal(&text, &mut records).expect("open");
+            assert_eq!(exchange(&mut client, &mut server, &mut records).0, text, "{version}");
+            server.seal(&text, &mut records).expect("open");
+            assert_eq!(exchange(&mut server, &mut client, &mut records).0, text, "{version}");
+        }
+    }
+}
+
+#[test]
+fn the_cn_names_the_host_unless_there_is_a_dns_alternative_name() {
+    let (settings, clock) = (Settings::new(BOTH, &[]).expect("the defaults"), Clock::at(NOW));
+    for (common_name, alternative, host, is_valid) in [
+        ("*.example.test", None, "node.example.test", true),
+        ("*.example.test", None, "a.node.example.test", false),
+        ("node.example.test", Some("127.0.0.1"), "node.example.test", true),
+        ("node.example.test", Some("127.0.0.1"), "127.0.0.1", true),
+        ("127.0.0.2", Some("127.0.0.1"), "127.0.0.2", false),
+        ("*.0.0.1", None, "127.0.0.1", false),
+        ("node.example.test", Some("other.example.test"), "node.example.test", false),
+        ("node", Some("*.kafka"), "node.kafka", true),
+    ] {
+        let names: Vec<String> = alternative.into_iter().map(str::to_owned).collect();
+        let mut params = CertificateParams::new(names).expect("names");
+        params.distinguished_name.push(rcgen::DnType::CommonName, common_name);
+        let key = KeyPair::generate().expect("a key");
+        let pem = params.self_signed(&key).expect("signed").pem() + &key.serialize_pem();
+        let own = read_key(pem.as_bytes(), Passwords::default()).expect("a keystore");
+        let acceptor = Acceptor::new(&own, &[], ClientAuth::None, &settings, &clock);
+        let connector = Connector::new(&own.chain, None, HostCheck::Https, &settings, &clock);
+        let mut client = connector.expect("a connector").session(host).expect("a session");
+        let mut server = acceptor.expect("an acceptor").session().expect("a session");
+        let (mut hello, mut response) = (Vec::new(), Vec::new());
+        client.take(&mut Vec::new(), &mut |_| (), &mut hello).expect("a ClientHello");
+        server.take(&mut hello, &mut |_| (), &mut response).expect("a ServerHello");
+        let verified = client.take(&mut response, &mut |_| (), &mut Vec::new());
+        assert_eq!(verified.is_ok(), is_valid, "{common_name} {alternative:?} for {host}");
+    }
+}

@@ -1,0 +1,315 @@
+//! Runs random cluster histories and checks that every cleanly elected leader has all acknowledged
+//! records, and that epochs never decrease.
+//!
+//! A replica is modelled as a list of record numbers. Leaders replicate to every replica that may
+//! be in sync and request ISR changes, whose responses can arrive late or after the leadership has
+//! ended. Brokers crash, shut down cleanly and return, and partitions are reassigned. A crash loses
+//! unsynced records only in configurations that can tolerate it.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use millrace_replication::controller::*;
+use millrace_replication::image::Partition;
+use millrace_replication::random::Random;
+use millrace_replication::report::{Condition, LogSummary, ReplicaReport};
+use millrace_replication::{BrokerId, Record};
+
+use crate::many_brokers::rig::{Cluster, Elr, SESSION_MS, ids};
+
+const SEEDS: u64 = 150;
+const STEPS: usize = 250;
+const BROKERS: i32 = 5;
+const PARTITIONS: i32 = 4;
+const MIN_ISR: usize = 2;
+const TOPIC: &str = "t";
+
+/// What a leader has asked for and not heard about.
+struct Requested {
+    leader: BrokerId,
+    leader_registration: i64,
+    change: IsrChange,
+}
+
+struct World {
+    cluster: Cluster,
+    elr: Elr,
+    random: Random,
+    /// Brokers whose processes run.
+    running: BTreeSet<i32>,
+    /// Brokers that stopped as they should.
+    stopped: BTreeSet<i32>,
+    logs: BTreeMap<(i32, BrokerId), Vec<u32>>,
+    acknowledged: BTreeMap<i32, Vec<u32>>,
+    requested: BTreeMap<i32, Requested>,
+    known: BTreeMap<i32, Partition>,
+    records: u32,
+    is_led: usize,
+}
+
+impl World {
+    fn new(seed: u64) -> Self {
+        let mut random = Random::new(seed);
+        let elr = if random.u64().is_multiple_of(2) { Elr::On } else { Elr::Off };
+        let all: Vec<i32> = (1..=BROKERS).collect();
+        let mut cluster = Cluster::of(elr, &all);
+        cluster.create(TOPIC, &[&[1, 2, 3], &[2, 3, 4], &[3, 4, 5], &[4, 5, 1]]);
+        cluster.configure(TOPIC, "min.insync.replicas", "2");
+        let mut world = Self {
+            cluster,
+            elr,
+            random,
+            running: all.iter().copied().collect(),
+            stopped: BTreeSet::new(),
+            logs: BTreeMap::new(),
+            acknowledged: BTreeMap::new(),
+            requested: BTreeMap::new(),
+            known: BTreeMap::new(),
+            records: 0,
+            is_led: 0,
+        };
+        world.check();
+        world
+    }
+
+    fn below(&mut self, end: usize) -> usize {
+        usize::try_from(self.random.u64() % end as u64).unwrap()
+    }
+
+    fn broker(&mut self) -> i32 {
+        1 + i32::try_from(self.below(5)).unwrap()
+    }
+
+    fn partition(&self, index: i32) -> Partition {
+        self.cluster.partition(TOPIC, index).clone()
+    }
+
+    fn runs(&self, broker: BrokerId) -> bool {
+        self.running.contains(&broker.0)
+    }
+
+    fn apply(&mut self, records: &[Record]) {
+        self.cluster.apply(records);
+        self.check();
+    }
+
+    fn step(&mut self) {
+        let index = i32::try_from(self.below(4)).unwrap();
+        match self.below(20) {
+            0..=5 => self.produce(index),
+            6..=9 => self.request_another_isr(index),
+            10..=12 => self.response(index),
+            13 => self.crash(),
+            14 => self.stop(),
+            15..=16 => self.restart(),
+            17 => self.pass_time(),
+            18 => self.reassign(index),
+            _ => {
+                let records = plan_leader_balance(&self.cluster.state);
+                self.apply(&records);
+            }
+        }
+    }
+
+    /// A record goes to all that are or may become in sync, if they all run; else it stays with some.
+    fn produce(&mut self, index: i32) {
+        let partition = self.partition(index);
+        if !self.runs(partition.leader) {
+            return;
+        }
+        self.records += 1;
+        self.logs.entry((index, partition.leader)).or_default().push(self.records);
+        let log = self.logs[&(index, partition.leader)].clone();
+        let mut needed: BTreeSet<BrokerId> = partition.isr.iter().copied().collect();
+        if let Some(requested) =
+            self.requested.get(&index).filter(|it| it.leader == partition.leader)
+        {
+            needed.extend(requested.change.isr.iter().map(|(id, _)| *id));
+        }
+        let mut is_everywhere = true;
+        for id in needed.into_iter().filter(|id| *id != partition.leader) {
+            if self.runs(id) && self.below(8) > 0 {
+                self.logs.insert((index, id), log.clone());
+            } else {
+                is_everywhere = false;
+            }
+        }
+        if is_everywhere && partition.isr.len() >= MIN_ISR.min(partition.replicas.len()) {
+            // All before it is there, too.
+            self.acknowledged.insert(index, log);
+        }
+    }
+
+    /// The leader takes a follower in that has caught up, or leaves one out that does not fetch.
+    fn request_another_isr(&mut self, index: i32) {
+        let partition = self.partition(index);
+        let leader = partition.leader;
+        if !self.runs(leader) || self.requested.get(&index).is_some_and(|it| it.leader == leader) {
+            return;
+        }
+        let log = self.logs.get(&(index, leader)).cloned().unwrap_or_default();
+        let mut isr = partition.isr.clone();
+        let place = self.below(partition.replicas.len());
+        let follower = partition.replicas[place];
+        if isr.contains(&follower) {
+            isr.retain(|id| *id != follower || self.runs(*id));
+        } else if self.runs(follower) {
+            self.logs.insert((index, follower), log);
+            isr.push(follower);
+        }
+        let registration = |id: BrokerId| self.cluster.epoch(id.0);
+        let change = IsrChange {
+            topic: self.cluster.state.image().topic(TOPIC).unwrap().id,
+            partition: index,
+            leader_epoch: partition.leader_epoch,
+            partition_epoch: partition.partition_epoch,
+            isr: isr.iter().map(|id| (*id, registration(*id))).collect(),
+            leader_recovery_state: 0,
+        };
+        let leader_registration = registration(leader);
+        self.requested.insert(index, Requested { leader, leader_registration, change });
+    }
+
+    /// The controller hears of it, maybe long after.
+    fn response(&mut self, index: i32) {
+        let Some(Requested { leader, leader_registration, change }) = self.requested.remove(&index)
+        else {
+            return;
+        };
+        let state = &self.cluster.state;
+        if let Ok(decision) = alter_partitions(state, leader, leader_registration, &[change]) {
+            self.apply(&decision.records);
+        }
+    }
+
+    /// A process ends without a word. Where eligible leaders are known the machine may go with it, and take
+    /// along what was not synced.
+    fn crash(&mut self) {
+        let id = self.broker();
+        if !self.running.remove(&id) {
+            return;
+        }
+        for index in 0..PARTITIONS {
+            let lost = if self.elr == Elr::On { self.below(4) } else { 0 };
+            if let Some(log) = self.logs.get_mut(&(index, BrokerId(id))) {
+                log.truncate(log.len().saturating_sub(lost));
+            }
+        }
+        self.cluster.heartbeats.on_disconnect(BrokerId(id), self.cluster.now_ms);
+    }
+
+    fn stop(&mut self) {
+        let id = self.broker();
+        if self.running.contains(&id)
+            && !self.cluster.state.image().broker(BrokerId(id)).unwrap().fenced
+        {
+            self.cluster.stop(id);
+            self.running.remove(&id);
+            self.stopped.insert(id);
+            self.check();
+        }
+    }
+
+    fn restart(&mut self) {
+        let id = self.broker();
+        if !self.running.insert(id) {
+            return;
+        }
+        self.cluster.heartbeats.forget(BrokerId(id));
+        let previous_epoch = if self.stopped.remove(&id) { self.cluster.epoch(id) } else { -1 };
+        let request = RegistrationRequest { previous_epoch, ..self.cluster.request(id) };
+        self.cluster.register(&request).unwrap();
+        self.check();
+        let beat = self.cluster.beat(id);
+        assert!(!self.cluster.heartbeat(&beat).is_fenced);
+        self.check();
+        self.report_logs();
+    }
+
+    /// The running brokers report their replicas of partitions without a leader, and the controller decides.
+    fn report_logs(&mut self) {
+        let topic = self.cluster.state.image().topic(TOPIC).unwrap().id;
+        for id in self.running.clone() {
+            let partitions = (0..PARTITIONS).map(|index| self.partition(index));
+            let reports = partitions.filter(|it| it.leader == BrokerId::NONE).map(|it| {
+                let end = self.logs.get(&(it.index, BrokerId(id))).map_or(0, Vec::len) as i64;
+                ReplicaReport {
+                    topic,
+                    partition: it.index,
+                    leader_epoch: it.leader_epoch,
+                    condition: Condition::Candidate,
+                    log: LogSummary { end, high_watermark: 0, epochs: vec![(0, 0)] },
+                }
+            });
+            let reports = reports.collect();
+            self.cluster.state.set_reports(BrokerId(id), self.cluster.epoch(id), reports);
+        }
+        let records = plan_recovery(&mut self.cluster.state, self.cluster.now_ms, SESSION_MS);
+        self.apply(&records);
+    }
+
+    /// Whoever runs is heard from; the others are fenced, one after the other.
+    fn pass_time(&mut self) {
+        self.cluster.now_ms += SESSION_MS + 1;
+        for id in self.running.clone() {
+            let beat = self.cluster.beat(id);
+            self.cluster.heartbeat(&beat);
+        }
+        while let Some(broker) = self.cluster.heartbeats.stale(self.cluster.now_ms) {
+            assert!(!self.runs(broker), "{broker} was heard from");
+            let records = fence_broker(&self.cluster.state, broker);
+            self.apply(&records);
+        }
+        self.report_logs();
+    }
+
+    fn reassign(&mut self, index: i32) {
+        let first = self.broker();
+        let count = 2 + i32::try_from(self.below(2)).unwrap();
+        let replicas: Vec<i32> = (0..count).map(|step| 1 + (first + step) % BROKERS).collect();
+        let replicas = (self.below(4) > 0).then(|| ids(&replicas));
+        let request = Reassignment { topic: TOPIC.to_owned(), partition: index, replicas };
+        let decision = alter_reassignments(&self.cluster.state, &[request], FactorChange::Allowed);
+        self.apply(&decision.records);
+    }
+
+    /// What is promised, after each decision.
+    fn check(&mut self) {
+        for index in 0..PARTITIONS {
+            let now = self.partition(index);
+            self.logs.retain(|(of, id), _| *of != index || now.replicas.contains(id));
+            if let Some(before) = self.known.get(&index) {
+                assert!(now.leader_epoch >= before.leader_epoch, "{before:?} {now:?}");
+                let is_changed = now != *before;
+                assert_eq!(now.partition_epoch > before.partition_epoch, is_changed, "{now:?}");
+                let has_new_leader = now.leader_epoch > before.leader_epoch;
+                assert!(now.leader == before.leader || has_new_leader, "{before:?} {now:?}");
+            }
+            if now.leader != BrokerId::NONE {
+                let log = self.logs.entry((index, now.leader)).or_default();
+                let acknowledged = self.acknowledged.entry(index).or_default();
+                if now.leader_recovery_state == 1 {
+                    // An unclean election says so, and costs what it costs.
+                    acknowledged.clone_from(log);
+                }
+                let is_here = log.starts_with(acknowledged);
+                let is_running = self.running.contains(&now.leader.0);
+                assert!(is_here || !is_running, "{acknowledged:?} is not in {log:?}: {now:?}");
+                self.is_led += 1;
+            }
+            self.known.insert(index, now);
+        }
+    }
+}
+
+#[test]
+fn no_acknowledged_record_is_lost_by_a_clean_election() {
+    for seed in 0..SEEDS {
+        // Shown if it fails: the last one is the history to look at.
+        println!("seed {seed}");
+        let mut world = World::new(seed);
+        for _ in 0..STEPS {
+            world.step();
+        }
+        assert!(world.is_led > 0 && world.records > 20, "something has happened");
+    }
+}

@@ -1,0 +1,163 @@
+//! Decisions that follow from what brokers report about their replicas.
+
+use millrace_replication::BrokerId;
+use millrace_replication::controller::*;
+use millrace_replication::report::{Condition, LogSummary, ReplicaReport};
+
+use crate::many_brokers::rig::{Cluster, Elr, SESSION_MS};
+
+fn cluster(elr: Elr) -> Cluster {
+    let mut cluster = Cluster::of(elr, &[1, 2, 3]);
+    cluster.create("t", &[&[1, 2, 3]]);
+    cluster
+}
+
+/// All three brokers have crashed. Broker 1 led last.
+fn crashed() -> Cluster {
+    let mut cluster = cluster(Elr::On);
+    for id in [3, 2, 1] {
+        cluster.fence(id);
+    }
+    cluster
+}
+
+fn report_of(cluster: &Cluster, condition: Condition, end: i64) -> ReplicaReport {
+    ReplicaReport {
+        topic: cluster.state.image().topic("t").unwrap().id,
+        partition: 0,
+        leader_epoch: cluster.partition("t", 0).leader_epoch,
+        condition,
+        log: LogSummary { end, high_watermark: 0, epochs: vec![(0, 0)] },
+    }
+}
+
+fn send(cluster: &mut Cluster, id: i32, report: ReplicaReport) {
+    cluster.state.set_reports(BrokerId(id), cluster.epoch(id), vec![report]);
+    wait(cluster, 0);
+}
+
+fn report(cluster: &mut Cluster, id: i32, condition: Condition, end: i64) {
+    send(cluster, id, report_of(cluster, condition, end));
+}
+
+fn wait(cluster: &mut Cluster, ms: u64) {
+    cluster.now_ms += ms;
+    let records = plan_recovery(&mut cluster.state, cluster.now_ms, SESSION_MS);
+    cluster.apply(&records);
+}
+
+fn restart(cluster: &mut Cluster, id: i32, end: i64) {
+    cluster.start(id);
+    report(cluster, id, Condition::Candidate, end);
+}
+
+#[test]
+fn the_best_log_leads_when_all_replicas_have_crashed() {
+    let mut cluster = crashed();
+    restart(&mut cluster, 1, 500);
+    restart(&mut cluster, 2, 900);
+    assert_eq!(cluster.line("t"), "-1 |  | ");
+    restart(&mut cluster, 3, 1000);
+    assert_eq!(cluster.line("t"), "3 | 3 | ");
+    assert_eq!(cluster.partition("t", 0).leader_recovery_state, 1);
+}
+
+#[test]
+fn a_wiped_last_leader_is_not_elected_and_does_not_hold_up_the_others() {
+    for is_third_back in [true, false] {
+        let mut cluster = crashed();
+        cluster.start(1);
+        report(&mut cluster, 1, Condition::Wiped, 0);
+        if !is_third_back {
+            wait(&mut cluster, SESSION_MS);
+            wait(&mut cluster, SESSION_MS);
+            assert_eq!(cluster.line("t"), "-1 |  | ");
+        }
+        restart(&mut cluster, 2, 900);
+        if is_third_back {
+            assert_eq!(cluster.line("t"), "-1 |  | ");
+            restart(&mut cluster, 3, 800);
+        }
+        assert_eq!(cluster.line("t"), "2 | 2 | ");
+    }
+}
+
+#[test]
+fn the_timeout_runs_only_while_the_last_leader_is_back() {
+    let mut cluster = crashed();
+    restart(&mut cluster, 2, 900);
+    restart(&mut cluster, 1, 500);
+    cluster.fence(1);
+    wait(&mut cluster, SESSION_MS);
+    assert_eq!(cluster.line("t"), "-1 |  | ");
+    restart(&mut cluster, 1, 500);
+    assert_eq!(cluster.line("t"), "-1 |  | ");
+    wait(&mut cluster, SESSION_MS);
+    assert_eq!(cluster.line("t"), "2 | 2 | ");
+}
+
+#[test]
+fn a_last_leader_that_does_not_report_is_elected_after_the_timeout() {
+    let mut cluster = crashed();
+    cluster.start(1);
+    restart(&mut cluster, 2, 900);
+    wait(&mut cluster, SESSION_MS);
+    assert_eq!(cluster.line("t"), "1 | 1 | ");
+}
+
+#[test]
+fn the_report_of_an_earlier_process_is_void() {
+    let mut cluster = crashed();
+    restart(&mut cluster, 3, 1000);
+    cluster.fence(3);
+    cluster.start(3);
+    restart(&mut cluster, 1, 500);
+    restart(&mut cluster, 2, 900);
+    assert_eq!(cluster.line("t"), "-1 |  | ");
+    report(&mut cluster, 3, Condition::Candidate, 0);
+    assert_eq!(cluster.line("t"), "2 | 2 | ");
+}
+
+#[test]
+fn a_sole_replica_leads_again_at_once() {
+    let mut cluster = Cluster::of(Elr::On, &[1, 2]);
+    cluster.create("t", &[&[1]]);
+    cluster.fence(1);
+    cluster.start(1);
+    assert_eq!(cluster.line("t"), "1 | 1 | ");
+    assert_eq!(cluster.partition("t", 0).leader_recovery_state, 0);
+}
+
+#[test]
+fn an_unclean_election_chooses_the_best_log() {
+    let mut cluster = crashed();
+    restart(&mut cluster, 2, 900);
+    restart(&mut cluster, 3, 1000);
+    wait(&mut cluster, SESSION_MS);
+    assert_eq!(cluster.line("t"), "-1 |  | 1", "an eligible replica is awaited without a limit");
+    let decision = elect_leaders(&cluster.state, ElectionType::Unclean, None);
+    cluster.apply(&decision.records);
+    assert_eq!(cluster.line("t"), "3 | 3 | ");
+}
+
+#[test]
+fn a_follower_with_committed_records_replaces_a_stale_leader() {
+    for elr in [Elr::On, Elr::Off] {
+        let mut cluster = cluster(elr);
+        cluster.set_isr("t", &[1]);
+        let claim = report_of(&cluster, Condition::AheadOfLeader, 1000);
+        send(&mut cluster, 3, claim.clone());
+        assert_eq!(cluster.line("t"), "3 | 3 | ");
+        send(&mut cluster, 2, claim);
+        assert_eq!(cluster.line("t"), "3 | 3 | ", "the claim was made against another leader");
+    }
+}
+
+#[test]
+fn replicas_that_cannot_write_leave_the_isr_except_the_last() {
+    let mut cluster = cluster(Elr::On);
+    for (id, line) in [(1, "2 | 2 3 | "), (3, "2 | 2 | "), (2, "2 | 2 | ")] {
+        report(&mut cluster, id, Condition::Unwritable, 0);
+        assert_eq!(cluster.line("t"), line);
+    }
+}

@@ -1,0 +1,8 @@
+//! Directed tests and fixed seeds of the simulator, and the contract suite of the drivers.
+
+mod cluster;
+mod contract;
+mod full_disk;
+mod log_dirs;
+mod seeds;
+mod stops;

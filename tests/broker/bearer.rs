@@ -75,7 +75,7 @@ fn log_in(broker: &Broker, token: &str) -> (Connection, SaslAuthenticateResponse
 }
 
 #[test]
-fn a_token_lets_in_who_it_is_about_for_as_long_as_it_is_good() {
+fn a_token_authenticates_its_subject_until_it_expires() {
     let dir = tempfile::tempdir().expect("a folder");
     let provider = Provider::new("a");
     let file = dir.path().join("keys.json");
@@ -128,7 +128,7 @@ fn serve(listener: TcpListener, served: Arc<Mutex<String>>) {
 /// CVE-2025-27817: where keys and tokens come from was a matter of requests, by which files were read and servers
 /// asked that only the broker reaches.
 #[test]
-fn no_request_says_where_keys_come_from() {
+fn a_request_cannot_set_the_key_source() {
     let dir = tempfile::tempdir().expect("a folder");
     let provider = Provider::new("a");
     let file = dir.path().join("keys.json");
@@ -156,7 +156,7 @@ fn no_request_says_where_keys_come_from() {
 /// People had to restart their brokers after the provider had new keys, and after it had once answered with
 /// something else: https://github.com/strimzi/strimzi-kafka-oauth/issues/162 and 120.
 #[test]
-fn a_provider_that_changes_its_keys_is_asked_for_the_new_ones() {
+fn keys_are_fetched_again_after_the_provider_rotates_them() {
     let dir = tempfile::tempdir().expect("a folder");
     let (old, new) = (Provider::new("old"), Provider::new("new"));
     let served = Arc::new(Mutex::new(old.keys()));
@@ -180,7 +180,7 @@ fn a_provider_that_changes_its_keys_is_asked_for_the_new_ones() {
 /// A broker did not start while its provider was away:
 /// https://github.com/confluentinc/confluent-kubernetes-examples/issues/359.
 #[test]
-fn a_provider_that_is_away_at_the_start_is_tried_again() {
+fn a_provider_that_is_down_at_startup_is_retried() {
     let dir = tempfile::tempdir().expect("a folder");
     let provider = Provider::new("a");
     let address = TcpListener::bind("127.0.0.1:0").expect("a port").local_addr().expect("bound");

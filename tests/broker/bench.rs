@@ -96,7 +96,7 @@ fn options() -> CompactionOptions {
 }
 
 #[test]
-fn a_producer_beside_a_compaction_has_as_many_pairs_as_were_asked_for() {
+fn the_compaction_benchmark_runs_the_requested_number_of_pairs() {
     let dir = tempfile::tempdir().unwrap();
     let options = CompactionOptions { acks: vec![1, -1], ..options() };
     let (results, latencies) =
@@ -124,7 +124,7 @@ fn a_producer_beside_a_compaction_has_as_many_pairs_as_were_asked_for() {
 }
 
 #[test]
-fn with_an_address_for_each_shard_hardly_a_request_crosses() {
+fn per_shard_addresses_avoid_nearly_all_cross_shard_requests() {
     let dir = tempfile::tempdir().unwrap();
     let rounds = Rounds { warmup: 1, measured: 2 };
     let options = ShardsOptions { counts: vec![1, 2], rounds, scale: 0.02 };
@@ -146,7 +146,7 @@ fn with_an_address_for_each_shard_hardly_a_request_crosses() {
 }
 
 #[test]
-fn transactions_are_committed_and_the_same_records_written_without() {
+fn the_same_records_are_measured_with_and_without_transactions() {
     let dir = tempfile::tempdir().unwrap();
     let options = TransactionsOptions {
         producers: 2,
@@ -166,7 +166,7 @@ fn transactions_are_committed_and_the_same_records_written_without() {
 }
 
 #[test]
-fn a_quiet_compaction_leaves_little_of_what_was_dirty() {
+fn compaction_on_an_idle_broker_removes_most_dirty_bytes() {
     let dir = tempfile::tempdir().unwrap();
     let place = place(dir.path());
     let figures = compaction_quiet(&[broker(&[])], &options(), &place).unwrap();
@@ -191,7 +191,7 @@ fn open(rate: f64) -> Pace {
 }
 
 #[test]
-fn a_load_in_transactions_is_committed_and_read_whole() {
+fn a_transactional_workload_is_committed_and_read_completely() {
     let dir = tempfile::tempdir().unwrap();
     let server = Server::start(&broker(&[]), &place(dir.path())).unwrap();
     let plan = Plan {
@@ -225,7 +225,7 @@ fn a_load_in_transactions_is_committed_and_read_whole() {
 }
 
 #[test]
-fn a_broker_that_a_signal_stops_for_100_ms_shows_in_all_that_was_due_meanwhile() {
+fn a_pause_of_100_ms_shows_in_the_latency_of_all_records_that_were_due() {
     let found = beside(Fault::Halt { ms: 100 }, |_| {});
     assert_eq!(happened(&found), [Happened::Halted, Happened::GoesOn]);
     // A record is due each ms, and 3 of 3,000 are slower than the 99.9th percentile. Other work on the machine makes
@@ -255,7 +255,7 @@ fn happened(found: &Found) -> Vec<Happened> {
 }
 
 #[test]
-fn a_broker_that_is_killed_in_a_run_comes_back_and_the_page_marks_it() {
+fn a_broker_killed_during_a_run_restarts_and_the_report_marks_it() {
     let found = beside(Fault::Kill, |_| {});
     assert_eq!(happened(&found)[..2], [Happened::Killed, Happened::Answers]);
     let load = Load { name: "crash".to_owned(), why: String::new(), plan: found.plan.clone() };
@@ -284,7 +284,7 @@ fn logs_leave_the_page_cache_and_each_second_goes_to_the_interval_log() {
 }
 
 #[test]
-fn clients_that_come_back_are_measured_beside_one_that_is_there() {
+fn reconnecting_clients_are_measured_beside_a_connected_one() {
     let dir = tempfile::tempdir().unwrap();
     let options = ReturningOptions { clients: 7, rounds: 1 };
     let figures = returning(&[broker(&[])], options, &place(dir.path())).unwrap();
@@ -293,7 +293,7 @@ fn clients_that_come_back_are_measured_beside_one_that_is_there() {
 }
 
 #[test]
-fn a_load_that_was_recorded_is_played_back_with_its_sizes_and_keys() {
+fn a_recorded_workload_is_replayed_with_its_sizes_and_keys() {
     let dir = tempfile::tempdir().unwrap();
     let server = Server::start(&broker(&[]), &place(dir.path())).unwrap();
     let plan = Plan {
@@ -337,7 +337,7 @@ fn synced_acknowledgements_are_measured_with_their_syncs() {
 }
 
 #[test]
-fn three_nodes_are_measured_at_work_and_when_one_is_killed() {
+fn three_nodes_are_measured_under_load_and_during_a_failover() {
     let dir = tempfile::tempdir().expect("a folder");
     let (specs, place) = ([broker(&[])], place(dir.path()));
     let options = ReplicasOptions { batches: 12, rounds: Rounds { warmup: 0, measured: 1 } };

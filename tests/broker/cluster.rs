@@ -356,7 +356,7 @@ fn replicas_that_a_node_gets_while_it_joins_are_served() {
 }
 
 #[test]
-fn who_leaves_for_good_leaves_its_vote_to_another() {
+fn a_node_that_leaves_permanently_is_replaced_as_a_voter() {
     let mut nodes = Nodes::start(NODES + 1);
     // Four would outlive no more of them than three.
     let (controller, voters) = nodes.await_voters(NODES);
@@ -374,7 +374,7 @@ fn who_leaves_for_good_leaves_its_vote_to_another() {
 }
 
 #[test]
-fn a_node_with_data_becomes_the_first_of_a_cluster_and_may_go() {
+fn a_node_with_data_starts_a_cluster_and_can_leave_it() {
     let mut nodes = Nodes::start(1);
     let mut connection = Connection::open(nodes.addresses[0]).expect("it is up");
     connection.create_topic("old", 2, &[]);

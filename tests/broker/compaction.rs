@@ -272,7 +272,7 @@ fn lying() -> Bytes {
 /// CVE-2026-114349: the cleaner took memory for as much as a record said that it was long, and died of it, for all
 /// topics. Where keys are needed such a batch is not taken; it may have come while they were not.
 #[test]
-fn a_batch_that_lies_about_its_records_stops_nobody_elses_compaction() {
+fn a_batch_with_a_false_record_length_does_not_stop_other_compactions() {
     let dir = tempfile::tempdir().expect("a folder");
     let mut broker = Broker::start(dir.path(), &["--shards", "1"]);
     let mut connection = Connection::open(broker.address).expect("the broker is up");

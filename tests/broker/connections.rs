@@ -24,7 +24,7 @@ fn connect(address: SocketAddr, timeout: Duration) -> Connection {
 }
 
 #[test]
-fn above_max_connections_the_next_waits_until_one_goes() {
+fn a_connection_above_the_limit_waits_until_another_closes_on_each_driver() {
     for backend in backends() {
         let dir = tempfile::tempdir().expect("a folder");
         let broker = broker(dir.path(), backend, &["max.connections=3"]);
@@ -46,7 +46,7 @@ fn above_max_connections_the_next_waits_until_one_goes() {
 }
 
 #[test]
-fn one_address_may_have_as_many_as_it_is_allowed() {
+fn connections_per_address_are_limited_on_each_driver() {
     for backend in backends() {
         let dir = tempfile::tempdir().expect("a folder");
         let settings = ["max.connections.per.ip=1", "max.connections.per.ip.overrides=localhost:2"];
@@ -66,7 +66,7 @@ fn one_address_may_have_as_many_as_it_is_allowed() {
 }
 
 #[test]
-fn connections_come_no_faster_than_allowed() {
+fn the_connection_rate_is_limited_on_each_driver() {
     for backend in backends() {
         let dir = tempfile::tempdir().expect("a folder");
         let settings = ["max.connection.creation.rate=2", "quota.window.num=2"];
@@ -82,7 +82,7 @@ fn connections_come_no_faster_than_allowed() {
 }
 
 #[test]
-fn a_listener_may_have_a_limit_of_its_own() {
+fn a_listener_can_have_its_own_limit() {
     let dir = tempfile::tempdir().expect("a folder");
     let setting = "listener.name.plaintext.max.connections=1";
     let broker = broker(dir.path(), backends()[0], &[setting]);
@@ -98,7 +98,7 @@ fn a_listener_may_have_a_limit_of_its_own() {
 
 /// Apache Kafka 4.3.1 takes each of these, and nobody gets in again.
 #[test]
-fn nobody_can_lock_everybody_out() {
+fn limits_that_would_lock_out_all_clients_are_rejected() {
     let dir = tempfile::tempdir().expect("a folder");
     let broker = broker(dir.path(), backends()[0], &[]);
     let mut connection = connect(broker.address, Duration::from_mins(1));

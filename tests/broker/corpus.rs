@@ -7,7 +7,7 @@ use millrace_oracle::broker::Broker;
 use millrace_oracle::check::{Outcome, allow_list, check};
 
 #[test]
-fn every_recorded_answer_of_apache_kafka_is_ours_or_a_difference_that_is_meant() {
+fn responses_match_the_recordings_of_apache_kafka_except_for_allowed_differences() {
     let broker = Broker::start(Path::new(env!("CARGO_BIN_EXE_millrace")), &[]).expect("it starts");
     let mut differences = String::new();
     let report = check(&broker.bootstrap, "", &mut |case, outcome| {
@@ -23,7 +23,7 @@ fn every_recorded_answer_of_apache_kafka_is_ours_or_a_difference_that_is_meant()
 
 /// A difference stands in the list with its reason, and the same words stand where users look.
 #[test]
-fn every_difference_that_is_meant_stands_in_the_protocol_document_with_its_reason() {
+fn the_protocol_document_gives_the_reason_for_every_allowed_difference() {
     let text = |words: &str| words.split_whitespace().collect::<Vec<_>>().join(" ");
     let document = text(include_str!("../../docs/PROTOCOL.md"));
     let allowed = allow_list().expect("the list can be read");

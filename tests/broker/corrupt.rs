@@ -68,7 +68,7 @@ const GOOD: (i16, Option<bool>) = (0, Some(true));
 const REFUSED: (i16, Option<bool>) = (56, None);
 
 #[test]
-fn a_spoiled_value_is_served_with_a_crc_that_tells() {
+fn a_corrupt_value_is_served_with_a_crc_mismatch_on_each_driver() {
     for backend in backends() {
         let dir = tempfile::tempdir().expect("a folder");
         let (base, file) = old_segment(&fill(dir.path(), backend, "t"));
@@ -84,7 +84,7 @@ fn a_spoiled_value_is_served_with_a_crc_that_tells() {
 }
 
 #[test]
-fn a_spoiled_header_is_reported_and_not_served() {
+fn a_corrupt_header_is_reported_and_not_served_on_each_driver() {
     for backend in backends() {
         let dir = tempfile::tempdir().expect("a folder");
         let (base, file) = old_segment(&fill(dir.path(), backend, "t"));
@@ -115,7 +115,7 @@ fn a_spoiled_header_is_reported_and_not_served() {
 /// and served nobody. And a clean stop forgot what was known of it, so that the start after that
 /// took the damage for a torn tail and cut it.
 #[test]
-fn a_log_that_cannot_be_opened_keeps_no_other_from_being_served_and_is_left_as_it_is() {
+fn a_log_that_cannot_be_opened_is_left_unchanged_and_blocks_no_other_on_each_driver() {
     for backend in backends() {
         let dir = tempfile::tempdir().expect("a folder");
         let good = fill(dir.path(), backend, "good");
@@ -143,7 +143,7 @@ fn a_log_that_cannot_be_opened_keeps_no_other_from_being_served_and_is_left_as_i
 
 /// Somebody frees a disk by removing the oldest segments while the broker is down.
 #[test]
-fn old_segments_that_somebody_removed_move_the_log_start_and_nothing_else() {
+fn removing_old_segments_by_hand_only_moves_the_log_start_on_each_driver() {
     for backend in backends() {
         for is_clean in [true, false] {
             let dir = tempfile::tempdir().expect("a folder");

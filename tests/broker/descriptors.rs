@@ -27,7 +27,7 @@ fn produce_to_all(connection: &mut Connection) {
 }
 
 #[test]
-fn a_process_with_few_descriptors_loses_nothing_and_goes_on() {
+fn running_out_of_file_descriptors_loses_nothing_on_each_driver() {
     for backend in backends() {
         let dir = tempfile::tempdir().expect("a folder");
         let arguments = ["--io-backend", backend, "--shards", "2"];

@@ -60,7 +60,7 @@ fn wait_of(ms: i32) -> Duration {
 }
 
 #[test]
-fn a_producer_over_its_quota_is_answered_at_once_and_heard_later() {
+fn a_producer_over_its_quota_gets_a_response_and_is_then_muted() {
     let dir = tempfile::tempdir().unwrap();
     let broker = Broker::start(dir.path(), &["--shards", "1"]);
     let mut connection = Connection::open(broker.address).unwrap();
@@ -135,7 +135,7 @@ fn connections_on_two_shards_share_a_quota() {
 }
 
 #[test]
-fn a_client_whose_requests_take_too_long_waits_for_at_most_a_sample() {
+fn the_request_quota_throttles_for_at_most_one_sample() {
     let dir = tempfile::tempdir().unwrap();
     let broker = Broker::start(dir.path(), &["--shards", "1"]);
     let mut connection = Connection::open(broker.address).unwrap();
@@ -152,7 +152,7 @@ fn a_client_whose_requests_take_too_long_waits_for_at_most_a_sample() {
 }
 
 #[test]
-fn an_address_may_connect_only_so_often() {
+fn the_connection_rate_of_an_address_is_limited() {
     let dir = tempfile::tempdir().unwrap();
     let broker = Broker::start(dir.path(), &["--shards", "2"]);
     let mut connection = Connection::open(broker.address).unwrap();
@@ -166,7 +166,7 @@ fn an_address_may_connect_only_so_often() {
 }
 
 #[test]
-fn a_client_may_create_only_so_many_partitions() {
+fn the_partition_creation_rate_of_a_client_is_limited() {
     const THROTTLING_QUOTA_EXCEEDED: i16 = 89;
     let dir = tempfile::tempdir().unwrap();
     let broker = Broker::start(dir.path(), &["--shards", "2"]);
@@ -213,7 +213,7 @@ fn samples(text: &str, name: &str) -> Vec<(String, f64)> {
 }
 
 #[test]
-fn who_is_throttled_and_for_how_long_is_told_at_the_admin_port() {
+fn metrics_show_the_throttled_clients_and_their_throttle_time() {
     let dir = tempfile::tempdir().unwrap();
     let broker = Broker::start(dir.path(), &["--shards", "2", "--admin", "127.0.0.1:0"]);
     let admin = broker.admin();
@@ -294,7 +294,7 @@ fn set_config(connection: &mut Connection, broker: &str, name: &str, value: Opti
 }
 
 #[test]
-fn a_brokers_dynamic_configuration_takes_effect_at_once_and_survives() {
+fn a_dynamic_broker_config_takes_effect_immediately_and_survives_a_restart() {
     const TOO_LARGE: i16 = 10;
     let dir = tempfile::tempdir().unwrap();
     let broker = Broker::start(dir.path(), &["--shards", "2"]);

@@ -27,7 +27,7 @@ fn bytes_of(response: &FetchResponse) -> usize {
 }
 
 #[test]
-fn a_reader_that_is_behind_never_waits() {
+fn a_lagging_consumer_never_waits() {
     let dir = tempfile::tempdir().unwrap();
     let broker = Broker::start(dir.path(), &["--shards", "2"]);
     let mut connection = Connection::open(broker.address).unwrap();
@@ -53,7 +53,7 @@ fn a_reader_that_is_behind_never_waits() {
 }
 
 #[test]
-fn a_reader_that_keeps_up_is_answered_once_there_is_as_much_as_it_wants() {
+fn a_caught_up_consumer_gets_a_response_once_min_bytes_are_available() {
     let dir = tempfile::tempdir().unwrap();
     let broker = Broker::start(dir.path(), &["--shards", "2"]);
     let mut writer = Connection::open(broker.address).unwrap();

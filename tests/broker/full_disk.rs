@@ -267,22 +267,22 @@ fn run_all(way: Way) {
 }
 
 #[test]
-fn a_full_disk_refuses_produce_until_retention_makes_room() {
+fn a_full_disk_rejects_produce_until_retention_frees_space_on_each_driver() {
     run_all(Way::Retention);
 }
 
 #[test]
-fn a_full_disk_refuses_produce_until_records_are_deleted() {
+fn a_full_disk_rejects_produce_until_records_are_deleted_on_each_driver() {
     run_all(Way::DeleteRecords);
 }
 
 #[test]
-fn a_full_disk_refuses_produce_until_a_topic_is_deleted() {
+fn a_full_disk_rejects_produce_until_a_topic_is_deleted_on_each_driver() {
     run_all(Way::DeleteTopics);
 }
 
 #[test]
-fn a_full_disk_does_the_same_to_synced_topics() {
+fn a_full_disk_rejects_produce_to_synced_topics_on_each_driver() {
     for backend in backends() {
         run(Kind::Ext4, Way::DeleteRecords, (backend, "group-commit"));
     }

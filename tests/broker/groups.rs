@@ -105,7 +105,7 @@ fn loaded(connection: &mut Connection, groups: i64) -> Vec<i64> {
 }
 
 #[test]
-fn a_coordinator_loads_its_snapshot_and_does_without_one_that_is_spoiled() {
+fn a_coordinator_loads_its_snapshot_and_ignores_a_corrupt_one() {
     const PARTITIONS: i32 = 1_000;
     let dir = tempfile::tempdir().expect("a folder");
     let arguments = [
@@ -163,7 +163,7 @@ fn a_coordinator_loads_its_snapshot_and_does_without_one_that_is_spoiled() {
 }
 
 #[test]
-fn what_is_committed_and_who_is_a_member_survive_a_kill() {
+fn committed_offsets_and_members_survive_a_kill_on_each_driver() {
     for backend in backends() {
         let dir = tempfile::tempdir().expect("a folder");
         let arguments = ["--io-backend", backend];
@@ -260,7 +260,7 @@ fn classic_group(broker: &Broker, group: &str, members: u64) -> Vec<Connection> 
 }
 
 #[test]
-fn a_large_classic_group_and_many_groups_get_stable() {
+fn a_large_classic_group_and_many_groups_become_stable() {
     let members = wanted("MILLRACE_MEMBERS", 60);
     let groups = wanted("MILLRACE_GROUPS", 20);
     let dir = tempfile::tempdir().expect("a folder");
@@ -323,7 +323,7 @@ impl Member {
 }
 
 #[test]
-fn a_large_group_of_the_consumer_protocol_shares_everything_evenly() {
+fn a_large_group_of_the_consumer_protocol_gets_a_balanced_assignment() {
     let count = wanted("MILLRACE_MEMBERS", 40);
     let partitions = i32::try_from(count * 2).expect("few");
     let dir = tempfile::tempdir().expect("a folder");

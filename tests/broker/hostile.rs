@@ -257,7 +257,7 @@ fn run(backend: &str) {
 }
 
 #[test]
-fn hostile_bytes_harm_nobody_else() {
+fn malformed_requests_do_not_affect_other_clients_on_each_driver() {
     for backend in backends() {
         run(backend);
     }
@@ -266,7 +266,7 @@ fn hostile_bytes_harm_nobody_else() {
 /// CVE-2026-111073: what clients push of their metrics was unpacked without a bound. None are taken here, so nothing
 /// is unpacked; whoever serves them one day bounds them.
 #[test]
-fn metrics_of_clients_are_neither_offered_nor_unpacked() {
+fn client_telemetry_is_neither_offered_nor_decompressed() {
     let dir = tempfile::tempdir().expect("a folder");
     let mut broker = Broker::start(dir.path(), &[]);
     let mut connection = Connection::open(broker.address).expect("the broker is up");
@@ -291,7 +291,7 @@ fn metrics_of_clients_are_neither_offered_nor_unpacked() {
 
 /// CVE-2023-34455: the length that a chunk of Snappy data claims was taken as an allocation.
 #[test]
-fn a_length_that_snappy_data_claims_is_checked_before_it_is_believed() {
+fn the_declared_snappy_length_is_checked_before_allocation_on_each_driver() {
     // Three bytes that claim to unpack to 1 GiB: as they are, and as a chunk of a stream. Whoever made room for
     // that would find them corrupt, not too large.
     let block = [&[0x80, 0x80, 0x80, 0x80, 0x04][..], b"abc"].concat();

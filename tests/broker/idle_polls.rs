@@ -85,7 +85,7 @@ fn idle_long_polls_cost_little_memory_and_no_cpu() {
 }
 
 #[test]
-fn a_broker_at_rest_gives_back_what_a_burst_has_left() {
+fn an_idle_broker_releases_the_memory_of_a_burst() {
     let dir = tempfile::tempdir().expect("a folder");
     let broker = Broker::start(dir.path(), &["--shards", "2"]);
     let mut connection = Connection::open(broker.address).expect("it listens");

@@ -508,7 +508,7 @@ fn every_configuration_that_is_used_has_an_effect() {
 
 /// What has no meaning here is taken and told as Kafka does, or refused as Kafka does.
 #[test]
-fn what_is_not_used_is_told_as_it_was_set_and_what_is_fixed_is_refused() {
+fn unused_configs_are_reported_as_set_and_static_ones_are_rejected() {
     let dir = tempfile::tempdir().expect("a folder");
     let (broker, _) = start(dir.path());
     let mut connection = Connection::open(broker.address).expect("the broker is up");
@@ -557,7 +557,7 @@ fn what_is_not_used_is_told_as_it_was_set_and_what_is_fixed_is_refused() {
 
 /// An idempotent producer that was quiet for too long is one that nobody knows.
 #[test]
-fn producers_expire_sooner() {
+fn a_shorter_producer_id_expiration_takes_effect() {
     let dir = tempfile::tempdir().expect("a folder");
     let (broker, _) = start(dir.path());
     let mut connection = Connection::open(broker.address).expect("the broker is up");

@@ -146,7 +146,7 @@ fn log_dirs_are_found_in_any_order_and_beside_a_new_one() {
 }
 
 #[test]
-fn what_lies_in_a_missing_log_dir_is_offline_and_comes_back_whole() {
+fn partitions_of_a_missing_log_dir_are_offline_and_return_intact() {
     for (cleanly, is_unmounted) in [(true, false), (true, true), (false, false), (false, true)] {
         let dirs = Dirs::new();
         let broker = dirs.start(&["a", "b"]);
@@ -212,7 +212,7 @@ fn what_lies_in_a_missing_log_dir_is_offline_and_comes_back_whole() {
 }
 
 #[test]
-fn a_log_dir_that_cannot_be_had_does_not_keep_the_others_from_being_served() {
+fn an_inaccessible_log_dir_does_not_block_the_others() {
     let dirs = Dirs::new();
     let broker = dirs.start(&["a", "b"]);
     fill(&mut connect(&broker), "t");
@@ -254,7 +254,7 @@ fn partitions_and_the_metadata_log_may_be_moved_from_one_log_dir_to_another() {
 
 /// What was written by the path of an unmounted disk landed in the mount point, where the disk hid it later.
 #[test]
-fn a_log_dir_that_goes_while_it_is_served_from_gets_nothing_more() {
+fn a_log_dir_that_disappears_at_run_time_gets_no_more_writes() {
     let dirs = Dirs::new();
     let broker = dirs.start(&["a", "b"]);
     let mut connection = connect(&broker);
@@ -285,7 +285,7 @@ fn a_log_dir_that_goes_while_it_is_served_from_gets_nothing_more() {
 }
 
 #[test]
-fn what_does_not_fit_ends_the_start_and_is_left_as_it_was() {
+fn mismatched_log_dirs_stop_startup_and_are_left_unchanged() {
     let dirs = Dirs::new();
     let broker = dirs.start(&["a", "b"]);
     fill(&mut connect(&broker), "t");
@@ -331,7 +331,7 @@ fn what_does_not_fit_ends_the_start_and_is_left_as_it_was() {
 }
 
 #[test]
-fn folders_are_not_put_aside_on_the_word_of_an_older_metadata_log() {
+fn an_outdated_metadata_log_does_not_turn_directories_into_strays() {
     let dirs = Dirs::new();
     let broker = dirs.start(&["a"]);
     fill(&mut connect(&broker), "t");
@@ -377,7 +377,7 @@ fn the_metadata_log_has_a_dir_of_its_own_where_one_is_set() {
 /// A copy was opened as if nothing in it were durable: one damaged byte cut what lay behind it, and deleted
 /// records came back.
 #[test]
-fn a_copy_of_a_killed_brokers_folder_keeps_what_was_durable() {
+fn a_copy_of_a_killed_brokers_directory_keeps_the_durable_records() {
     let dirs = Dirs::new();
     let broker = dirs.start_with(&["a"], &["--set", "millrace.shards=1"]);
     let mut connection = connect(&broker);

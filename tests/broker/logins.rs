@@ -51,7 +51,7 @@ fn credential(user: &str, mechanism: i8, password: &str) -> ScramCredentialUpser
 }
 
 #[test]
-fn who_has_the_password_is_let_in_and_nobody_else_learns_why_not() {
+fn only_the_right_password_logs_in_and_failures_reveal_no_cause() {
     let dir = tempfile::tempdir().expect("a folder");
     let broker = start(dir.path(), &[]);
     let mut admin = admin(&broker);
@@ -117,7 +117,7 @@ fn before_a_login_nothing_else_is_served() {
 
 /// Clients from before SaslAuthenticate: librdkafka until 0.11.4, Kafka's own until 1.0.
 #[test]
-fn tokens_without_a_request_around_them_are_taken_after_an_old_handshake() {
+fn raw_sasl_tokens_are_accepted_after_handshake_v0() {
     let dir = tempfile::tempdir().expect("a folder");
     let broker = start(dir.path(), &[]);
     let log_in = |password: &str| {
@@ -137,7 +137,7 @@ fn tokens_without_a_request_around_them_are_taken_after_an_old_handshake() {
 }
 
 #[test]
-fn a_login_that_ends_is_renewed_on_its_connection_or_closes_it() {
+fn an_expiring_session_is_reauthenticated_or_closed() {
     let dir = tempfile::tempdir().expect("a folder");
     let lifetime = "listener.name.sasl_plaintext.plain.connections.max.reauth.ms=1500";
     let broker = start(dir.path(), &[lifetime]);
@@ -159,7 +159,7 @@ fn a_login_that_ends_is_renewed_on_its_connection_or_closes_it() {
 
 /// CVE-2022-34917: a length claimed before the login was taken as an allocation.
 #[test]
-fn a_length_that_is_claimed_before_a_login_costs_little() {
+fn a_length_declared_before_login_allocates_little_memory() {
     let dir = tempfile::tempdir().expect("a folder");
     let broker = start(dir.path(), &[]);
     let before = broker.memory_bytes();
@@ -211,7 +211,7 @@ fn users_that_are_changed_while_the_broker_runs_can_log_in_at_once() {
 /// CVE-2026-33558: what people turned on to find a mistake wrote their secrets into the log. Each password here has
 /// the same word in it, and whatever becomes of it, no line has that.
 #[test]
-fn no_secret_is_in_the_log_whatever_is_done_with_it() {
+fn secrets_never_appear_in_the_log() {
     let dir = tempfile::tempdir().expect("a folder");
     let broker = start(dir.path(), &["delegation.token.secret.key=hunter2-key"]);
     let mut admin = admin(&broker);
@@ -248,7 +248,7 @@ fn no_secret_is_in_the_log_whatever_is_done_with_it() {
 /// https://github.com/provectus/kafka-ui/issues/2116, https://github.com/tulios/kafkajs/pull/505 and
 /// https://github.com/confluentinc/confluent-kafka-python/issues/1308.
 #[test]
-fn any_password_is_taken_as_it_is() {
+fn passwords_with_special_characters_are_accepted_verbatim() {
     let dir = tempfile::tempdir().expect("a folder");
     let file = dir.path().join("server.properties");
     let passwords =

@@ -120,7 +120,7 @@ fn level(name: &str, feature_level: i16) -> Record {
 }
 
 #[test]
-fn a_formatted_folder_begins_as_it_was_told_and_its_voters_stay() {
+fn a_formatted_directory_starts_with_its_bootstrap_records_and_keeps_its_voters() {
     for release in [Release::V4_3, Release::V4_4] {
         begin_formatted(release);
     }

@@ -14,7 +14,7 @@ fn offsets(dir: &Path, file: &str) -> Vec<(String, i32, i64)> {
 }
 
 #[test]
-fn what_they_tell_of_a_deleted_topic_is_not_taken_for_another_of_its_name() {
+fn checkpoints_of_a_deleted_topic_do_not_apply_to_its_successor_on_each_driver() {
     for backend in backends() {
         let dir = tempfile::tempdir().expect("a folder");
         let arguments = ["--io-backend", backend];
@@ -45,7 +45,7 @@ fn what_they_tell_of_a_deleted_topic_is_not_taken_for_another_of_its_name() {
 }
 
 #[test]
-fn recovery_points_log_starts_and_high_watermarks_are_written_while_it_runs() {
+fn checkpoints_are_written_while_the_broker_runs_on_each_driver() {
     for backend in backends() {
         let dir = tempfile::tempdir().expect("a folder");
         let mut arguments = vec!["--io-backend", backend, "--shards", "2"];

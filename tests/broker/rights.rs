@@ -468,7 +468,7 @@ fn of_the_rest(c: &mut Connection) -> Vec<Row> {
 }
 
 #[test]
-fn a_user_without_rights_is_told_so_and_nothing_else() {
+fn a_user_without_acls_gets_only_authorization_errors() {
     let dir = tempfile::tempdir().expect("a folder");
     let (_broker, address) = match std::env::var("MILLRACE_RIGHTS_AT") {
         Ok(address) => (None, address.parse().expect("HOST:PORT")),
@@ -522,7 +522,7 @@ fn a_user_without_rights_is_told_so_and_nothing_else() {
 /// CVE-2026-112375: what was wrong with a value came before whether it may be set, and was told with the
 /// value. Apache Kafka 4.3.1 does so.
 #[test]
-fn a_value_is_not_looked_at_before_the_right_to_set_it() {
+fn a_config_change_is_authorized_before_its_value_is_validated() {
     let dir = tempfile::tempdir().expect("a folder");
     let broker = start(dir.path(), &[]);
     let mut nobody = open(broker.address, "nobody");
@@ -535,7 +535,7 @@ fn a_value_is_not_looked_at_before_the_right_to_set_it() {
 
 /// CVE-2018-17196: with a transactional id or a producer id nobody asked for the right to the topic.
 #[test]
-fn a_batch_of_a_transaction_needs_both_rights() {
+fn a_transactional_batch_needs_both_permissions() {
     let dir = tempfile::tempdir().expect("a folder");
     let broker = start(dir.path(), &[]);
     let mut admin = open(broker.address, "admin");
@@ -558,7 +558,7 @@ fn a_batch_of_a_transaction_needs_both_rights() {
 /// CVE-2026-41115: another right than the one that is asked for was documented for ConsumerGroupDescribe, so people
 /// gave more than they had to, or thought that they had closed what was open.
 #[test]
-fn describing_a_group_takes_the_right_to_describe_it_and_no_other() {
+fn describing_a_group_needs_only_the_describe_permission() {
     let dir = tempfile::tempdir().expect("a folder");
     let broker = start(dir.path(), &[]);
     let mut admin = open(broker.address, "admin");
@@ -579,7 +579,7 @@ fn describing_a_group_takes_the_right_to_describe_it_and_no_other() {
 }
 
 #[test]
-fn rights_survive_a_restart_and_count_from_the_first_request_on() {
+fn acls_survive_a_restart_and_apply_from_the_first_request() {
     let dir = tempfile::tempdir().expect("a folder");
     let broker = start(dir.path(), &["allow.everyone.if.no.acl.found=true"]);
     let mut admin = open(broker.address, "admin");

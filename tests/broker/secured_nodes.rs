@@ -55,7 +55,7 @@ fn refusal(dir: &Path, login: &str, first: &Broker) -> String {
 }
 
 #[test]
-fn they_replicate_and_find_each_other_again_after_all_were_killed() {
+fn secured_nodes_replicate_and_reconnect_after_all_were_killed() {
     let root = tempfile::tempdir().expect("a folder");
     let dir = root.path();
     prepare(dir);
@@ -89,7 +89,7 @@ fn they_replicate_and_find_each_other_again_after_all_were_killed() {
 }
 
 #[test]
-fn a_node_that_could_not_speak_to_others_lets_none_join_and_says_why() {
+fn a_node_without_inter_broker_credentials_rejects_joins_with_the_reason() {
     let root = tempfile::tempdir().expect("a folder");
     prepare(root.path());
     let first = start(root.path(), (0, "nameless"), ANY_PORT, &[]);

@@ -23,7 +23,7 @@ fn said(output: &Output) -> String {
 }
 
 #[test]
-fn an_authorizer_that_nobody_knows_stops_the_start_and_nothing_is_made() {
+fn an_unknown_authorizer_stops_startup_before_files_are_created() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("server.properties");
     let class = "com.example.OwnAuthorizer";
@@ -35,7 +35,7 @@ fn an_authorizer_that_nobody_knows_stops_the_start_and_nothing_is_made() {
 }
 
 #[test]
-fn a_port_in_use_is_told_with_a_way_out_and_nothing_is_made() {
+fn a_port_in_use_is_reported_with_a_remedy_before_files_are_created() {
     let dir = tempfile::tempdir().unwrap();
     let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let address = taken.local_addr().unwrap();
@@ -47,7 +47,7 @@ fn a_port_in_use_is_told_with_a_way_out_and_nothing_is_made() {
 }
 
 #[test]
-fn a_variable_that_is_no_text_matters_only_if_it_is_one_of_ours() {
+fn a_non_utf8_environment_variable_matters_only_if_it_is_a_setting() {
     let dir = tempfile::tempdir().unwrap();
     let latin1 = OsStr::from_bytes(b"M\xFCller");
     // The last flag ends the start once the environment has been read.
@@ -61,7 +61,7 @@ fn a_variable_that_is_no_text_matters_only_if_it_is_one_of_ours() {
 
 /// The values on the right are those of Apache Kafka 4.3.1 for the same file.
 #[test]
-fn a_file_in_utf16_is_read_and_its_values_are_told_as_kafka_tells_them() {
+fn a_utf16_file_is_read_and_its_values_are_reported_as_in_kafka() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("server.properties");
     let text = "num.partitions= 007 \r\nauto.create.topics.enable=TRUE\r\n\

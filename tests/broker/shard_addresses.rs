@@ -41,7 +41,7 @@ fn messages(broker: &Broker) -> u64 {
 }
 
 #[test]
-fn clients_go_to_a_partitions_owner_and_nothing_crosses() {
+fn clients_connect_to_the_owning_shard_and_no_request_crosses_shards() {
     let dir = tempfile::tempdir().unwrap();
     let broker = start(dir.path());
     let mut first = Connection::open(broker.address).unwrap();
@@ -76,7 +76,7 @@ fn clients_go_to_a_partitions_owner_and_nothing_crosses() {
 }
 
 #[test]
-fn what_consoles_and_tools_ask_of_each_broker_adds_up() {
+fn per_broker_admin_responses_are_consistent() {
     let dir = tempfile::tempdir().unwrap();
     let broker = start(dir.path());
     let mut first = Connection::open(broker.address).unwrap();

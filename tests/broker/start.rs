@@ -26,7 +26,7 @@ fn refused(dir: &Path, backend: &str) -> Output {
 }
 
 #[test]
-fn a_log_dir_that_is_in_use_is_refused_and_its_broker_goes_on() {
+fn a_locked_log_dir_is_rejected_and_its_broker_keeps_running() {
     let dir = tempfile::tempdir().unwrap();
     let broker = Broker::start(dir.path(), &["--shards", "1"]);
     let second = refused(dir.path(), "auto");
@@ -45,7 +45,7 @@ fn a_log_dir_that_is_in_use_is_refused_and_its_broker_goes_on() {
 /// The kernel takes a killed process's ring down a little later, and the ring's accept holds the
 /// listening socket until then: starts failed with "Address already in use", one in three.
 #[test]
-fn a_killed_broker_starts_again_at_once_on_its_port() {
+fn a_killed_broker_restarts_immediately_on_its_port_on_each_driver() {
     for backend in crate::support::backends() {
         let dir = tempfile::tempdir().unwrap();
         let mut broker = Broker::start(dir.path(), &["--io-backend", backend]);
@@ -60,7 +60,7 @@ fn a_killed_broker_starts_again_at_once_on_its_port() {
 }
 
 #[test]
-fn a_log_dir_that_cannot_be_read_ends_the_whole_process() {
+fn an_unreadable_log_dir_ends_the_process_on_each_driver() {
     for backend in crate::support::backends() {
         let dir = tempfile::tempdir().unwrap();
         std::fs::write(dir.path().join("meta.properties"), "garbage\n").unwrap();
@@ -72,7 +72,7 @@ fn a_log_dir_that_cannot_be_read_ends_the_whole_process() {
 }
 
 #[test]
-fn a_listener_without_a_host_serves_both_families_and_tells_an_ipv4_client_its_own() {
+fn a_wildcard_listener_serves_both_families_and_advertises_ipv4_to_ipv4_on_each_driver() {
     let v6 = std::net::TcpListener::bind("[::1]:0").is_ok();
     for backend in crate::support::backends() {
         let dir = tempfile::tempdir().unwrap();

@@ -9,7 +9,7 @@ use crate::support::{Broker, Connection};
 const STOP_MAX: Duration = Duration::from_secs(2);
 
 #[test]
-fn a_stop_without_clients_does_not_wait_for_a_timer() {
+fn a_stop_without_clients_does_not_wait_for_a_timer_on_each_driver() {
     for backend in crate::support::backends() {
         let dir = tempfile::tempdir().unwrap();
         let broker = Broker::start(dir.path(), &["--io-backend", backend, "--shards", "1"]);

@@ -23,7 +23,7 @@ fn stray_of(dir: &Path, directory: &str) -> Option<String> {
 }
 
 #[test]
-fn strays_are_put_aside_and_leftovers_removed() {
+fn strays_are_renamed_and_leftovers_removed_on_each_driver() {
     for backend in backends() {
         let dir = tempfile::tempdir().expect("a folder");
         let path = dir.path();
@@ -83,7 +83,7 @@ fn strays_are_put_aside_and_leftovers_removed() {
 /// A topic is made whose name a folder has that cannot be got out of the way. It never had the folder, and
 /// a start after a clean stop does not give it the records of another.
 #[test]
-fn a_folder_that_was_in_the_way_is_put_aside_by_the_next_start() {
+fn a_conflicting_directory_is_renamed_at_the_next_start() {
     let dir = tempfile::tempdir().expect("a folder");
     let path = dir.path();
     let broker = Broker::start(path, &[]);

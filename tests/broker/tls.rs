@@ -132,7 +132,7 @@ fn broker_with(dir: &Path, keystore: &Path, backend: &str, more: &[&str]) -> Bro
 /// CVE-2022-34917 in its form for handshakes: what is claimed before a client is known takes no memory. Records
 /// that claim 16 KiB, handshakes that claim 16 MiB, cut off at every place, and what is no TLS at all.
 #[test]
-fn handshakes_that_lie_or_stop_take_no_memory_and_hold_up_nobody() {
+fn malformed_or_stalled_handshakes_use_little_memory_and_block_no_client_on_each_driver() {
     let authority = Authority::new("test", now(), 10).expect("an authority");
     for backend in backends() {
         let dir = tempfile::tempdir().expect("a folder");
@@ -237,7 +237,7 @@ fn a_certificate_is_renewed_by_a_request_and_a_bad_one_is_refused() {
 
 /// Without the last record a client cannot tell the end of a connection from a cut.
 #[test]
-fn a_connection_that_the_broker_closes_ends_in_good_order() {
+fn the_broker_sends_close_notify_on_each_driver() {
     let authority = Authority::new("test", now(), 10).expect("an authority");
     for backend in backends() {
         let dir = tempfile::tempdir().expect("a folder");
@@ -262,7 +262,7 @@ fn kernel_renews_keys() -> bool {
 
 /// Where this machine's kernel has no TLS, `tests/guest.sh` runs it on one that has.
 #[test]
-fn large_fetches_arrive_whole_and_by_sendfile_where_the_kernel_has_tls() {
+fn large_fetches_arrive_intact_and_use_sendfile_with_kernel_tls_on_each_driver() {
     let has_kernel = millrace_uring::sys::probe_kernel_tls().is_ok();
     println!("kernel TLS: {has_kernel}, with new keys: {}", kernel_renews_keys());
     let authority = Authority::new("test", now(), 10).expect("an authority");
@@ -318,7 +318,7 @@ fn large_fetches_arrive_whole_and_by_sendfile_where_the_kernel_has_tls() {
 /// After a restart or a cut network all clients are back at once, each with a handshake and a login.
 /// `millrace-bench returning` tells what that costs somebody who is there already.
 #[test]
-fn clients_that_come_back_at_once_are_let_in_and_hold_up_nobody() {
+fn a_reconnect_storm_is_accepted_and_blocks_no_client_on_each_driver() {
     let authority = Authority::new("test", now(), 10).expect("an authority");
     let connector = connector(&authority);
     for backend in backends() {

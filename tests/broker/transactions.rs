@@ -176,7 +176,7 @@ impl Connection {
 }
 
 #[test]
-fn both_protocols_commit_abort_fence_and_go_on_after_a_kill() {
+fn both_protocols_commit_abort_fence_and_survive_a_kill_on_each_driver() {
     for (protocol, backend) in [(1, "epoll"), (2, "auto"), (1, "auto"), (2, "epoll")] {
         let dir = tempfile::tempdir().unwrap();
         let arguments = ["--shards", "2", "--io-backend", backend];
@@ -250,7 +250,7 @@ fn both_protocols_commit_abort_fence_and_go_on_after_a_kill() {
 
 /// Its coordinator may still load, and producer ids be on their way.
 #[test]
-fn the_first_producer_after_a_start_begins_with_its_first_request() {
+fn the_first_producer_after_startup_is_initialized_by_its_first_request() {
     let dir = tempfile::tempdir().unwrap();
     for start in 0..3 {
         let broker = Broker::start(dir.path(), &["--shards", "2"]);
@@ -265,7 +265,7 @@ fn the_first_producer_after_a_start_begins_with_its_first_request() {
 /// Clients of the first protocol that write before they add a partition are let through, from the moment
 /// on that the broker is told not to look.
 #[test]
-fn what_was_not_added_is_refused_until_nobody_verifies() {
+fn a_write_to_an_unregistered_partition_is_rejected_unless_verification_is_off() {
     let dir = tempfile::tempdir().unwrap();
     let broker = Broker::start(dir.path(), &[]);
     let mut connection = Connection::open(broker.address).unwrap();
@@ -280,7 +280,7 @@ fn what_was_not_added_is_refused_until_nobody_verifies() {
 }
 
 #[test]
-fn a_later_batch_is_not_taken_for_a_first_one_that_was_sent_away() {
+fn a_later_batch_is_not_accepted_in_place_of_a_rejected_first_one() {
     let dir = tempfile::tempdir().unwrap();
     let broker = Broker::start(dir.path(), &[]);
     let mut connection = Connection::open(broker.address).unwrap();
@@ -298,7 +298,7 @@ fn a_later_batch_is_not_taken_for_a_first_one_that_was_sent_away() {
 }
 
 #[test]
-fn what_was_written_by_the_new_protocol_is_committed_by_the_old() {
+fn records_written_with_the_new_protocol_are_committed_with_the_old() {
     let dir = tempfile::tempdir().unwrap();
     let broker = Broker::start(dir.path(), &[]);
     let mut connection = Connection::open(broker.address).unwrap();
@@ -332,7 +332,7 @@ fn aborted_records_stay_hidden_when_a_start_finishes_a_compaction() {
 /// Flink commits once more what it had committed before it was restored:
 /// https://github.com/apache/flink/pull/5030.
 #[test]
-fn a_commit_that_was_answered_may_be_sent_again() {
+fn an_acknowledged_commit_can_be_repeated() {
     let dir = tempfile::tempdir().unwrap();
     let broker = Broker::start(dir.path(), &[]);
     let mut connection = Connection::open(broker.address).unwrap();
@@ -356,7 +356,7 @@ fn a_commit_that_was_answered_may_be_sent_again() {
 /// https://github.com/spring-projects/spring-kafka/issues/660,
 /// https://github.com/confluentinc/parallel-consumer/issues/830.
 #[test]
-fn a_producer_whose_id_was_forgotten_is_told_so_and_may_begin_anew() {
+fn a_producer_with_an_expired_id_gets_an_error_and_can_initialize_again() {
     let dir = tempfile::tempdir().unwrap();
     let settings = [
         "transactional.id.expiration.ms=300",
@@ -430,7 +430,7 @@ fn prepared_commit(id: &str, producer: i64, topic: &str) -> (Vec<u8>, Vec<u8>) {
 }
 
 #[test]
-fn what_kafka_had_decided_is_carried_out_and_what_nobody_knows_is_aborted_when_its_time_is_over() {
+fn decided_kafka_transactions_complete_and_unknown_ones_abort_after_their_timeout() {
     const DECIDED: i64 = 1_000;
     const UNKNOWN: i64 = 2_000;
     let dir = tempfile::tempdir().unwrap();

@@ -72,7 +72,7 @@ fn lose_power(dir: &Path, partitions: i32, arguments: &[&str]) -> Vec<Vec<u8>> {
 }
 
 #[test]
-fn what_logs_have_lost_comes_back_whatever_shards_settings_and_path_the_next_start_has() {
+fn lost_writes_are_replayed_after_a_change_of_shards_settings_and_path_on_each_driver() {
     for backend in backends() {
         let root = tempfile::tempdir().expect("a folder");
         let (dir, moved) = (root.path().join("data"), root.path().join("moved"));
@@ -91,7 +91,7 @@ fn what_logs_have_lost_comes_back_whatever_shards_settings_and_path_the_next_sta
 }
 
 #[test]
-fn there_is_none_without_synced_topics_and_none_after_a_clean_stop() {
+fn no_wal_exists_without_synced_topics_or_after_a_clean_stop() {
     let dir = tempfile::tempdir().expect("a folder");
     let (broker, mut connection) = start(dir.path(), &[]);
     connection.create_topic("t", 1, &[]);
@@ -109,7 +109,7 @@ fn there_is_none_without_synced_topics_and_none_after_a_clean_stop() {
 }
 
 #[test]
-fn a_log_that_cannot_be_replayed_is_refused_alone_and_is_whole_once_it_can() {
+fn a_failed_replay_affects_only_its_log_and_completes_later() {
     let dir = tempfile::tempdir().expect("a folder");
     let logs = lose_power(dir.path(), 2, &[]);
     let (file, aside) = (segment(dir.path(), 0), dir.path().join("aside"));
@@ -127,7 +127,7 @@ fn a_log_that_cannot_be_replayed_is_refused_alone_and_is_whole_once_it_can() {
 }
 
 #[test]
-fn what_another_program_has_written_since_the_crash_is_not_written_over() {
+fn replay_does_not_overwrite_what_another_program_wrote_after_the_crash() {
     let dir = tempfile::tempdir().expect("a folder");
     lose_power(dir.path(), 1, &[]);
     let (wal, aside) = (wals(dir.path()).remove(0), dir.path().join("aside"));
@@ -143,7 +143,7 @@ fn what_another_program_has_written_since_the_crash_is_not_written_over() {
 }
 
 #[test]
-fn records_of_a_deleted_topic_do_not_come_back_in_the_next_of_its_name() {
+fn records_of_a_deleted_topic_are_not_replayed_into_its_successor() {
     let dir = tempfile::tempdir().expect("a folder");
     let (broker, mut connection) = start(dir.path(), &[]);
     connection.create_topic("t", 1, SYNCED);
@@ -169,7 +169,7 @@ fn more_logs_than_descriptors_are_replayed() {
 }
 
 #[test]
-fn a_damaged_one_stops_the_start_and_an_empty_one_does_not() {
+fn a_corrupt_wal_stops_startup_and_an_empty_one_does_not() {
     let dir = tempfile::tempdir().expect("a folder");
     let logs = lose_power(dir.path(), 1, &[]);
     let wal = wals(dir.path()).remove(0);
@@ -189,7 +189,7 @@ fn a_damaged_one_stops_the_start_and_an_empty_one_does_not() {
 }
 
 #[test]
-fn log_verify_tells_of_it() {
+fn log_verify_reports_the_wal() {
     let dir = tempfile::tempdir().expect("a folder");
     lose_power(dir.path(), 1, &[]);
     for path in [dir.path().to_owned(), segment(dir.path(), 0)] {

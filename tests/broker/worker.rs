@@ -45,7 +45,7 @@ fn left(connection: &mut Connection, topic: &str) -> i32 {
 }
 
 #[test]
-fn a_worker_that_dies_is_told_and_replaced_and_the_broker_serves_on() {
+fn a_worker_that_panics_is_logged_and_replaced_while_the_broker_serves() {
     let dir = tempfile::tempdir().expect("a folder");
     let second_piece = [("MILLRACE_FAULT_COMPUTE", "2")];
     let mut broker = Broker::start_with_environment(&second_piece, dir.path(), &[]);

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use super::broker::{Broker, TIMEOUT, run, text};
 
 #[test]
-fn a_broker_becomes_ready_and_counts_what_it_does() {
+fn a_broker_becomes_ready_and_counts_requests() {
     let broker = Broker::start_with(&["--shards", "2"]);
     assert_eq!(broker.admin_get("/healthz"), ("HTTP/1.1 200 OK".into(), "alive\n".into()));
     broker.wait_ready();
@@ -27,7 +27,7 @@ fn a_broker_becomes_ready_and_counts_what_it_does() {
 }
 
 #[test]
-fn people_get_a_page_that_needs_nothing_from_elsewhere() {
+fn the_admin_page_loads_no_external_resources() {
     let broker = Broker::start_with(&["--shards", "2"]);
     broker.wait_ready();
     let browser = b"GET / HTTP/1.1\r\nAccept: text/html,*/*;q=0.8\r\n\r\n";
@@ -54,7 +54,7 @@ fn people_get_a_page_that_needs_nothing_from_elsewhere() {
 }
 
 #[test]
-fn the_page_is_told_of_topics_over_all_shards_and_of_the_disk() {
+fn the_page_data_covers_the_topics_of_all_shards_and_the_disk() {
     let broker = Broker::start_with(&["--shards", "2"]);
     broker.wait_ready();
     broker.ok(&["topic", "create", "empty"], b"");
@@ -82,7 +82,7 @@ fn the_page_is_told_of_topics_over_all_shards_and_of_the_disk() {
 }
 
 #[test]
-fn hostile_requests_are_refused_and_the_port_goes_on() {
+fn malformed_requests_are_rejected_and_the_port_keeps_serving() {
     let broker = Broker::start();
     let status = |request: &[u8]| {
         broker.admin_exchange(request).lines().next().map(str::to_owned).unwrap_or_default()
@@ -104,7 +104,7 @@ fn hostile_requests_are_refused_and_the_port_goes_on() {
 }
 
 #[test]
-fn an_admin_address_that_was_asked_for_must_be_had() {
+fn startup_fails_if_an_explicit_admin_address_is_in_use() {
     let taken = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = taken.local_addr().unwrap().to_string();
     let data = tempfile::tempdir().unwrap();

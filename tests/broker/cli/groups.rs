@@ -85,7 +85,7 @@ fn lag_counts_no_deleted_records() {
 }
 
 #[test]
-fn of_several_groups_the_good_ones_are_done_and_the_wrong_one_named() {
+fn a_command_on_several_groups_handles_the_valid_ones_and_names_the_invalid_one() {
     let broker = Broker::start();
     broker.ok(&["produce", "t", "--partition", "0"], b"1\n");
     commit(&broker, "a", "t", 1);
@@ -106,7 +106,7 @@ fn of_several_groups_the_good_ones_are_done_and_the_wrong_one_named() {
 }
 
 #[test]
-fn who_reads_which_partition_is_shown_for_both_protocols() {
+fn assignments_are_shown_for_both_protocols() {
     let delay = "group.initial.rebalance.delay.ms=0";
     let broker = Broker::start_with(&["--shards", "1", "--set", delay]);
     broker.ok(&["topic", "create", "t", "-p", "2"], b"");
@@ -223,7 +223,7 @@ fn committed(broker: &Broker) -> serde_json::Value {
 }
 
 #[test]
-fn a_reset_shows_and_with_execute_moves_committed_offsets() {
+fn a_reset_is_a_dry_run_unless_it_is_executed() {
     let broker = Broker::start();
     broker.ok(&["topic", "create", "t", "--partitions", "2"], b"");
     broker.ok(&["produce", "t", "--partition", "0"], b"1\n2\n3\n4\n5\n");
@@ -253,7 +253,7 @@ fn a_reset_shows_and_with_execute_moves_committed_offsets() {
 }
 
 #[test]
-fn what_a_reset_exports_another_takes_from_a_file() {
+fn exported_offsets_can_be_imported_from_a_file() {
     let broker = Broker::start();
     broker.ok(&["produce", "t", "--partition", "0"], b"1\n2\n3\n");
     commit(&broker, "readers", "t", 1);
@@ -295,7 +295,7 @@ fn await_metric(broker: &Broker, name: &str, value: Option<f64>) {
 }
 
 #[test]
-fn lag_is_in_the_metrics_without_asking_a_client() {
+fn lag_is_exported_as_a_metric() {
     // Two shards: groups, offsets and high watermarks are not in one place.
     let set = |value| ["--set", value];
     let broker = Broker::start_with(

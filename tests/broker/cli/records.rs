@@ -14,7 +14,7 @@ fn lines(count: usize) -> Vec<u8> {
 }
 
 #[test]
-fn lines_come_back_as_they_went_in_with_every_codec() {
+fn lines_round_trip_with_every_codec() {
     let broker = Broker::start();
     let input = lines(5_000);
     for codec in ["none", "gzip", "snappy", "lz4", "zstd"] {
@@ -29,7 +29,7 @@ fn lines_come_back_as_they_went_in_with_every_codec() {
 }
 
 #[test]
-fn keys_choose_partitions_and_everything_of_a_record_is_shown() {
+fn keys_choose_partitions_and_all_record_fields_are_shown() {
     let broker = Broker::start();
     broker.ok(&["topic", "create", "t", "-p", "4"], b"");
     let words = ["produce", "t", "-k", "=>", "-H", "source=test", "--acks", "1"];
@@ -54,7 +54,7 @@ fn keys_choose_partitions_and_everything_of_a_record_is_shown() {
 }
 
 #[test]
-fn reading_starts_where_it_is_told_to() {
+fn consuming_starts_at_the_requested_position() {
     let broker = Broker::start();
     broker.ok(&["produce", "t", "--partition", "0"], b"0\n1\n2\n3\n4\n");
     let from = |start: &str| broker.ok(&["consume", "t", "--from", start], b"");
@@ -70,7 +70,7 @@ fn reading_starts_where_it_is_told_to() {
 }
 
 #[test]
-fn following_shows_what_comes() {
+fn following_prints_new_records() {
     let broker = Broker::start();
     broker.ok(&["topic", "create", "t"], b"");
     std::thread::scope(|scope| {
@@ -86,7 +86,7 @@ fn log_file(broker: &Broker, directory: &str) -> PathBuf {
 }
 
 #[test]
-fn files_are_dumped_and_damage_is_found_where_it_is() {
+fn log_files_are_dumped_and_corruption_is_located() {
     let broker = Broker::start();
     broker.ok(&["topic", "create", "t", "-c", "index.interval.bytes=0"], b"");
     broker.ok(&["produce", "t", "--batch-bytes", "3000", "-z", "lz4"], &lines(1_000));

@@ -17,7 +17,7 @@ fn numbers(text: &str) -> Vec<u64> {
 }
 
 #[test]
-fn a_long_line_passes_whatever_came_before_it() {
+fn a_long_line_is_accepted_after_any_other_input() {
     let broker = Broker::start();
     let short = |count| "short\n".repeat(count);
     let input = format!("{}{}\n{}", short(2_400), "L".repeat(900_000), short(10));
@@ -27,7 +27,7 @@ fn a_long_line_passes_whatever_came_before_it() {
 }
 
 #[test]
-fn a_line_that_is_too_large_is_refused_alone_and_named() {
+fn only_an_oversized_line_is_rejected_and_reported() {
     let broker = Broker::start();
     broker.ok(&["topic", "create", "t", "-c", "max.message.bytes=1000"], b"");
     let input = format!("a\nb\n{}\nc\nd", "x".repeat(2_000));
@@ -43,7 +43,7 @@ fn a_line_that_is_too_large_is_refused_alone_and_named() {
 }
 
 #[test]
-fn a_line_that_the_broker_names_is_refused_alone() {
+fn only_the_line_that_the_broker_names_is_rejected() {
     let broker = Broker::start();
     broker.ok(&["topic", "create", "t", "-c", "cleanup.policy=compact"], b"");
     let output = broker.run(&["produce", "t", "-k", "\\t"], b"k\t1\nno key\nk\t2\n");
@@ -78,7 +78,7 @@ fn a_null_marker_stands_for_null() {
 }
 
 #[test]
-fn what_is_no_lines_makes_no_topic() {
+fn input_without_lines_creates_no_topic() {
     let broker = Broker::start();
     let directory = broker.data.path();
     std::fs::write(directory.join("packed"), b"\x1f\x8b\x08\0\n").unwrap();
@@ -101,7 +101,7 @@ fn what_is_no_lines_makes_no_topic() {
 }
 
 #[test]
-fn a_lone_line_leaves_while_the_input_stays_open() {
+fn a_single_line_is_sent_while_the_input_stays_open() {
     let broker = Broker::start();
     let mut produce = spawn(&["produce", "t", "-f", "-", "--bootstrap", &broker.listen]);
     let mut input = produce.stdin.take().unwrap();
@@ -205,7 +205,7 @@ fn pass_responses(mut from: TcpStream, mut to: TcpStream, mute: &AtomicBool, lef
 }
 
 #[test]
-fn batches_that_a_stopped_broker_had_and_did_not_answer_are_not_stored_twice() {
+fn unacknowledged_batches_of_a_stopped_broker_are_not_stored_twice() {
     let between = Between::start(40);
     let mut broker = Broker::start_with(&["--shards", "1", "--advertise", &between.address]);
     between.broker.lock().unwrap().clone_from(&broker.listen);
@@ -232,7 +232,7 @@ fn stored(broker: &Broker) -> u64 {
 }
 
 #[test]
-fn following_outlives_a_restart_and_finds_partitions_that_are_added() {
+fn following_survives_a_restart_and_finds_new_partitions() {
     let mut broker = Broker::start();
     broker.ok(&["produce", "t", "-p", "0"], b"1\n");
     let mut follow = spawn(&["consume", "t", "--follow", "--bootstrap", &broker.listen]);
@@ -253,7 +253,7 @@ fn following_outlives_a_restart_and_finds_partitions_that_are_added() {
 }
 
 #[test]
-fn good_records_before_a_damaged_one_are_shown() {
+fn valid_records_before_a_corrupt_one_are_shown() {
     let broker = Broker::start();
     broker.ok(&["topic", "create", "t", "-p", "2"], b"");
     for line in ["one\n", "two\n", "three\n"] {
@@ -277,7 +277,7 @@ fn good_records_before_a_damaged_one_are_shown() {
 }
 
 #[test]
-fn whoever_reads_only_the_head_is_no_failure() {
+fn a_closed_output_pipe_is_not_an_error() {
     let broker = Broker::start();
     let input = "line\n".repeat(100_000);
     broker.ok(&["produce", "t"], input.as_bytes());

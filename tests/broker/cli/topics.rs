@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use super::broker::{Broker, TIMEOUT, run, text};
 
 #[test]
-fn a_topic_is_made_shown_changed_and_deleted() {
+fn a_topic_is_created_described_altered_and_deleted() {
     let broker = Broker::start();
     let ok = |words: &[&str]| broker.ok(words, b"");
     let made = ok(&["topic", "create", "logs", "-p", "3", "-c", "retention.ms=60000"]);
@@ -46,7 +46,7 @@ fn a_topic_is_made_shown_changed_and_deleted() {
 }
 
 #[test]
-fn of_several_names_the_good_ones_are_done_and_the_wrong_ones_named() {
+fn a_command_on_several_topics_handles_the_valid_ones_and_names_the_invalid_ones() {
     let broker = Broker::start();
     let run = |words: &[&str], parts: &[&str]| {
         let output = broker.run(words, b"");
@@ -68,7 +68,7 @@ fn of_several_names_the_good_ones_are_done_and_the_wrong_ones_named() {
 }
 
 #[test]
-fn a_topic_that_is_not_created_by_itself_is_told_of_in_the_log() {
+fn a_refused_auto_creation_is_logged() {
     for (options, name, why) in [
         (&["--shards", "1"][..], "bad name", "character"),
         (&["--shards", "1", "--set", "auto.create.topics.enable=false"], "t", "enable is false"),
@@ -107,7 +107,7 @@ fn a_missing_disk_hides_only_its_own_partitions() {
 }
 
 #[test]
-fn configurations_of_topics_and_brokers_are_set_and_given_back() {
+fn topic_and_broker_configs_are_set_and_reset() {
     let broker = Broker::start();
     broker.ok(&["topic", "create", "t"], b"");
     broker
@@ -125,7 +125,7 @@ fn configurations_of_topics_and_brokers_are_set_and_given_back() {
 }
 
 #[test]
-fn a_refusal_says_what_where_and_what_to_do() {
+fn an_error_names_the_cause_the_location_and_the_remedy() {
     let broker = Broker::start();
     let cases: [(&[&str], i32, &[&str]); 6] = [
         (&["topic", "describe", "none"], 1, &["topic none", "UNKNOWN_TOPIC", "topic create"]),
@@ -144,7 +144,7 @@ fn a_refusal_says_what_where_and_what_to_do() {
 }
 
 #[test]
-fn a_broker_that_is_not_there_or_no_broker_is_told_apart() {
+fn an_unreachable_broker_is_distinguished_from_another_kind_of_server() {
     // Bound and never accepted from: connections are refused once it is gone.
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap().to_string();

@@ -3,7 +3,7 @@
 use super::broker::{Broker, run, text};
 
 #[test]
-fn a_broker_appends_as_the_probe_of_its_folder_has_found() {
+fn a_broker_uses_the_append_mode_that_the_disk_probe_chose() {
     let mut broker = Broker::start();
     let directory = broker.data.path().to_str().unwrap().to_owned();
     broker.end("TERM");
@@ -43,7 +43,7 @@ fn a_broker_appends_as_the_probe_of_its_folder_has_found() {
 }
 
 #[test]
-fn what_cannot_be_tuned_for_is_refused_with_its_place() {
+fn invalid_tuning_input_is_rejected_with_its_location() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("work");
     let path = path.to_str().unwrap();
@@ -64,7 +64,7 @@ fn what_cannot_be_tuned_for_is_refused_with_its_place() {
 
 /// Its batches of 1 MiB, tried for producers' sake, were longer than a topic takes by default.
 #[test]
-fn settings_are_found_for_records_as_short_as_lines() {
+fn settings_are_found_for_short_records() {
     let dir = tempfile::tempdir().unwrap();
     let (directory, file) = (dir.path().to_str().unwrap(), dir.path().join("work"));
     std::fs::write(&file, "partitions=1\nrecord.bytes=100\nconsumers=1\nreads=1").unwrap();

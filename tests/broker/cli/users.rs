@@ -25,7 +25,7 @@ fn secured() -> Broker {
 }
 
 #[test]
-fn a_user_that_was_made_does_what_it_was_allowed_to_and_no_more() {
+fn a_new_user_can_do_only_what_its_acls_allow() {
     let broker = secured();
     let file = broker.data.path().join("admin.properties");
     let admin_settings = "security.protocol=SASL_PLAINTEXT\nsasl.mechanism=PLAIN\n\
@@ -79,7 +79,7 @@ fn a_user_that_was_made_does_what_it_was_allowed_to_and_no_more() {
 
 /// Shippers elsewhere drop what they have when a broker refuses their login for a while, or end.
 #[test]
-fn a_login_that_is_refused_to_a_user_at_work_is_tried_again() {
+fn a_running_client_retries_a_rejected_login() {
     let mut broker = Broker::start_with(&[
         "--set",
         "listener.security.protocol.map=PLAINTEXT:SASL_PLAINTEXT",

@@ -1,4 +1,4 @@
-//! Logins by OAUTHBEARER, with a real process: tokens of a provider that is played here, on the loopback interface.
+//! OAUTHBEARER logins, with a mock identity provider on the loopback interface.
 
 use std::io::{Read, Write};
 use std::net::TcpListener;
@@ -16,7 +16,7 @@ use ring::signature::{ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair, KeyPair};
 const REFUSED: i16 = 58;
 const KEYS: &str = "listener.name.sasl_plaintext.oauthbearer.sasl.oauthbearer.jwks.endpoint.url";
 
-/// Who gives out tokens.
+/// Issues tokens.
 struct Provider {
     name: &'static str,
     pair: EcdsaKeyPair,
@@ -37,7 +37,7 @@ impl Provider {
         format!(r#"{{"keys":[{{"kty":"EC","crv":"P-256","kid":"{name}","x":"{x}","y":"{y}"}}]}}"#)
     }
 
-    /// A token that ends in so many seconds.
+    /// A token that expires after the given number of seconds.
     fn token(&self, user: &str, seconds: i64) -> String {
         let now = SystemTime::now().duration_since(UNIX_EPOCH).expect("after 1970").as_secs();
         let until = now.saturating_add_signed(seconds);
@@ -70,13 +70,13 @@ fn start(dir: &Path, url: &str, more: &[&str]) -> Broker {
 
 fn log_in(broker: &Broker, token: &str) -> (Connection, SaslAuthenticateResponse) {
     let mut connection = Connection::open(broker.address).expect("taken");
-    let response = connection.log_in("OAUTHBEARER", "", token).expect("an answer");
+    let response = connection.log_in("OAUTHBEARER", "", token).expect("a response");
     (connection, response)
 }
 
 #[test]
 fn a_token_authenticates_its_subject_until_it_expires() {
-    let dir = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let provider = Provider::new("a");
     let file = dir.path().join("keys.json");
     std::fs::write(&file, provider.keys()).expect("written");
@@ -106,7 +106,7 @@ fn a_token_authenticates_its_subject_until_it_expires() {
     assert!(broker.stop());
 }
 
-/// A provider's server: it answers every request with the text that is `served`.
+/// The provider's HTTP server, which responds to every request with the text in `served`.
 fn serve(listener: TcpListener, served: Arc<Mutex<String>>) {
     std::thread::spawn(move || {
         for mut stream in listener.incoming().map_while(Result::ok) {
@@ -119,17 +119,17 @@ fn serve(listener: TcpListener, served: Arc<Mutex<String>>) {
             let length = body.len();
             let head =
                 format!("HTTP/1.1 200 OK\r\nContent-Length: {length}\r\nConnection: close\r\n");
-            // Whoever asked may have gone.
+            // The client may have disconnected.
             let _ = stream.write_all(format!("{head}\r\n{body}").as_bytes());
         }
     });
 }
 
-/// CVE-2025-27817: where keys and tokens come from was a matter of requests, by which files were read and servers
-/// asked that only the broker reaches.
+/// CVE-2025-27817: requests could set the URLs of keys and tokens, and so make the broker read files and contact
+/// servers that only it can reach.
 #[test]
 fn a_request_cannot_set_the_key_source() {
-    let dir = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let provider = Provider::new("a");
     let file = dir.path().join("keys.json");
     std::fs::write(&file, provider.keys()).expect("written");
@@ -153,11 +153,11 @@ fn a_request_cannot_set_the_key_source() {
     assert_eq!(log_in(&broker, &provider.token("alice", 60)).1.error_code, 0, "as before");
 }
 
-/// People had to restart their brokers after the provider had new keys, and after it had once answered with
-/// something else: https://github.com/strimzi/strimzi-kafka-oauth/issues/162 and 120.
+/// Other brokers needed a restart after the provider rotated its keys or sent one invalid response:
+/// https://github.com/strimzi/strimzi-kafka-oauth/issues/162 and 120.
 #[test]
 fn keys_are_fetched_again_after_the_provider_rotates_them() {
-    let dir = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let (old, new) = (Provider::new("old"), Provider::new("new"));
     let served = Arc::new(Mutex::new(old.keys()));
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
@@ -177,11 +177,11 @@ fn keys_are_fetched_again_after_the_provider_rotates_them() {
     assert_eq!(log_in(&old), REFUSED, "it is gone");
 }
 
-/// A broker did not start while its provider was away:
+/// Other brokers did not start while the provider was down:
 /// https://github.com/confluentinc/confluent-kubernetes-examples/issues/359.
 #[test]
 fn a_provider_that_is_down_at_startup_is_retried() {
-    let dir = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let provider = Provider::new("a");
     let address = TcpListener::bind("127.0.0.1:0").expect("a port").local_addr().expect("bound");
     let broker = start(dir.path(), &format!("http://{address}/keys"), &[]);

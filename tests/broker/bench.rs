@@ -1,5 +1,5 @@
-//! The measurements of `millrace-bench` that need a broker's metrics, at toy size against the broker of
-//! this build: they must not rot, and what they report must hold together. Nothing is timed.
+//! Runs the `millrace-bench` measurements that need broker metrics, at a small size, and checks that their reports
+//! are consistent.
 
 use std::path::Path;
 use std::str::FromStr;
@@ -44,7 +44,7 @@ fn cell<N: FromStr>(figures: &Figures, row: usize, column: &str) -> N {
     figures.rows[row][at].parse().ok().expect("a number")
 }
 
-/// Every row has all columns, and what is written is what is read again.
+/// Checks that every row has all columns and that the report survives serialization.
 fn assert_reported(report: &Report, dir: &Path) {
     for figures in &report.tables {
         assert!(!figures.rows.is_empty(), "{}", figures.title);
@@ -64,7 +64,7 @@ fn assert_reported(report: &Report, dir: &Path) {
 fn loading_groups_reads_every_commit_fewer_from_a_snapshot_and_each_key_when_compacted() {
     let dir = tempfile::tempdir().unwrap();
     let settings = [&GROUP_LOAD_SETTINGS[..], &["offsets.topic.segment.bytes=1048576"]].concat();
-    // Enough for a snapshot, and no multiple of what is on its way at once.
+    // The count triggers a snapshot and is not a multiple of the number of commits in flight.
     let options =
         GroupLoadOptions { commits: 70_100, groups: 7, partitions: 100, per_request: 100 };
     let figures = group_load(&broker(&settings), options, &place(dir.path())).unwrap();
@@ -201,14 +201,14 @@ fn a_transactional_workload_is_committed_and_read_completely() {
         warmup_s: 0.0,
         duration_s: 600.0,
         records_max: Some(3_000),
-        // Several batches for a partition are on their way when the last transaction is not at its end.
+        // Several batches per partition are in flight before the previous transaction has completed.
         batch_bytes: 4_000,
         transaction_records: 70,
         ..Plan::default()
     };
     let found = load(&server, &plan, |_| {});
     assert_eq!((found.totals.acknowledged, found.totals.received), (3_000, 3_000));
-    // Each of the three producers may end with a small one.
+    // The last transaction of each of the three producers may be small.
     assert!((43..=45).contains(&found.totals.transactions), "{}", found.totals.transactions);
     let plan = Plan {
         pace: open(500.0),
@@ -228,15 +228,15 @@ fn a_transactional_workload_is_committed_and_read_completely() {
 fn a_pause_of_100_ms_shows_in_the_latency_of_all_records_that_were_due() {
     let found = beside(Fault::Halt { ms: 100 }, |_| {});
     assert_eq!(happened(&found), [Happened::Halted, Happened::GoesOn]);
-    // A record is due each ms, and 3 of 3,000 are slower than the 99.9th percentile. Other work on the machine makes
-    // it only longer.
+    // One record is due per millisecond, and 3 of 3,000 are above the 99.9th percentile. Other load on the machine
+    // only increases the latency.
     let says = text::report(&found);
     assert!(found.publish.max / 1e3 >= 98.0 && found.publish.p999 / 1e3 >= 94.0, "{says}");
 }
 
-/// A run of 3 s on a broker of its own, to which something is done. Nothing acknowledged is lost by it.
+/// Runs for 3 s on a new broker while injecting a fault, and checks that no acknowledged record is lost.
 fn beside(fault: Fault, on_second: impl FnMut(Progress<'_>)) -> Found {
-    let dir = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let server = Server::start(&broker(&[]), &place(dir.path())).expect("a broker");
     let bootstrap = server.addr().to_string();
     let mut target = Target { bootstrap, ..Target::default() };
@@ -327,7 +327,7 @@ fn a_recorded_workload_is_replayed_with_its_sizes_and_keys() {
 
 #[test]
 fn synced_acknowledgements_are_measured_with_their_syncs() {
-    let dir = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let options = SyncedOptions { partitions: 20, rate: 200, seconds: 1, rounds: 1 };
     let specs = [broker(&["millrace.wal.bytes=1048576"])];
     let (figures, latencies) = synced(&specs, options, &place(dir.path())).expect("measured");
@@ -338,7 +338,7 @@ fn synced_acknowledgements_are_measured_with_their_syncs() {
 
 #[test]
 fn three_nodes_are_measured_under_load_and_during_a_failover() {
-    let dir = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let (specs, place) = ([broker(&[])], place(dir.path()));
     let options = ReplicasOptions { batches: 12, rounds: Rounds { warmup: 0, measured: 1 } };
     let (costs, latencies) = replicas(&specs, options, &place).expect("measured");

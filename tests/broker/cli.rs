@@ -1,4 +1,4 @@
-//! The built program as a person meets it: a broker process, its admin port, the command line.
+//! Tests of the command line and the admin port.
 
 mod admin;
 mod broker;

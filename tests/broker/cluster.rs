@@ -1,11 +1,10 @@
-//! Several nodes without any JVM, as real processes: they join by one flag, vote who controls them, take over from
-//! each other when they are killed, whoever that is, and lose nothing that was acknowledged.
+//! Clusters of real processes: nodes join with one flag, elect a controller and fail over without losing
+//! acknowledged records.
 //!
-//! Producers, one per partition, send idempotently with acks=all and remember what was answered; what is not
-//! answered is sent again to whoever leads then. Every record carries its number, so reading a partition back
-//! must give 0, 1, 2, … without gap or repeat.
+//! One idempotent producer per partition sends with acks=all and retries on the current leader. Every record
+//! carries its number, so a partition must read back as 0, 1, 2, … without gaps or duplicates.
 //!
-//! `MILLRACE_KILLS=200 cargo test --release --test broker cluster::` kills more often than the few times here.
+//! `MILLRACE_KILLS` sets the number of kills.
 
 mod replicas;
 
@@ -27,7 +26,7 @@ const PARTITIONS: i32 = 3;
 const RECORDS_PER_BATCH: i64 = 20;
 const TOPIC: &str = "load";
 
-/// Nodes of a cluster, of which some may be down.
+/// The nodes of a cluster, some of which may be down.
 struct Nodes {
     directories: Vec<tempfile::TempDir>,
     addresses: Vec<SocketAddr>,
@@ -35,7 +34,7 @@ struct Nodes {
 }
 
 impl Nodes {
-    /// The first is started as ever; the others are told where it is, and nothing else.
+    /// Starts the first node alone, and the others with only its address.
     fn start(count: usize) -> Self {
         let mut nodes = Self { directories: Vec::new(), addresses: Vec::new(), up: Vec::new() };
         for _ in 0..count {
@@ -46,7 +45,7 @@ impl Nodes {
     }
 
     fn add(&mut self) {
-        let directory = tempfile::tempdir().expect("a folder");
+        let directory = tempfile::tempdir().expect("a directory");
         let first = self.addresses.first().map(ToString::to_string);
         let join: Vec<&str> = first.iter().flat_map(|first| ["--join", first.as_str()]).collect();
         let broker = Broker::start(directory.path(), &join);
@@ -55,7 +54,7 @@ impl Nodes {
         self.up.push(Some(broker));
     }
 
-    /// It knows from its folder who it is, and where the others are.
+    /// Restarts a node, which reads its id and its peers from its data directory.
     fn start_again(&mut self, index: usize) {
         let broker = Broker::start_at(
             self.addresses[index],
@@ -65,7 +64,7 @@ impl Nodes {
         self.up[index] = Some(broker);
     }
 
-    /// The node that controls the cluster, and which vote, as the first node says that knows.
+    /// The active controller and the voters, according to the first node that knows them.
     fn control(&self) -> Option<(usize, Vec<usize>)> {
         let topic = quorum::TopicData {
             topic_name: "__cluster_metadata".to_owned(),
@@ -78,13 +77,13 @@ impl Nodes {
         let partitions = responses.filter_map(|mut it| it.topics.pop()?.partitions.pop());
         let mut known = partitions.filter(|it| it.error_code == 0 && it.leader_id > 0);
         let partition = known.next()?;
-        // They joined one after the other, and got their ids so.
+        // The nodes joined in order, so their ids follow that order.
         let index = |id: i32| usize::try_from(id - 1).expect("ids begin at 1");
         let voters = partition.current_voters.iter().map(|voter| index(voter.replica_id));
         Some((index(partition.leader_id), voters.collect()))
     }
 
-    /// Waits until so many vote, and returns [`Self::control`] as it was then.
+    /// Waits for the given number of voters, and returns [`Self::control`] at that moment.
     fn await_voters(&self, count: usize) -> (usize, Vec<usize>) {
         let mut control = None;
         wait_until("all vote", || {
@@ -98,14 +97,14 @@ impl Nodes {
         self.up[index].take().expect("it is up")
     }
 
-    /// How many brokers a node tells its clients of.
+    /// The number of brokers that a node advertises to clients.
     fn serving(&self, index: usize) -> usize {
         let metadata = Connection::open(self.addresses[index]).and_then(|mut it| it.metadata());
         metadata.map_or(0, |metadata| metadata.brokers.len())
     }
 }
 
-/// Who leads a partition and how many replicas are in sync, as the first node says that answers.
+/// The leader and ISR size of a partition, according to the first node that responds.
 fn standing(nodes: &[SocketAddr], topic: &str, index: i32) -> Option<(SocketAddr, usize)> {
     let requested =
         nodes.iter().find_map(|address| Connection::open(*address).ok()?.metadata().ok());
@@ -132,11 +131,11 @@ fn create_topic(address: SocketAddr) {
     let request =
         CreateTopicsRequest { topics: vec![topic], timeout_ms: 30_000, validate_only: false };
     let mut connection = Connection::open(address).expect("it is up");
-    let created = connection.request(&request, 5).expect("an answer");
+    let created = connection.request(&request, 5).expect("a response");
     assert_eq!(created.topics[0].error_code, 0, "{:?}", created.topics[0].error_message);
 }
 
-/// Ends the producers, also when an assertion fails: else the test would wait for them for ever.
+/// Stops the producers when dropped, so that a failed assertion does not leave the test waiting for them.
 struct Stopper<'a>(&'a AtomicBool);
 
 impl Drop for Stopper<'_> {
@@ -149,12 +148,12 @@ impl Drop for Stopper<'_> {
 struct Producer {
     partition: i32,
     id: i64,
-    /// All records below were acknowledged.
+    /// All records below this number are acknowledged.
     acknowledged: AtomicI64,
 }
 
 impl Producer {
-    /// Sends one batch after the other; each until it is acknowledged.
+    /// Sends batches one at a time, and retries each until it is acknowledged.
     fn run(&self, nodes: &[SocketAddr], stop: &AtomicBool) {
         while !stop.load(Ordering::Relaxed) {
             let leader = standing(nodes, TOPIC, self.partition).map(|(leader, _)| leader);
@@ -166,7 +165,7 @@ impl Producer {
         }
     }
 
-    /// The same until so many records are acknowledged.
+    /// Sends batches until the given number of records is acknowledged.
     fn send_until(&self, nodes: &[SocketAddr], count: i64) {
         wait_until("all is written", || {
             let leader = standing(nodes, TOPIC, self.partition).map(|(leader, _)| leader);
@@ -177,7 +176,7 @@ impl Producer {
         });
     }
 
-    /// False if somebody else is to be asked, or the same one later.
+    /// Returns false if the batch must be retried.
     fn send(&self, connection: &mut Connection) -> bool {
         let first = self.acknowledged();
         let stamp = ProducerStamp {
@@ -208,8 +207,8 @@ impl Producer {
     }
 }
 
-/// Reads a partition until all that was acknowledged has come. A new leader shows it once it has heard of the
-/// others how far they are.
+/// Reads a partition until all acknowledged records have arrived. A new leader serves them only after its followers
+/// have fetched.
 fn read_back(nodes: &[SocketAddr], topic: &str, partition: i32, acknowledged: i64) -> i64 {
     let mut offset = 0;
     wait_until("what was acknowledged is read", || {
@@ -219,12 +218,12 @@ fn read_back(nodes: &[SocketAddr], topic: &str, partition: i32, acknowledged: i6
     offset
 }
 
-/// Reads a partition from its leader on; every record's number is its offset. Returns the end.
+/// Reads a partition from its leader, checks that each record's number is its offset, and returns the end offset.
 fn read_on(nodes: &[SocketAddr], topic: &str, partition: i32, mut offset: i64) -> i64 {
     let Some((leader, _)) = standing(nodes, topic, partition) else { return offset };
     let mut connection = Connection::open(leader).expect("the leader is up");
     loop {
-        let response = connection.fetch(topic, partition, offset).expect("an answer");
+        let response = connection.fetch(topic, partition, offset).expect("a response");
         if response.error_code == ErrorCode::NotLeaderOrFollower.code() {
             return offset;
         }
@@ -279,7 +278,7 @@ fn nothing_acknowledged_is_lost_whichever_node_is_killed() {
         for kill in 0..usize::try_from(wanted("MILLRACE_KILLS", 6)).expect("a few") {
             all_go_on();
             let (controller, _) = nodes.await_voters(NODES);
-            // Mostly the one that all others need, now and then another one.
+            // The victim is usually the controller, and sometimes another node.
             let index = if kill % 3 == 2 { (controller + 1) % NODES } else { controller };
             let killed = Instant::now();
             nodes.down(index).kill();
@@ -340,8 +339,8 @@ fn nodes_that_were_killed_together_find_each_other_again() {
 fn replicas_that_a_node_gets_while_it_joins_are_served() {
     let nodes = Nodes::start(NODES - 1);
     let (first, directory) =
-        (nodes.addresses[0].to_string(), tempfile::tempdir().expect("a folder"));
-    // It takes its id, and gets no further: the port is in use.
+        (nodes.addresses[0].to_string(), tempfile::tempdir().expect("a directory"));
+    // The node gets an id and then fails, because its port is in use.
     let mut joining = Command::new(env!("CARGO_BIN_EXE_millrace"));
     let occupant = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
     let taken = occupant.local_addr().expect("an address").to_string();
@@ -358,7 +357,7 @@ fn replicas_that_a_node_gets_while_it_joins_are_served() {
 #[test]
 fn a_node_that_leaves_permanently_is_replaced_as_a_voter() {
     let mut nodes = Nodes::start(NODES + 1);
-    // Four would outlive no more of them than three.
+    // Four voters would tolerate no more failures than three.
     let (controller, voters) = nodes.await_voters(NODES);
     let leaving = voters.into_iter().find(|index| *index != controller).expect("three vote");
     assert!(nodes.down(leaving).stop(), "a clean stop");
@@ -379,7 +378,7 @@ fn a_node_with_data_starts_a_cluster_and_can_leave_it() {
     let mut connection = Connection::open(nodes.addresses[0]).expect("it is up");
     connection.create_topic("old", 2, &[]);
     let records = batch(ProducerStamp::default(), (0..100).map(i64::to_be_bytes));
-    assert_eq!(connection.produce("old", 0, records).expect("an answer").error_code, 0);
+    assert_eq!(connection.produce("old", 0, records).expect("a response").error_code, 0);
     nodes.add();
     wait_until("both serve", || nodes.serving(1) == 2);
     let run = |arguments: &[&str]| {
@@ -394,12 +393,12 @@ fn a_node_with_data_starts_a_cluster_and_can_leave_it() {
     assert!(run(&plan).contains("nothing was changed"));
     let done = run(&[&plan[..], &["--execute"]].concat());
     assert!(done.contains("2 of 2 partitions moved"), "{done}");
-    // It hands over before it goes, and the other goes on without a controller.
+    // The node transfers its leadership before it stops, and the other one continues without a controller.
     assert!(nodes.down(0).stop(), "a clean stop");
     assert_eq!(read_back(&nodes.addresses[1..], "old", 0, 100), 100);
     let records = batch(ProducerStamp::default(), (100..200).map(i64::to_be_bytes));
     let mut connection = Connection::open(nodes.addresses[1]).expect("it is up");
-    assert_eq!(connection.produce("old", 0, records).expect("an answer").error_code, 0);
+    assert_eq!(connection.produce("old", 0, records).expect("a response").error_code, 0);
     nodes.start_again(0);
     wait_until("the first is in sync again", || {
         standing(&nodes.addresses, "old", 0).is_some_and(|(_, in_sync)| in_sync == 2)

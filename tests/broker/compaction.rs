@@ -1,15 +1,11 @@
-//! Compaction in a real process that is killed with -9 in the middle of it: of each key the last
-//! record is there, at its offset, in order, and nothing that nobody wrote; tombstones stay for
-//! `delete.retention.ms` and then go; records without a key are refused.
+//! Kills a broker during compactions. The last record of each key must remain at its offset, tombstones must stay
+//! for `delete.retention.ms` and then disappear, and records without a key are rejected.
 //!
-//! Two producers, one per topic, write the same keys again and again; about every fifth record is a
-//! tombstone. As each is idempotent, its records' numbers are their offsets, so a number tells what
-//! must stand there: key, value, and when it was first sent. Segments are small, and compaction is
-//! made eager by configurations that are set while the broker runs; a kill comes a moment after
-//! files of a pass are seen.
+//! One idempotent producer per topic overwrites the same keys, and about every fifth record is a tombstone. A
+//! record's number equals its offset and determines its key, value and timestamp. Segments are small, and each kill
+//! follows shortly after the files of a compaction appear.
 //!
-//! The driver is the one that `KAFKA_MILLRACE_IO_BACKEND` names. Kills: a few here;
-//! `MILLRACE_COMPACTION_KILLS=100 cargo test --release --test broker compaction:: -- --nocapture` for more.
+//! `MILLRACE_COMPACTION_KILLS` sets the number of kills.
 
 #![expect(clippy::case_sensitive_file_extension_comparisons, reason = "the broker names the files")]
 
@@ -33,32 +29,32 @@ use millrace_replication::random::Random;
 
 /// Tombstones of this topic outlive the test.
 const KEPT: &str = "kept";
-/// Those of this one go soon.
+/// Tombstones of this topic expire quickly.
 const SHORT: &str = "short";
 const SHORT_RETENTION: Duration = Duration::from_millis(1_500);
 const DAY: Duration = Duration::from_hours(24);
 const KEYS: u64 = 200;
 const RECORDS_PER_BATCH: i64 = 20;
 const IN_FLIGHT: usize = 5;
-/// Some segments; compaction is to keep up.
+/// A few segments, so that compaction can keep up.
 const BATCHES_PER_ROUND: usize = 300;
-/// A record is a millisecond younger than the one before it, so this many are a segment.
+/// Records are one millisecond apart, so this is also the number of records per segment.
 const SEGMENT_RECORDS: &str = "500";
 /// Kafka's INVALID_RECORD.
 const INVALID_RECORD: i16 = 87;
 
-/// What the number of a record decides.
+/// The content of a record, derived from its number.
 fn mixed(number: i64) -> u64 {
     Random::new(number.cast_unsigned()).u64()
 }
 
-/// Records from [`tail_from`] on have keys of their own: those before are not superseded any more.
+/// Records from [`tail_from`] on have unique keys, so they supersede no earlier record.
 fn key(number: i64) -> [u8; 8] {
     let keys = if number < tail_from() { 0 } else { KEYS };
     (keys + mixed(number) % KEYS).to_be_bytes()
 }
 
-/// Kills, and so rounds.
+/// The number of kills, which is also the number of rounds.
 fn kills() -> u64 {
     wanted("MILLRACE_COMPACTION_KILLS", 5)
 }
@@ -91,7 +87,7 @@ fn numbered(producer_id: i64, first: i64) -> Bytes {
     builder.build().expect("no codec")
 }
 
-/// One topic's producer; lives longer than any broker.
+/// The producer of one topic, which outlives the broker processes.
 struct Producer {
     topic: &'static str,
     retention: Duration,
@@ -99,9 +95,9 @@ struct Producer {
     producer_id: i64,
     /// When each batch was first sent.
     sent_at: Vec<Instant>,
-    /// First numbers of batches that were sent and not answered.
+    /// The first record number of each unacknowledged batch.
     unanswered: VecDeque<i64>,
-    /// Answered: all records below are acknowledged.
+    /// All records below this number are acknowledged.
     acknowledged: i64,
 }
 
@@ -134,8 +130,8 @@ impl Producer {
         produce_request(self.topic, 0, numbered(self.producer_id, first))
     }
 
-    /// Sends what was not answered once more, and then `batches` new ones at the most; ends when all
-    /// are answered, when `stop` says so, or when the broker is gone.
+    /// Resends the unacknowledged batches, then sends at most `batches` new ones. Returns when all are
+    /// acknowledged, when `stop` says so, or when the broker is gone.
     fn run(
         &mut self,
         address: SocketAddr,
@@ -165,8 +161,8 @@ impl Producer {
         }
     }
 
-    /// Reads the topic, checks each record of it, and that the last of each key is there. The
-    /// numbers that are there.
+    /// Reads the topic, checks each record and that the last one of each key exists, and returns the record
+    /// numbers.
     fn check(&self, address: SocketAddr) -> BTreeSet<i64> {
         let topic = self.topic;
         let (there, end) = read(address, topic);
@@ -185,7 +181,7 @@ impl Producer {
         there
     }
 
-    /// Tombstones among these that were sent before `then`.
+    /// The tombstones among these records that were sent before `then`.
     fn tombstones_before(&self, then: Instant, there: &BTreeSet<i64>) -> usize {
         let first_batch = self.sent_at.partition_point(|at| *at < then);
         let end = i64::try_from(first_batch).expect("few batches") * RECORDS_PER_BATCH;
@@ -193,14 +189,13 @@ impl Producer {
     }
 }
 
-/// Reads a topic from its start to its end: the numbers in it, each checked to be what its producer
-/// sent, and the end.
+/// Reads a whole topic and compares each record with what was sent. Returns the record numbers and the end offset.
 fn read(address: SocketAddr, topic: &str) -> (BTreeSet<i64>, i64) {
     let mut connection = Connection::open(address).expect("the broker is up");
     let mut there = BTreeSet::new();
     let mut offset = 0;
     loop {
-        let response = connection.fetch(topic, 0, offset).expect("an answer");
+        let response = connection.fetch(topic, 0, offset).expect("a response");
         assert_eq!(response.error_code, 0, "{topic} at offset {offset}");
         assert_eq!(response.log_start_offset, 0, "{topic}: nothing is deleted but by its key");
         if offset >= response.high_watermark {
@@ -214,7 +209,7 @@ fn read(address: SocketAddr, topic: &str) -> (BTreeSet<i64>, i64) {
                 let at = view.header.base_offset.0 + i64::from(record.offset_delta);
                 assert_eq!(record.key, Some(&key(at)[..]), "{topic}: not the key of {at}");
                 assert_eq!(record.value, value(at).as_deref(), "{topic}: not the value of {at}");
-                // The first batch may begin before the offset that was asked for.
+                // The first batch may begin before the requested offset.
                 let is_new = at >= before && there.last().is_none_or(|last| *last < at);
                 assert!(is_new || at < before, "{topic}: {at} is out of order");
                 if is_new {
@@ -227,7 +222,7 @@ fn read(address: SocketAddr, topic: &str) -> (BTreeSet<i64>, i64) {
     }
 }
 
-/// Files of compactions that are not at their end, in the folders of both topics.
+/// The files of unfinished compactions in the directories of both topics.
 fn unfinished(dir: &Path) -> usize {
     let names = |topic| {
         let directory = std::fs::read_dir(dir.join(format!("{topic}-0"))).into_iter().flatten();
@@ -240,12 +235,12 @@ fn unfinished(dir: &Path) -> usize {
 /// Produces to both topics until the broker is killed, in the middle of a pass.
 fn produce_and_kill(producers: &mut [Producer], broker: Broker, dir: &Path, random: &mut Random) {
     let (address, stop) = (broker.address, AtomicBool::new(false));
-    // In the first pass after the start, or in a later one.
+    // The kill hits the first pass after startup, or a later one.
     let delay = Duration::from_micros(random.u64() % 800_000);
     let broker = Mutex::new(Some(broker));
     std::thread::scope(|scope| {
         for producer in producers {
-            // It ends with the broker, if not before.
+            // The producer stops at the latest when the broker dies.
             scope.spawn(|| producer.run(address, BATCHES_PER_ROUND, &stop));
         }
         let began = Instant::now();
@@ -259,9 +254,9 @@ fn produce_and_kill(producers: &mut [Producer], broker: Broker, dir: &Path, rand
     });
 }
 
-/// A packed batch whose only record says that it is 2 GiB long.
+/// A compressed batch whose only record declares a length of 2 GiB.
 fn lying() -> Bytes {
-    // The zig-zag form of the largest length, and a record that is none.
+    // The largest length in zigzag encoding, followed by an invalid record.
     let body = [&[0xfe, 0xff, 0xff, 0xff, 0x0f][..], b"none"].concat();
     crate::support::packed_batch(
         Codec::Gzip,
@@ -269,11 +264,12 @@ fn lying() -> Bytes {
     )
 }
 
-/// CVE-2026-114349: the cleaner took memory for as much as a record said that it was long, and died of it, for all
-/// topics. Where keys are needed such a batch is not taken; it may have come while they were not.
+/// CVE-2026-114349: the cleaner allocated the length that a record declared, and its crash stopped compaction for
+/// all topics. A compacted topic rejects such a batch, but it may have been stored before the topic became
+/// compacted.
 #[test]
 fn a_batch_with_a_false_record_length_does_not_stop_other_compactions() {
-    let dir = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let mut broker = Broker::start(dir.path(), &["--shards", "1"]);
     let mut connection = Connection::open(broker.address).expect("the broker is up");
     connection.set_configs((BROKER, ""), &[("log.cleaner.backoff.ms", Some("10"))]);
@@ -298,7 +294,7 @@ fn a_batch_with_a_false_record_length_does_not_stop_other_compactions() {
         builder.append(timestamp, Some(b"key"), Some(b"value"), &[]);
         let batch = builder.build().expect("no codec");
         assert_eq!(connection.produce(topic, 0, batch).expect("told").error_code, 0);
-        // What is compacted away at the front is not given any more.
+        // Fetches no longer return the records that compaction removed from the front.
         let records = connection.fetch(topic, 0, 0).expect("told").records.unwrap_or_default();
         BatchIter::new(&records).next().map_or(0, |view| view.header.base_offset.0)
     };
@@ -317,13 +313,13 @@ fn a_batch_with_a_false_record_length_does_not_stop_other_compactions() {
 #[test]
 fn the_last_record_of_each_key_survives_kills_in_the_middle_of_compactions() {
     let kills = kills();
-    let dir = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let mut random = Random::new(0x636c_6561_6e65_6421);
     let mut broker = Broker::start(dir.path(), &[]);
     let mut connection = Connection::open(broker.address).expect("the broker is up");
     let eager = [
         ("log.cleaner.backoff.ms", Some("10")),
-        // So that a pass takes a while.
+        // The throttle makes a pass last long enough to be interrupted.
         ("log.cleaner.io.max.bytes.per.second", Some("8000000")),
     ];
     connection.set_configs((BROKER, ""), &eager);
@@ -347,11 +343,10 @@ fn the_last_record_of_each_key_survives_kills_in_the_middle_of_compactions() {
 
     let mut connection = Connection::open(broker.address).expect("the broker is up");
     let keyless = crate::support::batch(ProducerStamp::default(), ["no key"]);
-    let refused = connection.produce(KEPT, 0, keyless).expect("an answer");
+    let refused = connection.produce(KEPT, 0, keyless).expect("a response");
     assert_eq!(refused.error_code, INVALID_RECORD, "{:?}", refused.error_message);
 
-    // Each batch seals the one before it now. Once it is their time, the tombstones that there are go
-    // from one topic, and from the other they do not.
+    // Each batch now rolls the previous segment. The tombstones then expire in one topic and stay in the other.
     connection.set_configs((BROKER, ""), &[("log.cleaner.io.max.bytes.per.second", None)]);
     for producer in &producers {
         connection.set_configs((TOPIC, producer.topic), &[("segment.ms", Some("1"))]);
@@ -370,7 +365,7 @@ fn the_last_record_of_each_key_survives_kills_in_the_middle_of_compactions() {
             producer.run(broker.address, 2, &never).expect("it serves");
             let there = producer.check(broker.address);
             *left = producer.tombstones_before(then, &there);
-            // Some of what is newer than a pass is not yet compacted.
+            // Records that are newer than the last pass may not be compacted yet.
             is_done &= there.len() < usize::try_from(8 * KEYS).expect("few");
         }
         is_done && left[1] == 0

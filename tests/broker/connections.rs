@@ -1,4 +1,4 @@
-//! The limits on connections, with a real process.
+//! Connection limits.
 
 use std::io::ErrorKind;
 use std::net::SocketAddr;
@@ -14,7 +14,7 @@ fn broker(dir: &std::path::Path, backend: &str, settings: &[&str]) -> Broker {
     Broker::start(dir, &arguments)
 }
 
-/// Long enough for an answer, short enough to wait for none.
+/// Long enough for a response to arrive, and short enough to wait for its absence.
 const TIMEOUT: Duration = Duration::from_millis(500);
 
 fn connect(address: SocketAddr, timeout: Duration) -> Connection {
@@ -26,7 +26,7 @@ fn connect(address: SocketAddr, timeout: Duration) -> Connection {
 #[test]
 fn a_connection_above_the_limit_waits_until_another_closes_on_each_driver() {
     for backend in backends() {
-        let dir = tempfile::tempdir().expect("a folder");
+        let dir = tempfile::tempdir().expect("a directory");
         let broker = broker(dir.path(), backend, &["max.connections=3"]);
         let long = Duration::from_mins(1);
         let mut served: Vec<_> = (0..3).map(|_| connect(broker.address, long)).collect();
@@ -48,7 +48,7 @@ fn a_connection_above_the_limit_waits_until_another_closes_on_each_driver() {
 #[test]
 fn connections_per_address_are_limited_on_each_driver() {
     for backend in backends() {
-        let dir = tempfile::tempdir().expect("a folder");
+        let dir = tempfile::tempdir().expect("a directory");
         let settings = ["max.connections.per.ip=1", "max.connections.per.ip.overrides=localhost:2"];
         let broker = broker(dir.path(), backend, &settings);
         let long = Duration::from_mins(1);
@@ -68,7 +68,7 @@ fn connections_per_address_are_limited_on_each_driver() {
 #[test]
 fn the_connection_rate_is_limited_on_each_driver() {
     for backend in backends() {
-        let dir = tempfile::tempdir().expect("a folder");
+        let dir = tempfile::tempdir().expect("a directory");
         let settings = ["max.connection.creation.rate=2", "quota.window.num=2"];
         let broker = broker(dir.path(), backend, &settings);
         let begun = Instant::now();
@@ -76,14 +76,14 @@ fn the_connection_rate_is_limited_on_each_driver() {
             connect(broker.address, Duration::from_mins(1)).metadata().expect("served in the end");
         }
         let took = begun.elapsed();
-        // Two a second, and one or two seconds' worth at once.
+        // The rate is two per second, with a burst of one or two seconds.
         assert!(took >= Duration::from_millis(900), "{backend}: six connections in {took:?}");
     }
 }
 
 #[test]
 fn a_listener_can_have_its_own_limit() {
-    let dir = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let setting = "listener.name.plaintext.max.connections=1";
     let broker = broker(dir.path(), backends()[0], &[setting]);
     let long = Duration::from_mins(1);
@@ -96,10 +96,10 @@ fn a_listener_can_have_its_own_limit() {
     connect(broker.address, long).metadata().expect("there is room at once");
 }
 
-/// Apache Kafka 4.3.1 takes each of these, and nobody gets in again.
+/// Apache Kafka 4.3.1 accepts each of these values and then admits no client.
 #[test]
 fn limits_that_would_lock_out_all_clients_are_rejected() {
-    let dir = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let broker = broker(dir.path(), backends()[0], &[]);
     let mut connection = connect(broker.address, Duration::from_mins(1));
     for changes in [

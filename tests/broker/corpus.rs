@@ -1,4 +1,4 @@
-//! Apache Kafka's recorded answers against the broker of this build: no Java needed.
+//! Compares the broker's responses with recordings of Apache Kafka. The test needs no Java.
 
 use std::fmt::Write as _;
 use std::path::Path;
@@ -21,7 +21,6 @@ fn responses_match_the_recordings_of_apache_kafka_except_for_allowed_differences
     assert_eq!(report.unused, Vec::<String>::new(), "meant differences that are none any more");
 }
 
-/// A difference stands in the list with its reason, and the same words stand where users look.
 #[test]
 fn the_protocol_document_gives_the_reason_for_every_allowed_difference() {
     let text = |words: &str| words.split_whitespace().collect::<Vec<_>>().join(" ");

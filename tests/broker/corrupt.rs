@@ -1,8 +1,7 @@
-//! A byte of an old segment goes bad: what a client sees, and what the broker says.
+//! Corruption in old segments: what clients see and what the broker logs.
 //!
-//! Fetched bytes never pass through the broker, so a spoiled value reaches the client, whose check
-//! of the batch's CRC finds it, as with Kafka. A spoiled header is found by the broker itself: it is
-//! reported, that part of the segment is not served, and what lies around it still is.
+//! Fetched bytes bypass the broker, so a corrupt value reaches the client and fails its CRC check, as with Kafka.
+//! The broker detects a corrupt header, logs it, and serves everything except that part of the segment.
 
 use std::fs::OpenOptions;
 use std::os::unix::fs::FileExt as _;
@@ -15,7 +14,7 @@ use millrace_engine::{BatchIter, ProducerStamp};
 const BATCHES: i64 = 40;
 const VALUE_BYTES: usize = 100_000;
 
-/// The folder of partition `topic-0`.
+/// The directory of partition `topic-0`.
 fn fill(dir: &Path, backend: &str, topic: &str) -> PathBuf {
     let broker = Broker::start(dir, &["--io-backend", backend]);
     let mut connection = Connection::open(broker.address).expect("the broker is up");
@@ -49,10 +48,10 @@ fn corrupt(file: &Path, position: u64) {
     file.write_all_at(&[!byte[0]], position).expect("written");
 }
 
-/// Fetches from each offset by itself: error code, and whether the first batch's CRC is right.
+/// Fetches from each offset separately. Returns the error code and whether the first batch's CRC is valid.
 fn look(connection: &mut Connection, topic: &str) -> Vec<(i16, Option<bool>)> {
     let look_at = |offset| {
-        let response = connection.fetch(topic, 0, offset).expect("an answer");
+        let response = connection.fetch(topic, 0, offset).expect("a response");
         let records = response.records.unwrap_or_default();
         let first = BatchIter::new(&records).next().map(|view| {
             assert_eq!(view.header.base_offset.0, offset);
@@ -70,7 +69,7 @@ const REFUSED: (i16, Option<bool>) = (56, None);
 #[test]
 fn a_corrupt_value_is_served_with_a_crc_mismatch_on_each_driver() {
     for backend in backends() {
-        let dir = tempfile::tempdir().expect("a folder");
+        let dir = tempfile::tempdir().expect("a directory");
         let (base, file) = old_segment(&fill(dir.path(), backend, "t"));
         corrupt(&file, 5_000);
         let broker = Broker::start(dir.path(), &["--io-backend", backend]);
@@ -86,7 +85,7 @@ fn a_corrupt_value_is_served_with_a_crc_mismatch_on_each_driver() {
 #[test]
 fn a_corrupt_header_is_reported_and_not_served_on_each_driver() {
     for backend in backends() {
-        let dir = tempfile::tempdir().expect("a folder");
+        let dir = tempfile::tempdir().expect("a directory");
         let (base, file) = old_segment(&fill(dir.path(), backend, "t"));
         // The third batch's magic.
         let batch_bytes = batch(ProducerStamp::default(), [vec![7; VALUE_BYTES]]).len() as u64;
@@ -103,7 +102,7 @@ fn a_corrupt_header_is_reported_and_not_served_on_each_driver() {
             said.contains("t-0") && said.contains(&base.to_string()) && said.contains("byte")
         });
         println!("{backend}: {}", broker.said().last().expect("lines"));
-        // The partition goes on all the same.
+        // The partition keeps working.
         let records = batch(ProducerStamp::default(), [[7; 10]]);
         let produced = connection.produce("t", 0, records).expect("served");
         assert_eq!((produced.error_code, produced.base_offset), (0, BATCHES));
@@ -111,13 +110,12 @@ fn a_corrupt_header_is_reported_and_not_served_on_each_driver() {
     }
 }
 
-/// A log that could not be opened was waited for without end: the broker listened, said nothing,
-/// and served nobody. And a clean stop forgot what was known of it, so that the start after that
-/// took the damage for a torn tail and cut it.
+/// Startup must not wait forever for such a log. A clean stop must keep its recovery point, or the next start would
+/// take the corruption for a torn tail and truncate it.
 #[test]
 fn a_log_that_cannot_be_opened_is_left_unchanged_and_blocks_no_other_on_each_driver() {
     for backend in backends() {
-        let dir = tempfile::tempdir().expect("a folder");
+        let dir = tempfile::tempdir().expect("a directory");
         let good = fill(dir.path(), backend, "good");
         let bad = fill(dir.path(), backend, "bad");
         assert!(good.is_dir());
@@ -126,13 +124,13 @@ fn a_log_that_cannot_be_opened_is_left_unchanged_and_blocks_no_other_on_each_dri
         let batch_bytes = batch(ProducerStamp::default(), [vec![7; VALUE_BYTES]]).len() as u64;
         corrupt(&file, file.metadata().expect("the segment").len() - batch_bytes + 16);
         let corrupted = std::fs::read(&file).expect("the segment");
-        // As after a crash: everything is below the recovery point, and is read.
+        // As after a crash, recovery reads the log, all of which is below the recovery point.
         std::fs::remove_file(dir.path().join(".kafka_cleanshutdown")).expect("a clean stop");
         for round in 0..3 {
             let broker = Broker::start(dir.path(), &["--io-backend", backend]);
             let mut connection = Connection::open(broker.address).expect("the broker is up");
             assert!(look(&mut connection, "good").iter().all(|found| *found == GOOD));
-            let response = connection.fetch("bad", 0, BATCHES - 1).expect("an answer");
+            let response = connection.fetch("bad", 0, BATCHES - 1).expect("a response");
             assert_eq!(response.error_code, REFUSED.0, "{backend}, round {round}");
             broker.wait_for_log("bad-0: the log failed");
             assert!(broker.stop(), "{backend}, round {round}");
@@ -141,12 +139,12 @@ fn a_log_that_cannot_be_opened_is_left_unchanged_and_blocks_no_other_on_each_dri
     }
 }
 
-/// Somebody frees a disk by removing the oldest segments while the broker is down.
+/// An operator frees disk space by removing the oldest segments while the broker is down.
 #[test]
 fn removing_old_segments_by_hand_only_moves_the_log_start_on_each_driver() {
     for backend in backends() {
         for is_clean in [true, false] {
-            let dir = tempfile::tempdir().expect("a folder");
+            let dir = tempfile::tempdir().expect("a directory");
             let directory = fill(dir.path(), backend, "t");
             if !is_clean {
                 Broker::start(dir.path(), &["--io-backend", backend]).kill();
@@ -157,7 +155,7 @@ fn removing_old_segments_by_hand_only_moves_the_log_start_on_each_driver() {
             let broker = Broker::start(dir.path(), &["--io-backend", backend]);
             let mut connection = Connection::open(broker.address).expect("the broker is up");
             for (found, offset) in look(&mut connection, "t").into_iter().zip(0..) {
-                // OFFSET_OUT_OF_RANGE: clients go on where the log starts.
+                // OFFSET_OUT_OF_RANGE makes clients continue at the log start.
                 let expected = if offset < first { (1, None) } else { GOOD };
                 assert_eq!(found, expected, "{backend}, clean {is_clean}: offset {offset}");
             }
@@ -240,7 +238,7 @@ fn corrupt_segments_of_a_leader_and_a_follower_are_repaired_from_each_other() {
     }
     let files = dirs.each_ref().map(|dir| old_segment(&dir.path().join("t-0")).1);
     let intact = std::fs::read(&files[0]).expect("the segment");
-    // The leader's third batch loses its magic, and reading it puts the rest of the segment in quarantine.
+    // The magic byte of the leader's third batch is corrupted. Reading it quarantines the rest of the segment.
     corrupt(&files[0], intact.len() as u64 / 10 * 2 + 16);
     look(&mut connection, "t");
     leader.wait_for_log("is intact again");

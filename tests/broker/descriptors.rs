@@ -1,18 +1,18 @@
-//! A process that may have few files open: what needs one waits, nothing fails for good, nothing is
-//! lost, and all goes on once some are given back.
+//! A broker with a low file descriptor limit: operations wait for descriptors, nothing is lost, and the broker
+//! recovers when some are released.
 
 use std::net::TcpStream;
 
 use crate::support::{Broker, Connection, backends, batch, wait_until};
 use millrace_engine::ProducerStamp;
 
-/// Descriptors of the process: less than its partitions alone would take.
+/// The descriptor limit, which is lower than the partitions alone would need.
 const FILES_MAX: u32 = 80;
 const PARTITIONS: i32 = 80;
 const ROUNDS: i64 = 2;
 const STORAGE_ERROR: i16 = 56;
 
-/// Produces a record to each partition, and comes again where there was no file to put it into.
+/// Produces a record to each partition, and retries where the broker could not open a file.
 fn produce_to_all(connection: &mut Connection) {
     for partition in 0..PARTITIONS {
         wait_until("the record is taken", || {
@@ -29,7 +29,7 @@ fn produce_to_all(connection: &mut Connection) {
 #[test]
 fn running_out_of_file_descriptors_loses_nothing_on_each_driver() {
     for backend in backends() {
-        let dir = tempfile::tempdir().expect("a folder");
+        let dir = tempfile::tempdir().expect("a directory");
         let arguments = ["--io-backend", backend, "--shards", "2"];
         let start = || Broker::start_with_files(FILES_MAX, dir.path(), &arguments);
         let broker = start();
@@ -38,7 +38,7 @@ fn running_out_of_file_descriptors_loses_nothing_on_each_driver() {
         for _ in 0..ROUNDS {
             produce_to_all(&mut connection);
         }
-        // More connections than there are descriptors: the kernel keeps them.
+        // The connections that exceed the descriptors wait in the kernel's backlog.
         let held: Vec<TcpStream> =
             (0..2 * FILES_MAX).filter_map(|_| TcpStream::connect(broker.address).ok()).collect();
         wait_until("the broker says what to do", || {
@@ -55,7 +55,7 @@ fn running_out_of_file_descriptors_loses_nothing_on_each_driver() {
         for partition in 0..PARTITIONS {
             let mut end = 0;
             wait_until("the partition is read", || {
-                let response = connection.fetch("t", partition, 0).expect("an answer");
+                let response = connection.fetch("t", partition, 0).expect("a response");
                 end = response.high_watermark;
                 response.error_code == 0
             });

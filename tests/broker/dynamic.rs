@@ -1,4 +1,4 @@
-//! What changes while a real broker runs: client quotas and brokers' dynamic configurations.
+//! Client quotas and dynamic broker configs.
 
 mod roles;
 
@@ -16,11 +16,11 @@ use millrace_net::messages::describe_client_quotas::DescribeClientQuotasRequest;
 use millrace_net::messages::fetch::FetchRequest;
 use millrace_net::messages::produce::ProduceRequest;
 
-/// Bytes per second of the tests' quotas. Kafka's window holds ten times as many.
+/// The quota in bytes per second. Kafka's window holds ten seconds of it.
 const RATE: f64 = 10_000.0;
 const WINDOW_BYTES: usize = 100_000;
 
-/// Sets a quota; no name is the type's default.
+/// Sets a quota. Without a name, it sets the default of the entity type.
 fn set_quota(connection: &mut Connection, kind: &str, name: Option<&str>, key: &str, value: f64) {
     let entity =
         vec![EntityData { entity_type: kind.to_owned(), entity_name: name.map(str::to_owned) }];
@@ -29,7 +29,7 @@ fn set_quota(connection: &mut Connection, kind: &str, name: Option<&str>, key: &
         entries: vec![EntryData { entity, ops }],
         ..AlterClientQuotasRequest::default()
     };
-    let response = connection.request(&request, 1).expect("an answer");
+    let response = connection.request(&request, 1).expect("a response");
     assert_eq!(response.entries[0].error_code, 0, "{:?}", response.entries[0].error_message);
 }
 
@@ -37,11 +37,11 @@ fn records(bytes: usize) -> bytes::Bytes {
     batch(ProducerStamp::default(), [vec![b'x'; bytes]])
 }
 
-/// Produces and gives the time to wait, ms.
+/// Produces and returns the throttle time in milliseconds.
 fn produce(connection: &mut Connection, topic: &str, bytes: usize) -> i32 {
     let request = crate::support::produce_request(topic, 0, records(bytes));
     let response =
-        connection.request::<ProduceRequest>(&request, PRODUCE_VERSION).expect("an answer");
+        connection.request::<ProduceRequest>(&request, PRODUCE_VERSION).expect("a response");
     assert_eq!(response.responses[0].partition_responses[0].error_code, 0);
     response.throttle_time_ms
 }
@@ -75,7 +75,7 @@ fn a_producer_over_its_quota_gets_a_response_and_is_then_muted() {
     let heard = begun.elapsed();
     assert!(heard >= wait_of(wait), "heard after {heard:?}, before {wait} ms were over");
     assert!(responded + wait_of(wait) / 2 < heard, "the answer came after {responded:?}");
-    // The client is quiet for the window; the quota of somebody else would not concern it.
+    // The client is idle for the whole window. Another client's quota does not apply to it.
     set_quota(&mut connection, "client-id", Some("test"), "producer_byte_rate", 1e9);
     set_quota(&mut connection, "client-id", Some("other"), "producer_byte_rate", 1.0);
     assert_eq!(produce(&mut connection, "t", WINDOW_BYTES), 0);
@@ -126,7 +126,7 @@ fn connections_on_two_shards_share_a_quota() {
     let mut two = Connection::open(broker.address).unwrap();
     set_quota(&mut two, "client-id", None, "producer_byte_rate", RATE);
     assert_eq!(produce(&mut one, "t", WINDOW_BYTES - 2_000), 0, "within the quota");
-    // What the second uses by itself stays far below: 3,000 times 20 ms are a minute.
+    // The second connection alone stays far below the quota: 3,000 requests at 20 ms take a minute.
     let mut used = 0;
     wait_until("the other shard knows", || {
         used += 100 + 200;
@@ -157,7 +157,7 @@ fn the_connection_rate_of_an_address_is_limited() {
     let broker = Broker::start(dir.path(), &["--shards", "2"]);
     let mut connection = Connection::open(broker.address).unwrap();
     set_quota(&mut connection, "ip", None, "connection_creation_rate", 1.0);
-    // A window holds ten of them; the eleventh and those behind it are closed unheard.
+    // A window admits ten connections. The broker closes later ones without reading from them.
     let served = (0..14)
         .filter(|_| Connection::open(broker.address).is_ok_and(|mut one| one.metadata().is_ok()))
         .count();
@@ -184,13 +184,13 @@ fn the_partition_creation_rate_of_a_client_is_limited() {
             timeout_ms: 30_000,
             ..CreateTopicsRequest::default()
         };
-        // Another connection, perhaps on another shard; its client is the same.
+        // The same client on another connection, which may be on another shard.
         let mut connection = Connection::open(broker.address).unwrap();
         let response = connection.request(&request, version).unwrap();
         let codes: Vec<i16> = response.topics.iter().map(|topic| topic.error_code).collect();
         (codes, response.throttle_time_ms)
     };
-    // The bucket holds eleven: what overdraws it is granted, what comes behind it is not.
+    // The bucket holds eleven. The request that overdraws it succeeds, and the next one fails.
     let (codes, wait) = create(&[("first", 11), ("second", 20), ("third", 1)], 6);
     assert_eq!(codes, [0, 0, THROTTLING_QUOTA_EXCEEDED]);
     assert!((15_000..=20_000).contains(&wait), "{wait} ms");
@@ -203,7 +203,7 @@ fn the_partition_creation_rate_of_a_client_is_limited() {
     connection.metadata().expect("whoever did not create them is heard");
 }
 
-/// The samples of a metric in a text, each as its labels and its value.
+/// The labels and value of each sample of a metric.
 fn samples(text: &str, name: &str) -> Vec<(String, f64)> {
     let sample = |line: &str| {
         let (labels, value) = line.strip_prefix(name)?.strip_prefix('{')?.rsplit_once("} ")?;
@@ -220,7 +220,7 @@ fn metrics_show_the_throttled_clients_and_their_throttle_time() {
     let mut connection = Connection::open(broker.address).unwrap();
     connection.create_topic("t", 1, &[]);
     produce(&mut connection, "t", 1_000);
-    // A name that ends labels and lines, which nobody has, and the client's own.
+    // Quotas for an unused name that needs escaping in labels, and for the client's own name.
     set_quota(&mut connection, "client-id", Some("a\"b\\\n"), "producer_byte_rate", RATE);
     set_quota(&mut connection, "client-id", Some("test"), "producer_byte_rate", RATE);
     set_quota(&mut connection, "user", None, "controller_mutation_rate", 1.0);
@@ -288,7 +288,7 @@ fn quotas_survive_a_kill() {
     );
 }
 
-/// Sets a broker configuration, or takes it away.
+/// Sets or deletes a broker config.
 fn set_config(connection: &mut Connection, broker: &str, name: &str, value: Option<&str>) {
     connection.set_configs((BROKER, broker), &[(name, value)]);
 }

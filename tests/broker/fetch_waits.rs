@@ -1,13 +1,12 @@
-//! How long a fetch waits that wants more than one byte: until there is as much as it can be given, and no
-//! longer.
+//! A fetch with `min_bytes` waits until that much data is available, and no longer.
 
 use crate::support::{Broker, Connection, FETCH_VERSION, batch, fetch_request};
 use millrace_engine::ProducerStamp;
 use millrace_net::messages::fetch::{FetchRequest, FetchResponse};
 
-/// Longer than a client here waits for an answer: a fetch that waits its time out fails the test.
+/// Longer than the client's read timeout, so a fetch that waits until its deadline fails the test.
 const WAIT_MS: i32 = 600_000;
-/// About the length of a batch here.
+/// The approximate size of a batch.
 const BATCH: i32 = 100_000;
 
 fn produce(connection: &mut Connection, partition: i32, count: usize) {
@@ -36,14 +35,14 @@ fn a_lagging_consumer_never_waits() {
     for partition in 0..4 {
         produce(&mut connection, partition, 16);
     }
-    // One read ends with its segment; what counts is what lies behind it, too.
+    // One read stops at the end of a segment, but the later segments count towards `min_bytes`.
     let mut query = |request| connection.request::<FetchRequest>(&request, FETCH_VERSION).unwrap();
     for offset in [0, 8, 9] {
         assert!(bytes_of(&query(wanting(5 * BATCH, &[0], offset))) > 0, "from {offset}");
     }
-    // What several partitions have counts together.
+    // The data of all partitions is added up.
     assert!(bytes_of(&query(wanting(60 * BATCH, &[0, 1, 2, 3], 0))) > 0);
-    // More than the partition's or the whole answer's limit can never come.
+    // The broker does not wait for more than the partition's or the response's size limit.
     let mut request = wanting(10 * BATCH, &[0], 0);
     request.topics[0].partitions[0].partition_max_bytes = 2 * BATCH;
     assert!(bytes_of(&query(request)) > 0);

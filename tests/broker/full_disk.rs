@@ -1,8 +1,8 @@
-//! A full disk: produce is refused with KAFKA_STORAGE_ERROR, what was acknowledged can be read all
-//! the while, and produce goes on by itself, in the same process, once there is room again.
+//! On a full disk, produce fails with KAFKA_STORAGE_ERROR and acknowledged records stay readable. Produce resumes
+//! without a restart once an operator frees space.
 //!
-//! The disk is a small filesystem, and mounting it needs root. Without root the test is skipped, or fails
-//! if the variable `CI` is set. Room is made in each of the ways that an operator has.
+//! The disk is a small filesystem, and mounting it needs root. Without root the tests are skipped, or fail if the
+//! variable `CI` is set.
 
 use std::path::Path;
 use std::process::Command;
@@ -21,18 +21,18 @@ const RECORDS: i64 = 50;
 /// Kafka's KAFKA_STORAGE_ERROR.
 const STORAGE_ERROR: i16 = 56;
 
-/// How room is made.
+/// How space is freed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Way {
-    /// `retention.bytes`, by itself.
+    /// `retention.bytes` deletes segments.
     Retention,
     /// DeleteRecords on the partition that filled the disk.
     DeleteRecords,
-    /// DeleteTopics on the topic that filled the disk; what is produced goes to another one.
+    /// DeleteTopics on the topic that filled the disk. Later records go to another topic.
     DeleteTopics,
 }
 
-/// What the small filesystem is.
+/// The type of the small filesystem.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Kind {
     Tmpfs,
@@ -40,7 +40,7 @@ enum Kind {
     Ext4,
 }
 
-/// A filesystem of its own, unmounted when dropped.
+/// A temporary filesystem, unmounted when dropped.
 struct Disk {
     dir: tempfile::TempDir,
     /// Holds the image of an ext4.
@@ -77,7 +77,7 @@ impl Disk {
 
 impl Drop for Disk {
     fn drop(&mut self) {
-        // Lazily: a broker that is being killed may still hold files.
+        // The unmount is lazy because a dying broker may still hold files open.
         let _ = Command::new("umount").arg("-l").arg(self.dir.path()).status();
     }
 }
@@ -95,12 +95,12 @@ fn numbered(first: i64) -> Bytes {
 /// A partition that is filled with numbered records.
 struct Filled {
     topic: &'static str,
-    /// Records below are acknowledged.
+    /// Records below this number are acknowledged.
     acknowledged: i64,
 }
 
 impl Filled {
-    /// Produces until the disk is full, or `records` were taken.
+    /// Produces until the disk is full or `records` are acknowledged.
     fn fill(&mut self, connection: &mut Connection, records: i64) -> i16 {
         let end = self.acknowledged + records;
         while self.acknowledged < end {
@@ -116,14 +116,14 @@ impl Filled {
         0
     }
 
-    /// Reads from the log's start to its end: exactly what was acknowledged, where it was put.
+    /// Reads the whole log and checks that it holds exactly the acknowledged records, at their offsets.
     fn read_back(&self, connection: &mut Connection) {
-        let start = connection.fetch(self.topic, 0, self.acknowledged).expect("an answer");
+        let start = connection.fetch(self.topic, 0, self.acknowledged).expect("a response");
         assert_eq!(start.error_code, 0);
         assert_eq!(start.high_watermark, self.acknowledged, "nothing beyond what was acknowledged");
         let mut offset = start.log_start_offset;
         while offset < self.acknowledged {
-            let response = connection.fetch(self.topic, 0, offset).expect("an answer");
+            let response = connection.fetch(self.topic, 0, offset).expect("a response");
             assert_eq!(response.error_code, 0, "{} at offset {offset}", self.topic);
             let records = response.records.unwrap_or_default();
             let before = offset;
@@ -154,7 +154,7 @@ fn make_room(connection: &mut Connection, way: Way, filled: &Filled) {
     }
 }
 
-/// Produces until a batch is taken again; how long that took.
+/// Produces until a batch is accepted again, and returns how long that took.
 fn wait_for_room(connection: &mut Connection, filled: &mut Filled, broker: &Broker) -> Duration {
     let began = Instant::now();
     loop {
@@ -208,14 +208,14 @@ fn run(kind: Kind, way: Way, (backend, contract): (&str, &str)) {
     assert_eq!(error, STORAGE_ERROR, "the disk ends before the records do");
     let full_at = big.acknowledged;
 
-    // Full: both partitions serve what they have, over old connections and new ones.
+    // The disk is full. Both partitions serve their records over old and new connections.
     for _ in 0..2 {
         big.read_back(&mut connection);
         small.read_back(&mut connection);
         connection = Connection::open(broker.address).expect("connections are taken");
-        connection.metadata().expect("an answer");
+        connection.metadata().expect("a response");
     }
-    // A broker that is started on it serves all of it, too, and refuses produce.
+    // A broker that starts on the full disk also serves all records and rejects produce.
     drop(connection);
     broker.kill();
     broker = Broker::start(disk.path(), &arguments);
@@ -229,8 +229,8 @@ fn run(kind: Kind, way: Way, (backend, contract): (&str, &str)) {
     make_room(&mut connection, way, &big);
     let refilled = if way == Way::DeleteTopics { &mut small } else { &mut big };
     let waited = wait_for_room(&mut connection, refilled, &broker);
-    // And not for one batch only. The first one may have fitted behind the last, and nothing tells
-    // when the files are gone.
+    // More than one batch must succeed. The first may have fitted into allocated space, and the test cannot see
+    // when the files are deleted.
     let end = refilled.acknowledged + 100 * RECORDS;
     while refilled.acknowledged < end {
         wait_for_room(&mut connection, refilled, &broker);
@@ -247,7 +247,7 @@ fn run(kind: Kind, way: Way, (backend, contract): (&str, &str)) {
         "{kind:?}, {way:?}, {backend}, {contract}: full after {full_at} records of {VALUE_BYTES} bytes, \
          produce goes on {waited:?} after room was asked for"
     );
-    // What was acknowledged is there after a kill, too.
+    // Acknowledged records also survive a kill.
     drop(connection);
     broker.kill();
     let broker = Broker::start(disk.path(), &arguments);

@@ -1,8 +1,6 @@
-//! Consumer groups with real sockets: committed offsets and members survive a broker that is killed,
-//! large groups and many groups get stable.
+//! Consumer groups: offsets and members survive a kill, and large and numerous groups become stable.
 //!
-//! Small here; `MILLRACE_MEMBERS=500 MILLRACE_GROUPS=300 cargo test --test broker groups:: --
-//! --nocapture` for the full size.
+//! `MILLRACE_MEMBERS` and `MILLRACE_GROUPS` set the sizes.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -23,13 +21,13 @@ use millrace_net::messages::offset_fetch::{
 use millrace_net::messages::sync_group::{SyncGroupRequest, SyncGroupRequestAssignment};
 use millrace_net::messages::update_features::{FeatureUpdateKey, UpdateFeaturesRequest};
 
-/// Classic joins of a version without a step of their own for the member id.
+/// A JoinGroup version that needs no extra round trip for the member id.
 const JOIN_VERSION: i16 = 3;
 const COMMIT_VERSION: i16 = 8;
 const BEAT_VERSION: i16 = 1;
-/// Kafka's 50 would let clients that all connect at once wait a second for the next try.
+/// With Kafka's backlog of 50, clients that connect together would wait a second to retry.
 const BACKLOG: &[&str] = &["--set", "socket.listen.backlog.size=2000"];
-/// Short, as all members are there at once; it is waited for again while newcomers come.
+/// The delay is short because all members join together. It restarts while new members arrive.
 const DELAY: &str = "group.initial.rebalance.delay.ms=200";
 const INTERVAL: &str = "group.consumer.assignment.interval.ms=200";
 
@@ -48,7 +46,7 @@ fn commit(group: &str, offset: i64) -> OffsetCommitRequest {
     }
 }
 
-/// The offset of partition 0 of `t`; none while the coordinator loads.
+/// The committed offset of partition 0 of `t`, or `None` while the coordinator loads.
 fn committed(connection: &mut Connection, group: &str) -> Option<i64> {
     let topics = vec![OffsetFetchRequestTopics {
         name: "t".to_owned(),
@@ -107,7 +105,7 @@ fn loaded(connection: &mut Connection, groups: i64) -> Vec<i64> {
 #[test]
 fn a_coordinator_loads_its_snapshot_and_ignores_a_corrupt_one() {
     const PARTITIONS: i32 = 1_000;
-    let dir = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let arguments = [
         "--set",
         "offsets.topic.num.partitions=1",
@@ -165,12 +163,12 @@ fn a_coordinator_loads_its_snapshot_and_ignores_a_corrupt_one() {
 #[test]
 fn committed_offsets_and_members_survive_a_kill_on_each_driver() {
     for backend in backends() {
-        let dir = tempfile::tempdir().expect("a folder");
+        let dir = tempfile::tempdir().expect("a directory");
         let arguments = ["--io-backend", backend];
         let broker = Broker::start(dir.path(), &arguments);
         let mut connection = Connection::open(broker.address).expect("it listens");
         connection.create_topic("t", 2, &[]);
-        // Nobody has asked for a coordinator: the first commit brings the offsets topic about.
+        // No client has sent FindCoordinator, so the first commit creates the offsets topic.
         let offsets: BTreeMap<String, i64> =
             (0..20).map(|number| (format!("g{number}"), 1_000 + number)).collect();
         for (group, offset) in &offsets {
@@ -222,7 +220,7 @@ fn join(group: &str, member: &str) -> JoinGroupRequest {
     }
 }
 
-/// A classic group of so many members, each with a connection of its own: joins, gets stable.
+/// Forms a stable classic group of the given size, with one connection per member.
 fn classic_group(broker: &Broker, group: &str, members: u64) -> Vec<Connection> {
     let mut connections: Vec<Connection> =
         (0..members).map(|_| Connection::open(broker.address).expect("a socket")).collect();
@@ -263,7 +261,7 @@ fn classic_group(broker: &Broker, group: &str, members: u64) -> Vec<Connection> 
 fn a_large_classic_group_and_many_groups_become_stable() {
     let members = wanted("MILLRACE_MEMBERS", 60);
     let groups = wanted("MILLRACE_GROUPS", 20);
-    let dir = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let broker = Broker::start(dir.path(), &[BACKLOG, &["--set", DELAY]].concat());
     let mut connection = Connection::open(broker.address).expect("it listens");
     connection.create_topic("t", 4, &[]);
@@ -294,7 +292,7 @@ fn a_large_classic_group_and_many_groups_become_stable() {
     drop(large);
 }
 
-/// A member of a consumer group that gives up at once what it is to give up.
+/// A member of a consumer group that revokes partitions immediately.
 struct Member {
     connection: Connection,
     id: String,
@@ -326,7 +324,7 @@ impl Member {
 fn a_large_group_of_the_consumer_protocol_gets_a_balanced_assignment() {
     let count = wanted("MILLRACE_MEMBERS", 40);
     let partitions = i32::try_from(count * 2).expect("few");
-    let dir = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let broker = Broker::start(dir.path(), &[BACKLOG, &["--set", INTERVAL]].concat());
     let mut connection = Connection::open(broker.address).expect("it listens");
     connection.create_topic("t", partitions, &[]);

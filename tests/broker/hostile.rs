@@ -1,7 +1,7 @@
-//! Hostile bytes against a live broker: it stays up, others go on being served, memory is bounded.
+//! Malformed input: the broker stays up, keeps serving other clients and bounds its memory.
 //!
-//! A bystander produces and reads back all the while; each of its requests must be answered. Every
-//! attack ends with the broker asked for its metadata over a new connection.
+//! A well-behaved client produces and consumes throughout, and each of its requests must get a response. Each case
+//! ends with a Metadata request on a new connection.
 
 use std::io::{Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpStream};
@@ -18,8 +18,7 @@ use millrace_net::messages::metadata::{MetadataRequest, MetadataRequestTopic};
 use millrace_replication::random::Random;
 use millrace_wire::Writer;
 
-/// What hostile clients may make the broker hold beyond what it held before, bytes. Far above what
-/// is seen; 500 frames of 100 MiB are far above this.
+/// The allowed memory growth in bytes. It is far above normal growth and far below 500 frames of 100 MiB.
 const GROWTH_BYTES_MAX: u64 = 512 << 20;
 
 /// Kafka's MESSAGE_TOO_LARGE.
@@ -36,7 +35,7 @@ fn frame(body: &[u8]) -> Vec<u8> {
     [&length.to_be_bytes()[..], body].concat()
 }
 
-/// The start of a request: header, then whatever the body is to be.
+/// A request header followed by an arbitrary body.
 fn request(key: i16, version: i16, is_flexible: bool, body: &[u8]) -> Vec<u8> {
     let mut bytes = [key.to_be_bytes(), version.to_be_bytes()].concat();
     bytes.extend(7_i32.to_be_bytes());
@@ -52,12 +51,12 @@ fn random_bytes(random: &mut Random, bytes: usize) -> Vec<u8> {
     (0..bytes.div_ceil(8)).flat_map(|_| random.u64().to_le_bytes()).take(bytes).collect()
 }
 
-/// Sends what it can and reads answers until the broker closes or has nothing more to say.
+/// Sends as much as possible, and reads responses until the broker closes the connection or goes silent.
 fn throw(address: SocketAddr, bytes: &[u8]) {
     let Ok(mut stream) = TcpStream::connect(address) else { return };
     stream.set_read_timeout(Some(Duration::from_secs(10))).expect("a socket");
     stream.set_write_timeout(Some(Duration::from_secs(10))).expect("a socket");
-    // A broker that closes early is right to do so.
+    // The broker may close the connection early.
     let _ = stream.write_all(bytes);
     let _ = stream.shutdown(Shutdown::Write);
     let _ = std::io::copy(&mut stream, &mut std::io::sink());
@@ -80,7 +79,7 @@ fn random_frames(address: SocketAddr, random: &mut Random) {
     }
 }
 
-/// Lengths that are no lengths, or promise what does not come.
+/// Invalid frame lengths, and lengths that exceed the data.
 fn wrong_lengths(address: SocketAddr) {
     for length in [i32::MIN, -1, 0, 1, 3, 7, 9, 100 << 20, (100 << 20) + 1, i32::MAX] {
         let bytes = [&length.to_be_bytes()[..], &request(3, 1, false, &[])].concat();
@@ -88,7 +87,7 @@ fn wrong_lengths(address: SocketAddr) {
     }
 }
 
-/// Every API in every version and some that are none, with bodies that are noise or one count.
+/// Every API and version, including unknown ones, with bodies of random bytes or a single count.
 fn every_api(address: SocketAddr, random: &mut Random) {
     for key in -1_i16..=100 {
         for version in -1_i16..=20 {
@@ -99,7 +98,7 @@ fn every_api(address: SocketAddr, random: &mut Random) {
                     bytes.push(frame(&request(key, version, is_flexible, body)));
                 }
             }
-            // All at once over one connection would end with the first that is refused.
+            // A shared connection would be closed at the first rejected request.
             for bytes in bytes {
                 throw(address, &bytes);
             }
@@ -107,7 +106,7 @@ fn every_api(address: SocketAddr, random: &mut Random) {
     }
 }
 
-/// Requests that are right up to where they end too early.
+/// Valid requests that are truncated.
 fn truncated(address: SocketAddr) {
     for entry in CATALOGUE {
         for version in entry.version_min..=entry.version_max {
@@ -130,7 +129,7 @@ fn bombs(address: SocketAddr) {
     for _ in 0..3 {
         throw(address, &frame(&request(3, 1, false, &body)));
     }
-    // The same below any bound there may be: it may be answered, and must not be remembered.
+    // A smaller frame may get a response, but its memory must be released.
     let names = |count| MetadataRequest {
         topics: Some(vec![
             MetadataRequestTopic { name: Some(String::new()), ..Default::default() };
@@ -142,14 +141,14 @@ fn bombs(address: SocketAddr) {
     let _ = connection.request(&names(200_000), 4);
 }
 
-/// Requests whose answers nobody reads.
+/// Requests whose responses are never read.
 fn deaf(address: SocketAddr) -> Vec<TcpStream> {
     let all = frame(&request(3, 1, false, &(-1_i32).to_be_bytes()));
     let many = all.repeat(10_000);
     let connect = |_| {
         let mut stream = TcpStream::connect(address).expect("the broker is up");
         stream.set_nonblocking(true).expect("a socket");
-        // As much as goes without the broker reading on.
+        // Writes until the broker stops reading.
         let _ = stream.write(&many);
         stream
     };
@@ -171,7 +170,7 @@ fn half_open(address: SocketAddr) -> Vec<TcpStream> {
     (0..HALF_OPEN).map(connect).collect()
 }
 
-/// A client that wants nothing but to be served.
+/// A well-behaved client.
 struct Bystander {
     served: AtomicU64,
     slowest_ms: AtomicU64,
@@ -198,7 +197,7 @@ impl Bystander {
 }
 
 fn run(backend: &str) {
-    let dir = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let mut broker = Broker::start(dir.path(), &["--io-backend", backend]);
     let address = broker.address;
     let mut connection = Connection::open(address).expect("the broker is up");
@@ -263,15 +262,15 @@ fn malformed_requests_do_not_affect_other_clients_on_each_driver() {
     }
 }
 
-/// CVE-2026-111073: what clients push of their metrics was unpacked without a bound. None are taken here, so nothing
-/// is unpacked; whoever serves them one day bounds them.
+/// CVE-2026-111073: client telemetry was decompressed without a size limit. The broker does not accept telemetry;
+/// an implementation must add that limit.
 #[test]
 fn client_telemetry_is_neither_offered_nor_decompressed() {
-    let dir = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let mut broker = Broker::start(dir.path(), &[]);
     let mut connection = Connection::open(broker.address).expect("the broker is up");
     let offered =
-        connection.request(&ApiVersionsRequest::default(), 0).expect("an answer").api_keys;
+        connection.request(&ApiVersionsRequest::default(), 0).expect("a response").api_keys;
     let push = ApiKey::PushTelemetry.code();
     assert!(!offered.is_empty() && offered.iter().all(|it| it.api_key != push));
     let before = broker.memory_bytes();
@@ -289,11 +288,11 @@ fn client_telemetry_is_neither_offered_nor_decompressed() {
     assert_serves(&mut broker, "pushed metrics");
 }
 
-/// CVE-2023-34455: the length that a chunk of Snappy data claims was taken as an allocation.
+/// CVE-2023-34455: the declared length of a Snappy chunk was allocated unchecked.
 #[test]
 fn the_declared_snappy_length_is_checked_before_allocation_on_each_driver() {
-    // Three bytes that claim to unpack to 1 GiB: as they are, and as a chunk of a stream. Whoever made room for
-    // that would find them corrupt, not too large.
+    // Three bytes that declare 1 GiB, raw and as a chunk of a stream. A broker that allocated first would report
+    // them as corrupt instead of too large.
     let block = [&[0x80, 0x80, 0x80, 0x80, 0x04][..], b"abc"].concat();
     let stream = |length: i32| {
         let head = b"\x82SNAPPY\0\0\0\0\x01\0\0\0\x01";
@@ -307,10 +306,10 @@ fn the_declared_snappy_length_is_checked_before_allocation_on_each_driver() {
         (stream(-1), INVALID_RECORD),
     ];
     for backend in backends() {
-        let dir = tempfile::tempdir().expect("a folder");
+        let dir = tempfile::tempdir().expect("a directory");
         let mut broker = Broker::start(dir.path(), &["--io-backend", backend]);
         let mut connection = Connection::open(broker.address).expect("the broker is up");
-        // Who packs anew must unpack first.
+        // Recompression must decompress first.
         connection.create_topic("anew", 1, &[("compression.type", "gzip")]);
         for (body, refusal) in &lies {
             let records = packed_batch(Codec::Snappy, body);
@@ -326,7 +325,7 @@ fn the_declared_snappy_length_is_checked_before_allocation_on_each_driver() {
 
 #[test]
 fn a_large_request_is_refused_before_it_is_decoded_unless_it_is_produce() {
-    let dir = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let broker = Broker::start(dir.path(), &[]);
     let mut stream = TcpStream::connect(broker.address).expect("the broker is up");
     stream.set_read_timeout(Some(Duration::from_mins(1))).expect("a socket");
@@ -340,7 +339,7 @@ fn a_large_request_is_refused_before_it_is_decoded_unless_it_is_produce() {
     let is_reset = |error: std::io::Error| error.kind() == std::io::ErrorKind::ConnectionReset;
     assert!(ended.map_or_else(is_reset, |_| true), "the connection is not closed");
     assert!(response.is_empty(), "answered with {} bytes", response.len());
-    // Produce has its own limit, max.message.bytes, and says so.
+    // Produce has its own limit, max.message.bytes, and returns an error for it.
     let mut connection = Connection::open(broker.address).expect("the broker is up");
     connection.create_topic("large", 1, &[("max.message.bytes", "33554432")]);
     let records = batch(ProducerStamp::default(), [vec![7; 20 << 20]]);

@@ -1,8 +1,6 @@
-//! Many consumers that wait for nothing: what each costs in memory, and that all of them together
-//! cost no CPU until something comes. And what a broker keeps while nothing comes.
+//! Idle long polls use little memory and no CPU time, and an idle broker releases memory.
 //!
-//! A few here; `ulimit -n 40000; MILLRACE_POLLS=10000 cargo test --release --test broker idle_polls:: --
-//! --nocapture` for the full size.
+//! `MILLRACE_POLLS` sets the number of polls. Raise `ulimit -n` to match.
 
 use std::time::{Duration, Instant};
 
@@ -11,18 +9,18 @@ use millrace_engine::ProducerStamp;
 use millrace_net::messages::fetch::FetchRequest;
 
 const PARTITIONS: i32 = 1_000;
-/// How long a poll waits, ms: longer than the test looks.
+/// The maximum wait of a poll in milliseconds, which is longer than the test.
 const WAIT_MS: i32 = 120_000;
-/// What one poll may cost, its connection included.
+/// The memory budget of one poll, including its connection.
 const POLL_BYTES_MAX: u64 = 8 << 10;
-/// What a broker may come to have beside that once it serves, however few they are.
+/// The fixed memory growth that is allowed once the broker serves clients.
 const WARM_BYTES_MAX: u64 = 24 << 20;
 
 #[test]
 fn idle_long_polls_cost_little_memory_and_no_cpu() {
     let polls = wanted("MILLRACE_POLLS", 300);
     let window = Duration::from_secs(wanted("MILLRACE_POLL_SECONDS", 2));
-    let dir = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let broker = Broker::start(dir.path(), &[]);
     let mut first = Connection::open(broker.address).expect("it listens");
     first.create_topic("many", PARTITIONS, &[]);
@@ -43,7 +41,7 @@ fn idle_long_polls_cost_little_memory_and_no_cpu() {
             .expect("sent");
         connections.push(connection);
     }
-    // Served in the order of arrival or not: an answer to a new one says little, so wait for quiet.
+    // Requests need not be handled in order of arrival, so wait until the broker is idle.
     let mut last = broker.cpu();
     wait_until("the polls are parked", || {
         std::thread::sleep(Duration::from_millis(500));
@@ -62,7 +60,7 @@ fn idle_long_polls_cost_little_memory_and_no_cpu() {
          {each} bytes each, {idle:?} CPU in {window:?}",
         before >> 20
     );
-    // One record wakes those of its partition, and nobody else.
+    // One record wakes only the polls of its partition.
     let woken = broker.cpu();
     let began = Instant::now();
     let produced = first.produce("many", 7, batch(ProducerStamp::default(), [[7_u8; 8]]));
@@ -70,7 +68,7 @@ fn idle_long_polls_cost_little_memory_and_no_cpu() {
     let partitions = usize::try_from(PARTITIONS).expect("positive");
     let mut count = 0;
     for connection in connections.iter_mut().skip(7).step_by(partitions) {
-        let response = connection.receive::<FetchRequest>(FETCH_VERSION).expect("an answer");
+        let response = connection.receive::<FetchRequest>(FETCH_VERSION).expect("a response");
         assert!(response.responses[0].partitions[0].records.is_some());
         count += 1;
     }
@@ -86,7 +84,7 @@ fn idle_long_polls_cost_little_memory_and_no_cpu() {
 
 #[test]
 fn an_idle_broker_releases_the_memory_of_a_burst() {
-    let dir = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let broker = Broker::start(dir.path(), &["--shards", "2"]);
     let mut connection = Connection::open(broker.address).expect("it listens");
     connection.create_topic("first", 2, &[]);

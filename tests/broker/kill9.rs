@@ -1,13 +1,11 @@
-//! kill -9 under load, with real processes: nothing that was acknowledged is lost, order holds, an
-//! idempotent producer's retries make no duplicates.
+//! `kill -9` under load: acknowledged records survive in order, and idempotent retries create no duplicates.
 //!
-//! Producers, one per partition, keep several batches in flight and remember what was answered.
-//! The broker is killed at a random moment and started again on the same folder; the producers
-//! reconnect and send again what was not answered, as real ones do. Every record carries its
-//! number, so reading the partition back must give 0, 1, 2, … without gap or repeat. Every other kill
-//! waits until logs have begun to hold their writes.
+//! One producer per partition keeps several batches in flight. The broker is killed at a random moment and
+//! restarted, and the producers resend their unacknowledged batches. Every record carries its number, so a
+//! partition must read back as 0, 1, 2, … without gaps or duplicates. Every second kill waits until the logs have
+//! begun to buffer their writes.
 //!
-//! Rounds per driver: a few here; `MILLRACE_KILLS=200 cargo test --release --test broker kill9::` for more.
+//! `MILLRACE_KILLS` sets the number of rounds per driver.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -20,15 +18,15 @@ use bytes::Bytes;
 use millrace_engine::{BatchIter, ProducerId, ProducerStamp, RecordIter};
 use millrace_net::messages::produce::ProduceRequest;
 
-/// The topics, named as their contracts.
+/// The topics, named after their durability settings.
 const TOPICS: [&str; 2] = ["page-cache", "group-commit"];
 const PARTITIONS: i32 = 4;
-/// So small that it is made, and written over, within a round.
+/// The write-ahead log is so small that it is created and wraps within a round.
 const WAL_BYTES: &str = "millrace.wal.bytes=262144";
 const IN_FLIGHT: usize = 5;
 const RECORDS_PER_BATCH: i64 = 20;
 
-/// One partition's producer; lives longer than any broker.
+/// The producer of one partition, which outlives the broker processes.
 struct Producer {
     topic: &'static str,
     partition: i32,
@@ -36,9 +34,9 @@ struct Producer {
     producer_id: i64,
     /// Number of the first record that was never sent.
     next: i64,
-    /// First numbers of batches that were sent and not answered.
+    /// The first record number of each unacknowledged batch.
     unanswered: VecDeque<i64>,
-    /// Answered: all records below are acknowledged.
+    /// All records below this number are acknowledged.
     acknowledged: i64,
 }
 
@@ -80,12 +78,12 @@ impl Producer {
     }
 }
 
-/// Reads a partition from an offset to its end; the numbers in it, checked to be the offsets.
+/// Reads a partition from an offset to its end, and checks that each record's number is its offset.
 fn read_back(address: SocketAddr, producer: &Producer, mut offset: i64) -> i64 {
     let Producer { topic, partition, .. } = *producer;
     let mut connection = Connection::open(address).expect("the broker is up");
     loop {
-        let response = connection.fetch(topic, partition, offset).expect("an answer");
+        let response = connection.fetch(topic, partition, offset).expect("a response");
         assert_eq!(response.error_code, 0, "partition {partition} at offset {offset}");
         let records = response.records.clone().unwrap_or_default();
         let start = offset;
@@ -111,7 +109,7 @@ fn kills() -> u64 {
 }
 
 fn run(backend: &str) {
-    let dir = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let mut producers: Vec<Producer> = Vec::new();
     let mut checked = vec![0; TOPICS.len() * usize::try_from(PARTITIONS).expect("a few")];
     let mut random = millrace_replication::random::Random::new(0x6b69_6c6c);
@@ -130,7 +128,7 @@ fn run(backend: &str) {
                 producer.partition,
                 producer.acknowledged
             );
-            // Some of it is read again next time: what was found must stay.
+            // The next round reads some of these records again, to check that they stay.
             *checked = end.saturating_sub(1000).max(0);
         }
         if round == kills() {

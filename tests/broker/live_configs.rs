@@ -1,9 +1,7 @@
-//! Every configuration of topics and their logs, changed while a real broker runs: each one takes
-//! effect without a restart, as the topic's own and as the default of all brokers, or is known to
-//! have none. What cannot change while the broker runs is refused.
+//! Changes every topic config on a running broker, both on the topic and as the cluster-wide default. Each must
+//! take effect without a restart or be known to have no effect. Changes to static configs are rejected.
 //!
-//! [`EFFECTS`] has a row for each; a test fails for a configuration that is said to be used and has no
-//! row, and for a row whose effect does not show.
+//! [`EFFECTS`] has one row per config. A test fails if a config that is marked as used has no row.
 
 use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -14,7 +12,7 @@ use millrace::config::tables::{BROKER as BROKER_TABLE, TOPIC as TOPIC_TABLE, top
 use millrace_engine::{BatchBuilder, BatchIter, BatchSpec, Codec, OpenBatch, ProducerStamp, crc};
 use millrace_replication::config_key::{Status, UpdateMode};
 
-/// The default time of records: long ago, so that their times can be chosen.
+/// The default record timestamp. It is far in the past, so that tests can choose later ones.
 const T: i64 = 1_700_000_000_000;
 const OFFSET_OUT_OF_RANGE: i16 = 1;
 const MESSAGE_TOO_LARGE: i16 = 10;
@@ -22,15 +20,15 @@ const INVALID_REQUEST: i16 = 42;
 const INVALID_TIMESTAMP: i16 = 32;
 const INVALID_RECORD: i16 = 87;
 
-/// One configuration of topics, and how it shows that it took effect.
+/// A topic config and the check that it took effect.
 struct Effect {
     name: &'static str,
-    /// What the topic is created with.
+    /// The configs with which the topic is created.
     base: &'static [(&'static str, &'static str)],
-    /// The configuration's value before, where it is not its default.
+    /// The initial value, if it is not the default.
     before: Option<&'static str>,
     value: &'static str,
-    /// Does what shows it, and calls [`Case::change`] in the middle.
+    /// Checks the effect, and calls [`Case::change`] midway.
     shows: fn(&mut Case<'_>),
 }
 
@@ -86,10 +84,10 @@ const EFFECTS: &[Effect] = &[
     effect("segment.ms", "1000", &[], segment_ms),
 ];
 
-/// Kafka can change these while it runs; here they are refused, and the answer says why.
+/// Kafka can change these at run time. Millrace rejects the change and gives the reason.
 const REFUSED: &[&str] = &["config.providers", "listener.security.protocol.map", "listeners"];
 
-/// Configurations of brokers that may change at any time, and the test that shows it.
+/// Dynamic broker configs, and where their effect is tested.
 const SHOWN_ELSEWHERE: &[(&str, &str)] = &[
     ("follower.replication.throttled.replicas", "of a cluster: tests/interop/operators.sh"),
     ("group.consumer.assignment.interval.ms", "the coordinator's own tests"),
@@ -139,9 +137,9 @@ struct Case<'a> {
     admin: &'a str,
     directory: PathBuf,
     topic: String,
-    /// Whose configuration, its name and its value.
+    /// The resource, name and value of the change.
     change: (i8, String, &'static str, &'static str),
-    /// Batches so far; each is `STEP_MS` younger than the one before it.
+    /// The number of batches so far. Their timestamps are `STEP_MS` apart.
     batches: i64,
 }
 
@@ -152,11 +150,11 @@ impl Case<'_> {
     }
 
     fn produce(&mut self, records: Bytes) -> (i16, i64) {
-        let response = self.connection.produce(&self.topic, 0, records).expect("an answer");
+        let response = self.connection.produce(&self.topic, 0, records).expect("a response");
         (response.error_code, response.log_append_time_ms)
     }
 
-    /// Produces batches of one record each, so many ms apart.
+    /// Produces batches of one record each, the given number of milliseconds apart.
     fn fill(&mut self, count: i64, step_ms: i64, value_bytes: usize) {
         for _ in 0..count {
             let value = vec![b'x'; value_bytes];
@@ -166,7 +164,7 @@ impl Case<'_> {
         }
     }
 
-    /// The names of the partition's files that end so.
+    /// The names of the partition's files with this suffix.
     fn files(&self, suffix: &str) -> Vec<String> {
         let entries = std::fs::read_dir(&self.directory).into_iter().flatten();
         let names = entries.filter_map(|entry| entry.ok()?.file_name().into_string().ok());
@@ -179,16 +177,16 @@ impl Case<'_> {
 
     /// Whether the first record is there.
     fn has_first(&mut self) -> bool {
-        let response = self.connection.fetch(&self.topic, 0, 0).expect("an answer");
+        let response = self.connection.fetch(&self.topic, 0, 0).expect("a response");
         assert!(matches!(response.error_code, 0 | OFFSET_OUT_OF_RANGE), "{}", response.error_code);
         response.error_code == 0
     }
 
-    /// All batches that are there: codec, bytes, and the keys and values in them.
+    /// The codec, size, keys and values of every batch in the log.
     fn batches(&mut self) -> Vec<(Codec, usize, Vec<KeyAndValue>)> {
         let (mut all, mut offset) = (Vec::new(), 0);
         loop {
-            let response = self.connection.fetch(&self.topic, 0, offset).expect("an answer");
+            let response = self.connection.fetch(&self.topic, 0, offset).expect("a response");
             assert_eq!(response.error_code, 0);
             let before = offset;
             for view in BatchIter::new(&response.records.unwrap_or_default()) {
@@ -212,7 +210,7 @@ impl Case<'_> {
         self.batches().iter().map(|(_, _, records)| records.len()).sum()
     }
 
-    /// Syncs that the broker has asked for.
+    /// The number of fsyncs that the broker has issued.
     fn syncs(&self) -> u64 {
         let text = metrics(self.admin);
         let value = text.lines().find_map(|line| line.strip_prefix("millrace_driver_syncs_total "));
@@ -248,7 +246,7 @@ fn compression_type(case: &mut Case<'_>) {
     assert_eq!(codecs, [Codec::None, Codec::Gzip]);
 }
 
-/// The same records take another number of bytes.
+/// Checks that the same records are stored with a different size.
 fn level(case: &mut Case<'_>) {
     let mut random = millrace_replication::random::Random::new(7);
     let words = ["some ", "words ", "come ", "again ", "others "];
@@ -323,7 +321,7 @@ fn index_fills(case: &mut Case<'_>) {
 }
 
 fn compacts(case: &mut Case<'_>) {
-    // Young enough for a lag, and each a segment.
+    // The batches are recent enough for a compaction lag, and each fills a segment.
     let first = now_ms() - 1_000;
     let put = |case: &mut Case<'_>| {
         let record = one(first + 10 * case.batches, Some(b"k"), Some(b"v"));
@@ -425,7 +423,7 @@ fn segment_ms(case: &mut Case<'_>) {
     assert!(case.segments() > 1);
 }
 
-/// A broker that looks at its logs often, and its admin port.
+/// A broker with short log check intervals, and its admin address.
 fn start(dir: &Path) -> (Broker, String) {
     let settings = [
         "log.retention.check.interval.ms=100",
@@ -443,9 +441,9 @@ fn start(dir: &Path) -> (Broker, String) {
     (broker, admin)
 }
 
-/// Runs all effects at one level: `broker` tells of a topic's configuration the one of brokers.
+/// Checks all effects at one level. `broker` maps a topic config to the matching broker config.
 fn run(level: i8) {
-    let dir = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let (broker, admin) = start(dir.path());
     for Effect { name, base, before, value, shows } in EFFECTS {
         let topic = name.replace('.', "-");
@@ -506,10 +504,10 @@ fn every_configuration_that_is_used_has_an_effect() {
     }
 }
 
-/// What has no meaning here is taken and told as Kafka does, or refused as Kafka does.
+/// Configs without an effect are accepted and reported, or rejected, as in Kafka.
 #[test]
 fn unused_configs_are_reported_as_set_and_static_ones_are_rejected() {
-    let dir = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let (broker, _) = start(dir.path());
     let mut connection = Connection::open(broker.address).expect("the broker is up");
     for key in BROKER_TABLE.iter().filter(|key| key.update == UpdateMode::ReadOnly) {
@@ -543,7 +541,7 @@ fn unused_configs_are_reported_as_set_and_static_ones_are_rejected() {
             assert_eq!(response.error_code, INVALID_REQUEST, "{name}={value}");
         }
     }
-    // And takes these.
+    // Kafka accepts these.
     connection.set_configs((BROKER, ""), &[("num.network.threads", Some("6"))]);
     connection.set_configs((BROKER, "1"), &[("log.cleaner.io.buffer.size", Some("1"))]);
     for name in REFUSED {
@@ -555,10 +553,10 @@ fn unused_configs_are_reported_as_set_and_static_ones_are_rejected() {
     assert!(broker.stop());
 }
 
-/// An idempotent producer that was quiet for too long is one that nobody knows.
+/// An idempotent producer that was idle for too long becomes unknown.
 #[test]
 fn a_shorter_producer_id_expiration_takes_effect() {
-    let dir = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let (broker, _) = start(dir.path());
     let mut connection = Connection::open(broker.address).expect("the broker is up");
     connection.create_topic("t", 1, &[]);

@@ -1,5 +1,4 @@
-//! Several log dirs, with real processes: in another order, with one missing, copied, moved, and such as do
-//! not belong together.
+//! Several log dirs: reordered, missing, copied, moved, or from different brokers.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -14,12 +13,12 @@ use millrace_net::messages::describe_log_dirs::DescribeLogDirsRequest;
 const STORAGE_ERROR: i16 = 56;
 const PARTITIONS: i32 = 6;
 
-/// Folders for a broker's log dirs.
+/// The directories for a broker's log dirs.
 struct Dirs(tempfile::TempDir);
 
 impl Dirs {
     fn new() -> Self {
-        Self(tempfile::tempdir().expect("a folder"))
+        Self(tempfile::tempdir().expect("a directory"))
     }
 
     fn path(&self, name: &str) -> PathBuf {
@@ -43,7 +42,7 @@ impl Dirs {
         self.start_with(names, &[])
     }
 
-    /// What a start says that ends by itself.
+    /// The output of a start that fails.
     fn refused(&self, names: &[&str], more: &[&str]) -> String {
         let ended = Command::new(env!("CARGO_BIN_EXE_millrace"))
             .args(["serve", "--listen", "127.0.0.1:0", "--set", "millrace.admin.listener="])
@@ -56,10 +55,10 @@ impl Dirs {
         said
     }
 
-    /// All that lies in a folder but the lock.
+    /// Every file in a directory except the lock.
     fn tree(&self) -> BTreeSet<PathBuf> {
         fn walk(directory: &Path, found: &mut BTreeSet<PathBuf>) {
-            for entry in std::fs::read_dir(directory).expect("a folder").flatten() {
+            for entry in std::fs::read_dir(directory).expect("a directory").flatten() {
                 if entry.file_name() != ".lock" {
                     found.insert(entry.path());
                 }
@@ -78,7 +77,7 @@ impl Dirs {
         assert!(copied.expect("cp(1)").success());
     }
 
-    /// The topic's partitions that lie in a log dir.
+    /// The topic's partitions that are stored in a log dir.
     fn partitions_in(&self, name: &str, topic: &str) -> Vec<i32> {
         let is_there = |index: &i32| self.path(name).join(format!("{topic}-{index}")).exists();
         (0..PARTITIONS).filter(is_there).collect()
@@ -89,7 +88,7 @@ fn connect(broker: &Broker) -> Connection {
     Connection::open(broker.address).expect("the broker is up")
 }
 
-/// Makes a topic with as many records in each partition as its number and one more.
+/// Creates a topic in which partition `n` has `n + 1` records.
 fn fill(connection: &mut Connection, topic: &str) {
     connection.create_topic(topic, PARTITIONS, &[]);
     for partition in 0..PARTITIONS {
@@ -103,7 +102,7 @@ fn produce(connection: &mut Connection, topic: &str, partition: i32, count: i32)
     assert_eq!(produced.error_code, 0, "{topic}-{partition}");
 }
 
-/// The ends of all partitions of a topic, or their errors.
+/// The end offset or the error of each partition of a topic.
 fn ends(connection: &mut Connection, topic: &str) -> Vec<Result<i64, i16>> {
     let end = |partition| {
         let fetched = connection.fetch(topic, partition, 0).expect("answered");
@@ -154,14 +153,14 @@ fn partitions_of_a_missing_log_dir_are_offline_and_return_intact() {
         fill(&mut connection, "t");
         let away = dirs.partitions_in("b", "t");
         if cleanly {
-            // A kill would take it back: where a log starts is written down every few seconds.
+            // A kill would undo the deletion, because log start offsets are checkpointed every few seconds.
             connection.delete_records("t", away[2], 2);
         }
         end(broker, cleanly);
 
         std::fs::rename(dirs.path("b"), dirs.path("away")).expect("renamed");
         let names: &[&str] = if is_unmounted { &["a", "b"] } else { &["a"] };
-        // Twice: the second start knows only what the first has written down.
+        // The second start knows only what the first one has stored.
         for topic in ["u", "v"] {
             let broker = dirs.start(names);
             let mut connection = connect(&broker);
@@ -243,7 +242,7 @@ fn partitions_and_the_metadata_log_may_be_moved_from_one_log_dir_to_another() {
     let mut expected = all_there();
     // OFFSET_OUT_OF_RANGE.
     expected[usize::try_from(moved[2]).expect("small")] = Err(1);
-    // With the emptied one, then without it.
+    // First with the emptied log dir, then without it.
     for names in [&["a", "b"][..], &["b"]] {
         let broker = dirs.start(names);
         assert_eq!(ends(&mut connect(&broker), "t"), expected, "{names:?}");
@@ -252,7 +251,7 @@ fn partitions_and_the_metadata_log_may_be_moved_from_one_log_dir_to_another() {
     }
 }
 
-/// What was written by the path of an unmounted disk landed in the mount point, where the disk hid it later.
+/// Writes to the path of an unmounted disk would land in the mount point, where the disk would later hide them.
 #[test]
 fn a_log_dir_that_disappears_at_run_time_gets_no_more_writes() {
     let dirs = Dirs::new();
@@ -266,7 +265,7 @@ fn a_log_dir_that_disappears_at_run_time_gets_no_more_writes() {
         seen.iter().filter(|end| **end == Err(STORAGE_ERROR)).count() == away.len()
     };
     wait_until("it is found out", || is_refused(&ends(&mut connection, "t")));
-    // The last to know is who places new ones.
+    // The placement of new partitions is the last to learn of the failure.
     wait_until("it is told", || {
         broker.said().iter().any(|line| line.contains("it is not there any more"))
     });
@@ -274,7 +273,7 @@ fn a_log_dir_that_disappears_at_run_time_gets_no_more_writes() {
     assert_eq!(dirs.partitions_in("a", "u").len(), 6, "new partitions go elsewhere");
     drop(connection);
     assert!(broker.stop());
-    assert_eq!(std::fs::read_dir(dirs.path("b")).expect("a folder").count(), 0);
+    assert_eq!(std::fs::read_dir(dirs.path("b")).expect("a directory").count(), 0);
     std::fs::remove_dir(dirs.path("b")).expect("empty");
     std::fs::rename(dirs.path("away"), dirs.path("b")).expect("renamed");
     let broker = dirs.start(&["a", "b"]);
@@ -363,7 +362,7 @@ fn the_metadata_log_has_a_dir_of_its_own_where_one_is_set() {
     assert!(dirs.partitions_in("m", "t").is_empty());
     let said = dirs.refused(&["a", "b"], &[]);
     assert!(said.contains("or a folder missing in log.dirs or metadata.log.dir"), "{said}");
-    // It is found as one of the log dirs, too, and stays there when another is set.
+    // The metadata log is also found among the log dirs, and stays there when another directory is set.
     let broker = dirs.start(&["a", "m", "b"]);
     assert_eq!(ends(&mut connect(&broker), "t"), all_there());
     assert!(broker.stop());
@@ -374,8 +373,8 @@ fn the_metadata_log_has_a_dir_of_its_own_where_one_is_set() {
     assert_eq!(["m", "a", "b"].map(is_there), [true, false, false]);
 }
 
-/// A copy was opened as if nothing in it were durable: one damaged byte cut what lay behind it, and deleted
-/// records came back.
+/// A copy must keep its checkpoints. Otherwise one corrupt byte would truncate the log, and deleted records would
+/// return.
 #[test]
 fn a_copy_of_a_killed_brokers_directory_keeps_the_durable_records() {
     let dirs = Dirs::new();

@@ -1,4 +1,4 @@
-//! Logins by SASL, with a real process: who is let in, what is served before, how a login ends.
+//! SASL logins: who is admitted, what is served before a login, and how a session ends.
 
 use std::io::{Read, Write};
 use std::num::NonZeroU32;
@@ -33,7 +33,7 @@ fn start(dir: &std::path::Path, more: &[&str]) -> Broker {
 
 fn admin(broker: &Broker) -> Connection {
     let mut connection = Connection::open(broker.address).expect("the kernel takes it");
-    let response = connection.log_in("PLAIN", "admin", PASSWORD).expect("an answer");
+    let response = connection.log_in("PLAIN", "admin", PASSWORD).expect("a response");
     assert_eq!(response.error_code, 0, "{:?}", response.error_message);
     connection
 }
@@ -52,25 +52,25 @@ fn credential(user: &str, mechanism: i8, password: &str) -> ScramCredentialUpser
 
 #[test]
 fn only_the_right_password_logs_in_and_failures_reveal_no_cause() {
-    let dir = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let broker = start(dir.path(), &[]);
     let mut admin = admin(&broker);
     assert_eq!(admin.metadata().expect("served").brokers.len(), 1);
     let upsertions = vec![credential("alice", 1, "pw"), credential("alice", 2, "pw")];
     let request = AlterUserScramCredentialsRequest { deletions: Vec::new(), upsertions };
-    let altered = admin.request(&request, 0).expect("an answer").results;
+    let altered = admin.request(&request, 0).expect("a response").results;
     assert_eq!((altered.len(), altered[0].error_code), (1, 0), "{altered:?}");
 
     for mechanism in ["SCRAM-SHA-256", "SCRAM-SHA-512"] {
         let mut alice = Connection::open(broker.address).expect("taken");
-        assert_eq!(alice.log_in(mechanism, "alice", "pw").expect("an answer").error_code, 0);
+        assert_eq!(alice.log_in(mechanism, "alice", "pw").expect("a response").error_code, 0);
         alice.metadata().expect("served");
     }
     for mechanism in ["PLAIN", "SCRAM-SHA-256"] {
         let refused = ["alice", "admin", "nobody"].map(|user| {
             let mut connection = Connection::open(broker.address).expect("taken");
             let began = Instant::now();
-            let response = connection.log_in(mechanism, user, "hunter2").expect("an answer");
+            let response = connection.log_in(mechanism, user, "hunter2").expect("a response");
             assert!(began.elapsed() >= Duration::from_millis(100), "it is held back");
             assert_eq!(response.error_code, REFUSED, "{mechanism} {user}");
             assert!(connection.metadata().is_err(), "closed");
@@ -87,7 +87,7 @@ fn only_the_right_password_logs_in_and_failures_reveal_no_cause() {
     let name = "alice".to_owned();
     let deletions = vec![ScramCredentialDeletion { name, mechanism: 1 }];
     let request = AlterUserScramCredentialsRequest { deletions, upsertions: Vec::new() };
-    assert_eq!(admin.request(&request, 0).expect("an answer").results[0].error_code, 0);
+    assert_eq!(admin.request(&request, 0).expect("a response").results[0].error_code, 0);
     let mut alice = Connection::open(broker.address).expect("taken");
     assert_eq!(alice.log_in("SCRAM-SHA-256", "alice", "pw").expect("told").error_code, REFUSED);
     let left =
@@ -98,7 +98,7 @@ fn only_the_right_password_logs_in_and_failures_reveal_no_cause() {
 
 #[test]
 fn before_a_login_nothing_else_is_served() {
-    let dir = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let broker = start(dir.path(), &[]);
     let open = || Connection::open(broker.address).expect("taken");
     assert!(open().metadata().is_err());
@@ -115,10 +115,10 @@ fn before_a_login_nothing_else_is_served() {
     assert!(halfway.metadata().is_err());
 }
 
-/// Clients from before SaslAuthenticate: librdkafka until 0.11.4, Kafka's own until 1.0.
+/// Covers clients that predate SaslAuthenticate: librdkafka until 0.11.4, and the Java client until 1.0.
 #[test]
 fn raw_sasl_tokens_are_accepted_after_handshake_v0() {
-    let dir = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let broker = start(dir.path(), &[]);
     let log_in = |password: &str| {
         let mut connection = Connection::open(broker.address).expect("taken");
@@ -138,7 +138,7 @@ fn raw_sasl_tokens_are_accepted_after_handshake_v0() {
 
 #[test]
 fn an_expiring_session_is_reauthenticated_or_closed() {
-    let dir = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let lifetime = "listener.name.sasl_plaintext.plain.connections.max.reauth.ms=1500";
     let broker = start(dir.path(), &[lifetime]);
     let mut renewed = Connection::open(broker.address).expect("taken");
@@ -153,14 +153,14 @@ fn an_expiring_session_is_reauthenticated_or_closed() {
     }
     assert!(silent.metadata().is_err(), "its login has ended");
     std::thread::sleep(Duration::from_secs(1));
-    let other = renewed.log_in("PLAIN", "someone", "else").expect("an answer");
+    let other = renewed.log_in("PLAIN", "someone", "else").expect("a response");
     assert_eq!(other.error_code, REFUSED);
 }
 
-/// CVE-2022-34917: a length claimed before the login was taken as an allocation.
+/// CVE-2022-34917: a length that was declared before the login was allocated unchecked.
 #[test]
 fn a_length_declared_before_login_allocates_little_memory() {
-    let dir = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let broker = start(dir.path(), &[]);
     let before = broker.memory_bytes();
     let claim = |length: i32| {
@@ -171,7 +171,7 @@ fn a_length_declared_before_login_allocates_little_memory() {
     let held: Vec<_> = (0..200).map(|_| claim(524_288)).collect();
     for length in [524_289, 100 << 20, i32::MAX] {
         let mut stream = claim(length).stream;
-        // Sooner than any login is given up.
+        // This is shorter than the login timeout.
         stream.set_read_timeout(Some(std::time::Duration::from_secs(20))).expect("a socket");
         let read = stream.read(&mut [0]).map_err(|error| error.kind());
         let is_closed = matches!(read, Ok(0) | Err(std::io::ErrorKind::ConnectionReset));
@@ -184,7 +184,7 @@ fn a_length_declared_before_login_allocates_little_memory() {
 
 #[test]
 fn users_that_are_changed_while_the_broker_runs_can_log_in_at_once() {
-    let dir = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let broker = start(dir.path(), &[]);
     let mut admin = admin(&broker);
     let new = format!("{MODULE} required user_admin=\"new\";");
@@ -193,7 +193,7 @@ fn users_that_are_changed_while_the_broker_runs_can_log_in_at_once() {
         let mut connection = Connection::open(broker.address).expect("taken");
         connection.log_in("PLAIN", "admin", "new").is_ok_and(|response| response.error_code == 0)
     });
-    // What cannot hold is refused: the old users would go on logging in, and nobody would know.
+    // A change that cannot take effect is rejected. Otherwise the old users could still log in unnoticed.
     const MECHANISMS: &str = "listener.name.sasl_plaintext.sasl.enabled.mechanisms";
     for (name, value) in [(MECHANISMS, "GSSAPI"), (JAAS, "x.PlainLoginModule required;")] {
         assert_ne!(admin.alter_configs((BROKER, "1"), &[(name, Some(value))]).error_code, 0);
@@ -208,11 +208,11 @@ fn users_that_are_changed_while_the_broker_runs_can_log_in_at_once() {
     assert_ne!(broken.error_code, 0);
 }
 
-/// CVE-2026-33558: what people turned on to find a mistake wrote their secrets into the log. Each password here has
-/// the same word in it, and whatever becomes of it, no line has that.
+/// CVE-2026-33558: debug logging wrote secrets to the log. Every password here contains the same word, which must
+/// not appear in any line.
 #[test]
 fn secrets_never_appear_in_the_log() {
-    let dir = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let broker = start(dir.path(), &["delegation.token.secret.key=hunter2-key"]);
     let mut admin = admin(&broker);
     let jaas =
@@ -226,13 +226,13 @@ fn secrets_never_appear_in_the_log() {
     }
     let log_in = |mechanism: &str, user: &str, password: &str| {
         let mut connection = Connection::open(broker.address).expect("taken");
-        connection.log_in(mechanism, user, password).expect("an answer").error_code
+        connection.log_in(mechanism, user, password).expect("a response").error_code
     };
     wait_until("the new password counts", || log_in("PLAIN", "new", "hunter2-new") == 0);
     for mechanism in ["PLAIN", "SCRAM-SHA-256"] {
         assert_eq!(log_in(mechanism, "new", "hunter2-guessed"), REFUSED);
     }
-    // A message of too many parts, as of a client that puts the password where it does not belong.
+    // A message with too many parts, as from a client that puts the password in the wrong field.
     let mut confused = Connection::open(broker.address).expect("taken");
     confused.request(&SaslHandshakeRequest { mechanism: "PLAIN".to_owned() }, 1).expect("begun");
     let auth_bytes = b"\0new\0hunter2\0more".to_vec().into();
@@ -244,12 +244,12 @@ fn secrets_never_appear_in_the_log() {
     assert!(!said.contains("hunter2"), "{said}");
 }
 
-/// Passwords as generators and people make them, which other programs take for syntax:
-/// https://github.com/provectus/kafka-ui/issues/2116, https://github.com/tulios/kafkajs/pull/505 and
+/// Other programs take characters of such passwords for syntax: https://github.com/provectus/kafka-ui/issues/2116,
+/// https://github.com/tulios/kafkajs/pull/505 and
 /// https://github.com/confluentinc/confluent-kafka-python/issues/1308.
 #[test]
 fn passwords_with_special_characters_are_accepted_verbatim() {
-    let dir = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let file = dir.path().join("server.properties");
     let passwords =
         ["a,b=c", "xx^xx`xx<xx'@%*xxxx$", "${a:b}", " blank ", "\u{e4}\u{20ac}", "n,,n=a"];
@@ -264,7 +264,7 @@ fn passwords_with_special_characters_are_accepted_verbatim() {
     let broker = Broker::start_on(LISTENERS, &dir.path().join("data"), &arguments);
     let log_in = |mechanism: &str, user: &str, password: &str| {
         let mut connection = Connection::open(broker.address).expect("taken");
-        let response = connection.log_in(mechanism, user, password).expect("an answer");
+        let response = connection.log_in(mechanism, user, password).expect("a response");
         (connection, response.error_code)
     };
     let (mut admin, _) = log_in("PLAIN", "admin", "admin");
@@ -273,7 +273,7 @@ fn passwords_with_special_characters_are_accepted_verbatim() {
         assert_eq!(log_in("PLAIN", &user, password).1, 0, "{password}");
         let upsertions = vec![credential(&user, 1, password)];
         let request = AlterUserScramCredentialsRequest { deletions: Vec::new(), upsertions };
-        assert_eq!(admin.request(&request, 0).expect("an answer").results[0].error_code, 0);
+        assert_eq!(admin.request(&request, 0).expect("a response").results[0].error_code, 0);
         assert_eq!(log_in("SCRAM-SHA-256", &user, password).1, 0, "{password}");
     }
 }

@@ -1,4 +1,4 @@
-//! What another controller left in the metadata log, or beside it, with a real process.
+//! Starts on metadata logs and bootstrap files that Apache Kafka wrote.
 
 use std::io::Write as _;
 use std::path::Path;
@@ -30,7 +30,7 @@ fn encoded(spec: BatchSpec, records: &[Record]) -> Bytes {
     builder.build().expect("no codec")
 }
 
-/// Appends what a controller would have, in the log's own epoch.
+/// Appends records as a controller would, in the log's current epoch.
 fn append(dir: &Path, records: &[Record]) {
     let path = dir.join(LOG);
     let bytes = Bytes::from(std::fs::read(&path).expect("the metadata log"));
@@ -41,11 +41,11 @@ fn append(dir: &Path, records: &[Record]) {
     file.expect("the metadata log").write_all(&encoded(spec, records)).expect("written");
 }
 
-/// A stopped Kafka leaves partitions without leaders. The start elects them, in a new epoch, after it has
-/// opened their logs: these refused clients that knew the epoch, until the start after that.
+/// A stopped Kafka leaves partitions without leaders. Startup elects leaders in a new epoch after it has opened the
+/// logs, which must then accept clients that use that epoch.
 #[test]
 fn a_partition_without_a_leader_is_served_in_its_new_epoch_at_the_first_start() {
-    let dir = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let broker = Broker::start(dir.path(), &[]);
     let mut connection = Connection::open(broker.address).expect("the broker is up");
     connection.create_topic("left", 1, &[]);
@@ -81,17 +81,16 @@ fn control_batch(base_offset: i64, records: &[ControlRecord]) -> Bytes {
     builder.build().expect("no codec")
 }
 
-/// Releases of Kafka that leave what a cluster begins with in different places.
+/// Where a Kafka release stores the bootstrap records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Release {
     /// In a file of its own.
     V4_3,
-    /// In the first snapshot, behind the voters.
+    /// In the first snapshot, after the voters.
     V4_4,
 }
 
-/// What `kafka-storage format --standalone` leaves: `meta.properties`, the voters, and the records that the
-/// cluster begins with.
+/// Writes what `kafka-storage format --standalone` writes: `meta.properties`, the voters and the bootstrap records.
 fn format(dir: &Path, release: Release, voters: &[ControlRecord], first: &[Record]) {
     let text = "version=1\ncluster.id=bWlsbHJhY2Utb3JhY2xlMQ\nnode.id=1\n\
         directory.id=AAAAAAAAAAAAAAAAAAAABQ\n";
@@ -127,7 +126,7 @@ fn a_formatted_directory_starts_with_its_bootstrap_records_and_keeps_its_voters(
 }
 
 fn begin_formatted(release: Release) {
-    let dir = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let voter = Voter {
         id: BrokerId(1),
         directory_id: Uuid(5),
@@ -177,7 +176,7 @@ fn begin_formatted(release: Release) {
     };
     wait_until("a snapshot is written", || !newest().starts_with("00000000000000000000"));
     assert!(broker.stop());
-    // Kafka's controllers read the records in the log, and not those that it was formatted with.
+    // Kafka's controllers read the records in the log, not the bootstrap file.
     let log = Bytes::from(std::fs::read(dir.path().join(LOG)).expect("the metadata log"));
     let batch = BatchIter::new(&log).next().expect("a batch");
     let begun = RecordIter::new(batch.records(), batch.header.record_count).next();
@@ -202,7 +201,7 @@ fn begin_formatted(release: Release) {
 
 #[test]
 fn a_cluster_of_a_newer_kafka_is_refused_with_the_reason() {
-    let dir = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
     format(dir.path(), Release::V4_3, &[], &[level("metadata.version", 99)]);
     let output = std::process::Command::new(env!("CARGO_BIN_EXE_millrace"))
         .args(["--listen", "127.0.0.1:0", "--data-dir"])

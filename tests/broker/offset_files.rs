@@ -1,4 +1,4 @@
-//! Kafka's checkpoint files while the broker runs: what a kill leaves in them.
+//! The contents of Kafka's checkpoint files while the broker runs and after a kill.
 
 use std::path::Path;
 
@@ -6,7 +6,7 @@ use crate::support::{Broker, Connection, backends, batch, wait_until};
 use millrace_engine::ProducerStamp;
 use millrace_engine::checkpoint_file::read_offsets;
 
-/// The partitions and offsets in a file; nothing while it is not there.
+/// The partitions and offsets in a file. A missing file has none.
 fn offsets(dir: &Path, file: &str) -> Vec<(String, i32, i64)> {
     let bytes = std::fs::read(dir.join(file)).unwrap_or_else(|_| b"0\n0\n".to_vec());
     let entries = read_offsets(&bytes).expect("a whole file, at any moment");
@@ -16,7 +16,7 @@ fn offsets(dir: &Path, file: &str) -> Vec<(String, i32, i64)> {
 #[test]
 fn checkpoints_of_a_deleted_topic_do_not_apply_to_its_successor_on_each_driver() {
     for backend in backends() {
-        let dir = tempfile::tempdir().expect("a folder");
+        let dir = tempfile::tempdir().expect("a directory");
         let arguments = ["--io-backend", backend];
         let values = |count| batch(ProducerStamp::default(), vec![[7; 10]; count]);
         let broker = Broker::start(dir.path(), &arguments);
@@ -47,7 +47,7 @@ fn checkpoints_of_a_deleted_topic_do_not_apply_to_its_successor_on_each_driver()
 #[test]
 fn checkpoints_are_written_while_the_broker_runs_on_each_driver() {
     for backend in backends() {
-        let dir = tempfile::tempdir().expect("a folder");
+        let dir = tempfile::tempdir().expect("a directory");
         let mut arguments = vec!["--io-backend", backend, "--shards", "2"];
         for key in [
             "log.flush.offset.checkpoint.interval.ms=100",

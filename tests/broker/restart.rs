@@ -1,9 +1,7 @@
-//! How long a start takes: after a kill with little and with much in a partition, after a clean stop
-//! and after a kill with many partitions.
+//! Startup time with small and large partitions and with many partitions, after a kill and after a clean stop.
 //!
-//! Small here; `MILLRACE_RESTART_MIB=10240 cargo test --release --test broker restart:: -- --nocapture` for
-//! the full size. Times count from before the process is made until a client
-//! has its answer; the bounds are far above what is seen, for machines that are busy.
+//! Times run from process creation to the client's response. The bounds are generous, for busy machines.
+//! `MILLRACE_RESTART_MIB` sets the size of the large partition.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -18,10 +16,10 @@ use millrace_net::messages::produce::ProduceRequest;
 
 /// Partitions in the second test.
 const PARTITIONS: i32 = 1_000;
-/// Bytes of the batches that fill a partition, about.
+/// The approximate size of the batches that fill a partition.
 const BATCH_BYTES: u64 = 900 << 10;
 
-/// What a client saw of a start.
+/// The startup times that a client measured.
 #[derive(Debug)]
 #[allow(dead_code, reason = "printed")]
 struct Seen {
@@ -30,7 +28,7 @@ struct Seen {
     fetch: Duration,
 }
 
-/// Starts a broker and asks: ApiVersions, Metadata, a fetch from the middle of partition 0.
+/// Starts a broker and sends ApiVersions, Metadata and a fetch from the middle of partition 0.
 fn start(dir: &Path, topic: &str, offset: i64) -> (Broker, Seen) {
     let began = Instant::now();
     let broker = Broker::start(dir, &[]);
@@ -39,21 +37,21 @@ fn start(dir: &Path, topic: &str, offset: i64) -> (Broker, Seen) {
         panic!("{error}: no answer from a broker that said {:#?}", broker.said());
     }
     let api_versions = began.elapsed();
-    connection.metadata().expect("an answer");
+    connection.metadata().expect("a response");
     let metadata = began.elapsed();
-    let fetched = connection.fetch(topic, 0, offset).expect("an answer");
+    let fetched = connection.fetch(topic, 0, offset).expect("a response");
     assert_eq!(fetched.error_code, 0, "at {offset} of a broker that said {:#?}", broker.said());
     assert!(fetched.records.is_some_and(|records| !records.is_empty()), "nothing at {offset}");
     (broker, Seen { api_versions, metadata, fetch: began.elapsed() })
 }
 
-/// Produces `mib` MiB to partition 0, several batches in flight; the number of records.
+/// Produces `mib` MiB to partition 0 with several batches in flight, and returns the number of records.
 fn fill(connection: &mut Connection, topic: &str, mib: u64) -> i64 {
     let value = Bytes::from(vec![7_u8; usize::try_from(BATCH_BYTES).expect("small")]);
     let request = produce_request(topic, 0, batch(ProducerStamp::default(), [value]));
     let batches = ((mib << 20) / BATCH_BYTES).max(2);
     let response = |connection: &mut Connection| {
-        let response = connection.receive::<ProduceRequest>(PRODUCE_VERSION).expect("an answer");
+        let response = connection.receive::<ProduceRequest>(PRODUCE_VERSION).expect("a response");
         assert_eq!(response.responses[0].partition_responses[0].error_code, 0);
     };
     for sent in 0..batches {
@@ -68,7 +66,7 @@ fn fill(connection: &mut Connection, topic: &str, mib: u64) -> i64 {
     i64::try_from(batches).expect("few")
 }
 
-/// Waits until a shard has written down where its partitions stand.
+/// Waits until a shard has written its checkpoint.
 fn wait_for_checkpoint(dir: &Path) {
     let newest = || {
         let entries = std::fs::read_dir(dir).expect("the log dir").filter_map(Result::ok);
@@ -87,7 +85,7 @@ fn a_start_after_a_kill_takes_as_long_with_much_data_as_with_little() {
     let much = wanted("MILLRACE_RESTART_MIB", 256);
     let mut seen = Vec::new();
     for mib in [much / 50, much] {
-        let dir = tempfile::tempdir().expect("a folder");
+        let dir = tempfile::tempdir().expect("a directory");
         let broker = Broker::start(dir.path(), &[]);
         let mut connection = Connection::open(broker.address).expect("it listens");
         connection.create_topic("t", 1, &[]);
@@ -95,7 +93,7 @@ fn a_start_after_a_kill_takes_as_long_with_much_data_as_with_little() {
         broker.kill();
         let (broker, times) = start(dir.path(), "t", records / 2);
         println!("{mib} MiB in one partition, killed at once: {times:?}");
-        // From here on the tail that recovery has to read is the same, whatever lies before it.
+        // The tail that recovery must read now has the same size, however large the log is.
         let mut connection = Connection::open(broker.address).expect("it listens");
         fill(&mut connection, "t", 1);
         wait_for_checkpoint(dir.path());
@@ -114,7 +112,7 @@ fn a_start_after_a_kill_takes_as_long_with_much_data_as_with_little() {
 
 #[test]
 fn a_thousand_partitions_start_at_once() {
-    let dir = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let broker = Broker::start(dir.path(), &[]);
     let mut connection = Connection::open(broker.address).expect("it listens");
     let began = Instant::now();

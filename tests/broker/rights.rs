@@ -1,6 +1,8 @@
-//! What a user without rights is told, API by API, with a real process. Apache Kafka 4.3.1 answers the
-//! same: `MILLRACE_RIGHTS_AT=HOST:PORT` plays the table against a broker that runs already, with PLAIN
-//! users `admin` (in `super.users`) and `nobody`, whose passwords are their names, and a topic `there`.
+//! The response of each API to a user without ACLs.
+//!
+//! Apache Kafka 4.3.1 responds in the same way. `MILLRACE_RIGHTS_AT=HOST:PORT` runs the table against a running
+//! broker. That broker needs a topic `there` and the PLAIN users `admin` (in `super.users`) and `nobody`, whose
+//! passwords are their names.
 
 #![expect(clippy::too_many_lines, reason = "two functions are tables of requests")]
 
@@ -78,21 +80,21 @@ fn start(dir: &std::path::Path, more: &[&str]) -> Broker {
 
 fn open(address: SocketAddr, user: &str) -> Connection {
     let mut connection = Connection::open(address).expect("taken");
-    assert_eq!(connection.log_in("PLAIN", user, user).expect("an answer").error_code, 0);
+    assert_eq!(connection.log_in("PLAIN", user, user).expect("a response").error_code, 0);
     connection
 }
 
-/// Asks, and gives the codes that `codes` finds in the answer.
+/// Sends a request and returns the error codes that `codes` extracts from the response.
 fn request<R: Request>(
     connection: &mut Connection,
     version: i16,
     request: R,
     codes: impl Fn(R::Response) -> Vec<i16>,
 ) -> Vec<i16> {
-    codes(connection.request(&request, version).expect("an answer"))
+    codes(connection.request(&request, version).expect("a response"))
 }
 
-/// Gives `some` a right.
+/// Grants a permission to the user `some`.
 fn allow(admin: &mut Connection, operation: Operation, (kind, name): (ResourceKind, &str)) {
     let entry = AclCreation {
         resource_type: kind.id(),
@@ -109,7 +111,7 @@ fn allow(admin: &mut Connection, operation: Operation, (kind, name): (ResourceKi
 
 type Row = (&'static str, Vec<i16>);
 
-/// What is said of a topic and its records.
+/// The responses about a topic and its records.
 fn of_topic(c: &mut Connection, topic: &str) -> Vec<Row> {
     let name = || topic.to_owned();
     let one = |topic: &str| MetadataRequestTopic {
@@ -143,7 +145,7 @@ fn of_topic(c: &mut Connection, topic: &str) -> Vec<Row> {
         ),
         ("Produce", vec![c.produce(topic, 0, records).expect("told").error_code]),
         ("Fetch", vec![c.fetch(topic, 0, 0).expect("told").error_code]),
-        // CVE-2018-1288: whoever said that it was a replica could read.
+        // CVE-2018-1288: any client that claimed to be a replica could read.
         (
             "Fetch as a replica",
             request(c, 11, replica, |it| {
@@ -292,7 +294,7 @@ fn of_topic(c: &mut Connection, topic: &str) -> Vec<Row> {
     ]
 }
 
-/// What is said of groups, ids and the cluster.
+/// The responses about groups, ids and the cluster.
 fn of_the_rest(c: &mut Connection) -> Vec<Row> {
     let text = |text: &str| text.to_owned();
     let config = DescribeConfigsResource {
@@ -469,7 +471,7 @@ fn of_the_rest(c: &mut Connection) -> Vec<Row> {
 
 #[test]
 fn a_user_without_acls_gets_only_authorization_errors() {
-    let dir = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let (_broker, address) = match std::env::var("MILLRACE_RIGHTS_AT") {
         Ok(address) => (None, address.parse().expect("HOST:PORT")),
         Err(_) => {
@@ -481,7 +483,7 @@ fn a_user_without_acls_gets_only_authorization_errors() {
     };
     let mut nobody = open(address, "nobody");
     let there = of_topic(&mut nobody, "there");
-    // Nobody learns whether a topic exists.
+    // The response does not reveal whether a topic exists.
     assert_eq!(there, of_topic(&mut nobody, "missing"));
     for (api, codes) in there {
         let denied = match api {
@@ -519,24 +521,24 @@ fn a_user_without_acls_gets_only_authorization_errors() {
     assert_eq!((cluster.error_code, cluster.cluster_authorized_operations), (0, 0));
 }
 
-/// CVE-2026-112375: what was wrong with a value came before whether it may be set, and was told with the
-/// value. Apache Kafka 4.3.1 does so.
+/// CVE-2026-112375: a value was validated before the request was authorized, and the error contained the value.
+/// Apache Kafka 4.3.1 does this.
 #[test]
 fn a_config_change_is_authorized_before_its_value_is_validated() {
-    let dir = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let broker = start(dir.path(), &[]);
     let mut nobody = open(broker.address, "nobody");
-    // The controller judges the one, the broker the other.
+    // The controller validates one value, and the broker the other.
     for name in ["num.io.threads", "listener.name.a.plain.sasl.jaas.config"] {
         let altered = nobody.alter_configs((BROKER, "1"), &[(name, Some("${env:HOME}"))]);
         assert_eq!((altered.error_code, altered.error_message), (CLUSTER_DENIED, None));
     }
 }
 
-/// CVE-2018-17196: with a transactional id or a producer id nobody asked for the right to the topic.
+/// CVE-2018-17196: a batch with a transactional id or a producer id skipped the topic's ACL check.
 #[test]
 fn a_transactional_batch_needs_both_permissions() {
-    let dir = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let broker = start(dir.path(), &[]);
     let mut admin = open(broker.address, "admin");
     admin.create_topic("t", 1, &[]);
@@ -555,11 +557,11 @@ fn a_transactional_batch_needs_both_permissions() {
     assert_eq!(code(None), 0);
 }
 
-/// CVE-2026-41115: another right than the one that is asked for was documented for ConsumerGroupDescribe, so people
-/// gave more than they had to, or thought that they had closed what was open.
+/// CVE-2026-41115: the documented permission for ConsumerGroupDescribe was not the one that was checked, so
+/// operators granted too much or left groups exposed.
 #[test]
 fn describing_a_group_needs_only_the_describe_permission() {
-    let dir = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let broker = start(dir.path(), &[]);
     let mut admin = open(broker.address, "admin");
     let mut some = open(broker.address, "some");
@@ -573,14 +575,14 @@ fn describing_a_group_needs_only_the_describe_permission() {
     assert_eq!(code("described"), GROUP_DENIED);
     allow(&mut admin, Operation::Describe, (ResourceKind::Group, "described"));
     allow(&mut admin, Operation::DescribeConfigs, (ResourceKind::Group, "other"));
-    // There is no such group, and nowhere to look for it: that is told to whoever may know.
+    // An authorized user learns that neither the group nor its coordinator exists.
     assert_ne!(code("described"), GROUP_DENIED);
     assert_eq!(code("other"), GROUP_DENIED);
 }
 
 #[test]
 fn acls_survive_a_restart_and_apply_from_the_first_request() {
-    let dir = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let broker = start(dir.path(), &["allow.everyone.if.no.acl.found=true"]);
     let mut admin = open(broker.address, "admin");
     admin.create_topic("t", 1, &[]);

@@ -1,4 +1,4 @@
-//! Nodes that join each other over a listener with TLS, logins and rights, and have no other.
+//! Nodes whose only listener requires TLS, a login and ACLs.
 
 use std::path::Path;
 use std::process::Command;
@@ -8,7 +8,7 @@ use crate::support::{Broker, wait_until};
 const MODULE: &str = "org.apache.kafka.common.security.plain.PlainLoginModule required";
 const ANY_PORT: &str = "SASL_SSL://127.0.0.1:0";
 
-/// Runs the program in `dir`; what it printed, or what it said if it failed.
+/// Runs the program in `dir`. Returns its standard output, or its standard error if it fails.
 fn run(dir: &Path, line: &str) -> Result<String, String> {
     let mut command = Command::new(env!("CARGO_BIN_EXE_millrace"));
     command.current_dir(dir).env("MILLRACE_COMMAND_CONFIG", "client.properties");
@@ -56,7 +56,7 @@ fn refusal(dir: &Path, login: &str, first: &Broker) -> String {
 
 #[test]
 fn secured_nodes_replicate_and_reconnect_after_all_were_killed() {
-    let root = tempfile::tempdir().expect("a folder");
+    let root = tempfile::tempdir().expect("a directory");
     let dir = root.path();
     prepare(dir);
     let mut nodes = vec![start(dir, (0, "node"), ANY_PORT, &[])];
@@ -90,7 +90,7 @@ fn secured_nodes_replicate_and_reconnect_after_all_were_killed() {
 
 #[test]
 fn a_node_without_inter_broker_credentials_rejects_joins_with_the_reason() {
-    let root = tempfile::tempdir().expect("a folder");
+    let root = tempfile::tempdir().expect("a directory");
     prepare(root.path());
     let first = start(root.path(), (0, "nameless"), ANY_PORT, &[]);
     assert!(refusal(root.path(), "node", &first).contains("cannot join"));

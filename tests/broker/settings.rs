@@ -1,5 +1,5 @@
-//! Settings as people give them, with real processes: what is refused ends the start with its
-//! cause, before anything is made; what is taken is told as Apache Kafka tells it.
+//! Invalid settings stop startup with their cause before any file is created. Valid ones are reported as in Apache
+//! Kafka.
 
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;

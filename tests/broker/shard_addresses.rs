@@ -1,5 +1,5 @@
-//! Each shard with an address of its own: clients are told a broker a shard, and all that they may ask any
-//! of them fits together.
+//! With one address per shard, clients see each shard as a broker, and the responses of all shards must be
+//! consistent.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -22,7 +22,7 @@ fn start(dir: &Path) -> Broker {
     Broker::start(dir, &["--shards", "3", "--admin", "127.0.0.1:0", "--set", own])
 }
 
-/// A connection to each broker that clients are told, by its id.
+/// A connection to each advertised broker, by its id.
 fn brokers(connection: &mut Connection) -> BTreeMap<i32, Connection> {
     let reported = connection.metadata().unwrap().brokers.into_iter();
     let open = |host: &str, port: i32| {
@@ -32,7 +32,7 @@ fn brokers(connection: &mut Connection) -> BTreeMap<i32, Connection> {
     reported.map(|broker| (broker.node_id, open(&broker.host, broker.port))).collect()
 }
 
-/// Letters between shards so far.
+/// The number of messages between shards so far.
 fn messages(broker: &Broker) -> u64 {
     let text = metrics(&broker.admin());
     let mut lines =
@@ -65,10 +65,10 @@ fn clients_connect_to_the_owning_shard_and_no_request_crosses_shards() {
             assert!(owner.fetch("t", *partition, round).unwrap().records.is_some());
         }
     }
-    // Timers of the shards say a word to each other now and then; 280 requests would be more.
+    // Timers cause a few messages between shards, far fewer than 280 forwarded requests would.
     let crossed = messages(&broker) - before;
     assert!(crossed < 100, "{crossed} letters");
-    // Who asks another one is served, too.
+    // A request to another shard is also served.
     for owner in shards.values_mut() {
         assert!(owner.fetch("t", 0, 0).unwrap().records.is_some());
     }
@@ -80,7 +80,7 @@ fn per_broker_admin_responses_are_consistent() {
     let dir = tempfile::tempdir().unwrap();
     let broker = start(dir.path());
     let mut first = Connection::open(broker.address).unwrap();
-    // Placed by hand, as tools do after asking for the brokers.
+    // A manual assignment, as tools create from the list of brokers.
     let assignments = (0..PARTITIONS).map(|index| CreatableReplicaAssignment {
         partition_index: index,
         broker_ids: vec![1 + 10_000 * (index % SHARDS)],

@@ -1,5 +1,4 @@
-//! Starts with real processes: those that must be refused end by themselves and say why; those of
-//! many partitions get by with what a process may have open.
+//! Startup: invalid starts exit with the reason, and many partitions fit within the file descriptor limit.
 
 use std::path::Path;
 use std::process::{Command, Output};
@@ -8,11 +7,11 @@ use crate::support::{Broker, Connection, PRODUCE_VERSION, batch, produce_request
 use millrace_engine::ProducerStamp;
 use millrace_net::messages::produce::ProduceRequest;
 
-/// Partitions of the test with few descriptors, each with something in it.
+/// The number of non-empty partitions in the test with few descriptors.
 const PARTITIONS: i32 = 1_000;
-/// Kills of the test with one port.
+/// The number of kills in the test that reuses a port.
 const ROUNDS: usize = 10;
-/// What the process may open: one file for each partition, and some.
+/// The descriptor limit: one per partition and a few more.
 const FILES_MAX: u32 = 1_500;
 
 /// Runs a broker that is expected to end by itself.
@@ -37,13 +36,13 @@ fn a_locked_log_dir_is_rejected_and_its_broker_keeps_running() {
     connection.create_topic("still-here", 1, &[]);
     drop(connection);
     assert!(broker.stop(), "the first stops cleanly");
-    // What one leaves behind is no lock.
+    // The lock file that a broker leaves behind does not block the next one.
     let third = Broker::start(dir.path(), &["--shards", "1"]);
     assert!(third.stop());
 }
 
-/// The kernel takes a killed process's ring down a little later, and the ring's accept holds the
-/// listening socket until then: starts failed with "Address already in use", one in three.
+/// The kernel tears down a killed process's ring asynchronously, and the ring's accept holds the listening socket
+/// until then. A restart must not fail with "Address already in use".
 #[test]
 fn a_killed_broker_restarts_immediately_on_its_port_on_each_driver() {
     for backend in crate::support::backends() {

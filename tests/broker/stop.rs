@@ -1,11 +1,11 @@
-//! A clean stop with real processes.
+//! Clean shutdown.
 
 use std::time::{Duration, Instant};
 
 use crate::support::{Broker, Connection};
 
-/// Well below the grace that requests under way get (5 s), which used to be how long it took: the
-/// last log closed in the turn that asked it to, and nothing woke the shard to go on.
+/// Well below the grace period of 5 s for requests in flight. A shard that is not woken after its last log closes
+/// would wait for that timer.
 const STOP_MAX: Duration = Duration::from_secs(2);
 
 #[test]
@@ -16,7 +16,7 @@ fn a_stop_without_clients_does_not_wait_for_a_timer_on_each_driver() {
         let mut connection = Connection::open(broker.address).unwrap();
         connection.create_topic("stop", 1, &[]);
         drop(connection);
-        // At rest: with something under way, its completion would wake the shard anyway.
+        // The broker must be idle, because the completion of any operation would wake the shard.
         let (mut last, mut equal) = (Duration::ZERO, 0);
         crate::support::wait_until("the broker is at rest", || {
             let now = broker.cpu();

@@ -1,4 +1,4 @@
-//! Folders in a log dir that are of no partition of the cluster, with a real process.
+//! Directories in a log dir that belong to no partition of the cluster.
 
 use std::path::Path;
 
@@ -13,7 +13,7 @@ fn names(dir: &Path) -> Vec<String> {
     names
 }
 
-/// The name of the folder that `directory` was renamed to.
+/// The new name of `directory`.
 fn stray_of(dir: &Path, directory: &str) -> Option<String> {
     let is_it = |name: &String| {
         let unique = name.strip_prefix(directory)?.strip_prefix('.')?.strip_suffix("-stray")?;
@@ -25,7 +25,7 @@ fn stray_of(dir: &Path, directory: &str) -> Option<String> {
 #[test]
 fn strays_are_renamed_and_leftovers_removed_on_each_driver() {
     for backend in backends() {
-        let dir = tempfile::tempdir().expect("a folder");
+        let dir = tempfile::tempdir().expect("a directory");
         let path = dir.path();
         let broker = Broker::start(path, &["--io-backend", backend]);
         let mut connection = Connection::open(broker.address).expect("the broker is up");
@@ -38,15 +38,15 @@ fn strays_are_renamed_and_leftovers_removed_on_each_driver() {
         for name in names(path).iter().filter(|name| name.ends_with(".checkpoint")) {
             std::fs::remove_file(path.join(name)).expect("a checkpoint");
         }
-        // Another topic of the same name, a folder whose topic is gone, one whose partition is, one
-        // that was being deleted, and one whose process died before it wrote the id down.
+        // Directories of an older topic with the same name, of a deleted topic, of a removed partition, of an
+        // unfinished deletion, and of a process that died before it stored the topic id.
         let other = "version: 0\ntopic_id: AAAAAAAAAAAAAAAAAAAAGg";
         std::fs::write(path.join("swapped-0/partition.metadata"), other).expect("written");
         std::fs::remove_file(path.join("bare-0/partition.metadata")).expect("it was there");
         let leftover = format!("gone-0.{:032x}-delete", 7);
-        // And two that are somebody's own, one of which has a name like a partition's.
+        // Two directories that belong to the operator, one of them named like a partition.
         for directory in ["ghost-3", "kept-1", "not a partition", "holiday-2024", &leftover] {
-            std::fs::create_dir(path.join(directory)).expect("a folder");
+            std::fs::create_dir(path.join(directory)).expect("a directory");
             let is_own = matches!(directory, "not a partition" | "holiday-2024");
             let file = if is_own { "file" } else { "00000000000000000000.log" };
             std::fs::write(path.join(directory).join(file), "x").expect("written");
@@ -54,7 +54,7 @@ fn strays_are_renamed_and_leftovers_removed_on_each_driver() {
         let broker = Broker::start(path, &["--io-backend", backend]);
         let mut connection = Connection::open(broker.address).expect("the broker is up");
         let mut end = |topic: &str| {
-            let response = connection.fetch(topic, 0, 0).expect("an answer");
+            let response = connection.fetch(topic, 0, 0).expect("a response");
             (response.error_code, response.high_watermark)
         };
         assert_eq!(end("kept"), (0, 1));
@@ -63,7 +63,7 @@ fn strays_are_renamed_and_leftovers_removed_on_each_driver() {
         for directory in ["ghost-3", "kept-1", "swapped-0"] {
             let stray =
                 stray_of(path, directory).unwrap_or_else(|| panic!("{directory} is no stray"));
-            let count = std::fs::read_dir(path.join(&stray)).expect("a folder").count();
+            let count = std::fs::read_dir(path.join(&stray)).expect("a directory").count();
             assert!(count > 0, "{stray} keeps what it held");
             assert!(broker.said().iter().any(|line| line.contains(&stray)), "it is told");
         }
@@ -80,11 +80,11 @@ fn strays_are_renamed_and_leftovers_removed_on_each_driver() {
     }
 }
 
-/// A topic is made whose name a folder has that cannot be got out of the way. It never had the folder, and
-/// a start after a clean stop does not give it the records of another.
+/// A new topic's directory name is taken by a directory that cannot be renamed. A start after a clean stop must not
+/// give the topic that directory's records.
 #[test]
 fn a_conflicting_directory_is_renamed_at_the_next_start() {
-    let dir = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let path = dir.path();
     let broker = Broker::start(path, &[]);
     let mut connection = Connection::open(broker.address).expect("the broker is up");

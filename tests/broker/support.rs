@@ -1,5 +1,4 @@
-//! What the tests with real processes share: the built broker as a child process, and a blocking
-//! client that is as small as can be.
+//! Shared test support: the built broker as a child process, and a minimal blocking client.
 
 pub(crate) mod replicas;
 
@@ -49,10 +48,10 @@ pub(crate) const TOPIC: i8 = 2;
 /// See [`TOPIC`]. Without a name: the default of all brokers.
 pub(crate) const BROKER: i8 = 4;
 
-/// The kernel chooses.
+/// The kernel chooses the port.
 const ANY_PORT: &str = "127.0.0.1:0";
 
-/// Of a broker's log, when a test fails.
+/// The number of log lines to show when a test fails.
 const LINES_SHOWN: usize = 12;
 
 /// A broker in a process of its own. Killed when dropped.
@@ -63,23 +62,23 @@ pub(crate) struct Broker {
 }
 
 impl Broker {
-    /// Starts the built broker on `dir` and waits until it says where it listens.
+    /// Starts the built broker on `dir` and waits until it logs its address.
     pub(crate) fn start(dir: &Path, arguments: &[&str]) -> Self {
         Self::start_by(Command::new(env!("CARGO_BIN_EXE_millrace")), ANY_PORT, dir, arguments)
     }
 
-    /// The same, with these listeners.
+    /// Starts a broker with these listeners.
     pub(crate) fn start_on(listeners: &str, dir: &Path, arguments: &[&str]) -> Self {
         Self::start_by(Command::new(env!("CARGO_BIN_EXE_millrace")), listeners, dir, arguments)
     }
 
-    /// The same, on a port that a broker had before.
+    /// Starts a broker on the address of an earlier one.
     pub(crate) fn start_at(address: SocketAddr, dir: &Path, arguments: &[&str]) -> Self {
         let program = Command::new(env!("CARGO_BIN_EXE_millrace"));
         Self::start_by(program, &address.to_string(), dir, arguments)
     }
 
-    /// The same, for a process that may have so many files open and no more.
+    /// Starts a broker with a limit on open files.
     pub(crate) fn start_with_files(files_max: u32, dir: &Path, arguments: &[&str]) -> Self {
         let mut command = Command::new("sh");
         let limit = format!("ulimit -n {files_max}; exec \"$0\" \"$@\"");
@@ -87,7 +86,7 @@ impl Broker {
         Self::start_by(command, ANY_PORT, dir, arguments)
     }
 
-    /// The same, with these variables in its environment.
+    /// Starts a broker with these environment variables.
     pub(crate) fn start_with_environment(
         variables: &[(&str, &str)],
         dir: &Path,
@@ -117,7 +116,7 @@ impl Broker {
             }
         };
         let rest = Arc::clone(&said);
-        // Read on, or the pipe would fill and the broker wait.
+        // A full pipe would block the broker.
         std::thread::spawn(move || {
             for line in lines.map_while(Result::ok) {
                 rest.lock().expect("not poisoned").push(line);
@@ -126,7 +125,7 @@ impl Broker {
         Self { child, address, said }
     }
 
-    /// kill -9, and waits until it is gone.
+    /// Sends SIGKILL and waits for the process to exit.
     pub(crate) fn kill(mut self) {
         self.end();
     }
@@ -137,7 +136,7 @@ impl Broker {
         let _ = self.child.wait();
     }
 
-    /// Asks for a clean stop and waits for it. True if it was one.
+    /// Sends SIGTERM and waits. Returns whether the broker exited successfully.
     pub(crate) fn stop(mut self) -> bool {
         let pid = self.child.id().to_string();
         let sent = Command::new("kill").args(["-TERM", &pid]).status().expect("kill(1)");
@@ -162,7 +161,7 @@ impl Broker {
         self.said().join("\n")
     }
 
-    /// Where its admin port is.
+    /// The address of the admin port.
     pub(crate) fn admin(&self) -> String {
         let mut admin = None;
         wait_until("the admin port is told", || {
@@ -176,19 +175,19 @@ impl Broker {
         admin.expect("told")
     }
 
-    /// A counter of its admin port, of all shards together.
+    /// The sum of a counter over all shards.
     pub(crate) fn metric(&self, name: &str) -> u64 {
         let text = metrics(&self.admin());
         let lines = text.lines().filter(|line| line.split(['{', ' ']).next() == Some(name));
         lines.filter_map(|line| line.rsplit(' ').next()?.parse::<u64>().ok()).sum()
     }
 
-    /// Memory that is its own, bytes: resident and not backed by a file.
+    /// The resident anonymous memory in bytes.
     pub(crate) fn memory_bytes(&self) -> u64 {
         self.status_bytes("RssAnon:")
     }
 
-    /// The most that was ever resident, bytes.
+    /// The peak resident memory in bytes.
     pub(crate) fn peak_bytes(&self) -> u64 {
         self.status_bytes("VmHWM:")
     }
@@ -213,7 +212,7 @@ impl Broker {
 }
 
 impl Drop for Broker {
-    /// A test that fails shows the end of the broker's log: mostly the cause is there.
+    /// Shows the end of the broker's log if the test is failing.
     fn drop(&mut self) {
         self.end();
         if std::thread::panicking() {
@@ -229,7 +228,7 @@ pub(crate) fn metrics(admin: &str) -> String {
     admin_get(admin, "/metrics")
 }
 
-/// The reply of an admin port, with its head.
+/// The HTTP response of an admin port, including its headers.
 pub(crate) fn admin_get(admin: &str, path: &str) -> String {
     let mut stream = TcpStream::connect(admin).expect("the admin port");
     write!(stream, "GET {path} HTTP/1.1\r\nHost: test\r\n\r\n").expect("asked");
@@ -281,7 +280,7 @@ impl Connection {
         self.receive::<R>(version)
     }
 
-    /// Logs in. Returns the last answer, which may say why not.
+    /// Logs in and returns the last response, which holds the error if the login failed.
     pub(crate) fn log_in(
         &mut self,
         mechanism: &str,
@@ -324,7 +323,7 @@ impl Connection {
             timeout_ms: 30_000,
             ..CreateTopicsRequest::default()
         };
-        let created = self.request(&request, 5).expect("an answer");
+        let created = self.request(&request, 5).expect("a response");
         assert_eq!(created.topics[0].error_code, 0, "{:?}", created.topics[0].error_message);
     }
 
@@ -335,7 +334,7 @@ impl Connection {
             timeout_ms: 30_000,
             ..DeleteTopicsRequest::default()
         };
-        let deleted = self.request(&request, 5).expect("an answer");
+        let deleted = self.request(&request, 5).expect("a response");
         assert_eq!(deleted.responses[0].error_code, 0, "{:?}", deleted.responses[0].error_message);
     }
 
@@ -346,7 +345,7 @@ impl Connection {
             partitions: vec![DeleteRecordsPartition { partition_index, offset }],
         };
         let request = DeleteRecordsRequest { topics: vec![topic], timeout_ms: 30_000 };
-        let deleted = self.request(&request, 1).expect("an answer");
+        let deleted = self.request(&request, 1).expect("a response");
         assert_eq!(deleted.topics[0].partitions[0].error_code, 0);
     }
 
@@ -357,12 +356,12 @@ impl Connection {
             transaction_timeout_ms: 60_000,
             ..InitProducerIdRequest::default()
         };
-        let given = self.request(&request, 2).expect("an answer");
+        let given = self.request(&request, 2).expect("a response");
         assert_eq!(given.error_code, 0);
         given.producer_id
     }
 
-    /// Sets configurations of a topic or broker while it runs, or takes them away.
+    /// Sets or deletes configs of a topic or broker.
     pub(crate) fn alter_configs(
         &mut self,
         (kind, name): (i8, &str),
@@ -380,16 +379,16 @@ impl Connection {
         };
         let request =
             IncrementalAlterConfigsRequest { resources: vec![resource], validate_only: false };
-        self.request(&request, 1).expect("an answer").responses.remove(0)
+        self.request(&request, 1).expect("a response").responses.remove(0)
     }
 
-    /// The same, where it must be taken.
+    /// Alters configs and asserts that the change is accepted.
     pub(crate) fn set_configs(&mut self, of: (i8, &str), configs: &[(&str, Option<&str>)]) {
         let response = self.alter_configs(of, configs);
         assert_eq!(response.error_code, 0, "{configs:?}: {:?}", response.error_message);
     }
 
-    /// Everything there is to know about the cluster.
+    /// The metadata of all topics.
     pub(crate) fn metadata(&mut self) -> std::io::Result<MetadataResponse> {
         self.request(&MetadataRequest { topics: None, ..MetadataRequest::default() }, 8)
     }
@@ -472,7 +471,7 @@ pub(crate) fn batch<V: AsRef<[u8]>>(
     producer: ProducerStamp,
     values: impl IntoIterator<Item = V>,
 ) -> Bytes {
-    // Of now: retention deletes what is a week old, half a minute after the start.
+    // The timestamp is current, because retention would delete old records 30 s after startup.
     let timestamp = now_ms();
     let mut builder = BatchBuilder::new(BatchSpec { producer, ..BatchSpec::default() });
     for value in values {
@@ -481,7 +480,7 @@ pub(crate) fn batch<V: AsRef<[u8]>>(
     builder.build().expect("no codec")
 }
 
-/// A batch whose header is right and claims one record, around whatever body this is.
+/// A batch with a valid header that declares one record, around an arbitrary body.
 pub(crate) fn packed_batch(codec: Codec, body: &[u8]) -> Bytes {
     let plain = batch(ProducerStamp::default(), ["x"]);
     let mut batch = [&plain[..61], body].concat();
@@ -494,7 +493,7 @@ pub(crate) fn packed_batch(codec: Codec, body: &[u8]) -> Bytes {
     Bytes::from(batch)
 }
 
-/// Asks until `done` says so. Panics with `what` after a minute.
+/// Polls until `done` returns true. Panics with `what` after a minute.
 pub(crate) fn wait_until(what: &str, mut done: impl FnMut() -> bool) {
     let began = Instant::now();
     while !done() {
@@ -503,12 +502,13 @@ pub(crate) fn wait_until(what: &str, mut done: impl FnMut() -> bool) {
     }
 }
 
-/// A number from the environment, for longer runs than the usual.
+/// A number from the environment, with which a test can be scaled up.
 pub(crate) fn wanted(name: &str, usual: u64) -> u64 {
     std::env::var(name).ok().and_then(|text| text.parse().ok()).unwrap_or(usual)
 }
 
-/// The drivers that this machine has; epoll alone in a run that is about that.
+/// The available drivers, or only epoll if the environment selects it. A test that loops over them has a name that
+/// ends in `_on_each_driver`.
 pub(crate) fn backends() -> Vec<&'static str> {
     if std::env::var("KAFKA_MILLRACE_IO_BACKEND").is_ok_and(|it| it == "epoll") {
         return vec!["epoll"];

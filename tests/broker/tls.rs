@@ -1,5 +1,5 @@
-//! Listeners with TLS, with a real process: records go through whole, bad handshakes hurt nobody, certificates
-//! change while it runs.
+//! TLS listeners: records arrive intact, bad handshakes affect no other client, and certificates can be replaced at
+//! run time.
 
 use std::io::{Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
@@ -52,7 +52,7 @@ impl ListenerTls {
         Self::begin(address, &connector(authority))?.shake_hands()
     }
 
-    /// Says hello, and waits for nothing.
+    /// Sends the ClientHello without waiting for a response.
     fn begin(address: SocketAddr, connector: &Connector) -> std::io::Result<Self> {
         let tls = connector.connect("127.0.0.1").expect("a client");
         let stream = TcpStream::connect(address)?;
@@ -91,7 +91,7 @@ impl ListenerTls {
         Ok(read_response::<R>(&frame, version).expect("a response").1)
     }
 
-    /// Makes `t`.
+    /// Creates the topic `t`.
     fn create_topic(&mut self) {
         let topic = CreatableTopic {
             name: "t".to_owned(),
@@ -100,10 +100,10 @@ impl ListenerTls {
             ..CreatableTopic::default()
         };
         let request = CreateTopicsRequest { topics: vec![topic], ..CreateTopicsRequest::default() };
-        assert_eq!(self.request(&request, 5).expect("an answer").topics[0].error_code, 0);
+        assert_eq!(self.request(&request, 5).expect("a response").topics[0].error_code, 0);
     }
 
-    /// Whose certificate the broker shows.
+    /// The subject of the broker's certificate.
     fn peer(&self) -> String {
         let shown = self.0.conn.peer_certificates().expect("it showed one");
         Certificate::read(&shown[0]).expect("it was judged").subject
@@ -129,13 +129,14 @@ fn broker_with(dir: &Path, keystore: &Path, backend: &str, more: &[&str]) -> Bro
     Broker::start(&dir.join("data"), &arguments)
 }
 
-/// CVE-2022-34917 in its form for handshakes: what is claimed before a client is known takes no memory. Records
-/// that claim 16 KiB, handshakes that claim 16 MiB, cut off at every place, and what is no TLS at all.
+/// CVE-2022-34917 for handshakes: a length that an unauthenticated client declares must not be allocated. The cases
+/// are records that declare 16 KiB, handshakes that declare 16 MiB, truncation at every byte, and input that is not
+/// TLS.
 #[test]
 fn malformed_or_stalled_handshakes_use_little_memory_and_block_no_client_on_each_driver() {
     let authority = Authority::new("test", now(), 10).expect("an authority");
     for backend in backends() {
-        let dir = tempfile::tempdir().expect("a folder");
+        let dir = tempfile::tempdir().expect("a directory");
         let keystore = dir.path().join("broker.pem");
         write_certificate(&keystore, &authority, "broker", &["127.0.0.1"]);
         let mut broker = broker(dir.path(), &keystore, backend);
@@ -166,7 +167,7 @@ fn malformed_or_stalled_handshakes_use_little_memory_and_block_no_client_on_each
             .request(&request, 8)
             .expect("served");
         let grown = broker.memory_bytes().saturating_sub(before);
-        // Any connection whose handshake has begun takes some 30 KiB. One in six claims 16 MiB here.
+        // A connection in a handshake uses about 30 KiB. One in six declares 16 MiB here.
         let claimed = (held.len() / all.len()) as u64 * (16 << 20);
         assert!(grown < claimed / 10, "{backend}: {grown} bytes for {claimed} that were claimed");
         wait_until("the log says what came", || {
@@ -189,7 +190,7 @@ fn alter(client: &mut ListenerTls, keystore: &Path) -> (i16, String) {
     };
     let request =
         IncrementalAlterConfigsRequest { resources: vec![resource], ..Default::default() };
-    let response = client.request(&request, 1).expect("an answer").responses.remove(0);
+    let response = client.request(&request, 1).expect("a response").responses.remove(0);
     (response.error_code, response.error_message.unwrap_or_default())
 }
 
@@ -197,7 +198,7 @@ fn alter(client: &mut ListenerTls, keystore: &Path) -> (i16, String) {
 fn a_certificate_is_renewed_by_a_request_and_a_bad_one_is_refused() {
     const INVALID_REQUEST: i16 = 42;
     let authority = Authority::new("test", now(), 10).expect("an authority");
-    let dir = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let keystore = dir.path().join("broker.pem");
     write_certificate(&keystore, &authority, "broker", &["127.0.0.1", "old"]);
     let broker = broker(dir.path(), &keystore, "auto");
@@ -217,7 +218,7 @@ fn a_certificate_is_renewed_by_a_request_and_a_bad_one_is_refused() {
     }
     let (code, message) = alter(&mut client, &dir.path().join("missing.pem"));
     assert!(code == INVALID_REQUEST && message.contains("missing.pem"), "{code}: {message}");
-    // CVE-2024-31141: providers are for the operator's own file. What a request names stays as it stands.
+    // CVE-2024-31141: config providers apply only to the operator's file. Values in requests are taken literally.
     let (code, message) = alter(&mut client, Path::new("${file:/etc/hostname:x}"));
     assert!(code == INVALID_REQUEST && message.contains("${file:/etc/hostname:x}"), "{message}");
     let other = ListenerTls::open(broker.address, &authority).expect("as before");
@@ -227,7 +228,7 @@ fn a_certificate_is_renewed_by_a_request_and_a_bad_one_is_refused() {
     assert_eq!(alter(&mut client, &next), (0, String::new()));
     let renewed = ListenerTls::open(broker.address, &authority).expect("with the new one");
     assert!(serial(&renewed) != first && renewed.peer() == "CN=broker");
-    // The same name again, as people's scripts do it: only the file has changed.
+    // The path stays the same and only the file changes, as with renewal scripts.
     write_certificate(&next, &authority, "broker", &["127.0.0.1", "old", "new"]);
     assert_eq!(alter(&mut client, &next), (0, String::new()));
     let again = ListenerTls::open(broker.address, &authority).expect("with the newest");
@@ -235,12 +236,12 @@ fn a_certificate_is_renewed_by_a_request_and_a_bad_one_is_refused() {
     client.request(&MetadataRequest::default(), 8).expect("who was there stays");
 }
 
-/// Without the last record a client cannot tell the end of a connection from a cut.
+/// Without close_notify, a client cannot distinguish an orderly close from truncation.
 #[test]
 fn the_broker_sends_close_notify_on_each_driver() {
     let authority = Authority::new("test", now(), 10).expect("an authority");
     for backend in backends() {
-        let dir = tempfile::tempdir().expect("a folder");
+        let dir = tempfile::tempdir().expect("a directory");
         let keystore = dir.path().join("broker.pem");
         write_certificate(&keystore, &authority, "broker", &["127.0.0.1"]);
         let broker = broker(dir.path(), &keystore, backend);
@@ -249,18 +250,18 @@ fn the_broker_sends_close_notify_on_each_driver() {
         // No request is so long.
         client.0.write_all(&i32::MAX.to_be_bytes()).expect("sent");
         client.0.flush().expect("sent");
-        // An error here would be rustls' word for a cut.
+        // rustls would report truncation as an error here.
         assert_eq!(client.0.read(&mut [0]).expect("an end, and no cut"), 0, "{backend}");
         assert!(broker.stop());
     }
 }
 
-/// Whether a socket takes a second key, as from Linux 6.14 on.
+/// Whether the kernel supports TLS key updates, which Linux 6.14 added.
 fn kernel_renews_keys() -> bool {
     std::fs::read_to_string("/proc/net/tls_stat").is_ok_and(|it| it.contains("TlsTxRekeyOk"))
 }
 
-/// Where this machine's kernel has no TLS, `tests/guest.sh` runs it on one that has.
+/// If the kernel has no TLS support, `tests/guest.sh` can run this test on one that has.
 #[test]
 fn large_fetches_arrive_intact_and_use_sendfile_with_kernel_tls_on_each_driver() {
     let has_kernel = millrace_uring::sys::probe_kernel_tls().is_ok();
@@ -268,7 +269,7 @@ fn large_fetches_arrive_intact_and_use_sendfile_with_kernel_tls_on_each_driver()
     let authority = Authority::new("test", now(), 10).expect("an authority");
     let records = batch(ProducerStamp::default(), (0..90).map(|byte| vec![byte; 10_000]));
     for backend in backends() {
-        let dir = tempfile::tempdir().expect("a folder");
+        let dir = tempfile::tempdir().expect("a directory");
         let keystore = dir.path().join("broker.pem");
         write_certificate(&keystore, &authority, "broker", &["127.0.0.1"]);
         let settings = [
@@ -283,7 +284,7 @@ fn large_fetches_arrive_intact_and_use_sendfile_with_kernel_tls_on_each_driver()
         let fetch = |client: &mut ListenerTls| {
             let mut response = client.request(&fetch_request("t", &[0], 0, 0), FETCH_VERSION)?;
             let read = response.responses.remove(0).partitions.remove(0).records.expect("records");
-            // Behind the offset and the leader's epoch.
+            // The comparison skips the base offset and the leader epoch.
             assert!(read[16..] == records[16..]);
             std::io::Result::Ok(())
         };
@@ -315,14 +316,14 @@ fn large_fetches_arrive_intact_and_use_sendfile_with_kernel_tls_on_each_driver()
     }
 }
 
-/// After a restart or a cut network all clients are back at once, each with a handshake and a login.
-/// `millrace-bench returning` tells what that costs somebody who is there already.
+/// After a restart or a network outage, all clients reconnect together, each with a handshake and a login.
+/// `millrace-bench returning` measures the effect on connected clients.
 #[test]
 fn a_reconnect_storm_is_accepted_and_blocks_no_client_on_each_driver() {
     let authority = Authority::new("test", now(), 10).expect("an authority");
     let connector = connector(&authority);
     for backend in backends() {
-        let dir = tempfile::tempdir().expect("a folder");
+        let dir = tempfile::tempdir().expect("a directory");
         let keystore = dir.path().join("broker.pem");
         write_certificate(&keystore, &authority, "broker", &["127.0.0.1"]);
         let settings = [
@@ -340,7 +341,7 @@ fn a_reconnect_storm_is_accepted_and_blocks_no_client_on_each_driver() {
         let mut there = stay(come(0));
         there.create_topic();
         let request = produce_request("t", 0, batch(ProducerStamp::default(), [[7; 100]]));
-        // All have said hello before the first one goes on.
+        // All clients send their ClientHello before the first one continues.
         for client in (0..40).map(come).collect::<Vec<ListenerTls>>() {
             let response = there.request(&request, PRODUCE_VERSION).expect("served all the while");
             assert_eq!(response.responses[0].partition_responses[0].error_code, 0);

@@ -1,5 +1,5 @@
-//! Transactions over the wire, in both of their protocols. What Apache Kafka left open in the folder is ended,
-//! so that readers of committed records go on.
+//! Transactions in both protocol versions. Transactions that Apache Kafka left open are completed, so that
+//! `read_committed` consumers can proceed.
 
 use std::io::Write as _;
 use std::path::Path;
@@ -25,7 +25,7 @@ use millrace_wire::Writer;
 const KEY_TRANSACTION: i8 = 1;
 const ID: &str = "payments";
 
-/// A producer as it names itself.
+/// A producer's identity.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Producer {
     id: i64,
@@ -43,23 +43,24 @@ fn begin_request(before: Option<Producer>) -> InitProducerIdRequest {
 }
 
 impl Connection {
-    /// Asks for the coordinator; the error, if any.
+    /// Sends FindCoordinator and returns the error, if any.
     fn find_coordinator(&mut self) -> i16 {
         let request = FindCoordinatorRequest {
             key_type: KEY_TRANSACTION,
             coordinator_keys: vec![ID.to_owned()],
             ..Default::default()
         };
-        self.request(&request, 6).expect("an answer").coordinators[0].error_code
+        self.request(&request, 6).expect("a response").coordinators[0].error_code
     }
 
-    /// Finds the coordinator and begins, as every client does: what is busy or loading is asked again.
+    /// Finds the coordinator and initializes the producer. Like a real client, it retries while the coordinator is
+    /// busy or loading.
     fn begin(&mut self, before: Option<Producer>) -> Producer {
         wait_until("there is a coordinator", || self.find_coordinator() == 0);
         let request = begin_request(before);
         let mut begun = None;
         wait_until("the producer has begun", || {
-            let response = self.request(&request, 5).expect("an answer");
+            let response = self.request(&request, 5).expect("a response");
             let error = ErrorCode::from_code(response.error_code);
             let (id, epoch) = (response.producer_id, response.producer_epoch);
             begun = error.is_none_or(|it| it == ErrorCode::None).then_some((id, epoch));
@@ -69,7 +70,7 @@ impl Connection {
         Producer { id, epoch, sequence: 0 }
     }
 
-    /// Writes a record of the transaction; its error, if any.
+    /// Writes a transactional record and returns the error, if any.
     fn write(&mut self, producer: &mut Producer, partition: i32, value: &str, version: i16) -> i16 {
         let mut builder = BatchBuilder::new(BatchSpec {
             flags: BatchFlags { transactional: true, ..BatchFlags::default() },
@@ -84,13 +85,13 @@ impl Connection {
         let mut request = produce_request("t", partition, builder.build().expect("no codec"));
         request.transactional_id = Some(ID.to_owned());
         self.until_free(|connection| {
-            let response = connection.request(&request, version).expect("an answer");
+            let response = connection.request(&request, version).expect("a response");
             response.responses[0].partition_responses[0].error_code
         })
     }
 
-    /// On a busy machine the last transaction takes longer to end than the broker waits, and a coordinator to
-    /// load: then clients ask again.
+    /// On a busy machine, completing the previous transaction or loading the coordinator can outlast the broker's
+    /// wait. Clients then retry.
     fn until_free(&mut self, mut request: impl FnMut(&mut Self) -> i16) -> i16 {
         let passing = [ErrorCode::ConcurrentTransactions, ErrorCode::CoordinatorLoadInProgress];
         let mut error = 0;
@@ -112,7 +113,7 @@ impl Connection {
             ..Default::default()
         };
         let error = self.until_free(|connection| {
-            let response = connection.request(&request, 3).expect("an answer");
+            let response = connection.request(&request, 3).expect("a response");
             let results = &response.results_by_topic_v3_and_below[0].results_by_partition;
             results.iter().map(|it| it.partition_error_code).max().expect("results")
         });
@@ -128,24 +129,24 @@ impl Connection {
         };
         let mut epoch = -1;
         let error = self.until_free(|connection| {
-            let response = connection.request(&request, version).expect("an answer");
+            let response = connection.request(&request, version).expect("a response");
             epoch = response.producer_epoch;
             response.error_code
         });
         (ErrorCode::from_code(error).expect("a code"), epoch)
     }
 
-    /// What consumers of committed records are given of a partition, once nothing is open there.
+    /// What a `read_committed` consumer reads from a partition once no transaction is open.
     fn committed(&mut self, partition: i32) -> Vec<String> {
         let (mut next, mut end) = (0, i64::MAX);
         let (mut open, mut values): (Vec<i64>, Vec<String>) = (Vec::new(), Vec::new());
-        // One answer need not hold all there is.
+        // One response may not hold all records.
         while next < end {
             let mut request = fetch_request("t", &[partition], next, 0);
             request.isolation_level = 1;
             let mut read = PartitionData::default();
             wait_until("nothing is open", || {
-                let mut response = self.request(&request, FETCH_VERSION).expect("an answer");
+                let mut response = self.request(&request, FETCH_VERSION).expect("a response");
                 read = response.responses.remove(0).partitions.remove(0);
                 read.error_code == 0 && read.last_stable_offset == read.high_watermark
             });
@@ -212,7 +213,7 @@ fn both_protocols_commit_abort_fence_and_survive_a_kill_on_each_driver() {
             assert_eq!(error, ErrorCode::None, "{value}");
             next(&mut producer, epoch);
         }
-        // Killed in the middle of one: the same producer goes on with it.
+        // The broker is killed during a transaction, and the same producer continues it.
         if protocol == 1 {
             connection.add(producer, &[0]);
         }
@@ -231,7 +232,7 @@ fn both_protocols_commit_abort_fence_and_survive_a_kill_on_each_driver() {
         assert_eq!(connection.committed(0), ["first", "second", "before", "after"]);
         assert_eq!(connection.committed(1), ["first", "second"]);
 
-        // Whoever begins anew fences the one before, and what it has open is taken back.
+        // A new producer fences the previous one and aborts its open transaction.
         let mut zombie = connection.begin(None);
         if protocol == 1 {
             connection.add(zombie, &[1]);
@@ -248,7 +249,7 @@ fn both_protocols_commit_abort_fence_and_survive_a_kill_on_each_driver() {
     }
 }
 
-/// Its coordinator may still load, and producer ids be on their way.
+/// The coordinator may still be loading, and the block of producer ids may not be allocated yet.
 #[test]
 fn the_first_producer_after_startup_is_initialized_by_its_first_request() {
     let dir = tempfile::tempdir().unwrap();
@@ -256,14 +257,13 @@ fn the_first_producer_after_startup_is_initialized_by_its_first_request() {
         let broker = Broker::start(dir.path(), &["--shards", "2"]);
         let mut connection = Connection::open(broker.address).unwrap();
         wait_until("there is a coordinator", || connection.find_coordinator() == 0);
-        let response = connection.request(&begin_request(None), 5).expect("an answer");
+        let response = connection.request(&begin_request(None), 5).expect("a response");
         assert_eq!((response.error_code, response.producer_epoch), (0, start));
         broker.kill();
     }
 }
 
-/// Clients of the first protocol that write before they add a partition are let through, from the moment
-/// on that the broker is told not to look.
+/// Once verification is disabled, clients of the old protocol can write before they add the partition.
 #[test]
 fn a_write_to_an_unregistered_partition_is_rejected_unless_verification_is_off() {
     let dir = tempfile::tempdir().unwrap();
@@ -329,8 +329,7 @@ fn aborted_records_stay_hidden_when_a_start_finishes_a_compaction() {
     assert!(!first.with_extension("log.swap").exists());
 }
 
-/// Flink commits once more what it had committed before it was restored:
-/// https://github.com/apache/flink/pull/5030.
+/// After a restore, Flink repeats its last commit: https://github.com/apache/flink/pull/5030.
 #[test]
 fn an_acknowledged_commit_can_be_repeated() {
     let dir = tempfile::tempdir().unwrap();
@@ -352,7 +351,7 @@ fn an_acknowledged_commit_can_be_repeated() {
     assert_eq!(connection.committed(0), ["once", "once"]);
 }
 
-/// A producer that was idle for a week was refused for good, which clients took for something that passes:
+/// A producer that was idle for a week was rejected permanently, with an error that clients retried:
 /// https://github.com/spring-projects/spring-kafka/issues/660,
 /// https://github.com/confluentinc/parallel-consumer/issues/830.
 #[test]
@@ -371,7 +370,7 @@ fn a_producer_with_an_expired_id_gets_an_error_and_can_initialize_again() {
     assert_eq!(error, ErrorCode::None);
     producer.epoch = epoch;
     wait_until("nobody knows its id", || {
-        let known = connection.request(&ListTransactionsRequest::default(), 0).expect("an answer");
+        let known = connection.request(&ListTransactionsRequest::default(), 0).expect("a response");
         known.error_code == 0 && known.transaction_states.is_empty()
     });
     assert_eq!(connection.end(producer, true, 5).0, ErrorCode::InvalidProducerIdMapping);
@@ -381,7 +380,7 @@ fn a_producer_with_an_expired_id_gets_an_error_and_can_initialize_again() {
     assert_eq!(connection.committed(0), ["before", "after"]);
 }
 
-/// A batch of one record, as it lies in a log.
+/// A batch of one record, as it is stored in a log.
 fn batch(offset: i64, producer: Option<i64>, (key, value): (&[u8], &[u8])) -> Vec<u8> {
     let id = ProducerId(producer.unwrap_or(-1));
     let mut builder = BatchBuilder::new(BatchSpec {
@@ -394,7 +393,7 @@ fn batch(offset: i64, producer: Option<i64>, (key, value): (&[u8], &[u8])) -> Ve
         }),
         ..BatchSpec::default()
     });
-    // Long ago: whatever its time was, it is over.
+    // The timestamp is so old that any transaction timeout has expired.
     builder.append(1_700_000_000_000, Some(key), Some(value), &[]);
     builder.build().expect("no codec").to_vec()
 }
@@ -405,7 +404,7 @@ fn append(dir: &Path, directory: &str, bytes: &[u8]) {
     file.and_then(|mut file| file.write_all(bytes)).expect("the broker's file");
 }
 
-/// A state's record in version 0: a commit that was decided in partition 0 of `topic`, and not told to it.
+/// A version 0 state record: a commit that was decided, but whose marker was not written to partition 0 of `topic`.
 fn prepared_commit(id: &str, producer: i64, topic: &str) -> (Vec<u8>, Vec<u8>) {
     const PREPARE_COMMIT: i8 = 2;
     let (mut key, mut value) = (Writer::new(), Writer::new());
@@ -462,11 +461,11 @@ fn decided_kafka_transactions_complete_and_unknown_ones_abort_after_their_timeou
         let read = read();
         read.error_code == 0 && read.last_stable_offset == 5
     });
-    // The answer that tells of the end may hold records of the moment before: the next one has all.
+    // The response that shows the end may hold older records, so the next one is used.
     let aborted = read().aborted_transactions.expect("a list");
     let aborted: Vec<_> = aborted.iter().map(|it| (it.producer_id, it.first_offset)).collect();
     assert_eq!(aborted, [(UNKNOWN, 1)]);
-    // One answer need not hold all there is.
+    // One response may not hold all records.
     let (mut next, mut ends) = (0, Vec::new());
     while next < 5 {
         let bytes = connection.fetch("t", 0, next).unwrap().records.expect("records");

@@ -1,5 +1,5 @@
-//! The write-ahead log, with real processes. A power loss is played by a kill, after which the test takes from
-//! the logs what they had not synced.
+//! The write-ahead log. To simulate a power failure, a test kills the broker and removes the unsynced data from its
+//! logs.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -41,8 +41,8 @@ fn wal_writes(broker: &Broker) -> u64 {
     broker.metric("millrace_wal_writes_total")
 }
 
-/// Writes to each partition until the write-ahead log has taken a batch, and loses the power. Returns what
-/// each had acknowledged.
+/// Writes to each partition until the write-ahead log holds a batch, then simulates a power failure. Returns what
+/// each partition acknowledged.
 fn lose_power(dir: &Path, partitions: i32, arguments: &[&str]) -> Vec<Vec<u8>> {
     let (broker, mut connection) = start(dir, arguments);
     connection.create_topic("t", partitions, SYNCED);
@@ -59,12 +59,12 @@ fn lose_power(dir: &Path, partitions: i32, arguments: &[&str]) -> Vec<Vec<u8>> {
     broker.kill();
     for (partition, (synced, all)) in (0..).zip(&mut logs) {
         if partition % 2 == 1 {
-            // The length reached the disk, the pages did not.
+            // The file length reached the disk, but the pages did not.
             synced.resize(all.len(), 0);
         }
         fs::write(segment(dir, partition), synced).expect("written");
     }
-    // They would say that this boot's page cache has it all.
+    // These files would claim that the page cache of this boot still holds the data.
     for shard in 0..3 {
         fs::remove_file(dir.join(format!("millrace-shard-{shard}.checkpoint"))).ok();
     }
@@ -74,7 +74,7 @@ fn lose_power(dir: &Path, partitions: i32, arguments: &[&str]) -> Vec<Vec<u8>> {
 #[test]
 fn lost_writes_are_replayed_after_a_change_of_shards_settings_and_path_on_each_driver() {
     for backend in backends() {
-        let root = tempfile::tempdir().expect("a folder");
+        let root = tempfile::tempdir().expect("a directory");
         let (dir, moved) = (root.path().join("data"), root.path().join("moved"));
         let logs = lose_power(&dir, 6, &["--io-backend", backend, "--shards", "3"]);
         assert_eq!(wals(&dir).len(), 3);
@@ -92,7 +92,7 @@ fn lost_writes_are_replayed_after_a_change_of_shards_settings_and_path_on_each_d
 
 #[test]
 fn no_wal_exists_without_synced_topics_or_after_a_clean_stop() {
-    let dir = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let (broker, mut connection) = start(dir.path(), &[]);
     connection.create_topic("t", 1, &[]);
     produce(&mut connection, 0, "cached");
@@ -110,7 +110,7 @@ fn no_wal_exists_without_synced_topics_or_after_a_clean_stop() {
 
 #[test]
 fn a_failed_replay_affects_only_its_log_and_completes_later() {
-    let dir = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let logs = lose_power(dir.path(), 2, &[]);
     let (file, aside) = (segment(dir.path(), 0), dir.path().join("aside"));
     fs::rename(&file, &aside).expect("moved");
@@ -128,7 +128,7 @@ fn a_failed_replay_affects_only_its_log_and_completes_later() {
 
 #[test]
 fn replay_does_not_overwrite_what_another_program_wrote_after_the_crash() {
-    let dir = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
     lose_power(dir.path(), 1, &[]);
     let (wal, aside) = (wals(dir.path()).remove(0), dir.path().join("aside"));
     fs::rename(&wal, &aside).expect("hidden, as from a program that knows none");
@@ -144,7 +144,7 @@ fn replay_does_not_overwrite_what_another_program_wrote_after_the_crash() {
 
 #[test]
 fn records_of_a_deleted_topic_are_not_replayed_into_its_successor() {
-    let dir = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let (broker, mut connection) = start(dir.path(), &[]);
     connection.create_topic("t", 1, SYNCED);
     produce(&mut connection, 0, "deleted");
@@ -158,7 +158,7 @@ fn records_of_a_deleted_topic_are_not_replayed_into_its_successor() {
 
 #[test]
 fn more_logs_than_descriptors_are_replayed() {
-    let dir = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let logs = lose_power(dir.path(), 100, &["--shards", "1"]);
     let broker = Broker::start_with_files(80, dir.path(), &["--shards", "1"]);
     wait_until("the write-ahead log is replayed", || wals(dir.path()).is_empty());
@@ -170,7 +170,7 @@ fn more_logs_than_descriptors_are_replayed() {
 
 #[test]
 fn a_corrupt_wal_stops_startup_and_an_empty_one_does_not() {
-    let dir = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let logs = lose_power(dir.path(), 1, &[]);
     let wal = wals(dir.path()).remove(0);
     let whole = fs::read(&wal).expect("there");
@@ -190,7 +190,7 @@ fn a_corrupt_wal_stops_startup_and_an_empty_one_does_not() {
 
 #[test]
 fn log_verify_reports_the_wal() {
-    let dir = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
     lose_power(dir.path(), 1, &[]);
     for path in [dir.path().to_owned(), segment(dir.path(), 0)] {
         let mut verify = Command::new(env!("CARGO_BIN_EXE_millrace"));

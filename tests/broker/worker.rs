@@ -1,9 +1,7 @@
-//! The thread that computes for compactions dies in a broker that serves: the broker lives, says so
-//! and counts it, another thread compacts the next log, and the next start compacts what this one
-//! gave up. In a process as it serves, which a panic elsewhere would end; only that this build may
-//! be asked for the panic makes a difference (`faults` of engine/uring).
+//! The compaction thread panics in a running broker. The broker survives, logs and counts the panic, and compacts
+//! the next log on a new thread. The next start compacts the abandoned log.
 //!
-//! The driver is the one that `KAFKA_MILLRACE_IO_BACKEND` names.
+//! The `faults` feature of engine/uring injects the panic. A panic on any other thread would abort the process.
 
 use crate::support::{BROKER, Broker, Connection, TOPIC, metrics, wait_until};
 use millrace_engine::{BatchBuilder, BatchIter, BatchSpec};
@@ -21,7 +19,7 @@ fn fill(connection: &mut Connection, topic: &str) {
         let key = format!("key-{}", number % KEYS);
         builder.append(timestamp, Some(key.as_bytes()), Some(&[7; 100]), &[]);
         let batch = builder.build().expect("no codec");
-        let response = connection.produce(topic, 0, batch).expect("an answer");
+        let response = connection.produce(topic, 0, batch).expect("a response");
         assert_eq!(response.error_code, 0, "{:?}", response.error_message);
     }
     // Only now may it be compacted.
@@ -32,7 +30,7 @@ fn fill(connection: &mut Connection, topic: &str) {
 fn left(connection: &mut Connection, topic: &str) -> i32 {
     let (mut offset, mut count) = (0, 0);
     loop {
-        let response = connection.fetch(topic, 0, offset).expect("an answer");
+        let response = connection.fetch(topic, 0, offset).expect("a response");
         assert_eq!(response.error_code, 0);
         for batch in BatchIter::new(&response.records.unwrap_or_default()) {
             count += batch.header.record_count;
@@ -46,7 +44,7 @@ fn left(connection: &mut Connection, topic: &str) -> i32 {
 
 #[test]
 fn a_worker_that_panics_is_logged_and_replaced_while_the_broker_serves() {
-    let dir = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let second_piece = [("MILLRACE_FAULT_COMPUTE", "2")];
     let mut broker = Broker::start_with_environment(&second_piece, dir.path(), &[]);
     let mut connection = Connection::open(broker.address).expect("the broker is up");

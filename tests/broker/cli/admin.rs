@@ -36,7 +36,7 @@ fn the_admin_page_loads_no_external_resources() {
     let is_foreign =
         |link: &&str| ["src=", "href=", "://", "@import"].iter().any(|it| link.contains(it));
     assert_eq!(page.split_whitespace().find(is_foreign), None);
-    // What it asks for is there, and what programs find at the root as it was.
+    // The routes that the page requests exist, and programs still get the list of routes at the root.
     assert!(broker.admin_get("/").1.starts_with("/metrics\n/slowest\n/healthz\n/readyz\n"));
     let requested = page.split("get('").skip(1).filter_map(|rest| rest.split('\'').next());
     let requested: Vec<&str> = requested.collect();

@@ -1,4 +1,4 @@
-//! A broker process on ports of its own and with a data folder of its own.
+//! A broker process with its own ports and data directory.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
@@ -12,7 +12,7 @@ use tempfile::TempDir;
 
 /// The program under test.
 pub(crate) const MILLRACE: &str = env!("CARGO_BIN_EXE_millrace");
-/// How long anything may take before a test gives up.
+/// The timeout of every wait in these tests.
 pub(crate) const TIMEOUT: Duration = Duration::from_mins(1);
 
 /// Killed when dropped.
@@ -21,7 +21,7 @@ pub(crate) struct Broker {
     pub(crate) data: TempDir,
     /// Where clients connect.
     pub(crate) listen: String,
-    /// Where the admin port is.
+    /// The address of the admin port.
     pub(crate) admin: String,
     options: Vec<String>,
     /// The lines of its log so far.
@@ -29,7 +29,7 @@ pub(crate) struct Broker {
 }
 
 impl Broker {
-    /// Starts one and waits until it listens.
+    /// Starts a broker and waits until it listens.
     pub(crate) fn start() -> Self {
         Self::start_with(&["--shards", "1"])
     }
@@ -43,7 +43,7 @@ impl Broker {
         Self { child, data, listen, admin, options, said }
     }
 
-    /// Ends it, by a signal's name, and waits until it is gone.
+    /// Sends the named signal and waits for the process to exit.
     pub(crate) fn end(&mut self, signal: &str) {
         let pid = self.child.id().to_string();
         assert!(Command::new("kill").args(["-s", signal, &pid]).status().unwrap().success());
@@ -53,7 +53,7 @@ impl Broker {
     /// Starts it again, on the same data and at the same address.
     pub(crate) fn start_again(&mut self) {
         let begun = Instant::now();
-        // The kernel takes a moment to let go of what a killed process held.
+        // The kernel releases the resources of a killed process asynchronously.
         (self.child, self.listen, self.admin) = loop {
             if let Some(it) = launch(self.data.path(), &self.listen, &self.options, &self.said) {
                 break it;
@@ -62,12 +62,12 @@ impl Broker {
         };
     }
 
-    /// Sends bytes to the admin port and gives all that comes back.
+    /// Sends bytes to the admin port and returns the whole response.
     pub(crate) fn admin_exchange(&self, request: &[u8]) -> String {
         let mut stream = TcpStream::connect(&self.admin).unwrap();
         stream.set_read_timeout(Some(TIMEOUT)).unwrap();
         let mut reply = Vec::new();
-        // A port that is full hangs up on whoever has just begun to ask.
+        // At its connection limit, the port closes a connection whose request is incomplete.
         let _ = stream.write_all(request).and_then(|()| stream.read_to_end(&mut reply));
         String::from_utf8(reply).unwrap()
     }
@@ -85,19 +85,19 @@ impl Broker {
         run(&[words, &["--bootstrap", &self.listen]].concat(), input)
     }
 
-    /// Runs a command that must succeed and gives what it wrote.
+    /// Runs a command that must succeed and returns its output.
     pub(crate) fn ok(&self, words: &[&str], input: &[u8]) -> String {
         let output = self.run(words, input);
         assert!(output.status.success(), "{words:?}: {}", text(&output.stderr));
         String::from_utf8(output.stdout).unwrap()
     }
 
-    /// Runs a command that must succeed and gives the JSON that it wrote.
+    /// Runs a command that must succeed and parses its output as JSON.
     pub(crate) fn json(&self, words: &[&str]) -> Value {
         serde_json::from_str(&self.ok(&[words, &["--json"]].concat(), b"")).unwrap()
     }
 
-    /// Asks `/readyz` until it says yes.
+    /// Polls `/readyz` until the broker is ready.
     pub(crate) fn wait_ready(&self) {
         let begun = Instant::now();
         while self.admin_get("/readyz").0 != "HTTP/1.1 200 OK" {
@@ -120,7 +120,7 @@ impl Drop for Broker {
     }
 }
 
-/// Starts the program: its process, where clients connect, and the admin port. None if it ended.
+/// Starts the program. Returns its process, client address and admin address, or `None` if it exited.
 fn launch(
     data: &Path,
     listen: &str,
@@ -153,7 +153,7 @@ fn launch(
         admin = admin.or_else(|| word_behind("metrics and health on http://"));
         said.lock().unwrap().push(line);
     }
-    // Whoever stops reading would stop the broker at the next full pipe.
+    // A full pipe would block the broker.
     let said = Arc::clone(said);
     std::thread::spawn(move || {
         lines.map_while(Result::ok).for_each(|line| said.lock().unwrap().push(line));
@@ -166,7 +166,7 @@ pub(crate) fn text(bytes: &[u8]) -> &str {
     std::str::from_utf8(bytes).unwrap()
 }
 
-/// Starts the program with all its ends in our hands.
+/// Starts the program with its standard streams piped.
 pub(crate) fn spawn(arguments: &[&str]) -> Child {
     Command::new(MILLRACE)
         .args(arguments)

@@ -31,7 +31,7 @@ pub(crate) fn call<R: Request>(stream: &mut TcpStream, request: &R, version: i16
     read_response::<R>(&frame, version).unwrap().1
 }
 
-/// Commits an offset as a consumer without a group's protocol does.
+/// Commits an offset as a consumer with manual assignment does.
 fn commit(broker: &Broker, group: &str, topic: &str, committed_offset: i64) {
     let mut stream = TcpStream::connect(&broker.listen).unwrap();
     stream.set_read_timeout(Some(TIMEOUT)).unwrap();
@@ -51,7 +51,7 @@ fn commit(broker: &Broker, group: &str, topic: &str, committed_offset: i64) {
         ..Default::default()
     };
     let begun = std::time::Instant::now();
-    // The first who asks has the offsets topic made, and is told to ask again until it is there.
+    // The first request creates the offsets topic, and gets a retriable error until it exists.
     loop {
         call(&mut stream, &find, 2);
         let response = call(&mut stream, &request, 2);
@@ -296,7 +296,7 @@ fn await_metric(broker: &Broker, name: &str, value: Option<f64>) {
 
 #[test]
 fn lag_is_exported_as_a_metric() {
-    // Two shards: groups, offsets and high watermarks are not in one place.
+    // With two shards, groups, offsets and high watermarks have different owners.
     let set = |value| ["--set", value];
     let broker = Broker::start_with(
         &[
@@ -342,7 +342,7 @@ fn metrics_of_groups_are_bounded() {
     for group in ["a", "b", "c"] {
         commit(&broker, group, "t", 0);
     }
-    // Each group counts, and so does its partition: one group and a half fit.
+    // A group and its partition each count towards the limit, so one and a half groups fit.
     await_metric(&broker, "millrace_consumer_group_series_left_out", Some(3.0));
     let text = broker.admin_get("/metrics").1;
     let reported = |start: &str| text.lines().filter(|line| line.starts_with(start)).count();

@@ -1,4 +1,4 @@
-//! `millrace produce`, `consume` and `log`: what goes in comes out, and lies there unhurt.
+//! `millrace produce`, `consume` and `log`: records round-trip and are stored intact.
 
 use std::fs;
 use std::path::PathBuf;
@@ -106,7 +106,7 @@ fn log_files_are_dumped_and_corruption_is_located() {
         (Some(1000), Some(1000))
     );
 
-    // In a copy, so that the broker's own files stay what they are.
+    // The test corrupts a copy, so that the broker's own files stay intact.
     let copy = tempfile::tempdir().unwrap();
     let damaged = copy.path().join("00000000000000000000.log");
     let mut bytes = fs::read(&file).unwrap();

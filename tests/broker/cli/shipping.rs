@@ -1,5 +1,5 @@
-//! `millrace produce` as a log shipper, and `consume --follow` at its other end: whatever the lines
-//! are and whatever becomes of the broker, each is stored once and in order, or named.
+//! `millrace produce` as a log shipper, and `consume --follow`. For any input and any broker failure, each line is
+//! either stored once and in order, or reported.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
@@ -126,7 +126,7 @@ fn every_line_is_stored_once_and_in_order_however_often_the_broker_dies() {
     let mut produce = spawn(&[&words[..], &["--bootstrap", &broker.listen]].concat());
     let mut input = produce.stdin.take().unwrap();
     let lines = 60_000;
-    // Lines go on coming in each life, however fast the ones before were stored.
+    // Lines keep arriving after each restart, however fast the earlier ones were stored.
     let (more, wants_more) = std::sync::mpsc::channel();
     let writer = std::thread::spawn(move || {
         for number in 0..lines {
@@ -138,7 +138,7 @@ fn every_line_is_stored_once_and_in_order_however_often_the_broker_dies() {
     });
     let mut deaths = 0;
     while produce.try_wait().unwrap().is_none() {
-        // Dies with batches under way: some are stored and not acknowledged.
+        // The broker dies with batches in flight, some of them stored but not acknowledged.
         let signal = if deaths % 3 == 2 { "TERM" } else { "KILL" };
         let before = stored(&broker);
         let _ = more.send(());
@@ -157,8 +157,8 @@ fn every_line_is_stored_once_and_in_order_however_often_the_broker_dies() {
     assert!(found.iter().copied().eq(0..lines), "{} lines", found.len());
 }
 
-/// Stands between clients and a broker. From some answer on it keeps them all to itself, until the
-/// connections end with the broker.
+/// A proxy between clients and a broker. From a certain response on, it withholds all responses until the broker
+/// closes the connections.
 struct Between {
     address: String,
     broker: Arc<Mutex<String>>,
@@ -174,7 +174,7 @@ impl Between {
         let left = Arc::new(AtomicUsize::new(responses));
         std::thread::spawn(move || {
             for client in listener.incoming().map(Result::unwrap) {
-                // The broker may be away: the client is hung up on.
+                // If the broker is down, the proxy closes the client's connection.
                 let Ok(broker) = TcpStream::connect(&*target.lock().unwrap()) else { continue };
                 let (mut from, mut to) = (client.try_clone().unwrap(), broker.try_clone().unwrap());
                 std::thread::spawn(move || std::io::copy(&mut from, &mut to));
@@ -296,7 +296,7 @@ fn an_address_comes_from_the_environment_and_in_several_forms() {
         command.args(["topic", "list"]).args(words).env_clear().env("MILLRACE_BOOTSTRAP", variable);
         command.output().unwrap().status.code()
     };
-    // Hangs up on everybody.
+    // This server closes every connection.
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let nobody = listener.local_addr().unwrap().to_string();
     std::thread::spawn(move || listener.incoming().for_each(drop));

@@ -1,4 +1,4 @@
-//! `millrace tune`, as far as it changes nothing on the host.
+//! The `millrace tune` commands that do not change the host.
 
 use super::broker::{Broker, run, text};
 
@@ -36,7 +36,7 @@ fn a_broker_uses_the_append_mode_that_the_disk_probe_chose() {
     broker.start_again();
     assert_eq!(reported(&broker, "as millrace-probe.json says"), 1);
     broker.end("KILL");
-    // Half a file is no reason not to start.
+    // A truncated file does not prevent startup.
     std::fs::write(broker.data.path().join("millrace-probe.json"), "{").unwrap();
     broker.start_again();
     assert_eq!(reported(&broker, "millrace-probe.json cannot be used"), 1);
@@ -54,7 +54,7 @@ fn invalid_tuning_input_is_rejected_with_its_location() {
     };
     let error = refused(&["tune", "probe", "--data-dir", path]);
     assert!(error.contains("there is no such folder"), "{error}");
-    // With a mark and in UTF-16, as Windows saves it.
+    // UTF-16 with a byte order mark, as Windows saves it.
     let work: Vec<u8> =
         "\u{feff}partitions=4\r\nacks=2\r\n".encode_utf16().flat_map(u16::to_le_bytes).collect();
     std::fs::write(path, work).unwrap();
@@ -62,7 +62,7 @@ fn invalid_tuning_input_is_rejected_with_its_location() {
     assert!(error.contains("line 2 is `acks=2`: acks is 1 or all"), "{error}");
 }
 
-/// Its batches of 1 MiB, tried for producers' sake, were longer than a topic takes by default.
+/// The search tries producer batches of 1 MiB, which exceed a topic's default limit.
 #[test]
 fn settings_are_found_for_short_records() {
     let dir = tempfile::tempdir().unwrap();

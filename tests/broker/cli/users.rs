@@ -77,7 +77,7 @@ fn a_new_user_can_do_only_what_its_acls_allow() {
     assert!(!said.contains("change me") && !said.contains(password), "a secret in the log: {said}");
 }
 
-/// Shippers elsewhere drop what they have when a broker refuses their login for a while, or end.
+/// Other shippers drop their data or exit when a broker temporarily rejects their login.
 #[test]
 fn a_running_client_retries_a_rejected_login() {
     let mut broker = Broker::start_with(&[
@@ -129,7 +129,7 @@ fn a_running_client_retries_a_rejected_login() {
     assert_eq!(admin(&broker, &["consume", "logs"], b""), "one\ntwo\n");
 }
 
-/// Logins behind TLS: the connection is a channel's, and its user comes from the login.
+/// With SASL over TLS, the principal comes from the login.
 #[test]
 fn a_user_logs_in_over_tls() {
     let certs = tempfile::tempdir().unwrap();

@@ -48,7 +48,8 @@ fn main() {
         if has("--list") {
             println!("{name}: test");
         } else {
-            assert!(child(name).status().expect("runs").success(), "{name} failed");
+            let output = child(name).output().expect("runs");
+            assert!(output.status.success(), "{name}: {}", String::from_utf8_lossy(&output.stderr));
             println!("test {name} ... ok");
         }
     }

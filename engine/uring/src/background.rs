@@ -373,8 +373,14 @@ const DIED: IoError = IoError { kind: IoErrorKind::Other, errno: 0 };
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::helpers::HelpersGuard;
     use millrace_io::{Completion, OpenMode};
+
+    #[derive(Debug)]
+    struct CloseNow;
+
+    impl files::Closer for CloseNow {
+        fn close(&self, _: std::os::fd::OwnedFd) {}
+    }
 
     fn computed(inbox: &Inbox) -> Vec<Completion<()>> {
         let mut completions = Vec::new();
@@ -390,8 +396,7 @@ mod tests {
         let dir = tempfile::tempdir().expect("a temporary folder");
         let path = dir.path().join("pieces");
         let pool = BufferPool::new(1 << 20);
-        let helpers = HelpersGuard::start(2, pool.clone()).expect("threads");
-        let open = |mode| files::open(&path, mode, &helpers.helpers).expect("a file").0;
+        let open = |mode| files::open(&path, mode, Arc::new(CloseNow)).expect("a file").0;
         let file = open(OpenMode::Create);
         let shared = Shared::new(pool);
         let bytes: Vec<u8> = (0..3_000_000_u32).map(|index| (index % 251) as u8).collect();

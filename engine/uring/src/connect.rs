@@ -14,8 +14,7 @@ use std::time::{Duration, Instant};
 use millrace_io::{IoError, Token};
 use socket2::{Domain, Protocol, Socket, Type};
 
-use crate::epoll::adopted;
-use crate::mesh::Connection;
+use crate::connection::{Connection, adopted};
 use crate::sys;
 use crate::waker::{FileDone, Inbox, Outcome};
 

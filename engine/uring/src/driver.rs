@@ -15,12 +15,12 @@ use self::sockets::Sockets;
 use crate::background::Behind;
 use crate::config::{AppendPolicy, DriverConfig};
 use crate::connect::{SocketBuffers, connect};
+use crate::connection::{Connection, Target, adopted};
 use crate::counters::Counters;
-use crate::epoll::{Target, adopted};
 use crate::files::{self, Cursor, handle};
 use crate::handoff::{HandoffSlot, InlineRunner, Undone};
 use crate::helpers::{Chore, HelpersGuard, Job, Task};
-use crate::mesh::{Connection, Envelope, MeshEnd};
+use crate::mesh::{Envelope, MeshEnd};
 use crate::oversubscription::Oversubscription;
 use crate::sys;
 use crate::waker::Inbox;
@@ -35,7 +35,6 @@ pub struct Driver<M> {
     shard: ShardId,
     /// On the shard's desk while it sleeps.
     mesh: MeshEnd<M>,
-    wakers: Arc<[Arc<Inbox>]>,
     handoffs: Arc<[HandoffSlot<M>]>,
     inline_turn: Option<InlineRunner<M>>,
     /// Shards that have light mail, and may sleep without knowing.
@@ -80,7 +79,6 @@ impl<M: Send> Driver<M> {
         let backend = Sockets::new(&config, &pool, &inbox, &mesh.wakers, &counters)?;
         Ok(Self {
             shard: mesh.shard,
-            wakers: Arc::clone(&mesh.wakers),
             mesh,
             handoffs,
             inline_turn: None,
@@ -447,9 +445,7 @@ impl<M: Send> Driver<M> {
         completions: &mut Vec<Completion<M>>,
     ) {
         let shared = &mut self.shared;
-        let start = sys::mono();
-        if shared.writes_inline(&self.backend, &file, &chunks, start) {
-            let result = shared.write_inline(&file, position, &chunks, start);
+        if let Some(result) = shared.try_write_inline(&self.backend, &file, position, &chunks) {
             completions.push(Completion::Wrote { token, chunks, result });
             return;
         }
@@ -471,8 +467,7 @@ impl<M: Send> Driver<M> {
         length: u64,
         completions: &mut Vec<Completion<M>>,
     ) {
-        self.shared.counters.other_calls.bump();
-        if files::is_cached(handle(&file), position, length) {
+        if self.shared.is_cached(&file, position, length) {
             completions.push(Completion::Done { token, result: Ok(()) });
             return;
         }
@@ -547,36 +542,37 @@ impl Shared {
         Some(buffer.freeze())
     }
 
-    /// Whether a write is made by a plain call.
-    fn writes_inline(
+    /// Returns whether the whole range is in the page cache.
+    fn is_cached(&self, file: &FileRef, position: u64, length: u64) -> bool {
+        self.counters.other_calls.bump();
+        files::is_cached(handle(file), position, length)
+    }
+
+    /// Writes with a direct system call if the append policy allows it. Returns `None` if it does not.
+    fn try_write_inline(
         &self,
         backend: &Sockets,
         file: &FileRef,
-        chunks: &[Bytes],
-        now: Mono,
-    ) -> bool {
-        match self.config.append_policy {
-            AppendPolicy::Auto => backend.prefers_inline(file, bytes_of(chunks), &self.config, now),
-            AppendPolicy::Inline => true,
-            AppendPolicy::Ring => false,
-        }
-    }
-
-    pub(crate) fn write_inline(
-        &self,
-        file: &FileRef,
         position: u64,
         chunks: &[Bytes],
-        start: Mono,
-    ) -> Result<(), millrace_io::IoError> {
+    ) -> Option<Result<(), millrace_io::IoError>> {
+        let (bytes, start) = (bytes_of(chunks), sys::mono());
+        let is_inline = match self.config.append_policy {
+            AppendPolicy::Auto => backend.prefers_inline(file, bytes, &self.config, start),
+            AppendPolicy::Inline => true,
+            AppendPolicy::Ring => false,
+        };
+        if !is_inline {
+            return None;
+        }
         let handle = handle(file);
         let (calls, result) = files::write_all(handle.as_fd(), chunks, Cursor::default(), position);
         self.counters.write_calls.add(calls);
-        self.counters.write_bytes.add(bytes_of(chunks) as u64);
+        self.counters.write_bytes.add(bytes as u64);
         if handle.note_write(start, sys::mono()) {
             self.counters.write_slow.bump();
         }
-        result.map_err(|error| sys::io_error(&error))
+        Some(result.map_err(|error| sys::io_error(&error)))
     }
 }
 

@@ -10,7 +10,6 @@
 //! ```
 
 use std::collections::VecDeque;
-use std::net::SocketAddr;
 use std::os::fd::{AsFd as _, BorrowedFd, OwnedFd};
 use std::{io, mem};
 
@@ -20,9 +19,9 @@ use millrace_io::{
 };
 
 use crate::config::{COPY_BYTES_MAX, DriverConfig};
+use crate::connection::{ACCEPT_PAUSE_MS, Connection, Origin, Target, key_of, socket_id};
 use crate::counters::Counters;
 use crate::low_mark::LowMark;
-use crate::mesh::{Connection, Origin};
 use crate::send::{Cork, SendStep, Sending};
 use crate::sys;
 use crate::table::{Key, Table};
@@ -104,43 +103,6 @@ pub(crate) enum Receive {
     Stopped,
     Pooled,
     Into(Target),
-}
-
-/// Where a bulk receive goes.
-#[derive(Debug)]
-pub(crate) struct Target {
-    pub(crate) buffer: PooledBuffer,
-    /// The buffer's length from which on it is filled.
-    pub(crate) length_min: usize,
-    /// The buffer's length that is never passed.
-    pub(crate) length_max: usize,
-}
-
-impl Target {
-    pub(crate) fn new(mut buffer: PooledBuffer, bytes_min: usize, bytes_max: usize) -> Self {
-        let length = buffer.len();
-        assert!(
-            bytes_min <= bytes_max && bytes_max > 0,
-            "a receive of {bytes_min} to {bytes_max} bytes"
-        );
-        let room = buffer.as_mut_vec().capacity() - length;
-        assert!(bytes_max <= room, "room for {room} bytes, {bytes_max} wanted");
-        Self { buffer, length_min: length + bytes_min, length_max: length + bytes_max }
-    }
-
-    pub(crate) fn is_filled(&self) -> bool {
-        self.buffer.len() >= self.length_min
-    }
-
-    /// Bytes until it is filled.
-    pub(crate) fn missing(&self) -> usize {
-        self.length_min.saturating_sub(self.buffer.len())
-    }
-
-    /// Bytes it may still take.
-    pub(crate) fn room(&self) -> usize {
-        self.length_max - self.buffer.len()
-    }
 }
 
 impl Epoll {
@@ -553,25 +515,10 @@ fn receive(
     Ok(count)
 }
 
-pub(crate) const fn socket_id(key: Key) -> SocketId {
-    SocketId { slot: key.slot, generation: key.generation }
-}
-
-pub(crate) const fn key_of(socket: SocketId) -> Key {
-    Key { slot: socket.slot, generation: socket.generation }
-}
-
-/// Where a connection that nobody listened for comes from.
-pub(crate) fn adopted(peer: SocketAddr, local: SocketAddr) -> Origin {
-    Origin { listener: ListenerId(u16::MAX), peer, local }
-}
-
 /// Events taken per wait.
 const EVENTS_MAX: usize = 1024;
 /// Connections taken per listener and turn, so that a storm of them leaves time for the others.
 const ACCEPTS_PER_TURN: usize = 64;
-/// How long a listener rests when the process is out of descriptors.
-pub(crate) const ACCEPT_PAUSE_MS: u64 = 100;
 /// Event data of the bell. Sockets use slot numbers far below.
 const WAKER: u64 = u64::MAX;
 /// Event data of listeners: this and the index. The slot part is above any real one.

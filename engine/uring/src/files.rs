@@ -14,8 +14,7 @@ use std::time::UNIX_EPOCH;
 use bytes::Bytes;
 use millrace_io::{BufferPool, Details, DirEntry, FileRef, Mono, OpenMode};
 
-use crate::append::{self, AppendWay};
-use crate::helpers::Helpers;
+use crate::append_way::{AppendWay, append_way};
 use crate::sys::{self, FsKind};
 
 /// What a [`FileRef`] of these drivers holds.
@@ -36,7 +35,12 @@ pub struct FileHandle {
     /// Up to where its pages were asked for: see [`FileHandle::read_ahead`].
     ahead: AtomicU64,
     /// Closes the file: that can take long when it frees the blocks of a removed file.
-    helpers: Arc<Helpers>,
+    closer: Arc<dyn Closer>,
+}
+
+/// Closes file descriptors on behalf of a [`FileHandle`], so that dropping one does not block.
+pub(crate) trait Closer: std::fmt::Debug + Send + Sync {
+    fn close(&self, fd: OwnedFd);
 }
 
 impl FileHandle {
@@ -155,7 +159,7 @@ impl AsRawFd for FileHandle {
 impl Drop for FileHandle {
     fn drop(&mut self) {
         if let Some(fd) = self.fd.take() {
-            self.helpers.close(fd);
+            self.closer.close(fd);
         }
     }
 }
@@ -169,7 +173,7 @@ pub fn handle(file: &FileRef) -> &FileHandle {
 pub(crate) fn open(
     path: &Path,
     mode: OpenMode,
-    helpers: &Arc<Helpers>,
+    closer: Arc<dyn Closer>,
 ) -> io::Result<(FileRef, u64)> {
     let mut options = OpenOptions::new();
     options.read(true);
@@ -189,13 +193,13 @@ pub(crate) fn open(
     let handle = FileHandle {
         fd: Some(file.into()),
         fs,
-        append_way: append::append_way(metadata.dev(), fs),
+        append_way: append_way(metadata.dev(), fs),
         slow_streak: AtomicU32::new(0),
         slow_until: AtomicU64::new(0),
         bytes_at_open: length,
         cached: OnceLock::new(),
         ahead: AtomicU64::new(0),
-        helpers: Arc::clone(helpers),
+        closer,
     };
     let id = FILES.fetch_add(1, Ordering::Relaxed);
     Ok((FileRef::new(id, Arc::new(handle)), length))

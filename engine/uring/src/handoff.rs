@@ -18,7 +18,8 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use crossbeam_utils::CachePadded;
 use millrace_io::{Completion, Mono, Now, Op, ShardId};
 
-use crate::mesh::{Connection, MeshEnd};
+use crate::connection::Connection;
+use crate::mesh::MeshEnd;
 
 /// What a driver has to know in order to stand in for other shards; see [`crate::Driver::inline_turn_with`].
 pub struct InlineRunner<M> {

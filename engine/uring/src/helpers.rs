@@ -15,7 +15,7 @@ use millrace_io::spare::Spare as _;
 use millrace_io::{BufferPool, Details, FileRef, OpenMode, Token, Work};
 
 use crate::background::{Background, Behind};
-use crate::files::{self, Cursor, handle, slices};
+use crate::files::{self, Closer, Cursor, handle, slices};
 use crate::sys;
 use crate::waker::{FileDone, Inbox, Outcome};
 
@@ -119,6 +119,12 @@ impl Drop for HelpersGuard {
     }
 }
 
+impl Closer for Helpers {
+    fn close(&self, fd: OwnedFd) {
+        self.chore(Chore::Close(fd));
+    }
+}
+
 impl Helpers {
     /// Queues a turn's jobs.
     pub(crate) fn submit(&self, jobs: &mut Vec<Job>) {
@@ -183,11 +189,6 @@ impl Helpers {
         self.background.forget(file, position, length);
     }
 
-    /// Closes a file.
-    pub(crate) fn close(&self, fd: OwnedFd) {
-        self.chore(Chore::Close(fd));
-    }
-
     fn lock(&self) -> MutexGuard<'_, Queue> {
         self.queue.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -233,7 +234,8 @@ impl Helpers {
         let done = |result: io::Result<()>| Outcome::Done(result.map_err(|e| sys::io_error(&e)));
         match task {
             Task::Open(path, mode) => {
-                Outcome::Opened(files::open(&path, mode, self).map_err(|e| sys::io_error(&e)))
+                let closer = Arc::<Self>::clone(self);
+                Outcome::Opened(files::open(&path, mode, closer).map_err(|e| sys::io_error(&e)))
             }
             Task::Read { file, position, length } => {
                 let read = files::read(handle(&file).as_fd(), position, length, &self.pool);

@@ -16,10 +16,12 @@
 //! This is the only crate with `unsafe`, and the only one that reads clocks, opens files and
 //! sockets or makes threads. It imports `millrace-io` and nothing else of Millrace's.
 
-mod append;
+mod append_probe;
+mod append_way;
 mod background;
 mod config;
 mod connect;
+mod connection;
 mod containment;
 mod counters;
 mod driver;
@@ -43,9 +45,8 @@ mod table;
 mod uring;
 mod waker;
 
-pub use append::{
-    AppendReport, AppendWay, Times, keeps_reservations, probe_append, set_append_way,
-};
+pub use append_probe::{AppendReport, Times, probe_append};
+pub use append_way::{AppendWay, keeps_reservations, set_append_way};
 pub use config::{AppendPolicy, Backend, DriverConfig};
 pub use connect::connect_stream;
 pub use containment::abort_on_panic;

@@ -1,12 +1,11 @@
 //! Mail between shards: a bounded ring per ordered pair, published once a turn.
 
 use std::collections::VecDeque;
-use std::net::SocketAddr;
-use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
-use millrace_io::{Completion, ListenerId, ShardId};
+use millrace_io::{Completion, ShardId};
 
+use crate::connection::Connection;
 use crate::counters::Counters;
 use crate::spsc;
 use crate::waker::Inbox;
@@ -17,21 +16,6 @@ pub(crate) enum Envelope<M> {
     MessageBatch(M),
     /// Boxed: every slot of every ring has room for the larger one.
     Connection(Box<Connection>),
-}
-
-/// A connection on its way into a shard.
-#[derive(Debug)]
-pub(crate) struct Connection {
-    pub(crate) fd: OwnedFd,
-    pub(crate) origin: Origin,
-}
-
-/// Where a connection came from.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Origin {
-    pub(crate) listener: ListenerId,
-    pub(crate) peer: SocketAddr,
-    pub(crate) local: SocketAddr,
 }
 
 /// One shard's end of the mesh.
@@ -45,7 +29,7 @@ pub(crate) struct MeshEnd<M> {
     /// What the shard posted to itself.
     own: VecDeque<Envelope<M>>,
     /// Everybody's bells.
-    pub(crate) wakers: Arc<[Arc<Inbox>]>,
+    pub(crate) wakers: Vec<Arc<Inbox>>,
     /// Shards to wake, found while publishing and draining.
     to_wake: Vec<ShardId>,
 }
@@ -68,7 +52,7 @@ impl<M> Default for MeshEnd<M> {
             outboxes: Vec::new(),
             inboxes: Vec::new(),
             own: VecDeque::new(),
-            wakers: Arc::default(),
+            wakers: Vec::new(),
             to_wake: Vec::new(),
         }
     }
@@ -76,7 +60,7 @@ impl<M> Default for MeshEnd<M> {
 
 impl<M: Send> MeshEnd<M> {
     /// The ends of a full mesh over `bells.len()` shards.
-    pub(crate) fn connect(wakers: &Arc<[Arc<Inbox>]>, capacity: usize) -> Vec<Self> {
+    pub(crate) fn connect(wakers: &[Arc<Inbox>], capacity: usize) -> Vec<Self> {
         let count = wakers.len();
         let mut ends: Vec<Self> = (0..count)
             .map(|shard| Self {
@@ -84,7 +68,7 @@ impl<M: Send> MeshEnd<M> {
                 outboxes: Vec::new(),
                 inboxes: (0..count).map(|_| None).collect(),
                 own: VecDeque::new(),
-                wakers: Arc::clone(wakers),
+                wakers: wakers.to_vec(),
                 to_wake: Vec::new(),
             })
             .collect();
@@ -136,7 +120,7 @@ impl<M: Send> MeshEnd<M> {
 
     /// Shows all targets what was posted and hands each sleeper among them to `wake`.
     pub(crate) fn publish(&mut self, mut wake: impl FnMut(&Inbox)) {
-        for (outbox, waker) in self.outboxes.iter_mut().zip(self.wakers.iter()) {
+        for (outbox, waker) in self.outboxes.iter_mut().zip(&self.wakers) {
             let Some(outbox) = outbox else { continue };
             outbox.rings |= !outbox.overflow.is_empty();
             if !outbox.overflow.is_empty() && outbox.ring.is_closed() {

@@ -7,7 +7,7 @@ use std::{io, mem};
 
 use millrace_io::{Completion, Computed, DirEntry, FileRef, IoError, Token};
 
-use crate::mesh::Connection;
+use crate::connection::Connection;
 use crate::parking::Parking;
 use crate::sys;
 

@@ -3,7 +3,6 @@
 use millrace_io::{Completion, Mono, Op, ShardId};
 
 use super::{Driver, Shared, Sockets};
-use crate::files::{self, handle};
 use crate::handoff::{InlineRunner, Undone};
 use crate::mesh::{Envelope, MeshEnd};
 use crate::sys;
@@ -23,13 +22,13 @@ impl<M: Send> Driver<M> {
                 continue;
             }
             // In a crowd it may have given way instead.
-            let may_be_away =
-                self.oversubscription.is_some() || self.wakers[index].waker.parking.is_asleep();
+            let may_be_away = self.oversubscription.is_some()
+                || self.mesh.wakers[index].waker.parking.is_asleep();
             if may_be_away
                 && !self.inline_turn(shard)
-                && self.wakers[index].waker.parking.must_wake()
+                && self.mesh.wakers[index].waker.parking.must_wake()
             {
-                self.backend.wake(&self.wakers[index], &self.shared.counters);
+                self.backend.wake(&self.mesh.wakers[index], &self.shared.counters);
             }
         }
     }
@@ -109,11 +108,10 @@ fn perform_plain<M: Send>(
                 return None;
             }
             Op::Write { token, file, position, chunks } => {
-                let start = sys::mono();
-                if !shared.writes_inline(backend, &file, &chunks, start) {
+                let Some(result) = shared.try_write_inline(backend, &file, position, &chunks)
+                else {
                     return Some(Op::Write { token, file, position, chunks });
-                }
-                let result = shared.write_inline(&file, position, &chunks, start);
+                };
                 Completion::Wrote { token, chunks, result }
             }
             Op::Read { token, ref file, position, length } => {
@@ -123,8 +121,7 @@ fn perform_plain<M: Send>(
                 Completion::Read { token, result: Ok(data) }
             }
             Op::Prefetch { token, ref file, position, length } => {
-                shared.counters.other_calls.bump();
-                if !files::is_cached(handle(file), position, length) {
+                if !shared.is_cached(file, position, length) {
                     return Some(op);
                 }
                 Completion::Done { token, result: Ok(()) }

@@ -6,12 +6,12 @@ use std::sync::Arc;
 
 use millrace_io::{BufferPool, Chunk, FileRef, Mono, SocketId};
 
-use crate::append::AppendWay;
+use crate::append_way::AppendWay;
 use crate::config::{Backend, DriverConfig};
+use crate::connection::{Connection, Target};
 use crate::counters::Counters;
-use crate::epoll::{Epoll, Target};
+use crate::epoll::Epoll;
 use crate::files::handle;
-use crate::mesh::Connection;
 use crate::sys;
 use crate::uring::Uring;
 use crate::waker::Inbox;
@@ -29,12 +29,12 @@ impl Sockets {
         config: &DriverConfig,
         pool: &BufferPool,
         inbox: &Arc<Inbox>,
-        wakers: &Arc<[Arc<Inbox>]>,
+        wakers: &[Arc<Inbox>],
         counters: &Arc<Counters>,
     ) -> io::Result<Self> {
         let epoll = || Epoll::new(config, pool.clone(), inbox.waker.event.as_fd());
         let uring = || {
-            let (inbox, wakers) = (Arc::clone(inbox), Arc::clone(wakers));
+            let (inbox, wakers) = (Arc::clone(inbox), Arc::from(wakers));
             Uring::new(config, pool.clone(), inbox, wakers, Arc::clone(counters))
         };
         match config.backend {

@@ -8,7 +8,7 @@ use io_uring::{opcode, squeue, types};
 use millrace_io::{Chunk, FileRef, PooledBuffer, Token};
 
 use super::buffers::GROUP;
-use crate::epoll::Target;
+use crate::connection::Target;
 use crate::files::{Cursor, handle};
 use crate::send::Sending;
 use crate::sys;

@@ -1,47 +1,16 @@
 //! How a filesystem takes appends: measured once per data folder, at start-up.
 
-use std::collections::BTreeMap;
 use std::fs::{File, OpenOptions};
 use std::io;
 use std::os::fd::{AsFd as _, AsRawFd as _};
-use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
 use std::path::Path;
-use std::sync::{Mutex, PoisonError};
 
 use bytes::Bytes;
 use io_uring::{IoUring, opcode, types};
 
+use crate::append_way::{AppendWay, set_append_way};
 use crate::files::{Cursor, write_all};
 use crate::sys::{self, FsKind};
-
-/// Which way appends go where a ring serves.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum AppendWay {
-    /// All by the ring, which completes them within the call that submits them.
-    Ring,
-    /// Small ones by plain calls, large ones by the ring, whose worker runs beside the shard.
-    SmallByCall,
-    /// All by plain calls: the worker costs more than it takes off the shard.
-    Call,
-}
-
-impl AppendWay {
-    const ALL: [Self; 3] = [Self::Ring, Self::SmallByCall, Self::Call];
-
-    /// As it is written down.
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::Ring => "ring",
-            Self::SmallByCall => "small-by-call",
-            Self::Call => "call",
-        }
-    }
-
-    /// The one of this name.
-    pub fn named(name: &str) -> Option<Self> {
-        Self::ALL.into_iter().find(|way| way.name() == name)
-    }
-}
 
 /// What a data folder's filesystem does with appends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -123,44 +92,9 @@ pub fn probe_append(dir: &Path) -> io::Result<AppendReport> {
     std::fs::remove_file(&path)?;
     let report = report?;
     if let Some(way) = report.way() {
-        found().insert(file.metadata()?.dev(), way);
+        set_append_way(dir, way)?;
     }
     Ok(report)
-}
-
-/// Lets the drivers of this process go by what was found out before, for all files on the device of `dir`
-/// that are opened from now on.
-pub fn set_append_way(dir: &Path, way: AppendWay) -> io::Result<()> {
-    found().insert(std::fs::metadata(dir)?.dev(), way);
-    Ok(())
-}
-
-/// Whether a write into blocks that were reserved finds room in `dir`, however full its disk is. Filesystems that
-/// copy on write promise no such thing, and ext4 without extents reserves nothing.
-pub fn keeps_reservations(dir: &Path) -> bool {
-    let nameless = OpenOptions::new().write(true).custom_flags(libc::O_TMPFILE).open(dir);
-    nameless.is_ok_and(|file| {
-        let kind = sys::fs_info(file.as_fd()).map(|info| info.kind);
-        matches!(kind, Ok(FsKind::Ext4 | FsKind::Xfs | FsKind::Tmpfs))
-            && sys::allocate(file.as_fd(), 0, 1)
-                .map_or_else(|error| error.kind() == io::ErrorKind::StorageFull, |()| true)
-    })
-}
-
-/// What was found out, by device.
-static FOUND: Mutex<BTreeMap<u64, AppendWay>> = Mutex::new(BTreeMap::new());
-
-fn found() -> std::sync::MutexGuard<'static, BTreeMap<u64, AppendWay>> {
-    FOUND.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
-/// Which way appends go on a device: as measured, else as the filesystem is known.
-pub(crate) fn append_way(device: u64, fs: FsKind) -> AppendWay {
-    let known = match fs {
-        FsKind::Xfs | FsKind::Btrfs => AppendWay::Ring,
-        FsKind::Ext4 | FsKind::Tmpfs | FsKind::Other(_) => AppendWay::SmallByCall,
-    };
-    found().get(&device).copied().unwrap_or(known)
 }
 
 const SMALL_WRITES: usize = 5;
@@ -280,7 +214,10 @@ fn median(mut values: Vec<u64>) -> u64 {
 
 #[cfg(test)]
 mod tests {
+    use std::os::unix::fs::MetadataExt as _;
+
     use super::*;
+    use crate::append_way::append_way;
 
     #[test]
     fn a_probe_leaves_nothing_behind_and_is_remembered() {
@@ -293,25 +230,6 @@ mod tests {
         if let Some(way) = report.way() {
             assert_eq!(append_way(device, FsKind::Other(0)), way);
         }
-    }
-
-    #[test]
-    fn what_was_found_before_counts_and_has_a_name() {
-        // A device on which no other test writes.
-        let dir = Path::new("/proc");
-        for way in AppendWay::ALL {
-            assert_eq!(AppendWay::named(way.name()), Some(way));
-        }
-        assert_eq!(AppendWay::named("by hand"), None);
-        set_append_way(dir, AppendWay::Call).expect("a folder");
-        let device = std::fs::metadata(dir).expect("a folder").dev();
-        assert_eq!(append_way(device, FsKind::Xfs), AppendWay::Call);
-    }
-
-    #[test]
-    fn an_unmeasured_device_goes_by_its_filesystem() {
-        assert_eq!(append_way(u64::MAX, FsKind::Xfs), AppendWay::Ring);
-        assert_eq!(append_way(u64::MAX, FsKind::Ext4), AppendWay::SmallByCall);
     }
 
     #[test]

@@ -1,0 +1,76 @@
+//! Connection types that the io_uring and epoll backends share.
+
+use std::net::SocketAddr;
+use std::os::fd::OwnedFd;
+
+use millrace_io::{ListenerId, PooledBuffer, SocketId};
+
+use crate::table::Key;
+
+/// How long a listener rests when the process is out of descriptors.
+pub(crate) const ACCEPT_PAUSE_MS: u64 = 100;
+
+/// A connection on its way into a shard.
+#[derive(Debug)]
+pub(crate) struct Connection {
+    pub(crate) fd: OwnedFd,
+    pub(crate) origin: Origin,
+}
+
+/// Where a connection came from.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Origin {
+    pub(crate) listener: ListenerId,
+    pub(crate) peer: SocketAddr,
+    pub(crate) local: SocketAddr,
+}
+
+/// Where a bulk receive goes.
+#[derive(Debug)]
+pub(crate) struct Target {
+    pub(crate) buffer: PooledBuffer,
+    /// The buffer's length from which on it is filled.
+    pub(crate) length_min: usize,
+    /// The buffer's length that is never passed.
+    pub(crate) length_max: usize,
+}
+
+impl Target {
+    pub(crate) fn new(mut buffer: PooledBuffer, bytes_min: usize, bytes_max: usize) -> Self {
+        let length = buffer.len();
+        assert!(
+            bytes_min <= bytes_max && bytes_max > 0,
+            "a receive of {bytes_min} to {bytes_max} bytes"
+        );
+        let room = buffer.as_mut_vec().capacity() - length;
+        assert!(bytes_max <= room, "room for {room} bytes, {bytes_max} wanted");
+        Self { buffer, length_min: length + bytes_min, length_max: length + bytes_max }
+    }
+
+    pub(crate) fn is_filled(&self) -> bool {
+        self.buffer.len() >= self.length_min
+    }
+
+    /// Bytes until it is filled.
+    pub(crate) fn missing(&self) -> usize {
+        self.length_min.saturating_sub(self.buffer.len())
+    }
+
+    /// Bytes it may still take.
+    pub(crate) fn room(&self) -> usize {
+        self.length_max - self.buffer.len()
+    }
+}
+
+pub(crate) const fn socket_id(key: Key) -> SocketId {
+    SocketId { slot: key.slot, generation: key.generation }
+}
+
+pub(crate) const fn key_of(socket: SocketId) -> Key {
+    Key { slot: socket.slot, generation: socket.generation }
+}
+
+/// Where a connection that nobody listened for comes from.
+pub(crate) fn adopted(peer: SocketAddr, local: SocketAddr) -> Origin {
+    Origin { listener: ListenerId(u16::MAX), peer, local }
+}

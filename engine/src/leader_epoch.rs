@@ -10,6 +10,8 @@
 //! last epoch. Epochs and start offsets both strictly increase. There is one entry for each leader
 //! change that is still in the log, so retention limits the size.
 
+use millrace_io::spare::Spare as _;
+
 use crate::ids::{LeaderEpoch, Offset};
 
 /// A leader epoch and its start offset.
@@ -93,10 +95,7 @@ impl LeaderEpochs {
         if self.latest().is_some_and(|latest| latest.epoch == entry.epoch) {
             return EpochChange::Changed;
         }
-        if self.entries.is_empty() {
-            // Most logs have only one epoch, so extra capacity would be wasted.
-            self.entries.reserve_exact(1);
-        }
+        self.entries.reserve_first();
         self.entries.push(entry);
         EpochChange::Changed
     }

@@ -549,12 +549,12 @@ impl ProducerState {
     ///
     /// `before` is the producer's previous entry, or `None` if it was unknown. Batches must be
     /// rolled back in the reverse order of recording.
-    pub fn rewind(&mut self, producer_id: ProducerId, before: Option<ProducerEntry>) {
+    pub fn rewind(&mut self, producer_id: ProducerId, before: Option<&ProducerEntry>) {
         if !producer_id.is_some() {
             return;
         }
         let after = match before {
-            Some(entry) => self.producers.insert(producer_id, entry),
+            Some(entry) => self.producers.insert(producer_id, *entry),
             None => self.producers.remove(&producer_id),
         };
         if let Some(first_offset) = after.and_then(|entry| entry.txn_first_offset) {

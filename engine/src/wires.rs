@@ -5,6 +5,7 @@
 
 use std::path::PathBuf;
 
+use millrace_io::spare::Spare as _;
 use millrace_io::{Completion, IoError, IoErrorKind, Token};
 
 use crate::Offset;
@@ -147,10 +148,7 @@ impl Wires {
     /// Registers an operation with the purpose `pending` and returns its token.
     pub(crate) fn token(&mut self, pending: Pending) -> Token {
         self.seq = self.seq.wrapping_add(1);
-        if self.pending.capacity() == 0 {
-            // Most logs have only one operation in flight, so extra capacity would be wasted.
-            self.pending.reserve_exact(1);
-        }
+        self.pending.reserve_first();
         self.pending.push((self.seq, pending));
         Token { owner: self.owner, seq: self.seq }
     }

@@ -10,6 +10,10 @@ const KEPT_MAX: usize = 1024;
 pub trait Spare {
     /// Frees the queue's memory if it is empty and has grown large.
     fn release_spare(&mut self);
+
+    /// Allocates exactly one entry if nothing is allocated yet. By default the first push allocates
+    /// four, which adds up over many partitions that never hold more than one.
+    fn reserve_first(&mut self);
 }
 
 impl<T> Spare for Vec<T> {
@@ -18,12 +22,24 @@ impl<T> Spare for Vec<T> {
             *self = Self::new();
         }
     }
+
+    fn reserve_first(&mut self) {
+        if self.capacity() == 0 {
+            self.reserve_exact(1);
+        }
+    }
 }
 
 impl<T> Spare for VecDeque<T> {
     fn release_spare(&mut self) {
         if self.capacity() > KEPT_MAX && self.is_empty() {
             *self = Self::new();
+        }
+    }
+
+    fn reserve_first(&mut self) {
+        if self.capacity() == 0 {
+            self.reserve_exact(1);
         }
     }
 }

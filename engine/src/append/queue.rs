@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
+use millrace_io::spare::Spare as _;
 use millrace_io::{IoError, Mono};
 
 use crate::Offset;
@@ -147,11 +148,8 @@ impl Appender {
         if self.acks.is_empty() {
             self.gap_ns = now.since(std::mem::replace(&mut self.woken_at, now));
         }
-        if self.queue.capacity() == 0 {
-            // Most partitions get one batch at a time, and a capacity of four costs 1 KB each.
-            self.queue.reserve_exact(1);
-            self.acks.reserve_exact(1);
-        }
+        self.queue.reserve_first();
+        self.acks.reserve_first();
         self.queue.push_back(queued);
         self.acks.push_back(ack);
     }

@@ -58,11 +58,11 @@ impl Log {
         }
         let queue = std::mem::take(&mut self.appender.queue);
         for queued in queue.into_iter().rev() {
-            self.producers.rewind(queued.stamped.header.producer_id, queued.before.map(|it| *it));
+            self.producers.rewind(queued.stamped.header.producer_id, queued.before.as_deref());
             self.producers.note_refused(&queued.stamped.header);
         }
         for (header, before) in std::mem::take(&mut self.appender.in_flight).into_iter().rev() {
-            self.producers.rewind(header.producer_id, before.map(|it| *it));
+            self.producers.rewind(header.producer_id, before.as_deref());
             self.producers.note_refused(&header);
         }
         self.log_end = self.written;

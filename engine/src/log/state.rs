@@ -155,7 +155,7 @@ impl Log {
         let in_flight = self.appender.in_flight.iter().map(|(header, before)| (header, before));
         let mut producers = Cow::Borrowed(&self.producers);
         for (header, before) in in_flight.chain(queued).rev() {
-            producers.to_mut().rewind(header.producer_id, before.as_deref().copied());
+            producers.to_mut().rewind(header.producer_id, before.as_deref());
         }
         producer_snapshot::encode(&producers)
     }

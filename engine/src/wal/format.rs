@@ -41,10 +41,8 @@ pub struct Place {
 /// One write to a segment.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Write {
-    /// Base offset of the segment.
-    pub segment: Offset,
-    /// The byte position in the segment file.
-    pub position: u64,
+    /// The segment and the position that the batches belong at.
+    pub place: Place,
     /// The data, which consists of complete batches.
     pub chunks: Vec<Bytes>,
 }
@@ -53,11 +51,6 @@ impl Write {
     /// Returns the length of the write in bytes.
     pub fn bytes(&self) -> u64 {
         bytes_of(&self.chunks)
-    }
-
-    /// Returns the segment and position of the write.
-    pub const fn place(&self) -> Place {
-        Place { segment: self.segment, position: self.position }
     }
 }
 
@@ -241,7 +234,7 @@ pub fn encode(tails: &Tails) -> Bytes {
     let mut group = Group::default();
     for (log, writes) in tails {
         for write in writes {
-            group.push(*log, write.place(), &write.chunks);
+            group.push(*log, write.place, &write.chunks);
         }
     }
     let head = Head { salt: u64::MAX, half_bytes: group.bytes(), oldest: 0 };
@@ -268,7 +261,7 @@ fn next_entry(entries: &mut Bytes) -> Option<(LogId, Write)> {
     let end = ENTRY_FRONT_BYTES + front.get_u32() as usize;
     (end <= entries.len() && u32::try_from(position).is_ok()).then(|| {
         let chunks = vec![entries.split_to(end).slice(ENTRY_FRONT_BYTES..)];
-        (log, Write { segment, position, chunks })
+        (log, Write { place: Place { segment, position }, chunks })
     })
 }
 
@@ -276,7 +269,8 @@ fn next_entry(entries: &mut Bytes) -> Option<(LogId, Write)> {
 /// the list, because the log synced all earlier writes first.
 fn join(writes: &mut Vec<Write>, write: Write) {
     let goes_on = writes.last().is_some_and(|last| {
-        last.segment == write.segment && last.position + last.bytes() <= write.position
+        last.place.segment == write.place.segment
+            && last.place.position + last.bytes() <= write.place.position
     });
     if !goes_on {
         writes.clear();
@@ -305,8 +299,7 @@ mod tests {
 
     fn write(segment: i64, position: u64) -> Write {
         Write {
-            segment: Offset(segment),
-            position,
+            place: Place { segment: Offset(segment), position },
             chunks: vec![Bytes::from_static(b"0123456789")],
         }
     }
@@ -314,7 +307,7 @@ mod tests {
     fn group(head: Head, generation: u64, write: Option<&Write>) -> Bytes {
         let mut group = Group::default();
         match write {
-            Some(write) => group.push(LOG, write.place(), &write.chunks),
+            Some(write) => group.push(LOG, write.place, &write.chunks),
             None => group.push_void(LOG),
         }
         group.seal(head, generation)

@@ -55,14 +55,16 @@ impl Replay {
         let mut ranges: VecDeque<(u64, Vec<u8>)> = VecDeque::new();
         for write in writes {
             match ranges.back_mut() {
-                Some((position, bytes)) if *position + bytes.len() as u64 == write.position => {
+                Some((position, bytes))
+                    if *position + bytes.len() as u64 == write.place.position =>
+                {
                     write.chunks.iter().for_each(|chunk| bytes.extend_from_slice(chunk));
                 }
-                Some(_) | None => ranges.push_back((write.position, write.chunks.concat())),
+                Some(_) | None => ranges.push_back((write.place.position, write.chunks.concat())),
             }
         }
         ops.push(Op::List { token, path: dir.clone(), details: Details::None });
-        let segment = writes[0].segment;
+        let segment = writes[0].place.segment;
         Self { token, dir, segment, ranges, file: None, outcome: Replayed::default() }
     }
 

@@ -167,7 +167,7 @@ impl Supervisor<'_> {
                     self.cx.note(format!(
                         "{}: its last segment is missing; acknowledged records from offset {} on are lost",
                         self.directory_of(log),
-                        writes[0].segment
+                        writes[0].place.segment
                     ));
                 }
                 if let Some(offset) = foreign_from {

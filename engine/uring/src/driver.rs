@@ -22,8 +22,8 @@ use crate::handoff::{HandoffSlot, InlineRunner, Undone};
 use crate::helpers::{Chore, HelpersGuard, Job, Task};
 use crate::mesh::{Envelope, MeshEnd};
 use crate::oversubscription::Oversubscription;
-use crate::sys;
 use crate::waker::Inbox;
+use crate::{clock, sys};
 
 /// One shard's driver. Made on the shard's own thread by [`crate::Seat::into_driver`] and used there.
 ///
@@ -177,7 +177,7 @@ impl<M: Send> Driver<M> {
             Sockets::Uring(uring) => uring.begin(completions),
         }
         let goes_round = self.oversubscription.as_mut().is_some_and(|oversubscription| {
-            oversubscription.is_busy(sys::mono(), || sys::process_cpu_ns(0).unwrap_or(0))
+            oversubscription.is_busy(clock::mono(), || sys::process_cpu_ns(0).unwrap_or(0))
         });
         if !goes_round || self.lightly_requested.len() < GATHERING_SHARDS_MIN {
             self.handle_light_messages();
@@ -185,13 +185,13 @@ impl<M: Send> Driver<M> {
         }
         if !completions.is_empty() && self.unpolled < UNPOLLED_MAX {
             self.unpolled += 1;
-            return sys::now();
+            return clock::now();
         }
         self.unpolled = 0;
         let deadline = if goes_round { self.give_way(deadline, completions) } else { deadline };
         self.wait(deadline, completions);
         self.collect(completions);
-        sys::now()
+        clock::now()
     }
 
     /// Does all of `ops`, and shows other shards their mail.
@@ -218,11 +218,11 @@ impl<M: Send> Driver<M> {
         if let Sockets::Uring(uring) = &mut self.backend {
             uring.submit();
         }
-        let before = sys::mono();
+        let before = clock::mono();
         if before >= self.yields_from {
             self.shared.counters.other_calls.bump();
             std::thread::yield_now();
-            let away_ns = sys::mono().since(before);
+            let away_ns = clock::mono().since(before);
             if away_ns > YIELD_NS_MAX {
                 self.yields_from =
                     Mono(before.0 + (away_ns * YIELD_REST_TIMES).min(YIELD_REST_NS_MAX));
@@ -293,7 +293,7 @@ impl<M: Send> Driver<M> {
                     Sockets::Uring(uring) => uring.deadline(),
                 };
                 let deadline = own.into_iter().chain(deadline).min();
-                timeout_ns = deadline.map(|at| at.since(sys::mono()));
+                timeout_ns = deadline.map(|at| at.since(clock::mono()));
             }
         }
         let is_away = self.inline_turn.is_some() && timeout_ns != Some(0);
@@ -556,7 +556,7 @@ impl Shared {
         position: u64,
         chunks: &[Bytes],
     ) -> Option<Result<(), millrace_io::IoError>> {
-        let (bytes, start) = (bytes_of(chunks), sys::mono());
+        let (bytes, start) = (bytes_of(chunks), clock::mono());
         let is_inline = match self.config.append_policy {
             AppendPolicy::Auto => backend.prefers_inline(file, bytes, &self.config, start),
             AppendPolicy::Inline => true,
@@ -569,7 +569,7 @@ impl Shared {
         let (calls, result) = files::write_all(handle.as_fd(), chunks, Cursor::default(), position);
         self.counters.write_calls.add(calls);
         self.counters.write_bytes.add(bytes as u64);
-        if handle.note_write(start, sys::mono()) {
+        if handle.note_write(start, clock::mono()) {
             self.counters.write_slow.bump();
         }
         Some(result.map_err(|error| sys::io_error(&error)))

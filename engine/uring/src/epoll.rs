@@ -23,8 +23,8 @@ use crate::connection::{ACCEPT_PAUSE_MS, Connection, Origin, Target, key_of, soc
 use crate::counters::Counters;
 use crate::low_mark::LowMark;
 use crate::send::{Cork, SendStep, Sending};
-use crate::sys;
 use crate::table::{Key, Table};
+use crate::{clock, sys};
 
 #[derive(Debug)]
 pub(crate) struct Epoll {
@@ -360,13 +360,13 @@ impl Epoll {
         let listener = &mut self.listeners[index];
         if !listener.paused && sys::epoll_remove(self.watch.as_fd(), listener.fd.as_fd()).is_ok() {
             listener.paused = true;
-            self.accept_again = Some(sys::mono().plus_ms(ACCEPT_PAUSE_MS));
+            self.accept_again = Some(clock::mono().plus_ms(ACCEPT_PAUSE_MS));
         }
     }
 
     /// Takes up listening again once its time has come.
     pub(crate) fn maybe_resume_accepting(&mut self) {
-        if self.accept_again.is_none_or(|at| sys::mono() < at) {
+        if self.accept_again.is_none_or(|at| clock::mono() < at) {
             return;
         }
         self.accept_again = None;
@@ -380,7 +380,7 @@ impl Epoll {
                     .is_ok();
             self.listeners[index].paused = !watched;
             if !watched {
-                self.accept_again = Some(sys::mono().plus_ms(ACCEPT_PAUSE_MS));
+                self.accept_again = Some(clock::mono().plus_ms(ACCEPT_PAUSE_MS));
             }
         }
     }

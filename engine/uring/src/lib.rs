@@ -19,6 +19,7 @@
 mod append_probe;
 mod append_way;
 mod background;
+mod clock;
 mod config;
 mod connect;
 mod connection;

@@ -7,7 +7,7 @@ use millrace_io::{Chunk, CloseReason, TlsStep};
 
 use crate::counters::Counters;
 use crate::files::{SLOW_NS, handle};
-use crate::sys;
+use crate::{clock, sys};
 
 /// A send under way.
 #[derive(Debug)]
@@ -203,9 +203,9 @@ impl Sending {
         let position = position + self.offset as u64;
         let length = (*length as usize - self.offset).min(share);
         counters.sendfile_calls.bump();
-        let start = sys::mono();
+        let start = clock::mono();
         let sent = sys::sendfile(socket, handle(file).as_fd(), position, length);
-        if sys::mono().since(start) > SLOW_NS {
+        if clock::mono().since(start) > SLOW_NS {
             counters.sendfile_slow.bump();
         }
         let sent = sent?;

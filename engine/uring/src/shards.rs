@@ -13,8 +13,8 @@ use crate::helpers::HelpersGuard;
 use crate::mesh::MeshEnd;
 use crate::oversubscription::Oversubscription;
 use crate::probe::{ProbeReport, probe};
-use crate::sys;
 use crate::waker::Inbox;
+use crate::{clock, sys};
 
 /// What the shards of a process share. Make one, take its seats, and give each to a thread.
 #[derive(Debug)]
@@ -71,6 +71,8 @@ impl<M: Send> Mesh<M> {
         if config.stop_on_signals {
             stop_on_signals(stop.clone())?;
         }
+        // This starts a thread, so it must come after the signals are blocked.
+        clock::calibrate_in_background();
         let pool = BufferPool::new(config.read_pool_class_bytes);
         let helpers = Arc::new(HelpersGuard::start(config.helper_threads, pool.clone())?);
         // `Auto` stays what it is where it means io_uring, so that a shard whose own ring is

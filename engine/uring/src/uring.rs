@@ -43,9 +43,9 @@ use crate::counters::Counters;
 use crate::files::Cursor;
 use crate::low_mark::LowMark;
 use crate::send::{Cork, SendStep, Sending};
-use crate::sys;
 use crate::table::{Key, Table};
 use crate::waker::Inbox;
+use crate::{clock, sys};
 
 #[derive(Debug)]
 pub(crate) struct Uring {
@@ -514,14 +514,14 @@ impl Uring {
             self.ring.flights.remove(key);
             self.paused.push(listener);
             self.counters.accept_pauses.bump();
-            self.accept_again = Some(sys::mono().plus_ms(ACCEPT_PAUSE_MS));
+            self.accept_again = Some(clock::mono().plus_ms(ACCEPT_PAUSE_MS));
         } else {
             self.ring.launch_again(key);
         }
     }
 
     fn maybe_resume_accepting(&mut self) {
-        if self.accept_again.is_none_or(|at| sys::mono() < at) {
+        if self.accept_again.is_none_or(|at| clock::mono() < at) {
             return;
         }
         self.accept_again = None;
@@ -586,7 +586,7 @@ impl Uring {
         if self.starved.is_empty() {
             return;
         }
-        let now = sys::mono();
+        let now = clock::mono();
         if !has_buffers {
             match self.relief {
                 None => {

@@ -3,9 +3,9 @@
 use millrace_io::{Completion, Mono, Op, ShardId};
 
 use super::{Driver, Shared, Sockets};
+use crate::clock;
 use crate::handoff::{InlineRunner, Undone};
 use crate::mesh::{Envelope, MeshEnd};
-use crate::sys;
 
 impl<M: Send> Driver<M> {
     /// From now on this driver takes the turn of a sleeping shard that it has light mail for, instead of waking it,
@@ -41,7 +41,7 @@ impl<M: Send> Driver<M> {
         };
         let Some(mut papers) = handoffs[usize::from(shard.0)].try_lock() else { return false };
         let papers = &mut *papers;
-        let mut now = sys::now();
+        let mut now = clock::now();
         // What is due may be long work, and its thread is waking for it.
         let is_waking = papers.deadline.is_some_and(|at| at <= now.mono);
         let Some(mesh) = papers.mesh.as_mut().filter(|_| !is_waking) else { return false };
@@ -52,7 +52,7 @@ impl<M: Send> Driver<M> {
                 break;
             }
             if step > 0 {
-                now = sys::now();
+                now = clock::now();
             }
             shared.counters.stand_in_turns.bump();
             deadline = (inline_turn.step)(shard, now, &mut work.completions, &mut work.ops);

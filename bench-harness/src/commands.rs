@@ -206,7 +206,9 @@ pub(crate) struct RecordArgs {
 
 pub(crate) fn record_command(args: &RecordArgs) -> Result<()> {
     ensure!((0.0..=1e9).contains(&args.last), "--last {}", args.last);
-    let trace = Trace::record(&args.target.target()?, &args.topic, args.last, args.records)?;
+    let target = args.target.target()?;
+    let trace =
+        Trace::record(&target.bootstrap, &target.security, &args.topic, args.last, args.records)?;
     std::fs::write(&args.file, trace.text()).with_context(|| args.file.display().to_string())?;
     let (records, seconds) = (trace.entries().len(), trace.seconds());
     say(&format!("{records} records within {seconds:.1} s: {}", args.file.display()))

@@ -123,6 +123,19 @@ pub struct ArmResult {
     pub memory: Memory,
 }
 
+/// One suite's arms.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct SuiteResult {
+    /// The suite.
+    pub name: String,
+    /// What was done, in a sentence.
+    pub workload: String,
+    /// What is aimed at, in a sentence.
+    pub goal: String,
+    /// The arms.
+    pub arms: Vec<ArmResult>,
+}
+
 impl ArmResult {
     /// The median of one figure over the samples.
     pub fn median_of(&self, figure: impl Fn(&Sample) -> f64) -> f64 {

@@ -3,7 +3,7 @@
 //! What a figure is worth stands before it. Text that comes from outside is escaped, and the page's own policy
 //! forbids scripts and whatever would be loaded.
 
-pub mod chart;
+pub mod figure;
 mod max;
 mod versus;
 
@@ -12,11 +12,11 @@ pub use versus::versus_page;
 
 use std::fmt::Write as _;
 
-use crate::report::Figures;
-use crate::run::found::{Found, Latency, Second};
-use crate::run::text::{bytes, plan_line, short, time};
-use crate::run::verdict::{State, Verdict};
-use chart::{Axis, Chart, Scale, Series};
+use crate::chart::{Axis, Chart, Scale, Series};
+use crate::figures::Figures;
+use crate::run::found::{Found, Latency, Second, State, Verdict};
+use crate::run::text::plan_line;
+use crate::units::{bytes, short, time};
 
 /// What a page shows beside its runs.
 #[derive(Clone, Debug, Default)]

@@ -21,8 +21,10 @@
 
 pub mod baseline;
 pub mod canary;
+pub mod chart;
 pub mod client;
 pub mod compare;
+pub mod figures;
 pub mod html;
 pub mod load;
 pub mod meter;
@@ -36,5 +38,6 @@ pub mod server;
 pub mod stats;
 pub mod suites;
 pub mod targets;
+pub mod units;
 pub mod versus;
 pub mod workloads;

@@ -24,10 +24,11 @@ use commands::synced::SyncedArgs;
 use millrace_bench::baseline::{self, Files, Kind, Loop};
 use millrace_bench::client::Client;
 use millrace_bench::compare::Rounds;
+use millrace_bench::figures::Figures;
 use millrace_bench::load::{
     self, BatchShape, Outcome, Pace, ProducePlan, ProduceShape, RunOptions,
 };
-use millrace_bench::report::{self, Figures, Report};
+use millrace_bench::report::{self, Report};
 use millrace_bench::server::{Place, Spec};
 use millrace_bench::suites::{
     self, BESIDE_KAFKA, CompactionOptions, GROUP_LOAD_SETTINGS, GroupLoadOptions, IdleOptions,

@@ -5,20 +5,13 @@ use std::path::{Path, PathBuf};
 use anyhow::{Result, anyhow};
 use plotters::prelude::*;
 
-use crate::report::{Report, SuiteResult};
+use crate::chart::{Axis, COLOURS, Chart, Drawn, Frame, Scale, Series};
+use crate::compare::SuiteResult;
+use crate::report::Report;
 use crate::suites::LatencyResult;
+use crate::units::time;
 
 const SIZE: (u32, u32) = (960, 540);
-const COLOURS: [RGBColor; 8] = [
-    RGBColor(31, 119, 180),
-    RGBColor(255, 127, 14),
-    RGBColor(44, 160, 44),
-    RGBColor(214, 39, 40),
-    RGBColor(148, 103, 189),
-    RGBColor(140, 86, 75),
-    RGBColor(227, 119, 194),
-    RGBColor(127, 127, 127),
-];
 
 /// Draws all that `report` holds into files below `dir`, and tells which.
 pub fn draw(report: &Report, dir: &Path) -> Result<Vec<PathBuf>> {
@@ -35,14 +28,12 @@ pub fn draw(report: &Report, dir: &Path) -> Result<Vec<PathBuf>> {
         let path = dir.join(format!("latency-{rate:.0}.svg"));
         let curves: Vec<&LatencyResult> =
             report.latencies.iter().filter(|one| one.rate.to_bits() == rate.to_bits()).collect();
-        percentiles(&curves, rate, &path)
+        std::fs::write(&path, percentiles(&curves, rate).svg(SIZE, Frame::Standalone))
             .map_err(|error| anyhow!("{}: {error}", path.display()))?;
         files.push(path);
     }
     Ok(files)
 }
-
-type Drawn = std::result::Result<(), Box<dyn std::error::Error>>;
 
 /// CPU time per request of each arm, the median and the range of its samples.
 fn bars(suite: &SuiteResult, path: &Path) -> Drawn {
@@ -67,7 +58,7 @@ fn bars(suite: &SuiteResult, path: &Path) -> Drawn {
         .draw()?;
     for (index, (arm, median)) in suite.arms.iter().zip(&medians).enumerate() {
         let left = index as f64;
-        let colour = if arm.baseline { COLOURS[7] } else { COLOURS[index % 7] };
+        let colour = if arm.baseline { COLOURS[5] } else { COLOURS[index % 5] };
         let bar = Rectangle::new([(left + 0.15, 0.0), (left + 0.85, *median)], colour.filled());
         let label = format!("{} {median:.1}", arm.name);
         chart
@@ -89,47 +80,21 @@ fn bars(suite: &SuiteResult, path: &Path) -> Drawn {
     Ok(root.present()?)
 }
 
-/// Where a percentile stands: each nine takes as much room as the one before it.
-fn nines(percentile: f64) -> f64 {
-    -(1.0 - percentile / 100.0).log10()
-}
-
-fn percentiles(curves: &[&LatencyResult], rate: f64, path: &Path) -> Drawn {
-    let root = SVGBackend::new(path, SIZE).into_drawing_area();
-    root.fill(&WHITE)?;
-    let values = || curves.iter().flat_map(|one| one.curve.iter().map(|(_, us)| *us));
-    let low = values().fold(f64::MAX, f64::min).max(1.0);
-    let high = values().fold(low, f64::max) * 1.5;
-    let last = curves.iter().filter_map(|one| one.curve.last()).map(|(at, _)| nines(*at));
-    let right = last.fold(1.0, f64::max);
-    let mut chart = ChartBuilder::on(&root)
-        .caption(format!("produce latency at {rate:.0} requests/s"), ("sans-serif", 22))
-        .margin(12)
-        .x_label_area_size(40)
-        .y_label_area_size(80)
-        .build_cartesian_2d(0.0..right, (low * 0.8..high).log_scale())?;
-    chart
-        .configure_mesh()
-        .x_labels(6)
-        .x_label_formatter(&|at| format!("{:.2} %", 100.0 - 100.0 / 10.0_f64.powf(*at)))
-        .x_desc("percentile")
-        .y_desc("from when it was due to its answer, us")
-        .draw()?;
-    for (index, one) in curves.iter().enumerate() {
-        let colour = COLOURS[index % COLOURS.len()];
-        let points = one.curve.iter().map(|(at, us)| (nines(*at), us.max(1.0)));
-        chart
-            .draw_series(LineSeries::new(points, colour.stroke_width(2)))?
-            .label(one.server.clone())
-            .legend(move |(x, y)| PathElement::new([(x, y), (x + 16, y)], colour.stroke_width(2)));
+fn percentiles(curves: &[&LatencyResult], rate: f64) -> Chart {
+    let series = curves.iter().map(|one| Series {
+        name: one.server.clone(),
+        points: one.curve.iter().map(|(at, us)| (*at, us.max(1.0))).collect(),
+    });
+    Chart {
+        title: format!("Produce latency at {rate:.0} requests/s"),
+        note: "Latency percentile, measured from the scheduled send time to the response"
+            .to_owned(),
+        x: Axis { scale: Scale::Nines, label: |at| format!("{at} %") },
+        y: Axis { scale: Scale::Log, label: time },
+        series: series.collect(),
+        shaded_to: None,
+        marks: Vec::new(),
     }
-    chart
-        .configure_series_labels()
-        .position(SeriesLabelPosition::UpperLeft)
-        .background_style(WHITE.mix(0.8))
-        .border_style(BLACK)
-        .draw()?;
-    Ok(root.present()?)
 }
 
 #[cfg(test)]
@@ -159,11 +124,5 @@ mod tests {
         for text in ["first", "second", "percentile", "<polyline"] {
             assert!(picture.contains(text), "the plot has no {text}");
         }
-    }
-
-    #[test]
-    fn every_nine_takes_the_same_room() {
-        let step = nines(99.9) - nines(99.0);
-        assert!((step - (nines(99.0) - nines(90.0))).abs() < 1e-9);
     }
 }

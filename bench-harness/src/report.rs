@@ -7,7 +7,8 @@ use comfy_table::{CellAlignment, ContentArrangement, Table, presets};
 use serde::{Deserialize, Serialize};
 
 use crate::canary::Canaries;
-use crate::compare::ArmResult;
+use crate::compare::SuiteResult;
+use crate::figures::Figures;
 use crate::suites::{CompactionResult, LatencyResult};
 
 /// Everything one invocation found.
@@ -31,30 +32,6 @@ pub struct Report {
     pub compactions: Vec<CompactionResult>,
     /// Further figures, one table each.
     pub tables: Vec<Figures>,
-}
-
-/// One suite's arms.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct SuiteResult {
-    /// The suite.
-    pub name: String,
-    /// What was done, in a sentence.
-    pub workload: String,
-    /// What is aimed at, in a sentence.
-    pub goal: String,
-    /// The arms.
-    pub arms: Vec<ArmResult>,
-}
-
-/// A plain table of figures.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Figures {
-    /// What it shows.
-    pub title: String,
-    /// Column heads.
-    pub columns: Vec<String>,
-    /// Rows of as many cells.
-    pub rows: Vec<Vec<String>>,
 }
 
 fn table(columns: &[&str]) -> Table {

@@ -15,6 +15,7 @@ mod foreign;
 pub mod found;
 pub mod headers;
 mod host;
+pub mod injection;
 pub mod interval_log;
 pub mod keys;
 pub mod leaders;
@@ -22,102 +23,50 @@ pub mod ledger;
 mod link;
 mod log;
 pub mod max;
+mod outcome;
 mod producer;
 pub mod protocol;
 pub mod schedule;
 pub mod search;
 pub mod setup;
+mod shared;
 pub mod stamp;
 pub mod tape;
+mod target;
 pub mod text;
 pub mod trace;
 pub mod verdict;
 mod warmup;
 pub mod watch;
 
+pub use found::Progress;
 pub use host::Host;
+pub use target::Target;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc::channel;
 use std::thread::JoinHandle;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use millrace_uring::sys;
 
 use crate::meter::SyscallCounter;
-use crate::security::Security;
 use broker::Broker;
 use content::Pool;
-use fault::Own;
-use found::{Found, Integrity, Second};
+use found::{Found, Integrity};
 use leaders::Leaders;
 use ledger::{Readings, Writings};
 use log::Log;
-use protocol::{Address, Protocol, without_login};
-use setup::{Pace, Plan, Shared, codec_named};
-use tape::Sheet;
+use outcome::{Begun, integrity_of};
+use protocol::{Address, without_login};
+use setup::{Pace, Plan, codec_named};
+use shared::{HEAD_START_NS, Shared, spawn};
 use trace::Trace;
 use watch::Watch;
 
-/// Where to, and how to get there.
-#[derive(Clone, Debug, Default)]
-pub struct Target {
-    /// What it is called in reports; its address if that is empty.
-    pub name: String,
-    /// `HOST:PORT`, or an [`Address`].
-    pub bootstrap: String,
-    /// How connections are secured.
-    pub security: Security,
-    /// Its process, if the one that listens is not the one to watch.
-    pub pid: Option<u32>,
-    /// The server itself, if this program has started it: nothing is done to any other.
-    pub own: Option<Arc<Own>>,
-}
-
-impl Target {
-    /// What it speaks, if that is not Kafka's protocol.
-    pub fn protocol(&self) -> Option<Protocol> {
-        Protocol::named(self.bootstrap.split_once("://")?.0)
-    }
-
-    /// Watches its process, if that is known or listens at `address` on this machine.
-    fn watch(&self, address: &str) -> Option<Watch> {
-        let known = self.own.clone().map(Watch::own).or(self.pid.map(Watch::process));
-        known.or_else(|| Watch::listener(address))
-    }
-
-    /// What of a load it cannot be given, if anything.
-    pub fn lacks(&self, plan: &Plan) -> Option<&'static str> {
-        let is_out_of_reach = plan.fault.is_some() && self.own.is_none();
-        let lacking = self.protocol().and_then(|it| it.lacks(plan));
-        lacking
-            .or(is_out_of_reach
-                .then_some("a fault: that is for those that `compare --target` starts"))
-    }
-}
-
 /// What is said of other protocols by a build without their clients.
 pub const WITHOUT_FOREIGN: &str = "this build has no clients for RabbitMQ and Pulsar: cargo build --release -p millrace-bench --features foreign";
-
-/// What a run tells while it goes on.
-#[derive(Clone, Copy, Debug)]
-pub struct Progress<'a> {
-    /// The last whole second.
-    pub second: &'a Second,
-    /// Its histograms.
-    pub sheet: &'a Sheet,
-    /// When the load began, since 1970.
-    pub began: Duration,
-    /// Seconds of load there will be.
-    pub seconds: f64,
-    /// Whether it counts.
-    pub is_warmup: bool,
-}
-
-/// The most time between the start of the threads and the first record, ns.
-const HEAD_START_NS: u64 = 20_000_000;
 
 /// Runs `plan` against `target`. When `stop` is set, the run ends early and tells what was measured.
 ///
@@ -231,44 +180,6 @@ fn play(
     Ok((Found { events: events?, ..log.finish(plan, watch.as_ref(), calls) }, outcome?))
 }
 
-/// Where and when a run began.
-struct Begun {
-    host: Host,
-    since_1970: Duration,
-}
-
-impl Begun {
-    fn now() -> Self {
-        let since_1970 = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        Self { host: Host::read(), since_1970 }
-    }
-
-    /// The run's mark in its records.
-    fn run(&self) -> u32 {
-        self.since_1970.subsec_nanos() ^ u32::try_from(self.since_1970.as_secs()).unwrap_or(0)
-    }
-
-    /// Says whose the figures are, and what to think of them.
-    fn judge(
-        self,
-        mut found: Found,
-        target: &Target,
-        integrity: Integrity,
-        stop: &AtomicBool,
-    ) -> Found {
-        found.bootstrap = without_login(&target.bootstrap);
-        found.target.clone_from(if target.name.is_empty() {
-            &found.bootstrap
-        } else {
-            &target.name
-        });
-        (found.host, found.started_s) = (self.host, self.since_1970.as_secs());
-        (found.integrity, found.is_interrupted) = (integrity, stop.load(Ordering::Relaxed));
-        found.verdicts = verdict::judge(&found);
-        found
-    }
-}
-
 fn check(plan: &Plan) -> Result<()> {
     ensure!(plan.producers + plan.consumers > 0, "neither producers nor consumers");
     ensure!(plan.threads > 0 && plan.in_flight > 0 && plan.groups > 0, "nothing can be done by 0");
@@ -342,13 +253,6 @@ fn topic_of(plan: &Plan, run: u32) -> String {
     plan.topic.clone().unwrap_or_else(|| format!("millrace-bench-{run:08x}"))
 }
 
-fn spawn<T: Send + 'static>(
-    name: &str,
-    work: impl FnOnce() -> T + Send + 'static,
-) -> Result<JoinHandle<T>> {
-    Ok(std::thread::Builder::new().name(name.to_owned()).spawn(work)?)
-}
-
 #[derive(Default)]
 struct Threads {
     producers: Vec<JoinHandle<Result<Writings>>>,
@@ -373,30 +277,4 @@ impl Threads {
         }
         Ok(integrity_of(plan, &writings, groups, is_whole))
     }
-}
-
-/// Holds what each group has read against what was written; see [`Writings::missing`].
-fn integrity_of(
-    plan: &Plan,
-    writings: &Writings,
-    groups: Vec<Readings>,
-    is_whole: bool,
-) -> Integrity {
-    let mut integrity = Integrity::default();
-    if plan.consumers == 0 || plan.producers == 0 {
-        return integrity;
-    }
-    integrity.checked = writings.acknowledged();
-    for readings in groups {
-        let (lost, unread, examples) = writings.missing(&readings, is_whole);
-        // A changed record cannot say which it was, so its number is missing, too.
-        integrity.lost += lost.saturating_sub(readings.changed);
-        integrity.unread += unread;
-        integrity.doubled += readings.doubled;
-        integrity.reordered += readings.reordered;
-        integrity.changed += readings.changed;
-        integrity.foreign += readings.foreign;
-        integrity.examples.extend(readings.examples.into_iter().chain(examples));
-    }
-    integrity
 }

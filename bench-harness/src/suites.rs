@@ -36,9 +36,8 @@ use anyhow::Result;
 use clap::ValueEnum;
 
 use crate::baseline::{Files, Kind, Loop};
-use crate::compare::{Rounds, Workload, compare};
+use crate::compare::{Rounds, SuiteResult, Workload, compare};
 use crate::load::{BatchShape, Chatter, Consume, Pace, RunOptions};
-use crate::report::SuiteResult;
 use crate::server::{Place, Spec};
 
 /// A comparison by name.

@@ -11,13 +11,12 @@ use anyhow::{Context as _, Result, ensure};
 use serde::{Deserialize, Serialize};
 
 use crate::compare::Rounds;
-use crate::report::Figures;
-use crate::run::found::Found;
+use crate::figures::Figures;
+use crate::run::found::{Found, State, Verdict};
 use crate::run::setup::Plan;
-use crate::run::text::{bytes, short, time};
-use crate::run::verdict::{State, Verdict};
 use crate::run::{Progress, Target, run};
 use crate::stats::{Estimate, estimate, median};
+use crate::units::{bytes, short, time};
 
 /// What all targets are asked to do.
 #[derive(Clone, Debug, Serialize, Deserialize)]

@@ -7,10 +7,12 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
 use millrace_bench::compare::Rounds;
+use millrace_bench::figures::Figures;
 use millrace_bench::html::versus_page;
-use millrace_bench::report::{Figures, Report, figures_table, read_json, write_json};
-use millrace_bench::run::fault::{Fault, Happened, Own};
+use millrace_bench::report::{Report, figures_table, read_json, write_json};
+use millrace_bench::run::fault::{Fault, Happened};
 use millrace_bench::run::found::Found;
+use millrace_bench::run::injection::Own;
 use millrace_bench::run::interval_log::IntervalLog;
 use millrace_bench::run::schedule::Step;
 use millrace_bench::run::setup::{Pace, Plan};
@@ -307,7 +309,8 @@ fn a_recorded_workload_is_replayed_with_its_sizes_and_keys() {
     };
     let original = load(&server, &plan, |_| {});
     let target = Target { bootstrap: server.addr().to_string(), ..Target::default() };
-    let trace = Trace::record(&target, "orders", 600.0, 1_000_000).unwrap();
+    let trace =
+        Trace::record(&target.bootstrap, &target.security, "orders", 600.0, 1_000_000).unwrap();
     assert_eq!(trace.entries().len() as u64, original.totals.acknowledged);
     let keys = trace.entries().iter().map(|entry| entry.key);
     let keys: std::collections::BTreeSet<u64> = keys.collect();

@@ -62,7 +62,7 @@ pub(crate) fn max_command(args: &MaxArgs) -> Result<()> {
     let bar = progress_bar()?;
     let maximum = find(&args.target.target()?, &plan, options, &stop, |event| match event {
         Event::Second(rate, progress) => {
-            show_second(&bar, &format!("{}/s", text::short(rate)), progress);
+            show_second(&bar, &format!("{}/s", millrace_bench::units::short(rate)), progress);
         }
         Event::Tried(tried) => report(&bar, &text::tried_line(tried)),
     });

@@ -1,11 +1,12 @@
 //! The page of a search for the highest rate: latency against throughput, every rate that was tried, and the run that
 //! confirmed the answer.
 
-use super::chart::{Axis, Chart, Scale, Series};
 use super::{Page, TIMES};
+use crate::chart::{Axis, Chart, Scale, Series};
 use crate::run::found::Latency;
 use crate::run::max::{Maximum, Tried};
-use crate::run::text::{maximum_line, plan_line, short, tried_figures};
+use crate::run::text::{maximum_line, plan_line, tried_figures};
+use crate::units::short;
 
 /// The page.
 pub fn max_page(maximum: &Maximum) -> String {

@@ -4,13 +4,12 @@
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
-use super::chart::{Axis, Chart, Scale, Series};
 use super::{
     SECONDS, TIMES, distribution, escape, head, plain, table, verdict_item, where_and_how,
 };
-use crate::run::found::{Found, Second};
+use crate::chart::{Axis, Chart, Scale, Series};
+use crate::run::found::{Found, Second, State, Verdict};
 use crate::run::text::plan_line;
-use crate::run::verdict::{State, Verdict};
 use crate::versus::{Compared, figures, ratios};
 
 /// Failures of one kind that stand each by itself.

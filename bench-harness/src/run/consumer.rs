@@ -22,7 +22,7 @@ use super::leaders::Map;
 use super::ledger::Readings;
 use super::link::{Dials, Link};
 use super::schedule::nanos;
-use super::setup::Shared;
+use super::shared::Shared;
 use super::stamp::Stamp;
 use super::tape::{Sheet, Tape};
 

@@ -8,6 +8,7 @@
 //! own; a key chooses it and is not sent.
 
 mod books;
+mod client;
 mod maker;
 mod pulsar_topics;
 mod quorum_queues;
@@ -26,37 +27,20 @@ use tokio::task::{JoinSet, LocalSet};
 use tokio::time::{sleep, timeout};
 
 use super::content::Pool;
-use super::found::Found;
+use super::found::{Found, Progress};
+use super::log::Log;
+use super::outcome::{Begun, integrity_of};
 use super::protocol::{Address, Protocol};
 use super::schedule::nanos;
 use super::setup::Plan;
+use super::shared::{HEAD_START_NS, spawn};
 use super::tape::Tape;
+use super::target::Target;
 use super::watch::Watch;
-use super::{Begun, HEAD_START_NS, Log, Progress, Target, integrity_of, spawn};
 use crate::meter::SyscallCounter;
-use books::{Books, Inbox, Receipt};
+use books::{Books, Inbox};
+use client::Client;
 use maker::{Batch, Maker};
-
-/// What a run needs of a protocol. Partitions go by names.
-trait Client: Sized + 'static {
-    /// One producer's way to one partition.
-    type Writer;
-
-    /// Connects, and makes the partitions.
-    async fn open(address: &Address, partitions: &[String]) -> Result<Self>;
-    async fn writer(&self, partition: &str) -> Result<Self::Writer>;
-    /// Sends a batch without waiting for its answers, which go to the receipt.
-    async fn write(writer: &mut Self::Writer, values: Vec<Vec<u8>>, receipt: Receipt)
-    -> Result<()>;
-    /// Subscribes at the first record; what is returned reads until it is dropped.
-    async fn reader(
-        &self,
-        partition: &str,
-        inbox: Inbox,
-    ) -> Result<impl Future<Output = Result<()>> + 'static>;
-    /// Removes what was made.
-    async fn close(self, partitions: &[String]) -> Result<()>;
-}
 
 /// How long making partitions and connections may take, and removing them.
 const SETUP_TIMEOUT: Duration = Duration::from_mins(3);

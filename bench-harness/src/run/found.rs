@@ -1,6 +1,7 @@
 //! What a run found, as it is written to a file and drawn.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use hdrhistogram::Histogram;
 use serde::{Deserialize, Serialize};
@@ -9,7 +10,6 @@ use super::fault::{Event, Happened};
 use super::host::Host;
 use super::setup::Plan;
 use super::tape::{Counts, Sheet};
-use super::verdict::{State, Verdict};
 use super::watch::Use;
 
 /// Everything about one run.
@@ -64,6 +64,54 @@ pub struct Found {
     /// What was done to the target, and what came of it.
     #[serde(default)]
     pub events: Vec<Event>,
+}
+
+/// How a question was answered.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum State {
+    /// Something is wrong.
+    Failed,
+    /// It could not be looked at.
+    Unchecked,
+    /// All is well.
+    Passed,
+}
+
+impl State {
+    /// How it stands in front of a line; all are equally long.
+    pub const fn mark(self) -> &'static str {
+        match self {
+            Self::Failed => "FAILED   ",
+            Self::Unchecked => "unchecked",
+            Self::Passed => "passed   ",
+        }
+    }
+}
+
+/// One question about a run.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Verdict {
+    /// What was looked at.
+    pub about: String,
+    /// How it went.
+    pub state: State,
+    /// What was found, in a sentence.
+    pub says: String,
+}
+
+/// What a run tells while it goes on.
+#[derive(Clone, Copy, Debug)]
+pub struct Progress<'a> {
+    /// The last whole second.
+    pub second: &'a Second,
+    /// Its histograms.
+    pub sheet: &'a Sheet,
+    /// When the load began, since 1970.
+    pub began: Duration,
+    /// Seconds of load there will be.
+    pub seconds: f64,
+    /// Whether it counts.
+    pub is_warmup: bool,
 }
 
 /// One second of a run.

@@ -8,7 +8,7 @@ use std::time::{Duration, SystemTime};
 use hdrhistogram::serialization::V2DeflateSerializer;
 use hdrhistogram::serialization::interval_log::{IntervalLogWriterBuilder, Tag};
 
-use super::Progress;
+use super::found::Progress;
 
 /// See the file's head. Publish latencies have no tag, which is what tools read unless they are told one.
 #[derive(Debug)]

@@ -51,7 +51,9 @@ impl Leaders {
         let (doubts, doubted) = sync_channel(1);
         let (own, brokers) = (Arc::clone(&known), topic.brokers.clone());
         let (name, security) = (name.to_owned(), security.clone());
-        super::spawn("leaders", move || own.look_into(&doubted, &name, brokers, &security))?;
+        std::thread::Builder::new()
+            .name("leaders".to_owned())
+            .spawn(move || own.look_into(&doubted, &name, brokers, &security))?;
         Ok(Self { known, doubts })
     }
 

@@ -13,7 +13,7 @@ use anyhow::Result;
 use millrace_uring::sys::{self, More, Poller};
 
 use super::broker::{Broker, Versions};
-use super::setup::Shared;
+use super::shared::Shared;
 use crate::security::{Security, Stream};
 
 /// See the file's head.

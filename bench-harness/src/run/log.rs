@@ -8,12 +8,12 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use hdrhistogram::Histogram;
 use millrace_uring::sys;
 
-use super::found::{Found, Integrity, Latency, Process, Second};
+use super::found::{Found, Integrity, Latency, Process, Progress, Second};
+use super::host::Host;
 use super::protocol::without_login;
 use super::setup::Plan;
 use super::tape::{Counts, SECOND_NS, Sheet, histogram};
 use super::watch::{Use, Watch};
-use super::{Host, Progress};
 use crate::meter::Machine;
 
 /// The seconds as they come in.

@@ -6,11 +6,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use anyhow::{Result, ensure};
 use serde::{Deserialize, Serialize};
 
-use super::found::{Found, Second};
+use super::found::{Found, Progress, Second};
+use super::run;
 use super::schedule::Step;
 use super::search::{Bound, Limit, Next, Search};
 use super::setup::{Pace, Plan};
-use super::{Progress, Target, run};
+use super::target::Target;
 
 /// How a search goes.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]

@@ -4,6 +4,7 @@
 //! room there is for it, none are made, but they stay due: their latency counts from then.
 
 mod connections;
+mod lane;
 mod transaction;
 mod transactional;
 
@@ -27,12 +28,13 @@ use super::leaders::Map;
 use super::ledger::Writings;
 use super::link::{Dials, Link};
 use super::schedule::{Schedule, nanos};
-use super::setup::{Pace, Shared};
+use super::setup::Pace;
+use super::shared::Shared;
 use super::stamp::Stamp;
 use super::tape::{Sheet, Tape};
 use super::trace::Entry;
 use crate::load::Noise;
-use connections::{Connection, mark_ready};
+use lane::{Connection, Lane, Request, Sent, mark_ready};
 use transaction::Transaction;
 
 /// Bytes of a request, at most. Kafka: `max.request.size`.
@@ -45,60 +47,6 @@ const TIMEOUT_NS: u64 = 10_000_000_000;
 const TRANSACTIONS_LOOKED_AT_NS: u64 = 5_000_000;
 /// From here on the poller's numbers are those of producers, for their connections to coordinators.
 const COORDINATORS: u64 = 1 << 32;
-
-/// One producer's records for one partition.
-struct Lane {
-    producer: usize,
-    partition: i32,
-    next_number: u64,
-    open: Option<OpenBatch>,
-    /// Full ones, oldest first.
-    full: VecDeque<OpenBatch>,
-    /// Batches of a transaction that were refused and go again, oldest first.
-    again: VecDeque<Sent>,
-    /// Batches whose answers are due.
-    in_flight: usize,
-    /// Whether its connection knows that it has something to send.
-    is_ready: bool,
-    /// Whether the open batch has waited long enough.
-    is_due: bool,
-    /// Counts batches, so that a linger that ends is known to be the present batch's.
-    opened: u64,
-}
-
-impl Lane {
-    fn new(producer: usize, partition: usize) -> Box<Self> {
-        Box::new(Self {
-            producer,
-            partition: i32::try_from(partition).unwrap_or(i32::MAX),
-            next_number: 0,
-            open: None,
-            full: VecDeque::new(),
-            again: VecDeque::new(),
-            in_flight: 0,
-            is_ready: false,
-            is_due: false,
-            opened: 0,
-        })
-    }
-}
-
-/// A batch whose answer is due.
-struct Sent {
-    lane: usize,
-    first_number: u64,
-    dues: Vec<u64>,
-    payload_bytes: u64,
-    batch_bytes: u64,
-    /// The batch itself, if it may have to go again.
-    packed: Vec<u8>,
-}
-
-struct Request {
-    correlation_id: i32,
-    sent_ns: u64,
-    batches: Vec<Sent>,
-}
 
 struct Producer {
     noise: Noise,

@@ -6,9 +6,8 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::found::{Found, Second};
-use super::text::time;
-use super::verdict::State;
+use super::found::{Found, Second, State};
+use crate::units::time;
 
 /// What to do next.
 #[derive(Clone, Copy, Debug, PartialEq)]

@@ -1,21 +1,16 @@
 //! What is asked of a run, and what its threads share.
 
 use std::path::PathBuf;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64};
 
 use millrace_engine::Codec;
 use serde::{Deserialize, Serialize};
 
-use super::content::{Content, Pool, Sizes};
+use super::content::{Content, Sizes};
 use super::fault::Fault;
 use super::headers::Headers;
 use super::keys::Keys;
-use super::leaders::Leaders;
 use super::schedule::{Arrivals, Step};
 use super::stamp::STAMP_BYTES;
-use super::trace::Trace;
-use crate::security::Security;
 
 /// Bytes that may wait for the broker in one thread, by schedule. Kafka: `buffer.memory`, which is a producer's.
 const WAITING_BYTES_MAX: usize = 64 << 20;
@@ -191,39 +186,4 @@ pub fn codec_named(name: &str) -> Option<Codec> {
     [Codec::None, Codec::Gzip, Codec::Snappy, Codec::Lz4, Codec::Zstd]
         .into_iter()
         .find(|codec| codec.name() == name)
-}
-
-/// What the threads of a run share.
-#[derive(Debug)]
-pub struct Shared {
-    /// What was asked for.
-    pub plan: Plan,
-    /// Its codec.
-    pub codec: Codec,
-    /// The broker that was named.
-    pub security: Security,
-    /// The topic.
-    pub topic: String,
-    /// Whether only this run writes to it.
-    pub is_own_topic: bool,
-    /// Who leads its partitions.
-    pub leaders: Leaders,
-    /// By partition: the offset that the run's first record gets, if nobody else writes.
-    pub from: Vec<i64>,
-    /// This run's mark in its records.
-    pub run: u32,
-    /// What records hold.
-    pub pool: Arc<Pool>,
-    /// Each one's headers, as they are written.
-    pub headers: Vec<u8>,
-    /// What is played back; empty if nothing is.
-    pub trace: Arc<Trace>,
-    /// Set when the load is to end.
-    pub stop: AtomicBool,
-    /// Producers that have not ended.
-    pub producing: AtomicU64,
-    /// Records that were acknowledged up to now.
-    pub acknowledged: AtomicU64,
-    /// By group: different records that were received.
-    pub received: Vec<AtomicU64>,
 }

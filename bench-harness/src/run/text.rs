@@ -5,37 +5,8 @@ use std::fmt::Write as _;
 use super::found::{Found, Latency, Second};
 use super::max::{Maximum, Tried};
 use super::setup::{Pace, Plan};
-use crate::report::Figures;
-
-/// A time in µs as people say it.
-pub fn time(us: f64) -> String {
-    match us {
-        us if us < 1_000.0 => format!("{us:.0} us"),
-        us if us < 10_000.0 => format!("{:.2} ms", us / 1e3),
-        us if us < 1_000_000.0 => format!("{:.1} ms", us / 1e3),
-        us => format!("{:.2} s", us / 1e6),
-    }
-}
-
-/// A count with a letter for thousands, millions and so on.
-pub fn short(count: f64) -> String {
-    match count {
-        count if count < 10_000.0 => format!("{count:.0}"),
-        count if count < 1e6 => format!("{:.1} k", count / 1e3),
-        count if count < 1e9 => format!("{:.2} M", count / 1e6),
-        count => format!("{:.2} G", count / 1e9),
-    }
-}
-
-/// Bytes, decimal.
-pub fn bytes(count: f64) -> String {
-    match count {
-        count if count < 1e3 => format!("{count:.0} B"),
-        count if count < 1e6 => format!("{:.1} kB", count / 1e3),
-        count if count < 1e9 => format!("{:.1} MB", count / 1e6),
-        count => format!("{:.2} GB", count / 1e9),
-    }
-}
+use crate::figures::Figures;
+use crate::units::{bytes, short, time};
 
 /// What was asked for, in one line.
 pub fn plan_line(plan: &Plan) -> String {

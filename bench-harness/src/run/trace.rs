@@ -19,8 +19,8 @@ use anyhow::{Context as _, Result, ensure};
 use millrace_engine::{BatchIter, OpenBatch};
 use millrace_uring::sys;
 
-use super::Target;
 use super::broker::Broker;
+use crate::security::Security;
 
 /// One record's shape.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -101,8 +101,14 @@ impl Trace {
     /// Takes the shape of what a topic was given in the last `seconds`, of `records_max` records at most.
     ///
     /// Times are those of the records, so they are as exact as producers made them: mostly to the ms.
-    pub fn record(target: &Target, topic: &str, seconds: f64, records_max: usize) -> Result<Self> {
-        let mut broker = Broker::connect(&target.bootstrap, &target.security)?;
+    pub fn record(
+        bootstrap: &str,
+        security: &Security,
+        topic: &str,
+        seconds: f64,
+        records_max: usize,
+    ) -> Result<Self> {
+        let mut broker = Broker::connect(bootstrap, security)?;
         ensure!(broker.topic(topic)?.is_some(), "there is no topic {topic}");
         let leaders = broker.await_topic(topic)?.leaders;
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
@@ -113,7 +119,7 @@ impl Trace {
         let mut found: Vec<(i64, usize, u64)> = Vec::new();
         for (partition, leader) in (0_i32..).zip(leaders.into_iter().flatten()) {
             if !brokers.contains_key(&leader) {
-                brokers.insert(leader.clone(), Broker::connect(&leader, &target.security)?);
+                brokers.insert(leader.clone(), Broker::connect(&leader, security)?);
             }
             let broker = brokers.get_mut(&leader).context("a broker that was just added")?;
             // -1 where nothing is as young as that.

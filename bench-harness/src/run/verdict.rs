@@ -1,43 +1,8 @@
 //! Whether the figures may be believed: said on top of every report, the worst first.
 
-use serde::{Deserialize, Serialize};
-
-use super::found::{Found, Second};
+use super::found::{Found, Second, State, Verdict};
 use super::setup::Pace;
 use crate::stats::median;
-
-/// How a question was answered.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub enum State {
-    /// Something is wrong.
-    Failed,
-    /// It could not be looked at.
-    Unchecked,
-    /// All is well.
-    Passed,
-}
-
-impl State {
-    /// How it stands in front of a line; all are equally long.
-    pub const fn mark(self) -> &'static str {
-        match self {
-            Self::Failed => "FAILED   ",
-            Self::Unchecked => "unchecked",
-            Self::Passed => "passed   ",
-        }
-    }
-}
-
-/// One question about a run.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Verdict {
-    /// What was looked at.
-    pub about: String,
-    /// How it went.
-    pub state: State,
-    /// What was found, in a sentence.
-    pub says: String,
-}
 
 /// The generator's lateness that no latency notices, µs.
 const LATE_US: f64 = 1_000.0;

@@ -6,9 +6,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use anyhow::Result;
 
-use super::found::Found;
+use super::found::{Found, State, Verdict};
 use super::setup::Plan;
-use super::verdict::{State, Verdict};
 
 /// Length of each, s.
 const TRIAL_S: f64 = 2.0;

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use millrace_uring::sys;
 use serde::{Deserialize, Serialize};
 
-use super::fault::Own;
+use super::injection::Own;
 use crate::meter::{self, SyscallCounter};
 
 /// A process and all that it started.

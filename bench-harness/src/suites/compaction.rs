@@ -19,12 +19,12 @@ use serde::{Deserialize, Serialize};
 
 use super::latency::{LatencyResult, curve_of, micros};
 use crate::client::{Client, ConfigOf};
+use crate::figures::Figures;
 use crate::load::{
     self, BatchShape, Noise, Outcome, Pace, ProducePlan, ProduceShape, RunOptions,
     build_keyed_batch,
 };
 use crate::meter;
-use crate::report::Figures;
 use crate::server::{Place, Server, Spec};
 use crate::stats::{Estimate, estimate, estimate_by, median};
 

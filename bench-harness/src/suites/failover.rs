@@ -5,7 +5,7 @@ use std::time::Instant;
 use anyhow::Result;
 
 use super::trio::{Trio, wait_for};
-use crate::report::Figures;
+use crate::figures::Figures;
 use crate::server::{Place, Spec};
 
 /// Measures a new cluster for each count of topics and each victim. All topics have one partition with two

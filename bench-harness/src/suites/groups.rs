@@ -13,8 +13,8 @@ use millrace_net::messages::offset_commit::{
 };
 
 use crate::client::{Client, ConfigOf};
+use crate::figures::Figures;
 use crate::meter;
-use crate::report::Figures;
 use crate::server::{Place, Server, Spec};
 
 /// What is committed.

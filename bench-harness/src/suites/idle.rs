@@ -9,8 +9,8 @@ use millrace_net::header::request_frame;
 use millrace_net::messages::fetch::{FetchPartition, FetchRequest, FetchTopic};
 
 use crate::client::Client;
+use crate::figures::Figures;
 use crate::meter::{self, Machine};
-use crate::report::Figures;
 use crate::server::{Place, Server, Spec};
 
 /// How many wait for how long.

@@ -9,8 +9,8 @@ use hdrhistogram::Histogram;
 use serde::{Deserialize, Serialize};
 
 use crate::client::Client;
+use crate::figures::Figures;
 use crate::load::{self, BatchShape, Outcome, Pace, ProducePlan, ProduceShape, RunOptions};
-use crate::report::Figures;
 use crate::server::{Place, Server, Spec};
 use crate::stats::median;
 

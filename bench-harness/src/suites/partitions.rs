@@ -7,9 +7,9 @@ use anyhow::Result;
 
 use crate::canary;
 use crate::client::Client;
+use crate::figures::Figures;
 use crate::load::{self, BatchShape, Pace, ProducePlan, ProduceShape, RunOptions};
 use crate::meter;
-use crate::report::Figures;
 use crate::server::{Place, Server, Spec};
 use crate::stats::{estimate, median};
 

@@ -5,8 +5,8 @@ use indicatif::ProgressBar;
 
 use super::latency::{LatencyResult, micros, result};
 use super::trio::Trio;
+use crate::figures::Figures;
 use crate::load::{self, BatchShape, Leader, Outcome, Pace, ProducePlan, ProduceShape, RunOptions};
-use crate::report::Figures;
 use crate::server::{Place, Spec};
 use crate::stats::{estimate, median};
 use crate::{canary, client::Client};

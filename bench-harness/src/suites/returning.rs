@@ -18,9 +18,9 @@ use millrace_net::messages::produce::{PartitionProduceData, ProduceRequest, Topi
 use millrace_uring::sys::{self, Poller};
 
 use super::latency::micros;
+use crate::figures::Figures;
 use crate::load::{BatchShape, build_batch};
 use crate::meter;
-use crate::report::Figures;
 use crate::run::broker::Broker;
 use crate::run::tape::histogram;
 use crate::security::Security;

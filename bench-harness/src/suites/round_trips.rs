@@ -8,8 +8,8 @@ use std::net::TcpStream;
 use anyhow::{Result, ensure};
 
 use crate::baseline::{Files, Kind, Loop};
+use crate::figures::Figures;
 use crate::meter::{self, SyscallCounter};
-use crate::report::Figures;
 use crate::server::{Place, Server, Spec};
 use crate::stats::{estimate, median};
 

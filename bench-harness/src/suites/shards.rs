@@ -7,8 +7,8 @@ use anyhow::{Context as _, Result};
 
 use super::{Suite, recipe};
 use crate::compare::{ArmResult, Rounds, Sample, compare};
+use crate::figures::Figures;
 use crate::load::Pace;
-use crate::report::Figures;
 use crate::server::{Place, SHARD_LISTENERS, Spec};
 use crate::stats::estimate;
 

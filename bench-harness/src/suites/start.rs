@@ -5,9 +5,9 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, ensure};
 
 use crate::client::Client;
+use crate::figures::Figures;
 use crate::load::{self, BatchShape, Pace, ProducePlan, ProduceShape, RunOptions};
 use crate::meter;
-use crate::report::Figures;
 use crate::server::{Place, Server, Spec};
 use crate::stats::median;
 

@@ -14,8 +14,8 @@ use millrace_uring::sys;
 use super::latency::{LatencyResult, micros, result};
 use crate::canary;
 use crate::client::Client;
+use crate::figures::Figures;
 use crate::load::{self, BatchShape, Outcome, Pace, ProducePlan, ProduceShape, RunOptions};
-use crate::report::Figures;
 use crate::server::{Place, Server, Spec};
 use crate::stats::{estimate, median};
 

@@ -16,9 +16,9 @@ use millrace_net::messages::init_producer_id::InitProducerIdRequest;
 use millrace_net::messages::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
 
 use crate::client::Client;
+use crate::figures::Figures;
 use crate::load::{BatchShape, build_batch, stamp_batch};
 use crate::meter;
-use crate::report::Figures;
 use crate::server::{Place, Server, Spec};
 use crate::stats::median;
 

@@ -8,7 +8,9 @@ use futures_util::StreamExt as _;
 use pulsar::consumer::InitialPosition;
 use pulsar::{ConsumerOptions, Producer, ProducerOptions, Pulsar, SubType, TokioExecutor};
 
-use super::{Address, Client, Inbox, Receipt};
+use super::books::{Inbox, Receipt};
+use super::client::Client;
+use crate::run::protocol::Address;
 
 /// More than any batch has, bytes, and less than a broker takes: batches end where the run says.
 const BATCH_BYTES_MAX: usize = 4 << 20;

@@ -13,7 +13,9 @@ use amqprs::error::Error;
 use amqprs::{Ack, BasicProperties, Cancel, CloseChannel, FieldTable, Nack, Return};
 use anyhow::{Result, bail};
 
-use super::{Address, Client, Inbox, Receipt};
+use super::books::{Inbox, Receipt};
+use super::client::Client;
+use crate::run::protocol::Address;
 
 /// Messages that a consumer may have without an acknowledgement; it sends one for each quarter of them.
 const PREFETCH: u16 = 1_000;

@@ -8,7 +8,9 @@ use futures_util::StreamExt as _;
 use rabbitmq_stream_client::types::{Message, OffsetSpecification};
 use rabbitmq_stream_client::{Environment, NoDedup, Producer};
 
-use super::{Address, Client, Inbox, Receipt};
+use super::books::{Inbox, Receipt};
+use super::client::Client;
+use crate::run::protocol::Address;
 
 /// The most that goes in one frame: a broker ends the connection of whoever sends more than 1 MiB.
 const FRAME_BYTES_MAX: usize = 768 << 10;

@@ -1,21 +1,9 @@
 //! Which connection a producer's batches take: one to each leader, made anew when it breaks or a leader moves.
 
-use std::collections::VecDeque;
-
 use anyhow::Result;
 
-use super::{Lane, Request, Worker};
-use crate::run::link::Link;
-
-/// Of one producer to one broker.
-#[derive(Default)]
-pub(super) struct Connection {
-    /// `None` while it is made.
-    pub(super) link: Option<Link>,
-    /// Lanes that have something to send.
-    pub(super) ready: VecDeque<usize>,
-    pub(super) in_flight: VecDeque<Request>,
-}
+use super::Worker;
+use super::lane::Connection;
 
 impl Worker {
     pub(super) fn connection_of(&self, lane: usize) -> usize {
@@ -59,19 +47,5 @@ impl Worker {
 
     fn dial(&self, index: usize) {
         self.dials.dial(&self.shared, (index, index / self.producers.len()));
-    }
-}
-
-/// Has a lane's connection look at it.
-pub(super) fn mark_ready(
-    lanes: &mut [Option<Box<Lane>>],
-    connection: &mut Connection,
-    index: usize,
-) {
-    if let Some(lane) = &mut lanes[index]
-        && !lane.is_ready
-    {
-        lane.is_ready = true;
-        connection.ready.push_back(index);
     }
 }

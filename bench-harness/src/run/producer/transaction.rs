@@ -22,10 +22,10 @@ use millrace_net::messages::init_producer_id::InitProducerIdRequest;
 use millrace_net::messages::produce::ProduceRequest;
 use millrace_uring::sys::Poller;
 
-use super::Sent;
+use super::lane::Sent;
 use crate::run::broker::{Broker, CLIENT_ID, name_of};
 use crate::run::link::Link;
-use crate::run::setup::Shared;
+use crate::run::shared::Shared;
 
 /// The versions of KIP-890.
 pub(super) const PRODUCE_VERSION: i16 = 12;

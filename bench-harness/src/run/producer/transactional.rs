@@ -5,8 +5,9 @@ use anyhow::{Context as _, Result};
 use millrace_net::ErrorCode;
 use millrace_uring::sys;
 
+use super::lane::{Sent, mark_ready};
 use super::transaction::Transaction;
-use super::{COORDINATORS, Producer, Sent, Worker, mark_ready};
+use super::{COORDINATORS, Producer, Worker};
 use crate::run::schedule::nanos;
 
 impl Worker {

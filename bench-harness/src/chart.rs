@@ -1,0 +1,304 @@
+//! Draws the line charts of HTML reports and of `millrace-bench plot` as SVG, with `plotters`.
+
+use std::ops::Range;
+
+use plotters::coord::Shift;
+use plotters::coord::ranged1d::{DefaultFormatting, KeyPointHint};
+use plotters::prelude::*;
+
+/// How values lie on an axis.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Scale {
+    /// Evenly, from 0.
+    Linear,
+    /// By their logarithm.
+    Log,
+    /// Percentiles: each nine takes as much room as the one before it.
+    Nines,
+}
+
+/// One axis.
+#[derive(Clone, Copy, Debug)]
+pub struct Axis {
+    /// How values lie on it.
+    pub scale: Scale,
+    /// What stands at a value.
+    pub label: fn(f64) -> String,
+}
+
+/// One line.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Series {
+    /// What it shows.
+    pub name: String,
+    /// Its points, ascending.
+    pub points: Vec<(f64, f64)>,
+}
+
+/// See the file's head.
+#[derive(Clone, Debug)]
+pub struct Chart {
+    /// What it shows.
+    pub title: String,
+    /// What the axes mean, and what to know about it.
+    pub note: String,
+    /// From left to right.
+    pub x: Axis,
+    /// From below.
+    pub y: Axis,
+    /// The lines.
+    pub series: Vec<Series>,
+    /// From the left edge up to here nothing counts.
+    pub shaded_to: Option<f64>,
+    /// What happened, and where from left to right: each is a numbered line, and told below.
+    pub marks: Vec<(f64, String)>,
+}
+
+/// Where a chart is shown.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Frame {
+    /// The chart is part of a page, which provides the title, the legend and the background.
+    Embedded,
+    /// The chart is a file of its own.
+    Standalone,
+}
+
+/// The result of drawing.
+pub(crate) type Drawn = Result<(), Box<dyn std::error::Error>>;
+
+/// The colours of the series. `html/style.css` selects elements by these colours and the next three.
+pub(crate) const COLOURS: [RGBColor; 6] = [
+    RGBColor(0x1f, 0x5f, 0xbf),
+    RGBColor(0xc2, 0x50, 0x0a),
+    RGBColor(0x0b, 0x7a, 0x66),
+    RGBColor(0x7b, 0x3f, 0xd1),
+    RGBColor(0xb0, 0x17, 0x7d),
+    RGBColor(0x6b, 0x72, 0x80),
+];
+const GRID: RGBColor = RGBColor(0xdf, 0xe3, 0xe8);
+const SHADE: RGBColor = RGBColor(0xf5, 0xf6, 0xf8);
+const MARK: RGBColor = RGBColor(0x5a, 0x63, 0x70);
+/// The maximum number of points in a line.
+const POINTS_MAX: usize = 400;
+/// The minimum distance between the labels of the x axis, in pixels.
+const LABEL_PIXELS: u32 = 56;
+
+impl Scale {
+    /// Where a value lies, in units that are even on the page.
+    fn place(self, value: f64) -> f64 {
+        match self {
+            Self::Linear => value,
+            Self::Log => value.max(f64::MIN_POSITIVE).log10(),
+            Self::Nines => -(1.0 - (value / 100.0).min(1.0 - 1e-9)).log10(),
+        }
+    }
+
+    /// Values between two places that are worth a label, about `count` of them.
+    fn ticks(self, low: f64, high: f64, count: usize) -> Vec<f64> {
+        let span = (high - low).max(1e-12);
+        match self {
+            Self::Linear => {
+                let rough = span / count as f64;
+                let power = 10.0_f64.powf(rough.log10().floor());
+                let step = [1.0, 2.0, 5.0, 10.0].iter().map(|factor| factor * power);
+                let step = step.into_iter().find(|step| *step >= rough).unwrap_or(power * 10.0);
+                let first = (low / step).ceil();
+                let ticks = (0..=2 * count).map(|index| (first + index as f64) * step);
+                ticks.take_while(|tick| *tick <= high + step * 1e-6).collect()
+            }
+            Self::Log => {
+                let factors: &[f64] = if span < 2.5 { &[1.0, 2.0, 5.0] } else { &[1.0] };
+                let every = (span / count as f64).ceil().max(1.0);
+                let mut ticks = Vec::new();
+                let mut decade = low.floor();
+                while decade <= high {
+                    let values = factors.iter().map(|factor| factor * 10.0_f64.powf(decade));
+                    ticks.extend(values.filter(|value| {
+                        let place = value.log10();
+                        place >= low - 1e-9 && place <= high + 1e-9
+                    }));
+                    decade += every;
+                }
+                ticks
+            }
+            Self::Nines => {
+                let all = [0.0, 90.0, 99.0, 99.9, 99.99, 99.999, 99.9999];
+                all.into_iter().filter(|tick| self.place(*tick) <= high + 1e-9).collect()
+            }
+        }
+    }
+}
+
+/// Thins a line out; peaks stay.
+fn thinned(points: &[(f64, f64)]) -> Vec<(f64, f64)> {
+    let group = points.len().div_ceil(POINTS_MAX).max(1);
+    let highest = |group: &[(f64, f64)]| {
+        group.iter().copied().max_by(|one, other| one.1.total_cmp(&other.1)).unwrap_or_default()
+    };
+    points.chunks(group).map(highest).collect()
+}
+
+/// The visible part of an axis, as a `plotters` coordinate.
+struct Span {
+    scale: Scale,
+    /// The ends, in the units of [`Scale::place`].
+    ends: (f64, f64),
+    ticks: Vec<f64>,
+}
+
+impl Span {
+    /// Selects about `count` ticks that are at least `gap` apart, as a fraction of the axis.
+    fn new(scale: Scale, ends: (f64, f64), count: usize, gap: f64) -> Self {
+        let mut ticks = scale.ticks(ends.0, ends.1, count);
+        ticks.dedup_by(|tick, last| {
+            scale.place(*tick) - scale.place(*last) < gap * (ends.1 - ends.0)
+        });
+        Self { scale, ends, ticks }
+    }
+}
+
+impl Ranged for Span {
+    type FormatOption = DefaultFormatting;
+    type ValueType = f64;
+
+    #[expect(
+        clippy::cast_possible_truncation,
+        reason = "the result is between two pixel positions"
+    )]
+    fn map(&self, value: &f64, (from, to): (i32, i32)) -> i32 {
+        let share = (self.scale.place(*value) - self.ends.0) / (self.ends.1 - self.ends.0);
+        from + (share.clamp(0.0, 1.0) * f64::from(to - from)).round() as i32
+    }
+
+    fn key_points<Hint: KeyPointHint>(&self, hint: Hint) -> Vec<f64> {
+        if hint.weight().allow_light_points() { Vec::new() } else { self.ticks.clone() }
+    }
+
+    /// `map` clamps, so these values are the two edges.
+    fn range(&self) -> Range<f64> {
+        f64::MIN..f64::MAX
+    }
+}
+
+impl Chart {
+    /// Returns the chart as SVG. `size` is the width and the height in pixels.
+    pub(crate) fn svg(&self, size: (u32, u32), frame: Frame) -> String {
+        let mut svg = String::new();
+        self.draw(SVGBackend::with_string(&mut svg, size).into_drawing_area(), frame)
+            .expect("drawing into a string does not fail");
+        svg
+    }
+
+    fn draw(&self, root: DrawingArea<SVGBackend<'_>, Shift>, frame: Frame) -> Drawn {
+        let (left, right, low, high) = self.edges();
+        let width = root.dim_in_pixel().0;
+        let gap = f64::from(LABEL_PIXELS) / f64::from(width);
+        let x = Span::new(self.x.scale, (left, right), if width > 500 { 8 } else { 4 }, gap);
+        let y = Span::new(self.y.scale, (low, high), 5, 0.0);
+        let (font, is_standalone) = (("sans-serif", 15), frame == Frame::Standalone);
+        let mut builder = ChartBuilder::on(&root);
+        builder.margin_top(8).margin_right(26).x_label_area_size(24).y_label_area_size(62);
+        if is_standalone {
+            root.fill(&WHITE)?;
+            builder.caption(&self.title, ("sans-serif", 22)).margin_left(12).x_label_area_size(50);
+        }
+        let mut chart = builder.build_cartesian_2d(x, y)?;
+        if let Some(end) = self.shaded_to {
+            let corners = [(f64::MIN, f64::MAX), (end, f64::MIN)];
+            chart.draw_series([Rectangle::new(corners, SHADE.filled())])?;
+        }
+        chart
+            .configure_mesh()
+            .disable_x_mesh()
+            .axis_style(GRID)
+            .bold_line_style(GRID)
+            .label_style(font)
+            .x_desc(if is_standalone { &self.note } else { "" })
+            .x_label_formatter(&|value| (self.x.label)(*value))
+            .y_label_formatter(&|value| (self.y.label)(*value))
+            .draw()?;
+        for (number, (at, _)) in (1..).zip(&self.marks) {
+            chart.draw_series([PathElement::new([(*at, f64::MIN), (*at, f64::MAX)], MARK)])?;
+            // The numbers are staggered, so that those of adjacent marks do not overlap.
+            let label = Text::new(format!("{number}"), (3, 12 * ((number - 1) % 6)), font);
+            chart.draw_series([EmptyElement::at((*at, f64::MAX)) + label])?;
+        }
+        for (series, colour) in self.series.iter().zip(COLOURS.iter().cycle()) {
+            let style = colour.stroke_width(2);
+            chart
+                .draw_series(LineSeries::new(thinned(&series.points), style))?
+                .label(&series.name)
+                .legend(move |(x, y)| PathElement::new([(x, y), (x + 16, y)], style));
+        }
+        if is_standalone {
+            chart
+                .configure_series_labels()
+                .position(SeriesLabelPosition::UpperLeft)
+                .label_font(font)
+                .background_style(WHITE.mix(0.8))
+                .border_style(GRID)
+                .draw()?;
+        }
+        Ok(root.present()?)
+    }
+
+    /// The edges: left, right, low, high, as places.
+    fn edges(&self) -> (f64, f64, f64, f64) {
+        let points = || self.series.iter().flat_map(|series| &series.points);
+        let fold = |values: &mut dyn Iterator<Item = f64>| {
+            values.fold((f64::MAX, f64::MIN), |(low, high), it| (low.min(it), high.max(it)))
+        };
+        let (mut left, mut right) = fold(&mut points().map(|point| self.x.scale.place(point.0)));
+        let (mut low, mut high) = fold(&mut points().map(|point| self.y.scale.place(point.1)));
+        if points().next().is_none() {
+            (left, right, low, high) = (0.0, 1.0, 0.0, 1.0);
+        }
+        match self.y.scale {
+            Scale::Log => (low, high) = (low - 0.05, high + 0.05),
+            Scale::Linear | Scale::Nines => {
+                low = 0.0;
+                high = if high > 0.0 { high * 1.06 } else { 1.0 };
+            }
+        }
+        if self.x.scale == Scale::Nines {
+            left = 0.0;
+        }
+        right = right.max(left + 1e-6);
+        (left, right, low, high)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ticks_are_round_and_inside() {
+        assert_eq!(Scale::Linear.ticks(0.0, 9.5, 5), [0.0, 2.0, 4.0, 6.0, 8.0]);
+        assert_eq!(Scale::Log.ticks(1.0, 4.0, 5), [10.0, 100.0, 1000.0, 10_000.0]);
+        assert_eq!(Scale::Log.ticks(0.0, 0.5, 5), [1.0, 2.0]);
+        assert_eq!(Scale::Nines.ticks(0.0, 2.5, 5), [0.0, 90.0, 99.0]);
+    }
+
+    #[test]
+    fn a_long_line_keeps_its_peaks() {
+        let mut points: Vec<(f64, f64)> = (0..10_000).map(|x| (f64::from(x), 1.0)).collect();
+        points[7777].1 = 50.0;
+        let thin = thinned(&points);
+        assert!(thin.len() <= POINTS_MAX && thin.contains(&(7777.0, 50.0)));
+    }
+
+    #[test]
+    fn every_nine_has_the_same_width() {
+        let [one, two, three] = [90.0, 99.0, 99.9].map(|at| Scale::Nines.place(at));
+        assert!(((three - two) - (two - one)).abs() < 1e-9);
+    }
+
+    #[test]
+    fn the_style_sheet_knows_every_colour() {
+        for RGBColor(red, green, blue) in COLOURS.into_iter().chain([GRID, SHADE, MARK]) {
+            let selector = format!("=\"#{red:02X}{green:02X}{blue:02X}\"]");
+            assert!(include_str!("html/style.css").contains(&selector), "{selector}");
+        }
+    }
+}

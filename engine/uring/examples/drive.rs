@@ -1,16 +1,20 @@
-//! Measures a driver alone: system calls and CPU per message or byte, client in a process of its own.
+//! Measures the system calls and CPU time of a driver alone, per message or byte. The client runs
+//! in a separate process.
 //!
-//! `drive MODE BACKEND [key=value …]`, MODE one of
-//! - `echo connections=N rounds=N bytes=N`: each round, every connection sends one message and gets
-//!   it back;
-//! - `sink frame=N frames=N dir=PATH`: length-prefixed frames in bulk, written to a file of 256 MiB
-//!   that is overwritten in a circle (no `dir`: written nowhere); every frame is answered;
-//! - `source frame=N frames=N dir=PATH`: each 4-byte request is answered with a range of a file;
-//! - `mail rounds=N`: two shards play ping-pong.
+//! Usage: `drive MODE BACKEND [key=value …]`. The modes are:
 //!
-//! Other keys: `inline` (bytes a write may have to run inline), `buffer` (bytes of a pooled receive
-//! buffer), `wait` and `batch` (minimum wait, µs and completions), `sent` (wait with sends, µs),
-//! `sndbuf` and `rcvbuf` (SO_SNDBUF, SO_RCVBUF), `deadline` (ms that each turn may take), `policy` (auto, inline, ring).
+//! - `echo connections=N rounds=N bytes=N`: in each round, every connection sends one message and
+//!   receives it back.
+//! - `sink frame=N frames=N dir=PATH`: the server writes length-prefixed frames to a circular file
+//!   of 256 MiB, or discards them without `dir`, and acknowledges each.
+//! - `source frame=N frames=N dir=PATH`: the server responds to each 4-byte request with a file
+//!   range.
+//! - `mail rounds=N`: two shards send a message back and forth.
+//!
+//! The other keys are `inline` (the largest inline write, in bytes), `buffer` (the size of a pooled
+//! receive buffer), `wait` and `batch` (the minimum wait in µs and completions), `sent` (the wait
+//! after sends, in µs), `sndbuf` and `rcvbuf` (SO_SNDBUF and SO_RCVBUF), `deadline` (the timeout of
+//! each turn, in ms) and `policy` (auto, inline or ring).
 
 #![allow(clippy::cast_precision_loss, reason = "figures for people to read")]
 #![allow(clippy::wildcard_enum_match_arm, reason = "what does not belong to the mode is a bug")]
@@ -72,10 +76,10 @@ fn main() {
 
 /// One connection of the server.
 struct Peer {
-    /// Bytes of the frame under way that came by the pool.
+    /// The part of the current frame that arrived in pooled buffers.
     partial: Vec<u8>,
     frame_bytes: usize,
-    /// Frames to be answered once the send under way has gone.
+    /// The number of frames to acknowledge once the send in flight has completed.
     owed: usize,
     sending: bool,
 }
@@ -182,7 +186,7 @@ fn fill_file(driver: &mut Driver<u64>, dir: &str) -> FileRef {
 }
 
 impl Server<'_> {
-    /// True if a connection ended.
+    /// Handles a completion. Returns whether a connection was closed.
     fn on(&mut self, completion: Completion<u64>) -> bool {
         match completion {
             Completion::Accepted { socket, .. } => {
@@ -239,7 +243,7 @@ impl Server<'_> {
         }
     }
 
-    /// Sink: the start of a frame, and perhaps more.
+    /// Parses the start of a frame, and any frames after it, in `sink` mode.
     fn begin(&mut self, socket: SocketId, mut stream: &[u8]) {
         while stream.len() >= 4 {
             let frame_bytes = u32::from_be_bytes(stream[..4].try_into().expect("four")) as usize;
@@ -309,11 +313,11 @@ impl Server<'_> {
     }
 }
 
-/// Frames a client keeps in flight.
+/// The number of frames that a client keeps in flight.
 const WINDOW: u64 = 5;
 
 fn client(mode: &str, addr: SocketAddr, options: &Options) {
-    // A CPU of its own, if there is one.
+    // The client uses a separate CPU if there is one.
     let _ = sys::pin_thread(1);
     let connections = number(options, "connections", 1);
     let mut streams: Vec<TcpStream> =

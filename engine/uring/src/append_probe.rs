@@ -1,4 +1,4 @@
-//! How a filesystem takes appends: measured once per data folder, at start-up.
+//! Measures at startup how the filesystem of a log directory handles appends.
 
 use std::fs::{File, OpenOptions};
 use std::io;
@@ -12,43 +12,46 @@ use crate::append_way::{AppendWay, set_append_way};
 use crate::files::{Cursor, write_all};
 use crate::sys::{self, FsKind};
 
-/// What a data folder's filesystem does with appends.
+/// The append performance of a log directory's filesystem.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct AppendReport {
-    /// The filesystem.
+    /// The filesystem type.
     pub fs: FsKind,
-    /// Whether a write by the ring completes within the call that submits it. `None`: no ring here.
+    /// Whether an io_uring write completes within the call that submits it, or `None` if io_uring
+    /// is unavailable.
     pub ring_is_inline: Option<bool>,
-    /// Small appends.
+    /// The latency of small appends.
     pub small: Times,
-    /// Large ones, where a worker writes them; all threads' CPU time. Zero elsewhere.
+    /// The CPU time of large appends, over all threads. It is zero unless a kernel worker performs
+    /// them.
     pub large: Times,
 }
 
-/// Medians of a write by a plain call and by the ring, ns; 0 where there was none.
+/// The median times of a write, in nanoseconds. A time that was not measured is zero.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Times {
-    /// By a plain call.
+    /// The time of a direct system call.
     pub call_ns: u64,
-    /// By the ring, from submission to completion.
+    /// The time of an io_uring write, from submission to completion.
     pub ring_ns: u64,
 }
 
 impl Times {
-    /// A worker that costs a little more is worth it: the shard goes on meanwhile. The pages of a log are new ones
-    /// and dearer than those measured, so half as much again is little there.
-    const fn is_ring_dear(self) -> bool {
+    /// Returns whether the kernel worker costs over 50 % more than a direct call. A smaller
+    /// overhead is acceptable: the shard keeps running meanwhile, and a log's new pages cost more
+    /// than the pages measured here.
+    const fn is_ring_expensive(self) -> bool {
         self.ring_ns > self.call_ns / 2 * 3
     }
 }
 
 impl AppendReport {
-    /// What follows from it.
+    /// Returns the append path that the measurements favour, or `None` if io_uring is unavailable.
     pub const fn way(&self) -> Option<AppendWay> {
         match self.ring_is_inline {
             None => None,
             Some(true) => Some(AppendWay::Ring),
-            Some(false) if self.large.is_ring_dear() => Some(AppendWay::Call),
+            Some(false) if self.large.is_ring_expensive() => Some(AppendWay::Call),
             Some(false) => Some(AppendWay::SmallByCall),
         }
     }
@@ -57,34 +60,40 @@ impl AppendReport {
 impl std::fmt::Display for AppendReport {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let way = match self.way() {
-            Some(AppendWay::Ring) => "the ring completes them inline, so appends go by ring",
+            Some(AppendWay::Ring) => "appends use io_uring, which completes them inline",
             Some(AppendWay::SmallByCall) => {
-                "the ring hands them to a worker, so small appends go by plain calls"
+                "small appends use direct system calls, because io_uring passes writes to a worker thread"
             }
             Some(AppendWay::Call) => {
-                "the ring hands them to a worker, which is dear here, so appends go by plain calls"
+                "appends use direct system calls, because io_uring worker threads are \
+                 expensive on this host"
             }
-            None => "no ring, so appends go by plain calls",
+            None => "appends use direct system calls, because io_uring is unavailable",
         };
         let us = |ns| ns / 1000;
         let Times { call_ns, ring_ns } = self.small;
         write!(
             f,
-            "{:?}: {way} (16 KiB: call {} µs, ring {} µs",
+            "{:?}: {way} (16 KiB: direct {} µs, io_uring {} µs",
             self.fs,
             us(call_ns),
             us(ring_ns)
         )?;
         if self.large != Times::default() {
             let Times { call_ns, ring_ns } = self.large;
-            write!(f, "; 1 MiB: call {} µs of CPU time, ring {} µs", us(call_ns), us(ring_ns))?;
+            write!(
+                f,
+                "; 1 MiB: direct {} µs of CPU time, io_uring {} µs",
+                us(call_ns),
+                us(ring_ns)
+            )?;
         }
         f.write_str(")")
     }
 }
 
-/// Appends to a file in `dir` (made and removed again) both ways, and lets the drivers of this
-/// process go by what was found for all files on the same device opened from now on.
+/// Measures both append paths on a temporary file in `dir`. The result applies to every file on the
+/// same device that this process opens afterwards.
 pub fn probe_append(dir: &Path) -> io::Result<AppendReport> {
     let path = dir.join(".millrace-append-probe");
     let file = OpenOptions::new().write(true).create(true).truncate(true).open(&path)?;
@@ -99,9 +108,10 @@ pub fn probe_append(dir: &Path) -> io::Result<AppendReport> {
 
 const SMALL_WRITES: usize = 5;
 const SMALL_BYTES: usize = 16 * 1024;
-/// Over the same pages again and again: what a new page costs is the same both ways.
+/// The maximum number of large writes per path. They reuse the same pages, because a new page costs
+/// the same on both paths.
 const LARGE_WRITES: usize = 9;
-/// A start does not wait for more, once so many more pairs speak for one way than for the other.
+/// The measurement ends early once one path has won this many more pairs than the other.
 const LARGE_LEAD: usize = 2;
 const LARGE_BYTES: usize = 1024 * 1024;
 
@@ -131,7 +141,7 @@ fn measure(file: &File) -> io::Result<AppendReport> {
     Ok(AppendReport { fs, ring_is_inline, small, large })
 }
 
-/// Whether most writes completed inline, and how long they took.
+/// Returns whether most writes completed inline, and their median latency.
 fn measure_ring(
     ring: &mut IoUring,
     file: &File,
@@ -149,14 +159,14 @@ fn measure_ring(
     Some((inline * 2 > SMALL_WRITES, median(ring_ns)))
 }
 
-/// What large writes cost the process both ways, in turns. The worker reads what this thread has in its
-/// cache, and has to be woken: how dear that is differs from machine to machine.
+/// Measures the CPU time of large writes, alternating between the two paths. The kernel worker must
+/// be woken and must read data from this thread's CPU cache, and that cost varies between machines.
 fn measure_large(mut ring: IoUring, file: &File) -> Option<Times> {
     let (mut call_ns, mut ring_ns) = (Vec::new(), Vec::new());
     let mut bytes = vec![0; LARGE_BYTES];
     for turn in 0..LARGE_WRITES {
         for by_ring in [false, true] {
-            // As a receive leaves them: written by this thread just now.
+            // As after a receive, the bytes were just written by this thread.
             bytes.fill(u8::try_from(turn).unwrap_or(0));
             let chunk = Bytes::from(bytes);
             let start = sys::process_cpu_ns(std::process::id()).ok()?;
@@ -167,7 +177,7 @@ fn measure_large(mut ring: IoUring, file: &File) -> Option<Times> {
                 write_all(file.as_fd(), chunk, Cursor::default(), 0).1.ok()?;
             }
             let used = sys::process_cpu_ns(std::process::id()).ok()?.saturating_sub(start);
-            // The first pair touches the pages.
+            // The first pair only faults the pages in.
             if turn > 0 {
                 if by_ring { &mut ring_ns } else { &mut call_ns }.push(used);
             }
@@ -175,22 +185,23 @@ fn measure_large(mut ring: IoUring, file: &File) -> Option<Times> {
         }
         let pairs = call_ns.iter().zip(&ring_ns);
         let pairs = pairs.map(|(&call_ns, &ring_ns)| Times { call_ns, ring_ns });
-        let dear = pairs.filter(|pair| pair.is_ring_dear()).count();
-        if dear.abs_diff(turn - dear) >= LARGE_LEAD {
+        let expensive = pairs.filter(|pair| pair.is_ring_expensive()).count();
+        if expensive.abs_diff(turn - expensive) >= LARGE_LEAD {
             break;
         }
     }
     Some(Times { call_ns: median(call_ns), ring_ns: median(ring_ns) })
 }
 
-/// Writes and waits. Tells whether the write was done within the call that submitted it; `None` if it
-/// failed, or nothing came back.
+/// Writes through io_uring and waits. Returns whether the write completed within the call that
+/// submitted it, or `None` if it failed or did not complete.
 fn write_by_ring(ring: &mut IoUring, file: &File, chunk: &Bytes, position: u64) -> Option<bool> {
     let length = u32::try_from(chunk.len()).ok()?;
     let write = opcode::Write::new(types::Fd(file.as_raw_fd()), chunk.as_ptr(), length)
         .offset(position)
         .build();
-    // SAFETY: the chunk and the file outlive the operation: its completion is awaited below.
+    // SAFETY: the chunk and the file outlive the operation, because its completion is awaited
+    // below.
     unsafe { ring.submission().push(&write) }.ok()?;
     let submitted = ring.submit();
     let completed = submitted.ok().and_then(|_| ring.completion().next());
@@ -200,7 +211,7 @@ fn write_by_ring(ring: &mut IoUring, file: &File, chunk: &Bytes, position: u64) 
         ring.completion().next()
     });
     let Some(completed) = completed else {
-        // It may still be running: its memory must outlive it.
+        // The write may still be running, so its buffer must never be freed.
         std::mem::forget(chunk.clone());
         return None;
     };
@@ -221,12 +232,12 @@ mod tests {
 
     #[test]
     fn a_probe_leaves_nothing_behind_and_is_remembered() {
-        let dir = tempfile::tempdir().expect("a temporary folder");
-        let report = probe_append(dir.path()).expect("a writable folder");
-        assert_eq!(std::fs::read_dir(dir.path()).expect("a folder").count(), 0);
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let report = probe_append(dir.path()).expect("a writable directory");
+        assert_eq!(std::fs::read_dir(dir.path()).expect("a directory").count(), 0);
         assert!(report.small.call_ns > 0);
         assert_eq!(report.large != Times::default(), report.ring_is_inline == Some(false));
-        let device = std::fs::metadata(dir.path()).expect("a folder").dev();
+        let device = std::fs::metadata(dir.path()).expect("a directory").dev();
         if let Some(way) = report.way() {
             assert_eq!(append_way(device, FsKind::Other(0)), way);
         }

@@ -10,21 +10,22 @@ use std::sync::{Mutex, PoisonError};
 
 use crate::sys::{self, FsKind};
 
-/// Which way appends go where a ring serves.
+/// How appends are performed when io_uring is in use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AppendWay {
-    /// All by the ring, which completes them within the call that submits them.
+    /// All appends use io_uring, which completes them within the call that submits them.
     Ring,
-    /// Small ones by plain calls, large ones by the ring, whose worker runs beside the shard.
+    /// Small appends use direct system calls. Large ones use io_uring, whose worker runs in
+    /// parallel with the shard.
     SmallByCall,
-    /// All by plain calls: the worker costs more than it takes off the shard.
+    /// All appends use direct system calls, because the kernel worker costs more than it saves.
     Call,
 }
 
 impl AppendWay {
     const ALL: [Self; 3] = [Self::Ring, Self::SmallByCall, Self::Call];
 
-    /// As it is written down.
+    /// Returns the name that is stored on disk.
     pub const fn name(self) -> &'static str {
         match self {
             Self::Ring => "ring",
@@ -33,21 +34,20 @@ impl AppendWay {
         }
     }
 
-    /// The one of this name.
+    /// Parses a name returned by [`Self::name`].
     pub fn named(name: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|way| way.name() == name)
     }
 }
 
-/// Lets the drivers of this process go by what was found out before, for all files on the device of `dir`
-/// that are opened from now on.
+/// Sets the append path of every file on the device of `dir` that this process opens afterwards.
 pub fn set_append_way(dir: &Path, way: AppendWay) -> io::Result<()> {
     found().insert(std::fs::metadata(dir)?.dev(), way);
     Ok(())
 }
 
-/// Whether a write into blocks that were reserved finds room in `dir`, however full its disk is. Filesystems that
-/// copy on write promise no such thing, and ext4 without extents reserves nothing.
+/// Returns whether a write into preallocated blocks in `dir` succeeds on a full disk. Copy-on-write
+/// filesystems do not guarantee this, and ext4 without extents cannot preallocate.
 pub fn keeps_reservations(dir: &Path) -> bool {
     let nameless = OpenOptions::new().write(true).custom_flags(libc::O_TMPFILE).open(dir);
     nameless.is_ok_and(|file| {
@@ -58,14 +58,14 @@ pub fn keeps_reservations(dir: &Path) -> bool {
     })
 }
 
-/// What was found out, by device.
+/// The append path of each measured device.
 static FOUND: Mutex<BTreeMap<u64, AppendWay>> = Mutex::new(BTreeMap::new());
 
 fn found() -> std::sync::MutexGuard<'static, BTreeMap<u64, AppendWay>> {
     FOUND.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Which way appends go on a device: as measured, else as the filesystem is known.
+/// Returns the measured append path of a device, or the default for its filesystem.
 pub(crate) fn append_way(device: u64, fs: FsKind) -> AppendWay {
     let known = match fs {
         FsKind::Xfs | FsKind::Btrfs => AppendWay::Ring,
@@ -80,14 +80,14 @@ mod tests {
 
     #[test]
     fn what_was_found_before_counts_and_has_a_name() {
-        // A device on which no other test writes.
+        // No other test writes to this device.
         let dir = Path::new("/proc");
         for way in AppendWay::ALL {
             assert_eq!(AppendWay::named(way.name()), Some(way));
         }
         assert_eq!(AppendWay::named("by hand"), None);
-        set_append_way(dir, AppendWay::Call).expect("a folder");
-        let device = std::fs::metadata(dir).expect("a folder").dev();
+        set_append_way(dir, AppendWay::Call).expect("a directory");
+        let device = std::fs::metadata(dir).expect("a directory").dev();
         assert_eq!(append_way(device, FsKind::Xfs), AppendWay::Call);
     }
 

@@ -1,22 +1,22 @@
-//! What is in no hurry: pieces of compactions are computed, read and written here.
+//! Background threads for low-priority work, such as the reads, writes and computations of
+//! compaction.
 //!
-//! Two threads with one queue, so that work neither stands in the way of a shard nor stands still:
+//! Two threads share one queue, so that the work neither delays a shard nor starves:
 //!
-//! ```text
-//!             idle thread: SCHED_IDLE, runs where nobody else wants to; a shard that wakes takes its
-//!  queue ──▶               CPU at once, while among equals it might wait for some milliseconds
-//!             nice thread: takes over while the idle one is starved, on a machine without idle time
-//! ```
+//! - The idle thread uses `SCHED_IDLE`. A shard that wakes preempts it immediately, whereas it
+//!   could wait several milliseconds for a thread of equal priority.
+//! - The nice thread takes over while the idle thread is starved, on a machine without idle time.
 //!
-//! What a client waits for has a queue and a thread of its own, as nice as the nice one: it would stand behind
-//! a write to a slow disk here, and for long where there is no idle time.
+//! Work that a client waits for has a separate queue and thread, at the priority of the nice
+//! thread. In the shared queue it would wait behind writes to a slow disk, and for a long time on a
+//! busy machine.
 //!
-//! They are started with the helpers, not by the first shard that has work: a thread runs where the
-//! one that made it may run, and shards are pinned.
+//! The threads start with the helper threads. A thread started by a shard would inherit that
+//! shard's CPU affinity.
 //!
-//! A computation that panics ends its thread and nothing else ([`containment`]): its op fails, and a
-//! new thread takes the dead one's place. One that died keeps what it held, so that the process ends
-//! with the next one after [`DEATHS_MAX`].
+//! A computation that panics ends only its own thread (see [`containment`]): its operation fails
+//! and a new thread replaces the old one. The old thread never releases its resources, so the
+//! process aborts after more than [`DEATHS_MAX`] panics.
 
 use std::collections::VecDeque;
 use std::os::fd::{AsFd as _, BorrowedFd};
@@ -32,27 +32,28 @@ use crate::files::{self, Cursor, FileHandle, handle, slices};
 use crate::waker::{FileDone, Inbox, Outcome};
 use crate::{containment, sys};
 
-/// How much nicer than a shard the nice thread is: a busy shard keeps nine tenths of a CPU they
-/// share, and work still gets done on a machine that has no idle one.
+/// The nice value of the nice thread. A busy shard keeps 90 % of a shared CPU, and background work
+/// still progresses on a machine without idle time.
 const NICENESS: i32 = 10;
-/// A computation that took so much longer than its own CPU time says that there is no idle time, ns.
+/// The idle thread counts as starved if a computation takes this much longer than its CPU time.
 const STARVED_NS: u64 = 25_000_000;
-/// After so long the idle thread is tried again, ns.
+/// How long the nice thread works before the idle thread is tried again.
 const STARVED_FOR_NS: u64 = 1_000_000_000;
 
-/// The most that one system call reads or writes. A kernel without preemption does not take the CPU away
-/// while it copies: a shard that wakes waits for that, and for the memory of pages that are all new,
-/// which takes a virtual machine's host ten times as long as copying does.
+/// The maximum size of one read or write. A non-preemptible kernel keeps the CPU while it copies,
+/// so a shard that wakes must wait for the copy and for the allocation of new pages. In a virtual
+/// machine, the allocation can take ten times as long as the copy.
 const PIECE_BYTES: usize = 16 << 10;
-/// The most that one system call forgets.
+/// The maximum range that one system call evicts from the page cache.
 const FORGET_BYTES: u64 = 512 << 10;
 
-/// So many threads are replaced. A log that killed one is not compacted again, so these are many.
+/// The maximum number of threads that are replaced after a panic. A log that caused a panic is not
+/// compacted again, so this limit is generous.
 const DEATHS_MAX: u32 = 32;
 
-/// What is done behind.
+/// A background task.
 #[derive(Debug)]
-pub(crate) enum Behind {
+pub(crate) enum BackgroundTask {
     Compute(Work),
     Read { file: FileRef, position: u64, length: u32 },
     Write { file: FileRef, position: u64, chunks: Vec<Bytes> },
@@ -60,11 +61,11 @@ pub(crate) enum Behind {
 
 #[derive(Debug)]
 enum Job {
-    Task { inbox: Arc<Inbox>, token: Token, task: Behind, since: Mono },
+    Task { inbox: Arc<Inbox>, token: Token, task: BackgroundTask, since: Mono },
     Forget { file: FileRef, position: u64, length: u64 },
 }
 
-/// The threads and their queue.
+/// The background threads and their queue.
 #[derive(Debug)]
 pub(crate) struct Background {
     shared: Arc<Shared>,
@@ -73,9 +74,9 @@ pub(crate) struct Background {
 #[derive(Debug)]
 struct Shared {
     queue: Mutex<Queue>,
-    /// Each thread waits on its own.
+    /// One condition variable for each [`Lane`].
     more: [Condvar; 3],
-    /// A thread has ended.
+    /// Signalled when a thread exits.
     gone: Condvar,
     pool: BufferPool,
 }
@@ -83,18 +84,18 @@ struct Shared {
 #[derive(Debug, Default)]
 struct Queue {
     jobs: VecDeque<Job>,
-    /// Threads that have not ended.
+    /// The number of running threads.
     alive: u32,
     deaths: u32,
-    /// Until then the nice thread works.
+    /// The nice thread takes the jobs until this time.
     starved_until: Mono,
-    /// What is queued is waited for: one thread is there, for that.
+    /// Whether clients wait for these jobs, in which case the aside thread runs all of them.
     is_waited_for: bool,
     is_closing: bool,
 }
 
 impl Queue {
-    /// Whose turn it is.
+    /// Returns the thread that should take the next job.
     fn lane(&self) -> Lane {
         if self.is_waited_for {
             return Lane::Aside;
@@ -103,7 +104,7 @@ impl Queue {
     }
 }
 
-/// Which of the threads.
+/// Identifies a background thread.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Lane {
     Idle = 0,
@@ -112,7 +113,7 @@ enum Lane {
 }
 
 impl Background {
-    /// Starts the threads.
+    /// Starts the idle thread and the nice thread.
     pub(crate) fn start(pool: BufferPool) -> io::Result<Self> {
         containment::install();
         let shared = Arc::new(Shared::new(pool));
@@ -121,7 +122,7 @@ impl Background {
         Ok(Self { shared })
     }
 
-    /// Starts the thread for what clients wait for.
+    /// Starts the thread for work that clients wait for.
     pub(crate) fn start_aside(pool: BufferPool) -> io::Result<Self> {
         containment::install();
         let shared = Arc::new(Shared::new(pool));
@@ -130,13 +131,14 @@ impl Background {
         Ok(Self { shared })
     }
 
-    /// Queues a task; its outcome comes to `inbox`.
-    pub(crate) fn submit(&self, inbox: &Arc<Inbox>, token: Token, task: Behind) {
+    /// Queues a task whose result is delivered to `inbox`.
+    pub(crate) fn submit(&self, inbox: &Arc<Inbox>, token: Token, task: BackgroundTask) {
         let inbox = Arc::clone(inbox);
         self.push(Job::Task { inbox, token, task, since: sys::mono() });
     }
 
-    /// Lets the page cache forget a range, unless it was in it before it was read from behind.
+    /// Evicts a range from the page cache, unless the file was cached before its first background
+    /// read.
     pub(crate) fn forget(&self, file: FileRef, position: u64, length: u64) {
         self.push(Job::Forget { file, position, length });
     }
@@ -149,7 +151,7 @@ impl Background {
         self.shared.more(lane).notify_one();
     }
 
-    /// Ends the threads after what they are at; what is queued is dropped, unanswered.
+    /// Stops the threads after their current jobs. Queued jobs are dropped without a completion.
     pub(crate) fn close(&self) {
         let mut queue = self.shared.lock();
         queue.is_closing = true;
@@ -175,21 +177,21 @@ impl Shared {
             Lane::Nice => "millrace-nice",
             Lane::Aside => "millrace-aside",
         };
-        // Before it runs: it may be at its end before this one goes on.
+        // The count is raised first, because the new thread may exit before `spawn` returns.
         self.lock().alive += 1;
         let runner = Arc::clone(self);
         let spawned = thread::Builder::new().name(name.to_owned()).spawn(move || runner.run(lane));
         spawned.map(drop).inspect_err(|_| self.leave())
     }
 
-    /// The thread that calls it dies: another takes its place, and what it was at fails. False if none
-    /// can.
-    fn bury(self: &Arc<Self>, lane: Lane, inbox: &Inbox, token: Token) -> bool {
+    /// Replaces the calling thread, which has panicked, and fails its operation. Returns false if
+    /// no replacement can be started.
+    fn replace_thread(self: &Arc<Self>, lane: Lane, inbox: &Inbox, token: Token) -> bool {
         let mut queue = self.lock();
         queue.deaths += 1;
         let is_one_too_many = queue.deaths > DEATHS_MAX;
         drop(queue);
-        // If all are being ended, the new one ends at once.
+        // During shutdown the replacement exits immediately.
         if is_one_too_many || self.spawn(lane).is_err() {
             return false;
         }
@@ -198,7 +200,7 @@ impl Shared {
         true
     }
 
-    /// A thread ends.
+    /// Records that a thread has exited.
     fn leave(&self) {
         self.lock().alive -= 1;
         self.gone.notify_all();
@@ -209,11 +211,11 @@ impl Shared {
     }
 
     fn run(self: &Arc<Self>, lane: Lane) {
-        // Without the permission to stand back it works all the same.
+        // If the priority cannot be lowered, the thread runs at normal priority.
         match lane {
             Lane::Idle => drop(sys::become_idle().or_else(|_| sys::be_nice(NICENESS))),
             Lane::Nice => drop(sys::be_nice(NICENESS)),
-            Lane::Aside => drop(sys::be_patient(NICENESS).or_else(|_| sys::be_nice(NICENESS))),
+            Lane::Aside => drop(sys::be_preemptible(NICENESS).or_else(|_| sys::be_nice(NICENESS))),
         }
         let mut queue = self.lock();
         loop {
@@ -227,7 +229,7 @@ impl Shared {
                 continue;
             }
             if queue.lane() != lane {
-                // It may have become the other one's while this thread was being woken.
+                // The active lane may have changed while this thread was waking.
                 self.more(queue.lane()).notify_one();
                 queue = self.wait(lane, queue);
                 continue;
@@ -236,7 +238,8 @@ impl Shared {
             drop(queue);
             let is_starved = self.run_job(lane, job);
             if lane == Lane::Aside {
-                // A shard on this CPU waits for one handshake, and not for all that fit into a time slice.
+                // Yielding makes a shard on this CPU wait for one handshake instead of a whole time
+                // slice.
                 files::give_way();
             }
             queue = self.lock();
@@ -254,13 +257,14 @@ impl Shared {
         self.more(lane).wait(queue).unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Does a job. True if the thread got too little of the CPU for it.
+    /// Runs a job. Returns whether the thread was starved of CPU time.
     fn run_job(self: &Arc<Self>, lane: Lane, job: Job) -> bool {
         match job {
             Job::Forget { file, position, length } => {
                 let handle = handle(&file);
                 if !handle.was_cached() {
-                    // Only whole pages are forgotten: the first one was in part the range's before.
+                    // The kernel evicts only whole pages, so the range includes the page shared
+                    // with the previous range.
                     let from = position - position % sys::page_bytes() as u64;
                     for (position, length) in slices(from, position + length, FORGET_BYTES) {
                         files::give_way();
@@ -270,8 +274,9 @@ impl Shared {
                 false
             }
             Job::Task { inbox, token, task, since } => {
-                // The others wait for the disk as well.
-                let is_reported = matches!(task, Behind::Compute(_));
+                // Reads and writes also wait for the disk, so their duration does not indicate
+                // starvation.
+                let is_reported = matches!(task, BackgroundTask::Compute(_));
                 let cpu = sys::thread_cpu_ns();
                 let outcome = self.run_task(lane, task, (&inbox, token));
                 let used = sys::thread_cpu_ns() - cpu;
@@ -282,31 +287,31 @@ impl Shared {
         }
     }
 
-    /// - `requester`: whom to tell if a computation kills this thread.
+    /// Runs a task. `requester` is notified if a computation panics.
     fn run_task(
         self: &Arc<Self>,
         lane: Lane,
-        task: Behind,
+        task: BackgroundTask,
         requester: (&Arc<Inbox>, Token),
     ) -> Outcome {
         match task {
-            Behind::Compute(work) => {
+            BackgroundTask::Compute(work) => {
                 let (shared, inbox, token) =
                     (Arc::clone(self), Arc::clone(requester.0), requester.1);
-                let will = Box::new(move || shared.bury(lane, &inbox, token));
-                Outcome::Computed(Ok(containment::run(will, || {
+                let recovery = Box::new(move || shared.replace_thread(lane, &inbox, token));
+                Outcome::Computed(Ok(containment::run(recovery, || {
                     #[cfg(feature = "faults")]
                     die_if_requested();
                     work.run()
                 })))
             }
-            Behind::Read { file, position, length } => {
+            BackgroundTask::Read { file, position, length } => {
                 let handle = handle(&file);
                 handle.begin_behind();
                 let read = self.read(handle, position, length as usize);
                 Outcome::Read(read.map_err(|error| sys::io_error(&error)))
             }
-            Behind::Write { file, position, chunks } => {
+            BackgroundTask::Write { file, position, chunks } => {
                 let fd = handle(&file).as_fd();
                 let result = write(fd, &chunks, position);
                 Outcome::Wrote(chunks, result.map_err(|error| sys::io_error(&error)))
@@ -314,7 +319,7 @@ impl Shared {
         }
     }
 
-    /// Reads a range in pieces.
+    /// Reads a range, at most [`PIECE_BYTES`] per system call.
     fn read(&self, file: &FileHandle, position: u64, length: usize) -> io::Result<Bytes> {
         let mut buffer = self.pool.take(length);
         let bytes = buffer.as_mut_vec();
@@ -330,7 +335,7 @@ impl Shared {
     }
 }
 
-/// Writes chunks one behind the other, in pieces.
+/// Writes consecutive chunks, at most [`PIECE_BYTES`] per system call.
 fn write(fd: BorrowedFd<'_>, chunks: &[Bytes], mut position: u64) -> io::Result<()> {
     let mut piece = Vec::new();
     let mut bytes = 0;
@@ -357,8 +362,7 @@ fn write_piece(fd: BorrowedFd<'_>, piece: &mut Vec<Bytes>, position: u64) -> io:
     result
 }
 
-/// Panics if this is the computation of the process, counted from 1, that `MILLRACE_FAULT_COMPUTE`
-/// names.
+/// Panics if `MILLRACE_FAULT_COMPUTE` is the number of this computation, counted from 1.
 #[cfg(feature = "faults")]
 fn die_if_requested() {
     static COUNT: AtomicU64 = AtomicU64::new(0);
@@ -367,7 +371,7 @@ fn die_if_requested() {
     assert!(requested != Some(number), "MILLRACE_FAULT_COMPUTE asks for it");
 }
 
-/// Whoever computed panicked over it.
+/// The error of a computation that panicked.
 const DIED: IoError = IoError { kind: IoErrorKind::Other, errno: 0 };
 
 #[cfg(test)]
@@ -393,7 +397,7 @@ mod tests {
 
     #[test]
     fn pieces_put_together_are_what_was_written() {
-        let dir = tempfile::tempdir().expect("a temporary folder");
+        let dir = tempfile::tempdir().expect("a temporary directory");
         let path = dir.path().join("pieces");
         let pool = BufferPool::new(1 << 20);
         let open = |mode| files::open(&path, mode, Arc::new(CloseNow)).expect("a file").0;
@@ -409,10 +413,10 @@ mod tests {
                 from = cut;
             }
             write(handle(&file).as_fd(), &chunks, 7).expect("written");
-            // Out of the page cache, so that what is read comes by way of reading ahead.
+            // The file is evicted from the page cache, so that the reads exercise readahead.
             sys::sync_data(handle(&file).as_fd()).expect("synced");
             sys::advise(handle(&file).as_fd(), 0, 0, sys::Advice::Drop).expect("advised");
-            // It knows how long the file is now.
+            // This handle knows the new length of the file.
             let known = open(OpenMode::Read);
             for file in [&known, &file] {
                 let read =
@@ -435,7 +439,7 @@ mod tests {
         for starved_until in [Mono(u64::MAX), Mono(0)] {
             background.shared.lock().starved_until = starved_until;
             let token = Token { owner: 1, seq: 1 };
-            background.submit(&inbox, token, Behind::Compute(Work::new((), name)));
+            background.submit(&inbox, token, BackgroundTask::Compute(Work::new((), name)));
             for completion in computed(&inbox) {
                 let Completion::Computed { result: Ok(computed), .. } = completion else {
                     panic!("{completion:?}");
@@ -446,7 +450,11 @@ mod tests {
         background.close();
         assert_eq!(seen, ["millrace-nice", "millrace-idle"]);
         let aside = Background::start_aside(BufferPool::new(1 << 20)).expect("a thread");
-        aside.submit(&inbox, Token { owner: 1, seq: 1 }, Behind::Compute(Work::new((), name)));
+        aside.submit(
+            &inbox,
+            Token { owner: 1, seq: 1 },
+            BackgroundTask::Compute(Work::new((), name)),
+        );
         let Some(Completion::Computed { result: Ok(done), .. }) = computed(&inbox).pop() else {
             panic!("it was not computed")
         };

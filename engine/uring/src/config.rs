@@ -1,14 +1,14 @@
-//! What a driver can be told.
+//! Driver configuration.
 
-/// Which driver.
+/// The I/O backend of a driver.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Backend {
-    /// io_uring where the kernel lets us, else epoll.
+    /// The driver uses io_uring if the kernel allows it, and epoll otherwise.
     #[default]
     Auto,
-    /// io_uring, or an error.
+    /// The driver uses io_uring, and fails if it is unavailable.
     Uring,
-    /// epoll.
+    /// The driver uses epoll.
     Epoll,
 }
 
@@ -35,69 +35,76 @@ impl std::fmt::Display for Backend {
     }
 }
 
-/// Where appends run.
+/// Selects how appends are performed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum AppendPolicy {
-    /// By filesystem: on the ring where a ring write completes inline (XFS, btrfs), elsewhere by a
-    /// plain call while the file is healthy and the write small.
+    /// Appends use io_uring if it completes writes inline (XFS, btrfs). Otherwise they use a direct
+    /// system call, provided the write is small and the file has not been slow.
     #[default]
     Auto,
-    /// Always by a plain call on the shard.
+    /// Appends always use a direct system call on the shard's thread.
     Inline,
-    /// Always by the ring (with epoll: a helper thread).
+    /// Appends always use io_uring, or a helper thread with epoll.
     Ring,
 }
 
-/// All shards of a process are made with one of these.
+/// The configuration shared by all drivers of a process.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DriverConfig {
-    /// Shards, at least 1.
+    /// The number of shards, at least 1.
     pub shards: u16,
-    /// Which driver.
+    /// The I/O backend.
     pub backend: Backend,
-    /// The CPU of each shard's thread; shards beyond the list are not pinned.
+    /// The CPU that each shard is pinned to. Shards beyond the end of the list are not pinned.
     pub pin_cpus: Vec<usize>,
-    /// Helper threads of the process for slow file operations, at least 2.
+    /// The number of helper threads for slow file operations, at least 2.
     pub helper_threads: usize,
-    /// Whether SIGTERM and SIGINT become [`millrace_io::Completion::Stop`]. Off for tests and tools
-    /// that want the default action.
+    /// Whether SIGTERM and SIGINT become [`millrace_io::Completion::Stop`]. Tests and tools that
+    /// need the default action turn this off.
     pub stop_on_signals: bool,
-    /// Bytes of one pooled receive buffer: what a connection gets in one piece at most.
+    /// The size of a pooled receive buffer, which limits the size of one delivery.
     pub receive_buffer_bytes: u32,
-    /// Receive buffers per shard (a power of two); shared by all connections, idle ones hold none.
+    /// The number of receive buffers per shard, a power of two. All connections share them, and an
+    /// idle connection holds none.
     pub receive_buffer_count: u16,
-    /// SO_SNDBUF of connections; `None` leaves it to the kernel's auto-tuning. The kernel takes twice
-    /// as much, up to twice `net.core.wmem_max`. Below the length of an answer each resumption is an
-    /// event and a turn: 1 MiB fetches by sendfile to a consumer that copies cost 0.072, 0.063,
-    /// 0.050, 0.057 CPU-s/GB with 256 KiB, 512 KiB, 1 MiB, 2 MiB, and 0.059 in the naive server with
-    /// auto-tuning. What waits there is ranges of files: pages of the cache, no memory of its own.
+    /// The SO_SNDBUF of connections, or `None` for the kernel's autotuning. The kernel doubles the
+    /// value, up to twice `net.core.wmem_max`.
+    ///
+    /// If the buffer is smaller than a response, each continuation costs an event and a turn. With
+    /// 256 KiB, 512 KiB, 1 MiB and 2 MiB, 1 MiB fetches by `sendfile` to a copying consumer cost
+    /// 0.072, 0.063, 0.050 and 0.057 CPU-s/GB. The baseline server with autotuning costs 0.059.
+    /// Queued file ranges reference the page cache and need no extra memory.
     pub send_buffer_bytes: Option<u32>,
-    /// SO_RCVBUF of connections; `None` leaves it to the kernel's auto-tuning, as it should be:
-    /// 1 MiB frames cost 0.13 CPU-s/GB to receive that way, 0.31 with 100 KiB, 0.27 with 256 KiB.
+    /// The SO_RCVBUF of connections, or `None` for the kernel's autotuning, which is recommended.
+    /// Receiving 1 MiB frames costs 0.13 CPU-s/GB with autotuning, 0.31 with 100 KiB and 0.27 with
+    /// 256 KiB.
     pub socket_receive_buffer_bytes: Option<u32>,
-    /// Connections the kernel may hold before they are accepted.
+    /// The length of the kernel's accept queue.
     pub backlog: u16,
-    /// Mail that fits between two shards before the sender has to keep it (a power of two). A turn posts one; each
-    /// slot more is memory that goes cold in between, for every pair of shards.
+    /// The number of message batches that fit in the ring between two shards, a power of two. The
+    /// sender buffers any more. A turn sends one batch, and each extra slot adds cold memory for
+    /// every pair of shards.
     pub ring_capacity: usize,
-    /// Where appends run.
+    /// How appends are performed.
     pub append_policy: AppendPolicy,
-    /// Writes up to this many bytes may run inline under [`AppendPolicy::Auto`]. By ring and by
-    /// call cost the same at 512 KiB on ext4 and tmpfs; at 64 KiB the ring's worker costs a tenth
-    /// more, at 1 MiB a twentieth less, and it runs beside the shard.
+    /// The largest write that may run inline under [`AppendPolicy::Auto`]. On ext4 and tmpfs,
+    /// io_uring and a direct call cost the same at 512 KiB. The io_uring worker costs 10 % more at
+    /// 64 KiB and 5 % less at 1 MiB, and it runs in parallel with the shard.
     pub inline_write_bytes_max: usize,
-    /// Free bytes each size class of the file-read pool keeps.
+    /// The free bytes that each size class of the read buffer pool retains.
     pub read_pool_class_bytes: usize,
-    /// With io_uring: under load, wait up to so many µs for [`Self::batch_completions`] completions
-    /// before turning. 0 turns as soon as there is one.
+    /// How long an io_uring driver under load waits for [`Self::batch_completions`] completions, in
+    /// µs. With 0, a turn starts at the first completion.
     pub batch_wait_us: u32,
-    /// See [`Self::batch_wait_us`].
+    /// The number of completions that end the wait of [`Self::batch_wait_us`].
     pub batch_completions: u16,
-    /// With io_uring: how long the completions of sends may wait for something else to come, µs.
-    /// Most sends complete within the call that submits them, and turning for those alone is one
-    /// call more for each reply. The next send on the same connection waits as long. 0 turns at
-    /// once. Off by default: 5 ms halve the calls of a lone connection, and its CPU stays the same;
-    /// 100 µs cost it a third more CPU on a virtual machine, where short timers are dear.
+    /// How long an io_uring driver delays send completions while it waits for another event, in µs.
+    ///
+    /// Most sends complete within the call that submits them, so a turn for them alone adds a
+    /// system call per response. The delay also holds back the next send on the same connection.
+    /// The default is 0, no delay: 5 ms halves the system calls of a single connection but saves no
+    /// CPU time, and 100 µs costs a third more CPU time in a virtual machine, where short timers
+    /// are expensive.
     pub sent_wait_us: u32,
 }
 
@@ -125,5 +132,5 @@ impl Default for DriverConfig {
     }
 }
 
-/// Up to so many received bytes a copy costs less than what holding their buffer may.
+/// Received data up to this size is copied, which is cheaper than holding its buffer.
 pub(crate) const COPY_BYTES_MAX: usize = 2048;

@@ -26,14 +26,14 @@ const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
 /// peer is probably down, which the caller should learn soon. This allows for one lost SYN.
 const WAIT_AFTER_REFUSAL: Duration = Duration::from_millis(1500);
 
-/// Buffers of the new socket, bytes; `None` leaves one to the kernel's auto-tuning.
+/// The buffer sizes of a new socket, in bytes. `None` selects the kernel's autotuning.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct SocketBuffers {
     pub(crate) send_bytes: Option<u32>,
     pub(crate) receive_bytes: Option<u32>,
 }
 
-/// Begins to connect; the shard whose inbox it is hears what comes of it.
+/// Starts connecting. The result is delivered to `inbox`.
 pub(crate) fn connect(
     inbox: &Arc<Inbox>,
     token: Token,

@@ -7,17 +7,17 @@ use millrace_io::{ListenerId, PooledBuffer, SocketId};
 
 use crate::table::Key;
 
-/// How long a listener rests when the process is out of descriptors.
+/// How long a listener pauses when the process has run out of file descriptors.
 pub(crate) const ACCEPT_PAUSE_MS: u64 = 100;
 
-/// A connection on its way into a shard.
+/// A connection that a shard has yet to adopt.
 #[derive(Debug)]
 pub(crate) struct Connection {
     pub(crate) fd: OwnedFd,
     pub(crate) origin: Origin,
 }
 
-/// Where a connection came from.
+/// The listener and the addresses of a connection.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Origin {
     pub(crate) listener: ListenerId,
@@ -25,13 +25,13 @@ pub(crate) struct Origin {
     pub(crate) local: SocketAddr,
 }
 
-/// Where a bulk receive goes.
+/// The destination buffer of a bulk receive.
 #[derive(Debug)]
 pub(crate) struct Target {
     pub(crate) buffer: PooledBuffer,
-    /// The buffer's length from which on it is filled.
+    /// The receive completes when the buffer has reached this length.
     pub(crate) length_min: usize,
-    /// The buffer's length that is never passed.
+    /// The buffer never grows beyond this length.
     pub(crate) length_max: usize,
 }
 
@@ -51,12 +51,12 @@ impl Target {
         self.buffer.len() >= self.length_min
     }
 
-    /// Bytes until it is filled.
+    /// Returns the number of bytes needed to complete the receive.
     pub(crate) fn missing(&self) -> usize {
         self.length_min.saturating_sub(self.buffer.len())
     }
 
-    /// Bytes it may still take.
+    /// Returns the number of bytes that the buffer can still take.
     pub(crate) fn room(&self) -> usize {
         self.length_max - self.buffer.len()
     }
@@ -70,7 +70,7 @@ pub(crate) const fn key_of(socket: SocketId) -> Key {
     Key { slot: socket.slot, generation: socket.generation }
 }
 
-/// Where a connection that nobody listened for comes from.
+/// Returns the origin of a connection that did not come from a listener.
 pub(crate) fn adopted(peer: SocketAddr, local: SocketAddr) -> Origin {
     Origin { listener: ListenerId(u16::MAX), peer, local }
 }

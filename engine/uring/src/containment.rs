@@ -1,11 +1,12 @@
-//! A panic that ends one thread and not the process.
+//! Confines a panic to one thread instead of aborting the process.
 //!
-//! Millrace aborts on a panic, lest a shard go on with state that is half changed. A computation over
-//! values of its own leaves nothing half changed, so its end need not be everybody's. The panic hook
-//! runs before anything is unwound or aborted, on the thread that panicked
-//! ([`std::panic::set_hook`]): while a contained computation runs there, the hook carries out its
-//! will and never returns. The thread stands still from then on, with all that it held; std's lock of
-//! the hook is among it, so that nobody may set or take a hook afterwards.
+//! Millrace aborts on a panic, so that no shard continues with partly updated state. A computation
+//! that owns all of its data leaves no such state, so the process can survive it.
+//!
+//! The panic hook ([`std::panic::set_hook`]) runs on the panicking thread before any unwinding or
+//! abort. If that thread is running a contained computation, the hook calls its recovery function
+//! and then parks the thread forever. The thread keeps everything it holds, including the standard
+//! library's lock on the hook, so no code may set or take a hook afterwards.
 
 use std::cell::Cell;
 use std::panic::{set_hook, take_hook};
@@ -13,38 +14,38 @@ use std::sync::Once;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::{process, thread};
 
-/// What is done on the thread that panicked, after the panic was told. False if nobody can take
-/// over: the process ends.
-pub(crate) type Will = Box<dyn FnOnce() -> bool>;
+/// The recovery function. It runs on the panicking thread after the panic was reported. If it
+/// returns false, the process aborts.
+pub(crate) type Recovery = Box<dyn FnOnce() -> bool>;
 
 thread_local! {
-    /// Of the computation that runs on this thread.
-    static WILL: Cell<Option<Will>> = const { Cell::new(None) };
+    /// The recovery function of the computation that is running on this thread.
+    static RECOVERY: Cell<Option<Recovery>> = const { Cell::new(None) };
 }
 
 /// Whether the hook aborts after a panic that is not contained.
 static ABORTS: AtomicBool = AtomicBool::new(false);
 
-/// Has a panic on any thread end the process, unless it is contained, also in a build that would unwind.
+/// Makes any uncontained panic abort the process, even in a build that unwinds.
 pub fn abort_on_panic() {
     ABORTS.store(true, Ordering::Relaxed);
     install();
 }
 
-/// Puts the hook before the one there is; once in a process. Whoever sets another one later puts it out
-/// of work.
+/// Wraps the current panic hook, once per process. Setting another hook later disables containment.
 pub(crate) fn install() {
     static INSTALLED: Once = Once::new();
     INSTALLED.call_once(|| {
         let report = take_hook();
         set_hook(Box::new(move |panic| {
             report(panic);
-            let will = WILL.take();
-            if will.is_none() && !ABORTS.load(Ordering::Relaxed) {
+            let recovery = RECOVERY.take();
+            if recovery.is_none() && !ABORTS.load(Ordering::Relaxed) {
                 return;
             }
-            if will.is_none_or(|will| !will()) {
-                // As builds that serve do, so that those of tests do not wait for the dead.
+            if recovery.is_none_or(|recovery| !recovery()) {
+                // Test builds abort here like release builds, so that they do not wait for a dead
+                // thread.
                 process::abort();
             }
             loop {
@@ -54,12 +55,13 @@ pub(crate) fn install() {
     });
 }
 
-/// Runs `work`. If it panics and `will` says true, this never returns; [`install`] came before.
+/// Runs `work`. If it panics and `recovery` returns true, this function never returns. [`install`] must
+/// have been called.
 ///
-/// `will` may take locks that `work` does not.
-pub(crate) fn run<T>(will: Will, work: impl FnOnce() -> T) -> T {
-    WILL.set(Some(will));
+/// `recovery` may take only locks that `work` does not take.
+pub(crate) fn run<T>(recovery: Recovery, work: impl FnOnce() -> T) -> T {
+    RECOVERY.set(Some(recovery));
     let value = work();
-    WILL.set(None);
+    RECOVERY.set(None);
     value
 }

@@ -1,48 +1,48 @@
-//! What a driver counts. One writer (the shard's thread), readers anywhere.
+//! Driver counters. Only the shard's thread writes them, and any thread may read them.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
 macro_rules! counters {
     ($($(#[doc = $doc:literal])+ $name:ident,)*) => {
-        /// A driver's counters since its start. Cheap to bump: a plain load and store each.
+        /// The counters of one driver since it started. An increment is a plain load and store.
         #[derive(Debug, Default)]
         #[repr(align(128))]
         pub struct Counters {
             $($(#[doc = $doc])+ pub $name: Counter,)*
         }
 
-        /// The counters at one moment.
+        /// A copy of the counter values.
         #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
         pub struct CounterValues {
             $($(#[doc = $doc])+ pub $name: u64,)*
         }
 
         impl Counters {
-            /// All counters now; each is exact, the set is not a snapshot of one moment.
+            /// Reads all counters. Each value is exact, but they are not read atomically as a set.
             pub fn values(&self) -> CounterValues {
                 CounterValues { $($name: self.$name.value(),)* }
             }
         }
 
         impl CounterValues {
-            /// What was counted since `earlier`.
+            /// Returns the increase since `earlier`.
             #[must_use]
             pub const fn since(&self, earlier: &Self) -> Self {
                 Self { $($name: self.$name.wrapping_sub(earlier.$name),)* }
             }
 
-            /// Adds another shard's.
+            /// Returns the sum of these values and those of another shard.
             #[must_use]
             pub const fn plus(&self, other: &Self) -> Self {
                 Self { $($name: self.$name.wrapping_add(other.$name),)* }
             }
 
-            /// The counters by name, in the order of their declaration, for metrics.
+            /// Returns the name and value of each counter, in declaration order.
             pub fn iter(&self) -> impl Iterator<Item = (&'static str, u64)> {
                 [$((stringify!($name), self.$name),)*].into_iter()
             }
 
-            /// Name and meaning of each counter, in the order of [`Self::iter`].
+            /// The name and description of each counter, in the order of [`Self::iter`].
             pub const DESCRIBED: &[(&'static str, &'static str)] =
                 &[$((stringify!($name), concat!($($doc),+)),)*];
         }
@@ -50,81 +50,81 @@ macro_rules! counters {
 }
 
 counters! {
-    /// Turns of the loop.
+    /// Iterations of the shard's event loop.
     turns,
-    /// io_uring_enter calls.
+    /// io_uring_enter system calls.
     enters,
-    /// Ring submissions.
+    /// Submission queue entries passed to io_uring.
     sqes,
-    /// Ring completions.
+    /// Completion queue entries read from io_uring.
     cqes,
-    /// epoll_wait calls.
+    /// epoll_wait system calls.
     epoll_waits,
-    /// recv calls made directly.
+    /// Direct recv system calls.
     recv_calls,
-    /// Bytes received from clients.
+    /// Bytes received from sockets.
     recv_bytes,
-    /// Times a receive found the buffer ring empty.
+    /// Receives that found no free io_uring receive buffer.
     recv_starved,
-    /// send and sendmsg calls made directly.
+    /// Direct send and sendmsg system calls.
     send_calls,
-    /// Sends given to the ring.
+    /// Sends submitted to io_uring.
     send_ring,
-    /// Bytes sent from memory.
+    /// Bytes sent from memory buffers.
     send_bytes,
-    /// sendfile calls.
+    /// sendfile system calls.
     sendfile_calls,
-    /// Bytes sent by sendfile.
+    /// Bytes sent with sendfile.
     sendfile_bytes,
-    /// sendfile calls that held the shard up for more than 1 ms.
+    /// sendfile calls that blocked the shard for more than 1 ms.
     sendfile_slow,
-    /// Reads made directly.
+    /// File reads made with a direct system call.
     read_calls,
-    /// Reads given to the ring.
+    /// File reads submitted to io_uring.
     read_ring,
-    /// Bytes read.
+    /// Bytes read from files.
     read_bytes,
-    /// Writes made directly.
+    /// File writes made with a direct system call.
     write_calls,
-    /// Writes given to the ring.
+    /// File writes submitted to io_uring.
     write_ring,
-    /// Writes given to a helper thread.
+    /// File writes passed to a helper thread.
     write_helper,
-    /// Bytes written.
+    /// Bytes written to files.
     write_bytes,
-    /// Direct writes that held the shard up for more than 1 ms.
+    /// Direct file writes that blocked the shard for more than 1 ms.
     write_slow,
-    /// Ring reads and writes that did not complete within the call that submitted them: the kernel
-    /// gave them to a worker or waits for a page.
+    /// io_uring reads and writes that did not complete on submission, because the kernel passed
+    /// them to a worker thread or waited for a page.
     punts,
-    /// Syncs asked for.
+    /// fdatasync operations requested.
     syncs,
-    /// Jobs given to helper threads.
+    /// Jobs passed to helper threads.
     helper_jobs,
     /// Connections accepted.
     accepted,
-    /// Times accepting stopped for a while, because descriptors or memory were short.
+    /// Times that accepting was paused because file descriptors or memory ran out.
     accept_pauses,
     /// Connections closed.
     closed,
-    /// Mail posted to other shards.
+    /// Message batches sent to other shards.
     mail_posted,
-    /// Mail received from other shards.
+    /// Message batches received from other shards.
     mail_received,
-    /// Mail that found the ring to its shard full and waited here.
+    /// Message batches that the sender buffered because the ring to the target shard was full.
     mail_overflowed,
-    /// Wake-ups sent to shards that slept.
+    /// Wake-ups sent to idle shards.
     wakes_sent,
-    /// Turns taken for shards that slept, instead of waking them.
+    /// Event loop iterations run inline for an idle shard instead of waking it.
     stand_in_turns,
-    /// Bytes the driver copied in user space.
+    /// Bytes that the driver copied in user space.
     copied_bytes,
-    /// All other system calls (accept, addresses, close, eventfd …).
+    /// All other system calls, such as accept, getpeername, close and eventfd reads and writes.
     other_calls,
 }
 
 impl CounterValues {
-    /// System calls the shard's own thread made, of all kinds.
+    /// Returns the total number of system calls made by the shard's thread.
     pub const fn syscalls(&self) -> u64 {
         self.enters
             + self.epoll_waits
@@ -137,23 +137,23 @@ impl CounterValues {
     }
 }
 
-/// One count with one writer.
+/// A counter with a single writer.
 #[derive(Debug, Default)]
 pub struct Counter(AtomicU64);
 
 impl Counter {
-    /// Counts one. Only the owning shard's thread may call this.
+    /// Adds one. Only the owning shard's thread may call this.
     pub(crate) fn bump(&self) {
         self.add(1);
     }
 
-    /// Counts `n`. Only the owning shard's thread may call this.
+    /// Adds `n`. Only the owning shard's thread may call this.
     pub(crate) fn add(&self, n: u64) {
         let value = self.0.load(Ordering::Relaxed);
         self.0.store(value.wrapping_add(n), Ordering::Relaxed);
     }
 
-    /// The count.
+    /// Returns the current value.
     pub fn value(&self) -> u64 {
         self.0.load(Ordering::Relaxed)
     }

@@ -1,4 +1,4 @@
-//! One shard's driver: ops in, completions out, one wait per turn.
+//! The driver of one shard. It performs operations, waits once per turn and returns completions.
 
 mod inline_turn;
 mod sockets;
@@ -12,49 +12,49 @@ use bytes::Bytes;
 use millrace_io::{BufferPool, Completion, FileRef, ListenerId, Mono, Now, Op, ShardId, Token};
 
 use self::sockets::Sockets;
-use crate::background::Behind;
+use crate::background::BackgroundTask;
 use crate::config::{AppendPolicy, DriverConfig};
 use crate::connect::{SocketBuffers, connect};
 use crate::connection::{Connection, Target, adopted};
 use crate::counters::Counters;
 use crate::files::{self, Cursor, handle};
-use crate::handoff::{HandoffSlot, InlineRunner, Undone};
+use crate::handoff::{HandoffSlot, InlineRunner, PendingWork};
 use crate::helpers::{Chore, HelpersGuard, Job, Task};
 use crate::mesh::{Envelope, MeshEnd};
 use crate::oversubscription::Oversubscription;
 use crate::waker::Inbox;
 use crate::{clock, sys};
 
-/// One shard's driver. Made on the shard's own thread by [`crate::Seat::into_driver`] and used there.
+/// The driver of one shard. [`crate::Seat::into_driver`] creates it on the shard's thread, and it
+/// stays there.
 ///
-/// The loop of a shard is
-/// `let now = driver.turn(&mut ops, shard.next_deadline(), &mut completions)` and then
-/// `shard.step(now, &mut completions, &mut ops)`.
+/// A shard's event loop calls `let now = driver.turn(&mut ops, shard.next_deadline(), &mut
+/// completions)` and then `shard.step(now, &mut completions, &mut ops)`.
 #[derive(Debug)]
 pub struct Driver<M> {
     shard: ShardId,
-    /// On the shard's desk while it sleeps.
+    /// This end of the mesh is moved into the hand-off slot while the shard sleeps.
     mesh: MeshEnd<M>,
     handoffs: Arc<[HandoffSlot<M>]>,
     inline_turn: Option<InlineRunner<M>>,
-    /// Shards that have light mail, and may sleep without knowing.
-    lightly_requested: Vec<ShardId>,
-    /// Of the shard that this one stands in for.
-    work: Undone<M>,
-    /// Where shards outnumber the processors.
+    /// The shards that were sent a light message batch without being woken.
+    light_targets: Vec<ShardId>,
+    /// The pending work of the shard that this driver is running inline.
+    work: PendingWork<M>,
+    /// This is set if there are more shards than CPUs.
     oversubscription: Option<Oversubscription>,
     backend: Sockets,
     shared: Shared,
     connections: Vec<Connection>,
-    /// What was connected and is no socket yet.
+    /// Outgoing connections that are established but not yet adopted.
     connected: Vec<(Token, Connection)>,
-    /// Turns in a row that did not look at the kernel because there was work already.
+    /// The number of consecutive turns that did not poll the kernel because work was pending.
     unpolled: u32,
-    /// Before this the shard does not give way to its syncs.
+    /// The shard does not yield to its fsync threads before this time.
     yields_from: Mono,
 }
 
-/// What both backends use.
+/// The state that both backends use.
 #[derive(Debug)]
 pub(crate) struct Shared {
     pub(crate) config: DriverConfig,
@@ -62,7 +62,7 @@ pub(crate) struct Shared {
     pub(crate) inbox: Arc<Inbox>,
     pub(crate) helpers: Arc<HelpersGuard>,
     pub(crate) pool: BufferPool,
-    /// This turn's jobs for helper threads.
+    /// The jobs for helper threads that this turn has collected.
     pub(crate) jobs: Vec<Job>,
 }
 
@@ -82,8 +82,8 @@ impl<M: Send> Driver<M> {
             mesh,
             handoffs,
             inline_turn: None,
-            lightly_requested: Vec::new(),
-            work: Undone::new(),
+            light_targets: Vec::new(),
+            work: PendingWork::new(),
             oversubscription,
             backend,
             shared: Shared { config, counters, inbox, helpers, pool, jobs: Vec::new() },
@@ -94,12 +94,12 @@ impl<M: Send> Driver<M> {
         })
     }
 
-    /// The shard this is.
+    /// Returns the ID of this driver's shard.
     pub const fn shard(&self) -> ShardId {
         self.shard
     }
 
-    /// `uring` or `epoll`.
+    /// Returns `uring` or `epoll`.
     pub const fn backend_name(&self) -> &'static str {
         match self.backend {
             Sockets::Epoll(_) => "epoll",
@@ -107,12 +107,12 @@ impl<M: Send> Driver<M> {
         }
     }
 
-    /// This shard's counters; share the `Arc` to read them elsewhere.
+    /// Returns this shard's counters. Other threads can read them through a clone of the `Arc`.
     pub const fn counters(&self) -> &Arc<Counters> {
         &self.shared.counters
     }
 
-    /// Connections open on this shard.
+    /// Returns the number of open connections on this shard.
     pub fn socket_count(&self) -> usize {
         match &self.backend {
             Sockets::Epoll(epoll) => epoll.socket_count(),
@@ -120,14 +120,14 @@ impl<M: Send> Driver<M> {
         }
     }
 
-    /// True if mail waits here because its target's ring is full, or its target has not been told. A shard that
-    /// ends goes on turning until this is false, or what it posted is lost.
+    /// Returns whether a message batch is still waiting for ring space or for its target to be
+    /// notified. A stopping shard must keep turning until this is false, or the batch is lost.
     pub fn has_unsent_messages(&self) -> bool {
-        self.mesh.has_overflow() || !self.lightly_requested.is_empty()
+        self.mesh.has_overflow() || !self.light_targets.is_empty()
     }
 
-    /// Listens on an address; port 0 takes a free one. Connections come as
-    /// [`Completion::Accepted`] on this shard. Returns the address that was bound.
+    /// Listens on `addr` and returns the bound address. Port 0 selects a free port. Connections
+    /// arrive on this shard as [`Completion::Accepted`].
     pub fn listen(&mut self, addr: SocketAddr) -> io::Result<(ListenerId, SocketAddr)> {
         let config = &self.shared.config;
         let (fd, local) = sys::listen(
@@ -143,8 +143,8 @@ impl<M: Send> Driver<M> {
         Ok((listener, local))
     }
 
-    /// Takes in a connected stream socket made elsewhere, for tools and tests. It comes as
-    /// [`Completion::Accepted`] with listener `u16::MAX` in the next turn.
+    /// Adopts a connected stream socket, for tools and tests. It arrives in the next turn as
+    /// [`Completion::Accepted`] with listener `u16::MAX`.
     pub fn adopt(&mut self, fd: OwnedFd) -> io::Result<()> {
         let socket = socket2::SockRef::from(&fd);
         socket.set_nonblocking(true)?;
@@ -155,11 +155,11 @@ impl<M: Send> Driver<M> {
         Ok(())
     }
 
-    /// Does all of `ops`, waits until there is at least one completion or `deadline` has come
-    /// (`None`: without end), and appends what happened to `completions`. Does not wait if
-    /// something is there already. Returns both clocks, read once, after the wait.
+    /// Performs `ops`, waits for a completion or for `deadline`, and appends the results to
+    /// `completions`. It does not wait if a completion is already available, and `None` means no
+    /// deadline. Returns the time, read once after the wait.
     ///
-    /// Panics if the kernel refuses to wait at all: there is nothing a shard could do then.
+    /// Panics if the wait itself fails, because a shard cannot recover from that.
     pub fn turn(
         &mut self,
         ops: &mut Vec<Op<M>>,
@@ -176,10 +176,10 @@ impl<M: Send> Driver<M> {
             }
             Sockets::Uring(uring) => uring.begin(completions),
         }
-        let goes_round = self.oversubscription.as_mut().is_some_and(|oversubscription| {
+        let should_yield = self.oversubscription.as_mut().is_some_and(|oversubscription| {
             oversubscription.is_busy(clock::mono(), || sys::process_cpu_ns(0).unwrap_or(0))
         });
-        if !goes_round || self.lightly_requested.len() < GATHERING_SHARDS_MIN {
+        if !should_yield || self.light_targets.len() < GATHERING_SHARDS_MIN {
             self.handle_light_messages();
             self.collect(completions);
         }
@@ -188,13 +188,13 @@ impl<M: Send> Driver<M> {
             return clock::now();
         }
         self.unpolled = 0;
-        let deadline = if goes_round { self.give_way(deadline, completions) } else { deadline };
+        let deadline = if should_yield { self.give_way(deadline, completions) } else { deadline };
         self.wait(deadline, completions);
         self.collect(completions);
         clock::now()
     }
 
-    /// Does all of `ops`, and shows other shards their mail.
+    /// Performs `ops` and publishes the message batches for other shards.
     fn perform_all(&mut self, ops: &mut Vec<Op<M>>, completions: &mut Vec<Completion<M>>) {
         let (mut has_sync, mut has_started) = (false, false);
         for op in ops.drain(..) {
@@ -211,8 +211,9 @@ impl<M: Send> Driver<M> {
         self.mesh.publish(|inbox| backend.wake(inbox, counters));
     }
 
-    /// Has the syncs that were asked for begin before the sends and writes behind them are made. The thread that makes a sync
-    /// needs a moment on a CPU, and on the shard's it would get none before the shard sleeps.
+    /// Starts the requested fsyncs before the sends and writes that follow them. The thread that
+    /// performs an fsync needs a little CPU time, and on the shard's CPU it would get none until
+    /// the shard sleeps.
     fn start_syncs(&mut self) {
         self.shared.flush_jobs();
         if let Sockets::Uring(uring) = &mut self.backend {
@@ -230,8 +231,8 @@ impl<M: Send> Driver<M> {
         }
     }
 
-    /// Lets the shards run that share the processor, once this one's replies have left; see `oversubscription.rs`. Returns until
-    /// when it may sleep afterwards.
+    /// Submits this shard's responses and yields the CPU to other shards (see
+    /// `oversubscription.rs`). Returns the deadline of the following wait.
     fn give_way(
         &mut self,
         deadline: Option<Mono>,
@@ -241,7 +242,7 @@ impl<M: Send> Driver<M> {
             uring.submit();
         }
         self.shared.counters.other_calls.bump();
-        // No stand-in may take a turn with later mail than what has been collected.
+        // No inline turn may handle messages that are newer than those already collected.
         self.release_handoff(if completions.is_empty() { deadline } else { Some(Mono(0)) });
         std::thread::yield_now();
         let deadline = self.reclaim_handoff(completions);
@@ -250,7 +251,7 @@ impl<M: Send> Driver<M> {
         deadline
     }
 
-    /// What came from other threads.
+    /// Collects results, messages and connections from other threads.
     fn collect(&mut self, completions: &mut Vec<Completion<M>>) {
         self.shared.inbox.drain(completions, &mut self.connected);
         for (token, connection) in self.connected.drain(..) {
@@ -261,7 +262,7 @@ impl<M: Send> Driver<M> {
                 }
                 Sockets::Uring(uring) => uring.adopt(connection, completions),
             }
-            // It is told as what it was asked for, not as one that came.
+            // An outgoing connection is reported as `Connected`, not as `Accepted`.
             let result = match completions.drain(before..).next() {
                 Some(Completion::Accepted { socket, .. }) => Ok(socket),
                 _ => Err(sys::io_error(&sys::errno(libc::ENOMEM))),
@@ -330,11 +331,11 @@ impl<M: Send> Driver<M> {
                 self.write(token, file, position, chunks, completions);
             }
             Op::ReadBehind { token, file, position, length } => {
-                shared.behind(token, Behind::Read { file, position, length });
+                shared.behind(token, BackgroundTask::Read { file, position, length });
             }
             Op::WriteBehind { token, file, position, chunks } => {
                 shared.counters.write_bytes.add(bytes_of(&chunks) as u64);
-                shared.behind(token, Behind::Write { file, position, chunks });
+                shared.behind(token, BackgroundTask::Write { file, position, chunks });
             }
             Op::Sync { token, file } => {
                 shared.counters.syncs.bump();
@@ -373,7 +374,7 @@ impl<M: Send> Driver<M> {
             }
             Op::SyncDir { token, path } => shared.job(token, Task::SyncDir(path)),
             Op::List { token, path, details } => shared.job(token, Task::List(path, details)),
-            Op::Compute { token, work } => shared.behind(token, Behind::Compute(work)),
+            Op::Compute { token, work } => shared.behind(token, BackgroundTask::Compute(work)),
             Op::ComputeAside { token, work } => {
                 shared.counters.other_calls.bump();
                 shared.helpers.helpers.aside(&shared.inbox, token, work);
@@ -405,7 +406,7 @@ impl<M: Send> Driver<M> {
 
     fn post(&mut self, to: ShardId, message_batch: M) {
         if self.inline_turn.as_ref().is_some_and(|it| (it.is_light)(&message_batch)) {
-            self.lightly_requested.push(to);
+            self.light_targets.push(to);
             self.mesh.post_silently(
                 to,
                 Envelope::MessageBatch(message_batch),
@@ -416,7 +417,7 @@ impl<M: Send> Driver<M> {
         }
     }
 
-    /// What is cached is read at once; what is not is read where waiting hurts nobody.
+    /// Reads cached data immediately, and uncached data asynchronously.
     fn read(
         &mut self,
         token: Token,
@@ -476,16 +477,17 @@ impl<M: Send> Driver<M> {
     }
 }
 
-/// With completions in hand, at most so many turns go by without asking the kernel for more.
+/// The maximum number of consecutive turns that skip polling the kernel because completions are
+/// pending.
 const UNPOLLED_MAX: u32 = 2;
-/// A shard that goes round and has light mail for so many others leaves it to them: each takes what all have for it in
-/// one turn, with one write a log.
+/// An oversubscribed shard with light messages for this many shards does not run them inline. Each
+/// target then handles the messages of all senders in one turn, with one write per log.
 const GATHERING_SHARDS_MIN: usize = 3;
-/// A shard that gives way to its syncs and is back only after more than this has lost a time slice to another program, ns.
+/// A yield for an fsync that lasts longer than this has lost a time slice to another process.
 const YIELD_NS_MAX: u64 = 600_000;
-/// It then gives none for so many times as long.
+/// After losing a time slice, the shard does not yield for this multiple of the lost time.
 const YIELD_REST_TIMES: u64 = 32;
-/// But for no longer than this, ns: the whole machine may have stood still.
+/// The upper limit of that pause. It is needed because the whole machine may have been suspended.
 const YIELD_REST_NS_MAX: u64 = 1_000_000_000;
 
 impl Shared {
@@ -499,12 +501,12 @@ impl Shared {
             return;
         }
         self.counters.helper_jobs.add(self.jobs.len() as u64);
-        // The futex call that wakes a helper.
+        // This counts the futex call that wakes a helper.
         self.counters.other_calls.bump();
         self.helpers.helpers.submit(&mut self.jobs);
     }
 
-    fn behind(&self, token: Token, task: Behind) {
+    fn behind(&self, token: Token, task: BackgroundTask) {
         self.counters.other_calls.bump();
         self.helpers.helpers.behind(&self.inbox, token, task);
     }
@@ -514,7 +516,7 @@ impl Shared {
         self.helpers.helpers.chore(chore);
     }
 
-    /// All of a range, if it is in the page cache.
+    /// Reads a range if all of it is in the page cache.
     pub(crate) fn read_cached(&self, file: &FileRef, position: u64, length: u32) -> Option<Bytes> {
         let length = length as usize;
         let handle = handle(file);
@@ -525,7 +527,7 @@ impl Shared {
             let at = position + buffer.len() as u64;
             let vec = buffer.as_mut_vec();
             let read = match sys::read_append_cached(handle.as_fd(), vec, rest, at) {
-                // tmpfs cannot tell, and has no disk to wait for.
+                // tmpfs does not support RWF_NOWAIT, and has no disk to wait for.
                 Err(error) if error.raw_os_error() == Some(libc::EOPNOTSUPP) => {
                     sys::read_append(handle.as_fd(), vec, rest, at)
                 }
@@ -534,7 +536,7 @@ impl Shared {
             match read {
                 Ok(0) => break,
                 Ok(_) => {}
-                // Not cached, or an error that the slow path will meet again and report.
+                // The range is not cached, or the slow path will hit the same error and report it.
                 Err(_) => return None,
             }
         }

@@ -1,13 +1,11 @@
-//! The epoll driver's sockets: edge-triggered readiness, plain calls.
+//! The epoll backend, which uses edge-triggered readiness and direct system calls.
 //!
-//! Every socket is registered once, for both directions, and remembers what the edges said. So
-//! starting and stopping to receive costs no system call.
+//! Every socket is registered once for both directions and records its own readiness, so starting
+//! or stopping a receive costs no system call.
 //!
-//! ```text
-//!  edge or op ──▶ queue of sockets with something to do ──▶ advance: receive once, send a share
-//!                      ▲                                        │ still something to do
-//!                      └────────────────────────────────────────┘ next turn, without waiting
-//! ```
+//! An event or an operation puts a socket in the ready queue. Each turn receives once from every
+//! queued socket and sends a bounded amount. A socket with work left is queued for the next turn,
+//! which then does not wait.
 
 use std::collections::VecDeque;
 use std::os::fd::{AsFd as _, BorrowedFd, OwnedFd};
@@ -32,13 +30,13 @@ pub(crate) struct Epoll {
     events: Vec<libc::epoll_event>,
     sockets: Table<Socket>,
     listeners: Vec<Listener>,
-    /// Sockets with something to do. A key may be stale.
+    /// The sockets that have work to do. A key may be stale.
     ready: VecDeque<Key>,
     pieces: Pieces,
-    /// What each socket begins with.
+    /// The initial low-water mark of each socket.
     low_mark: LowMark,
     turn: u64,
-    /// When listeners that ran out of descriptors are tried again.
+    /// When listeners that ran out of file descriptors resume accepting.
     accept_again: Option<Mono>,
 }
 
@@ -54,15 +52,15 @@ struct Socket {
     origin: Origin,
     readable: bool,
     writable: bool,
-    /// The peer has ended or broken the connection: what is left to read ends with that news, and
-    /// no further edge will tell.
+    /// The peer has closed or reset the connection. No further event will arrive, so the socket
+    /// must be read to its end.
     over: bool,
-    /// In `ready`.
+    /// Whether the socket is in the ready queue.
     queued: bool,
     receive: Receive,
     low_mark: LowMark,
-    /// The last turn that delivered something: the shard may answer it with `ReceiveInto`, so there
-    /// is one delivery per turn.
+    /// The last turn that delivered data. The shard may respond with `ReceiveInto`, so there is at
+    /// most one delivery per turn.
     delivered: u64,
     sending: Option<Sending>,
     cork: Cork,
@@ -70,13 +68,13 @@ struct Socket {
     reported_error: bool,
 }
 
-/// Memory for what sockets receive without a target.
+/// The buffers for receives that have no [`Target`].
 #[derive(Debug)]
 struct Pieces {
     pool: BufferPool,
-    /// Of one piece, at most.
+    /// The maximum size of one receive.
     bytes: usize,
-    /// Empty, or holds what was received a moment ago.
+    /// The buffer for the next receive. It is empty except directly after a receive.
     next: PooledBuffer,
 }
 
@@ -85,7 +83,8 @@ impl Pieces {
         Self { next: pool.take(bytes), pool, bytes }
     }
 
-    /// What was received. A small piece is copied out, so that the next one finds the buffer warm.
+    /// Takes the received data. Small amounts are copied out, so that the buffer stays in the CPU
+    /// cache.
     fn take(&mut self, counters: &Counters) -> Bytes {
         if self.next.len() > COPY_BYTES_MAX {
             return mem::replace(&mut self.next, self.pool.take(self.bytes)).freeze();
@@ -97,7 +96,7 @@ impl Pieces {
     }
 }
 
-/// What a socket's owner wants of it.
+/// The receive mode that the shard has requested.
 #[derive(Debug)]
 pub(crate) enum Receive {
     Stopped,
@@ -133,13 +132,14 @@ impl Epoll {
         Ok(ListenerId(index))
     }
 
-    /// Level-triggered: what one turn leaves in the queue comes up in the next.
+    /// Registers a listener as level-triggered, so that connections left by one turn are reported
+    /// in the next.
     fn watch_listener(&self, fd: BorrowedFd<'_>, index: u16) -> io::Result<()> {
         let data = LISTENER | u64::from(index);
         sys::epoll_add(self.watch.as_fd(), fd, libc::EPOLLIN, data)
     }
 
-    /// Takes a connection in.
+    /// Registers a connection with this shard.
     pub(crate) fn adopt<M>(
         &mut self,
         connection: Connection,
@@ -167,7 +167,7 @@ impl Epoll {
         let data = u64::from(key.generation) << 32 | u64::from(key.slot);
         counters.other_calls.bump();
         if sys::epoll_add(self.watch.as_fd(), socket.fd.as_fd(), mask, data).is_err() {
-            // Out of kernel memory: the client sees a closed connection and comes back.
+            // The kernel is out of memory. The client sees a closed connection and reconnects.
             self.sockets.remove(key);
             return;
         }
@@ -179,11 +179,11 @@ impl Epoll {
         });
     }
 
-    /// Gives a connection away, if it is still ours.
+    /// Removes a connection so that another shard can adopt it. Returns `None` if it is closed.
     pub(crate) fn release(&mut self, socket: SocketId, counters: &Counters) -> Option<Connection> {
         let Socket { fd, origin, .. } = self.sockets.remove(key_of(socket))?;
         counters.other_calls.bump();
-        // Descriptors are watched until closed, and this one is not: it would keep telling us.
+        // The descriptor stays open, so epoll would otherwise keep reporting it.
         sys::epoll_remove(self.watch.as_fd(), fd.as_fd()).ok()?;
         Some(Connection { fd, origin })
     }
@@ -204,7 +204,7 @@ impl Epoll {
         let key = key_of(socket);
         if let Some(socket) = self.sockets.get_mut(key) {
             if matches!(socket.receive, Receive::Into(_)) {
-                // A bulk receive ends by being filled, or with the connection.
+                // A bulk receive ends only when its buffer is filled or the connection closes.
                 return;
             }
             let missing = if let Receive::Into(target) = &receive { target.missing() } else { 1 };
@@ -245,29 +245,29 @@ impl Epoll {
         }
     }
 
-    /// A new turn: what was queued, by ops or by the last turn, is done.
+    /// Starts a turn and advances the sockets that operations or the previous turn have queued.
     pub(crate) fn begin<M>(&mut self, completions: &mut Vec<Completion<M>>, counters: &Counters) {
         self.turn += 1;
         self.advance_ready(completions, counters);
     }
 
-    /// True if the next turn has something to do already.
+    /// Returns whether the next turn already has work.
     pub(crate) fn has_ready(&self) -> bool {
         !self.ready.is_empty()
     }
 
-    /// When the driver itself wants to be woken.
+    /// Returns the next time at which the backend itself has work.
     pub(crate) const fn deadline(&self) -> Option<Mono> {
         self.accept_again
     }
 
-    /// Waits up to `timeout_ns`; [`Self::reap`] follows.
+    /// Waits for at most `timeout_ns`. The caller must call [`Self::reap`] next.
     pub(crate) fn wait(&mut self, timeout_ns: Option<u64>, counters: &Counters) -> io::Result<()> {
         counters.epoll_waits.bump();
         sys::epoll_wait(self.watch.as_fd(), &mut self.events, timeout_ns)
     }
 
-    /// Does what became possible in the wait. New connections go to `connections`.
+    /// Handles the events of the last wait. New connections are appended to `connections`.
     pub(crate) fn reap<M>(
         &mut self,
         waker: BorrowedFd<'_>,
@@ -337,7 +337,7 @@ impl Epoll {
                 Ok(fd) => {
                     counters.accepted.bump();
                     counters.other_calls.add(2);
-                    // It may be gone again already.
+                    // The peer may already have disconnected.
                     if let Ok((peer, local)) = sys::addresses(fd.as_fd()) {
                         let origin = Origin { listener, peer, local };
                         connections.push(Connection { fd, origin });
@@ -349,13 +349,14 @@ impl Epoll {
                     self.pause_accepting(index);
                     return;
                 }
-                // The connection failed before we took it.
+                // The connection failed before it was accepted.
                 Err(_) => {}
             }
         }
     }
 
-    /// Out of descriptors: a level-triggered listener would spin, so it is not watched for a while.
+    /// Unregisters a listener while file descriptors are exhausted, because a level-triggered
+    /// listener would spin.
     fn pause_accepting(&mut self, index: usize) {
         let listener = &mut self.listeners[index];
         if !listener.paused && sys::epoll_remove(self.watch.as_fd(), listener.fd.as_fd()).is_ok() {
@@ -364,7 +365,7 @@ impl Epoll {
         }
     }
 
-    /// Takes up listening again once its time has come.
+    /// Registers paused listeners again once the pause is over.
     pub(crate) fn maybe_resume_accepting(&mut self) {
         if self.accept_again.is_none_or(|at| clock::mono() < at) {
             return;
@@ -393,7 +394,7 @@ impl Socket {
             || (self.sending.is_some() && self.writable)
     }
 
-    /// Receives once. True if something was delivered.
+    /// Receives once. Returns whether a completion was delivered.
     fn advance_receive<M>(
         &mut self,
         id: SocketId,
@@ -515,11 +516,12 @@ fn receive(
     Ok(count)
 }
 
-/// Events taken per wait.
+/// The maximum number of events per wait.
 const EVENTS_MAX: usize = 1024;
-/// Connections taken per listener and turn, so that a storm of them leaves time for the others.
+/// The maximum number of accepts per listener and turn, so that a connection storm cannot starve
+/// existing connections.
 const ACCEPTS_PER_TURN: usize = 64;
-/// Event data of the bell. Sockets use slot numbers far below.
+/// The event data of the waker's eventfd. Socket slots are far smaller.
 const WAKER: u64 = u64::MAX;
-/// Event data of listeners: this and the index. The slot part is above any real one.
+/// The event data of a listener, combined with its index. It is larger than any socket slot.
 const LISTENER: u64 = 0xffff_0000;

@@ -1,4 +1,4 @@
-//! File operations as plain calls: what a shard runs inline and what helper threads run.
+//! File operations as direct system calls, which run inline on a shard or on a helper thread.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, IoSlice, Write as _};
@@ -17,24 +17,25 @@ use millrace_io::{BufferPool, Details, DirEntry, FileRef, Mono, OpenMode};
 use crate::append_way::{AppendWay, append_way};
 use crate::sys::{self, FsKind};
 
-/// What a [`FileRef`] of these drivers holds.
+/// The open file behind a [`FileRef`].
 #[derive(Debug)]
 pub struct FileHandle {
-    /// `None` only while dropping.
+    /// This is `None` only during `drop`.
     fd: Option<OwnedFd>,
     fs: FsKind,
     append_way: AppendWay,
-    /// Inline writes in a row that were slow.
+    /// The number of consecutive slow inline writes.
     slow_streak: AtomicU32,
-    /// Until then (monotonic ns) writes do not go inline, because several were slow.
+    /// After repeated slow writes, writes do not run inline until this monotonic time, in
+    /// nanoseconds.
     slow_until: AtomicU64,
     bytes_at_open: u64,
-    /// Whether most of it was in the page cache when it was first read from behind: see
+    /// Whether most of the file was cached before its first background read. See
     /// [`FileHandle::begin_behind`].
     cached: OnceLock<bool>,
-    /// Up to where its pages were asked for: see [`FileHandle::read_ahead`].
+    /// The position up to which readahead was requested. See [`FileHandle::read_ahead`].
     ahead: AtomicU64,
-    /// Closes the file: that can take long when it frees the blocks of a removed file.
+    /// Closing can be slow, because it frees the blocks of a deleted file.
     closer: Arc<dyn Closer>,
 }
 
@@ -44,13 +45,14 @@ pub(crate) trait Closer: std::fmt::Debug + Send + Sync {
 }
 
 impl FileHandle {
-    /// The filesystem it is on.
+    /// Returns the type of the file's filesystem.
     pub const fn fs(&self) -> FsKind {
         self.fs
     }
 
-    /// Remembers how long an inline write took. True if it was slow. One slow write may only mean
-    /// that the thread lost its CPU in the middle; a disk that is behind slows the next one too.
+    /// Records the duration of an inline write and returns whether it was slow. A single slow write
+    /// may only mean that the thread was preempted, whereas an overloaded disk also slows the next
+    /// one.
     pub(crate) fn note_write(&self, start: Mono, end: Mono) -> bool {
         if end.since(start) <= SLOW_NS {
             self.slow_streak.store(0, Ordering::Relaxed);
@@ -66,9 +68,9 @@ impl FileHandle {
         true
     }
 
-    /// Before a first read from behind. Is most of the file in the page cache? Then others read it,
-    /// and it is not to be forgotten. And from now on the kernel reads nothing ahead on its own: see
-    /// [`FileHandle::read_ahead`].
+    /// Prepares the file for its first background read. If most of the file is cached, it has other
+    /// readers and must not be evicted later. This also disables the kernel's readahead in favour
+    /// of [`FileHandle::read_ahead`].
     pub(crate) fn begin_behind(&self) {
         let _first = self.cached.get_or_init(|| {
             drop(sys::advise(self.as_fd(), 0, 0, sys::Advice::Random));
@@ -81,10 +83,9 @@ impl FileHandle {
         });
     }
 
-    /// Has the kernel begin to read what is needed soon, when the range is about to be read. In
-    /// steps: what it reads ahead by itself is as much as the device's `read_ahead_kb` says, 8 MiB in
-    /// one call that took a millisecond where it was measured, and a shard that wakes on that CPU
-    /// waits for it.
+    /// Requests readahead in small steps before `range` is read. The kernel's own readahead uses
+    /// the device's `read_ahead_kb`. An 8 MiB readahead was measured at 1 ms in a single call, and
+    /// a shard that wakes on the same CPU must wait for it.
     pub(crate) fn read_ahead(&self, range: Range<u64>) {
         let whole_steps = (range.end + AHEAD_BYTES) / AHEAD_STEP_BYTES * AHEAD_STEP_BYTES;
         let end = self.bytes_at_open.min(whole_steps);
@@ -95,12 +96,13 @@ impl FileHandle {
         }
     }
 
-    /// Whether it was; false if nobody looked.
+    /// Returns whether most of the file was cached before its first background read, or false if
+    /// there was no such read.
     pub(crate) fn was_cached(&self) -> bool {
         self.cached.get().copied().unwrap_or(false)
     }
 
-    /// Which way appends go here.
+    /// Returns the append path of this file.
     pub(crate) const fn append_way(&self) -> AppendWay {
         self.append_way
     }
@@ -110,29 +112,29 @@ impl FileHandle {
     }
 }
 
-/// A call that takes longer than this held up the shard.
+/// A system call that takes longer than this counts as having blocked the shard.
 pub(crate) const SLOW_NS: u64 = 1_000_000;
-/// So many slow writes in a row keep a file off the inline path.
+/// The number of consecutive slow writes that moves a file off the inline path.
 const SLOW_STREAK: u32 = 2;
-/// How long a slow file is kept off the inline path. Long enough to outlast a writeback burst or a
-/// journal commit, short enough that one hiccup does not cost throughput for good.
+/// How long a slow file stays off the inline path. This outlasts a writeback burst or a journal
+/// commit, but one stall does not reduce throughput permanently.
 const SLOW_MEMORY_NS: u64 = 500_000_000;
 
-/// How far ahead of what is read from behind the kernel reads, bytes.
+/// The readahead distance of background reads.
 const AHEAD_BYTES: u64 = 1 << 20;
-/// In steps of so many, bytes.
+/// The size of one readahead request.
 const AHEAD_STEP_BYTES: u64 = 128 << 10;
-/// Of how many bytes one call tells whether they are in the page cache: some 50 us if they are.
+/// The range that one `cachestat` call examines. The call takes about 50 µs if the range is cached.
 const LOOK_BYTES: u64 = 16 << 20;
 
-/// Between two calls of what nobody waits for: lets a shard have the CPU that became ready meanwhile.
-/// The scheduler may let even an idle thread go on beside it, up to the next tick of its clock, if the
-/// shard had more than its share before.
+/// Yields between two background system calls, so that a runnable shard gets the CPU. If the shard
+/// has recently exceeded its share, the scheduler may otherwise let even an idle thread run until
+/// the next tick.
 pub(crate) fn give_way() {
     thread::yield_now();
 }
 
-/// A range cut at every multiple of `bytes`: positions and lengths, none if it is empty.
+/// Splits a range at every multiple of `bytes` and returns the positions and lengths.
 pub(crate) fn slices(from: u64, until: u64, bytes: u64) -> impl Iterator<Item = (u64, u64)> {
     let mut position = from;
     std::iter::from_fn(move || {
@@ -164,12 +166,12 @@ impl Drop for FileHandle {
     }
 }
 
-/// The driver's side of a file. Files come from a driver of this process, so it is always there.
+/// Returns the handle of a file. Panics if the file was not opened by a driver of this crate.
 pub fn handle(file: &FileRef) -> &FileHandle {
     file.handle().expect("files are opened by the drivers of this crate")
 }
 
-/// Opens a file and tells its length.
+/// Opens a file and returns it with its length.
 pub(crate) fn open(
     path: &Path,
     mode: OpenMode,
@@ -205,10 +207,10 @@ pub(crate) fn open(
     Ok((FileRef::new(id, Arc::new(handle)), length))
 }
 
-/// Numbers the files of the process.
+/// The next file ID of this process.
 static FILES: AtomicU64 = AtomicU64::new(1);
 
-/// Reads all of a range, blocking; short only at the end of the file.
+/// Reads a range, blocking. The result is short only at the end of the file.
 pub(crate) fn read(
     fd: BorrowedFd<'_>,
     position: u64,
@@ -220,8 +222,8 @@ pub(crate) fn read(
     Ok(buffer.freeze())
 }
 
-/// Reads on behind what `buffer` already holds of the range at `position`, blocking, until it holds
-/// `length` bytes or the file ends.
+/// Continues a blocking read of the range at `position` until `buffer` holds `length` bytes or the
+/// file ends.
 pub(crate) fn read_rest(
     fd: BorrowedFd<'_>,
     position: u64,
@@ -240,7 +242,7 @@ pub(crate) fn read_rest(
     Ok(())
 }
 
-/// A place within a list of chunks.
+/// A position in a list of chunks.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Cursor {
     pub(crate) chunk: usize,
@@ -248,7 +250,7 @@ pub(crate) struct Cursor {
 }
 
 impl Cursor {
-    /// Moves `count` bytes on, and past empty chunks. Panics past the end of `chunks`.
+    /// Advances by `count` bytes and skips empty chunks. Panics if that passes the end of `chunks`.
     pub(crate) fn advance(&mut self, chunks: &[Bytes], mut count: usize) {
         while self.chunk < chunks.len() {
             let rest = chunks[self.chunk].len() - self.offset;
@@ -263,7 +265,7 @@ impl Cursor {
         assert_eq!(count, 0, "more was written than there is");
     }
 
-    /// The bytes from here on as slices, at most as many as `parts` has room for. Returns how many.
+    /// Fills `parts` with slices from this position onward, and returns how many it filled.
     fn gather<'a>(self, chunks: &'a [Bytes], parts: &mut [IoSlice<'a>]) -> usize {
         let mut count = 0;
         let mut offset = self.offset;
@@ -279,7 +281,8 @@ impl Cursor {
     }
 }
 
-/// Writes all chunks from `cursor` on, which belongs at `position`, blocking. Returns the calls made.
+/// Writes the chunks from `cursor` onward at `position`, blocking. Also returns the number of
+/// system calls.
 pub(crate) fn write_all(
     fd: BorrowedFd<'_>,
     chunks: &[Bytes],
@@ -313,11 +316,11 @@ pub(crate) fn write_all(
     (calls, Ok(()))
 }
 
-/// Up to so many slices are gathered on the stack.
+/// The maximum number of slices that are gathered on the stack.
 const PARTS_SMALL: usize = 64;
 
-/// True if all of a range is in the page cache, as far as the kernel can tell cheaply. Filesystems
-/// without a disk below always say so.
+/// Returns whether a whole range is in the page cache, if the kernel can report that cheaply. A
+/// range on tmpfs always is.
 pub(crate) fn is_cached(handle: &FileHandle, position: u64, length: u64) -> bool {
     if handle.fs() == FsKind::Tmpfs || length == 0 {
         return true;
@@ -326,13 +329,12 @@ pub(crate) fn is_cached(handle: &FileHandle, position: u64, length: u64) -> bool
     sys::cached_pages(handle.as_fd(), position, length).is_ok_and(|cached| cached >= pages)
 }
 
-/// How many pages a range of at least one byte touches.
+/// Returns the number of pages that a non-empty range covers.
 const fn pages_of(position: u64, length: u64, page_bytes: u64) -> u64 {
     (position + length - 1) / page_bytes - position / page_bytes + 1
 }
 
-/// Reads a range so that it is in the page cache, blocking. What lies behind the file's end counts
-/// as read.
+/// Loads a range into the page cache, blocking. Any part beyond the end of the file is ignored.
 pub(crate) fn prefetch(handle: &FileHandle, position: u64, length: u64) -> io::Result<()> {
     if is_cached(handle, position, length) {
         return Ok(());
@@ -353,21 +355,23 @@ pub(crate) fn prefetch(handle: &FileHandle, position: u64, length: u64) -> io::R
     Ok(())
 }
 
-/// One step of a prefetch: large enough for the disk, small enough for the cache of the core.
+/// The size of one prefetch read. It is large enough for the disk and small enough for the CPU
+/// cache.
 const PREFETCH_STEP_BYTES: usize = 256 * 1024;
 
-/// A descriptor that is kept for what opens a file only for a moment: where none is left, logs can
-/// still be synced, and then closed. Whoever opens a file shares the lock meanwhile, and so does not take
-/// the spare one from under its user.
+/// A reserved file descriptor for operations that open a file only briefly. It lets logs be flushed
+/// and closed when descriptors are exhausted. Every other open holds the read lock, so it cannot
+/// take the slot while the spare is in use.
 static SPARE: RwLock<Option<File>> = RwLock::new(None);
 
-/// Opens something with any descriptor but the spare one.
+/// Runs `open` without letting it take the spare descriptor.
 fn without_spare<T>(open: impl FnOnce() -> T) -> T {
     let _kept = SPARE.read().unwrap_or_else(PoisonError::into_inner);
     open()
 }
 
-/// Does what opens a file for a moment; where no descriptor is left for it, with the spare one.
+/// Runs an operation that opens a file briefly, and retries it with the spare descriptor if
+/// descriptors are exhausted.
 pub(crate) fn with_spare<T>(mut open: impl FnMut() -> io::Result<T>) -> io::Result<T> {
     let first = without_spare(&mut open);
     if !first.as_ref().is_err_and(sys::is_exhausted) {
@@ -380,7 +384,7 @@ pub(crate) fn with_spare<T>(mut open: impl FnMut() -> io::Result<T>) -> io::Resu
     second
 }
 
-/// Sees to it that there is a spare descriptor, as long as there are any: a connection may have taken it.
+/// Reserves the spare descriptor again if possible, because a connection may have taken its slot.
 pub(crate) fn keep_spare() {
     if SPARE.read().unwrap_or_else(PoisonError::into_inner).is_some() {
         return;
@@ -395,7 +399,7 @@ pub(crate) fn keep_spare() {
 pub(crate) fn read_whole(path: &Path, length_max: u32) -> io::Result<Bytes> {
     use io::Read as _;
     if !fs::metadata(path)?.is_file() {
-        // Who opens a pipe waits until somebody writes to it.
+        // Opening a FIFO would block until it has a writer.
         return Err(sys::errno(libc::EINVAL));
     }
     let file = File::open(path)?;
@@ -408,7 +412,8 @@ pub(crate) fn read_whole(path: &Path, length_max: u32) -> io::Result<Bytes> {
     Ok(content.into())
 }
 
-/// Writes a file as a whole: beside it, synced, renamed over it, the folder synced.
+/// Replaces a file atomically: writes a temporary file, fsyncs it, renames it and fsyncs the
+/// directory.
 pub(crate) fn write_whole(path: &Path, content: &[u8]) -> io::Result<()> {
     let mut aside = path.as_os_str().to_owned();
     aside.push(".tmp");
@@ -417,15 +422,15 @@ pub(crate) fn write_whole(path: &Path, content: &[u8]) -> io::Result<()> {
     let written = file.write_all(content).and_then(|()| file.sync_all());
     drop(file);
     if let Err(error) = written.and_then(|()| fs::rename(&aside, path)) {
-        // The old file stands; a piece of the new one must not eat the space that is missing.
+        // The old file is intact. The partial new file must not occupy scarce disk space.
         let _ = fs::remove_file(&aside);
         return Err(error);
     }
     sync_dir(path.parent().unwrap_or(Path::new("/")))
 }
 
-/// Makes a folder's entries durable. Want of descriptors or memory means that it could not be
-/// opened; a sync that was tried and failed never looks like that.
+/// Fsyncs a directory. A resource exhaustion error means that the directory could not be opened. A
+/// failed fsync is never reported that way.
 pub(crate) fn sync_dir(path: &Path) -> io::Result<()> {
     let path = if path.as_os_str().is_empty() { Path::new(".") } else { path };
     let directory = File::open(path)?;
@@ -433,12 +438,12 @@ pub(crate) fn sync_dir(path: &Path) -> io::Result<()> {
         .map_err(|error| if sys::is_exhausted(&error) { sys::errno(libc::EIO) } else { error })
 }
 
-/// Makes an empty file where there is none.
+/// Creates an empty file unless the file exists.
 pub(crate) fn touch(path: &Path) -> io::Result<()> {
     OpenOptions::new().write(true).create(true).truncate(false).open(path).map(drop)
 }
 
-/// Makes a folder and those above it; with `is_new` it must not be there yet.
+/// Creates a directory and its parents. With `is_new`, it fails if the directory exists.
 pub(crate) fn make_dir(path: &Path, is_new: bool) -> io::Result<()> {
     if !is_new {
         return fs::create_dir_all(path);
@@ -449,7 +454,7 @@ pub(crate) fn make_dir(path: &Path, is_new: bool) -> io::Result<()> {
     fs::create_dir(path)
 }
 
-/// Removes a file or a folder with all that is in it; what is not there counts as removed.
+/// Removes a file, or a directory with its contents. A missing path is not an error.
 pub(crate) fn remove(path: &Path) -> io::Result<()> {
     let removed = match fs::symlink_metadata(path) {
         Ok(metadata) if metadata.is_dir() => fs::remove_dir_all(path),
@@ -462,7 +467,8 @@ pub(crate) fn remove(path: &Path) -> io::Result<()> {
     }
 }
 
-/// A directory's entries, sorted by name. A symbolic link is described by its target; a broken one is a file.
+/// Returns a directory's entries, sorted by name. A symbolic link is described by its target, and a
+/// broken link counts as a file.
 pub(crate) fn list(path: &Path, details: Details) -> io::Result<Vec<DirEntry>> {
     let mut entries = Vec::new();
     for entry in fs::read_dir(path)? {
@@ -471,7 +477,7 @@ pub(crate) fn list(path: &Path, details: Details) -> io::Result<Vec<DirEntry>> {
             continue;
         };
         if !details.cover(&name) {
-            // The folder itself says what it is, but on a few filesystems.
+            // On most filesystems the directory entry holds the type, so this needs no `stat`.
             let is_dir = match entry.file_type() {
                 Ok(kind) => kind.is_dir() || kind.is_symlink() && entry.path().is_dir(),
                 Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
@@ -483,7 +489,7 @@ pub(crate) fn list(path: &Path, details: Details) -> io::Result<Vec<DirEntry>> {
         let metadata = match entry.metadata() {
             Ok(link) if link.is_symlink() => fs::metadata(entry.path()).unwrap_or(link),
             Ok(metadata) => metadata,
-            // Removed while we looked.
+            // The entry was removed during the listing.
             Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
             Err(error) => return Err(error),
         };

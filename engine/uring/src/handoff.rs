@@ -1,17 +1,19 @@
-//! Where a sleeping shard leaves its end of the mesh, so that whoever sends it a little work can do that work itself.
+//! The hand-off slot, where a sleeping shard leaves its end of the mesh so that another shard can
+//! run it inline.
 //!
-//! Waking a thread and being woken by its answer costs more than a small append or a read. So the sender *stands in*:
-//! it takes the sleeper's turn on its own thread, and finds the answer in its mail.
+//! Waking a thread and being woken by its response costs more than a small append or read. The
+//! sender therefore runs the sleeping shard's turn on its own thread, and then finds the response
+//! in its own ring:
 //!
-//! ```text
-//!  sleeper   leave ─────────────── waits in the kernel ───────────────────────── take back
-//!  sender            post ─▶ try_lock ─▶ mail, step, plain calls, answers ─▶ unlock
-//!                               │ awake, or another stands in          │ what takes the sleeper's own driver
-//!                               └──────────────▶ its bell ◀────────────┘ stays on the desk
-//! ```
+//! - The shard puts its mesh end in the slot before it waits in the kernel, and takes it back
+//!   afterwards.
+//! - The sender posts a message and tries to lock the slot. If the shard is awake or another sender
+//!   holds the lock, it uses an ordinary wake-up.
+//! - Otherwise the sender runs the turn, performs the direct system calls and sends the responses.
+//!   Work that needs the shard's own driver stays in the slot, and the shard is woken.
 //!
-//! Invariants: a shard's turns are taken one after the other, by one thread at a time; its mail goes through its own
-//! rings, whoever takes the turn, and so keeps its order; its operations begin in the order in which it gave them.
+//! Invariants: only one thread runs a shard at a time. A shard's messages always use its own rings,
+//! so they stay in order. Its operations start in the order in which it issued them.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
@@ -21,47 +23,49 @@ use millrace_io::{Completion, Mono, Now, Op, ShardId};
 use crate::connection::Connection;
 use crate::mesh::MeshEnd;
 
-/// What a driver has to know in order to stand in for other shards; see [`crate::Driver::inline_turn_with`].
+/// The callbacks that a driver needs to run other shards inline. See
+/// [`crate::Driver::inline_turn_with`].
 pub struct InlineRunner<M> {
-    /// Whether a mail is less work than a wake-up is worth.
+    /// Returns whether handling a message batch costs less than a wake-up.
     pub is_light: fn(&M) -> bool,
-    /// Takes one turn of the named shard, which sleeps meanwhile.
+    /// Runs one turn of the given sleeping shard.
     pub step: Box<Step<M>>,
 }
 
-/// One turn of a shard: takes all completions, appends its operations, and tells when the shard wants its next turn.
+/// Runs one turn of a shard: consumes the completions, appends its operations and returns its next
+/// deadline.
 pub type Step<M> =
     dyn FnMut(ShardId, Now, &mut Vec<Completion<M>>, &mut Vec<Op<M>>) -> Option<Mono>;
 
 impl<M> std::fmt::Debug for InlineRunner<M> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("StandIn").finish_non_exhaustive()
+        f.debug_struct("InlineRunner").finish_non_exhaustive()
     }
 }
 
-/// One shard's desk.
+/// The hand-off slot of one shard.
 #[derive(Debug)]
-pub(crate) struct HandoffSlot<M>(CachePadded<Mutex<Papers<M>>>);
+pub(crate) struct HandoffSlot<M>(CachePadded<Mutex<SlotState<M>>>);
 
-/// What lies on a desk.
+/// The contents of a hand-off slot.
 #[derive(Debug)]
-pub(crate) struct Papers<M> {
-    /// There while the shard sleeps, or has given way.
+pub(crate) struct SlotState<M> {
+    /// The mesh end is present while the shard sleeps or has yielded.
     pub(crate) mesh: Option<MeshEnd<M>>,
-    /// When it wakes by itself; at once if it has been left something.
+    /// When the shard wakes by itself. It is zero if work was left for the shard.
     pub(crate) deadline: Option<Mono>,
-    pub(crate) undone: Undone<M>,
+    pub(crate) pending: PendingWork<M>,
 }
 
-/// What a stand-in has left for the shard's own thread.
+/// The work that an inline turn has left for the shard's own thread.
 #[derive(Debug)]
-pub(crate) struct Undone<M> {
+pub(crate) struct PendingWork<M> {
     pub(crate) ops: Vec<Op<M>>,
     pub(crate) completions: Vec<Completion<M>>,
     pub(crate) connections: Vec<Connection>,
 }
 
-impl<M> Undone<M> {
+impl<M> PendingWork<M> {
     pub(crate) const fn new() -> Self {
         Self { ops: Vec::new(), completions: Vec::new(), connections: Vec::new() }
     }
@@ -73,17 +77,17 @@ impl<M> Undone<M> {
 
 impl<M> HandoffSlot<M> {
     pub(crate) const fn new() -> Self {
-        let papers = Papers { mesh: None, deadline: None, undone: Undone::new() };
-        Self(CachePadded::new(Mutex::new(papers)))
+        let slot = SlotState { mesh: None, deadline: None, pending: PendingWork::new() };
+        Self(CachePadded::new(Mutex::new(slot)))
     }
 
-    /// For the shard's own thread: waits until a stand-in has ended its turn.
-    pub(crate) fn lock(&self) -> MutexGuard<'_, Papers<M>> {
+    /// Locks the slot for the shard's own thread, waiting for an inline turn to finish.
+    pub(crate) fn lock(&self) -> MutexGuard<'_, SlotState<M>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// For a stand-in, which never waits.
-    pub(crate) fn try_lock(&self) -> Option<MutexGuard<'_, Papers<M>>> {
+    /// Locks the slot for an inline turn, which never waits.
+    pub(crate) fn try_lock(&self) -> Option<MutexGuard<'_, SlotState<M>>> {
         self.0.try_lock().ok()
     }
 }

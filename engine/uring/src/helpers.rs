@@ -1,8 +1,9 @@
-//! A few threads per process for file operations that can take long.
+//! A small thread pool for file operations that can block.
 //!
-//! Two lanes: *quick* (open, rename, sync, …) and *cold* (reads that go to the disk). Cold jobs take
-//! at most half the threads, so that one backfill never keeps a sync or an open waiting. Opens go before
-//! the other quick ones: they are short, and a first record waits for its file but not for those beside it.
+//! There are two classes of job: *quick* (open, rename, fsync and so on) and *cold* (reads from
+//! disk). Cold jobs use at most half of the threads, so a backfill never delays an fsync or an
+//! open. Opens run before other quick jobs, because they are short and a partition's first record
+//! waits for its segment but not for the other files.
 
 use std::collections::VecDeque;
 use std::os::fd::{AsFd as _, OwnedFd};
@@ -14,12 +15,12 @@ use bytes::Bytes;
 use millrace_io::spare::Spare as _;
 use millrace_io::{BufferPool, Details, FileRef, OpenMode, Token, Work};
 
-use crate::background::{Background, Behind};
+use crate::background::{Background, BackgroundTask};
 use crate::files::{self, Closer, Cursor, handle, slices};
 use crate::sys;
 use crate::waker::{FileDone, Inbox, Outcome};
 
-/// A job and whom to tell.
+/// A task and the destination of its result.
 #[derive(Debug)]
 pub(crate) struct Job {
     pub(crate) inbox: Arc<Inbox>,
@@ -27,7 +28,7 @@ pub(crate) struct Job {
     pub(crate) task: Task,
 }
 
-/// The file operations as helper threads know them; see [`millrace_io::Op`].
+/// A file operation for a helper thread. See [`millrace_io::Op`].
 #[derive(Debug)]
 pub(crate) enum Task {
     Open(PathBuf, OpenMode),
@@ -47,14 +48,14 @@ pub(crate) enum Task {
     List(PathBuf, Details),
 }
 
-/// A job without an answer.
+/// A job that produces no completion.
 #[derive(Debug)]
 pub(crate) enum Chore {
     Close(OwnedFd),
     Writeback { file: FileRef, position: u64, length: u64 },
 }
 
-/// The threads' queue.
+/// The job queues of the helper threads.
 #[derive(Debug)]
 pub(crate) struct Helpers {
     queue: Mutex<Queue>,
@@ -62,7 +63,7 @@ pub(crate) struct Helpers {
     pool: BufferPool,
     cold_max: usize,
     background: Background,
-    /// What clients wait for.
+    /// The thread for computations that clients wait for.
     aside: Background,
 }
 
@@ -76,7 +77,7 @@ struct Queue {
     closing: bool,
 }
 
-/// Ends the threads when dropped, after what is queued was done.
+/// Stops the threads when dropped, after they have finished the queued jobs.
 #[derive(Debug)]
 pub(crate) struct HelpersGuard {
     pub(crate) helpers: Arc<Helpers>,
@@ -84,7 +85,7 @@ pub(crate) struct HelpersGuard {
 }
 
 impl HelpersGuard {
-    /// Starts `count` threads (at least two: one for each lane).
+    /// Starts `count` threads, and at least one for each class of job.
     pub(crate) fn start(count: usize, pool: BufferPool) -> io::Result<Self> {
         files::keep_spare();
         let count = count.max(2);
@@ -113,7 +114,8 @@ impl Drop for HelpersGuard {
         self.helpers.background.close();
         self.helpers.aside.close();
         for thread in mem::take(&mut self.threads) {
-            // A helper that panicked has told so already; the others are still to be waited for.
+            // A helper's panic has already been reported, and the other threads must still be
+            // joined.
             let _ = thread.join();
         }
     }
@@ -126,7 +128,7 @@ impl Closer for Helpers {
 }
 
 impl Helpers {
-    /// Queues a turn's jobs.
+    /// Queues the jobs of one turn.
     pub(crate) fn submit(&self, jobs: &mut Vec<Job>) {
         let count = jobs.len();
         if count == 0 {
@@ -153,7 +155,8 @@ impl Helpers {
         }
         drop(queue);
         jobs.release_spare();
-        // There are at least `2 * cold_max` threads; waking more of them than there are jobs is waste.
+        // There are at least `2 * cold_max` threads. Waking more threads than there are jobs is
+        // wasteful.
         if count < 2 * self.cold_max {
             (0..count).for_each(|_| self.work.notify_one());
         } else {
@@ -161,7 +164,7 @@ impl Helpers {
         }
     }
 
-    /// Queues a job nobody waits for.
+    /// Queues a job that produces no completion.
     pub(crate) fn chore(&self, chore: Chore) {
         let mut queue = self.lock();
         if queue.closing {
@@ -174,17 +177,17 @@ impl Helpers {
         self.work.notify_one();
     }
 
-    /// Queues what is in no hurry.
-    pub(crate) fn behind(&self, inbox: &Arc<Inbox>, token: Token, task: Behind) {
+    /// Queues a low-priority task.
+    pub(crate) fn behind(&self, inbox: &Arc<Inbox>, token: Token, task: BackgroundTask) {
         self.background.submit(inbox, token, task);
     }
 
-    /// Queues what a client waits for.
+    /// Queues a computation that a client waits for.
     pub(crate) fn aside(&self, inbox: &Arc<Inbox>, token: Token, work: Work) {
-        self.aside.submit(inbox, token, Behind::Compute(work));
+        self.aside.submit(inbox, token, BackgroundTask::Compute(work));
     }
 
-    /// Lets the page cache forget a range, behind what is queued in the background.
+    /// Evicts a range from the page cache after the queued background tasks have run.
     pub(crate) fn forget(&self, file: FileRef, position: u64, length: u64) {
         self.background.forget(file, position, length);
     }
@@ -274,7 +277,7 @@ impl Helpers {
     }
 }
 
-/// Reserving blocks is an optimisation: a filesystem that cannot is none the worse.
+/// Ignores missing support for preallocation, which is only an optimization.
 fn or_unsupported(result: io::Result<()>) -> io::Result<()> {
     match result {
         Err(error) if matches!(error.raw_os_error(), Some(libc::EOPNOTSUPP | libc::ENOSYS)) => {
@@ -284,11 +287,11 @@ fn or_unsupported(result: io::Result<()>) -> io::Result<()> {
     }
 }
 
-/// The most that one system call starts writing back: a shard that wakes on the same CPU may have to
-/// wait for it.
+/// The maximum range of one writeback request. A shard that wakes on the same CPU may have to wait
+/// for the call.
 const WRITEBACK_BYTES: u64 = 1 << 20;
 
-/// Hints may fail: what they ask for is nothing anyone relies on.
+/// Runs a chore. Errors are ignored, because nothing depends on the result.
 fn run_chore(chore: Chore) {
     match chore {
         Chore::Close(fd) => {

@@ -1,20 +1,21 @@
-//! The drivers: what turns [`millrace_io::Op`]s into system calls and their answers into
+//! The drivers, which turn [`millrace_io::Op`]s into system calls and their results into
 //! [`millrace_io::Completion`]s.
 //!
-//! One [`Driver`] per shard, on the shard's own thread; the [`Mesh`] joins them. Two kinds of driver
-//! stand behind one interface: io_uring, and epoll with positional I/O for the many places where
-//! io_uring is refused. [`probe`] says which this machine gets, and why.
+//! Each shard has one [`Driver`] on its own thread, and the [`Mesh`] connects them. There are two
+//! backends: io_uring, and epoll with positional I/O for the many environments that forbid
+//! io_uring. [`probe`] reports which one this machine supports, and why.
 //!
 //! ```text
-//!  Mesh ── seats ──▶ thread 0: Driver 0 ◀─ mail rings, bells ─▶ Driver 1: thread 1
+//!  Mesh ── seats ──▶ thread 0: Driver 0 ◀── rings, wake-ups ──▶ Driver 1: thread 1
 //!   │                   │ Backend: Uring | Epoll                    │
 //!   └── helper threads ◀┴──── slow file operations ────────────────┘
 //! ```
 //!
-//! A driver that has a little work for a shard that sleeps does it itself ([`InlineRunner`]).
+//! A driver that has little work for a sleeping shard runs that shard inline (see
+//! [`InlineRunner`]).
 //!
-//! This is the only crate with `unsafe`, and the only one that reads clocks, opens files and
-//! sockets or makes threads. It imports `millrace-io` and nothing else of Millrace's.
+//! This is the only crate with `unsafe` code, and the only one that reads clocks, opens files and
+//! sockets or starts threads. The only Millrace crate that it imports is `millrace-io`.
 
 mod append_probe;
 mod append_way;

@@ -1,4 +1,4 @@
-//! A folder that belongs to one process: two that write into it destroy each other's files.
+//! Locks a log directory, because two processes that write to it would corrupt each other's files.
 
 use std::fs::File;
 use std::io::{self, Read as _};
@@ -9,21 +9,19 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use crate::sys;
 
-/// The file whose lock says that a log dir is in use. Source: Kafka's `LogManager`.
+/// The lock file of a log directory. The name is the one that Kafka's `LogManager` uses.
 pub const LOCK_FILE: &str = ".lock";
 
-/// A folder is locked while this lives, and no longer than the process.
+/// Holds the lock on a directory until it is dropped or the process exits.
 #[derive(Debug)]
 pub struct DirectoryLock {
     file: File,
 }
 
 impl DirectoryLock {
-    /// Identifies this very folder on this boot of the machine. A copy has another id wherever it lies,
-    /// and so has a filesystem that was restored from a snapshot; a folder that was moved or is reached
-    /// by another path has the same.
-    ///
-    /// - `boot_id`: the machine's boot.
+    /// Returns an ID for this directory during the boot `boot_id`. A copy or a restored filesystem
+    /// snapshot has a different ID. A directory that was moved or is reached by another path has
+    /// the same ID.
     pub fn cache_id(&self, boot_id: u128) -> io::Result<u128> {
         let info = self.file.metadata()?;
         let made = info.created().ok().and_then(|at| at.duration_since(UNIX_EPOCH).ok());
@@ -33,12 +31,10 @@ impl DirectoryLock {
         Ok(parts.into_iter().fold(boot_id, mix))
     }
 
-    /// Makes what lies in the folder durable, unless that was done since it is the folder it is.
+    /// Makes the directory's contents durable, unless that was already done for `cache_id`.
     ///
-    /// Who copied it here need not have synced it, and what its files say of themselves is that they are
-    /// on the device: nobody else would sync them.
-    ///
-    /// - `cache_id`: of this folder.
+    /// A copied directory may never have been fsynced. Its files nevertheless claim to be durable,
+    /// so nothing else would fsync them.
     pub fn settle(&self, cache_id: u128) -> io::Result<()> {
         let settled = text(cache_id);
         let mut said = String::new();
@@ -50,9 +46,8 @@ impl DirectoryLock {
         self.begin(cache_id)
     }
 
-    /// Notes that nothing was copied into the folder: it is new. What comes is synced by whoever writes it.
-    ///
-    /// - `cache_id`: of this folder.
+    /// Records that the directory with `cache_id` is new, so it holds no copied files. Later
+    /// writers fsync their own files.
     pub fn begin(&self, cache_id: u128) -> io::Result<()> {
         self.file.write_all_at(text(cache_id).as_bytes(), 0)
     }
@@ -62,16 +57,14 @@ fn text(cache_id: u128) -> String {
     format!("{cache_id:032x}")
 }
 
-/// An odd number without a pattern.
+/// An arbitrary odd multiplier for hashing.
 const MIX: u128 = 0x9e37_79b9_7f4a_7c15_f39c_c060_5ced_c835;
 
-/// Locks `directory`, which is made where it is missing. None where another process has it, be it
-/// Apache Kafka: both take the same kind of lock on the same file.
+/// Locks `directory`, creating it if necessary. Returns `None` if another process holds the lock.
+/// That includes Apache Kafka, which takes the same kind of lock on the same file.
 ///
-/// Waits up to `timeout` for the other one: a killed process holds its locks until the kernel has
-/// taken it down.
-///
-/// Errors: the folder or the file cannot be made.
+/// The call waits up to `timeout`, because a killed process holds its locks until the kernel has
+/// cleaned it up. It fails if the directory or the lock file cannot be created.
 pub fn lock_directory(directory: &Path, timeout: Duration) -> io::Result<Option<DirectoryLock>> {
     std::fs::create_dir_all(directory)?;
     let path = directory.join(LOCK_FILE);
@@ -103,7 +96,7 @@ mod tests {
         let id = |directory: &Path, boot_id| {
             let lock = lock_directory(directory, Duration::ZERO).unwrap().unwrap();
             let id = lock.cache_id(boot_id).unwrap();
-            // Twice: the second finds what the first wrote.
+            // The second call finds the ID that the first one wrote.
             lock.settle(id).unwrap();
             lock.settle(id).unwrap();
             id

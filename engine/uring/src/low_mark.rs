@@ -1,9 +1,11 @@
-//! When the kernel wakes a shard for a connection (`SO_RCVLOWAT`).
+//! The receive low-water mark of a socket (`SO_RCVLOWAT`).
 //!
-//! A large frame that comes more slowly than it is taken would wake the shard for each packet, and a wake-up costs
-//! more than the packet's bytes. So once a receive has found the socket dry, the kernel is told how much is waited for.
+//! A large frame that arrives more slowly than it is read would wake the shard for each packet, and
+//! a wake-up costs more than copying the packet. Once a receive has drained the socket, the mark
+//! tells the kernel how many bytes to wait for.
 //!
-//! Invariant: whenever a socket is waited on, its mark is no higher than what is still missing.
+//! Invariant: while the driver waits on a socket, its mark is no higher than the number of missing
+//! bytes.
 
 use std::os::fd::BorrowedFd;
 
@@ -11,7 +13,7 @@ use crate::config::DriverConfig;
 use crate::counters::Counters;
 use crate::sys;
 
-/// One socket's mark.
+/// The low-water mark of one socket.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct LowMark {
     bytes: usize,
@@ -19,16 +21,17 @@ pub(crate) struct LowMark {
 }
 
 impl LowMark {
-    /// That of a new socket.
+    /// Returns the mark of a new socket.
     pub(crate) fn new(config: &DriverConfig) -> Self {
-        // What waits for the mark takes room from the window, which a buffer of a fixed size cannot make up for.
+        // Bytes below the mark reduce the TCP window, and a buffer of fixed size cannot grow to
+        // compensate.
         let quarter = config.socket_receive_buffer_bytes.map(|bytes| bytes as usize / 4);
         let bytes_max = quarter.unwrap_or(BYTES_MAX).min(BYTES_MAX);
         let release = std::fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default();
         Self { bytes: 1, bytes_max: if is_reliable(&release) { bytes_max } else { 1 } }
     }
 
-    /// A receive has taken all there was, and `missing` bytes are still to come.
+    /// Raises the mark after a receive has drained the socket with `missing` bytes still to come.
     pub(crate) fn raise(&mut self, fd: BorrowedFd<'_>, missing: usize, counters: &Counters) {
         let wanted = missing.min(self.bytes_max);
         if wanted >= BYTES_MIN.max(2 * self.bytes) {
@@ -36,7 +39,7 @@ impl LowMark {
         }
     }
 
-    /// The next wait must end when `missing` bytes are there.
+    /// Lowers the mark so that the next wait ends once `missing` bytes have arrived.
     pub(crate) fn limit(&mut self, fd: BorrowedFd<'_>, missing: usize, counters: &Counters) {
         if self.bytes > missing.max(1) {
             self.set(fd, if missing < BYTES_MIN { 1 } else { missing }, counters);
@@ -50,15 +53,17 @@ impl LowMark {
     }
 }
 
-/// Before Linux 5.10 a socket whose window closed below its mark could wake nobody (`tcp_epollin_ready`).
+/// Returns whether the kernel is Linux 5.10 or later. In older kernels, a socket whose window
+/// closed below its mark might never become readable (`tcp_epollin_ready`).
 fn is_reliable(release: &str) -> bool {
     let mut numbers = release.split('.').map_while(|part| part.parse::<u32>().ok());
     numbers.next().zip(numbers.next()).is_some_and(|version| version >= (5, 10))
 }
 
-/// Less comes in a packet or two, and is not worth the calls.
+/// The smallest useful mark. Less data arrives in one or two packets and does not justify the
+/// system calls.
 const BYTES_MIN: usize = 32 << 10;
-/// So much is copied in some 60 µs, which a request is later for.
+/// The largest mark. Copying this much takes about 60 µs, which adds to the request's latency.
 const BYTES_MAX: usize = 256 << 10;
 
 #[cfg(test)]

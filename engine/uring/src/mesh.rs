@@ -1,4 +1,5 @@
-//! Mail between shards: a bounded ring per ordered pair, published once a turn.
+//! Messages between shards. Each ordered pair of shards has a bounded ring, which is published once
+//! per turn.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -10,11 +11,12 @@ use crate::counters::Counters;
 use crate::spsc;
 use crate::waker::Inbox;
 
-/// What one shard sends another.
+/// An item that one shard sends to another.
 #[derive(Debug)]
 pub(crate) enum Envelope<M> {
     MessageBatch(M),
-    /// Boxed: every slot of every ring has room for the larger one.
+    /// The connection is boxed, because every slot of every ring is as large as the largest
+    /// variant.
     Connection(Box<Connection>),
 }
 
@@ -22,30 +24,30 @@ pub(crate) enum Envelope<M> {
 #[derive(Debug)]
 pub(crate) struct MeshEnd<M> {
     pub(crate) shard: ShardId,
-    /// By target; `None` at our own index.
+    /// The outgoing rings, indexed by target. This shard's own entry is `None`.
     outboxes: Vec<Option<Outbox<M>>>,
-    /// By source; `None` at our own index.
+    /// The incoming rings, indexed by sender. This shard's own entry is `None`.
     inboxes: Vec<Option<spsc::Receiver<Envelope<M>>>>,
-    /// What the shard posted to itself.
+    /// The items that the shard has sent to itself.
     own: VecDeque<Envelope<M>>,
-    /// Everybody's bells.
+    /// The inboxes of all shards, used to wake them.
     pub(crate) wakers: Vec<Arc<Inbox>>,
-    /// Shards to wake, found while publishing and draining.
+    /// The senders that are waiting for ring space and must be woken.
     to_wake: Vec<ShardId>,
 }
 
 #[derive(Debug)]
 struct Outbox<M> {
     ring: spsc::Sender<Envelope<M>>,
-    /// What the ring had no room for, in order. Unbounded here: the shards bound what they post by
-    /// what they have received.
+    /// The items that did not fit in the ring, in order. The queue needs no limit, because the
+    /// requests that a shard has received bound what it sends.
     overflow: VecDeque<Envelope<M>>,
-    /// Its target is to be woken for something that it has not been shown yet.
+    /// Whether an unpublished item requires the target to be woken.
     rings: bool,
 }
 
 impl<M> Default for MeshEnd<M> {
-    /// The end of no mesh.
+    /// Returns an unconnected placeholder.
     fn default() -> Self {
         Self {
             shard: ShardId(0),
@@ -59,7 +61,7 @@ impl<M> Default for MeshEnd<M> {
 }
 
 impl<M: Send> MeshEnd<M> {
-    /// The ends of a full mesh over `bells.len()` shards.
+    /// Creates the ends of a full mesh of `wakers.len()` shards.
     pub(crate) fn connect(wakers: &[Arc<Inbox>], capacity: usize) -> Vec<Self> {
         let count = wakers.len();
         let mut ends: Vec<Self> = (0..count)
@@ -87,7 +89,7 @@ impl<M: Send> MeshEnd<M> {
         ends
     }
 
-    /// Posts; the target sees it after [`Self::publish`].
+    /// Queues an item. The target sees it after [`Self::publish`].
     pub(crate) fn post(&mut self, to: ShardId, envelope: Envelope<M>, counters: &Counters) {
         self.post_silently(to, envelope, counters);
         if let Some(outbox) = &mut self.outboxes[usize::from(to.0)] {
@@ -95,7 +97,8 @@ impl<M: Send> MeshEnd<M> {
         }
     }
 
-    /// The same, and it is the caller who sees to it that a sleeper gets it.
+    /// Queues an item without requesting a wake-up. The caller must ensure that a sleeping target
+    /// handles it.
     pub(crate) fn post_silently(
         &mut self,
         to: ShardId,
@@ -118,13 +121,13 @@ impl<M: Send> MeshEnd<M> {
         }
     }
 
-    /// Shows all targets what was posted and hands each sleeper among them to `wake`.
+    /// Publishes the queued items and calls `wake` for each sleeping target.
     pub(crate) fn publish(&mut self, mut wake: impl FnMut(&Inbox)) {
         for (outbox, waker) in self.outboxes.iter_mut().zip(&self.wakers) {
             let Some(outbox) = outbox else { continue };
             outbox.rings |= !outbox.overflow.is_empty();
             if !outbox.overflow.is_empty() && outbox.ring.is_closed() {
-                // The shard has ended; nobody waits for this any more.
+                // The target shard has stopped, so nothing waits for these items.
                 outbox.overflow.clear();
             }
             while let Some(envelope) = outbox.overflow.pop_front() {
@@ -146,8 +149,8 @@ impl<M: Send> MeshEnd<M> {
         }
     }
 
-    /// True if there is something to drain, or room for what could not be sent: a reason not to
-    /// sleep.
+    /// Returns whether there are items to drain, or ring space for buffered items. The shard must
+    /// not sleep in either case.
     pub(crate) fn has_more(&mut self) -> bool {
         let mut inboxes = self.inboxes.iter_mut().flatten();
         let mut outboxes = self.outboxes.iter_mut().flatten();
@@ -156,17 +159,18 @@ impl<M: Send> MeshEnd<M> {
             || outboxes.any(|outbox| !outbox.overflow.is_empty() && outbox.ring.has_room())
     }
 
-    /// True if `to` has not taken all that it was shown.
+    /// Returns whether `to` has published items that it has not yet consumed.
     pub(crate) fn has_unread(&self, to: ShardId) -> bool {
         self.outboxes[usize::from(to.0)].as_ref().is_some_and(|outbox| !outbox.ring.is_drained())
     }
 
-    /// True if a target's ring was full and what was posted to it still waits here.
+    /// Returns whether any item is buffered because its target's ring was full.
     pub(crate) fn has_overflow(&self) -> bool {
         self.outboxes.iter().flatten().any(|outbox| !outbox.overflow.is_empty())
     }
 
-    /// Takes what arrived: mail as completions, connections into `connections`.
+    /// Moves received message batches into `completions` and received connections into
+    /// `connections`.
     pub(crate) fn drain(
         &mut self,
         completions: &mut Vec<Completion<M>>,

@@ -1,33 +1,33 @@
-//! Shards that outnumber their processors go round.
+//! Yields the CPU between turns when there are more shards than CPUs.
 //!
-//! The scheduler lets a thread keep a processor for milliseconds. A shard would spend them on ever smaller turns for
-//! its own few clients while all others wait, or sleep and be woken for each answer of another shard. One that gives way after it has
-//! answered finds, when it is back, all that its clients and the other shards have for it, and takes that in one turn.
+//! The scheduler lets a thread keep a CPU for milliseconds. A shard would spend that time on ever
+//! smaller turns for its few clients while the other shards wait, or it would sleep and wake for
+//! each response from another shard. A shard that yields after responding handles all the work that
+//! accumulated meanwhile in one turn.
 //!
-//! Giving way is a loss where another program gets the processor, and a call in vain where nobody wants it. So it is
-//! done only while the process by itself keeps its processors busy.
+//! Yielding hurts if another process gets the CPU, and wastes a system call if no thread wants it.
+//! A shard therefore yields only while this process alone keeps its CPUs busy.
 
 use millrace_io::Mono;
 
-/// What a shard knows of the processors that it shares with others.
+/// Tracks the load on the CPUs that a shard shares with other shards.
 #[derive(Debug)]
 pub(crate) struct Oversubscription {
     cpus: u64,
-    /// When the process's CPU time was read last, and what it was, ns.
+    /// The time of the last sample, and the process's CPU time then, in nanoseconds.
     looked: (Mono, u64),
     is_busy: bool,
 }
 
 impl Oversubscription {
-    /// None if each shard can have a processor, or their number is not known (0).
+    /// Returns `None` if there is a CPU for each shard, or if `cpus` is 0 (unknown).
     pub(crate) fn of(shards: u16, cpus: usize) -> Option<Self> {
         let oversubscription = Self { cpus: cpus as u64, looked: (Mono(0), 0), is_busy: false };
         (1..usize::from(shards)).contains(&cpus).then_some(oversubscription)
     }
 
-    /// Whether the process has kept its processors busy of late.
-    ///
-    /// - `cpu_ns`: reads the CPU time of the process; called once in [`LOOK_NS`] at most.
+    /// Returns whether the process has recently kept its CPUs busy. `cpu_ns` reads the process's
+    /// CPU time and is called at most once per [`LOOK_NS`].
     pub(crate) fn is_busy(&mut self, now: Mono, cpu_ns: impl FnOnce() -> u64) -> bool {
         let passed_ns = now.since(self.looked.0);
         if passed_ns >= LOOK_NS {
@@ -39,9 +39,10 @@ impl Oversubscription {
     }
 }
 
-/// Longer than a time slice, so that another program's shows; ns.
+/// The sampling interval. It is longer than a time slice, so that the CPU use of other processes is
+/// visible.
 const LOOK_NS: u64 = 4_000_000;
-/// Of their time, from which on processors are busy.
+/// The utilization, in eighths, at which the CPUs count as busy.
 const BUSY_EIGHTHS: u64 = 7;
 
 #[cfg(test)]
@@ -57,7 +58,7 @@ mod tests {
 
     #[test]
     fn processors_are_busy_while_the_process_has_nearly_all_of_their_time() {
-        let mut oversubscription = Oversubscription::of(8, 2).expect("a crowd");
+        let mut oversubscription = Oversubscription::of(8, 2).expect("more shards than CPUs");
         let mut at = |looks: u64, used: u64| {
             oversubscription.is_busy(Mono(looks * LOOK_NS), || used * LOOK_NS)
         };

@@ -1,14 +1,12 @@
-//! The agreement between a shard that is about to sleep and those who bring it work.
+//! The protocol between a shard that is about to sleep and the threads that send it work.
 //!
-//! ```text
-//!  sleeper: announce (flag = true); fence; look at all queues; work there? up (flag = false), go on
-//!                                                              none?       sleep; up on waking
-//!  bringer: publish the work; fence; flag set? clear it, ring the bell
-//! ```
+//! - The shard sets its flag, executes a fence and checks all queues. It sleeps only if they are
+//!   empty, and then clears the flag.
+//! - A sender publishes its work, executes a fence and checks the flag. If the flag is set, the
+//!   sender clears it and wakes the shard.
 //!
-//! The two fences are what makes it sound: of the sleeper's look and the bringer's look at least
-//! one sees what the other wrote. So a shard that is awake costs its peers no system call, and one
-//! that sleeps is woken once.
+//! The two fences guarantee that at least one side sees the other's write. A running shard
+//! therefore costs its senders no system call, and a sleeping shard is woken once.
 
 use crossbeam_utils::CachePadded;
 
@@ -24,24 +22,24 @@ impl Parking {
         Self { asleep: CachePadded::new(AtomicBool::new(false)) }
     }
 
-    /// Before sleeping, and before the last look at the queues.
+    /// Sets the flag. The shard calls this before its last check of the queues.
     pub(crate) fn announce(&self) {
         self.asleep.store(true, Ordering::Relaxed);
         fence(Ordering::SeqCst);
     }
 
-    /// After waking, or instead of sleeping.
+    /// Clears the flag after the shard has woken or decided not to sleep.
     pub(crate) fn up(&self) {
         self.asleep.store(false, Ordering::Relaxed);
     }
 
-    /// After publishing work: false if the shard will find it by itself.
+    /// Returns false if the shard will find work that was just published without being woken.
     pub(crate) fn is_asleep(&self) -> bool {
         fence(Ordering::SeqCst);
         self.asleep.load(Ordering::Relaxed)
     }
 
-    /// After publishing work: true if the sleeper is to be woken by the caller.
+    /// Returns whether the caller must wake the shard for work that was just published.
     pub(crate) fn must_wake(&self) -> bool {
         self.is_asleep() && self.asleep.swap(false, Ordering::Relaxed)
     }

@@ -1,4 +1,4 @@
-//! What this machine lets us do, found out by trying.
+//! Detects which I/O backend this machine supports.
 
 use std::io;
 use std::os::fd::{AsRawFd as _, OwnedFd};
@@ -9,19 +9,19 @@ use io_uring::{IoUring, Probe, cqueue, opcode, types};
 use crate::config::Backend;
 use crate::uring::{ProvidedBuffers, build};
 
-/// Which driver shards get, and why.
+/// The selected backend and the reason for it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ProbeReport {
-    /// `Uring` or `Epoll`, never `Auto`.
+    /// The backend, which is never `Auto`.
     pub backend: Backend,
-    /// One line for the log.
+    /// A one-line explanation for the log.
     pub why: String,
-    /// False if `backend` was asked for by name and cannot be had.
+    /// This is false if `backend` was explicitly requested and is unavailable.
     pub is_available: bool,
 }
 
-/// Tries what `wanted` needs: sets a ring up with the flags of the driver, asks for each operation,
-/// and lets a multishot receive run over provided buffers. Never panics.
+/// Tests whether `wanted` works. It creates a ring with the driver's flags, checks each required
+/// operation, and runs a multishot receive with provided buffers. It never panics.
 pub fn probe(wanted: Backend) -> ProbeReport {
     if wanted == Backend::Epoll {
         let why = "epoll, as configured".to_owned();
@@ -37,7 +37,7 @@ pub fn probe(wanted: Backend) -> ProbeReport {
             ProbeReport { backend: Backend::Epoll, why, is_available: true }
         }
         Err(reason) => {
-            let why = format!("io_uring was asked for and is not usable here: {reason}");
+            let why = format!("io_uring was requested but is not usable here: {reason}");
             ProbeReport { backend: Backend::Uring, why, is_available: false }
         }
     }
@@ -58,13 +58,14 @@ fn try_uring() -> Result<&'static str, String> {
     let mut buffers = ProvidedBuffers::new(&io, 2, 4096)
         .map_err(|error| format!("no provided buffer rings: {}", refusal(&error)))?;
     let received = try_multishot(&mut io, &mut buffers);
-    // Closed before the memory it was given is unmapped.
+    // The ring must be closed before its buffers are unmapped.
     drop(io);
     drop(buffers);
     received.map(|()| flags)
 }
 
-/// The operations the driver uses, by the names the kernel's manual gives them.
+/// The io_uring operations that the driver requires, with their names in the kernel's
+/// documentation.
 const NEEDED: [(&str, u8); 11] = [
     ("ACCEPT", opcode::Accept::CODE),
     ("RECV", opcode::Recv::CODE),
@@ -79,7 +80,7 @@ const NEEDED: [(&str, u8); 11] = [
     ("TIMEOUT", opcode::Timeout::CODE),
 ];
 
-/// Receives one byte as the driver does.
+/// Receives one byte in the same way as the driver.
 fn try_multishot(io: &mut IoUring, buffers: &mut ProvidedBuffers) -> Result<(), String> {
     use std::io::Write as _;
     let fail = |error: io::Error| refusal(&error);
@@ -87,12 +88,12 @@ fn try_multishot(io: &mut IoUring, buffers: &mut ProvidedBuffers) -> Result<(), 
     near.write_all(b"?").map_err(fail)?;
     let far = OwnedFd::from(far);
     let receive = opcode::RecvMulti::new(types::Fd(far.as_raw_fd()), 0).build();
-    // SAFETY: the entry points to no memory, and `far` outlives the ring's use of it: the last
+    // SAFETY: the entry points to no memory. `far` outlives the operation, because its last
     // completion is awaited below.
     unsafe { io.submission().push(&receive) }.map_err(|error| error.to_string())?;
     let mut got = 0;
     io.submit_and_wait(1).map_err(fail)?;
-    // Closing our end ends the receive.
+    // Closing this end terminates the multishot receive.
     drop(near);
     loop {
         let entries: Vec<cqueue::Entry> = io.completion().collect();
@@ -116,7 +117,7 @@ fn try_multishot(io: &mut IoUring, buffers: &mut ProvidedBuffers) -> Result<(), 
     }
 }
 
-/// A refusal, with what usually stands behind it.
+/// Describes an io_uring error together with its usual cause.
 fn refusal(error: &io::Error) -> String {
     let hint = match error.raw_os_error() {
         Some(libc::EPERM | libc::EACCES) => {

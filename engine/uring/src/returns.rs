@@ -1,34 +1,36 @@
-//! How receive buffers come back to the shard that owns them, from whichever thread let go last.
+//! Returns receive buffers to the shard that owns them, from the thread that drops the last
+//! reference.
 //!
-//! A stack of indices threaded through an array: pushing is one compare-and-swap, and the owner
-//! takes the whole stack with one swap, so no index is ever popped singly and the ABA problem does
-//! not arise. Last in is first out, so the memory that is warm is filled next.
+//! The buffer indices form a stack that is linked through an array. A push is one compare-and-swap,
+//! and the owner takes the whole stack with one swap. No index is popped singly, so the ABA problem
+//! cannot occur. The most recently returned buffer, which is still in the CPU cache, is reused
+//! first.
 
 use crate::sync::{AtomicU32, Ordering};
 
 #[derive(Debug)]
 pub(crate) struct Returns {
     head: AtomicU32,
-    /// Below each index that is on the stack, the next one.
+    /// For each index on the stack, the index below it.
     below: Box<[AtomicU32]>,
 }
 
-/// The stack's bottom.
+/// Marks the bottom of the stack.
 const NONE: u32 = u32::MAX;
 
 impl Returns {
-    /// For the indices below `count`.
+    /// Creates an empty stack for indices below `count`.
     pub(crate) fn new(count: u16) -> Self {
         let below = (0..count).map(|_| AtomicU32::new(NONE)).collect();
         Self { head: AtomicU32::new(NONE), below }
     }
 
-    /// Gives an index back. It must not be on the stack already.
+    /// Pushes an index, which must not be on the stack already.
     pub(crate) fn push(&self, index: u16) {
         let mut head = self.head.load(Ordering::Relaxed);
         loop {
             self.below[usize::from(index)].store(head, Ordering::Relaxed);
-            // Release: whoever takes the stack sees the link, and that we are done with the buffer.
+            // Release ordering publishes the link and the end of this thread's use of the buffer.
             match self.head.compare_exchange_weak(
                 head,
                 u32::from(index),
@@ -41,7 +43,7 @@ impl Returns {
         }
     }
 
-    /// Takes all that came back, the latest first.
+    /// Calls `take` for each returned index, newest first.
     pub(crate) fn take_all(&self, mut take: impl FnMut(u16)) {
         if self.head.load(Ordering::Relaxed) == NONE {
             return;
@@ -88,7 +90,7 @@ mod model {
                     let shared = Arc::clone(&shared);
                     loom::thread::spawn(move || {
                         let cell = &shared.1[usize::from(index)];
-                        // SAFETY: loom checks that nobody else is in the cell.
+                        // SAFETY: loom verifies that no other thread accesses the cell.
                         cell.with_mut(|value| unsafe { *value = u32::from(index) + 7 });
                         shared.0.push(index);
                     })
@@ -97,7 +99,7 @@ mod model {
             let mut got = 0;
             let mut take = |index: u16| {
                 let cell = &shared.1[usize::from(index)];
-                // SAFETY: loom checks that nobody else is in the cell.
+                // SAFETY: loom verifies that no other thread accesses the cell.
                 let value = cell.with_mut(|value| unsafe { *value });
                 assert_eq!(value, u32::from(index) + 7);
                 got += 1;

@@ -1,4 +1,5 @@
-//! One send as plain calls: bytes by sendmsg, ranges of files by sendfile, continued where it stopped.
+//! Performs a resumable send with direct system calls: `sendmsg` for bytes and `sendfile` for file
+//! ranges.
 
 use std::io::{self, IoSlice};
 use std::os::fd::{AsFd as _, BorrowedFd};
@@ -9,49 +10,49 @@ use crate::counters::Counters;
 use crate::files::{SLOW_NS, handle};
 use crate::{clock, sys};
 
-/// A send under way.
+/// A send in progress.
 #[derive(Debug)]
 pub(crate) struct Sending {
     chunks: Vec<Chunk>,
     index: usize,
-    /// Bytes of `chunks[index]` that were sent.
+    /// The number of bytes of `chunks[index]` that have been sent.
     offset: usize,
-    /// Nothing was done yet.
+    /// Whether the send has yet to start.
     is_new: bool,
 }
 
-/// Whether the kernel holds back a socket's packets that are not full (TCP_CORK).
+/// Whether the kernel holds back a socket's partial packets (TCP_CORK).
 ///
-/// The end of a `sendfile` goes out as it is: `sendfile` has no flag that says "more follows". Where
-/// bytes do follow a range of a file, as the tag sections behind the records of a Fetch response,
-/// that makes one packet more, and wakes the peer before it has its answer: 64 KiB fetches over
-/// loopback cost a tenth more CPU.
+/// `sendfile` has no equivalent of MSG_MORE, so its last packet is sent immediately. If bytes
+/// follow a file range, as tagged fields follow the records of a Fetch response, this adds a packet
+/// and wakes the peer before its response is complete. That costs 10 % more CPU time for 64 KiB
+/// fetches over loopback.
 ///
-/// The cork stays in behind such a send, since more of its kind will follow: what is held back at the
-/// end is pushed by TCP_NODELAY, one call where taking the cork out and putting it in are two
-/// (`tcp(7)`: setting it flushes what is pending, even in a corked socket).
+/// The socket stays corked after such a send, because similar sends will follow. Setting
+/// TCP_NODELAY flushes the pending data even while corked (see `tcp(7)`), which takes one system
+/// call instead of the two needed to uncork and cork again.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Cork {
-    /// Everything is sent at once.
+    /// The socket is not corked.
     #[default]
     Out,
-    /// It is in.
+    /// The socket is corked.
     In,
-    /// It stays out, and sends are plain calls: the kernel encrypts them. It hands the last record to TCP when
-    /// there is room, which may be after the push.
+    /// The socket uses kernel TLS, so it is never corked and sends use direct system calls. The
+    /// kernel passes the last record to TCP only when there is space, which may be after the flush.
     Never,
 }
 
-/// Where a send stands after a step.
+/// The state of a send after one step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum SendStep {
-    /// All of it went to the kernel.
+    /// The kernel has accepted all data.
     Done,
     /// The socket's buffer is full.
     Blocked,
-    /// It had its share of the turn; the socket may take more.
+    /// The send has used its share of the turn, and the socket may accept more.
     Yielded,
-    /// The connection is of no more use.
+    /// The connection has failed.
     Failed(CloseReason),
 }
 
@@ -60,18 +61,18 @@ impl Sending {
         Self { chunks, index: 0, offset: 0, is_new: true }
     }
 
-    /// True if nothing but bytes is left to send.
+    /// Returns whether all remaining chunks are in-memory bytes.
     pub(crate) fn is_bytes_only(&self) -> bool {
         self.chunks[self.index..].iter().all(|chunk| matches!(chunk, Chunk::Bytes(_)))
     }
 
-    /// The chunks left to send, and how much of the first of them was sent.
+    /// Returns the remaining chunks and the number of bytes already sent from the first one.
     pub(crate) fn rest(&self) -> (&[Chunk], usize) {
         (&self.chunks[self.index..], self.offset)
     }
 
-    /// Sends as much as the socket takes, up to a bound that keeps one fast reader from holding the
-    /// turn.
+    /// Sends as much as the socket accepts, up to a limit that keeps one fast reader from
+    /// monopolizing the turn.
     pub(crate) fn advance(
         &mut self,
         socket: BorrowedFd<'_>,
@@ -113,7 +114,7 @@ impl Sending {
         }
     }
 
-    /// Puts the cork in where bytes follow a range of a file, and out for bytes alone.
+    /// Corks the socket if bytes follow a file range, and uncorks it for a send of bytes only.
     fn set_cork(&self, socket: BorrowedFd<'_>, cork: &mut Cork, counters: &Counters) {
         let is_followed = |pair: &[Chunk]| matches!(pair, [Chunk::File { .. }, Chunk::Bytes(_)]);
         let is_tls = |chunk: &Chunk| matches!(chunk, Chunk::Tls(_));
@@ -133,7 +134,7 @@ impl Sending {
         }
     }
 
-    /// Moves on by `count` sent bytes, and past what is empty.
+    /// Advances by `count` sent bytes and skips empty chunks.
     pub(crate) fn settle(&mut self, count: usize) {
         self.offset += count;
         while let Some(chunk) = self.chunks.get(self.index) {
@@ -146,7 +147,8 @@ impl Sending {
         assert_eq!(self.offset, 0, "more was sent than there is");
     }
 
-    /// The run of byte chunks from here on as slices. Returns how many, and whether more follows.
+    /// Fills `parts` with the next consecutive byte chunks. Returns their number and whether more
+    /// data follows.
     pub(crate) fn gather<'a>(&'a self, parts: &mut [IoSlice<'a>]) -> (usize, sys::More) {
         let mut count = 0;
         let mut offset = self.offset;
@@ -154,7 +156,7 @@ impl Sending {
             let bytes = match chunk {
                 Chunk::Bytes(bytes) => bytes,
                 Chunk::File { .. } => return (count, sys::More::Follows),
-                // A record ends before it.
+                // The current TLS record must end before this step.
                 Chunk::Tls(_) => break,
             };
             if count == parts.len() {
@@ -210,7 +212,7 @@ impl Sending {
         }
         let sent = sent?;
         if sent == 0 {
-            // The length was promised to the client already.
+            // The file is shorter than the length already announced to the client.
             return Err(sys::errno(libc::ENODATA));
         }
         counters.sendfile_bytes.add(sent as u64);
@@ -218,7 +220,7 @@ impl Sending {
     }
 }
 
-/// What one socket may send in one turn before others get theirs.
+/// The maximum that one socket may send per turn.
 const SEND_SHARE_BYTES: usize = 4 * 1024 * 1024;
-/// Slices per sendmsg.
+/// The maximum number of slices per `sendmsg`.
 pub(crate) const PARTS_MAX: usize = 64;

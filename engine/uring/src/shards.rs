@@ -1,4 +1,4 @@
-//! The mesh of a process: seats for its shards, their threads, how they are asked to stop.
+//! Creates the mesh, starts the shard threads and stops them.
 
 use std::sync::Arc;
 use std::{io, thread};
@@ -16,7 +16,8 @@ use crate::probe::{ProbeReport, probe};
 use crate::waker::Inbox;
 use crate::{clock, sys};
 
-/// What the shards of a process share. Make one, take its seats, and give each to a thread.
+/// The state that the shards of a process share. Create one, take its seats and pass each seat to a
+/// thread.
 #[derive(Debug)]
 pub struct Mesh<M> {
     seats: Vec<Seat<M>>,
@@ -25,7 +26,7 @@ pub struct Mesh<M> {
     report: ProbeReport,
 }
 
-/// One shard's place in the mesh, on its way to the shard's thread.
+/// The resources of one shard, to be moved to its thread.
 #[derive(Debug)]
 pub struct Seat<M> {
     mesh: MeshEnd<M>,
@@ -36,14 +37,14 @@ pub struct Seat<M> {
     pool: BufferPool,
 }
 
-/// Asks all shards of a mesh to stop. Any thread may.
+/// Requests all shards of a mesh to stop. Any thread may use it.
 #[derive(Clone, Debug)]
 pub struct StopHandle {
     inboxes: Arc<[Arc<Inbox>]>,
 }
 
 impl StopHandle {
-    /// Brings every shard a [`millrace_io::Completion::Stop`].
+    /// Delivers a [`millrace_io::Completion::Stop`] to every shard.
     pub fn stop(&self) {
         for inbox in self.inboxes.iter() {
             inbox.stop();
@@ -52,11 +53,12 @@ impl StopHandle {
 }
 
 impl<M: Send> Mesh<M> {
-    /// Prepares `config.shards` shards. Lets SIGPIPE pass the process by; with
-    /// `config.stop_on_signals`, blocks SIGTERM and SIGINT in this thread and those it makes from
-    /// now on, so call it before there are others.
+    /// Prepares `config.shards` shards and makes the process ignore SIGPIPE. With
+    /// `config.stop_on_signals`, it blocks SIGTERM and SIGINT in this thread and its future
+    /// children, so call it before starting other threads.
     ///
-    /// Errors: out of descriptors or threads; `config.backend` asked for by name and refused.
+    /// It fails if file descriptors or threads are exhausted, or if the requested backend is
+    /// unavailable.
     pub fn new(config: &DriverConfig) -> io::Result<Self> {
         assert!(config.shards > 0, "a mesh of no shards");
         sys::ignore_broken_pipes();
@@ -75,8 +77,8 @@ impl<M: Send> Mesh<M> {
         clock::calibrate_in_background();
         let pool = BufferPool::new(config.read_pool_class_bytes);
         let helpers = Arc::new(HelpersGuard::start(config.helper_threads, pool.clone())?);
-        // `Auto` stays what it is where it means io_uring, so that a shard whose own ring is
-        // refused after all may still fall back.
+        // `Auto` is kept when it selects io_uring, so that a shard whose own ring fails can still
+        // fall back to epoll.
         if report.backend == Backend::Epoll {
             config.backend = Backend::Epoll;
         }
@@ -95,40 +97,40 @@ impl<M: Send> Mesh<M> {
         Ok(Self { seats: seats.collect(), stop, counters, report })
     }
 
-    /// The seats, in the order of the shards. The second call gets none.
+    /// Returns the seats in shard order. A second call returns none.
     pub fn take_seats(&mut self) -> Vec<Seat<M>> {
         std::mem::take(&mut self.seats)
     }
 
-    /// How to ask the shards to stop.
+    /// Returns a handle that stops the shards.
     pub fn stop_handle(&self) -> StopHandle {
         self.stop.clone()
     }
 
-    /// All shards' counters.
+    /// Returns the counters of each shard.
     pub fn counters(&self) -> &[Arc<Counters>] {
         &self.counters
     }
 
-    /// Which driver the shards get, and why.
+    /// Returns the selected backend and the reason for it.
     pub const fn report(&self) -> &ProbeReport {
         &self.report
     }
 }
 
 impl<M: Send> Seat<M> {
-    /// The shard this seat is for.
+    /// Returns the ID of this seat's shard.
     pub const fn shard(&self) -> ShardId {
         self.mesh.shard
     }
 
-    /// Makes the driver, for this thread, which is pinned if the configuration says so.
+    /// Creates the driver for the calling thread, and pins the thread if that is configured.
     pub fn into_driver(self) -> io::Result<Driver<M>> {
-        // Before the thread is pinned, which would hide the others.
+        // The affinity mask must be read before pinning narrows it.
         let oversubscription = Oversubscription::of(self.config.shards, sys::allowed_cpus().len());
         let cpu = self.config.pin_cpus.get(usize::from(self.shard().0));
         if let Some(&cpu) = cpu {
-            // A CPU we may not use is no reason not to serve.
+            // The shard runs unpinned if the CPU is not permitted.
             let _ = sys::pin_thread(cpu);
         }
         Driver::new(
@@ -142,7 +144,7 @@ impl<M: Send> Seat<M> {
     }
 }
 
-/// Running shard threads.
+/// The running shard threads.
 #[derive(Debug)]
 pub struct Shards<R> {
     threads: Vec<thread::JoinHandle<io::Result<R>>>,
@@ -152,29 +154,29 @@ pub struct Shards<R> {
 }
 
 impl<R> Shards<R> {
-    /// How to ask the shards to stop.
+    /// Returns a handle that stops the shards.
     pub fn stop_handle(&self) -> StopHandle {
         self.stop.clone()
     }
 
-    /// All shards' counters.
+    /// Returns the counters of each shard.
     pub fn counters(&self) -> &[Arc<Counters>] {
         &self.counters
     }
 
-    /// The sum of all shards' counters now.
+    /// Returns the sum of the counters of all shards.
     pub fn counters_sum(&self) -> CounterValues {
         let values = self.counters.iter().map(|counters| counters.values());
         values.fold(CounterValues::default(), |sum, one| sum.plus(&one))
     }
 
-    /// Which driver the shards got, and why.
+    /// Returns the selected backend and the reason for it.
     pub const fn report(&self) -> &ProbeReport {
         &self.report
     }
 
-    /// Waits for all shards to end and returns what their bodies did, in order; the first error of
-    /// a driver that could not be made.
+    /// Waits for all shards and returns their results in order, or the first error from creating a
+    /// driver.
     pub fn join(self) -> io::Result<Vec<R>> {
         let join = |thread: thread::JoinHandle<io::Result<R>>| {
             let panicked = |_| io::Error::other("a shard panicked");
@@ -184,8 +186,8 @@ impl<R> Shards<R> {
     }
 }
 
-/// Starts one thread per shard. `body` is called here, once per shard in order, and what it returns
-/// runs there with the shard's driver until the shard ends.
+/// Starts one thread per shard. `body` is called on this thread for each shard in order. The
+/// closure that it returns runs on the shard's thread with the shard's driver.
 pub fn start_shards<M, R, F>(
     config: &DriverConfig,
     mut body: impl FnMut(ShardId) -> F,
@@ -211,8 +213,8 @@ where
     })
 }
 
-/// A thread that turns the first SIGTERM or SIGINT into a stop of all shards, and the second into
-/// the end of the process: whoever asks twice does not want to wait.
+/// Starts a thread that stops all shards on the first SIGTERM or SIGINT, and exits the process
+/// immediately on the second.
 fn stop_on_signals(stop: StopHandle) -> io::Result<()> {
     sys::block_stop_signals()?;
     let wait = move || {

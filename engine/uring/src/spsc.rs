@@ -1,4 +1,4 @@
-//! A bounded queue between exactly two threads: one pushes, one pops.
+//! A bounded single-producer, single-consumer queue.
 //!
 //! ```text
 //!      head (consumer's, published)          tail (producer's, published)
@@ -9,9 +9,9 @@
 //!                                                              ▲ Sender::tail
 //! ```
 //!
-//! Both ends count without end and wrap; a slot's index is the count under a mask. The producer
-//! publishes a batch with one store ([`Sender::publish`]), the consumer frees one with one store
-//! ([`Receiver::release`]). Neither allocates, locks or waits.
+//! Both counters increase and wrap, and a slot's index is the masked counter. The producer
+//! publishes a batch with one store ([`Sender::publish`]), and the consumer frees a batch with one
+//! store ([`Receiver::release`]). Neither allocates, locks or waits.
 
 use std::mem::MaybeUninit;
 
@@ -22,48 +22,48 @@ use crate::sync::{Arc, AtomicBool, AtomicUsize, Ordering, UnsafeCell, fence};
 #[derive(Debug)]
 struct Ring<T> {
     slots: Box<[UnsafeCell<MaybeUninit<T>>]>,
-    /// Items popped; written by the consumer alone.
+    /// The number of items released. Only the consumer writes it.
     head: CachePadded<AtomicUsize>,
-    /// Items published; written by the producer alone.
+    /// The number of items published. Only the producer writes it.
     tail: CachePadded<AtomicUsize>,
-    /// The producer found the ring full and wants to be told of room.
+    /// The producer found the ring full and must be notified when there is space.
     starved: CachePadded<AtomicBool>,
-    /// The consumer is gone.
+    /// The consumer has been dropped.
     closed: AtomicBool,
 }
 
-// SAFETY: a slot is touched by one side at a time: by the producer from the moment `head` passed it
-// until `tail` does, by the consumer from then until `head` does. Both counts are handed over with
-// release stores and acquire loads, and `Sender` and `Receiver` exist once each and are not cloned.
+// SAFETY: only one side accesses a slot at a time: the producer from when `head` passes it until
+// `tail` does, and the consumer from then until `head` does. Both counters use release stores and
+// acquire loads. There is one `Sender` and one `Receiver`, and neither can be cloned.
 unsafe impl<T: Send> Sync for Ring<T> {}
 // SAFETY: the ring owns its items, and they may move between threads.
 unsafe impl<T: Send> Send for Ring<T> {}
 
-/// The pushing end.
+/// The producer's end.
 #[derive(Debug)]
 pub(crate) struct Sender<T> {
     ring: Arc<Ring<T>>,
-    /// Items pushed, published or not.
+    /// The number of items pushed, including unpublished ones.
     tail: usize,
-    /// Items published.
+    /// The number of items published.
     published: usize,
     /// The consumer's head when it was last read.
     head_seen: usize,
 }
 
-/// The popping end.
+/// The consumer's end.
 #[derive(Debug)]
 pub(crate) struct Receiver<T> {
     ring: Arc<Ring<T>>,
-    /// Items popped, released or not.
+    /// The number of items popped, including unreleased ones.
     head: usize,
-    /// Items released.
+    /// The number of items released.
     released: usize,
     /// The producer's tail when it was last read.
     tail_seen: usize,
 }
 
-/// A ring for `capacity` items, a power of two.
+/// Creates a ring for `capacity` items, which must be a power of two.
 pub(crate) fn ring<T: Send>(capacity: usize) -> (Sender<T>, Receiver<T>) {
     assert!(capacity.is_power_of_two(), "a ring of {capacity} cannot be indexed by a mask");
     let slots = (0..capacity).map(|_| UnsafeCell::new(MaybeUninit::uninit()));
@@ -80,13 +80,13 @@ pub(crate) fn ring<T: Send>(capacity: usize) -> (Sender<T>, Receiver<T>) {
 }
 
 impl<T: Send> Sender<T> {
-    /// Puts an item behind those before it; the consumer sees it after [`Self::publish`]. Gives it
-    /// back if the ring is full, and then the consumer's next [`Receiver::release`] says so.
+    /// Appends an item, which the consumer sees after [`Self::publish`]. If the ring is full, the
+    /// item is returned and the consumer's next [`Receiver::release`] reports it.
     pub(crate) fn push(&mut self, item: T) -> Result<(), T> {
         if !self.has_room() {
             self.ring.starved.store(true, Ordering::Relaxed);
-            // Pairs with the fence in `release`: either the room made there is seen here, or the
-            // flag set here is seen there.
+            // This pairs with the fence in `release`: either this thread sees the freed space, or
+            // the consumer sees the flag.
             fence(Ordering::SeqCst);
             if !self.has_room() {
                 return Err(item);
@@ -94,15 +94,15 @@ impl<T: Send> Sender<T> {
         }
         let slot = &self.ring.slots[self.tail & (self.ring.slots.len() - 1)];
         slot.with_mut(|slot| {
-            // SAFETY: the slot is free (`head` passed it, seen with acquire) and only this thread
-            // pushes, so nobody else touches it until `publish`.
+            // SAFETY: the slot is free, because an acquire load saw `head` pass it. Only this
+            // thread pushes, so no other thread accesses the slot until `publish`.
             unsafe { (*slot).write(item) };
         });
         self.tail = self.tail.wrapping_add(1);
         Ok(())
     }
 
-    /// True if the next push will not be refused.
+    /// Returns whether the next push will succeed.
     pub(crate) fn has_room(&mut self) -> bool {
         if self.tail.wrapping_sub(self.head_seen) < self.ring.slots.len() {
             return true;
@@ -111,17 +111,17 @@ impl<T: Send> Sender<T> {
         self.tail.wrapping_sub(self.head_seen) < self.ring.slots.len()
     }
 
-    /// True if the consumer has released all that was published.
+    /// Returns whether the consumer has released every published item.
     pub(crate) fn is_drained(&self) -> bool {
         self.ring.head.load(Ordering::Acquire) == self.published
     }
 
-    /// True if nobody will ever pop again.
+    /// Returns whether the consumer has been dropped.
     pub(crate) fn is_closed(&self) -> bool {
         self.ring.closed.load(Ordering::Relaxed)
     }
 
-    /// Shows the consumer all that was pushed. True if there was anything new.
+    /// Publishes all pushed items. Returns whether there were any.
     pub(crate) fn publish(&mut self) -> bool {
         if self.published == self.tail {
             return false;
@@ -148,14 +148,14 @@ impl<T: Send> Receiver<T> {
         Some(item)
     }
 
-    /// True if an item waits.
+    /// Returns whether an item is available.
     pub(crate) fn has_more(&mut self) -> bool {
         self.tail_seen = self.ring.tail.load(Ordering::Acquire);
         self.head != self.tail_seen
     }
 
-    /// Frees the slots of what was popped. True if the producer found the ring full meanwhile and
-    /// is to be woken.
+    /// Frees the slots of the popped items. Returns whether the producer found the ring full and
+    /// must be woken.
     pub(crate) fn release(&mut self) -> bool {
         if self.released == self.head {
             return false;
@@ -175,7 +175,8 @@ impl<T> Drop for Ring<T> {
         while head != tail {
             let slot = &self.slots[head & (self.slots.len() - 1)];
             slot.with_mut(|slot| {
-                // SAFETY: between head and tail all slots are filled, and both ends are gone.
+                // SAFETY: all slots between head and tail are initialized, and both ends have been
+                // dropped.
                 unsafe { (*slot).assume_init_drop() };
             });
             head = head.wrapping_add(1);
@@ -186,14 +187,14 @@ impl<T> Drop for Ring<T> {
 impl<T> Drop for Receiver<T> {
     fn drop(&mut self) {
         self.ring.closed.store(true, Ordering::Relaxed);
-        // What was popped is not to be dropped a second time by the ring.
+        // The ring must not drop the popped items a second time.
         self.ring.head.store(self.head, Ordering::Release);
     }
 }
 
 impl<T> Drop for Sender<T> {
     fn drop(&mut self) {
-        // What was pushed and not published is dropped with the ring.
+        // The ring drops the items that were pushed but not published.
         self.ring.tail.store(self.tail, Ordering::Release);
     }
 }
@@ -228,7 +229,7 @@ mod tests {
         assert!(receiver.release());
         assert_eq!(sender.push(9), Ok(()));
         assert_eq!(receiver.pop(), Some(1));
-        assert!(!receiver.release(), "told once");
+        assert!(!receiver.release(), "reported once");
     }
 
     #[test]
@@ -322,7 +323,7 @@ mod model {
             });
             let refused = sender.push(1).is_err();
             let reported = consumer.join().unwrap();
-            assert!(!refused || reported, "refused, and nobody will come back");
+            assert!(!refused || reported, "the push failed and the producer is not woken");
         });
     }
 }

@@ -1,4 +1,5 @@
-//! Atomics and cells, the standard ones or loom's, so that the model checker runs the real code.
+//! Selects the standard atomics and cells or those of loom, so that the model checker runs the real
+//! code.
 
 #[cfg(not(loom))]
 pub(crate) use std::sync::{

@@ -1,7 +1,7 @@
-//! System calls behind safe functions. What is not data-path sits in `sys/process.rs`.
+//! Safe wrappers around system calls. Calls that are not on the data path are in `sys/process.rs`.
 //!
-//! Every function returns what the kernel said; nothing here retries except on EINTR where the
-//! call is one that blocks. No function keeps a pointer after it returned.
+//! Every function returns the kernel's result, and retries only a blocking call after EINTR. No
+//! function keeps a pointer after it returns.
 
 mod poll;
 mod process;
@@ -14,7 +14,7 @@ pub use process::{
     halt, ignore_broken_pipes, online_cpus, page_bytes, pin_thread, process_cpu_ns, resident_bytes,
     unblock_stop_signals, usage, wait_stop_signal,
 };
-pub(crate) use process::{be_nice, be_patient, thread_cpu_ns};
+pub(crate) use process::{be_nice, be_preemptible, thread_cpu_ns};
 pub use socket::{
     More, accept, listen, no_delay_everywhere, receive_append, receive_discard, send_vectored,
     sendfile, socket_error,
@@ -31,37 +31,38 @@ use std::time::Duration;
 
 use millrace_io::{IoError, IoErrorKind, Mono, Now, WallMs};
 
-/// Turns a system call's answer into a result.
+/// Converts the return value of a system call to a result.
 pub(crate) fn check(response: isize) -> io::Result<usize> {
     usize::try_from(response).map_err(|_| io::Error::last_os_error())
 }
 
-/// As [`check`], for calls that answer with an `int`.
+/// Like [`check`], for calls that return an `int`.
 pub(crate) fn check_int(response: c_int) -> io::Result<usize> {
     check(response as isize)
 }
 
-/// A file position as the kernel takes it. Positions beyond 2^63 cannot exist.
+/// Converts a file position to `off_t`. Positions beyond 2^63 cannot exist.
 pub(crate) fn offset(position: u64) -> i64 {
     i64::try_from(position).unwrap_or(i64::MAX)
 }
 
-/// Both clocks. Monotonic time is the system's CLOCK_MONOTONIC, the same in all processes.
+/// Reads the kernel's monotonic and wall clocks. `CLOCK_MONOTONIC` is the same in all processes.
 pub fn now() -> Now {
     let mono = clock(libc::CLOCK_MONOTONIC);
     let wall = clock(libc::CLOCK_REALTIME);
     Now { mono: Mono(mono), wall: WallMs(i64::try_from(wall / 1_000_000).unwrap_or(i64::MAX)) }
 }
 
-/// The monotonic clock alone.
+/// Reads `CLOCK_MONOTONIC`.
 pub fn mono() -> Mono {
     Mono(clock(libc::CLOCK_MONOTONIC))
 }
 
-/// Has mimalloc look through this thread's memory, and give the kernel what is free. By itself it does so only as it
-/// allocates.
+/// Makes mimalloc return this thread's free memory to the kernel. It otherwise does so only while
+/// it allocates.
 pub fn give_back_memory() {
-    // SAFETY: it takes no pointer, touches nothing that is in use, and may be called on any thread.
+    // SAFETY: the call takes no pointer, touches no memory that is in use, and is allowed on any
+    // thread.
     unsafe { libmimalloc_sys::mi_collect(true) };
 }
 
@@ -73,9 +74,9 @@ pub(crate) fn clock(id: libc::clockid_t) -> u64 {
     time.tv_sec as u64 * 1_000_000_000 + time.tv_nsec as u64
 }
 
-/// What a system error means to pure code.
+/// Converts an operating system error to the error type of the pure crates.
 pub fn io_error(error: &io::Error) -> IoError {
-    // The library's own time limits bear no number.
+    // A timeout raised by a library has no errno.
     let unnumbered = if error.kind() == io::ErrorKind::TimedOut { libc::ETIMEDOUT } else { 0 };
     let errno = error.raw_os_error().unwrap_or(unnumbered);
     let kind = match errno {
@@ -101,13 +102,13 @@ pub fn io_error(error: &io::Error) -> IoError {
     IoError { kind, errno }
 }
 
-/// An error made of a system error number.
+/// Returns the error for an errno value.
 pub(crate) fn errno(number: i32) -> io::Error {
     io::Error::from_raw_os_error(number)
 }
 
-/// Reads up to `length` bytes at `position` and appends them to `buffer`, which must have the room.
-/// One call; fewer bytes than asked for are a result too, 0 is the end of the file.
+/// Reads up to `length` bytes at `position` into the spare capacity of `buffer`, with one system
+/// call. The read may be short, and 0 means the end of the file.
 pub fn read_append(
     fd: BorrowedFd<'_>,
     buffer: &mut Vec<u8>,
@@ -124,8 +125,8 @@ pub fn read_append(
     Ok(count)
 }
 
-/// As [`read_append`], but only what is in the page cache: EAGAIN if the first page is not, and
-/// EOPNOTSUPP where the filesystem cannot tell (tmpfs).
+/// Like [`read_append`], but reads only from the page cache. It fails with EAGAIN if the first page
+/// is not cached, and with EOPNOTSUPP on filesystems such as tmpfs.
 pub fn read_append_cached(
     fd: BorrowedFd<'_>,
     buffer: &mut Vec<u8>,
@@ -144,18 +145,18 @@ pub fn read_append_cached(
     Ok(count)
 }
 
-/// Marks `count` more bytes of `buffer` as filled, after the kernel wrote them.
+/// Extends `buffer` by `count` bytes that the kernel has written to its spare capacity.
 pub(crate) fn grow(buffer: &mut Vec<u8>, count: usize) {
     assert!(
         count <= buffer.capacity() - buffer.len(),
         "the kernel wrote {count} bytes past a buffer"
     );
-    // SAFETY: the callers passed the spare capacity to the kernel, which says that it filled the
-    // first `count` bytes of it; that they fit was just asserted.
+    // SAFETY: the callers passed the spare capacity to the kernel, which reported that it filled
+    // the first `count` bytes. The assertion above checks that they fit.
     unsafe { buffer.set_len(buffer.len() + count) };
 }
 
-/// Writes `parts` (at most [`IOV_MAX`]) at `position`. One call; may write less.
+/// Writes at most [`IOV_MAX`] `parts` at `position`, with one system call. The write may be short.
 pub fn write_vectored_at(
     fd: BorrowedFd<'_>,
     parts: &[IoSlice<'_>],
@@ -168,28 +169,29 @@ pub fn write_vectored_at(
     check(response)
 }
 
-/// The most vectors one call takes.
+/// The maximum number of vectors per system call.
 pub const IOV_MAX: usize = 1024;
 
-/// fdatasync.
+/// Calls `fdatasync`.
 pub fn sync_data(fd: BorrowedFd<'_>) -> io::Result<()> {
     // SAFETY: no memory is passed; the descriptor is borrowed for the length of the call.
     check_int(unsafe { libc::fdatasync(fd.as_raw_fd()) }).map(drop)
 }
 
-/// fsync, for folders too.
+/// Calls `fsync` on a file or a directory.
 pub fn sync_all(fd: BorrowedFd<'_>) -> io::Result<()> {
     // SAFETY: no memory is passed; the descriptor is borrowed for the length of the call.
     check_int(unsafe { libc::fsync(fd.as_raw_fd()) }).map(drop)
 }
 
-/// syncfs: all of the filesystem that the file is on.
+/// Calls `syncfs`, which flushes the whole filesystem that holds the file.
 pub fn sync_filesystem(fd: BorrowedFd<'_>) -> io::Result<()> {
     // SAFETY: no memory is passed; the descriptor is borrowed for the length of the call.
     check_int(unsafe { libc::syncfs(fd.as_raw_fd()) }).map(drop)
 }
 
-/// Reserves blocks without changing the length. EOPNOTSUPP where the filesystem cannot.
+/// Preallocates blocks without changing the file's length. It fails with EOPNOTSUPP if the
+/// filesystem cannot.
 pub fn allocate(fd: BorrowedFd<'_>, position: u64, length: u64) -> io::Result<()> {
     let (position, length) = (offset(position), offset(length));
     let mode = libc::FALLOC_FL_KEEP_SIZE;
@@ -203,7 +205,7 @@ pub fn truncate(fd: BorrowedFd<'_>, length: u64) -> io::Result<()> {
     check_int(unsafe { libc::ftruncate(fd.as_raw_fd(), offset(length)) }).map(drop)
 }
 
-/// Starts writing dirty pages of a range back; does not wait for them.
+/// Starts writeback of the dirty pages in a range, without waiting for it.
 pub fn start_writeback(fd: BorrowedFd<'_>, position: u64, length: u64) -> io::Result<()> {
     let flags = libc::SYNC_FILE_RANGE_WRITE;
     let (position, length) = (offset(position), offset(length));
@@ -211,10 +213,8 @@ pub fn start_writeback(fd: BorrowedFd<'_>, position: u64, length: u64) -> io::Re
     check_int(unsafe { libc::sync_file_range(fd.as_raw_fd(), position, length, flags) }).map(drop)
 }
 
-/// Lets this process have as many open files as it may, and says how many that is. Systems start
-/// programs with a limit meant for those that use `select`.
-///
-/// Source: getrlimit(2).
+/// Raises the soft limit on open files to the hard limit and returns it. The default soft limit is
+/// meant for programs that use `select` (see getrlimit(2)).
 pub fn raise_open_files() -> io::Result<u64> {
     let mut limit = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
     // SAFETY: the pointer is to a live `rlimit`, which is written.
@@ -227,25 +227,24 @@ pub fn raise_open_files() -> io::Result<u64> {
     Ok(limit.rlim_cur)
 }
 
-/// Has the kernel make room for so many descriptors now, while the process has one thread. Later, whoever gets the
-/// 64th, the 128th and so on would wait until every processor has been through the scheduler: tens of milliseconds.
-///
-/// - `count`: at most what the process may have open.
+/// Grows the descriptor table to `count` entries, which must be within the open file limit. Call
+/// this while the process has one thread. Later, growing the table at the 64th descriptor, the
+/// 128th and so on waits until every CPU has passed through the scheduler, which takes tens of
+/// milliseconds.
 pub fn reserve_descriptors(count: u16) -> io::Result<()> {
     let any = event()?;
-    // SAFETY: a call without pointers on a descriptor that is open.
+    // SAFETY: no memory is passed, and the descriptor is open.
     let last =
         unsafe { libc::fcntl(any.as_raw_fd(), libc::F_DUPFD_CLOEXEC, c_int::from(count) - 1) };
     check_int(last).map(owned).map(drop)
 }
 
-/// Locks a whole file for writing, for as long as it stays open, against other processes and other
-/// openings of it. False where somebody else has it. The lock is of the kind that Java's
-/// `FileChannel.lock` takes, so Apache Kafka and this process see each other's.
-///
-/// Source: fcntl(2), "Open file description locks".
+/// Takes a write lock on a whole file until it is closed, and returns false if it is already
+/// locked. The lock excludes other processes and other opens of the file. It conflicts with Java's
+/// `FileChannel.lock`, so Apache Kafka and this process see each other's locks. See "Open file
+/// description locks" in fcntl(2).
 pub fn try_lock(file: BorrowedFd<'_>) -> io::Result<bool> {
-    // SAFETY: all zeroes is a valid `flock`: the whole file from its start.
+    // SAFETY: an all-zero `flock` is valid and covers the whole file.
     let mut lock: libc::flock = unsafe { std::mem::zeroed() };
     lock.l_type = libc::c_short::try_from(libc::F_WRLCK).unwrap_or_default();
     // SAFETY: the pointer is to a live `flock`, which this command only reads.
@@ -259,18 +258,18 @@ pub fn try_lock(file: BorrowedFd<'_>) -> io::Result<bool> {
     }
 }
 
-/// What a caller tells the page cache about a range.
+/// A hint to the page cache about a range.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Advice {
-    /// Not needed any more.
+    /// The range is no longer needed.
     Drop,
-    /// Needed soon: starts reading it.
+    /// The range is needed soon, so the kernel starts reading it.
     WillNeed,
-    /// The file is read here and there: the kernel reads no more than it is asked for.
+    /// The file is accessed randomly, so the kernel disables readahead.
     Random,
 }
 
-/// posix_fadvise.
+/// Calls `posix_fadvise`.
 pub fn advise(fd: BorrowedFd<'_>, position: u64, length: u64, advice: Advice) -> io::Result<()> {
     let advice = match advice {
         Advice::Drop => libc::POSIX_FADV_DONTNEED,
@@ -285,10 +284,11 @@ pub fn advise(fd: BorrowedFd<'_>, position: u64, length: u64, advice: Advice) ->
     }
 }
 
-/// Pages of a range that are in the page cache, dirty ones included. ENOSYS before Linux 6.5.
+/// Returns the number of cached pages in a range, including dirty ones. It fails with ENOSYS before
+/// Linux 6.5.
 pub fn cached_pages(fd: BorrowedFd<'_>, position: u64, length: u64) -> io::Result<u64> {
     let range = [position, length];
-    // Cached, dirty, in writeback, evicted, recently evicted.
+    // The counts are of cached, dirty, writeback, evicted and recently evicted pages.
     let mut counts = [0_u64; 5];
     // SAFETY: both arrays have the layout the call documents (all fields u64) and outlive it.
     let response = unsafe {
@@ -298,13 +298,13 @@ pub fn cached_pages(fd: BorrowedFd<'_>, position: u64, length: u64) -> io::Resul
     Ok(counts[0])
 }
 
-/// The same number on all architectures (Linux 6.5).
+/// The number of `cachestat`, which is the same on all architectures.
 const SYS_CACHESTAT: libc::c_long = 451;
 
-/// A filesystem, as far as the append policy minds.
+/// The filesystem types that the append policy distinguishes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FsKind {
-    /// ext2, ext3, ext4.
+    /// ext2, ext3 or ext4.
     Ext4,
     /// XFS.
     Xfs,
@@ -312,31 +312,31 @@ pub enum FsKind {
     Btrfs,
     /// tmpfs.
     Tmpfs,
-    /// Anything else, with the number `statfs` gives it.
+    /// Any other filesystem, with its `statfs` magic number.
     Other(u64),
 }
 
-/// What a path's filesystem is and how full.
+/// The type and usage of a filesystem.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FsInfo {
-    /// Its kind.
+    /// The filesystem type.
     pub kind: FsKind,
-    /// Its size, bytes.
+    /// The total size.
     pub bytes_total: u64,
-    /// What an ordinary user may still write, bytes.
+    /// The space available to an unprivileged user.
     pub bytes_free: u64,
-    /// Files that can still be made; none where the filesystem has no fixed number of them.
+    /// The number of free inodes, or `None` if the filesystem has no fixed limit.
     pub files_free: Option<u64>,
-    /// Nothing can be written there: it was mounted so, or the kernel has found it damaged.
+    /// The filesystem was mounted read-only, or the kernel made it read-only after an error.
     pub is_read_only: bool,
 }
 
-/// Asks for the filesystem below an open file or folder.
+/// Describes the filesystem that holds an open file or directory.
 pub fn fs_info(fd: BorrowedFd<'_>) -> io::Result<FsInfo> {
     let mut info = std::mem::MaybeUninit::<libc::statfs>::zeroed();
     // SAFETY: the pointer is valid for a write of one `statfs` for the length of the call.
     check_int(unsafe { libc::fstatfs(fd.as_raw_fd(), info.as_mut_ptr()) })?;
-    // SAFETY: zeroed plain integers, and the call filled them.
+    // SAFETY: the struct consists of integers, which were zeroed and then filled by the call.
     let info = unsafe { info.assume_init() };
     let kind = match info.f_type as u64 & 0xffff_ffff {
         0xef53 => FsKind::Ext4,
@@ -359,34 +359,34 @@ fn is_read_only(fd: BorrowedFd<'_>) -> io::Result<bool> {
     let mut info = std::mem::MaybeUninit::<libc::statvfs>::zeroed();
     // SAFETY: the pointer is valid for a write of one `statvfs` for the length of the call.
     check_int(unsafe { libc::fstatvfs(fd.as_raw_fd(), info.as_mut_ptr()) })?;
-    // SAFETY: zeroed plain integers, and the call filled them.
+    // SAFETY: the struct consists of integers, which were zeroed and then filled by the call.
     let info = unsafe { info.assume_init() };
     Ok(info.f_flag & libc::ST_RDONLY != 0)
 }
 
-/// As [`fs_info`], for a path.
+/// Like [`fs_info`], for a path.
 pub fn fs_info_at(path: &Path) -> io::Result<FsInfo> {
     let file = std::fs::File::open(path)?;
     fs_info(std::os::fd::AsFd::as_fd(&file))
 }
 
-/// A new non-blocking eventfd, or a blocking one for a ring's reads.
+/// Creates a non-blocking eventfd.
 pub fn event() -> io::Result<OwnedFd> {
     // SAFETY: no memory is passed.
     let fd = check_int(unsafe { libc::eventfd(0, libc::EFD_CLOEXEC | libc::EFD_NONBLOCK) })?;
     Ok(owned(fd))
 }
 
-/// Rings an eventfd.
+/// Signals an eventfd.
 pub fn event_ring(fd: BorrowedFd<'_>) {
     let one = 1_u64;
     // SAFETY: eight bytes are read from `one`, which outlives the call.
     let response = unsafe { libc::write(fd.as_raw_fd(), (&raw const one).cast(), 8) };
-    // EAGAIN means that the counter is at its end, and so that the reader is being woken anyway.
+    // EAGAIN means that the counter is at its maximum, so the reader is being woken anyway.
     debug_assert!(response == 8 || io::Error::last_os_error().raw_os_error() == Some(libc::EAGAIN));
 }
 
-/// Silences an eventfd.
+/// Resets an eventfd.
 pub fn event_clear(fd: BorrowedFd<'_>) {
     let mut count = 0_u64;
     // SAFETY: eight bytes are written to `count`, which outlives the call.
@@ -394,21 +394,21 @@ pub fn event_clear(fd: BorrowedFd<'_>) {
     debug_assert!(response == 8 || io::Error::last_os_error().raw_os_error() == Some(libc::EAGAIN));
 }
 
-/// Takes ownership of a descriptor the kernel just made.
+/// Takes ownership of a descriptor that the kernel has just created.
 pub(crate) fn owned(fd: usize) -> OwnedFd {
     let fd = c_int::try_from(fd).expect("descriptors are ints");
-    // SAFETY: the callers pass what a call that makes descriptors answered a moment ago, so nobody
-    // else owns it.
+    // SAFETY: the callers pass a descriptor that a system call has just returned, so it has no
+    // other owner.
     unsafe { OwnedFd::from_raw_fd(fd) }
 }
 
-/// A new epoll instance.
+/// Creates an epoll instance.
 pub(crate) fn epoll_create() -> io::Result<OwnedFd> {
     // SAFETY: no memory is passed.
     check_int(unsafe { libc::epoll_create1(libc::EPOLL_CLOEXEC) }).map(owned)
 }
 
-/// Watches `fd` for `mask`; its events carry `data`.
+/// Registers `fd` for the events in `mask`, which will carry `data`.
 pub(crate) fn epoll_add(
     epoll: BorrowedFd<'_>,
     fd: BorrowedFd<'_>,
@@ -423,7 +423,7 @@ pub(crate) fn epoll_add(
     .map(drop)
 }
 
-/// Stops watching `fd`.
+/// Unregisters `fd`.
 pub(crate) fn epoll_remove(epoll: BorrowedFd<'_>, fd: BorrowedFd<'_>) -> io::Result<()> {
     // SAFETY: removal takes no event.
     check_int(unsafe {
@@ -437,9 +437,9 @@ pub(crate) fn epoll_remove(epoll: BorrowedFd<'_>, fd: BorrowedFd<'_>) -> io::Res
     .map(drop)
 }
 
-/// Tries again while somebody else holds what is tried for, `timeout` at most, and returns what the
-/// last try came to: the kernel takes a killed process down behind its back, and until then that
-/// holds its addresses and its locks.
+/// Retries `attempt` for up to `timeout` while another process holds the resource, and returns the
+/// last result. The kernel cleans up a killed process asynchronously, and until then that process
+/// keeps its ports and locks.
 pub(crate) fn while_held<R>(
     timeout: Duration,
     mut attempt: impl FnMut() -> R,
@@ -457,7 +457,7 @@ pub(crate) fn while_held<R>(
     }
 }
 
-/// Waits for events: `timeout_ns` of `None` waits without end. EINTR counts as no event.
+/// Waits for events, indefinitely if `timeout_ns` is `None`. EINTR returns no events.
 pub(crate) fn epoll_wait(
     epoll: BorrowedFd<'_>,
     events: &mut Vec<libc::epoll_event>,
@@ -465,7 +465,7 @@ pub(crate) fn epoll_wait(
 ) -> io::Result<()> {
     events.clear();
     let room = c_int::try_from(events.capacity()).unwrap_or(c_int::MAX);
-    // Rounded up: waking before the deadline would only mean another wait.
+    // The timeout is rounded up, because waking early would only cause another wait.
     let timeout_ms = match timeout_ns {
         None => -1,
         Some(ns) => c_int::try_from(ns.div_ceil(1_000_000)).unwrap_or(c_int::MAX),
@@ -484,21 +484,22 @@ pub(crate) fn epoll_wait(
     }
 }
 
-/// True if a call failed for want of descriptors or memory, so that it may work later.
+/// Returns whether a call failed for lack of file descriptors or memory, so that a retry may
+/// succeed.
 pub(crate) fn is_exhausted(error: &io::Error) -> bool {
     io_error(error).kind == IoErrorKind::Exhausted
 }
 
-/// Zeroed memory of its own pages, given back when dropped.
+/// A zeroed anonymous memory mapping, which is unmapped on drop.
 #[derive(Debug)]
 pub(crate) struct Pages {
     address: *mut libc::c_void,
     bytes: usize,
 }
 
-// SAFETY: plain memory that belongs to no thread; who uses it brings the synchronisation.
+// SAFETY: the memory is not tied to a thread, and its users provide the synchronization.
 unsafe impl Send for Pages {}
-// SAFETY: as above; a shared `Pages` only tells its address.
+// SAFETY: as above. A shared `Pages` only exposes its address.
 unsafe impl Sync for Pages {}
 
 impl Pages {
@@ -520,7 +521,8 @@ impl Pages {
 
 impl Drop for Pages {
     fn drop(&mut self) {
-        // SAFETY: the mapping is ours, and who holds pointers into it holds the `Pages` too.
+        // SAFETY: this value owns the mapping, and every holder of a pointer into it also holds the
+        // `Pages`.
         let response = unsafe { libc::munmap(self.address, self.bytes) };
         debug_assert_eq!(response, 0, "a mapping of ours can be unmapped");
     }

@@ -1,6 +1,6 @@
-//! Slots with generations: keys that outlive what they name never name something else.
+//! A slot table with generations, so that a stale key never refers to a later value.
 
-/// A slot and the count of its uses.
+/// A slot index and the generation of its value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Key {
     pub(crate) slot: u32,

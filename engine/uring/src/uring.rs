@@ -1,18 +1,16 @@
-//! The io_uring driver's sockets and files.
+//! The io_uring backend for sockets and files.
 //!
-//! A connection receives in one of three ways, and the way follows from what it has used:
+//! A connection receives in one of three modes:
 //!
-//! ```text
-//!             Receive                 ReceiveInto: cancel what is armed,
-//!  new ──────▶ many shots, pooled ──▶ what it had delivered goes into the buffer first ──▶ bulk
+//! - After `Receive`, a new connection uses a multishot receive with provided buffers.
+//! - `ReceiveInto` cancels that receive, copies its undelivered data to the target buffer and then
+//!   receives into the target directly.
+//! - A connection that has used `ReceiveInto` uses single-shot receives. Each is armed only after
+//!   the shard has seen the previous delivery, so the next `ReceiveInto` has nothing to cancel.
 //!
-//!  bulk: each receive is one shot, armed only after the shard had its say about the last delivery,
-//!        so nothing is ever in the air that the next ReceiveInto would have to cancel
-//! ```
-//!
-//! What completes is put into the connection's backlog; a queue of connections with something to
-//! do hands it on, one delivery per connection and turn, since the shard may answer any delivery
-//! with a bulk receive that has to get the rest.
+//! Received data goes to the connection's backlog. The ready queue makes at most one delivery per
+//! connection and turn, because the shard may respond with a bulk receive that must get the
+//! remaining data.
 
 mod buffers;
 mod flight;
@@ -49,26 +47,26 @@ use crate::{clock, sys};
 
 #[derive(Debug)]
 pub(crate) struct Uring {
-    // Dropped in this order: the ring is closed before the memory it was given is unmapped.
+    // Fields drop in order, so the ring is closed before its buffers are unmapped.
     ring: Ring,
     buffers: ProvidedBuffers,
     sockets: Table<Socket>,
     listeners: Vec<Rc<OwnedFd>>,
-    /// Connections with something to do. A key may be stale.
+    /// The connections that have work to do. A key may be stale.
     ready: VecDeque<Key>,
-    /// Connections that found no provided buffer.
+    /// The connections that found no provided buffer.
     starved: Vec<Key>,
-    /// When starved connections get memory of their own.
+    /// When starved connections get a dedicated buffer.
     relief: Option<Mono>,
     pool: BufferPool,
     relief_bytes: usize,
-    /// What each socket begins with.
+    /// The initial low-water mark of each socket.
     low_mark: LowMark,
     inbox: Arc<Inbox>,
     wakers: Arc<[Arc<Inbox>]>,
     counters: Arc<Counters>,
     turn: u64,
-    /// When listeners that ran out of descriptors are tried again, and which.
+    /// When the `paused` listeners, which ran out of file descriptors, resume accepting.
     accept_again: Option<Mono>,
     paused: Vec<u16>,
 }
@@ -80,36 +78,36 @@ struct Socket {
     receive: Want,
     low_mark: LowMark,
     armed: Option<Armed>,
-    /// Received and not delivered.
+    /// Data that was received but not yet delivered.
     backlog: VecDeque<Bytes>,
-    /// How the stream ended, to be told after the backlog.
+    /// How the stream ended. This is reported after the backlog.
     ended: Option<CloseReason>,
-    /// Has used `ReceiveInto`.
+    /// Whether the connection has used `ReceiveInto`.
     bulk: bool,
     queued: bool,
     starved: bool,
-    /// The last turn that delivered something.
+    /// The last turn that delivered data.
     delivered: u64,
     send: SendState,
     cork: Cork,
-    /// Flights that belong to this connection, for the cancellation when it closes.
+    /// The number of operations in flight, which must be cancelled on close.
     flights: u32,
     reported_eof: bool,
     reported_error: bool,
 }
 
-/// What the shard wants received.
+/// The receive mode that the shard has requested.
 #[derive(Debug)]
 enum Want {
     Stopped,
     Pooled,
-    /// Held here until what is armed has ended.
+    /// The target waits here until the armed receive has ended.
     Into(Target),
-    /// The target is with the kernel.
+    /// The target has been submitted to the kernel.
     IntoArmed,
 }
 
-/// The receive the kernel holds.
+/// The receive operation that is in flight.
 #[derive(Clone, Copy, Debug)]
 struct Armed {
     flight: Key,
@@ -119,16 +117,16 @@ struct Armed {
 #[derive(Debug)]
 enum SendState {
     Idle,
-    /// With the kernel.
+    /// The send has been submitted to the ring.
     InFlight,
-    /// By plain calls; to be continued.
+    /// The send uses direct system calls and can continue.
     Direct(Sending),
-    /// By plain calls; waiting for room.
+    /// The send uses direct system calls and is waiting for socket buffer space.
     Blocked(Sending),
 }
 
-/// How long starved connections wait for a buffer before they get memory of their own: longer than
-/// a turn, shorter than anyone notices.
+/// How long a starved connection waits for a provided buffer before it gets a dedicated one. This
+/// is longer than a turn but too short to notice.
 const RELIEF_MS: u64 = 5;
 
 impl Uring {
@@ -208,7 +206,8 @@ impl Uring {
         });
     }
 
-    /// Gives a connection away, if it is still ours and nothing was done with it.
+    /// Removes an unused connection so that another shard can adopt it. Returns `None` if it is
+    /// closed.
     pub(crate) fn release(&mut self, socket: SocketId) -> Option<Connection> {
         let key = key_of(socket);
         let flights = self.sockets.get_mut(key)?.flights;
@@ -234,7 +233,7 @@ impl Uring {
         let key = key_of(socket);
         let Some(socket) = self.sockets.get_mut(key) else { return };
         match socket.receive {
-            // A bulk receive ends by being filled, or with the connection.
+            // A bulk receive ends only when its buffer is filled or the connection closes.
             Want::Into(_) | Want::IntoArmed => return,
             Want::Stopped | Want::Pooled => {}
         }
@@ -272,7 +271,7 @@ impl Uring {
         self.counters.closed.bump();
         self.counters.other_calls.bump();
         if socket.flights > 0 {
-            // The descriptor is closed with the last of them.
+            // The descriptor is closed when the last operation completes.
             self.ring.cancel_on(socket.fd.as_raw_fd());
         }
         self.accept_again = self.accept_again.map(|_| Mono(0));
@@ -282,7 +281,7 @@ impl Uring {
         self.sockets.len()
     }
 
-    /// Reads what was not cached, without holding up anyone.
+    /// Reads uncached data asynchronously.
     pub(crate) fn read(&mut self, token: Token, file: FileRef, position: u64, length: u32) {
         self.counters.read_ring.bump();
         let length = length as usize;
@@ -303,12 +302,12 @@ impl Uring {
         self.ring.launch(Flight::Sync { token, file });
     }
 
-    /// Hands the kernel what was launched, ahead of the turn's wait.
+    /// Submits the queued operations before the turn's wait.
     pub(crate) fn submit(&mut self) {
         self.ring.submit();
     }
 
-    /// Wakes a shard that sleeps.
+    /// Wakes a sleeping shard.
     pub(crate) fn wake(&mut self, inbox: &Inbox) {
         let ring_fd = inbox.waker.ring_fd.load(Ordering::Acquire);
         if ring_fd >= 0 {
@@ -328,7 +327,7 @@ impl Uring {
         }
     }
 
-    /// A new turn: what was queued, by ops or by the last turn, is done.
+    /// Starts a turn and advances the sockets that operations or the previous turn have queued.
     pub(crate) fn begin<M>(&mut self, completions: &mut Vec<Completion<M>>) {
         self.turn += 1;
         self.maybe_resume_accepting();
@@ -340,17 +339,17 @@ impl Uring {
         !self.ready.is_empty()
     }
 
-    /// When the driver itself wants to be woken.
+    /// Returns the next time at which the backend itself has work.
     pub(crate) fn deadline(&self) -> Option<Mono> {
         self.accept_again.into_iter().chain(self.relief).min()
     }
 
-    /// Submits, and waits up to `timeout_ns`; [`Self::reap`] follows.
+    /// Submits and waits for at most `timeout_ns`. The caller must call [`Self::reap`] next.
     pub(crate) fn wait(&mut self, timeout_ns: Option<u64>) -> io::Result<()> {
         self.ring.enter(timeout_ns)
     }
 
-    /// Does what became possible in the wait. New connections go to `connections`.
+    /// Handles the events of the last wait. New connections are appended to `connections`.
     pub(crate) fn reap<M>(
         &mut self,
         connections: &mut Vec<Connection>,
@@ -358,7 +357,8 @@ impl Uring {
     ) {
         let entries = self.ring.take_reaped();
         if self.ring.take_wake_failed() {
-            // Whoever it was for sleeps on: wake them all, the other way.
+            // The target of the failed wake-up is unknown, so all shards are woken through their
+            // eventfds.
             for waker in self.wakers.iter() {
                 self.counters.other_calls.bump();
                 sys::event_ring(waker.waker.event.as_fd());
@@ -418,7 +418,7 @@ impl Uring {
         }
     }
 
-    /// The one completion of an operation that has only one.
+    /// Handles the completion of a single-shot operation.
     fn on_last<M>(
         &mut self,
         flight: Flight,
@@ -501,14 +501,14 @@ impl Uring {
         let fd = sys::owned(fd);
         self.counters.accepted.bump();
         self.counters.other_calls.add(2);
-        // It may be gone again already.
+        // The peer may already have disconnected.
         if let Ok((peer, local)) = sys::addresses(fd.as_fd()) {
             let origin = Origin { listener: ListenerId(listener), peer, local };
             connections.push(Connection { fd, origin });
         }
     }
 
-    /// Accepting goes on, after a rest if it ended for want of descriptors.
+    /// Restarts a multishot accept, after a pause if file descriptors are exhausted.
     fn on_accept_ended(&mut self, key: Key, listener: u16, result: i32) {
         if result < 0 && sys::is_exhausted(&sys::errno(-result)) {
             self.ring.flights.remove(key);
@@ -531,11 +531,11 @@ impl Uring {
         }
     }
 
-    /// A receive into provided buffers completed, for the last time unless `more`.
+    /// Handles a receive into provided buffers. Unless `more` is set, this is its last completion.
     fn on_received(&mut self, key: Key, entry: &cqueue::Entry, more: bool) {
         let result = entry.result();
         let length = usize::try_from(result).unwrap_or(0);
-        // Also for a socket that is gone: the buffer is to come back.
+        // The buffer must be recycled even if the socket has been closed.
         let received = self.buffers.received(entry.flags(), length);
         let Some(socket) = self.sockets.get_mut(key) else { return };
         if !more {
@@ -568,7 +568,7 @@ impl Uring {
                     self.starved.push(key);
                 }
             }
-            // Cancelled by us, or to be tried again.
+            // The driver cancelled the receive, or the receive must be retried.
             libc::ECANCELED | libc::EAGAIN | libc::EINTR => {}
             errno => {
                 let error = sys::io_error(&sys::errno(errno));
@@ -578,9 +578,9 @@ impl Uring {
         self.enqueue(key);
     }
 
-    /// Connections that found no buffer try again when there are some, and get memory of their own
-    /// if there are none for long: pieces of frames may be holding all buffers, and only more bytes
-    /// would free them.
+    /// Retries starved connections once provided buffers are available, and gives them dedicated
+    /// buffers after a delay. Partial frames may hold all provided buffers, and only more data can
+    /// release them.
     fn feed_starved(&mut self) {
         let has_buffers = self.buffers.replenish();
         if self.starved.is_empty() {
@@ -611,7 +611,7 @@ impl Uring {
         }
     }
 
-    /// Gives the kernel a receive for a connection that has none armed.
+    /// Submits a receive for a connection that has none in flight.
     fn arm(&mut self, key: Key, flight: impl FnOnce(Key, Rc<OwnedFd>) -> Flight) {
         let Some(socket) = self.sockets.get_mut(key) else { return };
         debug_assert!(socket.armed.is_none(), "armed twice");
@@ -624,7 +624,7 @@ impl Uring {
         socket.flights += 1;
     }
 
-    /// A receive into memory of its own completed.
+    /// Handles a receive into a dedicated buffer.
     fn on_filled(&mut self, key: Key, mut target: Target, response: io::Result<usize>) {
         let Some(socket) = self.sockets.get_mut(key) else { return };
         socket.armed = None;
@@ -645,7 +645,7 @@ impl Uring {
         }
         match socket.receive {
             Want::IntoArmed => socket.receive = Want::Into(target),
-            // Memory lent to a starved connection.
+            // The buffer was given to a starved connection.
             Want::Pooled | Want::Stopped | Want::Into(_) => {
                 if !target.buffer.is_empty() {
                     socket.backlog.push_back(target.buffer.freeze());
@@ -698,15 +698,15 @@ impl Uring {
         }
     }
 
-    /// Delivers what can be, and arms or cancels what the shard wants. True if there is more to do
-    /// in the next turn.
+    /// Delivers received data, and arms or cancels a receive as the shard requested. Returns
+    /// whether work is left for the next turn.
     fn advance_receive<M>(&mut self, key: Key, completions: &mut Vec<Completion<M>>) -> bool {
         let turn = self.turn;
         let Some(socket) = self.sockets.get_mut(key) else { return false };
         if socket.reported_eof || socket.reported_error {
             return false;
         }
-        let had_its_say = socket.delivered != turn;
+        let may_deliver = socket.delivered != turn;
         match &mut socket.receive {
             Want::IntoArmed => return false,
             Want::Stopped => {
@@ -715,7 +715,7 @@ impl Uring {
             }
             Want::Pooled => {
                 if !socket.backlog.is_empty() {
-                    if had_its_say && let Some(data) = socket.backlog.pop_front() {
+                    if may_deliver && let Some(data) = socket.backlog.pop_front() {
                         socket.delivered = turn;
                         completions.push(Completion::Received { socket: socket_id(key), data });
                     }
@@ -729,7 +729,7 @@ impl Uring {
                 let copied = pour(&mut socket.backlog, target);
                 self.counters.copied_bytes.add(copied as u64);
                 if target.is_filled() {
-                    if !had_its_say {
+                    if !may_deliver {
                         return true;
                     }
                     socket.delivered = turn;
@@ -742,8 +742,8 @@ impl Uring {
         self.arm_wanted(key, completions)
     }
 
-    /// All that was received is delivered: says how the stream ended, or receives on. True if the
-    /// connection is to be looked at again in the next turn.
+    /// Reports the end of the stream or arms the next receive, once the backlog is empty. Returns
+    /// whether work is left for the next turn.
     fn arm_wanted<M>(&mut self, key: Key, completions: &mut Vec<Completion<M>>) -> bool {
         let turn = self.turn;
         let Some(socket) = self.sockets.get_mut(key) else { return false };
@@ -777,7 +777,7 @@ impl Uring {
         false
     }
 
-    /// Cancels the armed receive, if there is one; what it had completes still.
+    /// Cancels the armed receive, if any. Data that it has already received is still reported.
     fn disarm(&mut self, key: Key) {
         if let Some(socket) = self.sockets.get_mut(key)
             && let Some(armed) = &mut socket.armed
@@ -788,7 +788,8 @@ impl Uring {
         }
     }
 
-    /// Goes on with a send by plain calls. True if there is more to do in the next turn.
+    /// Continues a send that uses direct system calls. Returns whether work is left for the next
+    /// turn.
     fn advance_send<M>(&mut self, key: Key, completions: &mut Vec<Completion<M>>) -> bool {
         let Some(socket) = self.sockets.get_mut(key) else { return false };
         let mut sending = match mem::replace(&mut socket.send, SendState::Idle) {
@@ -822,7 +823,7 @@ impl Uring {
     }
 }
 
-/// Moves what was received into a bulk target, as far as it has room. Returns the bytes copied.
+/// Copies as much of the backlog as fits into a bulk target, and returns the number of bytes.
 fn pour(backlog: &mut VecDeque<Bytes>, target: &mut Target) -> usize {
     let mut copied = 0;
     while target.room() > 0

@@ -1,4 +1,4 @@
-//! What reaches a shard from outside its own ring: helper results, stop requests, the wake-up.
+//! A shard's inbox, which receives helper results, stop requests and wake-ups from other threads.
 
 use std::os::fd::{AsFd as _, OwnedFd};
 use std::sync::atomic::{AtomicBool, AtomicI32, Ordering};
@@ -15,19 +15,19 @@ use crate::sys;
 #[derive(Debug)]
 pub(crate) struct Waker {
     pub(crate) parking: Parking,
-    /// Any thread can ring this.
+    /// An eventfd that any thread can signal.
     pub(crate) event: OwnedFd,
-    /// The shard's ring, for shards that can send it a message; -1 if it has none.
+    /// The descriptor of the shard's io_uring, to which other shards can send a wake-up, or -1.
     pub(crate) ring_fd: AtomicI32,
 }
 
-/// One shard's bell and what waits beside it.
+/// One shard's waker and its pending results.
 #[derive(Debug)]
 pub(crate) struct Inbox {
     pub(crate) waker: Waker,
     results: Mutex<Vec<FileDone>>,
     stop: AtomicBool,
-    /// Something is in `results`, or `stop` was set.
+    /// Whether `results` is non-empty or `stop` is set.
     pending: AtomicBool,
 }
 
@@ -45,14 +45,14 @@ impl Inbox {
         })
     }
 
-    /// Brings a result and wakes the shard if it sleeps.
+    /// Delivers a result and wakes the shard if it is asleep.
     pub(crate) fn deliver(&self, done: FileDone) {
         self.results().push(done);
         self.pending.store(true, Ordering::Release);
         self.wake();
     }
 
-    /// Asks the shard to stop and wakes it if it sleeps.
+    /// Requests a stop and wakes the shard if it is asleep.
     pub(crate) fn stop(&self) {
         self.stop.store(true, Ordering::Relaxed);
         self.pending.store(true, Ordering::Release);
@@ -72,7 +72,7 @@ impl Inbox {
         self.pending.load(Ordering::Acquire)
     }
 
-    /// Moves what came into `completions`, and what was connected into `connected`.
+    /// Moves the pending results into `completions` and established connections into `connected`.
     pub(crate) fn drain<M>(
         &self,
         completions: &mut Vec<Completion<M>>,
@@ -98,14 +98,15 @@ impl Inbox {
     }
 }
 
-/// A file operation that ended: a [`Completion`] without the mail type.
+/// The result of an operation on another thread. It is a [`Completion`] without the message type
+/// parameter.
 #[derive(Debug)]
 pub(crate) struct FileDone {
     pub(crate) token: Token,
     pub(crate) outcome: Outcome,
 }
 
-/// How it ended.
+/// The result of each kind of operation.
 #[derive(Debug)]
 pub(crate) enum Outcome {
     Opened(Result<(FileRef, u64), IoError>),
@@ -114,12 +115,12 @@ pub(crate) enum Outcome {
     Done(Result<(), IoError>),
     Listed(Result<Vec<DirEntry>, IoError>),
     Computed(Result<Computed, IoError>),
-    /// Of a connection: it is no socket of the shard's yet.
+    /// An outgoing connection that the shard has yet to adopt.
     Connected(Result<Connection, IoError>),
 }
 
 impl FileDone {
-    /// The completion, or the connection that has to be taken in first.
+    /// Returns the completion, or a connection that must be adopted first.
     fn into_completion<M>(self) -> Result<Completion<M>, (Token, Connection)> {
         let token = self.token;
         Ok(match self.outcome {

@@ -1,4 +1,4 @@
-//! Connections that a shard makes: to whoever listens, and to nobody.
+//! Tests outgoing connections to an open port and to a closed one.
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpListener;
@@ -49,7 +49,7 @@ fn connects(backend: Backend) {
     }
     assert_eq!(heard, b"hello");
     peer.join().expect("the peer is content");
-    // Its port is free again, and nobody answers there.
+    // The listener is closed, so the connection is refused.
     let completions = turn(&mut driver, vec![Op::Close { socket }, connect(port)]);
     let [Completion::Connected { result: Err(error), .. }] = &completions[..] else {
         panic!("{completions:?}");

@@ -1,4 +1,4 @@
-//! What every driver promises, checked on both.
+//! The driver contract, tested on both backends.
 
 #![allow(
     clippy::wildcard_enum_match_arm,
@@ -17,7 +17,8 @@ mod contract {
 use contract::{files, inline_turns, shards, sockets, storm};
 use millrace_uring::Backend;
 
-/// Makes one test per claim and driver. Where io_uring is refused its half says so and passes.
+/// Generates one test per function and backend. If io_uring is unavailable, its tests print a note
+/// and pass.
 macro_rules! on_both_drivers {
     ($($module:ident :: $claim:ident,)*) => {
         mod epoll {

@@ -1,27 +1,28 @@
-//! A driver takes turns of shards that sleep; `handoff.rs` says why, and what holds.
+//! Runs the turns of sleeping shards inline. `handoff.rs` gives the reasons and the invariants.
 
 use millrace_io::{Completion, Mono, Op, ShardId};
 
 use super::{Driver, Shared, Sockets};
 use crate::clock;
-use crate::handoff::{InlineRunner, Undone};
+use crate::handoff::{InlineRunner, PendingWork};
 use crate::mesh::{Envelope, MeshEnd};
 
 impl<M: Send> Driver<M> {
-    /// From now on this driver takes the turn of a sleeping shard that it has light mail for, instead of waking it,
-    /// and lets others do so for its own shard. All drivers of a mesh are told the same, or none.
+    /// Enables inline turns. The driver then runs a sleeping shard itself instead of waking it for
+    /// a light message batch, and other drivers may do the same for this shard. Enable this on all
+    /// drivers of a mesh or on none.
     pub fn inline_turn_with(&mut self, inline_turn: InlineRunner<M>) {
         self.inline_turn = Some(inline_turn);
     }
 
-    /// Sees to it that the light mail is read that was published.
+    /// Ensures that each published light message batch is handled, inline or by waking its target.
     pub(super) fn handle_light_messages(&mut self) {
-        while let Some(shard) = self.lightly_requested.pop() {
+        while let Some(shard) = self.light_targets.pop() {
             let index = usize::from(shard.0);
             if !self.mesh.has_unread(shard) {
                 continue;
             }
-            // In a crowd it may have given way instead.
+            // An oversubscribed shard may have yielded without going to sleep.
             let may_be_away = self.oversubscription.is_some()
                 || self.mesh.wakers[index].waker.parking.is_asleep();
             if may_be_away
@@ -33,20 +34,22 @@ impl<M: Send> Driver<M> {
         }
     }
 
-    /// Takes the turns that the mail of a sleeping shard asks for. True if it may sleep on.
+    /// Handles the messages of a sleeping shard on this thread. Returns whether the shard can stay
+    /// asleep.
     fn inline_turn(&mut self, shard: ShardId) -> bool {
         let Self { inline_turn: Some(inline_turn), handoffs, shared, backend, work, .. } = self
         else {
             return false;
         };
-        let Some(mut papers) = handoffs[usize::from(shard.0)].try_lock() else { return false };
-        let papers = &mut *papers;
+        let Some(mut slot) = handoffs[usize::from(shard.0)].try_lock() else { return false };
+        let slot = &mut *slot;
         let mut now = clock::now();
-        // What is due may be long work, and its thread is waking for it.
-        let is_waking = papers.deadline.is_some_and(|at| at <= now.mono);
-        let Some(mesh) = papers.mesh.as_mut().filter(|_| !is_waking) else { return false };
+        // An expired timer may start long work, and the shard's own thread is already waking for
+        // it.
+        let is_waking = slot.deadline.is_some_and(|at| at <= now.mono);
+        let Some(mesh) = slot.mesh.as_mut().filter(|_| !is_waking) else { return false };
         mesh.drain(&mut work.completions, &mut work.connections, &shared.counters);
-        let mut deadline = papers.deadline;
+        let mut deadline = slot.deadline;
         for step in 0..STEPS_MAX {
             if work.completions.is_empty() || !work.ops.is_empty() {
                 break;
@@ -59,43 +62,44 @@ impl<M: Send> Driver<M> {
             perform_plain(work, mesh, shared, backend);
         }
         mesh.publish(|inbox| backend.wake(inbox, &shared.counters));
-        let is_sooner = deadline.is_some_and(|at| papers.deadline.is_none_or(|set| at < set));
+        let is_sooner = deadline.is_some_and(|at| slot.deadline.is_none_or(|set| at < set));
         if work.is_empty() && !is_sooner {
             return true;
         }
-        papers.deadline = Some(Mono(0));
-        std::mem::swap(work, &mut papers.undone);
+        slot.deadline = Some(Mono(0));
+        std::mem::swap(work, &mut slot.pending);
         false
     }
 
-    /// Before a sleep until `deadline`: others may stand in.
+    /// Allows other drivers to run this shard while it sleeps until `deadline`.
     pub(super) fn release_handoff(&mut self, deadline: Option<Mono>) {
-        let mut papers = self.handoffs[usize::from(self.shard.0)].lock();
-        papers.mesh = Some(std::mem::take(&mut self.mesh));
-        papers.deadline = deadline;
+        let mut slot = self.handoffs[usize::from(self.shard.0)].lock();
+        slot.mesh = Some(std::mem::take(&mut self.mesh));
+        slot.deadline = deadline;
     }
 
-    /// After it. What others have left undone is done before anything is made of what the kernel has told.
-    /// Returns when the shard's next turn is due.
+    /// Takes the shard back after a sleep, and returns when its next turn is due. Work left by
+    /// inline turns is performed before any new kernel event is handled.
     pub(super) fn reclaim_handoff(&mut self, completions: &mut Vec<Completion<M>>) -> Option<Mono> {
-        let mut papers = self.handoffs[usize::from(self.shard.0)].lock();
-        self.mesh = papers.mesh.take().expect("a stand-in leaves it where it is");
-        if papers.undone.is_empty() {
-            return papers.deadline;
+        let mut slot = self.handoffs[usize::from(self.shard.0)].lock();
+        self.mesh = slot.mesh.take().expect("an inline turn leaves the mesh end in the slot");
+        if slot.pending.is_empty() {
+            return slot.deadline;
         }
-        let mut undone = std::mem::replace(&mut papers.undone, Undone::new());
-        drop(papers);
-        completions.append(&mut undone.completions);
-        self.connections.append(&mut undone.connections);
-        self.perform_all(&mut undone.ops, completions);
+        let mut pending = std::mem::replace(&mut slot.pending, PendingWork::new());
+        drop(slot);
+        completions.append(&mut pending.completions);
+        self.connections.append(&mut pending.connections);
+        self.perform_all(&mut pending.ops, completions);
         Some(Mono(0))
     }
 }
 
-/// Does the operations that any thread can do at once, up to the first of another kind.
+/// Performs the operations that any thread can complete immediately, and stops at the first other
+/// one.
 #[expect(clippy::wildcard_enum_match_arm, reason = "the shard's own driver can do any operation")]
 fn perform_plain<M: Send>(
-    work: &mut Undone<M>,
+    work: &mut PendingWork<M>,
     mesh: &mut MeshEnd<M>,
     shared: &Shared,
     backend: &Sockets,
@@ -137,5 +141,6 @@ fn perform_plain<M: Send>(
     }
 }
 
-/// Turns that a stand-in takes in a row: one for the mail, one for the writes, and one for what waited behind those.
+/// The maximum number of consecutive inline turns: one for the messages, one for the writes, and
+/// one for the work that waited for those writes.
 const STEPS_MAX: usize = 3;

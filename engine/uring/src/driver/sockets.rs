@@ -1,4 +1,4 @@
-//! The two kinds of driver behind one interface.
+//! Dispatches calls to the io_uring backend or the epoll backend.
 
 use std::io;
 use std::os::fd::AsFd as _;
@@ -23,8 +23,8 @@ pub(super) enum Sockets {
 }
 
 impl Sockets {
-    /// The kind the configuration asks for; epoll instead of io_uring under `Auto`, should this
-    /// thread's ring be refused although the probe's was not.
+    /// Creates the configured backend. `Auto` falls back to epoll if this thread cannot create a
+    /// ring although the probe could.
     pub(super) fn new(
         config: &DriverConfig,
         pool: &BufferPool,
@@ -47,9 +47,10 @@ impl Sockets {
         }
     }
 
-    /// Whether a write is better made by a plain call. With epoll the alternative is a helper
-    /// thread, which only a slow file is worth. With io_uring it is the ring, which completes
-    /// writes inline on some filesystems and hands them to a worker on others.
+    /// Returns whether a write should use a direct system call. With epoll, the alternative is a
+    /// helper thread, which pays off only for a slow file. With io_uring, the alternative is the
+    /// ring, which completes writes inline on some filesystems and passes them to a worker on
+    /// others.
     pub(super) fn prefers_inline(
         &self,
         file: &FileRef,

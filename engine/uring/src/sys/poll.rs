@@ -1,4 +1,5 @@
-//! A plain level-triggered epoll for tools that are no shard: baselines and load generators.
+//! A level-triggered epoll wrapper for code outside a shard, such as baseline servers and load
+//! generators.
 
 use std::io;
 use std::os::fd::{AsFd as _, AsRawFd as _, BorrowedFd, OwnedFd};
@@ -12,47 +13,47 @@ pub struct Poller {
     events: Vec<libc::epoll_event>,
 }
 
-/// What one descriptor is ready for. Errors and hang-ups count as both, so that the next call
-/// tells.
+/// The readiness of one descriptor. An error or a hang-up sets both flags, so that the next call
+/// reports it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Ready {
-    /// What was given to [`Poller::add`].
+    /// The value that was passed to [`Poller::add`].
     pub data: u64,
-    /// A receive would not wait.
+    /// A receive would not block.
     pub readable: bool,
-    /// A send would not wait.
+    /// A send would not block.
     pub writable: bool,
 }
 
 impl Poller {
-    /// Watches nothing yet; one wait returns up to `events_max` descriptors.
+    /// Creates an empty poller. One wait returns at most `events_max` descriptors.
     pub fn new(events_max: usize) -> io::Result<Self> {
         Ok(Self { epoll: epoll_create()?, events: Vec::with_capacity(events_max.max(1)) })
     }
 
-    /// Watches for readable.
+    /// Registers `fd` for reading.
     pub fn add(&self, fd: BorrowedFd<'_>, data: u64) -> io::Result<()> {
         epoll_add(self.epoll.as_fd(), fd, libc::EPOLLIN, data)
     }
 
-    /// Watches for readable and writable, from now on until [`Self::remove`].
+    /// Registers `fd` for reading and writing, until [`Self::remove`] is called.
     pub fn add_both(&self, fd: BorrowedFd<'_>, data: u64) -> io::Result<()> {
         epoll_add(self.epoll.as_fd(), fd, libc::EPOLLIN | libc::EPOLLOUT, data)
     }
 
-    /// Stops watching.
+    /// Unregisters `fd`.
     pub fn remove(&self, fd: BorrowedFd<'_>) -> io::Result<()> {
         epoll_remove(self.epoll.as_fd(), fd)
     }
 
-    /// Waits until something is ready, `timeout_ns` at most (`None`: without end).
+    /// Waits until a descriptor is ready or `timeout_ns` has passed. `None` waits indefinitely.
     pub fn wait(&mut self, timeout_ns: Option<u64>) -> io::Result<impl Iterator<Item = Ready>> {
         epoll_wait(self.epoll.as_fd(), &mut self.events, timeout_ns)?;
         Ok(self.ready())
     }
 
-    /// As [`Self::wait`], and the wait ends as exactly as the kernel's timers do, where it can (Linux 5.11);
-    /// [`Self::wait`] counts in milliseconds, rounded up.
+    /// Like [`Self::wait`], but with the full timer resolution on Linux 5.11 and later.
+    /// [`Self::wait`] rounds up to milliseconds.
     pub fn wait_exact(&mut self, timeout_ns: u64) -> io::Result<impl Iterator<Item = Ready>> {
         let ns = |ns: u64| libc::timespec {
             tv_sec: (ns / 1_000_000_000) as libc::time_t,

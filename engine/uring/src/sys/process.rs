@@ -1,4 +1,4 @@
-//! The process and its threads: affinity, signals, resource usage.
+//! System calls for processes and threads: affinity, scheduling, signals and resource usage.
 
 use std::io;
 
@@ -9,7 +9,7 @@ pub fn pin_thread(cpu: usize) -> io::Result<()> {
     confine_thread(&[cpu])
 }
 
-/// Lets the calling thread, and what it starts from now on, run on these CPUs alone.
+/// Restricts the calling thread and its future children to `cpus`.
 pub fn confine_thread(cpus: &[usize]) -> io::Result<()> {
     if cpus.iter().any(|cpu| *cpu >= libc::CPU_SETSIZE as usize) {
         return Err(errno(libc::EINVAL));
@@ -25,7 +25,7 @@ pub fn confine_thread(cpus: &[usize]) -> io::Result<()> {
     check_int(response).map(drop)
 }
 
-/// The CPUs that the calling thread may run on, ascending; empty if the kernel does not say.
+/// Returns the CPUs that the calling thread may use, in ascending order, or none if the call fails.
 pub fn allowed_cpus() -> Vec<usize> {
     // SAFETY: an all-zero cpu_set_t is the empty set.
     let mut set = unsafe { std::mem::zeroed::<libc::cpu_set_t>() };
@@ -38,7 +38,7 @@ pub fn allowed_cpus() -> Vec<usize> {
     (0..libc::CPU_SETSIZE as usize).filter(|cpu| unsafe { libc::CPU_ISSET(*cpu, &set) }).collect()
 }
 
-/// How many CPUs of the machine are online, whether or not this process may use them; 0 if unknown.
+/// Returns the number of online CPUs regardless of this process's affinity, or 0 if it is unknown.
 pub fn online_cpus() -> usize {
     // The C library's count may be that of the affinity mask, so the kernel's list is read.
     let list = std::fs::read_to_string("/sys/devices/system/cpu/online").unwrap_or_default();
@@ -49,19 +49,19 @@ pub fn online_cpus() -> usize {
     list.trim().split(',').filter_map(count).sum()
 }
 
-/// Makes the calling thread nicer than the others: it gives way to them where they meet.
+/// Sets the nice value of the calling thread.
 pub(crate) fn be_nice(niceness: i32) -> io::Result<()> {
-    // SAFETY: a call without pointers; on Linux, 0 means the calling thread alone.
+    // SAFETY: no memory is passed. On Linux, 0 means only the calling thread.
     check_int(unsafe { libc::setpriority(libc::PRIO_PROCESS, 0, niceness) }).map(drop)
 }
 
-/// As [`be_nice`], and a thread that wakes takes this one's CPU at once and not at the end of its time slice: of two
-/// threads that with the shorter slices may do so (Linux 6.12; older kernels pass the length over). The thread's share
-/// of a busy CPU stays what it is.
+/// Like [`be_nice`], and also requests a long time slice. A waking thread with a shorter slice then
+/// preempts this one immediately. The thread's CPU share does not change. Kernels before Linux 6.12
+/// ignore the slice.
 ///
-/// Source: sched_setattr(2), and Documentation/scheduler/sched-eevdf.rst of the kernel.
-pub(crate) fn be_patient(niceness: i32) -> io::Result<()> {
-    /// Several times what others have, ns.
+/// See sched_setattr(2) and the kernel's Documentation/scheduler/sched-eevdf.rst.
+pub(crate) fn be_preemptible(niceness: i32) -> io::Result<()> {
+    /// This is several times the default time slice.
     const SLICE_NS: u64 = 20_000_000;
     let attributes = libc::sched_attr {
         size: u32::try_from(size_of::<libc::sched_attr>()).expect("a few bytes"),
@@ -78,8 +78,8 @@ pub(crate) fn be_patient(niceness: i32) -> io::Result<()> {
     if response == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
 }
 
-/// Lets the calling thread run before all ordinary ones (`SCHED_FIFO`), which takes privileges. What it starts is
-/// ordinary again.
+/// Gives the calling thread real-time priority (`SCHED_FIFO`), which requires privileges. Its
+/// children do not inherit the priority.
 pub fn become_urgent() -> io::Result<()> {
     let param = libc::sched_param { sched_priority: 1 };
     let policy = libc::SCHED_FIFO | libc::SCHED_RESET_ON_FORK;
@@ -87,47 +87,47 @@ pub fn become_urgent() -> io::Result<()> {
     check_int(unsafe { libc::sched_setscheduler(0, policy, &raw const param) }).map(drop)
 }
 
-/// Lets the calling thread run only where no other wants to, and its reads come behind those of
-/// others, as far as the device's scheduler minds. It cannot be taken back without privileges.
+/// Gives the calling thread idle CPU priority, and idle I/O priority if the device's scheduler
+/// supports it. Undoing this requires privileges.
 pub fn become_idle() -> io::Result<()> {
     let param = libc::sched_param { sched_priority: 0 };
     // SAFETY: `param` is valid for the length of the call; 0 is the calling thread.
     check_int(unsafe { libc::sched_setscheduler(0, libc::SCHED_IDLE, &raw const param) })?;
-    // SAFETY: a call without pointers; 0 is the calling thread. Its answer matters to nobody.
+    // SAFETY: no memory is passed, and 0 is the calling thread. The call is only a hint.
     let _hint = unsafe { libc::syscall(libc::SYS_ioprio_set, IOPRIO_WHO_PROCESS, 0, IOPRIO_IDLE) };
     Ok(())
 }
 
-/// Of `ioprio_set(2)`, which libc does not know.
+/// A constant of `ioprio_set(2)` that the libc crate lacks.
 const IOPRIO_WHO_PROCESS: libc::c_int = 1;
-/// The class "idle".
+/// The idle I/O scheduling class.
 const IOPRIO_IDLE: libc::c_int = 3 << 13;
 
-/// CPU time of the calling thread, ns.
+/// Returns the CPU time of the calling thread.
 pub(crate) fn thread_cpu_ns() -> u64 {
     super::clock(libc::CLOCK_THREAD_CPUTIME_ID)
 }
 
-/// CPU time and faults of the whole process.
+/// The resource usage of the whole process.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Usage {
-    /// CPU time in user mode, ns.
+    /// The CPU time in user mode.
     pub user_ns: u64,
-    /// CPU time in the kernel, the ring's worker threads included, ns.
+    /// The CPU time in the kernel, including io_uring worker threads.
     pub system_ns: u64,
-    /// The most memory that was ever resident, bytes.
+    /// The peak resident set size.
     pub resident_bytes_max: u64,
-    /// Page faults served without the disk.
+    /// The number of page faults that needed no disk access.
     pub minor_faults: u64,
-    /// Page faults that read the disk.
+    /// The number of page faults that read from disk.
     pub major_faults: u64,
-    /// Times a thread gave up its CPU to wait.
+    /// The number of times that a thread blocked.
     pub voluntary_switches: u64,
-    /// Times a thread lost its CPU to another.
+    /// The number of times that a thread was preempted.
     pub involuntary_switches: u64,
 }
 
-/// What the process has used up to now.
+/// Returns the resource usage of this process so far.
 pub fn usage() -> Usage {
     // SAFETY: an all-zero rusage is a valid value of its plain integers.
     let mut raw = unsafe { std::mem::zeroed::<libc::rusage>() };
@@ -146,13 +146,11 @@ pub fn usage() -> Usage {
     }
 }
 
-/// CPU time a process has used up to now, its threads, ended ones and the ring's workers included,
-/// ns; exact where /proc rounds to 10 ms. A thread that runs this moment may be short of its last
-/// tick.
+/// Returns the CPU time of process `pid`, or of this process for 0. It includes exited threads and
+/// io_uring workers, and is exact where /proc rounds to 10 ms. The last tick of a running thread
+/// may be missing.
 ///
-/// - `pid`: 0 for this process.
-///
-/// The clock's number is what `clock_getcpuclockid(3)` computes.
+/// The clock ID is computed as in `clock_getcpuclockid(3)`.
 pub fn process_cpu_ns(pid: u32) -> io::Result<u64> {
     let clock = libc::clockid_t::try_from(pid).map_or(0, |pid| (!pid << 3) | 2);
     let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
@@ -161,7 +159,7 @@ pub fn process_cpu_ns(pid: u32) -> io::Result<u64> {
     Ok(time.tv_sec as u64 * 1_000_000_000 + time.tv_nsec as u64)
 }
 
-/// Memory of the process that is resident now, bytes; 0 if /proc does not say.
+/// Returns the resident set size of this process, or 0 if /proc is unavailable.
 pub fn resident_bytes() -> u64 {
     let pages = std::fs::read_to_string("/proc/self/statm")
         .ok()
@@ -176,19 +174,19 @@ pub fn page_bytes() -> usize {
     usize::try_from(bytes).expect("Linux always has a page size")
 }
 
-/// Whether a process is to stand still.
+/// Selects whether to suspend or resume a process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Halt {
-    /// SIGSTOP.
+    /// Suspends the process with SIGSTOP.
     Begin,
-    /// SIGCONT.
+    /// Resumes the process with SIGCONT.
     End,
 }
 
-/// Has a child of this process stand still, or go on.
+/// Suspends or resumes a child process.
 pub fn halt(child: &std::process::Child, halt: Halt) -> io::Result<()> {
     let signal = if halt == Halt::Begin { libc::SIGSTOP } else { libc::SIGCONT };
-    // SAFETY: a call without pointers.
+    // SAFETY: no memory is passed.
     check_int(unsafe { libc::kill(child.id().cast_signed(), signal) }).map(drop)
 }
 
@@ -204,8 +202,8 @@ fn stop_signals() -> libc::sigset_t {
     set
 }
 
-/// Holds SIGTERM and SIGINT back in the calling thread and those it starts from now on, so that
-/// [`wait_stop_signal`] gets them. Call it before any thread is made.
+/// Blocks SIGTERM and SIGINT in the calling thread and its future children, so that
+/// [`wait_stop_signal`] receives them. Call this before starting any thread.
 pub fn block_stop_signals() -> io::Result<()> {
     mask_stop_signals(libc::SIG_BLOCK)
 }
@@ -231,9 +229,9 @@ pub fn wait_stop_signal() -> io::Result<i32> {
     if response == 0 { Ok(signal) } else { Err(errno(response)) }
 }
 
-/// Lets writes to a closed socket fail with EPIPE instead of ending the process. `sendfile` has no
-/// flag for it.
+/// Ignores SIGPIPE, so that a write to a closed socket fails with EPIPE. `sendfile` has no
+/// MSG_NOSIGNAL flag.
 pub fn ignore_broken_pipes() {
-    // SAFETY: SIG_IGN is no handler of ours, so nothing runs in signal context.
+    // SAFETY: SIG_IGN installs no handler, so no code runs in signal context.
     unsafe { libc::signal(libc::SIGPIPE, libc::SIG_IGN) };
 }

@@ -1,4 +1,4 @@
-//! Socket calls.
+//! System calls for sockets.
 
 use std::io::{self, IoSlice};
 use std::net::SocketAddr;
@@ -9,7 +9,8 @@ use socket2::{Domain, Protocol, SockRef, Socket, TcpKeepalive, Type};
 
 use super::{check, check_int, grow, offset, owned, while_held};
 
-/// How long an address may be in use before it counts as taken; rings were gone within 0.1 s.
+/// How long `bind` retries an address that is in use. The rings of a killed process were measured
+/// to close within 0.1 s.
 const IN_USE_WAIT: Duration = Duration::from_secs(3);
 
 /// Turns TCP keepalive on, so that an idle connection to a host that vanished fails after two minutes.
@@ -22,10 +23,11 @@ pub(crate) fn set_keepalive(socket: &Socket) -> io::Result<()> {
     socket.set_tcp_keepalive(&keepalive)
 }
 
-/// A listening socket. Accepted sockets inherit TCP_NODELAY, keepalive and the buffer sizes from it.
+/// Creates a listening socket. Accepted sockets inherit TCP_NODELAY, keepalive and the buffer sizes
+/// from it.
 ///
-/// - `buffer_bytes`: SO_SNDBUF and SO_RCVBUF; `None` leaves them to the kernel's auto-tuning.
-/// - `backlog`: connections the kernel may hold that were not accepted yet.
+/// `backlog` is the length of the accept queue. The buffer sizes set SO_SNDBUF and SO_RCVBUF, and
+/// `None` selects the kernel's autotuning.
 pub fn listen(
     addr: SocketAddr,
     backlog: u16,
@@ -53,17 +55,17 @@ pub fn listen(
     Ok((socket.into(), local))
 }
 
-/// Binds, and waits a little for an address that is in use.
+/// Binds a socket, retrying briefly if the address is in use.
 ///
-/// The kernel takes a killed process's ring down behind its back, and until then the ring's accept
-/// holds the listening socket: whoever starts a broker again at once would find its port taken.
+/// The kernel closes the ring of a killed process asynchronously. Until then the ring's accept
+/// operation holds the listening socket, so an immediate restart would find its port in use.
 fn bind(socket: &Socket, addr: SocketAddr) -> io::Result<()> {
     let is_in_use =
         |done: &io::Result<()>| matches!(done, Err(e) if e.kind() == io::ErrorKind::AddrInUse);
     while_held(IN_USE_WAIT, || socket.bind(&addr.into()), is_in_use)
 }
 
-/// Takes one connection off a listener's queue; EAGAIN if there is none.
+/// Accepts one connection. It fails with EAGAIN if none is pending.
 pub fn accept(listener: BorrowedFd<'_>) -> io::Result<OwnedFd> {
     let flags = libc::SOCK_NONBLOCK | libc::SOCK_CLOEXEC;
     let none = std::ptr::null_mut();
@@ -73,8 +75,8 @@ pub fn accept(listener: BorrowedFd<'_>) -> io::Result<OwnedFd> {
     check_int(response).map(owned)
 }
 
-/// The peer's and our own address of a connection; that of an IPv4 peer is one, also where an IPv6
-/// listener accepted it.
+/// Returns the peer and local addresses of a connection. IPv4-mapped IPv6 addresses are converted
+/// to IPv4.
 pub(crate) fn addresses(fd: BorrowedFd<'_>) -> io::Result<(SocketAddr, SocketAddr)> {
     let socket = SockRef::from(&fd);
     let unknown = || io::Error::from_raw_os_error(libc::EAFNOSUPPORT);
@@ -84,13 +86,13 @@ pub(crate) fn addresses(fd: BorrowedFd<'_>) -> io::Result<(SocketAddr, SocketAdd
     Ok((peer, local))
 }
 
-/// The error a socket holds, and clears it.
+/// Returns and clears the pending error of a socket.
 pub fn socket_error(fd: BorrowedFd<'_>) -> io::Result<Option<io::Error>> {
     SockRef::from(&fd).take_error()
 }
 
-/// Receives up to `length` bytes and appends them to `buffer`, which must have the room. Never
-/// waits (EAGAIN); 0 is the end of the stream.
+/// Receives up to `length` bytes into the spare capacity of `buffer`. It fails with EAGAIN instead
+/// of blocking, and 0 means the end of the stream.
 pub fn receive_append(
     fd: BorrowedFd<'_>,
     buffer: &mut Vec<u8>,
@@ -106,24 +108,25 @@ pub fn receive_append(
     Ok(count)
 }
 
-/// Receives and throws away up to `length` bytes without copying them (TCP's MSG_TRUNC). Waits as
-/// the socket's own mode says. For load generators.
+/// Receives and discards up to `length` bytes without copying them (MSG_TRUNC), for load
+/// generators. It blocks if the socket is blocking.
 pub fn receive_discard(fd: BorrowedFd<'_>, length: usize) -> io::Result<usize> {
     let none = std::ptr::null_mut();
     // SAFETY: with MSG_TRUNC a TCP socket writes nothing, so no buffer is needed (tcp(7)).
     check(unsafe { libc::recv(fd.as_raw_fd(), none, length, libc::MSG_TRUNC) })
 }
 
-/// Whether more bytes follow at once, so that the kernel may wait to fill a packet.
+/// Whether more data follows immediately, so that the kernel may wait to fill a packet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum More {
-    /// More follows.
+    /// More data follows.
     Follows,
-    /// This is the end of what there is to send.
+    /// This is the last data to send.
     Last,
 }
 
-/// Sends `parts` (at most [`super::IOV_MAX`]). Never waits (EAGAIN); may send less.
+/// Sends at most [`super::IOV_MAX`] `parts`. It fails with EAGAIN instead of blocking, and the send
+/// may be short.
 pub fn send_vectored(fd: BorrowedFd<'_>, parts: &[IoSlice<'_>], more: More) -> io::Result<usize> {
     let mut flags = libc::MSG_DONTWAIT | libc::MSG_NOSIGNAL;
     if more == More::Follows {
@@ -143,32 +146,33 @@ pub fn send_vectored(fd: BorrowedFd<'_>, parts: &[IoSlice<'_>], more: More) -> i
     check(unsafe { libc::sendmsg(fd.as_raw_fd(), &raw const message, flags) })
 }
 
-/// Has the kernel hold back packets that are not full, or send what it held back (TCP_CORK).
+/// Sets or clears TCP_CORK. Clearing it flushes the pending data.
 ///
-/// A hint: a socket that cannot be corked sends everything at once, which is correct too.
+/// Errors are ignored, because an uncorked socket still works correctly.
 pub(crate) fn set_cork(fd: BorrowedFd<'_>, is_in: bool) {
     let _is_a_hint = SockRef::from(&fd).set_tcp_cork(is_in);
 }
 
-/// Has the socket count as readable from so many bytes on (`SO_RCVLOWAT`), at its end, or when it can take no more.
-/// A receive that does not wait still gives what there is. If that many are there already, whoever waits is woken.
+/// Sets `SO_RCVLOWAT`. The socket becomes readable when it holds `bytes` bytes, is full or has
+/// reached the end of the stream. A non-blocking receive still returns whatever is available. If
+/// enough bytes are already queued, a waiting thread is woken.
 pub(crate) fn set_low_mark(fd: BorrowedFd<'_>, bytes: usize) {
     let bytes = libc::c_int::try_from(bytes).unwrap_or(libc::c_int::MAX);
     let (level, name) = (libc::SOL_SOCKET, libc::SO_RCVLOWAT);
-    // SAFETY: the kernel reads the four bytes of `bytes`, which outlives the call. A socket that refuses one value
-    // refuses all, and wakes for each byte.
+    // SAFETY: the kernel reads the four bytes of `bytes`, which outlives the call. Errors can be
+    // ignored: a socket that rejects one value rejects all, and stays readable from the first byte.
     unsafe { libc::setsockopt(fd.as_raw_fd(), level, name, (&raw const bytes).cast(), 4) };
 }
 
-/// Sends what a corked socket holds back; the cork stays in.
+/// Flushes the pending data of a corked socket and leaves it corked.
 pub(crate) fn push(fd: BorrowedFd<'_>) {
     if SockRef::from(&fd).set_tcp_nodelay(true).is_err() {
-        // Nothing is known of why; without the cork nothing is held back.
+        // Whatever caused the failure, uncorking also flushes the data.
         set_cork(fd, false);
     }
 }
 
-/// Sends a range of a file from the page cache. 0 means that the file ends before `position`.
+/// Sends a file range from the page cache. It returns 0 if the file ends before `position`.
 pub fn sendfile(
     socket: BorrowedFd<'_>,
     file: BorrowedFd<'_>,
@@ -182,13 +186,14 @@ pub fn sendfile(
     })
 }
 
-/// Has all TCP sockets of the process send at once (`TCP_NODELAY`), also those that a library keeps to itself.
+/// Sets `TCP_NODELAY` on all TCP sockets of the process, including those that a library does not
+/// expose.
 pub fn no_delay_everywhere() -> io::Result<()> {
     let on: libc::c_int = 1;
     for entry in std::fs::read_dir("/proc/self/fd")? {
         let Ok(fd) = entry?.file_name().to_string_lossy().parse() else { continue };
-        // SAFETY: the kernel reads the four bytes of `on`, which outlives the call. What is no TCP socket, or is
-        // closed by now, refuses and is not changed.
+        // SAFETY: the kernel reads the four bytes of `on`, which outlives the call. For a
+        // descriptor that is closed or is not a TCP socket, the call fails and changes nothing.
         unsafe {
             libc::setsockopt(fd, libc::IPPROTO_TCP, libc::TCP_NODELAY, (&raw const on).cast(), 4)
         };

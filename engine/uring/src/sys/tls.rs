@@ -1,4 +1,4 @@
-//! Kernel TLS, for sending. Source: Documentation/networking/tls.rst and `linux/tls.h`.
+//! Kernel TLS for sending. See the kernel's Documentation/networking/tls.rst and `linux/tls.h`.
 
 use std::io::{self, IoSlice};
 use std::net::{Ipv4Addr, SocketAddr};
@@ -10,7 +10,7 @@ use socket2::{Domain, MsgHdr, SockRef, Socket, Type};
 
 use super::{check_int, listen};
 
-/// Whether this kernel encrypts with both lengths of keys; tried on connections to this process itself.
+/// Checks on loopback connections that the kernel supports 128-bit and 256-bit keys.
 pub fn probe_kernel_tls() -> io::Result<()> {
     let (_listener, address) = listen(SocketAddr::from((Ipv4Addr::LOCALHOST, 0)), 2, None, None)?;
     for bytes in [16, 32] {
@@ -22,7 +22,8 @@ pub fn probe_kernel_tls() -> io::Result<()> {
     Ok(())
 }
 
-/// Has the kernel encrypt what is sent from now on. Before Linux 6.14 a second key is refused with EBUSY.
+/// Makes the kernel encrypt all later sends. Before Linux 6.14, setting a second key fails with
+/// EBUSY.
 pub(crate) fn set_tls_key(fd: BorrowedFd<'_>, key: &TlsKey) -> io::Result<()> {
     match set_option(fd, libc::IPPROTO_TCP, libc::TCP_ULP, b"tls") {
         Err(error) if error.raw_os_error() != Some(libc::EEXIST) => return Err(error),
@@ -34,15 +35,15 @@ pub(crate) fn set_tls_key(fd: BorrowedFd<'_>, key: &TlsKey) -> io::Result<()> {
         _ => libc::TLS_CIPHER_AES_GCM_256,
     };
     let (salt, iv) = key.iv.split_at(4);
-    // `tls12_crypto_info_aes_gcm_*`, which have no padding.
+    // This builds a `tls12_crypto_info_aes_gcm_*` struct, which has no padding.
     let (version, cipher) = (version.to_ne_bytes(), cipher.to_ne_bytes());
     let info = [&version[..], &cipher, iv, &key.key, salt, &key.number.to_be_bytes()].concat();
     set_option(fd, libc::SOL_TLS, libc::TLS_TX, &info)
 }
 
-/// Sends a record that is no data. Never waits (EAGAIN).
+/// Sends a TLS control record. It fails with EAGAIN instead of blocking.
 pub(crate) fn send_tls_record(fd: BorrowedFd<'_>, kind: u8, body: &[u8]) -> io::Result<usize> {
-    // A `cmsghdr` as the kernel has it, and one byte.
+    // The control message is a `cmsghdr` in the kernel's layout, followed by one byte.
     let length = (size_of::<libc::cmsghdr>() + 1).to_ne_bytes();
     let (level, name) = (libc::SOL_TLS.to_ne_bytes(), libc::TLS_SET_RECORD_TYPE.to_ne_bytes());
     let control = [&length[..], &level, &name, &[kind]].concat();

@@ -1,4 +1,5 @@
-//! Provided receive buffers: the kernel picks one when bytes arrive, so idle connections hold none.
+//! Provided receive buffers. The kernel selects one when data arrives, so idle connections hold
+//! none.
 //!
 //! ```text
 //!   free (a stack) ──provide──▶ kernel's ring ──received──▶ ReceivedBuffer (a Bytes)
@@ -6,8 +7,8 @@
 //!        └───────────────── Returns ◀──────────────────────────┘
 //! ```
 //!
-//! Only as many buffers stand in the kernel's ring as bursts have needed: it hands them out in
-//! turn, so each one more is memory that goes cold in between.
+//! The kernel's ring holds only as many buffers as bursts have required. The kernel uses them in
+//! rotation, so each extra buffer is memory that drops out of the CPU cache between uses.
 
 use std::io;
 use std::sync::Arc;
@@ -24,14 +25,14 @@ use crate::sys::Pages;
 /// One shard's provided buffers.
 #[derive(Debug)]
 pub(crate) struct ProvidedBuffers {
-    /// The ring the kernel takes buffers from; `count` entries.
+    /// The ring of `count` entries from which the kernel takes buffers.
     ring: Pages,
     shared: Arc<Shared>,
     free: Vec<u16>,
     tail: u16,
-    /// Buffers in the kernel's ring.
+    /// The number of buffers in the kernel's ring.
     standing: u16,
-    /// How many are kept standing.
+    /// The number of buffers to keep in the kernel's ring.
     standing_target: u16,
 }
 
@@ -43,14 +44,15 @@ struct Shared {
     returns: Returns,
 }
 
-/// The group number; each ring has only one.
+/// The buffer group ID. Each ring has only one group.
 pub(crate) const GROUP: u16 = 0;
 
-/// Standing buffers at the start.
+/// The initial number of buffers in the kernel's ring.
 const STANDING_MIN: u16 = 32;
 
 impl ProvidedBuffers {
-    /// Makes `count` buffers (a power of two) of `buffer_bytes` and registers their ring.
+    /// Allocates `count` buffers of `buffer_bytes` each and registers their ring. `count` must be a
+    /// power of two.
     pub(crate) fn new(io: &IoUring, count: u16, buffer_bytes: usize) -> io::Result<Self> {
         assert!(count.is_power_of_two(), "{count} buffers cannot be indexed by a mask");
         let ring = Pages::new(usize::from(count) * size_of::<BufRingEntry>())?;
@@ -75,12 +77,13 @@ impl ProvidedBuffers {
         Ok(buffers)
     }
 
-    /// Takes back what was let go of and keeps enough standing. True if the kernel has buffers.
+    /// Reclaims released buffers and refills the kernel's ring. Returns whether the kernel has any
+    /// buffer.
     pub(crate) fn replenish(&mut self) -> bool {
         let free = &mut self.free;
         let before = free.len();
         self.shared.returns.take_all(|index| free.push(index));
-        // Returned latest first; the latest is to be taken first from the stack's end.
+        // The buffers arrive newest first, and the newest must be at the top of the stack.
         free[before..].reverse();
         if self.standing < self.standing_target {
             self.provide();
@@ -88,10 +91,10 @@ impl ProvidedBuffers {
         self.standing > 0
     }
 
-    /// The kernel found none: the next burst shall find more.
+    /// Doubles the number of provided buffers after the kernel has run out of them.
     pub(crate) fn on_starved(&mut self) {
-        // What the kernel took is taken: `standing` counts down as completions are read, and all
-        // of them were read before this one.
+        // `standing` is already accurate: it decreases as completions are read, and all earlier
+        // completions have been read.
         self.standing_target = self.standing_target.saturating_mul(2).min(self.shared.count);
     }
 
@@ -103,9 +106,9 @@ impl ProvidedBuffers {
             let at = usize::from(self.tail & mask);
             // SAFETY: `at` is below the number of entries the mapping was made for.
             let entry = unsafe { self.ring.address().cast::<BufRingEntry>().add(at) };
-            // SAFETY: the entry lies in our mapping, which is zeroed plain integers, and between
-            // the kernel's head and our tail only we write. The fields are set one by one, since
-            // the first entry's last field is the ring's tail.
+            // SAFETY: the entry is in this mapping, which holds zeroed integers, and only this
+            // thread writes entries that it has not yet published. The fields are set individually,
+            // because the last field of the first entry is the ring's tail.
             let entry = unsafe { &mut *entry };
             entry.set_addr(self.shared.address_of(index).addr() as u64);
             entry.set_len(u32::try_from(self.shared.buffer_bytes).unwrap_or(u32::MAX));
@@ -117,14 +120,15 @@ impl ProvidedBuffers {
         // SAFETY: `base` is the first entry of the registered ring, whose reserved field is the
         // tail.
         let tail = unsafe { BufRingEntry::tail(base) };
-        // SAFETY: the field is an aligned u16 in our mapping, and we are its only writer.
+        // SAFETY: the field is an aligned u16 in this mapping, and this thread is its only writer.
         let tail = unsafe { AtomicU16::from_ptr(tail.cast_mut()) };
-        // Release: the kernel sees the entries before it sees that they are there.
+        // Release ordering makes the entries visible to the kernel before the new tail.
         tail.store(self.tail, Ordering::Release);
     }
 
-    /// The buffer a completion names, `length` bytes of which were received. Small pieces are
-    /// copied out, so that what waits for its rest does not hold a whole buffer.
+    /// Returns the `length` received bytes of the buffer that a completion selected, and the number
+    /// of bytes copied. Small amounts are copied, so that a partial frame does not hold a whole
+    /// buffer.
     pub(crate) fn received(&mut self, flags: u32, length: usize) -> Option<(Bytes, usize)> {
         let index = cqueue::buffer_select(flags)?;
         self.standing = self.standing.saturating_sub(1);
@@ -150,7 +154,7 @@ impl Shared {
     }
 }
 
-/// A buffer that the kernel filled and nobody writes to until it is returned.
+/// A buffer that the kernel has filled. It is immutable until it is returned.
 struct ReceivedBuffer {
     shared: Arc<Shared>,
     index: u16,

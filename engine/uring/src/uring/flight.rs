@@ -1,4 +1,5 @@
-//! Operations in flight: each owns what the kernel may touch until its last completion.
+//! Operations in flight. Each owns the resources that the kernel may access until its last
+//! completion.
 
 use std::os::fd::{AsRawFd as _, OwnedFd};
 use std::rc::Rc;
@@ -14,47 +15,47 @@ use crate::send::Sending;
 use crate::sys;
 use crate::table::Key;
 
-/// One operation the kernel was given.
+/// An operation that has been submitted to the kernel.
 #[derive(Debug)]
 pub(crate) enum Flight {
-    /// The shard's eventfd, watched until the end.
+    /// A multishot poll on the shard's eventfd.
     Waker { fd: i32 },
-    /// A listener, accepting until told otherwise.
+    /// A multishot accept.
     Accept { listener: u16, fd: Rc<OwnedFd> },
-    /// A connection, receiving into provided buffers until told otherwise.
+    /// A multishot receive into provided buffers.
     ReceiveMany { socket: Key, fd: Rc<OwnedFd> },
-    /// A connection, receiving once into a provided buffer.
+    /// A single receive into a provided buffer.
     ReceiveOnce { socket: Key, fd: Rc<OwnedFd> },
-    /// A connection, receiving once into memory of its own.
+    /// A single receive into a dedicated buffer.
     ReceiveInto { socket: Key, fd: Rc<OwnedFd>, target: Target },
-    /// A send of bytes.
+    /// A send of in-memory bytes.
     Send { socket: Key, fd: Rc<OwnedFd>, sending: Sending, message: Message },
-    /// Waiting for room in a connection's send buffer.
+    /// A poll for space in the socket's send buffer.
     Writable { socket: Key, fd: Rc<OwnedFd> },
-    /// A read of a range of a file.
+    /// A read of a file range.
     Read { token: Token, file: FileRef, position: u64, length: usize, buffer: PooledBuffer },
     /// A write to a file.
     Write(Box<Writing>),
-    /// fdatasync.
+    /// An `fdatasync`.
     Sync { token: Token, file: FileRef },
 }
 
-/// A write under way.
+/// A write in flight.
 #[derive(Debug)]
 pub(crate) struct Writing {
     pub(crate) token: Token,
     pub(crate) file: FileRef,
     pub(crate) chunks: Vec<Bytes>,
     pub(crate) cursor: Cursor,
-    /// Where the bytes at `cursor` belong.
+    /// The file position of the bytes at `cursor`.
     pub(crate) position: u64,
     pub(crate) vectors: Vec<libc::iovec>,
 }
 
-/// A message header and its vectors, at addresses that do not move.
+/// A message header and its vectors, at stable addresses.
 #[derive(Debug)]
 pub(crate) struct Message {
-    /// Most sends are of one piece, and need none.
+    /// Most sends have one chunk and need no header.
     header: Option<Box<libc::msghdr>>,
     vectors: Vec<libc::iovec>,
 }
@@ -66,7 +67,7 @@ impl Message {
 }
 
 impl Flight {
-    /// Whether the kernel may need several completions, and so tells when it is done.
+    /// Builds the submission queue entry for the remaining part of this operation.
     pub(crate) fn entry(&mut self) -> squeue::Entry {
         match self {
             Self::Waker { fd } => {
@@ -109,7 +110,7 @@ impl Flight {
     }
 }
 
-/// A send that the kernel continues by itself until all of it is out (MSG_WAITALL).
+/// Builds a send that the kernel continues until all data is sent (MSG_WAITALL).
 fn send_entry(fd: &Rc<OwnedFd>, sending: &Sending, message: &mut Message) -> squeue::Entry {
     let fd = types::Fd(fd.as_raw_fd());
     let flags = libc::MSG_NOSIGNAL | libc::MSG_WAITALL;

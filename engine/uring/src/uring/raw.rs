@@ -1,22 +1,22 @@
-//! The two ring calls that the ring crate does not offer in the form we need.
+//! The io_uring system calls that the `io-uring` crate does not offer in the required form.
 
 use std::io;
 use std::os::fd::RawFd;
 
 use crate::sys::check;
 
-/// What one enter call waits for.
+/// The wait condition of one `io_uring_enter` call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Wait {
-    /// At most so long; `None` is without end.
+    /// The timeout, or `None` to wait indefinitely.
     pub(crate) timeout_ns: Option<u64>,
-    /// So many completions; 0 does not wait.
+    /// The number of completions to wait for. With 0, the call does not wait.
     pub(crate) want: u32,
-    /// After so long, one completion is enough. 0 never settles for less than `want`.
+    /// After this time, one completion ends the wait. With 0, only `want` completions do.
     pub(crate) min_wait_us: u32,
 }
 
-/// `io_uring_getevents_arg` of the kernel's interface.
+/// The kernel's `io_uring_getevents_arg`.
 #[repr(C)]
 struct GetEvents {
     sigmask: u64,
@@ -25,7 +25,7 @@ struct GetEvents {
     timespec: u64,
 }
 
-/// `io_uring_rsrc_update` of the kernel's interface.
+/// The kernel's `io_uring_rsrc_update`.
 #[repr(C)]
 struct ResourceUpdate {
     offset: u32,
@@ -38,7 +38,7 @@ const ENTER_EXT_ARG: u32 = 1 << 3;
 const ENTER_REGISTERED_RING: u32 = 1 << 4;
 const REGISTER_RING_FDS: libc::c_long = 20;
 
-/// Submits `entries` and waits. Deferred work is run in any case.
+/// Submits `entries` and waits. Deferred task work always runs.
 pub(crate) fn enter(
     fd: RawFd,
     registered: Option<u32>,
@@ -86,8 +86,8 @@ pub(crate) fn enter(
     check(isize::try_from(response).unwrap_or(-1))
 }
 
-/// Registers a ring with the calling thread; `None` where the kernel cannot. It is forgotten with
-/// the thread.
+/// Registers a ring descriptor with the calling thread until that thread exits. Returns `None` if
+/// the kernel cannot.
 pub(crate) fn register_ring(fd: RawFd) -> Option<u32> {
     let mut update =
         ResourceUpdate { offset: u32::MAX, reserved: 0, data: u64::try_from(fd).ok()? };
@@ -105,7 +105,7 @@ pub(crate) fn register_ring(fd: RawFd) -> Option<u32> {
     (response == 1).then_some(update.offset)
 }
 
-/// Takes a registration back.
+/// Undoes [`register_ring`].
 pub(crate) fn unregister_ring(fd: RawFd, index: u32) {
     let update = ResourceUpdate { offset: index, reserved: 0, data: 0 };
     // SAFETY: as in `register_ring`; the call only reads.

@@ -1,4 +1,4 @@
-//! One shard's ring: set-up, submission of flights, the one enter of a turn.
+//! One shard's io_uring instance: setup, submission, and the `io_uring_enter` call of each turn.
 
 use std::io;
 use std::os::fd::{AsRawFd as _, RawFd};
@@ -15,50 +15,52 @@ pub(crate) struct Ring {
     io: IoUring,
     pub(crate) flights: Table<Launched>,
     counters: Arc<Counters>,
-    /// Completions read and not yet looked at.
+    /// The completions that have been read but not yet handled.
     reaped: Vec<cqueue::Entry>,
-    /// Enter calls so far.
+    /// The number of `io_uring_enter` calls so far.
     enters: u64,
-    /// Entries pushed since the last enter.
+    /// The number of entries pushed since the last `io_uring_enter`.
     pushed: u32,
     batching: Option<Batching>,
     wake_failed: bool,
-    /// Sends launched since the last enter.
+    /// The number of sends launched since the last `io_uring_enter`.
     sends: usize,
-    /// See [`crate::DriverConfig::sent_wait_us`]; 0 if the kernel cannot.
+    /// See [`crate::DriverConfig::sent_wait_us`]. It is 0 if the kernel lacks support.
     sent_wait_us: u32,
-    /// The ring's number in the thread's table of registered rings, which saves the kernel looking
-    /// the descriptor up.
+    /// The ring's index among the thread's registered rings, which saves the kernel a descriptor
+    /// lookup.
     registered: Option<u32>,
 }
 
-/// Wait under load: up to `wait_us` for `completions`.
+/// Makes a ring under load wait up to `wait_us` for `completions` completions.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Batching {
     pub(crate) wait_us: u32,
     pub(crate) completions: u16,
 }
 
-/// A flight and the enter call that will submit it.
+/// An operation and the number of the `io_uring_enter` call that submits it.
 #[derive(Debug)]
 pub(crate) struct Launched {
     pub(crate) flight: Flight,
     enter: u64,
 }
 
-/// Submission entries of a ring; more in one turn means one enter call more.
+/// The size of the submission queue. A turn with more entries needs an extra system call.
 const ENTRIES: u32 = 1024;
-/// Completion entries: multishot operations complete many times.
+/// The size of the completion queue. It is larger, because multishot operations complete many
+/// times.
 const COMPLETIONS: u32 = 8192;
 
-/// User data of a wake-up, on the ring that receives it.
+/// The user data of a wake-up on the receiving ring.
 const WAKE: u64 = u64::MAX;
-/// User data of cancellations. That there was nothing left to cancel is no failure.
+/// The user data of cancellations. Finding nothing to cancel is not an error.
 const UNANSWERED: u64 = u64::MAX - 1;
-/// User data of wake-ups sent, on the ring that sends them; completed only by failures.
+/// The user data of a wake-up on the sending ring, where only failures produce a completion.
 const WAKE_FAILED: u64 = u64::MAX - 2;
 
-/// Makes a ring with the best set of flags the kernel takes, and says which.
+/// Creates a ring with the best flags that the kernel supports, and returns it with a description
+/// of them.
 pub(crate) fn build() -> io::Result<(IoUring, &'static str)> {
     let mut builder = IoUring::builder();
     builder.setup_cqsize(COMPLETIONS).setup_clamp().dontfork();
@@ -74,7 +76,7 @@ pub(crate) fn build() -> io::Result<(IoUring, &'static str)> {
         Ok(io) => return Ok((io, "single issuer, deferred task work, no SQ array")),
         Err(error) => error,
     };
-    // A flag the kernel does not know is EINVAL; anything else is a refusal of rings as such.
+    // An unknown flag gives EINVAL. Any other error means that io_uring is unavailable.
     if refused.raw_os_error() != Some(libc::EINVAL) {
         return Err(refused);
     }
@@ -125,45 +127,44 @@ impl Ring {
         self.io.as_raw_fd()
     }
 
-    /// Gives the kernel an operation. What it points to stays in the table until its last
-    /// completion.
+    /// Queues an operation. Its resources stay in the table until its last completion.
     pub(crate) fn launch(&mut self, flight: Flight) -> Key {
         let key = self.flights.insert(Launched { flight, enter: self.enters });
         self.launch_again(key);
         key
     }
 
-    /// Gives the kernel a flight of the table anew, to go on where it stopped.
+    /// Queues an operation from the table again, to continue where it stopped.
     pub(crate) fn launch_again(&mut self, key: Key) {
         let launched = self.flights.get_mut(key).expect("the flight is in the table");
         launched.enter = self.enters;
         self.sends += usize::from(matches!(launched.flight, Flight::Send { .. }));
         let entry = launched.flight.entry().user_data(user_data(key));
-        // SAFETY: the entry points to heap memory owned by the flight (buffers, vectors, headers:
-        // none of it inline in the enum) and to descriptors it keeps open. The flight stays in the
-        // table, untouched, until `take_last` removes it upon its final completion.
+        // SAFETY: the entry points to descriptors that the flight keeps open and to heap memory
+        // that it owns. No buffer, vector or header is stored inline in the enum. The flight stays
+        // in the table, unmodified, until its last completion removes it.
         unsafe { self.push(&entry) };
     }
 
-    /// Cancels a flight. It completes still, with what it had or with ECANCELED.
+    /// Cancels an operation. It still completes, with its result or with ECANCELED.
     pub(crate) fn cancel(&mut self, key: Key) {
         let entry = opcode::AsyncCancel::new(user_data(key)).build();
         self.push_unanswered(entry);
     }
 
-    /// Cancels all flights on a descriptor.
+    /// Cancels all operations on a descriptor.
     pub(crate) fn cancel_on(&mut self, fd: RawFd) {
         let all = types::CancelBuilder::fd(types::Fd(fd)).all();
         self.push_unanswered(opcode::AsyncCancel2::new(all).build());
     }
 
-    /// Wakes the shard that sleeps in the ring `fd`.
+    /// Wakes the shard that is waiting on the ring `fd`.
     pub(crate) fn wake(&mut self, fd: RawFd) {
         let entry = opcode::MsgRingData::new(types::Fd(fd), 0, WAKE, None).build();
         self.push_silent(entry, WAKE_FAILED);
     }
 
-    /// True if a wake-up did not reach its shard since this was last asked.
+    /// Returns whether a wake-up has failed since the last call.
     pub(crate) const fn take_wake_failed(&mut self) -> bool {
         std::mem::replace(&mut self.wake_failed, false)
     }
@@ -186,23 +187,25 @@ impl Ring {
     unsafe fn push(&mut self, entry: &squeue::Entry) {
         self.counters.sqes.bump();
         self.pushed += 1;
-        // SAFETY: handed on to the caller.
+        // SAFETY: the caller upholds the requirement.
         if unsafe { self.io.submission().push(entry) }.is_ok() {
             return;
         }
         self.counters.enters.bump();
         self.enters += 1;
-        // EBUSY (completions overflow) is mended by reading them; the queue is then still full.
+        // After EBUSY (completion queue overflow), reading the completions lets the next submit
+        // succeed.
         while self.io.submit().is_err() || self.io.submission().is_full() {
             self.reap();
             self.counters.enters.bump();
         }
-        // SAFETY: handed on to the caller.
+        // SAFETY: the caller upholds the requirement.
         let pushed = unsafe { self.io.submission().push(entry) };
         assert!(pushed.is_ok(), "the kernel took all entries, and yet there is no room");
     }
 
-    /// Submits what was pushed. What the kernel does not take now stays for [`Self::enter`].
+    /// Submits the pushed entries. Any that the kernel does not accept are left for
+    /// [`Self::enter`].
     pub(crate) fn submit(&mut self) {
         if self.pushed == 0 {
             return;
@@ -213,13 +216,13 @@ impl Ring {
         self.pushed = u32::try_from(self.io.submission().len()).unwrap_or(u32::MAX);
     }
 
-    /// Submits what was pushed and waits: for nothing (`Some(0)`), for so many nanoseconds, or
-    /// without end (`None`). Then reads the completions.
+    /// Submits the pushed entries, waits and reads the completions. `Some(0)` does not wait, and
+    /// `None` waits indefinitely.
     pub(crate) fn enter(&mut self, timeout_ns: Option<u64>) -> io::Result<()> {
         if timeout_ns == Some(0) && self.pushed == 0 {
             let queue = self.io.submission();
             if !queue.taskrun() && !queue.cq_overflow() {
-                // The kernel has nothing for us that it has not put before us already.
+                // All pending completions are already in the queue, so no system call is needed.
                 drop(queue);
                 self.reap();
                 return Ok(());
@@ -236,7 +239,8 @@ impl Ring {
             wait.want = u32::from(batching.completions);
             wait.min_wait_us = batching.wait_us;
         } else if self.sent_wait_us > 0 {
-            // The wait is for one completion beyond those of the sends, for a while.
+            // For a limited time, the ring waits for one completion in addition to those of the
+            // sends.
             let sends = u32::try_from(sends).unwrap_or(u32::MAX).min(COMPLETIONS / 4);
             wait.want = 1 + sends;
             wait.min_wait_us = if sends > 0 { self.sent_wait_us } else { 0 };
@@ -262,7 +266,7 @@ impl Ring {
         self.reaped.extend(self.io.completion());
     }
 
-    /// The completions read, in order, without those nobody asked for.
+    /// Returns the completions in order, without those of wake-ups and cancellations.
     pub(crate) fn take_reaped(&mut self) -> Vec<cqueue::Entry> {
         self.counters.cqes.add(self.reaped.len() as u64);
         let failed = &mut self.wake_failed;
@@ -273,7 +277,7 @@ impl Ring {
         std::mem::take(&mut self.reaped)
     }
 
-    /// Gives the vector of [`Self::take_reaped`] back for reuse.
+    /// Takes back the vector of [`Self::take_reaped`] for reuse.
     pub(crate) fn give_back(&mut self, mut entries: Vec<cqueue::Entry>) {
         entries.clear();
         if self.reaped.is_empty() {
@@ -281,14 +285,14 @@ impl Ring {
         }
     }
 
-    /// True if the operation took longer than the call that submitted it.
+    /// Returns whether the operation outlasted the call that submitted it.
     pub(crate) fn was_punted(&mut self, key: Key) -> bool {
         let enters = self.enters;
         self.flights.get_mut(key).is_some_and(|launched| launched.enter + 1 < enters)
     }
 
-    /// Cancels everything and waits until the kernel has let go of it all. What it does not let go
-    /// of in time is leaked: it may still write there.
+    /// Cancels all operations and waits for them. The resources of those that do not complete in
+    /// time are leaked, because the kernel may still write to them.
     pub(crate) fn shut_down(&mut self, mut on_accepted: impl FnMut(i32)) {
         let deadline = crate::sys::mono().plus_ms(SHUT_DOWN_MS);
         while self.flights.len() > 0 {
@@ -315,7 +319,7 @@ impl Ring {
     }
 }
 
-/// How long a ring that ends waits for its operations. A sync on a slow disk can take this long.
+/// How long a closing ring waits for its operations. An fsync on a slow disk can take this long.
 const SHUT_DOWN_MS: u64 = 5_000;
 const SHUT_DOWN_STEP_NS: u64 = 50_000_000;
 

@@ -1,4 +1,4 @@
-//! Claims about files.
+//! Contract tests for file operations.
 
 use std::os::fd::AsFd as _;
 use std::path::Path;
@@ -13,7 +13,7 @@ use millrace_uring::{Backend, handle, sys};
 use super::rig::{Rig, pattern};
 
 fn directory() -> tempfile::TempDir {
-    tempfile::tempdir().expect("a temporary folder")
+    tempfile::tempdir().expect("a temporary directory")
 }
 
 pub(crate) fn a_missing_file_is_not_found(backend: Backend) {
@@ -41,7 +41,7 @@ pub(crate) fn what_was_written_is_read(backend: Backend) {
     let (file, length) = rig.open(path.clone(), OpenMode::Create);
     assert_eq!(length, 0);
     let content = Bytes::from(pattern(3_000_000, 1));
-    // Sizes on both sides of the inline bound, empty chunks among them.
+    // The sizes are on both sides of the inline limit and include empty chunks.
     let mut position = 0;
     for length in [0, 1, 4096, 100_000, 1_200_000, 1_695_903] {
         let slice = content.slice(position..position + length);
@@ -67,7 +67,8 @@ pub(crate) fn what_was_written_is_read(backend: Backend) {
 pub(crate) fn a_write_of_thousands_of_chunks_is_whole(backend: Backend) {
     let (dir, mut rig) = (directory(), Rig::new(backend));
     let (file, _) = rig.open(dir.path().join("log"), OpenMode::Create);
-    // Past IOV_MAX, small in sum (inline) and large in sum (ring).
+    // Both writes exceed IOV_MAX chunks. The small one runs inline, and the large one uses the
+    // ring.
     for (chunk_bytes, position) in [(7, 0), (1000, 50_000)] {
         let content = Bytes::from(pattern(chunk_bytes * 3000, 2));
         let chunks: Vec<Bytes> =
@@ -110,7 +111,7 @@ pub(crate) fn lengths_and_blocks_do_as_reported(backend: Backend) {
     rig.ops.push(Op::Truncate { token, file: file.clone(), length: 4 });
     assert_eq!(rig.done(token), Ok(()));
     assert_eq!(rig.read(&file, 0, 100), Ok(Bytes::from_static(b"0123")));
-    // Hints never answer and never harm.
+    // Hints produce no completion and do not change the data.
     rig.ops.push(Op::Writeback { file: file.clone(), position: 0, length: 4 });
     rig.ops.push(Op::DropCache { file: file.clone(), position: 0, length: 4 });
     assert_eq!(rig.read(&file, 0, 100), Ok(Bytes::from_static(b"0123")));
@@ -135,16 +136,16 @@ pub(crate) fn directories_do_as_reported(backend: Backend) {
     let token = rig.token();
     rig.ops.push(Op::SyncDir { token, path: deep.clone() });
     assert_eq!(rig.done(token), Ok(()));
-    let entries = list(&mut rig, &deep, Details::All).expect("a folder");
+    let entries = list(&mut rig, &deep, Details::All).expect("a directory");
     let names: Vec<_> = entries.iter().map(|e| (e.name.as_str(), e.length, e.is_dir)).collect();
     assert_eq!(names, [("a", 3, false), ("b", 3, false), ("m", 3, false), ("n", 0, true)]);
     assert!(entries.iter().all(|entry| entry.modified_ms > 1_600_000_000_000));
     let lengths = |entries: Vec<DirEntry>| {
         entries.into_iter().map(|e| (e.length, e.modified_ms > 0, e.is_dir)).collect::<Vec<_>>()
     };
-    let some = lengths(list(&mut rig, &deep, Details::Ending("b")).expect("a folder"));
+    let some = lengths(list(&mut rig, &deep, Details::Ending("b")).expect("a directory"));
     assert_eq!(some, [(0, false, false), (3, true, false), (0, false, false), (0, false, true)]);
-    let none = lengths(list(&mut rig, &deep, Details::None).expect("a folder"));
+    let none = lengths(list(&mut rig, &deep, Details::None).expect("a directory"));
     assert_eq!(none, [(0, false, false), (0, false, false), (0, false, false), (0, false, true)]);
     for _ in 0..2 {
         let token = rig.token();
@@ -178,7 +179,7 @@ pub(crate) fn small_files_are_read_and_replaced_whole(backend: Backend) {
         rig.ops.push(Op::ReadWhole { token, path: path.clone(), length_max: 18 });
         assert_eq!(rig.read_result(token), Ok(content));
         assert_eq!(
-            list(&mut rig, dir.path(), Details::None).expect("a folder").len(),
+            list(&mut rig, dir.path(), Details::None).expect("a directory").len(),
             1,
             "nothing left aside"
         );
@@ -189,7 +190,7 @@ pub(crate) fn small_files_are_read_and_replaced_whole(backend: Backend) {
     assert_eq!(rig.read_result(token).map_err(|e| e.kind), Err(IoErrorKind::Other));
 }
 
-/// A filesystem of 1 MiB, unmounted when dropped.
+/// A 1 MiB filesystem that is unmounted on drop.
 struct TinyDisk(tempfile::TempDir);
 
 impl TinyDisk {
@@ -264,7 +265,7 @@ pub(crate) fn a_file_outlives_its_name(backend: Backend) {
     assert!(!path.exists());
 }
 
-/// Waits until everything that was asked for in the background before is done.
+/// Waits until all background tasks queued so far have finished.
 fn pass_background(rig: &mut Rig) {
     let token = rig.token();
     rig.ops.push(Op::Compute { token, work: Work::new((), |()| ()) });
@@ -298,7 +299,7 @@ pub(crate) fn what_is_read_behind_leaves_the_page_cache_as_it_was(backend: Backe
                 return;
             }
         }
-        // A file of its own, as a compaction has.
+        // The file is opened separately, as compaction does.
         let (file, _) = rig.open(path.clone(), OpenMode::Read);
         let token = rig.token();
         let read = Op::ReadBehind { token, file: file.clone(), position: 0, length: LENGTH };

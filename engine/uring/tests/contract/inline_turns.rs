@@ -1,4 +1,4 @@
-//! Claims about drivers that take turns for shards that sleep.
+//! Contract tests for running sleeping shards inline.
 
 use std::sync::{Arc, Mutex};
 
@@ -9,30 +9,31 @@ use super::rig::{TIMEOUT_MS, config};
 
 #[derive(Clone, Copy, Debug)]
 enum Note {
-    /// The how-manieth of its sender to this shard, and what it takes.
+    /// A request with its sequence number for this pair of shards and the work that it needs.
     Request(u64, Takes),
     Response(u64),
 }
 
-/// What comes before an answer.
+/// The work that precedes a response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Takes {
     Nothing,
-    /// Nothing either, but the mail is not light.
+    /// The request needs no work, but its message batch is not light.
     Waking,
-    /// An operation that only the shard's own driver can do.
+    /// The request needs an operation that only the shard's own driver can perform.
     Directory,
-    /// A millisecond.
+    /// The request waits for a 1 ms timer.
     Time,
 }
 
-/// A shard that answers all others, and may ask each of them so often, the next time when it has the answer.
+/// A shard that responds to all others. It may also send each of them a series of requests, one at
+/// a time.
 struct Player {
     takes: fn(u64) -> Takes,
     count: u64,
-    /// By shard: the ask that is due from there, and the answer.
+    /// For each shard, the next request and the next response expected from it.
     due: Vec<(u64, u64)>,
-    /// Answers that wait for the time.
+    /// The responses that are waiting for a timer.
     timed: Vec<(Mono, ShardId, u64)>,
 }
 
@@ -83,8 +84,8 @@ impl Player {
     }
 }
 
-/// Has the first `requesters` of `shards` ask each other one `count` times. An ask or an answer that nobody is told of
-/// leaves them waiting.
+/// Makes the first `requesters` shards send `count` requests to every other shard. A lost wake-up
+/// makes the test hang.
 fn play(
     backend: Backend,
     (shards, requesters): (u16, u16),
@@ -114,7 +115,7 @@ fn play(
     counted
 }
 
-/// Until the stop. Calls `on_responded` when the shard has all of its answers.
+/// Runs the shard until it is stopped. Calls `on_responded` once it has received all responses.
 fn serve(mut driver: Driver<Note>, players: &Arc<[Mutex<Player>]>, on_responded: impl FnOnce()) {
     let all = Arc::clone(players);
     driver.inline_turn_with(InlineRunner {
@@ -146,7 +147,7 @@ fn serve(mut driver: Driver<Note>, players: &Arc<[Mutex<Player>]>, on_responded:
 }
 
 pub(crate) fn a_sleeper_sleeps_through_light_messages(backend: Backend) {
-    // The first waits for a timer, so that the other shard has lain down.
+    // The first request waits for a timer, so that the other shard is asleep afterwards.
     let counted =
         play(
             backend,

@@ -1,4 +1,4 @@
-//! One driver under test, driven from the test's own thread.
+//! A test fixture that runs one driver on the test's thread.
 
 use std::collections::VecDeque;
 use std::net::{SocketAddr, TcpStream};
@@ -8,7 +8,7 @@ use std::time::Duration;
 use millrace_io::{Completion, FileRef, Op, OpenMode, SocketId, Token};
 use millrace_uring::{Backend, Driver, DriverConfig, Mesh, sys};
 
-/// A claim that takes longer has failed.
+/// A test that takes longer than this fails.
 pub(crate) const TIMEOUT_MS: u64 = 20_000;
 
 pub(crate) struct Rig {
@@ -43,7 +43,7 @@ impl Rig {
         Token { owner: 7, seq: self.seq }
     }
 
-    /// One turn; waits at most `ms`.
+    /// Runs one turn that waits for at most `ms`.
     pub(crate) fn turn(&mut self, ms: u64) {
         let deadline = sys::mono().plus_ms(ms);
         let mut completions = Vec::new();
@@ -52,7 +52,7 @@ impl Rig {
         self.inbox.extend(completions);
     }
 
-    /// Turns until `pick` takes a completion; others stay in the inbox.
+    /// Runs turns until `pick` accepts a completion. Other completions stay in the inbox.
     pub(crate) fn until<T>(
         &mut self,
         what: &str,
@@ -71,7 +71,7 @@ impl Rig {
         }
     }
 
-    /// The next completion, waiting for it.
+    /// Waits for the next completion.
     pub(crate) fn next(&mut self) -> Completion<u64> {
         while self.inbox.is_empty() {
             let start = sys::mono();
@@ -145,7 +145,7 @@ impl Rig {
         self.driver.listen(any).expect("listens").1
     }
 
-    /// A client and the driver's end of its connection.
+    /// Connects a client and returns both ends of the connection.
     pub(crate) fn connect(&mut self, addr: SocketAddr) -> (TcpStream, SocketId) {
         let client = TcpStream::connect(addr).expect("connects");
         client.set_nodelay(true).expect("a TCP socket");
@@ -171,7 +171,7 @@ impl Rig {
     }
 }
 
-/// Bytes that tell their place: no two ranges of a stream are alike by accident.
+/// Returns position-dependent bytes, so that no two ranges of a stream are accidentally equal.
 pub(crate) fn pattern(length: usize, seed: u64) -> Vec<u8> {
     let mut state = seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;
     let mut bytes = Vec::with_capacity(length + 8);

@@ -1,4 +1,4 @@
-//! Claims about shards: mail, wake-ups, hand-over, deadlines, stopping.
+//! Contract tests for shards: messages, wake-ups, connection hand-over, deadlines and stopping.
 
 use std::io::{Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
@@ -10,7 +10,7 @@ use millrace_uring::{Backend, Driver, DriverConfig, Shards, start_shards, sys};
 
 use super::rig::{Rig, TIMEOUT_MS, config};
 
-/// Starts shards that run `step` on each completion until it answers `Some`.
+/// Starts shards that call `step` for each completion until it returns `Some`.
 #[allow(clippy::type_complexity, reason = "a step is what it is")]
 fn run<S: Send + 'static, R: Send + 'static>(
     config: &DriverConfig,
@@ -27,7 +27,7 @@ fn run<S: Send + 'static, R: Send + 'static>(
                 let now = driver.turn(&mut ops, Some(end), &mut completions);
                 for completion in completions.drain(..) {
                     if let Some(result) = step(&mut state, driver.shard(), completion, &mut ops) {
-                        // What was posted last must still leave.
+                        // The last messages must still be published.
                         driver.turn(&mut ops, Some(now.mono), &mut Vec::new());
                         return result;
                     }
@@ -46,7 +46,7 @@ pub(crate) fn messages_keeps_its_order(backend: Backend) {
     }
 }
 
-/// Every shard sends `count` numbers to every other, as fast as it can.
+/// Makes every shard send `count` numbers to every other shard, as fast as it can.
 fn exchange(config: &DriverConfig, count: u64) {
     let shards = config.shards;
     let running = start_shards(config, |_| {
@@ -80,7 +80,7 @@ fn exchange(config: &DriverConfig, count: u64) {
                     next[usize::from(from.0)] += 1;
                 }
             }
-            // Peers may still wait for what found their ring full.
+            // Peers may still be waiting for messages that did not fit in their ring.
             while driver.has_unsent_messages() {
                 driver.turn(&mut ops, Some(sys::mono().plus_ms(1)), &mut completions);
                 assert!(completions.is_empty(), "all was received");
@@ -134,8 +134,8 @@ pub(crate) fn messages_to_an_ended_shard_is_let_go(backend: Backend) {
 }
 
 pub(crate) fn a_sleeping_shard_is_woken_by_messages(backend: Backend) {
-    // Ping-pong: each side sleeps while the other works, so each of the thousands of messages that
-    // got no wake-up would hang it.
+    // Each side sleeps while the other works, so one lost wake-up among thousands would hang the
+    // test.
     let config = DriverConfig { shards: 2, ..config(backend) };
     let running = run::<u64, u64>(
         &config,
@@ -178,7 +178,7 @@ pub(crate) fn connections_are_handed_over(backend: Backend) {
                     match completion {
                         Completion::Accepted { socket, .. } => {
                             accepted += 1;
-                            // Every second one goes to the other shard.
+                            // Every second connection is handed to the other shard.
                             if shard == ShardId(0) && accepted % 2 == 0 {
                                 ops.push(Op::HandOver { socket, to: ShardId(1) });
                             } else {

@@ -1,4 +1,4 @@
-//! Claims about connections.
+//! Contract tests for connections.
 
 use std::io::{Read as _, Write as _};
 use std::net::{Shutdown, TcpStream};
@@ -76,9 +76,8 @@ pub(crate) fn many_connections_echo(backend: Backend) {
     }
 }
 
-/// Takes frames (a big-endian length and so many bytes) off a connection as the broker does: small
-/// ones out of pooled buffers, the rest of large ones straight into a buffer of their own, with the
-/// next length behind it.
+/// Reads length-prefixed frames as the broker does. Small frames come from pooled buffers. The rest
+/// of a large frame, and the next length, is received into a dedicated buffer.
 pub(crate) struct Framer {
     socket: SocketId,
     pool: BufferPool,
@@ -119,7 +118,7 @@ impl Framer {
         self.parse()
     }
 
-    /// Cuts off whole frames; asks for a bulk receive if a large one has begun.
+    /// Extracts complete frames, and returns a bulk receive if a large frame has started.
     fn parse(&mut self) -> Option<Op<u64>> {
         while self.partial.len() >= 4 {
             let length: [u8; 4] = self.partial[..4].try_into().expect("four bytes");
@@ -163,13 +162,13 @@ pub(crate) fn frames_arrive_exactly_at_every_split(backend: Backend) {
     let frames: Vec<Vec<u8>> =
         [3, 20, 0, 33, 40, 1].iter().map(|&length| pattern(length, length as u64)).collect();
     let stream = framed(&frames);
-    // Frames above 16 bytes are received in bulk; the stream is cut at each byte.
+    // Frames above 16 bytes use a bulk receive. The stream is split at every position.
     for split in 0..=stream.len() {
         let (mut client, socket) = rig.connect(addr);
         let mut framer = Framer::new(socket, 16);
         rig.ops.push(Op::Receive { socket });
         client.write_all(&stream[..split]).expect("sends");
-        // Some turns without waiting, so that the driver is in every state when the rest comes.
+        // A varying number of turns puts the driver in each possible state before the rest arrives.
         for _ in 0..split % 5 {
             rig.turn(0);
             while let Some(completion) = rig.inbox.pop_front() {
@@ -210,7 +209,7 @@ pub(crate) fn bulk_frames_arrive_exactly(backend: Backend) {
 
 pub(crate) fn stopped_sockets_deliver_nothing_and_resume(backend: Backend) {
     let mut rig = Rig::with(&millrace_uring::DriverConfig {
-        // Few buffers, so that the pool runs dry too.
+        // There are few buffers, so that the pool is exhausted.
         receive_buffer_bytes: 4096,
         receive_buffer_count: 4,
         ..config(backend)
@@ -226,7 +225,7 @@ pub(crate) fn stopped_sockets_deliver_nothing_and_resume(backend: Backend) {
         rig.ops.push(Op::Receive { socket });
         let data = received(&mut rig, socket);
         got.extend_from_slice(&data);
-        // Held for a while, as a slow disk would: what is not given back cannot be filled.
+        // The data is held for a while, as by a slow disk, so its buffers cannot be refilled.
         held.push(data);
         if held.len() == 3 {
             held.clear();
@@ -243,7 +242,7 @@ pub(crate) fn stopped_sockets_deliver_nothing_and_resume(backend: Backend) {
     assert!(got == content, "the bytes differ");
     drop(held);
     drop(writer.join().expect("the writer does not panic").expect("sends"));
-    // Stopped for good: at most what was taken before the stop comes, then silence.
+    // After a final stop, only data that was already received may be delivered.
     let (mut client, socket) = rig.connect(addr);
     rig.ops.push(Op::Receive { socket });
     client.write_all(&[1; 10]).expect("sends");
@@ -272,7 +271,7 @@ pub(crate) fn held_buffers_do_not_stop_the_rest(backend: Backend) {
         client.write_all(part).expect("sends");
         let mut bytes = 0;
         while bytes < part.len() {
-            // Never let go of: far more than the pool has.
+            // The test holds far more data than the pool has buffers for.
             let data = received(&mut rig, socket);
             bytes += data.len();
             held.push(data);
@@ -282,7 +281,7 @@ pub(crate) fn held_buffers_do_not_stop_the_rest(backend: Backend) {
 }
 
 pub(crate) fn files_are_sent_past_full_buffers(backend: Backend) {
-    let dir = tempfile::tempdir().expect("a temporary folder");
+    let dir = tempfile::tempdir().expect("a temporary directory");
     let mut rig = Rig::with(&millrace_uring::DriverConfig {
         send_buffer_bytes: Some(64 * 1024),
         ..config(backend)
@@ -315,7 +314,7 @@ pub(crate) fn files_are_sent_past_full_buffers(backend: Backend) {
 }
 
 pub(crate) fn a_file_that_is_too_short_breaks_the_connection(backend: Backend) {
-    let dir = tempfile::tempdir().expect("a temporary folder");
+    let dir = tempfile::tempdir().expect("a temporary directory");
     let mut rig = Rig::new(backend);
     let (file, _) = rig.open(dir.path().join("log"), OpenMode::Create);
     assert_eq!(rig.write(&file, 0, vec![Bytes::from_static(b"0123456789")]), Ok(()));
@@ -356,7 +355,7 @@ pub(crate) fn sends_of_many_chunks_are_whole(backend: Backend) {
 pub(crate) fn closed_sockets_are_silent(backend: Backend) {
     let mut rig = Rig::new(backend);
     let addr = rig.listen();
-    // Closed while receiving in each way and while a send is stuck.
+    // The socket is closed in each receive mode and during a blocked send.
     for way in 0..3 {
         let (mut client, socket) = rig.connect(addr);
         match way {
@@ -375,14 +374,14 @@ pub(crate) fn closed_sockets_are_silent(backend: Backend) {
         rig.turn(0);
         client.write_all(b"too late").expect("sends");
         rig.ops.push(Op::Close { socket });
-        // A second close, and ops on what is gone, are harmless.
+        // A second close and operations on a closed socket have no effect.
         rig.turn(0);
         rig.ops.push(Op::Close { socket });
         rig.ops.push(Op::Receive { socket });
         rig.turn(20);
         assert!(rig.inbox.is_empty(), "closed, and yet {:?}", rig.inbox);
         let mut rest = Vec::new();
-        // The client sees the end, by a reset if it had sent something unread.
+        // The client sees the end of the stream, or a reset if it had sent unread data.
         let _ = client.read_to_end(&mut rest);
         assert!(rest.len() < 50_000_000);
     }
@@ -398,7 +397,7 @@ pub(crate) fn a_closing_peer_is_seen(backend: Backend) {
     rig.turn(0);
     drop(client);
     assert_eq!(closed(&mut rig, socket), CloseReason::Eof);
-    // In the middle of a bulk receive too.
+    // The same holds in the middle of a bulk receive.
     let (mut client, socket) = rig.connect(addr);
     let buffer = BufferPool::new(0).take(1000);
     rig.ops.push(Op::ReceiveInto { socket, buffer, bytes_min: 1000, bytes_max: 1000 });

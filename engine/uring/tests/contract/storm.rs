@@ -1,5 +1,6 @@
-//! Many clients that send, stall, break off and reset at random, and a server that stops, resumes
-//! and closes at random: whoever stays to the end gets every byte, and nothing is left over.
+//! A stress test. Many clients send, stall, disconnect and reset at random, while the server
+//! pauses, resumes and closes at random. Every client that stays connected must receive every byte,
+//! and nothing may leak.
 
 use std::collections::BTreeMap;
 use std::io::{Read as _, Write as _};
@@ -18,7 +19,7 @@ use super::sockets::{Framer, framed};
 const CLIENTS: u64 = 24;
 const FILE_BYTES: usize = 700_000;
 
-/// What is in the server's file.
+/// Returns the contents of the server's file.
 fn content() -> &'static [u8] {
     static CONTENT: OnceLock<Vec<u8>> = OnceLock::new();
     CONTENT.get_or_init(|| pattern(FILE_BYTES, 42))
@@ -35,7 +36,8 @@ impl Dice {
     }
 }
 
-/// What a client asks: an echo, or (nine bytes that begin with 1) a range of the file.
+/// Returns a request and its expected response. Nine bytes that start with 1 request a file range,
+/// and anything else is echoed.
 fn request(dice: &mut Dice) -> (Vec<u8>, Vec<u8>) {
     let length = [0, 1, 100, 3_000, 20_000, 150_000][usize::try_from(dice.roll(6)).expect("small")];
     if dice.roll(3) == 0 {
@@ -53,7 +55,7 @@ fn request(dice: &mut Dice) -> (Vec<u8>, Vec<u8>) {
     (echo.clone(), echo)
 }
 
-/// True if the client stayed to the end and all was right.
+/// Returns whether the client stayed connected to the end with correct responses.
 fn client(addr: SocketAddr, seed: u64) -> bool {
     let mut dice = Dice(seed | 1);
     let leaves = dice.roll(3) == 0;
@@ -104,7 +106,7 @@ struct Conn {
     framer: Framer,
     sending: bool,
     outbox: Vec<Chunk>,
-    /// Is closed by the server after so many frames.
+    /// The server closes the connection after this many frames.
     frames_max: usize,
 }
 
@@ -133,7 +135,7 @@ pub(crate) fn a_storm_leaves_nothing_behind(backend: Backend) {
 }
 
 fn storm(backend: Backend, seed: u64) {
-    let dir = tempfile::tempdir().expect("a temporary folder");
+    let dir = tempfile::tempdir().expect("a temporary directory");
     let mut rig = Rig::with(&DriverConfig {
         receive_buffer_bytes: 8192,
         receive_buffer_count: 16,
@@ -168,7 +170,7 @@ fn storm(backend: Backend, seed: u64) {
             Completion::Closed { socket, .. } => {
                 conns.remove(&socket).expect("not after Close");
                 rig.ops.push(Op::Close { socket });
-                // An end and a broken send may be told in one turn.
+                // The end of the stream and a failed send may be reported in the same turn.
                 rig.inbox.retain(|other| socket_of(other) != Some(socket));
                 ended += 1;
             }
@@ -185,7 +187,7 @@ fn storm(backend: Backend, seed: u64) {
                 if conn.frames_max == 0 {
                     conns.remove(&socket);
                     rig.ops.push(Op::Close { socket });
-                    // What this turn brought already may still speak of it.
+                    // Completions from the current turn may still refer to the socket.
                     rig.inbox.retain(|other| socket_of(other) != Some(socket));
                     ended += 1;
                     cut_off += 1;

@@ -6,7 +6,7 @@ use std::os::unix::process::ExitStatusExt as _;
 use millrace_io::{Completion, Op, Token, Work};
 use millrace_uring::{Backend, Driver, DriverConfig, Mesh, probe};
 
-/// As many deaths as a process survives.
+/// The number of panics that a process survives.
 const DEATHS_MAX: usize = 32;
 
 pub(crate) fn a_panic_fails_only_its_own_computation() {
@@ -28,8 +28,8 @@ pub(crate) fn panic_repeatedly() {
     results(Backend::Epoll, DEATHS_MAX + 1, 1);
 }
 
-/// Lets `count` numbers be computed of which each multiple of `dying` panics: what came of each. That
-/// the driver ends afterwards shows that it waits for none of the dead.
+/// Runs `count` computations, of which each multiple of `dying` panics, and returns their results.
+/// The driver's shutdown afterwards shows that it does not wait for dead threads.
 fn results(backend: Backend, count: usize, dying: usize) -> Vec<Option<usize>> {
     let config = DriverConfig { backend, ..DriverConfig::default() };
     let mut mesh = Mesh::<()>::new(&config).expect("a mesh");
@@ -53,7 +53,7 @@ fn results(backend: Backend, count: usize, dying: usize) -> Vec<Option<usize>> {
             reported.push((token.seq, result.ok().map(|it| it.take::<usize>().expect("a number"))));
         }
     }
-    // Who takes over may be faster than who dies.
+    // A replacement thread may deliver its result before the panicking thread does.
     reported.sort_by_key(|(seq, _)| *seq);
     reported.into_iter().map(|(_, number)| number).collect()
 }

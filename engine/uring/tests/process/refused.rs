@@ -16,12 +16,12 @@ fn instruction(code: u32, jump_true: u8, jump_false: u8, k: u32) -> libc::sock_f
     }
 }
 
-/// Lets `io_uring_setup` fail with `errno` for this process from now on.
+/// Makes `io_uring_setup` fail with `errno` in this process.
 fn forbid_rings(errno: i32) {
     let setup = u32::try_from(libc::SYS_io_uring_setup).expect("small");
     let fail = libc::SECCOMP_RET_ERRNO | u32::try_from(errno).expect("positive");
     let mut filter = [
-        // The call's number is the first field of what the filter sees.
+        // The system call number is the first field of the filter's input.
         instruction(libc::BPF_LD | libc::BPF_W | libc::BPF_ABS, 0, 0, 0),
         instruction(libc::BPF_JMP | libc::BPF_JEQ | libc::BPF_K, 0, 1, setup),
         instruction(libc::BPF_RET | libc::BPF_K, 0, 0, fail),

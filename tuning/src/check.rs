@@ -1,4 +1,4 @@
-//! What there is to look at, in the order in which it is shown.
+//! Runs the host checks, in the order in which their findings are shown.
 
 mod container;
 mod cpu;
@@ -19,10 +19,9 @@ use crate::probe::Probe;
 pub use kernel::Kernel;
 pub use storage::Space;
 
-/// Looks at the machine that this runs on, and at what [`Probe`] has measured here.
-///
-/// - `data_dir`: where the broker's data lies, or will lie.
-/// - Fails only if the process does not know in which folder it is.
+/// Checks this machine, including the results of an earlier [`Probe`]. `data_dir` is the broker's
+/// log directory, which need not exist yet. It fails only if the current directory cannot be
+/// determined.
 pub fn check_here(data_dir: &Path) -> io::Result<Vec<Finding>> {
     let there = existing(data_dir)?;
     let space = millrace_uring::sys::fs_info_at(&there).ok();
@@ -40,18 +39,19 @@ pub fn check_here(data_dir: &Path) -> io::Result<Vec<Finding>> {
     Ok(findings)
 }
 
-/// The folder, or the first one above it that is there: its disk is the one that data will lie on.
+/// Returns `directory` or its nearest existing ancestor, which is on the disk that will hold the
+/// data.
 pub fn existing(directory: &Path) -> io::Result<PathBuf> {
     let requested = std::path::absolute(directory)?;
     let there = requested.ancestors().find(|path| path.exists()).unwrap_or(Path::new("/"));
     Ok(there.canonicalize().unwrap_or_else(|_| there.to_owned()))
 }
 
-/// Looks at everything.
+/// Runs all checks on `host`.
 ///
-/// - `data_dir`: where the broker's data lies or will lie, absolute.
-/// - `kernel`: what only trying can tell of the kernel.
-/// - `space`: how full the filesystem of `data_dir` is, if that is known.
+/// - `data_dir` is the absolute path of the broker's log directory, which need not exist yet.
+/// - `kernel` holds the kernel features that were found by probing.
+/// - `space` is the usage of the filesystem of `data_dir`, if it is known.
 pub fn check(host: &Host, data_dir: &Path, kernel: &Kernel, space: Option<Space>) -> Vec<Finding> {
     let disk = Disk::of(host, data_dir);
     let mut findings = Vec::new();

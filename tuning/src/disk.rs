@@ -1,6 +1,4 @@
-//! Where a folder lies: its mount, and the device below it.
-//!
-//! Source: proc_pid_mountinfo(5).
+//! Finds the mount and the block device of a directory. See proc_pid_mountinfo(5).
 
 use std::path::Path;
 

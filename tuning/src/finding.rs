@@ -1,20 +1,20 @@
-//! What a check says.
+//! The results of the checks.
 
-/// How bad something is.
+/// The severity of a finding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Grade {
-    /// As it should be.
+    /// The setting is fine.
     Good,
-    /// It would go better.
+    /// A change would improve performance.
     Advice,
-    /// The broker will be slow, or stand still now and then.
+    /// The broker will be slow or will stall occasionally.
     Warning,
-    /// Data is in danger, or the broker cannot work.
+    /// Data is at risk, or the broker cannot run.
     Fault,
 }
 
 impl Grade {
-    /// As it is shown.
+    /// Returns the text shown to users.
     pub const fn name(self) -> &'static str {
         match self {
             Self::Good => "good",
@@ -25,60 +25,60 @@ impl Grade {
     }
 }
 
-/// Who can change it.
+/// The role that can change a setting.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Who {
-    /// Whoever starts the broker.
+    /// The user who starts the broker.
     User,
-    /// Whoever is root on this host.
+    /// The root user of this host.
     Root,
-    /// Whoever runs the container or sets the control group.
+    /// The operator who runs the container or configures the cgroup.
     Container,
-    /// Whoever runs the machine below this one.
+    /// The operator of the underlying hardware or hypervisor.
     Machine,
 }
 
 impl Who {
-    /// As it is shown.
+    /// Returns the text shown to users.
     pub const fn name(self) -> &'static str {
         match self {
             Self::User => "you",
             Self::Root => "root",
-            Self::Container => "who runs the container",
-            Self::Machine => "who runs the machine",
+            Self::Container => "container operator",
+            Self::Machine => "host operator",
         }
     }
 }
 
-/// What would mend it.
+/// A change that fixes a finding.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Change {
-    /// A value in a file of the kernel's.
+    /// A value to write to a file in `/proc` or `/sys`.
     Write {
-        /// Where, absolute.
+        /// The absolute path of the file.
         path: String,
-        /// What.
+        /// The new value.
         value: String,
-        /// A file that changes with it: one that says the same in another unit, and is cleared, or one
-        /// that the kernel chooses by this.
+        /// A file that changes as a side effect. It either holds the same setting in another unit
+        /// and is cleared, or the kernel derives it from this one.
         twin: Option<String>,
     },
-    /// A line in the service's unit.
+    /// A directive in the broker's systemd unit.
     Unit {
-        /// Its name in `[Service]`.
+        /// The name of the directive in `[Service]`.
         key: &'static str,
-        /// What.
+        /// The new value.
         value: String,
     },
 }
 
 impl Change {
-    /// A kernel parameter by its dotted name.
+    /// Creates a change of the sysctl with this dotted name.
     pub fn sysctl(name: &str, value: impl ToString) -> Self {
         Self::file(sysctl_path(name), value)
     }
 
-    /// The same, told of the kernel parameter that changes with it.
+    /// Records the sysctl that changes as a side effect.
     #[must_use]
     pub fn beside(mut self, name: &str) -> Self {
         if let Self::Write { twin, .. } = &mut self {
@@ -87,7 +87,7 @@ impl Change {
         self
     }
 
-    /// A file below `/sys`.
+    /// Creates a change of a file under `/sys`.
     pub fn file(path: impl Into<String>, value: impl ToString) -> Self {
         Self::Write { path: path.into(), value: value.to_string(), twin: None }
     }
@@ -97,22 +97,22 @@ fn sysctl_path(name: &str) -> String {
     format!("/proc/sys/{}", name.replace('.', "/"))
 }
 
-/// One line of a check.
+/// The result of one check.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Finding {
-    /// What was looked at.
+    /// The name of the check.
     pub name: &'static str,
-    /// How bad it is.
+    /// The severity.
     pub grade: Grade,
-    /// What is there.
+    /// The current state.
     pub found: String,
-    /// What should be.
+    /// The recommended state.
     pub wanted: String,
-    /// Why that matters to a log broker.
+    /// The effect on a log broker.
     pub why: &'static str,
-    /// Who can change it.
+    /// The role that can make the change.
     pub who: Who,
-    /// What would mend it; nothing where only a person can.
+    /// The changes that fix the finding. The list is empty if manual action is required.
     pub changes: Vec<Change>,
 }
 

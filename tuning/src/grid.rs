@@ -1,7 +1,9 @@
-//! How good a search was: all combinations are measured, and the best of them is held against what it found.
+//! Evaluates a search by measuring all combinations and comparing the best one with the search's
+//! result.
 //!
-//! One measurement of each would name the luckiest. So the better half is measured again, and so on until one is left;
-//! that one and what was found are then measured anew, in pairs.
+//! A single measurement of each would select the luckiest. The better half is therefore measured
+//! again repeatedly until one combination is left. That one and the search's result are then
+//! measured again in pairs.
 
 use anyhow::Result;
 use millrace_bench::load::Noise;
@@ -9,27 +11,27 @@ use millrace_bench::stats::{Estimate, estimate};
 
 use crate::search::{Found, Knob, combinations, settings, shuffle};
 
-/// A search beside all combinations.
+/// The comparison of a search with an exhaustive one.
 #[derive(Clone, Debug)]
 pub struct Graded {
-    /// The best of them, as `name=value`.
+    /// The best combination, as `name=value` settings.
     pub best: Vec<String>,
-    /// How many there are.
+    /// The number of combinations.
     pub combinations: usize,
-    /// Measurements until the best was known.
+    /// The number of measurements needed to find the best one.
     pub measured: usize,
-    /// Its cost over that of what the search found: 1 where that is as good.
+    /// The cost of the best combination relative to the search's result. A value of 1 means that
+    /// they are equally good.
     pub reached: Estimate,
-    /// The cost of what the search found over that of the defaults.
+    /// The cost of the search's result relative to the defaults.
     pub over_defaults: Estimate,
 }
 
 /// Pairs of the last comparison.
 const PAIRS: usize = 60;
 
-/// See the file's head.
-///
-/// - `measure`: as for [`crate::search`].
+/// Compares a search's result with the best of all combinations. `measure` is as for
+/// [`crate::search`].
 pub fn grade(
     knobs: &[Knob],
     found: &Found,

@@ -1,50 +1,50 @@
-//! The files in which a kernel tells of itself.
+//! Reads the kernel's files in `/proc` and `/sys`.
 
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// Where `/proc` and `/sys` are.
+/// The root directory that contains `/proc` and `/sys`.
 #[derive(Clone, Debug)]
 pub struct Host {
     root: PathBuf,
 }
 
 impl Host {
-    /// The machine that this runs on.
+    /// Returns the machine that this process runs on.
     pub fn here() -> Self {
         Self::at("/")
     }
 
-    /// One whose files lie below a folder.
+    /// Returns a host whose files are under `root`.
     pub fn at(root: impl Into<PathBuf>) -> Self {
         Self { root: root.into() }
     }
 
-    /// Where a file lies that the host has at an absolute path.
+    /// Resolves an absolute path against the host's root.
     pub fn path(&self, path: &str) -> PathBuf {
         self.root.join(path.trim_start_matches('/'))
     }
 
-    /// A file's text without the white space around it; none where the kernel has no such file.
+    /// Returns the trimmed contents of a file, or `None` if it does not exist.
     pub fn text(&self, path: &str) -> Option<String> {
         let bytes = fs::read(self.path(path)).ok()?;
         Some(String::from_utf8_lossy(&bytes).trim().to_owned())
     }
 
-    /// The first number in a file.
+    /// Returns the first number in a file.
     pub fn number(&self, path: &str) -> Option<u64> {
         self.text(path)?.split_whitespace().next()?.parse().ok()
     }
 
-    /// What is chosen in a file that lists all choices, the present one in brackets; else its text.
+    /// Returns the bracketed item of a file that lists choices, or else the whole text.
     pub fn choice(&self, path: &str) -> Option<String> {
         let text = self.text(path)?;
         let chosen = text.split_once('[').and_then(|(_, rest)| rest.split_once(']'));
         Some(chosen.map_or(text.as_str(), |(chosen, _)| chosen).to_owned())
     }
 
-    /// The names in a folder, sorted.
+    /// Returns the sorted names in a directory.
     pub fn names(&self, path: &str) -> Vec<String> {
         let entries = fs::read_dir(self.path(path)).into_iter().flatten().flatten();
         let mut names: Vec<String> =
@@ -65,7 +65,7 @@ impl Host {
         fs::write(self.path(path), value)
     }
 
-    /// Whether something is there.
+    /// Returns whether a path exists.
     pub fn has(&self, path: &str) -> bool {
         Path::exists(&self.path(path))
     }

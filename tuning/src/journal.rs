@@ -1,8 +1,8 @@
-//! Makes changes, and takes them back.
+//! Applies changes and rolls them back.
 //!
-//! What was there is on the disk before anything is changed, so whatever dies in between, [`rollback`]
-//! finds all of it. Changes last until the next start of the machine; after that there is nothing left to
-//! put back, and the journal goes.
+//! The old values are written to a journal on disk before anything changes, so [`rollback`] works
+//! after a crash at any point. Changes last until the next reboot, after which the journal is
+//! obsolete and is removed.
 
 use std::fmt;
 use std::fs::{self, File};
@@ -44,23 +44,23 @@ struct Before {
     files: Vec<(String, String)>,
 }
 
-/// What became of a change.
+/// The result of one change.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Applied {
-    /// The file.
+    /// The path of the kernel file.
     pub path: String,
-    /// What it says now.
+    /// The current value.
     pub value: String,
-    /// Why the kernel did not take it, if it did not.
+    /// The error, if the kernel rejected the change.
     pub refused: Option<String>,
 }
 
-/// The journal cannot be written or read, so nothing was changed.
+/// The journal cannot be read or written, so nothing was changed.
 #[derive(Debug)]
 pub enum JournalError {
-    /// The file or its folder.
+    /// The journal file or its directory is inaccessible.
     Io(io::Error),
-    /// Its content.
+    /// The journal's contents are invalid.
     Damaged(String),
 }
 
@@ -68,7 +68,7 @@ impl fmt::Display for JournalError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Io(error) => write!(f, "{error}"),
-            Self::Damaged(why) => write!(f, "it is damaged: {why}"),
+            Self::Damaged(why) => write!(f, "the journal is corrupt: {why}"),
         }
     }
 }
@@ -81,9 +81,9 @@ impl From<io::Error> for JournalError {
     }
 }
 
-/// Makes the changes that can be made here; lines of units are for a person.
+/// Applies the changes to kernel files. Changes to systemd units are left to the operator.
 ///
-/// - `journal`: where is written down what was there. One that is there keeps what it knows.
+/// The old values are recorded in `journal`. An existing journal keeps its entries.
 pub fn apply(
     host: &Host,
     changes: &[Change],
@@ -107,7 +107,7 @@ pub fn apply(
     Ok(applied.collect())
 }
 
-/// Puts back what was there, last change first. The journal goes once all of it is.
+/// Restores the old values in reverse order, and removes the journal once all are restored.
 pub fn rollback(host: &Host, journal: &Path) -> Result<Vec<Applied>, JournalError> {
     let known = read(journal)?;
     let mut undone: Vec<Applied> = Vec::new();

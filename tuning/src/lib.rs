@@ -1,15 +1,15 @@
-//! What a host, a container or a control group does to a log broker: found out, changed, and taken back.
+//! Finds, changes and restores the host, container and cgroup settings that affect a log broker.
 //!
-//! - [`check`] reads what the kernel tells below `/proc` and `/sys` and says what is in the way.
-//! - [`Plan`] has the changes that would help, in the forms in which people keep them.
-//! - [`apply`] makes them and writes down first what was there; [`rollback`] puts that back.
+//! - [`check`] reads `/proc` and `/sys` and reports problems.
+//! - [`Plan`] writes the recommended changes as a script or as configuration files.
+//! - [`apply`] records the old values and makes the changes, and [`rollback`] restores them.
+//! - [`verify`] measures each change and keeps those that help.
+//! - [`Probe`] measures the disk, memory and wake-ups, and stores the result for the broker.
+//! - [`search`] finds broker settings for a [`Workload`], and [`grade`] compares them with an
+//!   exhaustive search.
 //!
-//! - [`verify`] measures what each change brings, and keeps those that help.
-//! - [`Probe`] measures disk, memory and wake-ups, and tells the broker that starts there.
-//! - [`search`] finds the broker's own settings for a [`Workload`]; [`grade`] holds that against all of them.
-//!
-//! A host is a folder ([`Host`]), so that tests can set one up. Only [`broker_cost`] and [`cost_over_defaults`] start
-//! brokers, of their own.
+//! A [`Host`] is a directory tree, so tests can construct one. Only [`broker_cost`] and
+//! [`cost_over_defaults`] start brokers, and they use private ones.
 
 #![forbid(unsafe_code)]
 #![allow(clippy::cast_precision_loss, reason = "figures for people")]

@@ -1,31 +1,31 @@
-//! The changes that a check asks for, in the forms in which people keep them.
+//! Formats the recommended changes as a script or as configuration files.
 
 use std::fmt::Write as _;
 
 use crate::finding::{Change, Finding};
 
-/// How a plan is written down.
+/// The output format of a plan.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Form {
-    /// A shell script that makes the changes until the next start of the machine.
+    /// A shell script whose changes last until the next reboot.
     Script,
-    /// For `/etc/sysctl.d`.
+    /// A file for `/etc/sysctl.d`.
     Sysctl,
-    /// For `/etc/tmpfiles.d`: what is no kernel parameter.
+    /// A file for `/etc/tmpfiles.d`, with the changes that are not sysctls.
     Tmpfiles,
-    /// A drop-in for the broker's unit.
+    /// A drop-in for the broker's systemd unit.
     Systemd,
 }
 
-/// See the file's head.
+/// The changes that the findings recommend.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Plan {
-    /// Each with the reason.
+    /// Each change with its reason.
     pub changes: Vec<(Change, &'static str)>,
 }
 
 impl Plan {
-    /// Everything that would mend what was found.
+    /// Collects the changes of all findings.
     pub fn of(findings: &[Finding]) -> Self {
         let changes = findings.iter().flat_map(|finding| {
             finding.changes.iter().map(move |change| (change.clone(), finding.why))
@@ -33,7 +33,7 @@ impl Plan {
         Self { changes: changes.collect() }
     }
 
-    /// The part of it that a form can hold, each change behind its reason.
+    /// Returns the changes that `form` can express, each preceded by its reason.
     pub fn written(&self, form: Form) -> String {
         let mut text = match form {
             Form::Script => "#!/bin/sh\nset -e\n".to_owned(),

@@ -1,8 +1,8 @@
-//! What a machine can do, measured in a few seconds, and told to the broker that starts there.
+//! Measures the machine for a few seconds and stores the result in the log directory.
 //!
-//! The result lies in the data folder. A broker takes from it by which way it appends ([`Probe::appends`]), as long as
-//! the folder is on the same device and the kernel the same, and else finds that out itself, shorter and with more
-//! noise. `millrace tune check` judges the syncs by it.
+//! A broker takes its append path ([`Probe::appends`]) from the result if the device and the kernel
+//! are unchanged. Otherwise it runs a shorter and noisier measurement itself. `millrace tune check`
+//! uses the result to judge fsync times.
 
 mod disk;
 mod machine;
@@ -22,41 +22,40 @@ pub use machine::MachineSpeed;
 
 use crate::host::Host;
 
-/// Where the result lies in a data folder.
+/// The name of the result file in a log directory.
 pub const PROBE_FILE: &str = "millrace-probe.json";
-/// How often `reported` is called in the course of [`Probe::take`].
+/// The number of progress calls that [`Probe::take`] makes.
 pub const PROBE_STEPS: u64 = disk::STEPS + 2;
 /// How often the ways to append are compared: one comparison may meet a busy moment.
 const APPENDS_COMPARED: usize = 7;
 
-/// See the file's head.
+/// The measured performance of a machine.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Probe {
-    /// When it was taken, seconds since 1970.
+    /// The time of the measurement, in seconds since the Unix epoch.
     pub taken_at: u64,
-    /// The kernel's release.
+    /// The kernel release.
     pub kernel: String,
-    /// The folder's device, as stat(2) has it.
+    /// The device of the directory, as reported by stat(2).
     pub device: u64,
-    /// By which way appends cost least: a name of [`AppendWay`]; none where there is no ring.
+    /// The name of the cheapest [`AppendWay`], or `None` if io_uring is unavailable.
     pub appends: Option<String>,
-    /// The disk below the folder.
+    /// The performance of the directory's disk.
     pub disk: DiskSpeed,
-    /// Everything but the disk.
+    /// The performance of memory and CPUs.
     pub machine: MachineSpeed,
 }
 
 impl Probe {
-    /// Measures. Other work on the machine shows in the result.
+    /// Measures the machine for about `time`. Other load on the machine affects the result.
     ///
-    /// - `directory`: where a file of up to 512 MiB may lie meanwhile.
-    /// - `time`: about how long it may take.
-    /// - `reported`: hears of each piece of work that is done, [`PROBE_STEPS`] times.
+    /// It writes a temporary file of up to 512 MiB in `directory`, and calls `reported` after each
+    /// of the [`PROBE_STEPS`] steps.
     pub fn take(directory: &Path, time: Duration, mut reported: impl FnMut()) -> Result<Self> {
         let disk = disk::measure(directory, time, &mut reported)?;
         let machine = machine::measure();
         reported();
-        let appends = best_way(directory).context("appends could not be measured")?;
+        let appends = best_way(directory).context("cannot measure appends")?;
         reported();
         let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         Ok(Self {
@@ -69,7 +68,8 @@ impl Probe {
         })
     }
 
-    /// What was measured for a folder; none if nothing was, or on another disk or kernel.
+    /// Reads the result stored in `directory`. Returns `None` if there is none, or if the disk or
+    /// kernel has changed.
     pub fn read(directory: &Path) -> io::Result<Option<Self>> {
         let text = match fs::read(directory.join(PROBE_FILE)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
@@ -80,7 +80,7 @@ impl Probe {
         Ok(is_here.then_some(probe))
     }
 
-    /// Leaves it where [`Self::read`] finds it: the new one whole, or the one before.
+    /// Stores the result atomically for [`Self::read`].
     pub fn write(&self, directory: &Path) -> io::Result<()> {
         let new = directory.join(format!("{PROBE_FILE}.new"));
         let mut file = fs::File::create(&new)?;
@@ -90,7 +90,7 @@ impl Probe {
         fs::rename(&new, directory.join(PROBE_FILE))
     }
 
-    /// The way to append that was found to cost least.
+    /// Returns the cheapest append path.
     pub fn append_way(&self) -> Option<AppendWay> {
         self.appends.as_deref().and_then(AppendWay::named)
     }

@@ -1,8 +1,9 @@
-//! Finds settings that cost less for some work, without trying all of them together.
+//! Finds cheaper settings for a workload without trying every combination.
 //!
-//! The first measurements set all settings at once, by chance. From then on the combination is measured that may be the
-//! best by what is known (`surface.rs`): one that looks good, or one of which little is known. In the end the choice
-//! is measured anew and has to beat the defaults, or these stay.
+//! The first measurements use random values for all settings. Each later one uses the most
+//! promising combination according to the model in `surface.rs`: one that looks good, or one that
+//! is still uncertain. The final choice is measured again and must beat the defaults, or the
+//! defaults are kept.
 
 use anyhow::Result;
 use millrace_bench::load::Noise;
@@ -10,38 +11,38 @@ use millrace_bench::stats::{Estimate, estimate};
 
 use crate::surface::{Belief, Levels, Surface};
 
-/// A setting and what it may be.
+/// A setting and its candidate values.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Knob {
-    /// Its name in `server.properties`.
+    /// The name in `server.properties`.
     pub name: &'static str,
-    /// Values beside the default.
+    /// The candidates other than the default.
     pub values: Vec<String>,
 }
 
-/// The best value of a setting beside its default.
+/// The best value of a setting, compared with its default.
 #[derive(Clone, Debug)]
 pub struct Step {
-    /// The setting.
+    /// The name of the setting.
     pub name: &'static str,
-    /// The value.
+    /// The best value.
     pub value: String,
-    /// The cost with it over that without, beside the other settings that were chosen.
+    /// The cost with this value relative to the default, with the other chosen settings applied.
     pub ratio: Estimate,
-    /// Whether it was chosen.
+    /// Whether the value was chosen.
     pub is_kept: bool,
 }
 
-/// What a search has found.
+/// The result of a search.
 #[derive(Clone, Debug)]
 pub struct Found {
-    /// The settings that help, as `name=value`. None if the defaults are as good.
+    /// The settings that help, as `name=value`. The list is empty if the defaults are as good.
     pub settings: Vec<String>,
-    /// One for each setting.
+    /// The result for each setting.
     pub steps: Vec<Step>,
-    /// The cost with all of them over that of the defaults.
+    /// The cost with all chosen settings, relative to the defaults.
     pub ratio: Estimate,
-    /// How often the work was done.
+    /// The number of measurements.
     pub measured: usize,
 }
 
@@ -56,9 +57,8 @@ const HOPE_ERRORS: f64 = 2.0;
 /// A value has to bring so much to be worth a line in a file.
 const SHARE_MIN: f64 = 0.005;
 
-/// Searches.
-///
-/// - `measure`: does the work once with some settings, `name=value`, and tells its cost over that of the defaults.
+/// Searches for the cheapest settings. `measure` runs the workload once with the given `name=value`
+/// settings and returns its cost relative to the defaults.
 pub fn search(knobs: &[Knob], mut measure: impl FnMut(&[String]) -> Result<f64>) -> Result<Found> {
     let counts: Vec<usize> = knobs.iter().map(|knob| knob.values.len()).collect();
     let (mut surface, all) = (Surface::new(&counts), combinations(knobs));

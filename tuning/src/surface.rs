@@ -1,11 +1,12 @@
-//! What is believed of every combination of settings, after a few of them were measured.
+//! A model that predicts the cost of every combination of settings from a few measurements.
 //!
-//! The logarithm of a cost, over that of the defaults, is taken as a sum of terms: one for each value that is set, and
-//! one for each two of them. So a measurement tells of all combinations that share something with it. The terms are
-//! normally distributed, and each measurement narrows them (Bayesian linear regression, as a Kalman filter).
+//! The logarithm of the relative cost is modelled as a sum with one term for each value and one for
+//! each pair of values. A measurement therefore informs every combination that shares a value with
+//! it. The terms are normally distributed, and each measurement narrows them (Bayesian linear
+//! regression, implemented as a Kalman filter).
 //!
-//! Two values are expected to matter together as far as one of them matters alone: a bad buffer size may be harmless
-//! with the other driver.
+//! Two values are expected to interact in proportion to their individual effects. For example, a
+//! bad buffer size may be harmless with the other driver.
 
 use millrace_bench::stats::median;
 

@@ -1,8 +1,9 @@
-//! What a workload costs a broker that is started for it.
+//! Measures the cost of a workload on a temporary broker.
 //!
-//! A virtual machine's processors change their speed by half, each by itself and several times a second. That is more
-//! than most settings bring. So settings are measured beside a twin without them, which gets the same processors and
-//! the same work in turns of milliseconds.
+//! The CPUs of a virtual machine change speed by up to half, independently and several times per
+//! second, which exceeds the effect of most settings. A broker with the settings is therefore
+//! measured against a twin without them. The two get the same CPUs and the same work in alternating
+//! slices of a few milliseconds.
 
 use std::path::Path;
 
@@ -19,12 +20,12 @@ use millrace_uring::sys;
 use crate::verify::Cost;
 use crate::workload::Workload;
 
-/// Starts a broker with an empty folder, so that what its sockets and files take over from the host is of
-/// now, and tells what a MiB of the workload costs.
+/// Starts a broker and returns the cost of one MiB of the workload. The broker is new, so its
+/// sockets and files inherit the host's current settings.
 ///
-/// - `program`: `millrace`.
-/// - `directory`: where it makes its own, which goes again.
-/// - `settings`: `name=value`, beside the defaults.
+/// - `program` is the `millrace` executable.
+/// - `directory` is the parent of the broker's temporary log directory.
+/// - `settings` are `name=value` overrides of the defaults.
 pub fn broker_cost(
     program: &Path,
     directory: &Path,
@@ -34,10 +35,11 @@ pub fn broker_cost(
     Trial::start(&spec(program, settings, 0), directory, workload, 1)?.turn()
 }
 
-/// The cost with some settings over that without them, as [`Cost::of_both`]. The arguments are those of
-/// [`broker_cost`].
+/// Returns the [`Cost::of_both`] with the settings, relative to that without them. The arguments
+/// are those of [`broker_cost`].
 ///
-/// - `default_shards`: how many a broker has on this machine. One that is kept off a processor would count one less.
+/// `default_shards` is the default shard count on this machine. It is passed in because a broker
+/// that is kept off one CPU would compute a lower one.
 pub fn cost_over_defaults(
     program: &Path,
     directory: &Path,
@@ -68,7 +70,7 @@ pub fn cost_over_defaults(
     };
     // Threads, since their processors are not to be the caller's afterwards.
     std::thread::scope(|scope| {
-        let ended = |_| anyhow!("a measuring thread ended");
+        let ended = |_| anyhow!("a measurement thread panicked");
         let [with, without] = [settings, &[]].map(|settings| scope.spawn(move || start(settings)));
         let trials = [with.join().map_err(ended)??, without.join().map_err(ended)??];
         scope.spawn(move || compare(trials)).join().map_err(ended)?

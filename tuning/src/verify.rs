@@ -1,8 +1,9 @@
-//! Whether a change brings anything: the same work with and without it, in turn.
+//! Measures whether a change helps, by running the same work with and without it alternately.
 //!
-//! Pairs run in both orders equally often, so that a drift of the machine meets both sides alike, and by no period
-//! that the machine could share; a ratio is taken within a pair. What looks like a gain is measured as often again:
-//! among many useless changes one is lucky. What does not help is taken back.
+//! Pairs run in both orders equally often and without a regular period, so machine drift affects
+//! both sides equally. Each ratio is taken within a pair. An apparent gain is measured a second
+//! time, because among many useless changes one will be lucky. A change that does not help is
+//! reverted.
 
 use std::path::Path;
 
@@ -13,58 +14,58 @@ use crate::finding::Change;
 use crate::host::Host;
 use crate::journal::{Applied, apply};
 
-/// What some work cost, ms.
+/// The cost of a workload, in milliseconds.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Cost {
-    /// CPU time of the broker.
+    /// The CPU time of the broker.
     pub cpu: f64,
-    /// Time on the wall.
+    /// The elapsed time.
     pub wall: f64,
 }
 
 impl Cost {
-    /// Both in one figure, in which a share of one weighs as much as the same share of the other.
+    /// Combines both times into one figure that gives their relative changes equal weight.
     pub fn of_both(self) -> f64 {
         (self.cpu * self.wall).sqrt()
     }
 }
 
-/// What a change brought.
+/// The effect of a change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// Less CPU time, or less time. It stays.
+    /// The change reduces CPU time or elapsed time, and is kept.
     Helps,
-    /// Nothing that can be told from the machine's noise.
+    /// The effect is indistinguishable from noise.
     Nothing,
-    /// More of either.
+    /// The change increases CPU time or elapsed time.
     Harms,
 }
 
 impl Verdict {
-    /// As it is shown.
+    /// Returns the text shown to users.
     pub const fn name(self) -> &'static str {
         match self {
-            Self::Helps => "helps: kept",
-            Self::Nothing => "brings nothing: taken back",
-            Self::Harms => "harms: taken back",
+            Self::Helps => "improvement: kept",
+            Self::Nothing => "no effect: reverted",
+            Self::Harms => "regression: reverted",
         }
     }
 }
 
-/// One change, measured.
+/// The measured effect of one change.
 #[derive(Clone, Debug)]
 pub struct Verified {
-    /// The file.
+    /// The path of the kernel file.
     pub path: String,
-    /// What it said.
+    /// The old value.
     pub from: String,
-    /// What was tried.
+    /// The value that was tested.
     pub to: String,
-    /// CPU time with the change over that without.
+    /// The CPU time with the change, relative to that without it.
     pub cpu: Estimate,
-    /// The same of the time on the wall.
+    /// The elapsed time with the change, relative to that without it.
     pub wall: Estimate,
-    /// What follows.
+    /// The conclusion.
     pub verdict: Verdict,
 }
 
@@ -73,11 +74,13 @@ const SHARE_MIN: f64 = 0.03;
 /// Fewer pairs make no interval.
 const PAIRS_MIN: usize = 5;
 
-/// Tries each change beside those before it that have helped. Beside them it tells those that the kernel did not take.
+/// Tests each change on top of the earlier ones that helped. It also returns the changes that the
+/// kernel rejected.
 ///
-/// - `journal`: as for [`apply`]; [`crate::rollback`] takes back what was kept, and all of it if this dies.
-/// - `measure`: does the work once.
-/// - `reported`: hears of each piece of work that is done.
+/// - `journal` is as for [`apply`]. [`crate::rollback`] reverts the kept changes, or all changes
+///   after a crash.
+/// - `measure` runs the workload once.
+/// - `reported` is called after each run.
 pub fn verify(
     host: &Host,
     changes: &[Change],
@@ -86,11 +89,11 @@ pub fn verify(
     mut measure: impl FnMut() -> Result<Cost>,
     mut reported: impl FnMut(),
 ) -> Result<(Vec<Verified>, Vec<Applied>)> {
-    ensure!(pairs >= PAIRS_MIN, "{pairs} pairs say nothing: {PAIRS_MIN} at least");
+    ensure!(pairs >= PAIRS_MIN, "{pairs} pairs are too few: use at least {PAIRS_MIN}");
     let (mut all, mut refused) = (Vec::new(), Vec::new());
     for change in changes {
         let Change::Write { path, value, twin } = change else { continue };
-        let from = host.choice(path).ok_or_else(|| anyhow!("{path} cannot be read"))?;
+        let from = host.choice(path).ok_or_else(|| anyhow!("cannot read {path}"))?;
         // One that says the same in another unit counts now, and has to count again.
         let twin = twin.as_ref().filter(|_| from == "0");
         let (back_path, back) = match twin.and_then(|twin| Some((twin, host.choice(twin)?))) {

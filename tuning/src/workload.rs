@@ -1,4 +1,4 @@
-//! What a broker does for a living, in half a second: batches in and out again over loopback.
+//! The tuner's workload, which produces and fetches batches over loopback for about half a second.
 
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use millrace_bench::run::content::Pool;
@@ -6,24 +6,24 @@ use millrace_bench::run::setup::{self, Plan};
 use millrace_bench::run::trace::Trace;
 use millrace_bench::workloads;
 
-/// Work for a broker, as somebody's producers and consumers make it.
+/// The shape of an application's producer and consumer traffic.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Workload {
-    /// Partitions that are written to in turn.
+    /// The number of partitions, which are written in rotation.
     pub partitions: u32,
-    /// Bytes of a batch: what a producer gathers for a partition before it sends.
+    /// The size of the batch that a producer accumulates for a partition.
     pub batch_bytes: u32,
-    /// Bytes of a record.
+    /// The size of a record.
     pub record_bytes: u32,
-    /// Connections that read, each all partitions in turn.
+    /// The number of consumer connections. Each reads all partitions in rotation.
     pub consumers: u32,
-    /// How often each record is read.
+    /// The number of times that each record is read.
     pub reads: u32,
-    /// Whether producers wait for all replicas.
+    /// Whether producers use `acks=all`.
     pub acks_all: bool,
-    /// Records a second that one producer has for one partition, if they come by a schedule.
+    /// The records per second from one producer to one partition, if the rate is fixed.
     pub rate: Option<u32>,
-    /// What one measurement writes, MiB; less where batches are very small.
+    /// The amount that one measurement writes. Very small batches write less.
     pub written_mib: u32,
 }
 
@@ -43,7 +43,8 @@ impl Default for Workload {
 }
 
 impl Workload {
-    /// The shape of a load that `millrace-bench workloads` lists, on a machine with so many processors.
+    /// Returns the shape of a workload from `millrace-bench workloads` on a machine with `cpus`
+    /// CPUs.
     pub fn named(name: &str, cpus: usize) -> Option<Self> {
         let plan = workloads::named(name)?.load(cpus).plan;
         let record_bytes = Pool::new(&plan.content, &plan.sizes).ok()?.mean_bytes(0);
@@ -74,14 +75,14 @@ impl Workload {
         }
     }
 
-    /// How long a producer takes to gather a batch of so many bytes, if its rate is known.
+    /// Returns how long a producer takes to fill a batch of `batch_bytes`, if its rate is known.
     pub fn fills_in_ms(self, batch_bytes: u32) -> Option<u32> {
         let records = batch_bytes / self.record_bytes;
         Some(records.saturating_mul(1000).div_ceil(self.rate?.max(1)))
     }
 
-    /// Reads what `millrace-bench record` wrote, or `name = value` lines; `#` begins a comment. What is not told is
-    /// as by default.
+    /// Parses a trace from `millrace-bench record`, or `name = value` lines with `#` comments.
+    /// Omitted values take their defaults.
     pub fn parse(text: &str) -> Result<Self> {
         if text.starts_with("millrace-bench trace") {
             let trace = Trace::parse(text)?;
@@ -98,21 +99,22 @@ impl Workload {
                 continue;
             }
             let set = workload.set(line);
-            set.with_context(|| format!("line {} is `{line}`", index + 1))?;
+            set.with_context(|| format!("line {} is invalid: `{line}`", index + 1))?;
         }
         ensure!(
             workload.record_bytes <= workload.batch_bytes / 2,
-            "batch.bytes has to hold two records at least"
+            "batch.bytes must be large enough for at least two records"
         );
         Ok(workload)
     }
 
     fn set(&mut self, line: &str) -> Result<()> {
-        let (name, value) = line.split_once(['=', ':']).ok_or_else(|| anyhow!("no `=` in it"))?;
+        let (name, value) =
+            line.split_once(['=', ':']).ok_or_else(|| anyhow!("expected `name = value`"))?;
         let (name, value) = (name.trim(), value.trim());
         let number = |least: u32, most: u32| {
             let number = value.parse().ok().filter(|it| (least..=most).contains(it));
-            number.ok_or_else(|| anyhow!("{name} is a number from {least} to {most}"))
+            number.ok_or_else(|| anyhow!("{name} must be a number from {least} to {most}"))
         };
         match name {
             "partitions" => self.partitions = number(1, 1000)?,
@@ -125,11 +127,12 @@ impl Workload {
                 self.acks_all = match value {
                     "all" | "-1" => true,
                     "1" => false,
-                    _ => bail!("acks is 1 or all"),
+                    _ => bail!("acks must be 1 or all"),
                 }
             }
             _ => bail!(
-                "the names are partitions, batch.bytes, record.bytes, consumers, reads, acks and rate"
+                "unknown name; expected partitions, batch.bytes, record.bytes, consumers, \
+                 reads, acks or rate"
             ),
         }
         Ok(())
@@ -158,10 +161,10 @@ mod tests {
             Workload { partitions: 12, batch_bytes: 16384, acks_all: true, ..Workload::default() };
         assert_eq!(Workload::parse(text).expect("a workload"), expected);
         for (text, reported) in [
-            ("partitions=4\nacks=2", "line 2 is `acks=2`"),
-            ("speed", "no `=` in it"),
+            ("partitions=4\nacks=2", "line 2 is invalid: `acks=2`"),
+            ("speed", "expected `name = value`"),
             ("consumers=0", "from 1 to 200"),
-            ("linger=5", "the names are partitions"),
+            ("linger=5", "expected partitions"),
             ("batch.bytes=1024", "two records"),
         ] {
             let error = format!("{:#}", Workload::parse(text).expect_err(text));

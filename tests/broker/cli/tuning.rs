@@ -24,7 +24,7 @@ fn a_broker_uses_the_append_mode_that_the_disk_probe_chose() {
     );
     if !probe.status.success() {
         let error = text(&probe.stderr);
-        assert!(error.contains("direct I/O takes io_uring"), "{error}");
+        assert!(error.contains("direct I/O requires io_uring"), "{error}");
         return;
     }
     let measured: serde_json::Value = serde_json::from_slice(&probe.stdout).unwrap();
@@ -59,7 +59,7 @@ fn invalid_tuning_input_is_rejected_with_its_location() {
         "\u{feff}partitions=4\r\nacks=2\r\n".encode_utf16().flat_map(u16::to_le_bytes).collect();
     std::fs::write(path, work).unwrap();
     let error = refused(&["tune", "search", "--workload", path]);
-    assert!(error.contains("line 2 is `acks=2`: acks is 1 or all"), "{error}");
+    assert!(error.contains("line 2 is invalid: `acks=2`: acks must be 1 or all"), "{error}");
 }
 
 /// The search tries producer batches of 1 MiB, which exceed a topic's default limit.

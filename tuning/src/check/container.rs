@@ -1,5 +1,6 @@
-//! What a control group allows: the least of all groups around the process. Source: the kernel's cgroup-v2, and
-//! cgroup-v1, where each controller has groups of its own.
+//! Checks cgroup limits. The effective limit is the lowest among the process's cgroup and its
+//! ancestors. See the kernel's documentation of cgroup v2, and of cgroup v1, where each controller
+//! has its own hierarchy.
 
 use crate::finding::{Finding, Grade, Recommendation, Who, bytes_text};
 use crate::host::Host;
@@ -12,20 +13,20 @@ const MEMORY_NONE: u64 = 1 << 60;
 pub(super) fn look(host: &Host, findings: &mut Vec<Finding>) {
     const CPU: Recommendation = Recommendation {
         name: "CPU quota",
-        wanted: "none: whole processors (cpuset) instead",
-        why: "when the quota is used up, all shards stand still for the rest of each period",
+        wanted: "no quota; use a cpuset",
+        why: "when the quota is used up, all shards are throttled for the rest of the period",
         who: Who::Container,
     };
     const MEMORY: Recommendation = Recommendation {
         name: "memory limit",
-        wanted: "none, or 2 GiB and more",
-        why: "the page cache counts, and readers go to the disk for what does not fit",
+        wanted: "no limit, or at least 2 GiB",
+        why: "the limit includes the page cache, so consumers read from disk what does not fit",
         who: Who::Container,
     };
     const DISK: Recommendation = Recommendation {
         name: "disk limit",
         wanted: "none",
-        why: "appends go on to memory until that is full, and then wait for a slow disk",
+        why: "appends fill the page cache and then block on the throttled disk",
         who: Who::Container,
     };
     let all = groups(host, "");
@@ -43,7 +44,7 @@ pub(super) fn look(host: &Host, findings: &mut Vec<Finding>) {
         Some(quota as f64 / host.number(&format!("{group}/cpu.cfs_period_us"))? as f64)
     });
     let cpus = quotas.chain(older).min_by(f64::total_cmp);
-    let found = cpus.map_or("none".to_owned(), |cpus| format!("{cpus:.2} processors"));
+    let found = cpus.map_or("none".to_owned(), |cpus| format!("{cpus:.2} CPUs"));
     let grade = if cpus.is_some() { Grade::Warning } else { Grade::Good };
     findings.push(CPU.found(found, grade, Vec::new()));
     let limits = ["memory.max", "memory.high"].into_iter().flat_map(texts);

@@ -1,4 +1,4 @@
-//! Clocks, power saving, and which processors are near the disk.
+//! Checks the clock source, the CPU governor and NUMA placement.
 
 use crate::disk::Disk;
 use crate::finding::{Change, Finding, Grade, Recommendation, Who};
@@ -12,14 +12,14 @@ const CLOCKS_GOOD: [&str; 5] =
 pub(super) fn look(host: &Host, disk: Option<&Disk>, findings: &mut Vec<Finding>) {
     const CLOCK: Recommendation = Recommendation {
         name: "clock source",
-        wanted: "tsc, or the hypervisor's own",
-        why: "the broker reads the clock at every turn, and others cost a system call each time",
+        wanted: "tsc, or a paravirtual clock",
+        why: "the broker reads the clock in every event loop iteration, and other sources need a system call",
         who: Who::Root,
     };
     const GOVERNOR: Recommendation = Recommendation {
         name: "CPU governor",
         wanted: "performance",
-        why: "a core that saves power between requests is slow when one comes",
+        why: "a CPU that saves power between requests handles the next request slowly",
         who: Who::Root,
     };
     if let Some(clock) = host.text(&format!("{CLOCKS}/current_clocksource")) {
@@ -53,8 +53,8 @@ pub(super) fn look(host: &Host, disk: Option<&Disk>, findings: &mut Vec<Finding>
 fn look_at_nodes(host: &Host, disk: Option<&Disk>, findings: &mut Vec<Finding>) {
     const NODES: Recommendation = Recommendation {
         name: "NUMA",
-        wanted: "disk and network card at one node",
-        why: "every byte crosses between the nodes otherwise; shards belong where the card is",
+        wanted: "disk and network card on the same NUMA node",
+        why: "otherwise all data crosses NUMA nodes; run the shards on the node of the network card",
         who: Who::User,
     };
     let nodes = host.names("/sys/devices/system/node").into_iter();
@@ -70,6 +70,6 @@ fn look_at_nodes(host: &Host, disk: Option<&Disk>, findings: &mut Vec<Finding>) 
         cards.filter_map(|card| node(format!("/sys/class/net/{card}/device/numa_node")));
     let (Some(of_disk), Some(of_card)) = (of_disk, of_cards.next()) else { return };
     let grade = if of_disk == of_card { Grade::Good } else { Grade::Advice };
-    let found = format!("disk at node {of_disk}, network card at node {of_card}");
+    let found = format!("disk on node {of_disk}, network card on node {of_card}");
     findings.push(NODES.found(found, grade, Vec::new()));
 }

@@ -1,6 +1,6 @@
-//! Which processors a network card with several queues interrupts.
+//! Checks which CPUs receive the interrupts of a multi-queue network card.
 //!
-//! Source: Documentation/core-api/irq/irq-affinity.rst of the kernel.
+//! See the kernel's Documentation/core-api/irq/irq-affinity.rst.
 
 use std::collections::BTreeSet;
 
@@ -14,8 +14,8 @@ const QUEUED_FROM: usize = 3;
 pub(super) fn look(host: &Host, findings: &mut Vec<Finding>) {
     const SPREAD: Recommendation = Recommendation {
         name: "interrupts",
-        wanted: "a card's queues at several processors",
-        why: "one processor takes in what all shards wait for",
+        wanted: "NIC queue interrupts spread over several CPUs",
+        why: "a single CPU processes the incoming packets of all shards",
         who: Who::Root,
     };
     let cpus = host.cpus();
@@ -39,9 +39,9 @@ pub(super) fn look(host: &Host, findings: &mut Vec<Finding>) {
         let used: BTreeSet<&String> = at.iter().map(|(_, cpu)| cpu).collect();
         let (found, grade) = match used.first() {
             Some(cpu) if used.len() == 1 => {
-                (format!("all {} of {card} at processor {cpu}", at.len()), Grade::Warning)
+                (format!("all {} queues of {card} on CPU {cpu}", at.len()), Grade::Warning)
             }
-            _ => (format!("{card}: at {} processors", used.len()), Grade::Good),
+            _ => (format!("{card}: on {} CPUs", used.len()), Grade::Good),
         };
         let changes = at.iter().enumerate().map(|(index, (line, _))| {
             Change::file(format!("/proc/irq/{line}/smp_affinity_list"), index % cpus)

@@ -1,19 +1,19 @@
-//! The kernel's age, io_uring, and what a process may open.
+//! Checks the kernel version, io_uring and the resource limits of the process.
 
 use crate::finding::{Change, Finding, Grade, Recommendation, Who, bytes_text};
 use crate::host::Host;
 
-/// What only trying can tell of a kernel.
+/// The kernel features that can only be found by probing.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Kernel {
-    /// Whether the broker would work through io_uring.
+    /// Whether the broker would use io_uring.
     pub has_uring: bool,
-    /// Why not, or with which features.
+    /// The io_uring features in use, or the reason why io_uring is unavailable.
     pub why: String,
 }
 
 impl Kernel {
-    /// The one below this process.
+    /// Probes the running kernel.
     pub fn here() -> Self {
         let report = millrace_uring::probe(millrace_uring::Backend::Auto);
         Self { has_uring: report.backend == millrace_uring::Backend::Uring, why: report.why }
@@ -34,13 +34,13 @@ pub(super) fn look(host: &Host, kernel: &Kernel, findings: &mut Vec<Finding>) {
     const RELEASE: Recommendation = Recommendation {
         name: "kernel",
         wanted: "6.1 or newer",
-        why: "newer kernels complete I/O when the broker asks and not in the middle of its work",
+        why: "newer kernels defer io_uring completion work instead of interrupting the broker",
         who: Who::Root,
     };
     const URING: Recommendation = Recommendation {
         name: "io_uring",
         wanted: "allowed",
-        why: "without it the broker asks by epoll, and pays a system call for each operation",
+        why: "without io_uring the broker uses epoll, which costs a system call per operation",
         who: Who::Container,
     };
     if let Some(text) = host.text("/proc/sys/kernel/osrelease") {
@@ -66,7 +66,7 @@ pub(super) fn look(host: &Host, kernel: &Kernel, findings: &mut Vec<Finding>) {
         changes.push(Change::sysctl("kernel.io_uring_disabled", 0));
         recommendation.who = Who::Root;
     } else if !kernel.has_uring && is_filtered {
-        found = format!("{found}; a seccomp filter is at work");
+        found = format!("{found}; a seccomp filter is active");
     }
     let grade = if kernel.has_uring { Grade::Good } else { Grade::Warning };
     findings.push(recommendation.found(found, grade, changes));
@@ -77,13 +77,14 @@ fn look_at_limits(host: &Host, findings: &mut Vec<Finding>) {
     const FILES: Recommendation = Recommendation {
         name: "open files",
         wanted: "65536 or more",
-        why: "connections and log segments are open files; at the limit clients are turned away",
+        why: "each connection and log segment needs a file descriptor, and at the limit new connections fail",
         who: Who::Root,
     };
     const LOCKED: Recommendation = Recommendation {
         name: "locked memory",
         wanted: "8 MiB or more",
-        why: "rings count against it on many kernels: shards fall back to epoll, and `tune probe` cannot run",
+        why: "many kernels charge io_uring to this limit; if it is too low, shards fall back to \
+            epoll and `tune probe` fails",
         who: Who::Root,
     };
     let limits = host.text("/proc/self/limits").unwrap_or_default();

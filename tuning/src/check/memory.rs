@@ -1,4 +1,4 @@
-//! The page cache: what waits to be written, and where new pages come from.
+//! Checks swap, dirty page limits and the cost of new pages.
 
 use crate::finding::{Change, Finding, Grade, Recommendation, Who, bytes_text};
 use crate::host::Host;
@@ -22,7 +22,7 @@ pub(super) fn look(host: &Host, findings: &mut Vec<Finding>) {
     const SWAP: Recommendation = Recommendation {
         name: "swap",
         wanted: "none, or vm.swappiness at most 10",
-        why: "a broker that waits for its own memory stops all its clients",
+        why: "a shard that waits for swapped-out memory stalls all its clients",
         who: Who::Root,
     };
     let swap = meminfo(host, "SwapTotal:").unwrap_or(0);
@@ -56,8 +56,8 @@ fn dirty_bytes(host: &Host, name: &str) -> Option<u64> {
 pub(super) fn look_at_backlog(host: &Host, speed: f64, findings: &mut Vec<Finding>) {
     const BACKLOG: Recommendation = Recommendation {
         name: "unwritten backlog",
-        wanted: "what the disk writes in 10 s, or less",
-        why: "a sync, a new segment and a stop wait until the disk has worked it off",
+        wanted: "at most 10 s of disk writes",
+        why: "fsync, segment rolls and shutdown wait until the dirty pages are written",
         who: Who::Root,
     };
     let Some(bytes) = dirty_bytes(host, "dirty_background") else { return };
@@ -73,13 +73,13 @@ fn dirty(host: &Host, total: u64, findings: &mut Vec<Finding>) {
     const LIMIT: Recommendation = Recommendation {
         name: "dirty limit",
         wanted: "256 MiB or more",
-        why: "above it whoever appends waits for the disk",
+        why: "above this limit, appends block until the disk catches up",
         who: Who::Root,
     };
     const BACKGROUND: Recommendation = Recommendation {
         name: "background writing",
-        wanted: "begins below 8 GiB, and is on",
-        why: "what is written late is written all at once, and syncs wait behind it",
+        wanted: "enabled, with a threshold below 8 GiB",
+        why: "late writeback happens in large bursts, which delay fsync",
         who: Who::Root,
     };
     let limit = |name| dirty_bytes(host, name);
@@ -100,7 +100,7 @@ fn dirty(host: &Host, total: u64, findings: &mut Vec<Finding>) {
             grade = Grade::Advice;
         }
         if interval == 0 {
-            found = format!("{found}; the timer is off");
+            found = format!("{found}; periodic writeback is disabled");
             changes.push(Change::sysctl("vm.dirty_writeback_centisecs", 500));
             grade = Grade::Warning;
         }
@@ -112,20 +112,20 @@ fn dirty(host: &Host, total: u64, findings: &mut Vec<Finding>) {
 fn supply(host: &Host, total: u64, findings: &mut Vec<Finding>) {
     const RESERVE: Recommendation = Recommendation {
         name: "free pages",
-        wanted: "16 MiB kept free, or more",
-        why: "an append that finds no free page has to make room first",
+        wanted: "at least 16 MiB reserved",
+        why: "an append that finds no free page must reclaim memory first",
         who: Who::Root,
     };
     const HUGE: Recommendation = Recommendation {
         name: "huge pages",
         wanted: "madvise or never",
-        why: "the broker takes twice the memory with them, and is no faster",
+        why: "transparent huge pages double the broker's memory use without making it faster",
         who: Who::Root,
     };
     const REPORTING: Recommendation = Recommendation {
         name: "memory balloon",
         wanted: "no free page reporting",
-        why: "memory that was free for a moment is gone, and its first touch costs several times as much",
+        why: "the hypervisor reclaims free pages, so touching them again costs several times as much",
         who: Who::Machine,
     };
     if let Some(kib) = host.number("/proc/sys/vm/min_free_kbytes") {
@@ -147,7 +147,7 @@ fn supply(host: &Host, total: u64, findings: &mut Vec<Finding>) {
         features.is_some_and(|bits| bits.as_bytes().get(FREE_PAGE_REPORTING) == Some(&b'1'))
     };
     if host.names(BALLOONS).iter().any(reports) {
-        findings.push(REPORTING.found("reports free pages", Grade::Advice, Vec::new()));
+        findings.push(REPORTING.found("free page reporting is on", Grade::Advice, Vec::new()));
     }
 }
 

@@ -1,4 +1,4 @@
-//! Connections: how they are paced, how many may wait, how much is under way.
+//! Checks congestion control, connection backlogs and socket buffers.
 
 use crate::finding::{Change, Finding, Grade, Recommendation, Who, bytes_text};
 use crate::host::Host;
@@ -17,25 +17,25 @@ pub(super) fn look(host: &Host, findings: &mut Vec<Finding>) {
     const CONGESTION: Recommendation = Recommendation {
         name: "congestion control",
         wanted: "cubic",
-        why: "bbr paces with timers, on loopback as well: several times the CPU time for the same bytes",
+        why: "BBR paces with timers, even on loopback, which costs several times the CPU time per byte",
         who: Who::Root,
     };
     const BACKLOG: Recommendation = Recommendation {
         name: "connection backlog",
         wanted: "1024 or more",
-        why: "when a broker starts, all its clients come at once",
+        why: "when a broker starts, all its clients connect at once",
         who: Who::Root,
     };
     const BUFFERS: Recommendation = Recommendation {
         name: "socket buffers",
-        wanted: "may grow to 4 MiB",
-        why: "a distant client gets no more than one buffer for each round trip",
+        wanted: "a maximum of at least 4 MiB",
+        why: "a distant client can transfer at most one buffer per round trip",
         who: Who::Root,
     };
     const SEND: Recommendation = Recommendation {
         name: "send buffers",
-        wanted: "1 MiB or more may be asked for",
-        why: "a large fetch goes to its reader in one piece, and not in several turns",
+        wanted: "a maximum of at least 1 MiB",
+        why: "a large fetch response then fits in one send instead of several",
         who: Who::Root,
     };
     const CONTROL: &str = "net.ipv4.tcp_congestion_control";
@@ -81,7 +81,7 @@ fn look_at_windows(host: &Host, findings: &mut Vec<Finding>) {
     const SCALING: Recommendation = Recommendation {
         name: "window scaling",
         wanted: "on",
-        why: "without it no client gets more than 64 KiB for each round trip, whatever the buffers",
+        why: "without window scaling, a client can transfer at most 64 KiB per round trip",
         who: Who::Root,
     };
     if let Some(scaling) = host.number("/proc/sys/net/ipv4/tcp_window_scaling") {
@@ -99,8 +99,8 @@ fn look_at_windows(host: &Host, findings: &mut Vec<Finding>) {
 fn look_at_queues(host: &Host, findings: &mut Vec<Finding>) {
     const QUEUES: Recommendation = Recommendation {
         name: "receive queues",
-        wanted: "several, or their work spread (RPS)",
-        why: "one processor takes in what all shards wait for",
+        wanted: "several queues, or receive packet steering (RPS)",
+        why: "a single CPU processes the incoming packets of all shards",
         who: Who::Root,
     };
     let cpus = host.cpus();
@@ -119,7 +119,7 @@ fn look_at_queues(host: &Host, findings: &mut Vec<Finding>) {
     if cpus < SPREAD_FROM || lone.is_empty() {
         return;
     }
-    let found = format!("{} has one", lone[0].0);
+    let found = format!("{} has one queue", lone[0].0);
     let changes = lone.into_iter().map(|(_, path)| Change::file(path, cpu_mask(cpus))).collect();
     findings.push(QUEUES.found(found, Grade::Advice, changes));
 }

@@ -1,18 +1,18 @@
-//! The filesystem and the disk of the data folder.
+//! Checks the filesystem and the disk of the log directory.
 
 use crate::disk::{Disk, lowest_queues};
 use crate::finding::{Change, Finding, Grade, Recommendation, Who, bytes_text};
 use crate::host::Host;
 use crate::probe::Probe;
 
-/// How full a filesystem is.
+/// The usage of a filesystem.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Space {
-    /// Its size, bytes.
+    /// The total size in bytes.
     pub total: u64,
-    /// What can still be written, bytes.
+    /// The available space in bytes.
     pub free: u64,
-    /// Files that can still be made, where there is a fixed number of them.
+    /// The number of free inodes, if the filesystem has a fixed limit.
     pub files_free: Option<u64>,
 }
 
@@ -26,14 +26,14 @@ const READ_AHEAD_KIB: std::ops::RangeInclusive<u64> = 128..=4096;
 pub(super) fn look(host: &Host, disk: &Disk, findings: &mut Vec<Finding>) {
     const FILESYSTEM: Recommendation = Recommendation {
         name: "filesystem",
-        wanted: "xfs or ext4 on a disk of its own",
-        why: "logs are appended to and synced; copies, networks and memory below them cost speed or records",
+        wanted: "xfs or ext4 on a dedicated disk",
+        why: "copy-on-write, network and in-memory filesystems make appends and fsync slow or unsafe",
         who: Who::User,
     };
     const OPTIONS: Recommendation = Recommendation {
         name: "mount options",
-        wanted: "nothing that undoes a sync or syncs everything",
-        why: "an acknowledgement stands on what a sync means, and speed on not syncing each write",
+        wanted: "no option that weakens fsync or makes all writes synchronous",
+        why: "durability depends on fsync, and throughput depends on not syncing every write",
         who: Who::Root,
     };
     let grade = match disk.filesystem.as_str() {
@@ -49,7 +49,7 @@ pub(super) fn look(host: &Host, disk: &Disk, findings: &mut Vec<Finding>) {
     let (found, grade) = match (untrue, slow) {
         (Some(option), _) => (option, Grade::Fault),
         (None, Some(option)) => (option, Grade::Warning),
-        (None, None) => ("nothing of that kind", Grade::Good),
+        (None, None) => ("no such option", Grade::Good),
     };
     findings.push(OPTIONS.found(found, grade, Vec::new()));
     if let Some(queue) = &disk.queue {
@@ -61,13 +61,13 @@ fn look_at_queue(host: &Host, queue: &str, findings: &mut Vec<Finding>) {
     const SCHEDULER: Recommendation = Recommendation {
         name: "I/O scheduler",
         wanted: "none, or mq-deadline",
-        why: "one that shares a disk fairly among processes holds a log's syncs up",
+        why: "a fair-share scheduler delays the fsyncs of a log",
         who: Who::Root,
     };
     const READ_AHEAD: Recommendation = Recommendation {
         name: "read-ahead",
         wanted: "128 to 4096 KiB",
-        why: "too little makes catching up slow, too much lets a few cold readers fill memory and disk",
+        why: "too little slows lagging consumers, and too much lets a few of them saturate memory and disk",
         who: Who::Root,
     };
     // Requests are ordered and cached at the disks; the device that is mounted reads ahead.
@@ -93,8 +93,9 @@ fn look_at_queue(host: &Host, queue: &str, findings: &mut Vec<Finding>) {
 fn look_at_cache(host: &Host, queue: &str, findings: &mut Vec<Finding>) {
     const CACHE: Recommendation = Recommendation {
         name: "write cache",
-        wanted: "what the disk says of itself",
-        why: "a cache that the kernel takes for none is not emptied by a sync, and lost with the power",
+        wanted: "the mode that the disk reports",
+        why: "the kernel does not flush a cache that it believes to be write-through, so a power \
+            failure loses data",
         who: Who::Root,
     };
     let path = format!("{queue}/write_cache");
@@ -106,9 +107,10 @@ fn look_at_cache(host: &Host, queue: &str, findings: &mut Vec<Finding>) {
     let is_hidden = taken_for == "write through"
         && reported.as_ref().is_some_and(|reported| reported.starts_with("write back"));
     let (found, grade) = match reported {
-        Some(reported) if is_hidden => {
-            (format!("the kernel takes it for {taken_for}, the disk says {reported}"), Grade::Fault)
-        }
+        Some(reported) if is_hidden => (
+            format!("the kernel assumes {taken_for}, but the disk reports {reported}"),
+            Grade::Fault,
+        ),
         _ => (taken_for, Grade::Good),
     };
     findings.push(CACHE.found(found, grade, vec![Change::file(path, "write back")]));
@@ -118,8 +120,8 @@ fn look_at_cache(host: &Host, queue: &str, findings: &mut Vec<Finding>) {
 pub(super) fn look_at_syncs(host: &Host, disk: &Disk, probe: &Probe, findings: &mut Vec<Finding>) {
     const SYNCS: Recommendation = Recommendation {
         name: "syncs",
-        wanted: "as long as the disk needs",
-        why: "a disk or a hypervisor that says done at once loses what was acknowledged with the power",
+        wanted: "an fsync time that is plausible for the disk",
+        why: "a disk or hypervisor that ignores flushes loses acknowledged records in a power failure",
         who: Who::Machine,
     };
     let least_us = disk.sync_us_min(host);
@@ -131,8 +133,8 @@ pub(super) fn look_at_syncs(host: &Host, disk: &Disk, probe: &Probe, findings: &
 pub(super) fn look_at_space(space: Space, findings: &mut Vec<Finding>) {
     const SPACE: Recommendation = Recommendation {
         name: "free space",
-        wanted: "1 GiB and a tenth of the disk",
-        why: "on a full disk producers are refused until somebody makes room",
+        wanted: "at least 1 GiB and 10 % of the disk",
+        why: "on a full disk, produce requests fail until space is freed",
         who: Who::User,
     };
     let grade = match space.free {
@@ -145,7 +147,7 @@ pub(super) fn look_at_space(space: Space, findings: &mut Vec<Finding>) {
     const INODES: Recommendation = Recommendation {
         name: "free inodes",
         wanted: "50000 or more",
-        why: "without them no segment can be begun, however much room the disk has",
+        why: "without free inodes no segment can be created, even if the disk has space",
         who: Who::User,
     };
     if let Some(files) = space.files_free {

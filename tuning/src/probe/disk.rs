@@ -1,4 +1,5 @@
-//! The disk itself, without the page cache: direct I/O by an executor that is pinned to one processor.
+//! Measures the disk without the page cache, using direct I/O from an executor that is pinned to
+//! one CPU.
 
 use std::cell::{Cell, RefCell};
 use std::path::Path;
@@ -28,16 +29,16 @@ const FILE_BYTES_MIN: u64 = 16 << 20;
 /// Pieces of work: two streams, the depths, the syncs.
 pub(super) const STEPS: u64 = 2 + DEPTHS.len() as u64 + 1;
 
-/// See the file's head.
+/// The measured performance of a disk.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct DiskSpeed {
-    /// A stream of writes, bytes a second, the sync behind it included.
+    /// The sequential write rate in bytes per second, including the final fsync.
     pub write: f64,
-    /// A stream of reads, bytes a second.
+    /// The sequential read rate in bytes per second.
     pub read: f64,
-    /// Reads of 4 KiB anywhere in the file, a second, by how many are under way.
+    /// The random 4 KiB reads per second at each queue depth.
     pub reads: Vec<(u64, f64)>,
-    /// A write of 4 KiB with its sync, µs.
+    /// The time of a 4 KiB write and its fsync, in µs.
     pub sync_us: f64,
 }
 
@@ -48,7 +49,7 @@ pub(super) fn measure(
     reported: &mut dyn FnMut(),
 ) -> Result<DiskSpeed> {
     let free = millrace_uring::sys::fs_info_at(directory)?.bytes_free;
-    ensure!(free / 4 >= FILE_BYTES_MIN, "the disk is too full: {free} bytes are free");
+    ensure!(free / 4 >= FILE_BYTES_MIN, "not enough disk space: only {free} bytes are free");
     // In a short time a slow disk cannot write a large one.
     let wanted = u64::try_from(time.as_millis())? * FILE_BYTES_MAX / 5_000;
     let bytes = wanted.clamp(FILE_BYTES_MIN, (free / 4).min(FILE_BYTES_MAX));
@@ -98,8 +99,8 @@ fn on_executor(path: &Path, bytes: u64, time: Duration, work: Work) -> Result<f6
     let builder = LocalExecutorBuilder::new(Placement::Fixed(cpu)).name("probe");
     let speed = builder.spawn(run).and_then(ExecutorJoinHandle::join);
     let speed = speed.map_err(|error| anyhow!("{error}"));
-    let speed =
-        speed.context("direct I/O takes io_uring, and 512 KiB of locked memory (`ulimit -l`)")?;
+    let speed = speed
+        .context("direct I/O requires io_uring and 512 KiB of locked memory (see `ulimit -l`)")?;
     speed.map_err(|error| anyhow!(error))
 }
 

@@ -1,4 +1,4 @@
-//! What everything costs that is done between a socket and a disk: new pages, copies, checksums, wake-ups.
+//! Measures the work between a socket and a disk: page allocation, copies, checksums and wake-ups.
 
 use std::hint::black_box;
 use std::io::{Read as _, Write as _};
@@ -14,16 +14,16 @@ const BYTES: usize = 64 << 20;
 const ROUNDS: usize = 5;
 const WAKE_UPS: usize = 2_000;
 
-/// See the file's head.
+/// The measured performance of memory and CPUs.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct MachineSpeed {
-    /// Memory that the kernel hands out and clears, bytes a second.
+    /// The rate at which the kernel allocates and zeroes memory, in bytes per second.
     pub new_pages: f64,
-    /// Copying memory, bytes a second.
+    /// The memory copy rate in bytes per second.
     pub copy: f64,
-    /// CRC-32C, bytes a second.
+    /// The CRC-32C rate in bytes per second.
     pub checksum: f64,
-    /// From a byte that one thread sends to another until that one runs, µs.
+    /// The time from sending a byte to another thread until that thread runs, in µs.
     pub wake_up_us: f64,
 }
 

@@ -1,5 +1,5 @@
-//! Hosts as folders: a good one about which there is nothing to say, faults that are set up one at a time,
-//! and changes that are taken back.
+//! Tests the checks on hosts built as directory trees: a healthy host, one fault at a time, and
+//! rollback.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -141,7 +141,7 @@ fn limits_of_older_control_groups_count_as_well() {
     ];
     let (_root, limited) = host(&[&groups[..], &limits[..]].concat());
     let found: Vec<_> = found(&limited).into_iter().map(|it| (it.name, it.found)).collect();
-    let expected = [("CPU quota", "0.50 processors"), ("memory limit", "512 MiB")];
+    let expected = [("CPU quota", "0.50 CPUs"), ("memory limit", "512 MiB")];
     assert_eq!(found, expected.map(|(name, found)| (name, found.to_owned())));
 }
 

@@ -1,4 +1,4 @@
-//! What a probe measures, and who believes it.
+//! Tests what a probe measures and when its result is used.
 
 use std::fs;
 use std::time::Duration;

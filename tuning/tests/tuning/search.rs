@@ -1,4 +1,4 @@
-//! The search among settings beside all combinations of them, on six workloads whose costs are made up.
+//! Compares the search with an exhaustive one on six workloads with synthetic costs.
 
 use std::collections::BTreeMap;
 

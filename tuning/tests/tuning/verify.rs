@@ -1,4 +1,4 @@
-//! Changes that help, harm and do nothing, on a host whose cost hangs on its files, with noise.
+//! Tests helpful, harmful and neutral changes on a host whose noisy cost depends on its files.
 
 #![allow(clippy::cast_precision_loss, reason = "made-up costs")]
 

@@ -1,18 +1,9 @@
-//! The baselines: the least a server can do for the same bytes on the same sockets.
+//! Baseline servers, which do the minimum work for the same bytes on the same sockets. [`Kind`]
+//! lists them.
 //!
-//! | name      | for each request                                                          |
-//! | --------- | ------------------------------------------------------------------------- |
-//! | `sink`    | receive into a reused buffer, one write, one canned Produce response      |
-//! | `crcsink` | the same, and the CRC-32C of the batch is checked before the write        |
-//! | `sink-co` | the same as `sink`, but one write and one send a connection per loop turn |
-//! | `syncsink`| the same as `sink-co`, and a sync between the write and the answers       |
-//! | `tee`     | the same as `sink`, and other sinks get the request and answer first      |
-//! | `source`  | a canned Fetch header and `sendfile` of cached bytes                      |
-//! | `echo`    | the same bytes back                                                       |
-//!
-//! They speak just enough of the protocol that the generator cannot tell them from a broker: the
-//! answer to a connection's first request is made by the codec, later ones are copies of it with
-//! the correlation id put in.
+//! They implement just enough of the protocol that the load generator cannot tell them from a
+//! broker. The response to a connection's first request is encoded normally, and later responses
+//! are copies with a new correlation ID.
 
 mod echo;
 mod frames;
@@ -30,27 +21,27 @@ use std::path::PathBuf;
 use anyhow::{Context as _, Result, bail};
 use clap::ValueEnum;
 
-/// Which baseline.
+/// The kind of baseline server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Kind {
-    /// Receive, write, answer.
+    /// Receives each request into a reused buffer, writes it and sends a canned Produce response.
     Sink,
-    /// Receive, check the CRC, write, answer.
+    /// Like `sink`, but verifies the batch's CRC-32C before the write.
     Crcsink,
-    /// As `sink`, coalesced over a turn of the loop.
+    /// Like `sink`, but with one write and one send per connection and event loop iteration.
     SinkCo,
-    /// As `sink-co`, with a sync before the answers: group commit into one file.
+    /// Like `sink-co`, with an fsync before the responses: group commit into one file.
     Syncsink,
-    /// As `sink`, once other sinks have it, too.
+    /// Like `sink`, but forwards each request to other sinks and waits for their responses first.
     Tee,
-    /// Answer with file bytes.
+    /// Responds with a canned Fetch header and cached file data, using `sendfile`.
     Source,
-    /// Answer with the request.
+    /// Sends each request back.
     Echo,
 }
 
 impl Kind {
-    /// The name on the command line.
+    /// Returns the name used on the command line.
     pub const fn name(self) -> &'static str {
         match self {
             Self::Sink => "sink",
@@ -64,44 +55,45 @@ impl Kind {
     }
 }
 
-/// How a baseline serves its connections.
+/// The event loop of a baseline.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Loop {
-    /// One thread, epoll, non-blocking sockets.
+    /// One thread with epoll and non-blocking sockets.
     Epoll,
-    /// One thread a connection, blocking sockets. Cheaper for few busy connections.
+    /// One thread per connection with blocking sockets, which is cheaper for a few busy
+    /// connections.
     Threads,
-    /// `echo` only: the broker's own loop around io_uring.
+    /// The broker's io_uring event loop (`echo` only).
     Ring,
-    /// `echo` only: a task a connection on one executor of glommio, in a build with that feature.
+    /// One glommio task per connection (`echo` only; needs the `glommio` feature).
     Glommio,
 }
 
-/// What a baseline needs to run.
+/// The configuration of a baseline.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// Which one.
+    /// The kind of baseline.
     pub kind: Kind,
-    /// How it serves. `sink-co` has one way and ignores it.
+    /// The event loop. `sink-co` has its own and ignores this.
     pub serve: Loop,
-    /// The folder for its files.
+    /// The directory for the baseline's files.
     pub dir: PathBuf,
-    /// How its files are used.
+    /// How the baseline reuses its files.
     pub files: Files,
-    /// Record bytes of one `source` answer.
+    /// The record bytes in each `source` response.
     pub fetch_bytes: u32,
     /// Ports on 127.0.0.1 that `tee` forwards to.
     pub to: Vec<u16>,
 }
 
-/// Runs a baseline on 127.0.0.1 until the process is killed. Prints `listening ADDRESS` once it
-/// answers.
+/// Runs a baseline on 127.0.0.1 until the process is killed. It prints `listening ADDRESS` when it
+/// is ready.
 pub fn run(options: &Options, port: u16) -> Result<()> {
     let addr = SocketAddr::from(([127, 0, 0, 1], port));
     let has_threads = match (options.serve, options.kind) {
         (Loop::Ring, Kind::Echo) => return echo::run_ring(addr),
         (Loop::Glommio, Kind::Echo) => return echo::run_glommio(addr),
-        (Loop::Ring | Loop::Glommio, _) => bail!("only echo has that loop"),
+        (Loop::Ring | Loop::Glommio, _) => bail!("only the echo baseline supports this event loop"),
         (Loop::Epoll, _) => false,
         (Loop::Threads, _) => true,
     };

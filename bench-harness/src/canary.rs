@@ -1,5 +1,5 @@
-//! What the machine itself costs right now. Printed beside every figure: when these move, the
-//! figures moved with them.
+//! Measures the current speed of the machine itself. These canaries are printed with every result,
+//! because a change in them also changes the result.
 
 use std::fs::File;
 use std::io::IoSlice;
@@ -14,20 +14,20 @@ use crate::baseline::{Files, Kind, Loop};
 use crate::load::{self, BatchShape, Pace, ProducePlan, ProduceShape, RunOptions};
 use crate::server::{Place, Server, Spec};
 
-/// The canaries.
+/// The canary measurements.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Canaries {
-    /// Touching new anonymous memory, CPU-s per GB.
+    /// The cost of touching new anonymous memory, in CPU-s per GB.
     pub fresh_memory: f64,
-    /// Touching the same memory again.
+    /// The cost of touching the same memory again.
     pub warm_memory: f64,
-    /// Writing a new file, 256 KiB a call.
+    /// The cost of writing a new file in 256 KiB calls.
     pub fresh_file: f64,
-    /// Writing the same file again.
+    /// The cost of overwriting the same file.
     pub warm_file: f64,
-    /// Copying 64 MiB in memory.
+    /// The cost of copying 64 MiB in memory.
     pub memcpy: f64,
-    /// A 300-byte round trip with one request in flight, µs, median.
+    /// The median time of a 300-byte round trip with one request in flight.
     pub echo_us: f64,
 }
 
@@ -40,7 +40,7 @@ const COPY_BYTES: usize = 64 << 20;
 /// Round trips.
 const ECHOES: u64 = 5_000;
 
-/// Takes all of them: about a second.
+/// Measures all canaries, which takes about a second.
 pub fn take(place: &Place) -> Result<Canaries> {
     let per_gb = |ns: u64, bytes: usize| ns as f64 / bytes as f64;
     let mut memory: Vec<u8> = Vec::new();
@@ -64,7 +64,8 @@ pub fn take(place: &Place) -> Result<Canaries> {
     })
 }
 
-/// Makes memory warm: the hypervisor has handed out what a run will use.
+/// Touches memory in advance, so that the hypervisor has already backed the pages that a run will
+/// use.
 pub fn warm_up(dir: &Path, bytes: usize) -> Result<()> {
     let file = tempfile::tempfile_in(dir)?;
     let chunk = vec![1; WRITE_BYTES];

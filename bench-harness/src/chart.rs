@@ -6,51 +6,52 @@ use plotters::coord::Shift;
 use plotters::coord::ranged1d::{DefaultFormatting, KeyPointHint};
 use plotters::prelude::*;
 
-/// How values lie on an axis.
+/// The scale of an axis.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Scale {
-    /// Evenly, from 0.
+    /// A linear scale that starts at 0.
     Linear,
-    /// By their logarithm.
+    /// A logarithmic scale.
     Log,
-    /// Percentiles: each nine takes as much room as the one before it.
+    /// A percentile scale on which each additional nine has the same width.
     Nines,
 }
 
-/// One axis.
+/// An axis of a chart.
 #[derive(Clone, Copy, Debug)]
 pub struct Axis {
-    /// How values lie on it.
+    /// The scale of an axis.
     pub scale: Scale,
-    /// What stands at a value.
+    /// Formats a tick label.
     pub label: fn(f64) -> String,
 }
 
-/// One line.
+/// One line of a chart.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Series {
-    /// What it shows.
+    /// The name in the legend.
     pub name: String,
-    /// Its points, ascending.
+    /// The points, in ascending order of x.
     pub points: Vec<(f64, f64)>,
 }
 
-/// See the file's head.
+/// A line chart.
 #[derive(Clone, Debug)]
 pub struct Chart {
-    /// What it shows.
+    /// The title.
     pub title: String,
-    /// What the axes mean, and what to know about it.
+    /// An explanation of the axes and the data.
     pub note: String,
-    /// From left to right.
+    /// The horizontal axis.
     pub x: Axis,
-    /// From below.
+    /// The vertical axis.
     pub y: Axis,
     /// The lines.
     pub series: Vec<Series>,
-    /// From the left edge up to here nothing counts.
+    /// The end of the warm-up, which is shaded.
     pub shaded_to: Option<f64>,
-    /// What happened, and where from left to right: each is a numbered line, and told below.
+    /// Events and their x positions. Each is drawn as a numbered vertical line and listed below the
+    /// chart.
     pub marks: Vec<(f64, String)>,
 }
 

@@ -1,4 +1,4 @@
-//! A small blocking client for what has to be there before a run: topics.
+//! A small blocking client that prepares topics before a run.
 
 use std::io::{Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
@@ -22,19 +22,19 @@ use millrace_net::messages::metadata::{MetadataRequest, MetadataRequestTopic};
 
 use crate::load::Leader;
 
-/// A connection for requests one at a time.
+/// A blocking connection to a broker.
 #[derive(Debug)]
 pub struct Client {
     stream: TcpStream,
     correlation_id: i32,
 }
 
-/// Whose configuration is meant.
+/// The resource that a configuration belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ConfigOf<'a> {
-    /// A topic's, by its name.
+    /// The topic with this name.
     Topic(&'a str),
-    /// A broker's, by its id; empty for all brokers.
+    /// The broker with this ID, or all brokers if it is empty.
     Broker(&'a str),
 }
 
@@ -44,7 +44,7 @@ const TIMEOUT: Duration = Duration::from_mins(1);
 const RESPONSE_BYTES_MAX: usize = 64 << 20;
 
 impl Client {
-    /// Connects.
+    /// Connects to the broker at `addr`.
     pub fn connect(addr: SocketAddr) -> Result<Self> {
         let stream = TcpStream::connect(addr)?;
         stream.set_nodelay(true)?;
@@ -52,14 +52,14 @@ impl Client {
         Ok(Self { stream, correlation_id: 0 })
     }
 
-    /// Sends a request and reads its answer.
+    /// Sends a request and reads its response.
     pub fn call<R: Request>(&mut self, request: &R, version: i16) -> Result<R::Response> {
         let sent = self.send(request, version)?;
         self.receive::<R>(sent, version)
     }
 
-    /// Sends a request; [`Self::receive`] reads its answer, in the order of sending. Returns what
-    /// names it.
+    /// Sends a request and returns its correlation ID. [`Self::receive`] reads the responses in
+    /// order.
     pub fn send<R: Request>(&mut self, request: &R, version: i16) -> Result<i32> {
         self.correlation_id += 1;
         let frame = request_frame(request, version, self.correlation_id, Some("bench"));
@@ -67,16 +67,16 @@ impl Client {
         Ok(self.correlation_id)
     }
 
-    /// Reads the answer to the oldest request that has none.
+    /// Reads the response to the oldest outstanding request.
     pub fn receive<R: Request>(&mut self, sent: i32, version: i16) -> Result<R::Response> {
         let mut length = [0; 4];
         self.stream.read_exact(&mut length)?;
         let length = u32::from_be_bytes(length) as usize;
-        ensure!(length <= RESPONSE_BYTES_MAX, "an answer of {length} bytes");
+        ensure!(length <= RESPONSE_BYTES_MAX, "invalid response size: {length} bytes");
         let mut reply = vec![0; length];
         self.stream.read_exact(&mut reply)?;
         let (correlation_id, response) = read_response::<R>(&reply, version)?;
-        ensure!(correlation_id == sent, "an answer to another request");
+        ensure!(correlation_id == sent, "the response has an unexpected correlation ID");
         Ok(response)
     }
 
@@ -102,46 +102,49 @@ impl Client {
             ..CreateTopicsRequest::default()
         };
         let response = self.call(&request, 5)?;
-        let result = response.topics.first().context("no result")?;
+        let result = response.topics.first().context("the response has no result")?;
         if result.error_code != 0 {
             let message = result.error_message.as_deref().unwrap_or("");
-            bail!("creating {name}: error code {} {message}", result.error_code);
+            bail!("cannot create topic {name}: error code {} {message}", result.error_code);
         }
         self.await_leaders(name, partitions)
     }
 
-    /// The brokers that lead a topic's partitions.
+    /// Returns the brokers that lead a topic's partitions.
     pub fn leaders(&mut self, name: &str) -> Result<Vec<Leader>> {
         let response = self.call(&metadata_of(name), 9)?;
-        let topic = response.topics.first().context("no topic")?;
+        let topic = response.topics.first().context("the response has no topic")?;
         let mut leaders = Vec::new();
         for broker in &response.brokers {
             let led = topic.partitions.iter().filter(|one| one.leader_id == broker.node_id);
             let partitions: Vec<i32> = led.map(|one| one.partition_index).collect();
             if !partitions.is_empty() {
-                let host = broker.host.parse().context("a broker's address")?;
+                let host = broker.host.parse().context("invalid broker address")?;
                 let addr = SocketAddr::new(host, u16::try_from(broker.port)?);
                 leaders.push(Leader { addr, partitions });
             }
         }
-        ensure!(!leaders.is_empty(), "{name} has no leaders");
+        ensure!(!leaders.is_empty(), "topic {name} has no leaders");
         Ok(leaders)
     }
 
-    /// Waits until all partitions of a topic have a leader that answers.
+    /// Waits until every partition of a topic has a leader that responds.
     pub fn await_leaders(&mut self, name: &str, partitions: i32) -> Result<()> {
         let begun = Instant::now();
         let request = metadata_of(name);
         loop {
             let response = self.call(&request, 9)?;
-            let topic = response.topics.first().context("no topic")?;
+            let topic = response.topics.first().context("the response has no topic")?;
             let led = topic.partitions.iter().filter(|one| one.leader_id >= 0).count();
             let ready = topic.error_code == 0 && i32::try_from(led) == Ok(partitions);
             // A leader may be named before it has taken over.
             if ready && self.leaders_response(name, partitions)? {
                 return Ok(());
             }
-            ensure!(begun.elapsed() < TIMEOUT, "{name} has {led} of {partitions} leaders");
+            ensure!(
+                begun.elapsed() < TIMEOUT,
+                "only {led} of the {partitions} partitions of topic {name} have a leader"
+            );
             std::thread::sleep(Duration::from_millis(10));
         }
     }
@@ -165,7 +168,7 @@ impl Client {
         Ok(responses.all(|partition| partition.error_code == 0))
     }
 
-    /// Sets configurations of a topic or a broker while it runs.
+    /// Changes the configuration of a topic or a running broker.
     pub fn set_configs(&mut self, of: ConfigOf<'_>, configs: &[(&str, &str)]) -> Result<()> {
         let (resource_type, name) = match of {
             ConfigOf::Topic(name) => (2, name),
@@ -185,7 +188,7 @@ impl Client {
             validate_only: false,
         };
         let response = self.call(&request, 1)?;
-        let result = response.responses.first().context("no result")?;
+        let result = response.responses.first().context("the response has no result")?;
         let message = result.error_message.as_deref().unwrap_or("");
         ensure!(result.error_code == 0, "{name}: error code {} {message}", result.error_code);
         Ok(())
@@ -199,8 +202,12 @@ impl Client {
             ..DeleteTopicsRequest::default()
         };
         let response = self.call(&request, 5)?;
-        let result = response.responses.first().context("no result")?;
-        ensure!(result.error_code == 0, "deleting {name}: error code {}", result.error_code);
+        let result = response.responses.first().context("the response has no result")?;
+        ensure!(
+            result.error_code == 0,
+            "cannot delete topic {name}: error code {}",
+            result.error_code
+        );
         Ok(())
     }
 }
@@ -215,7 +222,7 @@ fn metadata_of(topic: &str) -> MetadataRequest {
     }
 }
 
-/// Waits until a server answers ApiVersions, and tells how long that took.
+/// Waits until a server responds to ApiVersions, and returns how long that took.
 pub fn await_response(addr: SocketAddr, timeout: Duration) -> Result<Duration> {
     let begun = Instant::now();
     loop {
@@ -224,7 +231,7 @@ pub fn await_response(addr: SocketAddr, timeout: Duration) -> Result<Duration> {
         match response {
             Ok(_) => return Ok(begun.elapsed()),
             Err(error) if begun.elapsed() > timeout => {
-                return Err(error).context(format!("no answer from {addr}"));
+                return Err(error).context(format!("no response from {addr}"));
             }
             Err(_) => std::thread::sleep(Duration::from_micros(500)),
         }

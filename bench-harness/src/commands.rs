@@ -31,16 +31,16 @@ use crate::say;
 /// Which broker.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct TargetArgs {
-    /// The broker's HOST:PORT; of a cluster, any node's.
+    /// The HOST:PORT of the broker, or of any broker in a cluster.
     #[arg(long, alias = "bootstrap-server", value_name = "HOST:PORT")]
     pub(crate) bootstrap: String,
-    /// Properties of Kafka's clients that say how to connect: security.protocol, ssl.*, sasl.*.
+    /// A Kafka client properties file with connection settings (security.protocol, ssl.*, sasl.*).
     #[arg(long, value_name = "FILE")]
     command_config: Option<PathBuf>,
-    /// What reports call it.
+    /// The name of the target in reports.
     #[arg(long, default_value = "")]
     name: String,
-    /// Its process on this machine; by default the one that listens there.
+    /// The broker's process ID on this machine [default: the process that listens on the address].
     #[arg(long)]
     pid: Option<u32>,
 }
@@ -61,94 +61,99 @@ impl TargetArgs {
 /// What is done. Without a value, the workload's counts.
 #[derive(Args, Clone, Debug, Default)]
 pub(crate) struct PlanArgs {
-    /// An existing topic, or the name of a new one that stays; by default a new one that is deleted.
+    /// The topic to use. It is created if necessary and kept [default: a temporary topic].
     #[arg(long)]
     topic: Option<String>,
-    /// Partitions of a new topic [default: 6].
+    /// The number of partitions of a new topic [default: 6].
     #[arg(long)]
     partitions: Option<i32>,
-    /// Replicas of a new topic; by default the broker's.
+    /// The replication factor of a new topic [default: the broker's default].
     #[arg(long)]
     replicas: Option<i16>,
-    /// A setting of a new topic; may be repeated.
+    /// A setting of a new topic. Can be repeated.
     #[arg(long, value_name = "KEY=VALUE")]
     topic_config: Vec<String>,
-    /// Producers, each with connections of its own [default: 4].
+    /// The number of producers, each with its own connections [default: 4].
     #[arg(long)]
     producers: Option<usize>,
-    /// Consumers of each group, among whom partitions are shared [default: 1].
+    /// The number of consumers that share the partitions in each group [default: 1].
     #[arg(long)]
     consumers: Option<usize>,
-    /// How often everything is read [default: 1].
+    /// The number of consumer groups. Each group reads every record [default: 1].
     #[arg(long)]
     groups: Option<usize>,
-    /// Records a second, or bytes as in 50MB, by a schedule that the broker cannot slow down; `max` sends as fast as
-    /// answers come (closed loop) [default: 10000].
+    /// The open-loop rate in records per second, or in bytes per second such as 50MB. `max` runs a
+    /// closed loop at the broker's pace [default: 10000].
     #[arg(long)]
     rate: Option<String>,
-    /// Rates one after the other, RATE:SECONDS,...; 0 is a pause. They are the run's length.
+    /// A sequence of rates as RATE:SECONDS,..., which also sets the duration. A rate of 0 is a
+    /// pause.
     #[arg(long, conflicts_with_all = ["rate", "duration"])]
     steps: Option<String>,
-    /// How records arrive: constant, poisson or burst:COUNT [default: constant].
+    /// The arrival pattern: constant, poisson or burst:COUNT [default: constant].
     #[arg(long)]
     arrivals: Option<String>,
-    /// Seconds that count [default: 30 of `run`, 10 of each run of `max` and `compare`].
+    /// The measured time in seconds [default: 30 for `run`, 10 per run for `max` and `compare`].
     #[arg(long)]
     duration: Option<f64>,
-    /// The most records, warm-up included.
+    /// The maximum number of records, including the warm-up.
     #[arg(long)]
     records: Option<u64>,
-    /// The share of the load, 0 to 1, after which the last group begins to read, from where the run began: a backlog,
-    /// or beside other groups a backfill [default: 0].
+    /// Start the last group after this fraction of the run (0 to 1), from the run's first record,
+    /// to measure catching up or a backfill [default: 0].
     #[arg(long, value_name = "SHARE")]
     late: Option<f64>,
-    /// What records hold: access, syslog or json lines, random bytes, or the lines of @FILE [default: json].
+    /// The record content: access, syslog or json lines, random bytes, or the lines of @FILE
+    /// [default: json].
     #[arg(long)]
     content: Option<Content>,
-    /// Bytes of a record: 1000, 100-2000, 200:80,5000:20 (with weights), or `line` [default: 1000].
+    /// The record size in bytes: 1000, a range (100-2000), a weighted mix (200:80,5000:20) or
+    /// `line` [default: 1000].
     #[arg(long)]
     record_size: Option<Sizes>,
-    /// Different keys, and how unevenly they are used: COUNT or COUNT:ZIPF-EXPONENT; 0 for none [default: 0].
+    /// The number of distinct keys and their skew, as COUNT or COUNT:ZIPF-EXPONENT. 0 means no keys
+    /// [default: 0].
     #[arg(long)]
     keys: Option<Keys>,
-    /// Headers of each record, and the bytes of each one's value: COUNT or COUNT:BYTES [default: 0].
+    /// The number of headers per record and their value size, as COUNT or COUNT:BYTES [default: 0].
     #[arg(long)]
     headers: Option<Headers>,
-    /// How long a batch waits for more records, ms [default: 5].
+    /// How long a batch waits for more records, in ms [default: 5].
     #[arg(long, value_name = "MS")]
     linger: Option<f64>,
-    /// Bytes of a batch; 0 for one record each [default: 16384].
+    /// The maximum batch size in bytes. 0 sends one record per batch [default: 16384].
     #[arg(long, value_name = "BYTES")]
     batch_size: Option<usize>,
-    /// Requests in flight on a connection [default: 5].
+    /// The maximum number of requests in flight per connection [default: 5].
     #[arg(long)]
     in_flight: Option<usize>,
-    /// none, gzip, snappy, lz4 or zstd [default: none].
+    /// The compression codec: none, gzip, snappy, lz4 or zstd [default: none].
     #[arg(long, alias = "compression")]
     codec: Option<String>,
-    /// 0, 1 or all [default: all].
+    /// The acks setting: 0, 1 or all [default: all].
     #[arg(long, allow_hyphen_values = true)]
     acks: Option<String>,
-    /// Commits after so many records of a producer; without it records are written without transactions.
+    /// Use transactions, and commit after this many records per producer.
     #[arg(long, value_name = "COUNT")]
     transaction_records: Option<u64>,
-    /// Plays a load back that `record` wrote down: when records came, how long they were and which keys they had.
+    /// Replay the timing, sizes and keys of a trace written by `record`.
     #[arg(long, value_name = "FILE", conflicts_with_all = ["rate", "steps", "duration", "record_size", "keys"])]
     playback: Option<PathBuf>,
-    /// How many times as fast it is played back [default: 1].
+    /// The playback speed factor [default: 1].
     #[arg(long, requires = "playback")]
     speed: Option<f64>,
-    /// Threads that produce, and as many that consume [default: 1].
+    /// The number of producer threads, and of consumer threads [default: 1].
     #[arg(long)]
     threads: Option<usize>,
-    /// Tries the load beforehand until the target takes it evenly, for so long at most.
+    /// Warm up until the target reaches a steady state, for at most this many seconds.
     #[arg(long, value_name = "SECONDS")]
     until_stable: Option<f64>,
-    /// What is done after a third of the run to a target that `compare` has started: kill, halt:MS, cold (its logs
-    /// leave the page cache), or full:MB (so much is left of the disk, for another third).
+    /// Inject a fault a third of the way through the run, into a target that `compare` has started:
+    /// kill, halt:MS (pause), cold (evict its logs from the page cache) or full:MB (leave this much
+    /// disk space for the next third).
     #[arg(long)]
     fault: Option<Fault>,
-    /// Counts the target's system calls with `perf`, which costs it a little.
+    /// Count the target's system calls with `perf`, which slows it slightly.
     #[arg(long)]
     syscalls: bool,
 }
@@ -156,7 +161,7 @@ pub(crate) struct PlanArgs {
 /// A load by name, over which other flags go.
 #[derive(Args, Clone, Debug, Default)]
 pub(crate) struct WorkloadArgs {
-    /// A load that `workloads` lists; flags beside it change it.
+    /// A workload listed by `workloads`. Other flags override its settings.
     #[arg(long, value_name = "NAME")]
     workload: Option<String>,
 }
@@ -173,7 +178,9 @@ pub(crate) fn load_named(name: &str) -> Result<Load> {
     let cpus = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
     let workload = workloads::named(name);
     Ok(workload
-        .with_context(|| format!("no workload is called {name}; see `workloads`"))?
+        .with_context(|| {
+            format!("unknown workload {name}; run `millrace-bench workloads` for a list")
+        })?
         .load(cpus))
 }
 
@@ -191,33 +198,33 @@ pub(crate) fn workloads_command() -> Result<()> {
 pub(crate) struct RecordArgs {
     #[command(flatten)]
     target: TargetArgs,
-    /// The topic whose load is written down.
+    /// The topic to record.
     #[arg(long)]
     topic: String,
-    /// Seconds up to now that are meant.
+    /// Record the traffic of this many most recent seconds.
     #[arg(long, value_name = "SECONDS", default_value_t = 60.0)]
     last: f64,
-    /// The most records.
+    /// The maximum number of records.
     #[arg(long, default_value_t = 1_000_000)]
     records: usize,
-    /// The file that `run --playback` takes.
+    /// The output file, for use with `run --playback`.
     file: PathBuf,
 }
 
 pub(crate) fn record_command(args: &RecordArgs) -> Result<()> {
-    ensure!((0.0..=1e9).contains(&args.last), "--last {}", args.last);
+    ensure!((0.0..=1e9).contains(&args.last), "invalid --last: {}", args.last);
     let target = args.target.target()?;
     let trace =
         Trace::record(&target.bootstrap, &target.security, &args.topic, args.last, args.records)?;
     std::fs::write(&args.file, trace.text()).with_context(|| args.file.display().to_string())?;
     let (records, seconds) = (trace.entries().len(), trace.seconds());
-    say(&format!("{records} records within {seconds:.1} s: {}", args.file.display()))
+    say(&format!("recorded {records} records over {seconds:.1} s: {}", args.file.display()))
 }
 
 /// What comes before it.
 #[derive(Args, Clone, Copy, Debug, Default)]
 pub(crate) struct WarmupArgs {
-    /// Whole seconds before anything counts [default: 5 of `run`, 2 of each run of `max`].
+    /// The warm-up time in whole seconds [default: 5 for `run`, 2 per run for `max`].
     #[arg(long)]
     warmup: Option<f64>,
 }
@@ -232,7 +239,7 @@ impl WarmupArgs {
 fn pairs(texts: &[String]) -> Result<Vec<(String, String)>> {
     let pair = |text: &String| {
         let (key, value) =
-            text.split_once('=').with_context(|| format!("{text} is no KEY=VALUE"))?;
+            text.split_once('=').with_context(|| format!("expected KEY=VALUE, got {text}"))?;
         Ok((key.to_owned(), value.to_owned()))
     };
     texts.iter().map(pair).collect()
@@ -244,16 +251,17 @@ fn rate(text: &str, plan: &Plan) -> Result<f64> {
     let found = units.iter().find_map(|(unit, bytes)| Some((lower.strip_suffix(unit)?, *bytes)));
     let rate = match found {
         Some((count, bytes)) => {
-            let count: f64 = count.trim().parse().with_context(|| format!("rate {text}"))?;
+            let count: f64 =
+                count.trim().parse().with_context(|| format!("invalid rate {text}"))?;
             let pool = millrace_bench::run::content::Pool::new(&plan.content, &plan.sizes)?;
             count * bytes / pool.mean_bytes(plan.stamp_bytes())
         }
-        None => lower.parse().with_context(|| format!("rate {text}"))?,
+        None => lower.parse().with_context(|| format!("invalid rate {text}"))?,
     };
     if rate > 0.0 && rate < 1e9 {
         Ok(rate)
     } else {
-        bail!("a rate of {text}: it is above 0 and below 10^9, or `max`")
+        bail!("invalid rate {text}: it must be above 0 and below 10^9, or `max`")
     }
 }
 
@@ -263,7 +271,9 @@ fn arrivals(text: &str) -> Result<Arrivals> {
         "poisson" => Arrivals::Poisson,
         other => match other.strip_prefix("burst:").map(str::parse) {
             Some(Ok(count)) if count > 0 => Arrivals::Bursts(count),
-            Some(_) | None => bail!("arrivals are constant, poisson or burst:COUNT, not {other}"),
+            Some(_) | None => {
+                bail!("--arrivals must be constant, poisson or burst:COUNT, not {other}")
+            }
         },
     })
 }
@@ -272,7 +282,7 @@ impl PlanArgs {
     fn play_back(&self, path: &Path, plan: &mut Plan) -> Result<()> {
         let trace = Trace::read(path)?;
         let speed = self.speed.unwrap_or(1.0);
-        ensure!(speed > 0.0 && speed.is_finite(), "--speed {speed} is not above 0");
+        ensure!(speed > 0.0 && speed.is_finite(), "--speed must be above 0, got {speed}");
         let (least, most) = trace.bounds();
         let stamp = plan.stamp_bytes();
         // Shorter records become as long as what consumers know them by.
@@ -299,7 +309,11 @@ impl PlanArgs {
         plan.consumers = self.consumers.unwrap_or(plan.consumers);
         plan.groups = self.groups.unwrap_or(plan.groups);
         plan.late = self.late.unwrap_or(plan.late);
-        ensure!((0.0..=1.0).contains(&plan.late), "--late {} is no share", plan.late);
+        ensure!(
+            (0.0..=1.0).contains(&plan.late),
+            "--late must be a fraction between 0 and 1, got {}",
+            plan.late
+        );
         plan.duration_s = self.duration.unwrap_or(plan.duration_s);
         plan.content = self.content.clone().unwrap_or(plan.content);
         plan.sizes = self.record_size.clone().unwrap_or(plan.sizes);
@@ -331,7 +345,7 @@ impl PlanArgs {
                 for part in text.split(',') {
                     let (per_s, seconds) = part
                         .split_once(':')
-                        .with_context(|| format!("{part} is no RATE:SECONDS"))?;
+                        .with_context(|| format!("expected RATE:SECONDS, got {part}"))?;
                     let seconds: f64 = seconds.parse().with_context(|| part.to_owned())?;
                     let rate = if per_s == "0" { 0.0 } else { rate(per_s, &plan)? };
                     steps.push(Step { rate, seconds });

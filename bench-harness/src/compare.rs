@@ -1,8 +1,8 @@
-//! Several servers, one workload, one run: rounds in alternating order, ratios within a round.
+//! Compares several servers on one workload.
 //!
-//! A round runs every arm once. Odd rounds run them in reverse order, so that a drift of the
-//! machine meets all arms alike (A-B, B-A, A-B …). A ratio is taken within a round, and the median
-//! of the ratios is reported with its bootstrap interval.
+//! Each server is an *arm*, and a round runs every arm once. Odd rounds use the reverse order (A-B,
+//! B-A, A-B), so that machine drift affects all arms equally. Ratios are computed within a round,
+//! and their median is reported with a bootstrap interval.
 
 use std::collections::BTreeMap;
 
@@ -20,40 +20,40 @@ use crate::meter::{self, Machine, Memory};
 use crate::server::{Place, Server, Spec};
 use crate::stats::{Estimate, estimate, median};
 
-/// What every arm is asked to do.
+/// The work that every arm performs.
 #[derive(Clone, Debug)]
 pub enum Workload {
-    /// Produce into a new topic each time, which is deleted afterwards.
+    /// Produces to a new topic in each run, and deletes it afterwards.
     Produce {
-        /// Batches.
+        /// The shape of each batch.
         batch: BatchShape,
-        /// Partitions of the topic.
+        /// The number of partitions of the topic.
         partitions: i32,
-        /// 1 or -1.
+        /// The acks setting: 1 or -1 (all).
         acks: i16,
-        /// Connections, depth, requests, pace.
+        /// The connections, pipeline depth, request count and pace.
         run: RunOptions,
     },
-    /// Fetch what was produced once, before the rounds.
+    /// Fetches data that is produced once, before the first round.
     Fetch {
-        /// Batches of the log.
+        /// The shape of each batch.
         batch: BatchShape,
-        /// Partitions of the topic.
+        /// The number of partitions of the topic.
         partitions: i32,
-        /// Batches in each partition.
+        /// The number of batches in each partition.
         batches: u32,
-        /// Bytes of one fetch.
+        /// The size of one fetch.
         fetch_bytes: u32,
-        /// What becomes of the bytes.
+        /// What the client does with the fetched bytes.
         consume: Consume,
-        /// Connections, depth, requests, pace.
+        /// The connections, pipeline depth, request count and pace.
         run: RunOptions,
     },
-    /// Requests that move no records; only for brokers.
+    /// Sends requests that carry no records. Baselines do not support this.
     Chatter {
-        /// Which.
+        /// The kind of request.
         kind: Chatter,
-        /// Connections, depth, requests, pace.
+        /// The connections, pipeline depth, request count and pace.
         run: RunOptions,
     },
 }
@@ -66,7 +66,7 @@ impl Workload {
         more
     }
 
-    /// Connections, depth, requests, pace.
+    /// Returns the connections, pipeline depth, request count and pace.
     pub const fn run_mut(&mut self) -> &mut RunOptions {
         let (Self::Produce { run, .. } | Self::Fetch { run, .. } | Self::Chatter { run, .. }) =
             self;
@@ -78,66 +78,66 @@ impl Workload {
 /// deleting its topic) does not show.
 const COUNTED_TIMES: u64 = 4;
 
-/// One arm's run in one round.
+/// The result of one arm in one round.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Sample {
-    /// Requests answered.
+    /// The number of completed requests.
     pub requests: u64,
-    /// CPU-seconds per GB (10^9) of record batches.
+    /// The CPU-seconds per GB (10^9 bytes) of record batches.
     pub cpu_s_per_gb: f64,
-    /// CPU-seconds per million requests, which is CPU-µs per request.
+    /// The CPU time per request, which equals CPU-seconds per million requests.
     pub cpu_us_per_request: f64,
-    /// Share of CPU time in user mode, percent.
+    /// The percentage of CPU time spent in user mode.
     pub user_percent: f64,
-    /// Requests per second of wall time.
+    /// The requests per second of elapsed time.
     pub requests_per_s: f64,
-    /// MB (10^6) per second of wall time.
+    /// The MB (10^6 bytes) per second of elapsed time.
     pub mb_per_s: f64,
-    /// Generator's CPU time over the server's.
+    /// The CPU time of the generator relative to that of the server.
     pub client_cpu_ratio: f64,
-    /// Latency, µs.
+    /// The median latency.
     pub p50_us: f64,
-    /// Latency, µs.
+    /// The p99 latency.
     pub p99_us: f64,
-    /// Steal of the machine, percent.
+    /// The machine's CPU steal, in percent.
     pub steal_percent: f64,
-    /// What moved in the server's metrics, per request.
+    /// The increase of each server metric per request.
     pub counters: BTreeMap<String, f64>,
 }
 
-/// One arm over all rounds.
+/// The results of one arm over all rounds.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct ArmResult {
-    /// Its name.
+    /// The name of the server.
     pub name: String,
-    /// Whether it is a baseline.
+    /// Whether the server is a baseline.
     pub baseline: bool,
-    /// Samples in order of rounds.
+    /// The result of each round, in order.
     pub samples: Vec<Sample>,
-    /// CPU of each baseline over CPU of this arm, per request: above 1 this arm is cheaper.
+    /// Each baseline's CPU time per request relative to this arm's. Above 1, this arm is cheaper.
     pub ratios: BTreeMap<String, Estimate>,
-    /// System calls of the whole process per request, counted by the kernel in a run of its own
-    /// after the last round; `None` where `perf` cannot count them.
+    /// The system calls of the whole process per request, counted in an extra run after the last
+    /// round. It is `None` if `perf` cannot count them.
     pub syscalls_per_request: Option<f64>,
-    /// Memory after the last round.
+    /// The memory use after the last round.
     pub memory: Memory,
 }
 
-/// One suite's arms.
+/// The results of one suite.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct SuiteResult {
-    /// The suite.
+    /// The name of the suite.
     pub name: String,
-    /// What was done, in a sentence.
+    /// A one-line description of the workload.
     pub workload: String,
-    /// What is aimed at, in a sentence.
+    /// A one-line description of the performance goal.
     pub goal: String,
-    /// The arms.
+    /// The result of each server.
     pub arms: Vec<ArmResult>,
 }
 
 impl ArmResult {
-    /// The median of one figure over the samples.
+    /// Returns the median of one figure over all rounds.
     pub fn median_of(&self, figure: impl Fn(&Sample) -> f64) -> f64 {
         median(&self.samples.iter().map(figure).collect::<Vec<f64>>())
     }
@@ -156,12 +156,12 @@ struct Arm {
     syscalls: Option<f64>,
 }
 
-/// How often every arm runs.
+/// The number of warm-up rounds and measured rounds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Rounds {
-    /// Rounds that are thrown away: caches fill, a virtual machine compiles.
+    /// The number of discarded rounds, in which caches fill and a JVM compiles.
     pub warmup: usize,
-    /// Rounds that count.
+    /// The number of measured rounds.
     pub measured: usize,
 }
 

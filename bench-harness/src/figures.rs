@@ -2,13 +2,13 @@
 
 use serde::{Deserialize, Serialize};
 
-/// A plain table of figures.
+/// A table of formatted results.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Figures {
-    /// What it shows.
+    /// The title.
     pub title: String,
-    /// Column heads.
+    /// The column headings.
     pub columns: Vec<String>,
-    /// Rows of as many cells.
+    /// The rows, each with one cell per column.
     pub rows: Vec<Vec<String>>,
 }

@@ -1,7 +1,7 @@
-//! A report as one page that needs nothing else: no script, no font, no picture from anywhere.
+//! Writes a report as a self-contained HTML page, without scripts or external resources.
 //!
-//! What a figure is worth stands before it. Text that comes from outside is escaped, and the page's own policy
-//! forbids scripts and whatever would be loaded.
+//! The validity checks come before the figures. External text is escaped, and the page's content
+//! security policy forbids scripts and loading resources.
 
 pub mod figure;
 mod max;
@@ -18,24 +18,24 @@ use crate::run::found::{Found, Latency, Second, State, Verdict};
 use crate::run::text::plan_line;
 use crate::units::{bytes, short, time};
 
-/// What a page shows beside its runs.
+/// The parts of a page that summarize all its runs.
 #[derive(Clone, Debug, Default)]
 pub struct Page {
-    /// Its heading.
+    /// The heading.
     pub title: String,
-    /// A sentence below it.
+    /// The introductory sentence.
     pub lead: String,
-    /// Tables over all runs.
+    /// The summary tables.
     pub tables: Vec<Figures>,
-    /// Charts over all runs.
+    /// The summary charts.
     pub charts: Vec<Chart>,
 }
 
-/// Text as it may stand in HTML, in attributes, too.
+/// Escapes text for HTML content and attribute values.
 pub fn escape(text: &str) -> String {
     let mut out = String::with_capacity(text.len());
-    for message in text.chars() {
-        match message {
+    for character in text.chars() {
+        match character {
             '&' => out.push_str("&amp;"),
             '<' => out.push_str("&lt;"),
             '>' => out.push_str("&gt;"),
@@ -47,7 +47,7 @@ pub fn escape(text: &str) -> String {
     out
 }
 
-/// The page of one run, or of several without anything over all.
+/// Returns a page for one or more runs, without a summary.
 pub fn page(found: &[Found]) -> String {
     let title = match found {
         [one] => one.target.clone(),
@@ -58,7 +58,7 @@ pub fn page(found: &[Found]) -> String {
 }
 
 impl Page {
-    /// The page.
+    /// Returns the page with a section for each run.
     pub fn html(&self, found: &[Found]) -> String {
         let mut out = head(&self.title, &self.lead);
         // What a figure is worth stands before it, those over all runs included.
@@ -127,13 +127,14 @@ fn verdicts(found: &Found) -> String {
     let mut out = String::from("<ul class=\"verdicts\">");
     if found.is_interrupted {
         out.push_str(
-            "<li class=\"unchecked\"><b>ended early</b>this is what was measured until then</li>",
+            "<li class=\"unchecked\"><b>ended early</b>the results cover only the completed \
+             part of the run</li>",
         );
     }
     for verdict in &found.verdicts {
         let is_about_records = verdict.about == "integrity";
         let examples = if is_about_records { &found.integrity.examples[..] } else { &[] };
-        out.push_str(&verdict_item(verdict, ("the first ones", examples)));
+        out.push_str(&verdict_item(verdict, ("first examples", examples)));
     }
     out.push_str("</ul>");
     out
@@ -171,8 +172,8 @@ fn tiles(found: &Found) -> String {
         tile("publish max", time(found.publish.max));
     }
     if found.end_to_end.count > 0 {
-        tile("end to end p50", time(found.end_to_end.p50));
-        tile("end to end p99", time(found.end_to_end.p99));
+        tile("end-to-end p50", time(found.end_to_end.p50));
+        tile("end-to-end p99", time(found.end_to_end.p99));
     }
     let (records, volume) = if counts.acknowledged > 0 {
         (counts.acknowledged, counts.acknowledged_bytes)
@@ -182,11 +183,8 @@ fn tiles(found: &Found) -> String {
     tile("records/s", short(per_s(records)));
     tile("throughput", format!("{}/s", bytes(per_s(volume))));
     if let Some(process) = &found.process {
-        tile(
-            "target's CPU",
-            format!("{:.2} s/GB", process.cpu_s / (volume as f64 / 1e9).max(1e-9)),
-        );
-        tile("target's memory", bytes(process.anonymous_max as f64));
+        tile("target CPU", format!("{:.2} s/GB", process.cpu_s / (volume as f64 / 1e9).max(1e-9)));
+        tile("target memory", bytes(process.anonymous_max as f64));
     }
     if let Some(seconds) = found.caught_up_s() {
         tile("caught up after", format!("{seconds:.0} s"));
@@ -254,32 +252,33 @@ fn charts(found: &Found) -> Vec<Chart> {
     let mut charts = vec![
         chart(
             "Latency over time",
-            "From when a record was due to its acknowledgement, each second; the grey part is the warm-up.",
+            "Time from a record's scheduled send to its acknowledgement, per second. The \
+             shaded area is the warm-up.",
             TIMES,
             vec![
                 over_time(found, "p50", publish(0)),
                 over_time(found, "p99", publish(1)),
-                over_time(found, "longest", publish(3)),
+                over_time(found, "max", publish(3)),
             ],
         ),
         chart(
             "End-to-end latency over time",
-            "From when a record was due to its arrival at a consumer.",
+            "Time from a record's scheduled send to its arrival at a consumer.",
             TIMES,
             vec![
                 over_time(found, "p50", read(0)),
                 over_time(found, "p99", read(1)),
-                over_time(found, "longest", read(3)),
+                over_time(found, "max", read(3)),
             ],
         ),
         distribution(&[
             ("publish", &found.publish),
-            ("end to end", &found.end_to_end),
-            ("the generator's own lateness", &found.lateness),
+            ("end-to-end", &found.end_to_end),
+            ("generator delay", &found.lateness),
         ]),
         chart(
             "Throughput",
-            "Records a second.",
+            "Records per second.",
             rates,
             vec![
                 over_time(found, "acknowledged", |one| counted(one, one.counts.acknowledged)),
@@ -288,7 +287,7 @@ fn charts(found: &Found) -> Vec<Chart> {
         ),
         chart(
             "Processors",
-            "What the target's processes kept busy, and the generator's threads beside them.",
+            "CPUs used by the target's processes and by the load generator.",
             Axis { scale: Scale::Linear, label: plain },
             vec![
                 over_time(found, "target", |one| within(one, one.target_cpus?)),
@@ -300,7 +299,7 @@ fn charts(found: &Found) -> Vec<Chart> {
     charts
 }
 
-/// Latencies by percentile.
+/// Returns a chart of latency by percentile.
 pub fn distribution(all: &[(&str, &Latency)]) -> Chart {
     let series = all.iter().filter(|(_, latency)| latency.count > 0);
     let series = series.map(|(name, latency)| Series {
@@ -309,7 +308,7 @@ pub fn distribution(all: &[(&str, &Latency)]) -> Chart {
     });
     Chart {
         title: "Latency by percentile".to_owned(),
-        note: "So many percent of the records were as fast as this or faster.".to_owned(),
+        note: "The given percentage of records had this latency or less.".to_owned(),
         x: Axis { scale: Scale::Nines, label: percent },
         y: TIMES,
         series: series.collect(),
@@ -322,9 +321,9 @@ fn percentiles(found: &Found) -> Figures {
     let columns = ["", "records", "mean", "p50", "p95", "p99", "p99.9", "p99.99", "max"];
     let rows = [
         ("publish", &found.publish),
-        ("end to end", &found.end_to_end),
-        ("requests alone", &found.service),
-        ("generator's lateness", &found.lateness),
+        ("end-to-end", &found.end_to_end),
+        ("request only", &found.service),
+        ("generator delay", &found.lateness),
     ];
     let rows = rows.into_iter().filter(|(_, latency)| latency.count > 0).map(|(name, one)| {
         let times = [one.mean, one.p50, one.p95, one.p99, one.p999, one.p9999, one.max].map(time);
@@ -340,14 +339,14 @@ fn percentiles(found: &Found) -> Figures {
 fn facts(found: &Found) -> String {
     let mut facts: Vec<(String, String)> = vec![("target".to_owned(), found.bootstrap.clone())];
     if let Some(process) = &found.process {
-        facts.push(("its process".to_owned(), format!("{} ({})", process.name, process.pid)));
+        facts.push(("process".to_owned(), format!("{} ({})", process.name, process.pid)));
     }
     let counts = &found.totals;
     let batches = counts.batches.max(1) as f64;
     facts.push((
         "batches".to_owned(),
         format!(
-            "{} with {:.1} records and {} each, {:.1} in a request",
+            "{} batches averaging {:.1} records and {}, {:.1} per request",
             counts.batches,
             counts.acknowledged as f64 / batches,
             bytes(counts.batch_bytes as f64 / batches),
@@ -366,7 +365,7 @@ fn facts(found: &Found) -> String {
 /// The machine and the command, behind other facts.
 fn where_and_how(found: &Found, mut facts: Vec<(String, String)>) -> String {
     facts.extend(found.host.0.iter().cloned());
-    let mut out = String::from("<h3>Where and how</h3><table class=\"facts\">");
+    let mut out = String::from("<h3>Environment and settings</h3><table class=\"facts\">");
     for (name, value) in facts {
         let _written =
             write!(out, "<tr><td>{}</td><td>{}</td></tr>", escape(&name), escape(&value));

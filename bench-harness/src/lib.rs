@@ -1,20 +1,20 @@
-//! Benchmarks: baselines, a light load generator, CPU accounting, interleaved comparisons.
+//! Benchmarks: baseline servers, load generators, CPU accounting and interleaved comparisons.
 //!
-//! Everything is measured as a ratio between two servers in one run: the broker, and a baseline
-//! that does the least a server could do for the same bytes. What counts is CPU time of the
-//! server's process, because wall time on a small shared machine says little.
+//! Results are ratios between two servers in one run: the broker, and a baseline that does the
+//! minimum work for the same bytes. The main figure is the server's CPU time, because elapsed time
+//! is unreliable on a small shared machine.
 //!
-//! - [`baseline`]: `sink`, `sink-co`, `crcsink`, `source`, `echo`.
-//! - [`run`]: a load by schedule on any Kafka-protocol broker, every record checked.
-//! - [`perf`]: what Kafka's own measuring tools print.
-//! - [`load`]: requests built beforehand, pushed down many connections by one thread.
-//! - [`server`]: the servers as child processes, and what they used; [`targets`]: foreign brokers' scripts.
-//! - [`report`]: tables and JSON; [`plot`]: pictures of them; [`html`]: the page of a run.
-//! - [`compare`]: A-B-B-A pairs, medians, bootstrap intervals; [`suites`] are made of it.
-//! - [`versus`]: the same for loads by schedule, on any targets; [`workloads`] has such loads by name,
-//!   [`raw`] what the baselines take for one.
+//! - [`baseline`] has the baseline servers.
+//! - [`run`] runs an open-loop workload on any Kafka-protocol broker and verifies every record.
+//! - [`perf`] reproduces the output of Kafka's performance tools.
+//! - [`load`] sends prebuilt requests over many connections from one thread.
+//! - [`server`] runs servers as child processes, and [`targets`] has the scripts for other brokers.
+//! - [`report`] writes tables and JSON, [`plot`] writes SVG files and [`html`] writes pages.
+//! - [`compare`] runs A-B-B-A rounds with bootstrap intervals, and [`suites`] builds on it.
+//! - [`versus`] does the same for open-loop [`workloads`] on any targets, and [`raw`] measures the
+//!   baselines' cost for such a workload.
 //!
-//! This crate may read clocks, open files and sockets and start processes; it has no `unsafe`.
+//! This crate may read clocks, open files and sockets and start processes. It has no `unsafe` code.
 
 #![forbid(unsafe_code)]
 #![allow(clippy::cast_precision_loss, reason = "figures are printed, not decided by")]

@@ -1,14 +1,13 @@
-//! The load generator: one thread, many connections, requests built beforehand.
+//! A lightweight load generator that sends prebuilt requests over many connections from one thread.
 //!
-//! On two processors the client is half of the machine, so it does as little as possible: produce
-//! frames lie ready in memory (and, when large, in a memory file that `sendfile` pushes without a
-//! copy), fetched bytes are thrown away inside the kernel unless a copy is asked for, answers are
-//! checked at the few places that can differ.
+//! On two CPUs the client is half of the machine, so it does as little as possible. Produce frames
+//! are built in advance, and large ones are sent from a memory file with `sendfile`. Fetched bytes
+//! are discarded in the kernel unless a copy is requested. Only the variable fields of a response
+//! are checked.
 //!
-//! - Closed loop: each connection keeps `depth` requests in flight until the run's count is done.
-//! - Open loop: requests leave by a schedule fixed in advance, and latency counts from the moment a
-//!   request was due, not from the moment it could be sent (else a stall would hide the requests it
-//!   delayed).
+//! - In a closed loop, each connection keeps `depth` requests in flight until the run is complete.
+//! - In an open loop, requests follow a fixed schedule, and latency is measured from the scheduled
+//!   time. Otherwise a stall would hide the requests that it delayed (coordinated omission).
 
 mod batch;
 mod chatter;
@@ -27,47 +26,47 @@ use std::net::{SocketAddr, TcpStream};
 
 use anyhow::Result;
 
-/// A server, and the partitions of the topic that it leads.
+/// A server and the partitions that it leads.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Leader {
-    /// Where it listens.
+    /// The server's address.
     pub addr: SocketAddr,
-    /// By index, at least one.
+    /// The partition indices. There is at least one.
     pub partitions: Vec<i32>,
 }
 
 impl Leader {
-    /// One server for all partitions.
+    /// Describes a single server that leads all partitions.
     pub fn of_all(addr: SocketAddr, partitions: i32) -> Vec<Self> {
         vec![Self { addr, partitions: (0..partitions.max(1)).collect() }]
     }
 }
 
-/// What a connection sends and how it reads the answers.
+/// Defines what a connection sends and how it reads the responses.
 pub trait Plan {
-    /// State of one connection.
+    /// The state of one connection.
     type Connection;
 
-    /// State for connection number `index`.
+    /// Creates the state of connection number `index`.
     fn connect(&self, index: usize) -> Self::Connection;
 
-    /// Which of the servers connection number `index` goes to, where partitions have several.
+    /// Returns the server that connection number `index` connects to.
     fn server(&self, index: usize) -> usize;
 
-    /// Makes one more request ready to be sent.
+    /// Queues one more request.
     fn queue(&mut self, connection: &mut Self::Connection);
 
-    /// Sends what is queued, as much as the socket takes. `true` if all of it went.
+    /// Sends as much of the queue as the socket accepts. Returns whether all of it was sent.
     fn send(&mut self, connection: &mut Self::Connection, stream: &TcpStream) -> io::Result<bool>;
 
-    /// Receives once and returns how many answers were completed by it; `None` if there is nothing
-    /// to receive right now. An answer that is wrong is an error.
+    /// Receives once and returns the number of completed responses, or `None` if no data is
+    /// available. An incorrect response is an error.
     fn receive(
         &mut self,
         connection: &mut Self::Connection,
         stream: &TcpStream,
     ) -> Result<Option<usize>>;
 
-    /// Record bytes moved by all answers up to now.
+    /// Returns the record bytes transferred by all completed requests.
     fn record_bytes(&self) -> u64;
 }

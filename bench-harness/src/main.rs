@@ -1,4 +1,4 @@
-//! `millrace-bench`: baselines, load, comparisons.
+//! The `millrace-bench` command line.
 
 #![forbid(unsafe_code)]
 #![allow(clippy::cast_precision_loss, reason = "figures are printed, not decided by")]
@@ -46,7 +46,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 #[command(
     name = "millrace-bench",
     version,
-    about = "Measures log brokers: any that speaks Kafka's protocol."
+    about = "Benchmarks brokers that speak the Kafka protocol."
 )]
 struct Cli {
     #[command(subcommand)]
@@ -55,75 +55,76 @@ struct Cli {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Loads any Kafka-protocol broker by a schedule, looks at every record, and reports.
+    /// Run a workload on any Kafka-protocol broker, verify every record and report the results.
     Run(Box<RunArgs>),
-    /// Searches the highest rate whose p99 stays under a bound while no backlog grows.
+    /// Find the highest rate that meets a p99 limit without a growing backlog.
     Max(Box<MaxArgs>),
-    /// Lists loads by name, with their reasons.
+    /// List the named workloads and what they measure.
     Workloads,
-    /// Writes down the shape of a topic's load: times, sizes, hashed keys. `run --playback` plays it.
+    /// Record the timing, sizes and hashed keys of a topic's traffic, for `run --playback`.
     Record(RecordArgs),
-    /// Produces like kafka-producer-perf-test: its flags, its lines.
+    /// Produce with the flags and output format of kafka-producer-perf-test.
     ProducerPerf(Box<ProducerPerfArgs>),
-    /// Consumes like kafka-consumer-perf-test: its flags, its lines.
+    /// Consume with the flags and output format of kafka-consumer-perf-test.
     ConsumerPerf(Box<ConsumerPerfArgs>),
-    /// Sends one record after the other like kafka-e2e-latency: its flags, its lines.
+    /// Measure end-to-end latency with the flags and output format of kafka-e2e-latency.
     EndToEnd(Box<EndToEndArgs>),
-    /// Runs a baseline server until it is killed.
+    /// Run a baseline server until it is killed.
     Serve(ServeArgs),
-    /// Produces to a server that runs already.
+    /// Send prebuilt produce requests to a running server.
     Produce(ProduceArgs),
-    /// Compares servers: interleaved rounds, CPU time, ratios. Suites against baselines, or loads on any targets.
+    /// Compare servers in interleaved rounds: suites against baselines, or workloads on any
+    /// targets.
     Compare(Box<CompareArgs>),
-    /// Parks long polls on brokers and measures what they cost.
+    /// Measure the cost of idle long polls.
     Idle(IdleArgs),
-    /// Measures what each shard more costs: with one address, and with an address for each.
+    /// Measure the cost of additional shards, with one address and with an address per shard.
     Shards(ShardsArgs),
-    /// Measures what many partitions cost: CPU time of batches spread over them, and memory.
+    /// Measure the CPU and memory cost of many partitions.
     Partitions(PartitionsArgs),
-    /// Measures brokers' start times.
+    /// Measure startup times.
     Start(StartArgs),
-    /// Measures latency at fixed rates: open loop, counted from when a request was due.
+    /// Measure open-loop produce latency at fixed rates.
     Latency(LatencyArgs),
-    /// Measures a producer's latency beside a compaction against without, and compactions alone.
+    /// Measure the cost of compaction and its effect on producer latency.
     Compaction(CompactionArgs),
-    /// Measures how long a group coordinator with a long history takes to load.
+    /// Measure how long a group coordinator takes to load a long commit history.
     Groups(GroupsArgs),
-    /// Measures what transactions cost, and how long each takes.
+    /// Measure the cost and latency of transactions.
     Transactions(TransactionsArgs),
-    /// Measures acknowledgements that wait for a sync, with one partition and with many.
+    /// Measure acknowledgements that wait for an fsync, with one partition and with many.
     Synced(SyncedArgs),
-    /// Measures acks=all with three replicas, beside a server that only forwards.
+    /// Measure acks=all with three replicas, compared with a server that only forwards.
     Replicas(ReplicasArgs),
-    /// Measures how fast three nodes make topics, and lead them anew when one is killed.
+    /// Measure topic creation on three nodes, and failover after one is killed.
     Failover(FailoverArgs),
-    /// Measures what TLS clients that all come back at once do to the latency of one that is there.
+    /// Measure the latency of a connected client while many TLS clients reconnect at once.
     Returning(ReturningArgs),
-    /// Counts the system calls of a round trip by the broker's ring loop, by epoll and by glommio.
+    /// Count the system calls per round trip with the broker's io_uring loop, epoll and glommio.
     RoundTrips(RoundTripsArgs),
-    /// Draws a report as SVG.
+    /// Draw the charts of a JSON report as SVG files.
     Plot(PlotArgs),
-    /// What the machine itself costs right now.
+    /// Measure the current memory, file and loopback speed of this machine.
     Canary(PlaceArgs),
 }
 
 #[derive(Args)]
 struct ServeArgs {
-    /// Which baseline.
+    /// The kind of baseline.
     kind: Kind,
-    /// Port on 127.0.0.1; 0 takes a free one.
+    /// The port on 127.0.0.1. 0 selects a free port.
     #[arg(long, default_value_t = 0)]
     port: u16,
-    /// Folder for its files.
+    /// The directory for the baseline's files.
     #[arg(long)]
     dir: PathBuf,
-    /// How files use memory.
+    /// How the baseline reuses its files.
     #[arg(long, default_value = "recycled")]
     files: Files,
-    /// How connections are served.
+    /// The event loop.
     #[arg(long = "loop", default_value = "epoll")]
     serve: Loop,
-    /// Record bytes of one answer of `source`.
+    /// The record bytes in each `source` response.
     #[arg(long, default_value_t = 65_536)]
     fetch_bytes: u32,
     /// Ports on 127.0.0.1 that `tee` forwards to.
@@ -133,103 +134,105 @@ struct ServeArgs {
 
 #[derive(Args)]
 struct ProduceArgs {
-    /// The server.
+    /// The address of the server.
     #[arg(long)]
     bootstrap: SocketAddr,
-    /// The topic.
+    /// The name of the topic.
     #[arg(long, default_value = "bench")]
     topic: String,
-    /// Its partitions.
+    /// The number of partitions of the topic.
     #[arg(long, default_value_t = 1)]
     partitions: i32,
-    /// Creates the topic first.
+    /// Create the topic first.
     #[arg(long)]
     create: bool,
-    /// Bytes of a batch; 0 means `--records` records.
+    /// The batch size in bytes. With 0, `--records` determines it.
     #[arg(long, default_value_t = 65_536)]
     batch_bytes: usize,
-    /// Bytes of a record's value.
+    /// The size of a record's value in bytes.
     #[arg(long, default_value_t = 1000)]
     record_bytes: usize,
-    /// Records in a batch, with `--batch-bytes 0`.
+    /// The number of records per batch, with `--batch-bytes 0`.
     #[arg(long, default_value_t = 1)]
     records: usize,
-    /// 1 or -1.
+    /// The acks setting: 1 or -1 (all).
     #[arg(long, default_value_t = 1, allow_hyphen_values = true)]
     acks: i16,
-    /// Connections.
+    /// The number of connections.
     #[arg(long, default_value_t = 1)]
     connections: usize,
-    /// Requests in flight on each.
+    /// The maximum number of requests in flight per connection.
     #[arg(long, default_value_t = 5)]
     depth: usize,
-    /// Each connection goes through the partitions in turn, and begins so many behind the one before it.
+    /// The offset between the starting partitions of consecutive connections. Each connection
+    /// rotates through all partitions.
     #[arg(long, default_value_t = 1)]
     spread: usize,
-    /// Requests in all.
+    /// The total number of requests.
     #[arg(long, default_value_t = 16_384)]
     requests: u64,
-    /// Requests a second by schedule; without it as fast as answers come.
+    /// The open-loop rate in requests per second [default: a closed loop].
     #[arg(long)]
     rate: Option<f64>,
-    /// The server's process, to tell its CPU time.
+    /// The server's process ID, to report its CPU time.
     #[arg(long)]
     pid: Option<u32>,
-    /// Writes what was found as JSON.
+    /// Write the results to this file as JSON.
     #[arg(long)]
     json: Option<PathBuf>,
 }
 
 #[derive(Args)]
 struct PlaceArgs {
-    /// Folder below which servers keep their data.
+    /// The directory under which servers store their data.
     #[arg(long, default_value = "/tmp")]
     dir: PathBuf,
-    /// Leaves servers and the generator on any processor.
+    /// Do not pin the servers and the generator to CPUs.
     #[arg(long)]
     no_pin: bool,
-    /// Writes everything as JSON.
+    /// Write the results to this file as JSON.
     #[arg(long)]
     json: Option<PathBuf>,
 }
 
 #[derive(Args, Clone)]
 struct BrokerArgs {
-    /// The broker's program, or several builds of it to compare; by default the one beside this
-    /// program.
+    /// The broker executable, or several builds to compare [default: the one next to this program].
     #[arg(long, value_delimiter = ',')]
     millrace: Vec<PathBuf>,
-    /// Drivers to run the broker with.
+    /// The I/O backends to run the broker with.
     #[arg(long, value_delimiter = ',', default_value = "uring,epoll")]
     backends: Vec<String>,
-    /// Shards of the broker; several numbers are compared.
+    /// The number of shards, or several numbers to compare.
     #[arg(long, value_delimiter = ',', default_value = "1")]
     shards: Vec<u16>,
-    /// `key=value` settings for the broker.
+    /// Broker settings, as `key=value`.
     #[arg(long)]
     set: Vec<String>,
-    /// Script that runs Apache Kafka in the foreground: PORT DIR [key=value ...].
+    /// A script that runs Apache Kafka in the foreground, with the arguments PORT DIR [key=value
+    /// ...].
     #[arg(long)]
     kafka: Option<PathBuf>,
-    /// Leaves Millrace out.
+    /// Do not run Millrace.
     #[arg(long)]
     no_millrace: bool,
 }
 
 #[derive(Args)]
 struct CompareArgs {
-    /// Suites; `own` for all without Kafka, `kafka` for all beside it.
+    /// The suites to run. `own` selects those that do not need Kafka, and `kafka` those that
+    /// compare with it.
     #[arg(long, value_delimiter = ',', required_unless_present = "target")]
     suite: Vec<String>,
     #[command(flatten)]
     versus: VersusArgs,
-    /// Measured rounds.
+    /// The number of measured rounds.
     #[arg(long, default_value_t = 9)]
     pairs: usize,
-    /// Rounds before them that are thrown away.
+    /// The number of warm-up rounds, whose results are discarded.
     #[arg(long, default_value_t = 2)]
     warmup: usize,
-    /// Multiplies the work of a run.
+    /// A factor for the amount of work per run.
     #[arg(long, default_value_t = 1.0)]
     scale: f64,
     #[command(flatten)]
@@ -240,13 +243,13 @@ struct CompareArgs {
 
 #[derive(Args)]
 struct IdleArgs {
-    /// Connections with one waiting fetch each.
+    /// The number of connections, each with one waiting fetch.
     #[arg(long, default_value_t = 10_000)]
     connections: usize,
-    /// Partitions they are spread over.
+    /// The number of partitions that the fetches are spread over.
     #[arg(long, default_value_t = 1_000)]
     partitions: i32,
-    /// Seconds that are measured in each state.
+    /// The measured seconds in each state.
     #[arg(long, default_value_t = 10)]
     seconds: u64,
     #[command(flatten)]
@@ -257,23 +260,23 @@ struct IdleArgs {
 
 #[derive(Args)]
 struct ShardsArgs {
-    /// Numbers of shards; the others are held against the first.
+    /// The shard counts. The others are compared with the first.
     #[arg(long, value_delimiter = ',', default_value = "1,2,4,8")]
     counts: Vec<u16>,
-    /// Whose load.
+    /// The suite whose workload is used.
     #[arg(
         long,
         value_delimiter = ',',
         default_value = "small,produce-64k,fetch-64k,long-polls,heartbeats,metadata"
     )]
     suite: Vec<Suite>,
-    /// Measured rounds.
+    /// The number of measured rounds.
     #[arg(long, default_value_t = 9)]
     pairs: usize,
-    /// Rounds before them that are thrown away.
+    /// The number of warm-up rounds, whose results are discarded.
     #[arg(long, default_value_t = 2)]
     warmup: usize,
-    /// Multiplies the work of a run.
+    /// A factor for the amount of work per run.
     #[arg(long, default_value_t = 1.0)]
     scale: f64,
     #[command(flatten)]
@@ -284,19 +287,19 @@ struct ShardsArgs {
 
 #[derive(Args)]
 struct PartitionsArgs {
-    /// Partitions that batches are spread over.
+    /// The number of partitions that the batches are spread over.
     #[arg(long, default_value_t = 5_000, value_parser = clap::value_parser!(i32).range(1..))]
     partitions: i32,
-    /// Bytes of a batch.
+    /// The batch size in bytes.
     #[arg(long, default_value_t = 16_384)]
     batch_bytes: usize,
-    /// Connections, with five requests in flight each.
+    /// The number of connections, each with five requests in flight.
     #[arg(long, default_value_t = 16)]
     connections: usize,
-    /// Batches for each partition in a run.
+    /// The number of batches per partition and run.
     #[arg(long, default_value_t = 2)]
     batches: u64,
-    /// Measured pairs of runs.
+    /// The number of measured pairs of runs.
     #[arg(long, default_value_t = 9)]
     pairs: usize,
     #[command(flatten)]
@@ -307,10 +310,10 @@ struct PartitionsArgs {
 
 #[derive(Args)]
 struct StartArgs {
-    /// Partitions.
+    /// The number of partitions of the topic.
     #[arg(long, default_value_t = 1_000)]
     partitions: i32,
-    /// Starts of each kind.
+    /// The number of starts of each kind.
     #[arg(long, default_value_t = 3)]
     repeats: usize,
     #[command(flatten)]
@@ -321,22 +324,22 @@ struct StartArgs {
 
 #[derive(Args)]
 struct TransactionsArgs {
-    /// Producers at the same time.
+    /// The number of concurrent producers.
     #[arg(long, default_value_t = 8)]
     producers: usize,
-    /// Transactions that each commits in a run.
+    /// The number of transactions per producer and run.
     #[arg(long, default_value_t = 1_000)]
     transactions: usize,
-    /// Records of a transaction, spread over the partitions.
+    /// The number of records per transaction, spread over the partitions.
     #[arg(long, default_value_t = 100)]
     records: usize,
-    /// Bytes of a record's value.
+    /// The size of a record's value in bytes.
     #[arg(long, default_value_t = 200)]
     record_bytes: usize,
-    /// Partitions, each of which every transaction writes to.
+    /// The number of partitions. Every transaction writes to all of them.
     #[arg(long, default_value_t = 4)]
     partitions: usize,
-    /// Measured runs of each kind.
+    /// The number of measured runs of each kind.
     #[arg(long, default_value_t = 5)]
     rounds: usize,
     #[command(flatten)]
@@ -347,31 +350,31 @@ struct TransactionsArgs {
 
 #[derive(Args)]
 struct LatencyArgs {
-    /// Requests a second.
+    /// The rates to test, in requests per second.
     #[arg(long, value_delimiter = ',', default_value = "1000,5000,20000")]
     rates: Vec<f64>,
-    /// Seconds of a run.
+    /// The duration of a run in seconds.
     #[arg(long, default_value_t = 5.0)]
     seconds: f64,
-    /// Runs of each server at each rate.
+    /// The number of runs per server and rate.
     #[arg(long, default_value_t = 3)]
     repeats: usize,
-    /// Seconds at the first rate before anything counts.
+    /// The warm-up time in seconds, at the first rate.
     #[arg(long, default_value_t = 10.0)]
     warmup: f64,
-    /// Bytes of a record's value.
+    /// The size of a record's value in bytes.
     #[arg(long, default_value_t = 1000)]
     record_bytes: usize,
-    /// Records in a request's batch.
+    /// The number of records per batch.
     #[arg(long, default_value_t = 1)]
     records: usize,
-    /// Partitions.
+    /// The number of partitions of the topic.
     #[arg(long, default_value_t = 6)]
     partitions: i32,
-    /// Connections.
+    /// The number of connections.
     #[arg(long, default_value_t = 16)]
     connections: usize,
-    /// Leaves the naive sink out.
+    /// Do not run the `sink` baseline.
     #[arg(long)]
     no_sink: bool,
     #[command(flatten)]
@@ -382,42 +385,42 @@ struct LatencyArgs {
 
 #[derive(Args)]
 struct CompactionArgs {
-    /// Dirty data of a compaction, GB; without it `MILLRACE_GB`, or 5.
+    /// The amount of data to compact, in GB [default: `MILLRACE_GB`, or 5].
     #[arg(long)]
     gb: Option<f64>,
-    /// Different keys in it; by default a fifth of its records.
+    /// The number of distinct keys [default: a fifth of the records].
     #[arg(long)]
     keys: Option<u64>,
-    /// Rates of the producer, MB/s.
+    /// The producer rates to test, in MB/s.
     #[arg(long, value_delimiter = ',', default_value = "20,50")]
     rates: Vec<f64>,
-    /// acks of the producer.
+    /// The acks settings to test.
     #[arg(long, value_delimiter = ',', default_value = "1,-1", allow_hyphen_values = true)]
     acks: Vec<i16>,
-    /// Bytes of a record's value.
+    /// The size of a record's value in bytes.
     #[arg(long, default_value_t = 1000)]
     record_bytes: usize,
-    /// Records of a batch.
+    /// The number of records per batch.
     #[arg(long, default_value_t = 16)]
     records: usize,
-    /// Partitions of the producer's topic.
+    /// The number of partitions of the producer's topic.
     #[arg(long, default_value_t = 6)]
     partitions: i32,
-    /// Connections of the producer.
+    /// The number of producer connections.
     #[arg(long, default_value_t = 6)]
     connections: usize,
-    /// Seconds of a phase.
+    /// The duration of a phase in seconds.
     #[arg(long, default_value_t = 4.0)]
     seconds: f64,
-    /// Pairs of phases, with and without compaction, for each rate and acks. 25 of 4 s let both passes over
-    /// 5 GB end at the broker's default rate.
+    /// The number of phase pairs, with and without compaction, per rate and acks setting. At the
+    /// broker's default rate, 25 pairs of 4 s cover both passes over 5 GB.
     #[arg(long, default_value_t = 25)]
     pairs: usize,
-    /// Measures only compactions with nothing beside them; Kafka's too, with `--kafka`.
+    /// Measure only compaction without other load. With `--kafka`, this includes Kafka.
     #[arg(long)]
     quiet: bool,
-    /// `log.cleaner.io.max.bytes.per.second` of the phases with compaction; without it the broker's
-    /// own default.
+    /// The `log.cleaner.io.max.bytes.per.second` of the phases with compaction [default: the
+    /// broker's default].
     #[arg(long)]
     cleaner_rate: Option<u64>,
     #[command(flatten)]
@@ -428,16 +431,16 @@ struct CompactionArgs {
 
 #[derive(Args)]
 struct GroupsArgs {
-    /// Commits in the history.
+    /// The number of offset commits in the history.
     #[arg(long, default_value_t = 10_000_000)]
     commits: u64,
-    /// Groups that commit.
+    /// The number of groups, which commit in rotation.
     #[arg(long, default_value_t = 1_000)]
     groups: u64,
-    /// Partitions that each of them commits for.
+    /// The number of partitions that each group commits offsets for.
     #[arg(long, default_value_t = 100)]
     partitions: i32,
-    /// Of how many partitions a request tells.
+    /// The number of partitions per OffsetCommit request.
     #[arg(long, default_value_t = 10)]
     per_request: usize,
     #[command(flatten)]
@@ -448,9 +451,9 @@ struct GroupsArgs {
 
 #[derive(Args)]
 struct PlotArgs {
-    /// A report that was written with `--json`.
+    /// A report written with `--json`.
     report: PathBuf,
-    /// Folder for the pictures.
+    /// The output directory.
     #[arg(long, default_value = ".")]
     out: PathBuf,
 }
@@ -459,7 +462,7 @@ impl PlaceArgs {
     /// The folder for servers' data; made if there is none.
     fn directory(&self) -> Result<PathBuf> {
         std::fs::create_dir_all(&self.dir)
-            .with_context(|| format!("making --dir {}", self.dir.display()))?;
+            .with_context(|| format!("cannot create --dir {}", self.dir.display()))?;
         Ok(self.dir.clone())
     }
 
@@ -530,7 +533,7 @@ pub(crate) fn say(text: &str) -> Result<()> {
 
 fn finish(report: &Report, place: &PlaceArgs) -> Result<()> {
     match &place.json {
-        Some(path) => report::write_json(report, path).context("writing the JSON file"),
+        Some(path) => report::write_json(report, path).context("cannot write the JSON file"),
         None => Ok(()),
     }
 }
@@ -543,7 +546,7 @@ fn suites_named(names: &[String]) -> Result<Vec<Suite>> {
             "kafka" => suites.extend(BESIDE_KAFKA),
             other => match <Suite as clap::ValueEnum>::from_str(other, true) {
                 Ok(suite) => suites.push(suite),
-                Err(_) => bail!("no suite is called {other}"),
+                Err(_) => bail!("unknown suite {other}"),
             },
         }
     }
@@ -676,8 +679,8 @@ fn latency(args: &LatencyArgs) -> Result<()> {
     };
     report.latencies = suites::latency(&specs, &options, &place)?;
     let title = format!(
-        "latency by schedule: {records_max} record(s) of {record_bytes} B a request, {} partitions, \
-         {} connections, acks=1, {} runs of {} s",
+        "open-loop latency: {records_max} record(s) of {record_bytes} B per request, {} \
+         partitions, {} connections, acks=1, {} runs of {} s",
         args.partitions, args.connections, args.repeats, args.seconds
     );
     let figures = suites::latency_figures(title, &report.latencies);
@@ -721,8 +724,8 @@ fn compaction(args: &CompactionArgs) -> Result<()> {
         (report.compactions, report.latencies) =
             suites::compaction_beside(&specs, &options, &place)?;
         let title = format!(
-            "producer beside a compaction of {gb} GB, {} keys: {} records of {} B a request, {} \
-             partitions, {} connections, phases of {} s; goal: p99 ratio <= 1.25",
+            "producer during a compaction of {gb} GB with {} keys: {} records of {} B per \
+             request, {} partitions, {} connections, phases of {} s; goal: p99 ratio <= 1.25",
             options.keys,
             args.records,
             args.record_bytes,
@@ -750,7 +753,9 @@ fn groups(args: &GroupsArgs) -> Result<()> {
     for mut spec in args.brokers.specs()? {
         match &mut spec {
             Spec::Millrace { set, .. } => set.extend(GROUP_LOAD_SETTINGS.map(str::to_owned)),
-            Spec::Baseline { .. } | Spec::Kafka { .. } => bail!("only Millrace tells its loading"),
+            Spec::Baseline { .. } | Spec::Kafka { .. } => {
+                bail!("only Millrace reports coordinator loading")
+            }
         }
         let figures = suites::group_load(&spec, options, &place)?;
         say(&report::figures_table(&figures))?;
@@ -761,7 +766,7 @@ fn groups(args: &GroupsArgs) -> Result<()> {
 
 fn plot(args: &PlotArgs) -> Result<()> {
     let report = report::read_json(&args.report)
-        .with_context(|| format!("reading {}", args.report.display()))?;
+        .with_context(|| format!("cannot read {}", args.report.display()))?;
     for file in millrace_bench::plot::draw(&report, &args.out)? {
         say(&file.display().to_string())?;
     }
@@ -817,7 +822,7 @@ fn outcome_figures(outcome: &Outcome) -> Vec<(&'static str, f64)> {
         ("p99 us", us(0.99)),
         ("p99.9 us", us(0.999)),
         ("max us", us(1.0)),
-        ("sent late p99 us", outcome.lateness.value_at_quantile(0.99) as f64 / 1000.0),
+        ("send delay p99 us", outcome.lateness.value_at_quantile(0.99) as f64 / 1000.0),
         ("generator CPU-s", outcome.client_cpu_ns as f64 / 1e9),
     ]
 }
@@ -827,9 +832,9 @@ fn outcome_lines(outcome: &Outcome) -> String {
     let us = |quantile| outcome.latency.value_at_quantile(quantile) as f64 / 1000.0;
     let late = outcome.lateness.value_at_quantile(0.99) as f64 / 1000.0;
     format!(
-        "{} requests, {:.1} MB in {seconds:.3} s: {:.0} requests/s, {:.1} MB/s\n\
-         latency us: p50 {:.0}, p90 {:.0}, p99 {:.0}, p99.9 {:.0}, max {:.0}; \
-         sent late (p99) {late:.0} us; generator {:.3} CPU-s",
+        "{} requests, {:.1} MB in {seconds:.3} s: {:.0} requests/s, {:.1} MB/s\nlatency us: \
+         p50 {:.0}, p90 {:.0}, p99 {:.0}, p99.9 {:.0}, max {:.0}; send delay (p99) {late:.0} \
+         us; generator {:.3} CPU-s",
         outcome.requests,
         outcome.record_bytes as f64 / 1e6,
         outcome.requests as f64 / seconds,

@@ -1,4 +1,4 @@
-//! What a process used: CPU time, memory; and what the machine lost to its neighbours.
+//! Reads the CPU time and memory of a process, and the CPU steal of the machine.
 
 use std::io::Read as _;
 use std::process::{Child, Command, Stdio};
@@ -7,19 +7,19 @@ use std::time::Duration;
 use anyhow::{Context as _, Result};
 use millrace_uring::sys;
 
-/// CPU and memory of one process at one moment.
+/// The CPU time of a process at one moment.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Reading {
-    /// CPU time of all threads, ended ones included, ns. Exact.
+    /// The exact CPU time of all threads, including exited ones.
     pub cpu_ns: u64,
-    /// The part of it in user mode, ns; the kernel tells it to 10 ms.
+    /// The time in user mode, with a resolution of 10 ms.
     pub user_ns: u64,
-    /// The part of it in the kernel, ns; the kernel tells it to 10 ms.
+    /// The time in the kernel, with a resolution of 10 ms.
     pub system_ns: u64,
 }
 
 impl Reading {
-    /// What was used since `earlier`.
+    /// Returns the CPU time used since `earlier`.
     #[must_use]
     pub const fn since(self, earlier: Self) -> Self {
         Self {
@@ -35,7 +35,8 @@ const TICK_NS: u64 = 10_000_000;
 
 /// Reads a process's CPU time.
 pub fn read(pid: u32) -> Result<Reading> {
-    let cpu_ns = sys::process_cpu_ns(pid).with_context(|| format!("CPU clock of {pid}"))?;
+    let cpu_ns = sys::process_cpu_ns(pid)
+        .with_context(|| format!("cannot read the CPU time of process {pid}"))?;
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat"))?;
     // The name in parentheses may hold spaces; fields are counted behind it.
     let fields = stat.rsplit_once(')').context("stat")?.1;
@@ -45,16 +46,16 @@ pub fn read(pid: u32) -> Result<Reading> {
     Ok(Reading { cpu_ns, user_ns: user * TICK_NS, system_ns: system * TICK_NS })
 }
 
-/// Memory of a process, bytes.
+/// The memory use of a process, in bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct Memory {
-    /// Resident, all kinds.
+    /// The resident set size.
     pub resident: u64,
-    /// Resident and not backed by a file.
+    /// The resident memory that is not backed by a file.
     pub anonymous: u64,
-    /// The most that ever was resident.
+    /// The peak resident set size.
     pub resident_max: u64,
-    /// Threads.
+    /// The number of threads.
     pub threads: u64,
 }
 
@@ -82,7 +83,7 @@ pub struct Machine {
 }
 
 impl Machine {
-    /// Now.
+    /// Reads the current values.
     pub fn read() -> Result<Self> {
         let stat = std::fs::read_to_string("/proc/stat")?;
         let line = stat.lines().next().context("/proc/stat is empty")?;
@@ -94,12 +95,12 @@ impl Machine {
         Ok(Self { total, steal: ticks.get(7).copied().unwrap_or(0), busy: total - idle })
     }
 
-    /// Share of the time since `earlier` that the hypervisor gave to others, percent.
+    /// Returns the percentage of time since `earlier` that the hypervisor gave to other guests.
     pub fn steal_percent_since(self, earlier: Self) -> f64 {
         percent(self.steal - earlier.steal, self.total - earlier.total)
     }
 
-    /// Share of the time since `earlier` that was not idle, percent.
+    /// Returns the percentage of time since `earlier` that was not idle.
     pub fn busy_percent_since(self, earlier: Self) -> f64 {
         percent(self.busy - earlier.busy, self.total - earlier.total)
     }
@@ -114,7 +115,7 @@ fn percent(part: u64, whole: u64) -> f64 {
 pub struct SyscallCounter(Option<Child>);
 
 impl SyscallCounter {
-    /// Starts counting; where there is no `perf`, nothing is counted.
+    /// Starts counting. Without `perf`, nothing is counted.
     pub fn start(pids: &[u32]) -> Self {
         let pids: Vec<String> = pids.iter().map(u32::to_string).collect();
         let child = Command::new("perf")
@@ -131,7 +132,7 @@ impl SyscallCounter {
         Self(child)
     }
 
-    /// Stops, and tells the count if there is one.
+    /// Stops counting and returns the count, if there is one.
     pub fn finish(mut self) -> Option<u64> {
         let child = self.0.as_mut()?;
         let pid = child.id().to_string();
@@ -147,7 +148,7 @@ impl SyscallCounter {
 /// The time `perf` gets to attach itself to a process.
 const ATTACH_TIME: Duration = Duration::from_millis(300);
 
-/// The machine in one line: processor, count, kernel.
+/// Describes the machine's CPUs, memory and kernel in one line.
 pub fn machine_line() -> String {
     let cpu = std::fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
     let model = cpu.lines().find_map(|line| line.strip_prefix("model name"));

@@ -1,7 +1,7 @@
-//! What Kafka's own measuring tools print, figure by figure, so that scripts which read them go on working.
+//! Reproduces the output of Kafka's performance tools, so that scripts that parse it keep working.
 //!
-//! Formats are those of `kafka-producer-perf-test`, `kafka-consumer-perf-test` and `kafka-e2e-latency` of Kafka 4.3.
-//! A megabyte is 2^20 bytes there.
+//! The formats are those of `kafka-producer-perf-test`, `kafka-consumer-perf-test` and
+//! `kafka-e2e-latency` in Kafka 4.3, where a megabyte is 2^20 bytes.
 
 pub mod end_to_end;
 
@@ -16,7 +16,7 @@ use crate::run::setup::Plan;
 
 const MB: f64 = 1024.0 * 1024.0;
 
-/// Seconds that are told in one line.
+/// The seconds that one progress line covers.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct Window {
     seconds: u64,
@@ -27,7 +27,7 @@ pub struct Window {
 }
 
 impl Window {
-    /// Adds a second, and tells how many there are.
+    /// Adds a second and returns the number of seconds in the window.
     pub fn add(&mut self, second: &Second) -> u64 {
         let counts = &second.counts;
         self.seconds += 1;
@@ -39,7 +39,7 @@ impl Window {
         self.seconds
     }
 
-    /// A producer's line.
+    /// Returns a producer's progress line.
     pub fn sent_line(&self) -> String {
         let seconds = self.seconds.max(1) as f64;
         format!(
@@ -53,7 +53,7 @@ impl Window {
     }
 }
 
-/// A producer's last line. `what` stands behind the count: nothing, or ` steady state`.
+/// Returns a producer's summary line. `what` follows the count, and is empty or ` steady state`.
 pub fn sent_total(latency: &Latency, bytes: u64, seconds: f64, what: &str) -> String {
     let (records, seconds) = (latency.count, seconds.max(1e-9));
     let ms = |us: f64| us / 1e3;
@@ -71,7 +71,7 @@ pub fn sent_total(latency: &Latency, bytes: u64, seconds: f64, what: &str) -> St
     )
 }
 
-/// The head of a consumer's figures.
+/// Returns the header line of a consumer's statistics.
 pub fn read_header(is_detailed: bool) -> String {
     let times = if is_detailed { "time, threadId" } else { "start.time, end.time" };
     format!(
@@ -80,8 +80,8 @@ pub fn read_header(is_detailed: bool) -> String {
     )
 }
 
-/// A consumer's figures behind its times: what was read up to now, and how much of it in the last `seconds`.
-/// Partitions are not shared out by a group, so no time goes into that.
+/// Returns the columns after a consumer's timestamps: the total read so far and the rate over the
+/// last `seconds`. The rebalance time is zero, because no group is used.
 pub fn read_figures((records, bytes): (u64, u64), last: (u64, u64), seconds: f64) -> String {
     let seconds = seconds.max(1e-3);
     let (mb, per_second) = (last.1 as f64 / MB / seconds, last.0 as f64 / seconds);
@@ -92,13 +92,14 @@ pub fn read_figures((records, bytes): (u64, u64), last: (u64, u64), seconds: f64
     )
 }
 
-/// What was read in a run.
+/// Returns a consumer's totals for a run.
 pub fn read_total(found: &Found) -> String {
     let all = (found.totals.received, found.totals.received_bytes);
     read_figures(all, all, found.steady_s)
 }
 
-/// A time in UTC by a pattern of Java's `SimpleDateFormat`, of which years to milliseconds are known.
+/// Formats a UTC time with a Java `SimpleDateFormat` pattern. Only the fields from years to
+/// milliseconds are supported.
 pub fn date(at: SystemTime, pattern: &str) -> Result<String> {
     let since = at.duration_since(UNIX_EPOCH).unwrap_or(Duration::ZERO);
     let (year, month, day) = civil(since.as_secs() / 86_400);
@@ -119,7 +120,7 @@ pub fn date(at: SystemTime, pattern: &str) -> Result<String> {
             's' => second % 60,
             'S' => u64::from(since.subsec_millis()),
             other if other.is_ascii_alphabetic() => {
-                bail!("dates are of y, M, d, H, m, s and S, not {other}")
+                bail!("date formats support only y, M, d, H, m, s and S, not {other}")
             }
             other => {
                 out.push(other);
@@ -145,15 +146,18 @@ fn civil(day: u64) -> (u64, u64, u64) {
     (era * 400 + year + u64::from(month <= 2), month, day)
 }
 
-/// Sets what properties of Kafka's producer say, and returns the names of those that mean nothing here.
+/// Applies Kafka producer properties to a plan, and returns the names of those that are ignored.
 pub fn apply_properties(
     plan: &mut Plan,
     properties: &BTreeMap<String, String>,
 ) -> Result<Vec<String>> {
     let mut unused = Vec::new();
     for (name, value) in properties {
-        let number =
-            || value.parse::<f64>().map_err(|_| anyhow::anyhow!("{name}={value} is no number"));
+        let number = || {
+            value
+                .parse::<f64>()
+                .map_err(|_| anyhow::anyhow!("{name} must be a number, got {value}"))
+        };
         #[allow(clippy::cast_possible_truncation, reason = "sizes and counts far below 2^52")]
         match name.as_str() {
             "acks" if value == "all" => plan.acks = -1,

@@ -1,4 +1,5 @@
-//! Pictures of a report: what each arm costs, and latency by percentile. SVG, no fonts needed.
+//! Draws a report as SVG files: the CPU cost of each arm, and latency by percentile. No fonts are
+//! required.
 
 use std::path::{Path, PathBuf};
 
@@ -13,7 +14,7 @@ use crate::units::time;
 
 const SIZE: (u32, u32) = (960, 540);
 
-/// Draws all that `report` holds into files below `dir`, and tells which.
+/// Draws all charts of `report` into `dir` and returns the paths of the files.
 pub fn draw(report: &Report, dir: &Path) -> Result<Vec<PathBuf>> {
     std::fs::create_dir_all(dir)?;
     let mut files = Vec::new();
@@ -54,7 +55,7 @@ fn bars(suite: &SuiteResult, path: &Path) -> Drawn {
         .disable_x_mesh()
         .x_labels(0)
         .x_desc(suite.workload.clone())
-        .y_desc("server CPU, us a request")
+        .y_desc("server CPU per request, us")
         .draw()?;
     for (index, (arm, median)) in suite.arms.iter().zip(&medians).enumerate() {
         let left = index as f64;

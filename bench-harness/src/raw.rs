@@ -1,7 +1,8 @@
-//! The raw limit of a load: what the baselines take for the same batches, in a loop that never waits.
+//! The raw limit of a workload: the CPU cost of the baselines for the same batches in a closed
+//! loop.
 //!
-//! `sink-co` receives and writes them, and `source` sends as many bytes for each group that reads. A broker that is
-//! not busy all the time pays for each wake-up, and stays well above it.
+//! `sink-co` receives and writes the batches, and `source` sends as many bytes for each consumer
+//! group. A broker that is sometimes idle pays for each wake-up and stays well above this limit.
 
 use anyhow::Result;
 
@@ -21,7 +22,8 @@ const REQUESTS_MAX: usize = 50_000;
 const BATCH_BYTES_MIN: usize = 80;
 const FETCH_BYTES: u32 = 1 << 20;
 
-/// CPU-seconds for a GB of the keys and values of a run; none if it wrote nothing.
+/// Returns the baselines' CPU-seconds per GB of a run's keys and values, or `None` if it produced
+/// nothing.
 pub fn cpu_s_per_gb(found: &Found, place: &Place) -> Result<Option<f64>> {
     let counts = &found.totals;
     if counts.batches == 0 || counts.acknowledged_bytes == 0 {

@@ -1,4 +1,4 @@
-//! Tables for people, JSON for machines.
+//! Formats results as tables and as JSON.
 
 use std::path::Path;
 
@@ -11,26 +11,26 @@ use crate::compare::SuiteResult;
 use crate::figures::Figures;
 use crate::suites::{CompactionResult, LatencyResult};
 
-/// Everything one invocation found.
+/// The results of one invocation.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Report {
-    /// The machine.
+    /// A description of the machine.
     pub machine: String,
-    /// Seconds since 1970 when it started.
+    /// The start time, in seconds since the Unix epoch.
     pub started_s: u64,
     /// The command line.
     pub command: Vec<String>,
-    /// Canaries before the first suite and after the last.
+    /// The canaries from before the first suite and after the last.
     pub canaries: Vec<Canaries>,
-    /// Comparisons.
+    /// The results of the suites.
     pub suites: Vec<SuiteResult>,
-    /// Latencies by schedule.
+    /// The open-loop latency results.
     #[serde(default)]
     pub latencies: Vec<LatencyResult>,
-    /// Producers beside compactions.
+    /// The results of producing during compaction.
     #[serde(default)]
     pub compactions: Vec<CompactionResult>,
-    /// Further figures, one table each.
+    /// Additional tables.
     pub tables: Vec<Figures>,
 }
 
@@ -45,14 +45,14 @@ fn table(columns: &[&str]) -> Table {
     table
 }
 
-/// The canaries as a table.
+/// Formats the canaries as a table.
 pub fn canary_table(canaries: &[Canaries]) -> String {
     let mut out = table(&[
         "canaries",
         "new memory s/GB",
-        "again",
+        "reused",
         "new file s/GB",
-        "again",
+        "reused",
         "memcpy s/GB",
         "echo p50 us",
     ]);
@@ -70,7 +70,7 @@ pub fn canary_table(canaries: &[Canaries]) -> String {
     out.to_string()
 }
 
-/// A suite as tables: the arms' figures, then their ratios to the baselines.
+/// Formats a suite as two tables: the figures of each arm, and its ratios to the baselines.
 pub fn suite_table(suite: &SuiteResult) -> String {
     let mut out = table(&[
         "arm",
@@ -115,7 +115,7 @@ pub fn suite_table(suite: &SuiteResult) -> String {
     format!("{}: {}\ngoal: {}\n{out}\n{ratios}", suite.name, suite.workload, suite.goal)
 }
 
-/// A plain table.
+/// Formats a table with its title.
 pub fn figures_table(figures: &Figures) -> String {
     let columns: Vec<&str> = figures.columns.iter().map(String::as_str).collect();
     let mut out = table(&columns);

@@ -1,9 +1,10 @@
-//! One measured run against any broker that speaks Kafka's protocol, or one of [`protocol`].
+//! One measured run against a Kafka-protocol broker, or against a broker listed in [`protocol`].
 //!
-//! Records are due by a schedule that is fixed beforehand (open loop), and latency counts from then: a target that
-//! stands still for 100 ms shows in every record that was due meanwhile. Each record carries who wrote it, which
-//! number it has and a checksum ([`stamp`]), and consumers look at all of them ([`ledger`]). What the generator
-//! itself did wrong is measured, too, and [`verdict`] says what to think of the figures.
+//! Records follow a fixed schedule (open loop), and latency is measured from the scheduled time. A
+//! 100 ms stall therefore shows in every record scheduled during it. Each record carries its
+//! producer, a sequence number and a checksum ([`stamp`]), and consumers verify all of them
+//! ([`ledger`]). The generator also measures its own delay, and [`verdict`] decides whether the
+//! results are valid.
 
 mod batch;
 pub mod broker;
@@ -65,12 +66,12 @@ use shared::{HEAD_START_NS, Shared, spawn};
 use trace::Trace;
 use watch::Watch;
 
-/// What is said of other protocols by a build without their clients.
-pub const WITHOUT_FOREIGN: &str = "this build has no clients for RabbitMQ and Pulsar: cargo build --release -p millrace-bench --features foreign";
+/// The error for another protocol in a build without the `foreign` feature.
+pub const WITHOUT_FOREIGN: &str = "this build has no RabbitMQ or Pulsar client; run cargo build --release -p millrace-bench \
+    --features foreign";
 
-/// Runs `plan` against `target`. When `stop` is set, the run ends early and tells what was measured.
-///
-/// - `on_second`: called after each second.
+/// Runs `plan` against `target` and calls `on_second` after each second. Setting `stop` ends the
+/// run early with the results so far.
 pub fn run(
     target: &Target,
     plan: &Plan,
@@ -79,7 +80,7 @@ pub fn run(
 ) -> Result<Found> {
     check(plan)?;
     if let Some(what) = target.lacks(plan) {
-        bail!("{} cannot be given {what}", without_login(&target.bootstrap));
+        bail!("{} does not support {what}", without_login(&target.bootstrap));
     }
     let warmed = warmup::until_stable(plan, stop, |trial| {
         run_once(target, trial, stop, &mut |progress| {
@@ -125,7 +126,7 @@ fn run_once(
     });
     let (mut found, integrity) = played?;
     if let Some(Err(error)) = deleted {
-        found.errors.insert(format!("the run's topic is still there: {error:#}"), 0);
+        found.errors.insert(format!("cannot delete the temporary topic: {error:#}"), 0);
     }
     Ok(begun.judge(found, target, integrity, stop))
 }
@@ -172,7 +173,7 @@ fn play(
             .map(|(fault, own, shared)| scope.spawn(move || fault.play(own, shared, start_ns)));
         log.follow(&written, &shared.stop, stop, watch.as_mut(), &mut on_second);
         fault.map_or(Ok(Vec::new()), |it| {
-            it.join().map_err(|_| anyhow!("the fault's thread ended"))?
+            it.join().map_err(|_| anyhow!("the fault injection thread panicked"))?
         })
     });
     let outcome = threads.join(plan);
@@ -181,18 +182,21 @@ fn play(
 }
 
 fn check(plan: &Plan) -> Result<()> {
-    ensure!(plan.producers + plan.consumers > 0, "neither producers nor consumers");
-    ensure!(plan.threads > 0 && plan.in_flight > 0 && plan.groups > 0, "nothing can be done by 0");
-    ensure!(plan.partitions > 0 || plan.topic.is_some(), "a topic needs a partition");
-    ensure!([0, 1, -1].contains(&plan.acks), "acks is 0, 1 or -1 (all)");
+    ensure!(plan.producers + plan.consumers > 0, "at least one producer or consumer is required");
+    ensure!(
+        plan.threads > 0 && plan.in_flight > 0 && plan.groups > 0,
+        "--threads, --in-flight and --groups must be above 0"
+    );
+    ensure!(plan.partitions > 0 || plan.topic.is_some(), "--partitions must be above 0");
+    ensure!([0, 1, -1].contains(&plan.acks), "--acks must be 0, 1 or -1 (all)");
     ensure!(!plan.has_transactions() || plan.acks == -1, "transactions need --acks all");
-    ensure!(plan.producers > 0 || plan.topic.is_some(), "consumers alone need a --topic to read");
+    ensure!(plan.producers > 0 || plan.topic.is_some(), "a run without producers needs --topic");
     if let Some((least, _)) = plan.sizes.bounds() {
         let stamp = plan.stamp_bytes();
         ensure!(
             least >= stamp || plan.producers == 0,
-            "records of {least} bytes have no room for the {stamp} by which consumers find losses; --consumers 0 \
-             does without"
+            "records of {least} bytes are too small for the {stamp}-byte integrity stamp; \
+             use larger records or --consumers 0"
         );
     }
     Ok(())
@@ -201,7 +205,7 @@ fn check(plan: &Plan) -> Result<()> {
 /// Makes the topic if there is none, and learns where its partitions are.
 fn prepare(target: &Target, plan: &Plan, run: u32, broker: &mut Broker) -> Result<Shared> {
     let codec = codec_named(&plan.codec)
-        .ok_or_else(|| anyhow!("no codec is called {}; see --codec", plan.codec))?;
+        .ok_or_else(|| anyhow!("unknown codec {}; see --codec in --help", plan.codec))?;
     let pool = Arc::new(Pool::new(&plan.content, &plan.sizes)?);
     let trace = Arc::new(match &plan.pace {
         Pace::Trace { path, .. } => Trace::read(path)?,
@@ -211,7 +215,7 @@ fn prepare(target: &Target, plan: &Plan, run: u32, broker: &mut Broker) -> Resul
     let topic = if plan.topic.is_some() && broker.topic(&name)?.is_some() {
         broker.await_topic(&name)?
     } else {
-        ensure!(plan.producers > 0, "there is no topic {name}");
+        ensure!(plan.producers > 0, "topic {name} does not exist");
         broker.create_topic(&name, plan.partitions, plan.replicas, &plan.topic_configs)?;
         broker.await_partitions(&name, usize::try_from(plan.partitions).unwrap_or(1))?
     };
@@ -223,11 +227,12 @@ fn prepare(target: &Target, plan: &Plan, run: u32, broker: &mut Broker) -> Resul
     for (index, address) in map.brokers.iter().enumerate() {
         let led = (0..).zip(&map.leaders).filter(|(_, leader)| **leader == index);
         let led: Vec<i32> = led.map(|(partition, _)| partition).collect();
-        let mut leader = Broker::connect(address, &target.security)
-            .context("the broker named it as a leader; can it be reached from here?")?;
+        let mut leader = Broker::connect(address, &target.security).context(
+            "cannot connect to a partition leader; check that its advertised address is reachable",
+        )?;
         for (partition, offset) in leader.offsets(&name, &led, end)? {
             let place = usize::try_from(partition).ok().and_then(|at| from.get_mut(at));
-            *place.context("a partition that is none")? = offset;
+            *place.context("the response names an unknown partition")? = offset;
         }
     }
     Ok(Shared {
@@ -264,12 +269,12 @@ impl Threads {
     fn join(self, plan: &Plan) -> Result<Integrity> {
         let mut writings = Writings::default();
         for thread in self.producers {
-            writings.add(thread.join().map_err(|_| anyhow!("a producing thread ended"))??);
+            writings.add(thread.join().map_err(|_| anyhow!("a producer thread panicked"))??);
         }
         let mut groups = vec![Readings::default(); plan.groups];
         let mut is_whole = true;
         for thread in self.consumers {
-            let read = thread.join().map_err(|_| anyhow!("a consuming thread ended"))??;
+            let read = thread.join().map_err(|_| anyhow!("a consumer thread panicked"))??;
             is_whole &= read.is_whole;
             for (group, readings) in groups.iter_mut().zip(read.groups) {
                 group.add(readings);

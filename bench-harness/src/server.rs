@@ -1,4 +1,4 @@
-//! The servers under test, as child processes.
+//! Runs the servers under test as child processes.
 
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
@@ -19,43 +19,43 @@ use crate::baseline::{Files, Kind, Loop};
 use crate::client;
 use crate::targets::Leash;
 
-/// What to start.
+/// The kind and configuration of a server.
 #[derive(Clone, Debug)]
 pub enum Spec {
     /// One of this program's baselines.
     Baseline {
-        /// Which.
+        /// The kind of baseline.
         kind: Kind,
-        /// How it serves.
+        /// The event loop.
         serve: Loop,
-        /// How its files use memory.
+        /// How the baseline reuses its files.
         files: Files,
-        /// Record bytes of a `source` answer.
+        /// The record bytes in each `source` response.
         fetch_bytes: u32,
     },
-    /// The broker.
+    /// A Millrace broker.
     Millrace {
-        /// The program.
+        /// The executable.
         program: PathBuf,
-        /// Its `--io-backend`.
+        /// The value of `--io-backend`.
         backend: String,
-        /// Its `--shards`.
+        /// The value of `--shards`.
         shards: u16,
-        /// Further `key=value` settings.
+        /// Additional `key=value` settings.
         set: Vec<String>,
     },
-    /// Apache Kafka, by a script that takes PORT, DIR and `key=value` settings and runs in the
-    /// foreground.
+    /// Apache Kafka, started by a script that takes PORT, DIR and `key=value` settings and runs in
+    /// the foreground.
     Kafka {
         /// The script.
         script: PathBuf,
-        /// Further `key=value` settings.
+        /// Additional `key=value` settings.
         set: Vec<String>,
     },
 }
 
 impl Spec {
-    /// A short name for tables.
+    /// Returns a short name for tables.
     pub fn name(&self) -> String {
         match self {
             Self::Baseline { kind: Kind::Source, serve: Loop::Epoll, .. } => "source".to_owned(),
@@ -71,7 +71,7 @@ impl Spec {
                     program.file_stem().map_or("millrace".into(), |name| name.to_string_lossy());
                 let shards = if *shards == 1 { String::new() } else { format!(" x{shards}") };
                 let has_own = set.iter().any(|pair| pair.starts_with(SHARD_LISTENERS));
-                let own = if has_own { ", an address each" } else { "" };
+                let own = if has_own { ", address per shard" } else { "" };
                 let wal = if set.iter().any(|pair| pair == NO_WAL) { ", no WAL" } else { "" };
                 format!("{build} {backend}{shards}{own}{wal}")
             }
@@ -79,7 +79,7 @@ impl Spec {
         }
     }
 
-    /// True for one of the baselines.
+    /// Returns whether this is a baseline.
     pub const fn is_baseline(&self) -> bool {
         matches!(self, Self::Baseline { .. })
     }
@@ -88,18 +88,18 @@ impl Spec {
 /// The setting that gives each shard an address of its own.
 pub const SHARD_LISTENERS: &str = "millrace.shard.listeners=";
 
-/// The setting by which each log is synced by itself.
+/// The setting that disables the write-ahead log, so that each log is fsynced separately.
 pub const NO_WAL: &str = "millrace.wal.bytes=0";
 
 /// What the names of servers' folders begin with.
 pub(crate) const DIRECTORY_PREFIX: &str = "bench-";
 
-/// Where and how servers run.
+/// The directory and CPU for the servers.
 #[derive(Clone, Debug)]
 pub struct Place {
-    /// The folder below which every server gets one of its own.
+    /// The parent of each server's directory.
     pub dir: PathBuf,
-    /// The CPU for servers; the generator pins itself elsewhere.
+    /// The CPU for servers. The generator pins itself to another.
     pub server_cpu: Option<usize>,
 }
 
@@ -125,7 +125,7 @@ const START_TIMEOUT: Duration = Duration::from_mins(2);
 const STOP_TIMEOUT: Duration = Duration::from_mins(1);
 
 impl Server {
-    /// Starts a server in an empty folder and waits until it answers.
+    /// Starts a server in an empty directory and waits until it responds.
     pub fn start(spec: &Spec, place: &Place) -> Result<Self> {
         let root = tempfile::Builder::new().prefix(DIRECTORY_PREFIX).tempdir_in(&place.dir)?;
         if let Spec::Kafka { script, .. } = spec {
@@ -163,14 +163,15 @@ impl Server {
         }
         let response = client::await_response(self.addr, START_TIMEOUT);
         if let Some(status) = self.child.try_wait()? {
-            bail!("{} ended with {status}:\n{}", self.spec.name(), self.log_tail());
+            bail!("{} exited with {status}:\n{}", self.spec.name(), self.log_tail());
         }
         response.map(drop).with_context(|| self.log_tail())
     }
 
-    /// Starts it again on the same folder and port, and tells how long the first answer took.
+    /// Restarts the server on the same directory and port, and returns the time to its first
+    /// response.
     pub fn restart(&mut self) -> Result<Duration> {
-        ensure!(self.has_ended()?, "it runs");
+        ensure!(self.has_ended()?, "the server is still running");
         let begun = Instant::now();
         (self.child, self.addr, self.admin) =
             launch(&self.spec, &self.place, self.root.path(), (self.addr.port(), &[]))?;
@@ -178,25 +179,25 @@ impl Server {
         Ok(begun.elapsed())
     }
 
-    /// How long the first start took to its first answer. Formatting a folder, which Kafka has done
-    /// by a program of its own, is not in it.
+    /// Returns the time from the first start to the first response. It excludes Kafka's separate
+    /// formatting step.
     pub const fn start_took(&self) -> Duration {
         self.start_took
     }
 
-    /// Asks the process to end, and waits for it.
+    /// Stops the process gracefully and returns how long that took.
     pub fn terminate(&mut self) -> Result<Duration> {
         let begun = Instant::now();
         let pid = self.pid().to_string();
         ensure!(Command::new("kill").args(["-TERM", &pid]).status()?.success(), "kill failed");
         while self.child.try_wait()?.is_none() {
-            ensure!(begun.elapsed() < STOP_TIMEOUT, "it does not end");
+            ensure!(begun.elapsed() < STOP_TIMEOUT, "the server did not exit");
             std::thread::sleep(Duration::from_millis(2));
         }
         Ok(begun.elapsed())
     }
 
-    /// Asks the process to end, waits for it, and removes its data; kills it if it does not end.
+    /// Stops the process gracefully, or kills it if it does not exit, and removes its data.
     pub fn stop(mut self) -> Result<()> {
         self.terminate().map(drop)
     }
@@ -208,9 +209,9 @@ impl Server {
         Ok(())
     }
 
-    /// Has the process stand still for so long.
+    /// Pauses the process for `time`.
     pub fn halt(&mut self, time: Duration) -> Result<()> {
-        ensure!(!self.has_ended()?, "it has ended");
+        ensure!(!self.has_ended()?, "the server has exited");
         sys::halt(&self.child, sys::Halt::Begin)?;
         std::thread::sleep(time);
         Ok(sys::halt(&self.child, sys::Halt::End)?)
@@ -221,32 +222,32 @@ impl Server {
         Leash::on(&self.child)
     }
 
-    /// Whether the process is gone.
+    /// Returns whether the process has exited.
     pub fn has_ended(&mut self) -> Result<bool> {
         Ok(self.child.try_wait()?.is_some())
     }
 
-    /// What was started.
+    /// Returns the server's configuration.
     pub const fn spec(&self) -> &Spec {
         &self.spec
     }
 
-    /// Where it runs.
+    /// Returns the server's directory and CPU.
     pub const fn place(&self) -> &Place {
         &self.place
     }
 
-    /// Where it listens.
+    /// Returns the server's address.
     pub const fn addr(&self) -> SocketAddr {
         self.addr
     }
 
-    /// Its process.
+    /// Returns the process ID.
     pub fn pid(&self) -> u32 {
         self.child.id()
     }
 
-    /// The folder of its logs.
+    /// Returns the log directory.
     pub fn log_dir(&self) -> PathBuf {
         let data = self.root.path().join("data");
         if matches!(self.spec, Spec::Kafka { .. }) { data.join("logs") } else { data }
@@ -259,7 +260,8 @@ impl Server {
         lines.into_iter().rev().collect::<Vec<_>>().join("\n")
     }
 
-    /// The broker's metrics by name, summed over labels; empty if it has none.
+    /// Returns the broker's metrics by name, summed over labels. The map is empty for a server
+    /// without metrics.
     pub fn metrics(&self) -> BTreeMap<String, f64> {
         self.admin.and_then(|addr| scrape(addr).ok()).unwrap_or_default()
     }
@@ -277,7 +279,7 @@ impl Drop for Server {
 fn format_kafka(script: &Path, data: &Path) -> Result<()> {
     let mut command = Command::new(script);
     command.args([OsStr::new("0"), data.as_os_str()]).env("KAFKA_FORMAT_ONLY", "1");
-    ensure!(command.stdin(Stdio::null()).status()?.success(), "formatting failed");
+    ensure!(command.stdin(Stdio::null()).status()?.success(), "cannot format the log directory");
     Ok(())
 }
 
@@ -320,7 +322,10 @@ fn launch(
             let out = child.stdout.take().context("stdout")?;
             let mut line = String::new();
             BufReader::new(out).read_line(&mut line)?;
-            let addr = line.trim().strip_prefix("listening ").context("the baseline is silent")?;
+            let addr = line
+                .trim()
+                .strip_prefix("listening ")
+                .context("the baseline did not report its address")?;
             Ok((child, addr.parse()?, None))
         }
         Spec::Millrace { program, backend, shards, set } => {
@@ -358,7 +363,7 @@ fn own_program() -> Result<PathBuf> {
     if current.file_stem().is_some_and(|name| name == "millrace-bench") {
         return Ok(current);
     }
-    let directory = current.ancestors().nth(2).context("no folder")?;
+    let directory = current.ancestors().nth(2).context("the executable has no parent directory")?;
     Ok(directory.join("millrace-bench"))
 }
 
@@ -375,8 +380,8 @@ fn spawn(command: &mut Command, place: &Place) -> Result<Child> {
         });
         spawner
             .join()
-            .map_err(|_| anyhow::anyhow!("the spawning thread ended"))?
-            .with_context(|| format!("starting {shown}"))
+            .map_err(|_| anyhow::anyhow!("the spawning thread has exited"))?
+            .with_context(|| format!("cannot start {shown}"))
     })
 }
 
@@ -389,7 +394,7 @@ fn scrape(addr: SocketAddr) -> Result<BTreeMap<String, f64>> {
     Ok(parse_metrics(&text))
 }
 
-/// Reads Prometheus text; series of one name are summed.
+/// Parses the Prometheus text format and sums the series of each name.
 pub fn parse_metrics(text: &str) -> BTreeMap<String, f64> {
     let mut metrics = BTreeMap::new();
     for line in text.lines().filter(|line| !line.starts_with('#')) {

@@ -1,30 +1,26 @@
 //! Medians and bootstrap intervals.
 
-/// A figure with its uncertainty.
+/// An estimate with its confidence interval.
 #[derive(Clone, Copy, Debug, Default, PartialEq, serde::Serialize, serde::Deserialize)]
 pub struct Estimate {
-    /// The median, or what [`estimate_by`] was asked for.
+    /// The median, or the statistic passed to [`estimate_by`].
     pub median: f64,
-    /// Lower end of its 95 % bootstrap interval.
+    /// The lower end of the 95 % bootstrap interval.
     pub low: f64,
-    /// Upper end.
+    /// The upper end of the interval.
     pub high: f64,
 }
 
 /// Draws for a bootstrap interval.
 const RESAMPLES: usize = 2_000;
 
-/// The median and its 95 % interval by resampling; the same samples give the same answer.
-///
-/// No samples give zeros.
+/// Returns the median and its 95 % bootstrap interval. The result is deterministic, and is zero
+/// without samples.
 pub fn estimate(samples: &[f64]) -> Estimate {
     estimate_by(samples, |drawn| median(&drawn.iter().map(|sample| **sample).collect::<Vec<f64>>()))
 }
 
-/// A figure of all samples together in place of the median, which it stands in for in the answer, with
-/// its 95 % interval by resampling; the same samples give the same answer.
-///
-/// No samples give zeros.
+/// Like [`estimate`], for the statistic `figure` instead of the median.
 pub fn estimate_by<T>(samples: &[T], figure: impl Fn(&[&T]) -> f64) -> Estimate {
     if samples.is_empty() {
         return Estimate::default();
@@ -45,7 +41,7 @@ pub fn estimate_by<T>(samples: &[T], figure: impl Fn(&[&T]) -> f64) -> Estimate 
     Estimate { median: figure(&all), low: at(25), high: at(975) }
 }
 
-/// The middle sample, or the mean of the middle two; 0 of none.
+/// Returns the median, or 0 without samples.
 pub fn median(samples: &[f64]) -> f64 {
     let mut sorted = samples.to_vec();
     sorted.sort_by(f64::total_cmp);

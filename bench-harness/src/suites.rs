@@ -1,4 +1,4 @@
-//! What is measured: named suites with their goals.
+//! The named benchmark suites and their goals.
 
 mod compaction;
 mod failover;
@@ -40,7 +40,7 @@ use crate::compare::{Rounds, SuiteResult, Workload, compare};
 use crate::load::{BatchShape, Chatter, Consume, Pace, RunOptions};
 use crate::server::{Place, Spec};
 
-/// A comparison by name.
+/// A named comparison.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
 pub enum Suite {
     /// Produce, 1 MiB batches, against `crcsink`.
@@ -49,7 +49,7 @@ pub enum Suite {
     /// Produce, 64 KiB batches, against `crcsink`.
     #[value(name = "produce-64k")]
     Produce64k,
-    /// Produce, one 200-byte record a request, 64 connections, against `sink`.
+    /// Produce, one 200-byte record per request, 64 connections, against `sink`.
     Small,
     /// Fetch, 64 KiB, discarding consumer, against `source`.
     #[value(name = "fetch-64k")]
@@ -64,26 +64,26 @@ pub enum Suite {
     Heartbeats,
     /// Metadata of a topic with 16 partitions, 64 connections.
     Metadata,
-    /// Fetches that wait 2 ms for nothing, 512 connections.
+    /// Empty fetches that wait 2 ms, 512 connections.
     LongPolls,
-    /// Produce, 1,000 B records in 256 KiB batches, 6 partitions, beside Kafka.
+    /// Produce, 1,000 B records in 256 KiB batches, 6 partitions, against Kafka.
     #[value(name = "kafka-produce-1000")]
     KafkaProduce1000,
-    /// Produce, 100 B records in 128 KiB batches, 6 partitions, beside Kafka.
+    /// Produce, 100 B records in 128 KiB batches, 6 partitions, against Kafka.
     #[value(name = "kafka-produce-100")]
     KafkaProduce100,
-    /// Produce, one 200 B record a request, beside Kafka.
+    /// Produce, one 200 B record per request, against Kafka.
     #[value(name = "kafka-small")]
     KafkaSmall,
-    /// Fetch, 1,000 B records, 1 MiB, 6 partitions, beside Kafka.
+    /// Fetch, 1,000 B records, 1 MiB, 6 partitions, against Kafka.
     #[value(name = "kafka-fetch-1000")]
     KafkaFetch1000,
-    /// Fetch, 100 B records, 1 MiB, 6 partitions, beside Kafka.
+    /// Fetch, 100 B records, 1 MiB, 6 partitions, against Kafka.
     #[value(name = "kafka-fetch-100")]
     KafkaFetch100,
 }
 
-/// All suites that need no Kafka.
+/// The suites that do not need Kafka.
 pub const OWN: [Suite; 6] = [
     Suite::Produce1m,
     Suite::Produce64k,
@@ -93,7 +93,7 @@ pub const OWN: [Suite; 6] = [
     Suite::Fetch1mCopy,
 ];
 
-/// All suites beside Kafka.
+/// The suites that compare with Kafka.
 pub const BESIDE_KAFKA: [Suite; 5] = [
     Suite::KafkaProduce1000,
     Suite::KafkaProduce100,
@@ -102,19 +102,19 @@ pub const BESIDE_KAFKA: [Suite; 5] = [
     Suite::KafkaFetch100,
 ];
 
-/// How a suite is run.
+/// The parameters for running a suite.
 #[derive(Clone, Debug)]
 pub struct SuiteOptions {
-    /// Brokers to compare.
+    /// The brokers to compare.
     pub brokers: Vec<Spec>,
-    /// Measured rounds.
+    /// The number of measured rounds.
     pub rounds: usize,
-    /// Rounds before them that are thrown away; at least one.
+    /// The number of discarded warm-up rounds, at least one.
     pub warmup: usize,
-    /// Multiplies the amount of work; 1.0 appends about 130 MB a run, so that a run ends before
-    /// the hypervisor has taken back the pages that were warmed for it.
+    /// A factor for the amount of work. With 1.0, a run appends about 130 MB, so it ends before the
+    /// hypervisor reclaims the pages that were warmed for it.
     pub scale: f64,
-    /// Where.
+    /// The directory and CPU for the servers.
     pub place: Place,
 }
 
@@ -173,7 +173,12 @@ fn fetch(
 
 fn chatter(kind: Chatter, connections: u64, scale: f64, says: &'static str) -> Recipe {
     let workload = Workload::Chatter { kind, run: run_options([connections, 1, 40_000], scale) };
-    Recipe { workload, baselines: Vec::new(), says, goal: "the same with any number of shards" }
+    Recipe {
+        workload,
+        baselines: Vec::new(),
+        says,
+        goal: "the same cost with any number of shards",
+    }
 }
 
 /// The baselines of a bulk produce suite.
@@ -220,7 +225,7 @@ fn recipe(suite: Suite, scale: f64) -> Recipe {
                 baseline(Kind::Sink, Loop::Epoll, Files::Fresh, 0),
                 baseline(Kind::SinkCo, Loop::Epoll, Files::Recycled, 0),
             ],
-            says: "produce, one 200 B record a request, 64 connections, 5 in flight, 16 partitions",
+            says: "produce, one 200 B record per request, 64 connections, 5 in flight, 16 partitions",
             goal: "sink / millrace >= 1.2, at most 0.15 system calls per request",
         },
         Suite::Fetch64k => Recipe {
@@ -260,13 +265,13 @@ fn recipe(suite: Suite, scale: f64) -> Recipe {
             workload: fetch(records(256 * KIB, 1000), 6, m1, discard, [6, 1, 4_000], scale),
             baselines: source(m1),
             says: "fetch, 1,000 B records, 1 MiB, 6 partitions, 6 connections",
-            goal: "beside Kafka",
+            goal: "comparison with Kafka",
         },
         Suite::KafkaFetch100 => Recipe {
             workload: fetch(records(128 * KIB, 100), 6, m1, discard, [6, 1, 4_000], scale),
             baselines: source(m1),
             says: "fetch, 100 B records, 1 MiB, 6 partitions, 6 connections",
-            goal: "beside Kafka",
+            goal: "comparison with Kafka",
         },
     }
 }

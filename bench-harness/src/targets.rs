@@ -1,4 +1,4 @@
-//! Foreign brokers that this program starts: their scripts travel with it.
+//! Starts other brokers, using scripts that are embedded in this program.
 
 use std::fs::{self, File, Permissions};
 use std::os::unix::fs::PermissionsExt as _;
@@ -24,7 +24,7 @@ const START_TIMEOUT: Duration = Duration::from_mins(10);
 const STOP_TIMEOUT: Duration = Duration::from_mins(1);
 const LOOK: Duration = Duration::from_millis(50);
 
-/// Writes the script that runs Apache Kafka into a folder.
+/// Writes the script that runs Apache Kafka into `directory`.
 pub fn kafka_script(directory: &Path) -> Result<PathBuf> {
     script(directory.join("kafka.sh"), KAFKA)
 }
@@ -56,10 +56,11 @@ impl Drop for Leash {
     }
 }
 
-/// A broker of another protocol than Kafka's. When this is dropped it is stopped, and its data removed.
+/// A running broker with a protocol other than Kafka's. Dropping it stops the broker and removes
+/// its data.
 #[derive(Debug)]
 pub struct Foreign {
-    /// Where it serves, with its scheme.
+    /// The broker's address, including the scheme.
     pub address: String,
     /// Leads a process group: these brokers consist of several processes.
     child: Child,
@@ -68,7 +69,8 @@ pub struct Foreign {
 }
 
 impl Foreign {
-    /// Starts one in a new folder below `dir`, and waits until it serves or `stop` is set.
+    /// Starts a broker in a new directory under `dir`, and waits until it is ready or `stop` is
+    /// set.
     pub fn start(protocol: Protocol, dir: &Path, stop: &AtomicBool) -> Result<Self> {
         ensure!(cfg!(feature = "foreign"), WITHOUT_FOREIGN);
         let root = tempfile::Builder::new().prefix(DIRECTORY_PREFIX).tempdir_in(dir)?;
@@ -88,14 +90,14 @@ impl Foreign {
         while !broker.root.path().join("ready").exists() {
             ensure!(!stop.load(Ordering::Relaxed), "interrupted");
             if broker.child.try_wait()?.is_some() || begun.elapsed() > START_TIMEOUT {
-                bail!("it does not serve:\n{}", fs::read_to_string(said)?);
+                bail!("the broker did not start:\n{}", fs::read_to_string(said)?);
             }
             std::thread::sleep(LOOK);
         }
         Ok(broker)
     }
 
-    /// The process that all of its others descend from.
+    /// Returns the ID of the broker's root process.
     pub fn pid(&self) -> u32 {
         self.child.id()
     }

@@ -1,6 +1,6 @@
 //! Formats times, counts and sizes for reports.
 
-/// A time in µs as people say it.
+/// Formats a time in µs with a suitable unit.
 pub fn time(us: f64) -> String {
     match us {
         us if us < 1_000.0 => format!("{us:.0} us"),
@@ -10,7 +10,7 @@ pub fn time(us: f64) -> String {
     }
 }
 
-/// A count with a letter for thousands, millions and so on.
+/// Formats a count with the suffix k, M or G.
 pub fn short(count: f64) -> String {
     match count {
         count if count < 10_000.0 => format!("{count:.0}"),
@@ -20,7 +20,7 @@ pub fn short(count: f64) -> String {
     }
 }
 
-/// Bytes, decimal.
+/// Formats a size with a decimal unit.
 pub fn bytes(count: f64) -> String {
     match count {
         count if count < 1e3 => format!("{count:.0} B"),

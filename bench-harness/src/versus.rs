@@ -1,9 +1,9 @@
-//! The same loads on several targets that run already, whatever they are: rounds in alternating order, ratios within
-//! a round, and what a target differs from itself.
+//! Compares running targets of any kind on the same workloads, in rounds of alternating order.
 //!
-//! As in [`crate::compare`], odd rounds run in reverse order. A target's two runs of such a pair of rounds were asked
-//! for the same thing, so what lies between them is noise: a difference between targets that is no larger says
-//! nothing, whatever its interval.
+//! As in [`crate::compare`], odd rounds use the reverse order and ratios are computed within a
+//! round. A target's two runs in a pair of rounds do identical work, so their difference measures
+//! noise. A difference between targets that does not exceed the noise is not significant, whatever
+//! its confidence interval.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -18,54 +18,54 @@ use crate::run::{Progress, Target, run};
 use crate::stats::{Estimate, estimate, median};
 use crate::units::{bytes, short, time};
 
-/// What all targets are asked to do.
+/// A workload that all targets run.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Load {
-    /// Its name in tables.
+    /// The name of the workload.
     pub name: String,
-    /// Why one would want to know, in a sentence.
+    /// A short description of what the workload measures.
     pub why: String,
-    /// The load.
+    /// The parameters of each run.
     pub plan: Plan,
 }
 
-/// One load on all targets.
+/// The results of one workload on all targets.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Compared {
-    /// The load.
+    /// The workload.
     pub load: Load,
-    /// The targets; the others are held against the first.
+    /// The results of each target. The others are compared with the first.
     pub sides: Vec<Side>,
-    /// What the baselines take for the same bytes; see [`crate::raw`].
+    /// The baselines' cost for the same bytes. See [`crate::raw`].
     #[serde(default)]
     pub raw_cpu_s_per_gb: Option<f64>,
 }
 
-/// One target's runs.
+/// The runs of one target.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Side {
-    /// The target.
+    /// The name of the target in reports.
     pub name: String,
-    /// In the order of the rounds.
+    /// The runs, in the order of the rounds.
     pub runs: Vec<Found>,
-    /// What its acknowledgements stand on, where the load's `acks` does not say.
+    /// The durability of the target's acknowledgements, if `acks` does not determine it.
     #[serde(default)]
     pub acks: Option<String>,
-    /// What of the load it cannot be given; it has no runs then.
+    /// A feature of the workload that the target does not support, in which case it has no runs.
     #[serde(default)]
     pub lacks: Option<String>,
 }
 
-/// A run that is under way.
+/// A run in progress.
 #[derive(Clone, Copy, Debug)]
 pub struct Running<'a> {
-    /// The load.
+    /// The name of the workload.
     pub load: &'a str,
-    /// The target.
+    /// The name of the target in reports.
     pub target: &'a str,
-    /// The round, from 1, and how many there will be.
+    /// The current round, counted from 1, and the number of rounds.
     pub round: (usize, usize),
-    /// Its last second.
+    /// The progress of the run.
     pub progress: Progress<'a>,
 }
 
@@ -139,14 +139,14 @@ const FIGURES: [Figure; 13] = [
         has_ratio: false,
     },
     Figure {
-        name: "end to end p99",
+        name: "end-to-end p99",
         of: |found| (found.end_to_end.count > 0).then_some(found.end_to_end.p99),
         show: time,
         has_ratio: true,
     },
     Figure { name: CPU, of: cpu_s_per_gb, show: cpu, has_ratio: true },
     Figure {
-        name: "CPU for a million",
+        name: "CPU per million",
         of: |found| {
             let records = Some(found.totals.acknowledged).filter(|count| *count > 0)?;
             Some(found.process.as_ref()?.cpu_s / (records as f64 / 1e6))
@@ -155,7 +155,7 @@ const FIGURES: [Figure; 13] = [
         has_ratio: false,
     },
     Figure {
-        name: "calls a record",
+        name: "syscalls/record",
         of: |found| found.process.as_ref()?.calls_per_record,
         show: |calls| format!("{calls:.3}"),
         has_ratio: false,
@@ -179,7 +179,7 @@ const FIGURES: [Figure; 13] = [
         has_ratio: false,
     },
     Figure {
-        name: "records a batch",
+        name: "records/batch",
         of: |found| {
             let counts = &found.totals;
             (counts.batches > 0).then(|| counts.acknowledged as f64 / counts.batches as f64)
@@ -190,7 +190,7 @@ const FIGURES: [Figure; 13] = [
 ];
 
 /// The figure by which noise is judged: CPU time is what a shared machine disturbs least.
-const CPU: &str = "CPU for a GB";
+const CPU: &str = "CPU per GB";
 /// What a target may differ from itself in CPU time before a comparison is called noisy.
 const NOISE_MAX: f64 = 0.05;
 /// Of fewer rounds all may fall to one side by chance: 6 do in 3 of 100 comparisons of equal targets.
@@ -198,7 +198,8 @@ const ROUNDS_MIN: usize = 6;
 /// A factor that is not worth telling.
 const LEAST: f64 = 1.01;
 
-/// Runs `load` on all targets, in rounds. When `stop` is set, what was measured until then is told.
+/// Runs `load` on all targets in rounds. Setting `stop` ends the comparison early with the results
+/// so far.
 pub fn play(
     targets: &[Target],
     load: &Load,
@@ -246,12 +247,12 @@ impl Side {
         (!all.is_empty()).then(|| median(&all))
     }
 
-    /// CPU-seconds for a GB of records, the median over the runs.
+    /// Returns the median CPU-seconds per GB of records.
     pub fn cpu_s_per_gb(&self) -> Option<f64> {
         self.median(FIGURES.iter().find(|figure| figure.name == CPU)?)
     }
 
-    /// The run whose 99th percentile is the middle one: the one to show.
+    /// Returns the run with the median p99, which reports show.
     pub fn typical(&self) -> Option<&Found> {
         let mut runs: Vec<&Found> = self.runs.iter().collect();
         runs.sort_by(|one, other| one.publish.p99.total_cmp(&other.publish.p99));
@@ -286,7 +287,7 @@ impl Compared {
         (!ratios.is_empty()).then(|| estimate(&ratios))
     }
 
-    /// What to think of it, the worst first: questions that runs failed, and the noise.
+    /// Returns the failed checks of the runs and the noise check, with failures first.
     pub fn verdicts(&self) -> Vec<Verdict> {
         let mut verdicts = Vec::new();
         for about in ["integrity", "rate", "generator", "warm-up"] {
@@ -311,7 +312,7 @@ impl Compared {
             }
         }
         verdicts.extend(self.sides.iter().filter_map(|side| {
-            let says = format!("not run: it cannot be given {}", side.lacks.as_ref()?);
+            let says = format!("not run: the target does not support {}", side.lacks.as_ref()?);
             Some(Verdict { about: side.name.clone(), state: State::Unchecked, says })
         }));
         verdicts.push(self.noise_verdict());
@@ -327,12 +328,13 @@ impl Compared {
             all.iter().map(|(name, factor)| format!("{} in {name}", percent(*factor))).collect();
         let about = "noise".to_owned();
         if reported.is_empty() {
-            let says = "two rounds are needed to hold a target against itself".to_owned();
+            let says = "measuring noise requires at least two rounds".to_owned();
             return Verdict { about, state: State::Unchecked, says };
         }
         let is_quiet = all.iter().all(|(name, factor)| *name != CPU || *factor <= 1.0 + NOISE_MAX);
         let says = format!(
-            "a target against itself differs by {}; smaller differences between targets say nothing",
+            "repeated runs of one target differ by {}; smaller differences between targets \
+             are not significant",
             reported.join(", ")
         );
         Verdict { about, state: if is_quiet { State::Passed } else { State::Failed }, says }
@@ -344,7 +346,7 @@ fn percent(factor: f64) -> String {
     format!("{:.0} %", (factor - 1.0) * 100.0)
 }
 
-/// One row for each load and target: medians over the rounds.
+/// Returns a table of medians, with one row per workload and target.
 pub fn figures(all: &[Compared]) -> Figures {
     let mut columns = vec!["load".to_owned(), "target".to_owned(), "acks".to_owned()];
     let sides = || all.iter().flat_map(|compared| &compared.sides);
@@ -382,9 +384,10 @@ pub fn figures(all: &[Compared]) -> Figures {
     Figures { title: "Medians over the rounds".to_owned(), columns, rows }
 }
 
-/// One row for each load, figure and target but the first: the ratio to that one.
+/// Returns a table of ratios to the first target, with one row per workload, figure and other
+/// target.
 pub fn ratios(all: &[Compared]) -> Figures {
-    let columns = ["load", "figure", "targets", "ratio", "95 % interval", "noise", "says"];
+    let columns = ["load", "figure", "targets", "ratio", "95 % interval", "noise", "result"];
     let mut rows = Vec::new();
     for compared in all {
         let Some((first, others)) = compared.sides.split_first() else { continue };

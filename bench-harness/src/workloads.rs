@@ -1,7 +1,7 @@
-//! Loads by name, each with the reason why one would want to know.
+//! The named workloads.
 //!
-//! Rates are for each processor of the machine, so that a laptop and a server are both busy and neither is drowned;
-//! where a published run is meant, its rate is divided by the processors that its brokers had.
+//! Rates scale with the number of CPUs, so that a laptop and a server are both busy without being
+//! overloaded. The rate of a published benchmark is divided by the number of CPUs of its brokers.
 
 use crate::run::content::{Content, Sizes};
 use crate::run::fault::Fault;
@@ -10,25 +10,25 @@ use crate::run::schedule::{Arrivals, Step};
 use crate::run::setup::{Pace, Plan};
 use crate::versus::Load;
 
-/// A load by name.
+/// A named workload.
 #[derive(Clone, Copy, Debug)]
 pub struct Workload {
-    /// Its name.
+    /// The name of the workload.
     pub name: &'static str,
-    /// What it shows, and where it comes from.
+    /// A description of what the workload measures and where it comes from.
     pub why: &'static str,
     plan: fn(f64) -> Plan,
 }
 
 impl Workload {
-    /// The load for a machine with so many processors.
+    /// Returns the workload for a machine with `cpus` CPUs.
     pub fn load(&self, cpus: usize) -> Load {
         let plan = (self.plan)(cpus.max(1) as f64);
         Load { name: self.name.to_owned(), why: self.why.to_owned(), plan }
     }
 }
 
-/// The workload of this name.
+/// Returns the workload with this name.
 pub fn named(name: &str) -> Option<Workload> {
     ALL.into_iter().chain(FAULTS).find(|one| one.name == name)
 }
@@ -70,24 +70,24 @@ fn synced(cpus: f64, messages: &str) -> Plan {
     }
 }
 
-/// The workloads that any target can be given, in the order in which they are told.
+/// The workloads that run on any target, in the order in which they are listed.
 pub const ALL: [Workload; 16] = [
     Workload {
         name: "paper-1",
-        why: "The Kafka paper's producer (NetDB 2011): 200-byte messages, each in a request of its own. What a request \
-              costs.",
+        why: "Measures the cost per request, with the producer of the Kafka paper (NetDB 2011): \
+            one 200-byte message per request.",
         plan: |_| paper(0),
     },
     Workload {
         name: "paper-50",
-        why: "The same with 50 messages in a batch. What batching gives.",
+        why: "Measures the gain from batching, with the same producer and 50 messages per batch.",
         // Room for 50 records of 200 bytes, and not for one more.
         plan: |_| paper(10_650),
     },
     Workload {
         name: "throughput",
-        why: "Large batches into 100 partitions as fast as they are taken, read at once: the run that published \
-              comparisons quote in MB/s.",
+        why: "Measures peak MB/s as published comparisons do: large unthrottled batches to 100 \
+            partitions, with consumers at the tail.",
         plan: |_| Plan {
             partitions: 100,
             consumers: 4,
@@ -99,7 +99,8 @@ pub const ALL: [Workload; 16] = [
     },
     Workload {
         name: "latency",
-        why: "A steady part of that throughput: published comparisons quote the p99 at 200 MB/s on 24 processors.",
+        why: "Measures latency at a fixed part of that throughput. Published comparisons quote \
+            the p99 at 200 MB/s on 24 CPUs.",
         plan: |cpus| Plan {
             partitions: 100,
             consumers: 4,
@@ -111,8 +112,8 @@ pub const ALL: [Workload; 16] = [
     },
     Workload {
         name: "many-producers",
-        why: "200 producers whose records have keys: batches stay small however large they may be, as behind many \
-              instances of a service.",
+        why: "Simulates many service instances: 200 producers with keyed records, whose batches \
+            stay small whatever the batch size limit.",
         plan: |cpus| Plan {
             partitions: 50,
             producers: 200,
@@ -124,8 +125,8 @@ pub const ALL: [Workload; 16] = [
     },
     Workload {
         name: "retention",
-        why: "Old segments are deleted while new ones are written: what a broker does for the rest of its life. One \
-              that runs already needs a log.retention.check.interval.ms of seconds for it.",
+        why: "Measures the steady state in which old segments are deleted while new ones are \
+            written. A running broker needs a log.retention.check.interval.ms of a few seconds.",
         plan: |cpus| Plan {
             pace: rate(15_000.0 * cpus),
             batch_bytes: 128 << 10,
@@ -138,7 +139,8 @@ pub const ALL: [Workload; 16] = [
     },
     Workload {
         name: "drain",
-        why: "Consumers are away for the first half. How fast a backlog goes, and what producers notice of it.",
+        why: "Starts the consumers halfway through. Measures how fast they catch up and the \
+            effect on producers.",
         plan: |cpus| Plan {
             pace: rate(10_000.0 * cpus),
             batch_bytes: 128 << 10,
@@ -148,7 +150,8 @@ pub const ALL: [Workload; 16] = [
     },
     Workload {
         name: "logs",
-        why: "Log ingestion: 100 shippers with small lz4 batches of syslog lines, two readers at the tail.",
+        why: "Simulates log ingestion: 100 shippers send small lz4 batches of syslog lines, and \
+            two groups read at the tail.",
         plan: |cpus| Plan {
             partitions: 12,
             producers: 100,
@@ -165,7 +168,7 @@ pub const ALL: [Workload; 16] = [
     },
     Workload {
         name: "small-requests",
-        why: "A storm of requests with one small record each from 64 clients: clients that do not batch.",
+        why: "Simulates clients that do not batch: 64 producers send one small record per request.",
         plan: |cpus| Plan {
             partitions: 16,
             producers: 64,
@@ -180,12 +183,12 @@ pub const ALL: [Workload; 16] = [
     },
     Workload {
         name: "fan-out",
-        why: "Everything is read ten times: many services that follow the same events.",
+        why: "Simulates many services that follow the same events: every record is read ten times.",
         plan: |cpus| Plan { groups: 10, pace: rate(2_000.0 * cpus), ..Plan::default() },
     },
     Workload {
         name: "backfill",
-        why: "A second reader begins at the first record while others follow the tail. Do those notice?",
+        why: "Starts a second group at the first record. Measures the effect on consumers at the tail.",
         plan: |cpus| Plan {
             groups: 2,
             pace: rate(10_000.0 * cpus),
@@ -196,27 +199,28 @@ pub const ALL: [Workload; 16] = [
     },
     Workload {
         name: "many-partitions",
-        why: "10,000 partitions with little in each: what a partition costs.",
+        why: "Measures the cost per partition, with little traffic on each of 10,000 partitions.",
         plan: |cpus| Plan { partitions: 10_000, pace: rate(2_500.0 * cpus), ..Plan::default() },
     },
     Workload {
         name: "fsync-never",
-        why: "The lowest rung of three: records are acknowledged from the page cache, as by default.",
+        why: "The first of three durability levels: records are acknowledged from the page cache, \
+            which is the default.",
         plan: |cpus| Plan { topic_configs: Vec::new(), ..synced(cpus, "") },
     },
     Workload {
         name: "fsync-100",
-        why: "The same, and each partition is synced after 100 records (flush.messages).",
+        why: "The same load, with an fsync of each partition after 100 records (flush.messages).",
         plan: |cpus| synced(cpus, "100"),
     },
     Workload {
         name: "fsync-1",
-        why: "The same, and each partition is synced after every record: what a disk costs.",
+        why: "The same load, with an fsync after every record. Measures the cost of the disk.",
         plan: |cpus| synced(cpus, "1"),
     },
     Workload {
         name: "bursts",
-        why: "The same mean rate, but 1,000 records at a time: what stands in a queue shows in the p99.",
+        why: "Sends the same mean rate in bursts of 1,000 records, so that queueing shows in the p99.",
         plan: |cpus| Plan {
             pace: rate(5_000.0 * cpus),
             arrivals: Arrivals::Bursts(1_000),
@@ -225,22 +229,24 @@ pub const ALL: [Workload; 16] = [
     },
 ];
 
-/// Those in which something is done to the target.
+/// The workloads that inject a fault.
 pub const FAULTS: [Workload; 4] = [
     Workload {
         name: "halt",
-        why: "The broker stands still for 100 ms. How long its clients feel that, and whether this program sees it.",
+        why: "Pauses the broker for 100 ms. Shows how long clients are affected, and that the \
+            benchmark detects the pause.",
         plan: |cpus| Plan { linger_ms: 0.0, ..beside(Fault::Halt { ms: 100 }, cpus) },
     },
     Workload {
         name: "crash",
-        why: "kill -9, and a start on the same folder. How long nothing is acknowledged, and whether all is still there.",
+        why: "Kills the broker with SIGKILL and restarts it on the same directory. Measures the \
+            outage and checks that no record is lost.",
         plan: |cpus| beside(Fault::Kill, cpus),
     },
     Workload {
         name: "cold-backfill",
-        why: "A second reader begins at the first record when the logs have left the page cache. Do those at the tail \
-              notice the disk?",
+        why: "Starts a second group at the first record after the logs have left the page cache. \
+            Measures the effect of disk reads on consumers at the tail.",
         plan: |cpus| Plan {
             groups: 2,
             pace: rate(10_000.0 * cpus),
@@ -251,8 +257,8 @@ pub const FAULTS: [Workload; 4] = [
     },
     Workload {
         name: "full-disk",
-        why: "The disk has 16 MB left, runs full, and gets its room back. Who goes on by itself? --dir has to be a \
-              filesystem that holds nothing else.",
+        why: "Leaves 16 MB of disk space, lets it fill up and then frees it. Shows whether the \
+            broker recovers by itself. --dir must be a dedicated, otherwise empty filesystem.",
         plan: |cpus| Plan {
             pace: rate(5_000.0 * cpus),
             // A broker may have set room aside for the rest of a segment.

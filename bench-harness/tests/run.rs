@@ -1,6 +1,8 @@
-//! The generator judged by targets that do wrong on purpose, and by a machine that gives it no CPU. Nothing is timed.
+//! Tests the generator against deliberately faulty targets and on a machine that starves it of CPU
+//! time. No assertion depends on timing.
 //!
-//! `MILLRACE_RECORDS=1000000 cargo test --release -p millrace-bench --test run` plays one spoiled record in a million.
+//! `MILLRACE_RECORDS=1000000 cargo test --release -p millrace-bench --test run` tests one corrupt
+//! record in a million.
 
 #![allow(clippy::unwrap_used, reason = "a test")]
 
@@ -181,7 +183,7 @@ fn the_highest_rate_is_one_that_the_target_can_take() {
     let most = 1e6 / f64::from(US_EACH) * 1.2;
     assert!(maximum.rate.is_none_or(|rate| rate <= most), "{:?} of {reported:?}", maximum.rate);
     let page = html::max_page(&maximum);
-    assert!(page.contains("Rates that were tried") && page.ends_with("</html>\n"));
+    assert!(page.contains("Tested rates") && page.ends_with("</html>\n"));
     assert!(text::tried_figures(&maximum).rows.len() == reported.len());
 }
 

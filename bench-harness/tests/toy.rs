@@ -1,4 +1,5 @@
-//! The comparisons at toy size against the baselines alone: they must not rot. Nothing is timed.
+//! Runs the comparisons at a tiny size against the baselines, to check that they still work. No
+//! assertion depends on timing.
 
 use millrace_bench::baseline::{Files, Kind, Loop};
 use millrace_bench::compare::{ArmResult, Rounds, Workload, compare};

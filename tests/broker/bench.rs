@@ -71,7 +71,7 @@ fn loading_groups_reads_every_commit_fewer_from_a_snapshot_and_each_key_when_com
         GroupLoadOptions { commits: 70_100, groups: 7, partitions: 100, per_request: 100 };
     let figures = group_load(&broker(&settings), options, &place(dir.path())).unwrap();
     let from: Vec<&str> = figures.rows.iter().map(|row| row[0].as_str()).collect();
-    assert_eq!(from, ["whole log", "snapshot and the log behind it", "compacted log"]);
+    assert_eq!(from, ["whole log", "snapshot and log tail", "compacted log"]);
     let read = |row| cell::<u64>(&figures, row, "records read");
     let bytes = |row| cell::<u64>(&figures, row, "log MB");
     assert_eq!(read(0), 70_100, "every commit once");

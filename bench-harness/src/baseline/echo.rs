@@ -1,4 +1,4 @@
-//! `echo` on the loops that a broker could be built on. That on epoll is in `sink.rs`.
+//! The `echo` baseline on io_uring and on glommio. The epoll version is in `sink.rs`.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -14,7 +14,7 @@ use super::announce;
 pub(super) fn run_ring(addr: SocketAddr) -> Result<()> {
     let mut mesh =
         Mesh::<()>::new(&DriverConfig { backend: Backend::Uring, ..DriverConfig::default() })?;
-    let mut driver = mesh.take_seats().pop().context("a mesh has a seat")?.into_driver()?;
+    let mut driver = mesh.take_seats().pop().context("the mesh has no shard")?.into_driver()?;
     announce(driver.listen(addr)?.1)?;
     let (mut ops, mut completions) = (Vec::new(), Vec::new());
     // Of each socket with a send under way: what has come meanwhile.
@@ -78,6 +78,7 @@ pub(super) fn run_glommio(addr: SocketAddr) -> Result<()> {
 #[cfg(not(feature = "glommio"))]
 pub(super) fn run_glommio(_: SocketAddr) -> Result<()> {
     anyhow::bail!(
-        "this build has no glommio: cargo build --release -p millrace-bench --features glommio"
+        "this build does not include glommio; run cargo build --release -p millrace-bench \
+         --features glommio"
     )
 }

@@ -1,4 +1,4 @@
-//! Bytes of one connection into frames, in one reused buffer.
+//! Splits the bytes of one connection into frames, in one reused buffer.
 
 use std::io::{self, Read as _};
 use std::net::TcpStream;
@@ -34,7 +34,7 @@ impl Inbox {
         };
         let body = u32::from_be_bytes(*field) as usize;
         if body > FRAME_BYTES_MAX {
-            return Err(io::Error::other(format!("a frame of {body} bytes")));
+            return Err(io::Error::other(format!("invalid frame size: {body} bytes")));
         }
         Ok(Some(LENGTH_BYTES + body))
     }

@@ -1,4 +1,4 @@
-//! `sink`, `crcsink`, `sink-co`, `syncsink`, `tee` and `echo`.
+//! The `sink`, `crcsink`, `sink-co`, `syncsink`, `tee` and `echo` baselines.
 
 use std::collections::BTreeMap;
 use std::io::{self, IoSlice, Write as _};
@@ -35,7 +35,11 @@ struct Canned(Vec<u8>);
 
 impl Canned {
     fn response_to(&mut self, frame: &[u8]) -> Result<&[u8]> {
-        ensure!(frame.len() >= REQUEST_CORRELATION.end, "a request of {} bytes", frame.len());
+        ensure!(
+            frame.len() >= REQUEST_CORRELATION.end,
+            "invalid request size: {} bytes",
+            frame.len()
+        );
         if self.0.is_empty() {
             self.0 = canned_response(&frame[4..])?;
         }
@@ -60,8 +64,12 @@ impl Peer {
 /// The response to a Produce request for one partition.
 fn canned_response(request: &[u8]) -> Result<Vec<u8>> {
     let mut reader = Reader::new(request);
-    let header = RequestHeader::decode(&mut reader).context("not a request")?;
-    ensure!(header.key == ApiKey::Produce, "a sink serves Produce, not {:?}", header.key);
+    let header = RequestHeader::decode(&mut reader).context("invalid request header")?;
+    ensure!(
+        header.key == ApiKey::Produce,
+        "the sink baseline supports only Produce, not {:?}",
+        header.key
+    );
     let view = ProduceRequestView::decode(&mut reader, header.version)?;
     let responses = view.topics().map(|topic| TopicProduceResponse {
         name: topic.name.to_owned(),
@@ -86,14 +94,14 @@ fn check_batches(frame: &[u8]) -> Result<()> {
     let view = ProduceRequestView::decode(&mut reader, header.version)?;
     for topic in view.topics() {
         for partition in topic.partitions() {
-            let batch = &frame[partition.records.context("no records")?];
-            ensure!(batch.len() >= BATCH_BYTES_MIN, "a batch of {} bytes", batch.len());
+            let batch = &frame[partition.records.context("the request has no records")?];
+            ensure!(batch.len() >= BATCH_BYTES_MIN, "invalid batch size: {} bytes", batch.len());
             let reported = u32::from_be_bytes(*batch[BATCH_CRC].first_chunk().context("CRC")?);
             let found =
                 crc_fast::checksum(crc_fast::CrcAlgorithm::Crc32Iscsi, &batch[BATCH_CRC.end..]);
             ensure!(
                 u64::from(reported) == found,
-                "CRC-32C {found:#x}, the batch says {reported:#x}"
+                "CRC-32C mismatch: computed {found:#x}, but the batch has {reported:#x}"
             );
         }
     }

@@ -1,4 +1,5 @@
-//! `source`: a canned Fetch header, then cached file bytes by `sendfile`.
+//! The `source` baseline, which sends a canned Fetch header and then cached file data with
+//! `sendfile`.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -20,12 +21,12 @@ use millrace_wire::Reader;
 use super::Options;
 use super::frames::Inbox;
 
-/// What a `source` serves.
+/// The configuration of a `source` baseline.
 #[derive(Clone, Debug)]
 pub struct SourceOptions {
-    /// The folder of its file.
+    /// The directory for its file.
     pub dir: std::path::PathBuf,
-    /// Record bytes of one answer.
+    /// The record bytes in each `source` response.
     pub fetch_bytes: u32,
 }
 
@@ -65,11 +66,15 @@ const RESPONSE_CORRELATION: std::ops::Range<usize> = 4..8;
 
 fn envelope(frame: &[u8], fetch_bytes: u32) -> Result<Envelope> {
     let mut reader = Reader::new(&frame[4..]);
-    let header = RequestHeader::decode(&mut reader).context("not a request")?;
-    ensure!(header.key == ApiKey::Fetch, "a source serves Fetch, not {:?}", header.key);
+    let header = RequestHeader::decode(&mut reader).context("invalid request header")?;
+    ensure!(
+        header.key == ApiKey::Fetch,
+        "the source baseline supports only Fetch, not {:?}",
+        header.key
+    );
     let request = FetchRequest::decode(&mut reader, header.version)?;
-    let topic = request.topics.first().context("a fetch of no topic")?;
-    let partition = topic.partitions.first().context("a fetch of no partition")?;
+    let topic = request.topics.first().context("the fetch request has no topic")?;
+    let partition = topic.partitions.first().context("the fetch request has no partition")?;
     // Never zero, so that it can be told from the fields around it.
     let records = Bytes::from(vec![0xa5; fetch_bytes as usize]);
     let data = PartitionData {
@@ -132,7 +137,7 @@ impl Feed {
         envelope.head[RESPONSE_CORRELATION].copy_from_slice(&frame[8..12]);
         let head = [IoSlice::new(&envelope.head)];
         let sent = sys::send_vectored(self.stream.as_fd(), &head, More::Follows)?;
-        ensure!(sent == envelope.head.len(), "{sent} bytes of the head");
+        ensure!(sent == envelope.head.len(), "only {sent} bytes of the response header were sent");
         if self.next + u64::from(fetch_bytes) > FILE_BYTES {
             self.next = 0;
         }

@@ -1,4 +1,4 @@
-//! Where a sink writes.
+//! The files that a sink writes to.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, IoSlice};
@@ -8,17 +8,17 @@ use std::path::{Path, PathBuf};
 use clap::ValueEnum;
 use millrace_uring::sys;
 
-/// How a sink's files use memory; it decides what a write costs.
+/// How a sink reuses its files, which determines the cost of a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Files {
-    /// One file of a fixed length is overwritten again and again: its pages stay in the cache.
+    /// Overwrites one file of fixed length repeatedly, so its pages stay cached.
     Recycled,
-    /// New files of a segment's length, old ones removed: every page is new to the file.
+    /// Creates segment-sized files and deletes old ones, so every page is new.
     Fresh,
-    /// As fresh, but the file that would be removed is renamed to be the next segment, and
-    /// overwritten: what a log with short retention could do.
+    /// Like `fresh`, but renames the oldest file and overwrites it, as a log with short retention
+    /// could.
     Renamed,
-    /// Nothing is written.
+    /// Writes nothing.
     Nowhere,
 }
 

@@ -1,4 +1,4 @@
-//! `replicas` and `failover`: three nodes on this machine.
+//! The `replicas` and `failover` commands, which run three nodes on this machine.
 
 use anyhow::Result;
 use clap::Args;
@@ -12,13 +12,13 @@ use crate::{BrokerArgs, PlaceArgs, finish, new_report, say};
 
 #[derive(Args)]
 pub(crate) struct ReplicasArgs {
-    /// Batches of 256 KiB in a run.
+    /// The number of 256 KiB batches per run.
     #[arg(long, default_value_t = 256, value_parser = clap::value_parser!(u64).range(1..))]
     batches: u64,
-    /// Measured rounds.
+    /// The number of measured rounds.
     #[arg(long, default_value_t = 9)]
     pairs: usize,
-    /// Rounds before them that are thrown away.
+    /// The number of warm-up rounds, whose results are discarded.
     #[arg(long, default_value_t = 6)]
     warmup: usize,
     #[command(flatten)]
@@ -29,7 +29,7 @@ pub(crate) struct ReplicasArgs {
 
 #[derive(Args)]
 pub(crate) struct FailoverArgs {
-    /// Numbers of topics.
+    /// The topic counts to test.
     #[arg(long, value_delimiter = ',', default_value = "1,10000")]
     topics: Vec<usize>,
     #[command(flatten)]

@@ -1,4 +1,4 @@
-//! `compare --target`: loads on several brokers, wherever they are, in one run.
+//! The `compare --target` command, which runs workloads on several local or remote brokers.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -26,21 +26,27 @@ use crate::{BrokerArgs, PlaceArgs, say};
 
 #[derive(Args, Clone, Debug)]
 pub(crate) struct VersusArgs {
-    /// A target, in place of suites: HOST:PORT of a broker that runs, or `millrace` (`millrace@PROGRAM` for a build
-    /// of it) or `kafka`, which are started here and removed in the end. NAME= before it is its name in reports. To be
-    /// repeated; the others are held against the first, and one that is there twice against itself.
-    /// `rabbitmq-stream`, `rabbitmq-quorum` and `pulsar` are started here, too; with `://HOST:PORT` they run already.
+    /// A broker to compare, instead of running suites. Repeat the flag for each target.
+    ///
+    /// Give HOST:PORT for a running broker. `millrace`, `millrace@PROGRAM`, `kafka`,
+    /// `rabbitmq-stream`, `rabbitmq-quorum` and `pulsar` start a temporary broker on this machine.
+    /// Append `://HOST:PORT` to one of the last three to use a running one. Prefix NAME= to set the
+    /// name in reports.
+    ///
+    /// All targets are compared with the first. A target that is given twice is compared with
+    /// itself.
     #[arg(long, value_name = "[NAME=]TARGET", conflicts_with = "suite")]
     target: Vec<String>,
-    /// Properties of Kafka's clients that say how to connect to targets that run already.
+    /// A Kafka client properties file with the connection settings of running targets.
     #[arg(long, value_name = "FILE")]
     command_config: Option<PathBuf>,
-    /// Loads that `workloads` lists, with commas between them, or `all` for those without a fault; flags beside them change each.
+    /// A comma-separated list of workloads from `workloads`, or `all` for those without a fault.
+    /// Other flags override their settings.
     #[arg(long, value_name = "NAMES", value_delimiter = ',', requires = "target")]
     workload: Vec<String>,
     #[command(flatten)]
     plan: PlanArgs,
-    /// Writes the report of a comparison of targets as one HTML page that needs nothing else.
+    /// Write the comparison of targets as a self-contained HTML page.
     #[arg(long, value_name = "FILE")]
     html: Option<PathBuf>,
 }
@@ -99,7 +105,7 @@ fn what(text: &str, brokers: &BrokerArgs, scripts: &TempDir) -> Result<(String, 
             brokers.set.push(RETENTION_CHECK.to_owned());
             // Several drivers or shards are compared by suites; here the first is meant.
             let first = brokers.specs()?.into_iter().next();
-            What::Started(first.context("no driver and no number of shards")?)
+            What::Started(first.context("at least one driver and one shard count are required")?)
         }
         ("kafka", "") => {
             let script = match &brokers.kafka {
@@ -112,7 +118,7 @@ fn what(text: &str, brokers: &BrokerArgs, scripts: &TempDir) -> Result<(String, 
         _ => What::Foreign(Protocol::named(what).with_context(|| {
             let others = Protocol::ALL.map(Protocol::scheme).join(", ");
             format!(
-                "a target is HOST:PORT, millrace, millrace@PROGRAM, kafka, {others}, not {what}"
+                "invalid target {what}: expected HOST:PORT, millrace, millrace@PROGRAM, kafka, {others}"
             )
         })?),
     };
@@ -158,14 +164,14 @@ pub(crate) fn versus_command(
             }
             What::Foreign(protocol) => {
                 let broker = targets::Foreign::start(protocol, &place.dir, &stop)
-                    .with_context(|| format!("starting {name}"))?;
+                    .with_context(|| format!("cannot start {name}"))?;
                 let (bootstrap, pid) = (broker.address.clone(), Some(broker.pid()));
                 foreign.push(broker);
                 Target { name, bootstrap, pid, ..Target::default() }
             }
             What::Started(spec) => {
                 let server =
-                    Server::start(&spec, &place).with_context(|| format!("starting {name}"))?;
+                    Server::start(&spec, &place).with_context(|| format!("cannot start {name}"))?;
                 let (bootstrap, own) =
                     (server.addr().to_string(), Some(Arc::new(Own::new(server))));
                 Target { name, bootstrap, own, ..Target::default() }

@@ -1,4 +1,4 @@
-//! `max`: the highest rate that a broker keeps up with, and its report.
+//! The `max` command, which finds the highest sustainable rate of a broker.
 
 use std::path::Path;
 
@@ -19,13 +19,13 @@ use crate::say;
 pub(crate) struct MaxArgs {
     #[command(flatten)]
     target: TargetArgs,
-    /// The 99th percentile that has to be kept, ms, from when a record was due to its acknowledgement.
+    /// The p99 latency limit in ms, measured from a record's scheduled send to its acknowledgement.
     #[arg(long, value_name = "MS", default_value_t = 20.0)]
     p99: f64,
-    /// How exactly the rate is found, percent.
+    /// The precision of the result, in percent.
     #[arg(long, value_name = "PERCENT", default_value_t = 5.0)]
     precision: f64,
-    /// Seconds for which the highest rate has to hold in the end.
+    /// How many seconds the highest rate must be sustained in the final run.
     #[arg(long, value_name = "SECONDS", default_value_t = 30.0)]
     confirm: f64,
     #[command(flatten)]
@@ -45,13 +45,15 @@ pub(crate) fn max_command(args: &MaxArgs) -> Result<()> {
     }
     let plan = args.plan.over(args.warmup.over(base))?;
     let Pace::Open(steps) = &plan.pace else {
-        bail!("--rate is where the search begins; `run --rate max` is a closed loop")
+        bail!(
+            "--rate must be the starting rate of the search; for a closed loop use `run --rate max`"
+        )
     };
-    ensure!(steps.len() == 1, "a search makes its own steps");
+    ensure!(steps.len() == 1, "--steps cannot be used with `max`, which chooses the rates itself");
     for (what, value) in [("--p99", args.p99), ("--precision", args.precision)] {
-        ensure!(value > 0.0 && value.is_finite(), "{what} {value} is not above 0");
+        ensure!(value > 0.0 && value.is_finite(), "{what} must be above 0, got {value}");
     }
-    ensure!((0.0..=1e7).contains(&args.confirm), "--confirm {}", args.confirm);
+    ensure!((0.0..=1e7).contains(&args.confirm), "invalid --confirm: {}", args.confirm);
     let options = MaxOptions {
         bound: Bound { p99_us: args.p99 * 1e3 },
         start: steps[0].rate,
@@ -73,7 +75,7 @@ pub(crate) fn max_command(args: &MaxArgs) -> Result<()> {
     }
     say(&text::maximum_line(&maximum))?;
     if let Some(limit) = maximum.limit().filter(|_| maximum.rate.is_some()) {
-        say(&format!("above it: {}", limit.says()))?;
+        say(&format!("limit at higher rates: {}", limit.says()))?;
     }
     write(&args.files, &maximum)
 }

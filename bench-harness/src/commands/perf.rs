@@ -1,4 +1,5 @@
-//! `producer-perf`, `consumer-perf` and `end-to-end`: the flags of Kafka's own tools, and the lines they print.
+//! The `producer-perf`, `consumer-perf` and `end-to-end` commands, which use the flags and output
+//! formats of Kafka's tools.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -20,13 +21,13 @@ use crate::say;
 /// How to reach a broker, as Kafka's tools are told.
 #[derive(Args, Clone, Debug)]
 struct ServerArgs {
-    /// The brokers, HOST:PORT with commas between them.
+    /// A comma-separated list of brokers, as HOST:PORT.
     #[arg(long, value_name = "HOST:PORT")]
     bootstrap_server: Option<String>,
-    /// A file of client properties.
+    /// A client properties file.
     #[arg(long, value_name = "FILE", aliases = ["producer.config", "consumer.config"])]
     command_config: Option<PathBuf>,
-    /// Client properties; they win over those of the file.
+    /// Client properties, which override those in the file.
     #[arg(long, value_name = "KEY=VALUE", num_args = 1.., alias = "producer-props")]
     command_property: Vec<String>,
 }
@@ -41,7 +42,7 @@ impl ServerArgs {
 
     fn target(&self, properties: &BTreeMap<String, String>) -> Result<Target> {
         let bootstrap = self.bootstrap_server.as_ref().or(properties.get("bootstrap.servers"));
-        let bootstrap = bootstrap.context("--bootstrap-server is missing")?.clone();
+        let bootstrap = bootstrap.context("--bootstrap-server is required")?.clone();
         Ok(Target { bootstrap, security: Security::of(properties)?, ..Target::default() })
     }
 }
@@ -57,40 +58,40 @@ fn note(text: &str) {
 pub(crate) struct ProducerPerfArgs {
     #[command(flatten)]
     server: ServerArgs,
-    /// The topic; made with the broker's defaults if there is none.
+    /// The topic. It is created with the broker's defaults if it does not exist.
     #[arg(long)]
     topic: String,
-    /// Records in all.
+    /// The number of records to send.
     #[arg(long)]
     num_records: u64,
-    /// Records a second, by a schedule; -1 sends as fast as answers come.
+    /// The rate in records per second, or -1 for no limit.
     #[arg(long, allow_hyphen_values = true)]
     throughput: f64,
-    /// Bytes of a record.
+    /// The record size in bytes.
     #[arg(long, group = "payload")]
     record_size: Option<usize>,
-    /// Records are parts of this file, drawn at random.
+    /// Take records at random from this file.
     #[arg(long, group = "payload", value_name = "FILE")]
     payload_file: Option<PathBuf>,
-    /// What stands between the parts.
+    /// The delimiter between the records in the payload file.
     #[arg(long, default_value = "\\n")]
     payload_delimiter: String,
-    /// Records are numbers, one after the other.
+    /// Send increasing integers as records.
     #[arg(long, group = "payload")]
     payload_monotonic: bool,
-    /// Writes in transactions. The name itself means nothing here.
+    /// Use transactions. The value of the ID is ignored.
     #[arg(long, value_name = "ID")]
     transactional_id: Option<String>,
-    /// How long a transaction lasts, ms [default: 3000 with a --transactional-id].
+    /// The duration of a transaction in ms [default: 3000 with --transactional-id].
     #[arg(long, value_name = "MS")]
     transaction_duration_ms: Option<f64>,
-    /// Records that are left out of a second summary.
+    /// The number of initial records to exclude from a second, steady-state summary.
     #[arg(long, default_value_t = 0)]
     warmup_records: u64,
-    /// Time between two lines, ms; whole seconds.
+    /// The time between progress lines in ms, rounded to whole seconds.
     #[arg(long, value_name = "MS", default_value_t = 5000)]
     reporting_interval: u64,
-    /// Prints all that was measured in the end.
+    /// Print the full report at the end.
     #[arg(long)]
     print_metrics: bool,
 }
@@ -107,10 +108,7 @@ impl ProducerPerfArgs {
         let pace = if self.throughput < 0.0 {
             Pace::Closed
         } else {
-            ensure!(
-                self.throughput > 0.0,
-                "a --throughput of 0 sends nothing; -1 is without a limit"
-            );
+            ensure!(self.throughput > 0.0, "--throughput 0 sends nothing; use -1 for no limit");
             Pace::Open(vec![Step { rate: self.throughput, seconds: f64::INFINITY }])
         };
         let mut plan = Plan {
@@ -131,7 +129,7 @@ impl ProducerPerfArgs {
         let default_ms = if has_id { 3000.0 } else { 0.0 };
         plan.transaction_ms = self.transaction_duration_ms.unwrap_or(default_ms);
         for name in perf::apply_properties(&mut plan, properties)? {
-            note(&format!("{name} means nothing here"));
+            note(&format!("{name} is ignored"));
         }
         Ok(plan)
     }
@@ -169,7 +167,7 @@ pub(crate) fn producer_command(args: &ProducerPerfArgs) -> Result<()> {
     if args.print_metrics {
         say(&format!("\n{}", text::report(&found)))?;
     }
-    ensure!(found.errors.is_empty(), "records were refused");
+    ensure!(found.errors.is_empty(), "the broker rejected records");
     Ok(())
 }
 
@@ -177,40 +175,40 @@ pub(crate) fn producer_command(args: &ProducerPerfArgs) -> Result<()> {
 pub(crate) struct ConsumerPerfArgs {
     #[command(flatten)]
     server: ServerArgs,
-    /// The topic.
+    /// The topic to read.
     #[arg(long)]
     topic: String,
-    /// Records to read.
+    /// The number of records to read.
     #[arg(long, alias = "messages")]
     num_records: u64,
-    /// Begins at the end of the topic, not at its first record.
+    /// Start at the end of the topic instead of at its first record.
     #[arg(long)]
     from_latest: bool,
-    /// The most time without a record, ms.
+    /// The maximum time to wait for a record, in ms.
     #[arg(long, value_name = "MS", default_value_t = 10_000)]
     timeout: u64,
-    /// Bytes of a partition in one answer, at most.
+    /// The maximum bytes per partition in one fetch response.
     #[arg(long, value_name = "BYTES", default_value_t = 1 << 20)]
     fetch_size: i32,
-    /// Taken and not used: partitions are shared out without a group.
+    /// Accepted but ignored: partitions are assigned without a consumer group.
     #[arg(long)]
     group: Option<String>,
-    /// Taken and not used: the system chooses.
+    /// Accepted but ignored: the kernel chooses the buffer size.
     #[arg(long, value_name = "BYTES")]
     socket_buffer_size: Option<u64>,
-    /// Prints figures at each interval in place of a total.
+    /// Print statistics at each interval instead of a total.
     #[arg(long)]
     show_detailed_stats: bool,
-    /// Time between two lines, ms; whole seconds.
+    /// The time between progress lines in ms, rounded to whole seconds.
     #[arg(long, value_name = "MS", default_value_t = 5000)]
     reporting_interval: u64,
-    /// How times are written, in UTC.
+    /// The format of timestamps, which are in UTC.
     #[arg(long, default_value = "yyyy-MM-dd HH:mm:ss:SSS")]
     date_format: String,
-    /// Leaves the head of the figures out.
+    /// Omit the header line.
     #[arg(long)]
     hide_header: bool,
-    /// Prints all that was measured in the end.
+    /// Print the full report at the end.
     #[arg(long)]
     print_metrics: bool,
 }
@@ -269,37 +267,38 @@ pub(crate) fn consumer_command(args: &ConsumerPerfArgs) -> Result<()> {
 
 #[derive(Args)]
 pub(crate) struct EndToEndArgs {
-    /// What older versions of Kafka's tool take: BROKERS TOPIC RECORDS ACKS BYTES [CONFIG-FILE].
+    /// The arguments of older versions of Kafka's tool: BROKERS TOPIC RECORDS ACKS BYTES
+    /// [CONFIG-FILE].
     #[arg(num_args = 5..=6, conflicts_with_all = ["bootstrap_server", "topic", "num_records", "producer_acks", "record_size"])]
     positional: Vec<String>,
-    /// The brokers, HOST:PORT with commas between them.
+    /// A comma-separated list of brokers, as HOST:PORT.
     #[arg(long, value_name = "HOST:PORT", required_unless_present = "positional")]
     bootstrap_server: Option<String>,
-    /// The topic; made with one partition if there is none.
+    /// The topic. It is created with one partition if it does not exist.
     #[arg(long, required_unless_present = "positional")]
     topic: Option<String>,
-    /// Records, one after the other.
+    /// The number of records, which are sent one at a time.
     #[arg(long, required_unless_present = "positional")]
     num_records: Option<u64>,
-    /// 1 or all.
+    /// The acks setting: 1 or all.
     #[arg(long, required_unless_present = "positional")]
     producer_acks: Option<String>,
-    /// Bytes of a record's value.
+    /// The size of a record's value in bytes.
     #[arg(long, required_unless_present = "positional")]
     record_size: Option<usize>,
-    /// A file of client properties.
+    /// A client properties file.
     #[arg(long, value_name = "FILE")]
     command_config: Option<PathBuf>,
-    /// Bytes of a record's key; without it records have none.
+    /// The size of a record's key in bytes. By default, records have no key.
     #[arg(long)]
     record_key_size: Option<usize>,
-    /// Headers of each record.
+    /// The number of headers per record.
     #[arg(long, default_value_t = 0)]
     num_headers: usize,
-    /// Bytes of a header's key.
+    /// The size of a header's key in bytes.
     #[arg(long, default_value_t = 0)]
     record_header_key_size: usize,
-    /// Bytes of a header's value; -1 for null.
+    /// The size of a header's value in bytes, or -1 for null.
     #[arg(long, default_value_t = 0, allow_hyphen_values = true)]
     record_header_size: i64,
 }
@@ -309,7 +308,8 @@ const REPORTED_EVERY: u64 = 1000;
 
 pub(crate) fn end_to_end_command(args: &EndToEndArgs) -> Result<()> {
     let old = |at: usize| args.positional.get(at).cloned();
-    let number = |text: &str| text.parse::<u64>().with_context(|| format!("{text} is no number"));
+    let number =
+        |text: &str| text.parse::<u64>().with_context(|| format!("expected a number, got {text}"));
     let bootstrap = args.bootstrap_server.clone().or(old(0)).context("--bootstrap-server")?;
     let topic = args.topic.clone().or(old(1)).context("--topic")?;
     let count = args.num_records.map_or_else(|| number(&old(2).unwrap_or_default()), Ok)?;
@@ -336,7 +336,7 @@ pub(crate) fn end_to_end_command(args: &EndToEndArgs) -> Result<()> {
             drop(say(&format!("{index}\t{}", took as f64 / 1e6)));
         }
     })?;
-    ensure!(!times.is_empty(), "no records");
+    ensure!(!times.is_empty(), "the number of records must be above 0");
     let mean = times.iter().sum::<u64>() as f64 / times.len() as f64 / 1e6;
     times.sort_unstable();
     let at = |share: usize| times[times.len() * share / 1000] / 1_000_000;

@@ -1,4 +1,4 @@
-//! `returning`: secured clients that all come back at once.
+//! The `returning` command, in which many TLS clients reconnect at once.
 
 use anyhow::Result;
 use clap::Args;
@@ -9,10 +9,10 @@ use crate::{BrokerArgs, PlaceArgs, finish, new_report, say};
 
 #[derive(Args)]
 pub(crate) struct ReturningArgs {
-    /// Clients that come, each with a handshake and a login.
+    /// The number of clients that reconnect, each with a TLS handshake and a SASL login.
     #[arg(long, default_value_t = 1000)]
     clients: usize,
-    /// Rounds.
+    /// The number of measured rounds.
     #[arg(long, default_value_t = 9)]
     pairs: usize,
     #[command(flatten)]

@@ -1,4 +1,4 @@
-//! `round-trips`: the loops that a broker could be built on.
+//! The `round-trips` command, which compares event loops.
 
 use anyhow::Result;
 use clap::Args;
@@ -10,13 +10,13 @@ use crate::{PlaceArgs, finish, new_report, say};
 
 #[derive(Args)]
 pub(crate) struct RoundTripsArgs {
-    /// Connections, each with one message on its way.
+    /// The number of connections, each with one message in flight.
     #[arg(long, default_value_t = 64)]
     connections: usize,
-    /// Messages on each in a run.
+    /// The number of messages per connection and run.
     #[arg(long, default_value_t = 1000)]
     messages: usize,
-    /// Rounds.
+    /// The number of measured rounds.
     #[arg(long, default_value_t = 7)]
     pairs: usize,
     #[command(flatten)]
@@ -28,7 +28,9 @@ pub(crate) fn round_trips_command(args: &RoundTripsArgs) -> Result<()> {
     if cfg!(feature = "glommio") {
         loops.push(Loop::Glommio);
     } else {
-        say("glommio is left out: cargo build --release -p millrace-bench --features glommio")?;
+        say(
+            "skipping glommio; to include it, run cargo build --release -p millrace-bench --features glommio",
+        )?;
     }
     let RoundTripsArgs { connections, messages, pairs: rounds, .. } = *args;
     let mut report = new_report();

@@ -1,4 +1,4 @@
-//! `run`: one load on one broker, and its report.
+//! The `run` command, which runs one workload on one broker.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -28,7 +28,7 @@ pub(crate) struct RunArgs {
     plan: PlanArgs,
     #[command(flatten)]
     files: FileArgs,
-    /// Writes each second's latencies as an interval log of HdrHistogram (V2), in ns.
+    /// Write the per-second latencies, in ns, as an HdrHistogram interval log (V2).
     #[arg(long, value_name = "FILE")]
     hdr_log: Option<PathBuf>,
 }
@@ -36,10 +36,10 @@ pub(crate) struct RunArgs {
 /// Where reports go.
 #[derive(Args, Clone, Debug, Default)]
 pub(crate) struct FileArgs {
-    /// Writes the report as one HTML page that needs nothing else.
+    /// Write the report as a self-contained HTML page.
     #[arg(long, value_name = "FILE")]
     pub(crate) html: Option<PathBuf>,
-    /// Writes everything as JSON.
+    /// Write the results to this file as JSON.
     #[arg(long, value_name = "FILE")]
     pub(crate) json: Option<PathBuf>,
 }

@@ -1,4 +1,4 @@
-//! `synced`: acknowledgements that wait for a sync.
+//! The `synced` command, which measures acknowledgements that wait for an fsync.
 
 use anyhow::Result;
 use clap::Args;
@@ -11,16 +11,17 @@ use crate::{BrokerArgs, PlaceArgs, finish, new_report, say};
 
 #[derive(Args)]
 pub(crate) struct SyncedArgs {
-    /// How many partitions are many.
+    /// The number of partitions in the many-partition cases.
     #[arg(long, default_value_t = 1000)]
     partitions: i32,
-    /// Requests a second where they come by schedule.
+    /// The requests per second in the open-loop cases.
     #[arg(long, default_value_t = 2000)]
     rate: u32,
-    /// Length of such a run; closed loops take half as long, or end with 1 GiB; that of new logs as long, or 512 MiB.
+    /// The duration of an open-loop run in seconds. A closed loop takes half as long or stops at 1
+    /// GiB. The closed loop on new logs takes the full time or stops at 512 MiB.
     #[arg(long, default_value_t = 16)]
     seconds: u32,
-    /// Rounds.
+    /// The number of measured rounds.
     #[arg(long, default_value_t = 5)]
     pairs: usize,
     #[command(flatten)]

@@ -7,7 +7,7 @@ use super::escape;
 use crate::chart::{COLOURS, Chart, Frame};
 
 impl Chart {
-    /// The chart with its title and legend.
+    /// Returns the chart as an HTML figure with its title and legend.
     pub fn html(&self) -> String {
         let mut out = String::new();
         // Writing to a string does not fail.

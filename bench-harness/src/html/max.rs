@@ -1,5 +1,5 @@
-//! The page of a search for the highest rate: latency against throughput, every rate that was tried, and the run that
-//! confirmed the answer.
+//! The HTML report of a search for the highest rate: latency against throughput, the tested rates
+//! and the confirmation run.
 
 use super::{Page, TIMES};
 use crate::chart::{Axis, Chart, Scale, Series};
@@ -8,10 +8,10 @@ use crate::run::max::{Maximum, Tried};
 use crate::run::text::{maximum_line, plan_line, tried_figures};
 use crate::units::short;
 
-/// The page.
+/// Returns the HTML report of a search.
 pub fn max_page(maximum: &Maximum) -> String {
     let Some(last) = maximum.tried.last() else {
-        return Page { title: "Nothing was tried".to_owned(), ..Page::default() }.html(&[]);
+        return Page { title: "No rate was tested".to_owned(), ..Page::default() }.html(&[]);
     };
     let reported = maximum.confirmation().unwrap_or(last);
     let page = Page {
@@ -37,7 +37,9 @@ fn against_throughput(maximum: &Maximum) -> Chart {
     };
     Chart {
         title: "Latency against throughput".to_owned(),
-        note: "From when a record was due to its acknowledgement, at each rate that was kept to the end.".to_owned(),
+        note: "Time from a record's scheduled send to its acknowledgement, for each rate that ran \
+            to completion."
+            .to_owned(),
         x: Axis { scale: Scale::Linear, label: short },
         y: TIMES,
         series: vec![
@@ -45,6 +47,7 @@ fn against_throughput(maximum: &Maximum) -> Chart {
             line("p99", |latency| latency.p99),
             line("p99.9", |latency| latency.p999),
         ],
-        shaded_to: None, marks: Vec::new(),
+        shaded_to: None,
+        marks: Vec::new(),
     }
 }

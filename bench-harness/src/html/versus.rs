@@ -1,5 +1,5 @@
-//! The page of a comparison: what failed first, the tables over all loads, then each load with its targets' curves in
-//! one picture.
+//! The HTML report of a comparison: failed checks first, then the summary tables, then the charts
+//! of each workload.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -16,12 +16,13 @@ use crate::versus::{Compared, figures, ratios};
 const UNFOLDED_MAX: usize = 2;
 const NO_DETAILS: (&str, &[String]) = ("", &[]);
 
-/// The page.
+/// Returns the HTML report of a comparison.
 pub fn versus_page(all: &[Compared]) -> String {
     let names = all.first().map(|one| one.sides.iter().map(|side| side.name.as_str()));
     let title = names
         .map_or("Nothing was compared".to_owned(), |names| names.collect::<Vec<_>>().join(" and "));
-    let lead = "The same loads in rounds of alternating order; ratios are taken within a round.";
+    let lead = "Each target runs the same workloads in rounds of alternating order. Ratios are computed \
+        within a round.";
     let mut out = head(&title, lead);
     out.push_str(&failures(all));
     for figures in [figures(all), ratios(all)].iter().filter(|it| !it.rows.is_empty()) {
@@ -73,7 +74,7 @@ fn failures(all: &[Compared]) -> String {
             let each = verdicts.iter().map(|one| format!("{}: {}", one.about, one.says));
             let says = format!("in {} cases", verdicts.len());
             let folded = Verdict { about, state: State::Failed, says };
-            out.push_str(&verdict_item(&folded, ("which ones", &each.collect::<Vec<_>>())));
+            out.push_str(&verdict_item(&folded, ("details", &each.collect::<Vec<_>>())));
         } else {
             out.extend(verdicts.iter().map(|verdict| verdict_item(verdict, NO_DETAILS)));
         }
@@ -90,8 +91,9 @@ fn cpu_bars(compared: &Compared) -> String {
         return String::new();
     };
     let mut out = String::from(
-        "<figure><figcaption><h3>CPU-seconds for a GB</h3><p>The raw limit is a server that only receives, writes \
-         and sends the same batches, and never waits.</p></figcaption><dl class=\"bars\">",
+        "<figure><figcaption><h3>CPU-seconds per GB</h3><p>The raw limit is a minimal server \
+         that only receives, writes and sends the same batches, and is never \
+         idle.</p></figcaption><dl class=\"bars\">",
     );
     for (name, cpu) in bars {
         let (name, share) = (escape(name), cpu / most.max(1e-9) * 80.0);
@@ -128,14 +130,12 @@ fn charts(compared: &Compared) -> Vec<Chart> {
             Series { name: (*name).to_owned(), points: points.collect() }
         });
         let series = series.filter(|one| !one.points.is_empty()).collect();
-        let (title, note) =
-            (title.to_owned(), format!("{note}, in the run whose p99 is the middle one."));
+        let (title, note) = (title.to_owned(), format!("{note}, in the run with the median p99."));
         Chart { title, note, x: SECONDS, y, series, shaded_to, marks: marks.clone() }
     };
     let p99 = |one: &Second| Some(one.publish?[1]);
-    charts.push(over_time("Latency over time", "Publish p99 of each second", TIMES, p99));
-    let (cpus, note) =
-        (Axis { scale: Scale::Linear, label: plain }, "What each target's processes kept busy");
+    charts.push(over_time("Latency over time", "Publish p99 per second", TIMES, p99));
+    let (cpus, note) = (Axis { scale: Scale::Linear, label: plain }, "CPUs used by each target");
     charts.push(over_time("Processors", note, cpus, |one| one.target_cpus));
     charts.retain(|chart| !chart.series.is_empty());
     charts

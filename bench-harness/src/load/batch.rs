@@ -1,17 +1,17 @@
-//! Record batches, built once. Source: Kafka's documentation, "Record Batch" (magic 2).
+//! Builds record batches in the format with magic 2. See "Record Batch" in Kafka's documentation.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use millrace_wire::Writer;
 
-/// What a batch looks like.
+/// The sizes of a batch and its records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BatchShape {
-    /// The whole batch, bytes; 0 means "as long as `records_max` records are".
+    /// The total size, or 0 for the size of `records_max` records.
     pub batch_bytes: usize,
-    /// A record's value, bytes; the last one of a batch fills it up.
+    /// The size of a record's value. The last record is adjusted to fill the batch.
     pub record_bytes: usize,
-    /// The most records.
+    /// The maximum number of records.
     pub records_max: usize,
 }
 
@@ -28,10 +28,10 @@ fn timestamp_ms() -> i64 {
     i64::try_from(now.as_millis()).unwrap_or(i64::MAX)
 }
 
-/// Builds a batch; `seed` decides its values' bytes. Returns it and its number of records.
+/// Builds a batch whose values are derived from `seed`, and returns it with its record count.
 ///
-/// Panics if no sequence of records has exactly `batch_bytes` bytes, which happens only next to the
-/// lengths where a varint grows.
+/// Panics if no sequence of records has exactly `batch_bytes` bytes, which happens only near sizes
+/// at which a varint grows.
 pub fn build_batch(shape: BatchShape, seed: u64) -> (Vec<u8>, i32) {
     let mut noise = Noise(seed | 1);
     let mut records = Writer::new();
@@ -51,15 +51,14 @@ pub fn build_batch(shape: BatchShape, seed: u64) -> (Vec<u8>, i32) {
     let batch = with_header(records.as_slice(), count);
     assert!(
         shape.batch_bytes == 0 || batch.len() == shape.batch_bytes,
-        "a batch of {} bytes, wanted {}: records_max is too small",
+        "the batch has {} bytes instead of {}: records_max is too small",
         batch.len(),
         shape.batch_bytes
     );
     (batch, count)
 }
 
-/// Builds a batch of records with keys: one for each of `keys`, eight bytes long. `seed` decides the
-/// values' bytes.
+/// Builds a batch with one record for each 8-byte key. The values are derived from `seed`.
 pub fn build_keyed_batch(keys: &[u64], record_bytes: usize, seed: u64) -> Vec<u8> {
     let mut noise = Noise(seed | 1);
     let mut records = Writer::new();
@@ -76,7 +75,7 @@ fn fit(index: i32, bytes: usize) -> usize {
     let mut noise = Noise(1);
     (bytes.saturating_sub(32)..bytes)
         .find(|value| encode_record(index, *value, &mut noise).len() == bytes)
-        .unwrap_or_else(|| panic!("no value makes a record of {bytes} bytes"))
+        .unwrap_or_else(|| panic!("no value size gives a record of {bytes} bytes"))
 }
 
 fn encode_record(index: i32, value_bytes: usize, noise: &mut Noise) -> Vec<u8> {
@@ -128,9 +127,8 @@ fn with_header(records: &[u8], count: i32) -> Vec<u8> {
     batch
 }
 
-/// Makes a batch one of a producer's transaction, or of none.
-///
-/// - `stamp`: the producer's id and epoch, and the first record's sequence.
+/// Marks a batch as transactional with the producer ID, epoch and base sequence in `stamp`, or as
+/// non-transactional for `None`.
 pub fn stamp_batch(batch: &mut [u8], stamp: Option<(i64, i16, i32)>) {
     const TRANSACTIONAL: u8 = 0x10;
     let (id, epoch, sequence) = stamp.unwrap_or((-1, -1, -1));
@@ -147,17 +145,17 @@ fn seal(batch: &mut [u8]) {
     batch[CRC_FROM - 4..CRC_FROM].copy_from_slice(&crc.to_be_bytes());
 }
 
-/// xorshift64*: bytes that do not compress, the same for the same seed.
+/// A xorshift64* generator of reproducible, incompressible bytes.
 #[derive(Debug)]
 pub struct Noise(u64);
 
 impl Noise {
-    /// The same seed gives the same bytes.
+    /// Creates a generator. The same seed gives the same bytes.
     pub const fn new(seed: u64) -> Self {
         Self(seed | 1)
     }
 
-    /// A number below `bound`.
+    /// Returns a number below `bound`.
     pub const fn below(&mut self, bound: u64) -> u64 {
         self.0 ^= self.0 >> 12;
         self.0 ^= self.0 << 25;
@@ -165,7 +163,7 @@ impl Noise {
         self.0.wrapping_mul(0x2545_f491_4f6c_dd1d) % bound
     }
 
-    /// Fills `bytes`.
+    /// Fills `bytes` with random data.
     pub fn fill(&mut self, bytes: &mut [u8]) {
         for chunk in bytes.chunks_mut(8) {
             self.0 ^= self.0 >> 12;

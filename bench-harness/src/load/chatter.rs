@@ -1,4 +1,5 @@
-//! Requests that move no records, and whose answer is the same each time: what idle clients cost.
+//! Requests that carry no records and always get the same response. They measure the cost of idle
+//! clients.
 
 use std::io::{self, Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
@@ -17,18 +18,18 @@ use millrace_net::messages::sync_group::SyncGroupRequest;
 use super::{Leader, Plan};
 use crate::client::Client;
 
-/// What is asked again and again.
+/// The request that each connection repeats.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Chatter {
-    /// Each connection is the one member of a group.
+    /// Each connection sends heartbeats as the only member of a group.
     Heartbeats,
-    /// Of all topics.
+    /// Each connection requests the metadata of all topics.
     Metadata,
-    /// Each connection waits a moment at the end of one partition, in vain.
+    /// Each connection long-polls briefly at the end of a partition that gets no records.
     LongPolls,
 }
 
-/// For each connection whom it asks what, and what it has to be answered.
+/// The server, the request and the expected response of each connection.
 #[derive(Debug)]
 pub struct ChatterPlan {
     exchanges: Vec<Exchange>,
@@ -42,7 +43,7 @@ struct Exchange {
     response: Vec<u8>,
 }
 
-/// Where a connection stands in its exchange.
+/// The progress of one connection's request and response.
 #[derive(Debug)]
 pub struct ChatterConnection {
     index: usize,
@@ -52,7 +53,7 @@ pub struct ChatterConnection {
 }
 
 impl ChatterPlan {
-    /// Makes the topic, and groups if they are needed; each request is tried once.
+    /// Creates the topic and any groups, and sends each request once.
     pub fn prepare(kind: Chatter, addr: SocketAddr, connections: usize) -> Result<Self> {
         let mut client = Client::connect(addr)?;
         client.create_topic(TOPIC, PARTITIONS, &[])?;
@@ -62,7 +63,7 @@ impl ChatterPlan {
             Chatter::Metadata | Chatter::LongPolls => {
                 let one = |partition| {
                     let leader = leaders.iter().find(|it| it.partitions.contains(&partition));
-                    let addr = leader.context("a leader")?.addr;
+                    let addr = leader.context("the partition has no leader")?.addr;
                     if kind == Chatter::Metadata { metadata(addr) } else { poll(addr, partition) }
                 };
                 (0..PARTITIONS).cycle().take(connections).map(one).collect::<Result<_>>()?
@@ -71,7 +72,7 @@ impl ChatterPlan {
         Ok(Self { exchanges, scratch: vec![0; 64 << 10] })
     }
 
-    /// One for each connection.
+    /// Returns the server of each connection.
     pub fn servers(&self) -> Vec<Leader> {
         self.exchanges.iter().flat_map(|it| Leader::of_all(it.addr, 1)).collect()
     }
@@ -116,7 +117,7 @@ impl Plan for ChatterPlan {
         };
         let response = &self.exchanges[c.index].response;
         let due = response.iter().cycle().skip(c.received).take(count);
-        ensure!(due.eq(&self.scratch[..count]), "another answer than the first one");
+        ensure!(due.eq(&self.scratch[..count]), "a response differs from the first one");
         let all = c.received + count;
         c.received = all % response.len();
         Ok(Some(all / response.len()))
@@ -134,7 +135,7 @@ fn exchange<R: Request>(
     is_good: impl Fn(&R::Response) -> bool,
 ) -> Result<Exchange> {
     let response = Client::connect(addr)?.call(request, version)?;
-    ensure!(is_good(&response), "{} is refused", R::KEY.name());
+    ensure!(is_good(&response), "the {} request failed", R::KEY.name());
     let request = request_frame(request, version, 1, Some("bench"));
     Ok(Exchange { addr, request, response: response_frame(&response, version, 1) })
 }
@@ -180,7 +181,11 @@ fn heartbeats(client: &mut Client, count: usize) -> Result<Vec<Exchange>> {
     }
     let settle = |(sent, mut member, addr, group_id): (i32, Client, SocketAddr, String)| {
         let joined = member.receive::<JoinGroupRequest>(sent, 3)?;
-        ensure!(joined.error_code == 0, "joining {group_id}: error code {}", joined.error_code);
+        ensure!(
+            joined.error_code == 0,
+            "cannot join group {group_id}: error code {}",
+            joined.error_code
+        );
         let (generation_id, member_id) = (joined.generation_id, joined.member_id);
         let beat = HeartbeatRequest { group_id, generation_id, member_id, ..Default::default() };
         let (group_id, member_id) = (beat.group_id.clone(), beat.member_id.clone());
@@ -201,7 +206,7 @@ fn coordinator(client: &mut Client, group: &str) -> Result<SocketAddr> {
         }
         std::thread::sleep(Duration::from_millis(50));
     }
-    bail!("{group} gets no coordinator")
+    bail!("group {group} has no coordinator")
 }
 
 const TOPIC: &str = "bench-chatter";

@@ -10,44 +10,45 @@ use millrace_uring::sys::{self, Poller};
 
 use super::{Leader, Plan};
 
-/// When requests leave.
+/// When requests are sent.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Pace {
-    /// As soon as an answer makes room.
+    /// A request is sent as soon as a response frees a slot.
     Closed,
-    /// The same, and each connection makes its share of the requests: the fastest would else make nearly all.
+    /// Like `Closed`, but each connection sends an equal share. Otherwise the fastest would send
+    /// nearly all requests.
     Shared,
-    /// By a schedule: so many requests a second, evenly spread.
+    /// Requests are evenly spaced at this rate per second.
     Open(f64),
 }
 
-/// One run.
+/// The parameters of one run.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct RunOptions {
-    /// Connections.
+    /// The number of connections.
     pub connections: usize,
-    /// Requests in flight on each, at most.
+    /// The maximum number of requests in flight per connection.
     pub depth: usize,
-    /// Requests in all.
+    /// The total number of requests.
     pub requests: u64,
-    /// When they leave.
+    /// When requests are sent.
     pub pace: Pace,
 }
 
-/// What a run brought.
+/// The result of a run.
 #[derive(Clone, Debug)]
 pub struct Outcome {
-    /// Requests answered.
+    /// The number of completed requests.
     pub requests: u64,
-    /// Record bytes that were moved.
+    /// The record bytes transferred.
     pub record_bytes: u64,
-    /// From the first request to the last answer, ns.
+    /// The time from the first request to the last response.
     pub wall_ns: u64,
-    /// CPU time of the generator, ns.
+    /// The CPU time of the generator.
     pub client_cpu_ns: u64,
-    /// From when a request was due to its answer, ns.
+    /// The time from each request's scheduled send to its response, in ns.
     pub latency: Histogram<u64>,
-    /// How late requests were sent against the schedule, ns; empty in a closed loop.
+    /// How late requests were sent, in ns. It is empty in a closed loop.
     pub lateness: Histogram<u64>,
 }
 
@@ -82,34 +83,34 @@ struct Engine<'a, P: Plan> {
     lateness: Histogram<u64>,
 }
 
-/// Runs `plan` against a server. Ends when the last answer came, or with an error when an answer is
-/// wrong, a connection breaks, or nothing comes for 30 s.
+/// Runs `plan` against a server until the last response. It fails on an incorrect response, a
+/// broken connection or 30 s without progress.
 pub fn run<P: Plan>(addr: SocketAddr, plan: &mut P, options: RunOptions) -> Result<Outcome> {
     run_at(&Leader::of_all(addr, 1), plan, options)
 }
 
-/// The same, each connection to the leader that its plan says.
+/// Like [`run`], but each connection goes to the leader that the plan selects.
 pub fn run_at<P: Plan>(leaders: &[Leader], plan: &mut P, options: RunOptions) -> Result<Outcome> {
     Connected::open(leaders, plan, options.connections)?.run(plan, options)
 }
 
-/// The connections of a plan, for one run after the other.
+/// The connections of a plan, which can be reused for several runs.
 pub struct Connected<P: Plan> {
     links: Vec<Link<P::Connection>>,
     poller: Poller,
 }
 
 impl<P: Plan> Connected<P> {
-    /// Makes so many, each to the leader that its plan says.
+    /// Opens the connections, each to the leader that the plan selects.
     pub fn open(leaders: &[Leader], plan: &P, connections: usize) -> Result<Self> {
-        ensure!(connections > 0, "no connection");
+        ensure!(connections > 0, "at least one connection is required");
         let poller = Poller::new(connections)?;
         let mut links = Vec::with_capacity(connections);
         for index in 0..connections {
-            let leader = leaders.get(plan.server(index)).context("a leader for each connection")?;
+            let leader = leaders.get(plan.server(index)).context("a connection has no leader")?;
             let addr = leader.addr;
             let stream =
-                TcpStream::connect(addr).with_context(|| format!("connecting to {addr}"))?;
+                TcpStream::connect(addr).with_context(|| format!("cannot connect to {addr}"))?;
             stream.set_nodelay(true)?;
             stream.set_nonblocking(true)?;
             poller.add(stream.as_fd(), index as u64)?;
@@ -120,10 +121,15 @@ impl<P: Plan> Connected<P> {
         Ok(Self { links, poller })
     }
 
-    /// As [`run`], over the first `options.connections` of them. After an error they are of no use.
+    /// Like [`run`], over the first `options.connections` connections. They are unusable after an
+    /// error.
     pub fn run(&mut self, plan: &mut P, options: RunOptions) -> Result<Outcome> {
-        ensure!(options.connections > 0 && options.depth > 0, "no request in flight");
-        let links = self.links.get_mut(..options.connections).context("too few connections")?;
+        ensure!(
+            options.connections > 0 && options.depth > 0,
+            "at least one request must be allowed in flight"
+        );
+        let links =
+            self.links.get_mut(..options.connections).context("too few connections are open")?;
         let empty = || Histogram::new_with_bounds(1, LATENCY_NS_MAX, 3).context("histogram");
         let (latency, lateness, poller) = (empty()?, empty()?, &mut self.poller);
         let bytes_before = plan.record_bytes();
@@ -163,7 +169,7 @@ impl<P: Plan> Engine<'_, P> {
             ready.clear();
             ready.extend(self.poller.wait(Some(timeout))?);
             let now = sys::mono().0;
-            ensure!(now - heard < SILENCE_NS_MAX, "no answer for 30 s");
+            ensure!(now - heard < SILENCE_NS_MAX, "no response for 30 s");
             for event in &ready {
                 heard = now;
                 let index = usize::try_from(event.data).context("link")?;
@@ -254,7 +260,10 @@ impl<P: Plan> Engine<'_, P> {
                 Some(0) => {}
                 Some(responses) => {
                     for _ in 0..responses {
-                        let due = link.in_flight.pop_front().context("an answer too many")?;
+                        let due = link
+                            .in_flight
+                            .pop_front()
+                            .context("received a response without a request")?;
                         self.latency.saturating_record(now.saturating_sub(due).max(1));
                     }
                     self.responded += responses as u64;

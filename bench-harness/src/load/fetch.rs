@@ -1,4 +1,4 @@
-//! Fetch requests over data that the generator itself produced, so that offsets are known.
+//! Fetch requests for data that the generator has produced itself, so the offsets are known.
 
 use std::io::{self, IoSlice, Read as _};
 use std::net::TcpStream;
@@ -13,33 +13,33 @@ use millrace_uring::sys::{self, More};
 use super::Plan;
 use super::produce::field_i32;
 
-/// What becomes of fetched bytes.
+/// What the client does with the fetched bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Consume {
-    /// The kernel drops them: the cheapest consumer there is.
+    /// The kernel discards the bytes, which is the cheapest possible consumer.
     Discard,
-    /// They are copied out of the socket, as a real consumer does.
+    /// The bytes are copied from the socket, as a real consumer does.
     Copy,
 }
 
-/// What is fetched.
+/// The parameters of the fetch requests.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FetchShape {
-    /// Where from.
+    /// The name of the topic.
     pub topic: String,
-    /// Its partitions; connection `n` reads partition `n` modulo this.
+    /// The number of partitions. Connection `n` reads partition `n` modulo this.
     pub partitions: i32,
-    /// Bytes one request asks for; a multiple of the batches' length.
+    /// The bytes per request, a multiple of the batch size.
     pub fetch_bytes: u32,
-    /// Length of each batch in the log.
+    /// The size of each batch in the log.
     pub batch_bytes: u32,
-    /// Records in each batch.
+    /// The number of records in each batch.
     pub batch_records: i32,
-    /// Batches in each partition.
+    /// The number of batches in each partition.
     pub batches: u32,
-    /// What becomes of the bytes.
+    /// What the client does with the fetched bytes.
     pub consume: Consume,
-    /// The leader of each partition, by its number among the leaders; one that is not there has the first.
+    /// The index of each partition's leader. A missing entry means the first leader.
     pub leaders: Vec<usize>,
 }
 
@@ -58,7 +58,7 @@ const LENGTH_BEHIND_ERROR: usize = 2 + 8 + 8 + 8 + 1 + 4;
 /// The least that follows: the length of no records and three tag sections.
 const TAIL_BYTES: usize = 4;
 
-/// Fetches in a circle over what is there.
+/// Fetches the existing data repeatedly, wrapping around at the end.
 #[derive(Debug)]
 pub struct FetchPlan {
     shape: FetchShape,
@@ -67,7 +67,7 @@ pub struct FetchPlan {
     record_bytes: u64,
 }
 
-/// One connection's request and what it has received of the answer.
+/// One connection's request and its partly received response.
 #[derive(Debug)]
 pub struct FetchConnection {
     request: Vec<u8>,
@@ -82,10 +82,16 @@ pub struct FetchConnection {
 }
 
 impl FetchPlan {
-    /// Checks the shape.
+    /// Validates the shape and creates the plan.
     pub fn new(shape: FetchShape) -> Result<Self> {
-        ensure!(shape.fetch_bytes.is_multiple_of(shape.batch_bytes), "a fetch holds whole batches");
-        ensure!(shape.batches * shape.batch_bytes >= shape.fetch_bytes, "less data than a fetch");
+        ensure!(
+            shape.fetch_bytes.is_multiple_of(shape.batch_bytes),
+            "the fetch size must be a multiple of the batch size"
+        );
+        ensure!(
+            shape.batches * shape.batch_bytes >= shape.fetch_bytes,
+            "the partition holds less data than one fetch"
+        );
         let error_at = NAME_AT + shape.topic.len() + ERROR_BEHIND_NAME;
         let head_bytes = error_at + LENGTH_BEHIND_ERROR + TAIL_BYTES;
         Ok(Self { shape, scratch: vec![0; 256 * 1024], head_bytes, record_bytes: 0 })
@@ -124,14 +130,15 @@ impl FetchPlan {
         let frame_bytes = 4 + usize::try_from(field_i32(head, 0)?).context("length")?;
         let error_at = NAME_AT + self.shape.topic.len() + ERROR_BEHIND_NAME;
         let code = &head[error_at..error_at + 2];
-        ensure!(code == [0, 0], "the server answers with error code {}", i16::from(code[1]));
+        ensure!(code == [0, 0], "the server returned error code {}", i16::from(code[1]));
         let mut records = millrace_wire::Reader::new(&head[error_at + LENGTH_BEHIND_ERROR..]);
         let records = records.uvarint()?.saturating_sub(1);
         ensure!(
             records.is_multiple_of(self.shape.batch_bytes),
-            "{records} bytes are no whole batches"
+            "{records} bytes is not a whole number of batches"
         );
-        connection.rest = frame_bytes.checked_sub(self.head_bytes).context("a short answer")?;
+        connection.rest =
+            frame_bytes.checked_sub(self.head_bytes).context("the response is truncated")?;
         let batches = records / self.shape.batch_bytes;
         // At the end of the log, or with a rest too short for a full answer: from the front again.
         connection.batch += batches;

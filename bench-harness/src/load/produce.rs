@@ -1,4 +1,4 @@
-//! Produce requests, built once and sent round and round.
+//! Produce requests that are built once and sent repeatedly.
 
 use std::fs::File;
 use std::io::{self, IoSlice, Read as _, Write as _};
@@ -14,16 +14,16 @@ use millrace_uring::sys::{self, More};
 use super::Plan;
 use super::batch::{BatchShape, build_batch};
 
-/// What is produced.
+/// The parameters of the produce requests.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ProduceShape {
-    /// Where to.
+    /// The name of the topic.
     pub topic: String,
-    /// Its partitions, used in turn.
+    /// The number of partitions, which are used in rotation.
     pub partitions: i32,
-    /// Each request holds one batch of this shape.
+    /// The shape of each batch.
     pub batch: BatchShape,
-    /// 1 or -1.
+    /// The acks setting: 1 or -1 (all).
     pub acks: i16,
 }
 
@@ -40,7 +40,7 @@ const SENDFILE_BYTES: usize = 32 * 1024;
 /// the name's length.
 const NAME_AT: usize = 4 + 4 + 1 + 1 + 1;
 
-/// Frames that are sent one after the other, again and again.
+/// The prebuilt frames, which are sent in rotation.
 #[derive(Debug)]
 pub struct ProducePlan {
     /// By leader.
@@ -63,7 +63,7 @@ struct Ring {
     ends: Vec<usize>,
 }
 
-/// One connection's place in its ring, and what it has received of an answer.
+/// One connection's position in the frames and its partly received response.
 #[derive(Debug)]
 pub struct ProduceConnection {
     ring: usize,
@@ -86,7 +86,7 @@ impl ProducePlan {
         Self::over(shape, &[&partitions])
     }
 
-    /// Builds the frames for each leader, by the partitions that it leads.
+    /// Builds the frames of each leader for the partitions that it leads.
     pub fn over(shape: &ProduceShape, led: &[&[i32]]) -> Result<Self> {
         let (mut rings, mut batch_bytes) = (Vec::new(), 0);
         for partitions in led {
@@ -94,24 +94,24 @@ impl ProducePlan {
             rings.push(ring);
             batch_bytes = bytes;
         }
-        ensure!(!rings.is_empty(), "nobody leads");
+        ensure!(!rings.is_empty(), "no partition has a leader");
         // Behind the name: the partition count and the partition's index.
         let error_at = NAME_AT + shape.topic.len() + 1 + 4;
         Ok(Self { rings, batch_bytes, error_at, responded: 0, stride: 1 })
     }
 
-    /// Has connections begin so many partitions apart, so that requests at about the same time have none in
-    /// common.
+    /// Starts the connections `partitions` apart, so that concurrent requests go to different
+    /// partitions.
     pub const fn spread(&mut self, partitions: usize) {
         self.stride = partitions;
     }
 
-    /// Bytes of one batch.
+    /// Returns the size of one batch.
     pub const fn batch_bytes(&self) -> usize {
         self.batch_bytes
     }
 
-    /// Changes the last byte of every record batch, so that its CRC is wrong. For tests.
+    /// Corrupts the last byte of every batch, so that its CRC is wrong. Tests use this.
     pub fn damage(&mut self) {
         for Ring { blob, file, ends } in &mut self.rings {
             for end in ends {
@@ -125,9 +125,10 @@ impl ProducePlan {
     fn check(&self, connection: &ProduceConnection, response: &[u8]) -> Result<()> {
         let correlation_id = field_i32(response, 4)?;
         let due = i32::try_from(connection.due).context("frames")?;
-        ensure!(correlation_id == due, "answer to {correlation_id}, {due} is due");
-        let code = response.get(self.error_at..self.error_at + 2).context("a short answer")?;
-        ensure!(code == [0, 0], "the server answers with error code {}", i16::from(code[1]));
+        ensure!(correlation_id == due, "expected correlation ID {due}, got {correlation_id}");
+        let code =
+            response.get(self.error_at..self.error_at + 2).context("the response is truncated")?;
+        ensure!(code == [0, 0], "the server returned error code {}", i16::from(code[1]));
         Ok(())
     }
 }
@@ -176,7 +177,7 @@ fn memory_file(bytes: &[u8]) -> Result<File> {
 /// A big-endian integer at a fixed place.
 pub(super) fn field_i32(frame: &[u8], at: usize) -> Result<i32> {
     let bytes = frame.get(at..at + 4).and_then(|bytes| bytes.first_chunk());
-    Ok(i32::from_be_bytes(*bytes.context("a short answer")?))
+    Ok(i32::from_be_bytes(*bytes.context("the response is truncated")?))
 }
 
 impl Plan for ProducePlan {
@@ -244,7 +245,7 @@ impl Plan for ProducePlan {
         let (mut start, mut responses) = (0, 0);
         while c.filled - start >= 4 {
             let bytes = 4 + usize::try_from(field_i32(&c.input, start)?).context("length")?;
-            ensure!(bytes <= c.input.len(), "an answer of {bytes} bytes");
+            ensure!(bytes <= c.input.len(), "invalid response size: {bytes} bytes");
             if c.filled - start < bytes {
                 break;
             }

@@ -1,4 +1,5 @@
-//! One record after the other: written, acknowledged, read again. The next one leaves when the last has come.
+//! Measures end-to-end latency. Each record is produced, acknowledged and consumed before the next
+//! is sent.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -11,22 +12,22 @@ use crate::load::Noise;
 use crate::run::Target;
 use crate::run::broker::{Broker, name_of};
 
-/// What is sent.
+/// The records to send.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Records {
-    /// How many.
+    /// The number of records.
     pub count: u64,
-    /// 1 or -1.
+    /// The acks setting: 1 or -1 (all).
     pub acks: i16,
-    /// Bytes of the value.
+    /// The size of a record's value in bytes.
     pub value_bytes: usize,
-    /// Bytes of the key; without one, records have none.
+    /// The size of a record's key in bytes. By default, records have no key.
     pub key_bytes: Option<usize>,
-    /// Headers of each record.
+    /// The number of headers per record.
     pub headers: usize,
-    /// Bytes of a header's key.
+    /// The size of a header's key in bytes.
     pub header_key_bytes: usize,
-    /// Bytes of a header's value; `None` for null.
+    /// The size of a header's value in bytes, or `None` for null.
     pub header_value_bytes: Option<usize>,
 }
 
@@ -35,10 +36,9 @@ const TIMEOUT: Duration = Duration::from_mins(1);
 /// What a batch may unpack to, bytes.
 const BODY_BYTES_MAX: usize = 256 << 20;
 
-/// Sends the records through partition 0 of `topic`, which is made if there is none, and returns how long each took
-/// from before it was sent until it was read, ns.
-///
-/// - `on_record`: called with each record's number and time.
+/// Sends the records through partition 0 of `topic`, creating the topic if necessary. Returns each
+/// record's time from send to receipt in ns, and also passes it to `on_record` with the record's
+/// number.
 pub fn end_to_end(
     target: &Target,
     topic: &str,
@@ -47,7 +47,7 @@ pub fn end_to_end(
 ) -> Result<Vec<u64>> {
     ensure!(
         [1, -1].contains(&records.acks),
-        "acks is 1 or all: the time includes the acknowledgement"
+        "acks must be 1 or all, because the latency includes the acknowledgement"
     );
     let mut broker = Broker::connect(&target.bootstrap, &target.security)?;
     if broker.topic(topic)?.is_none() {
@@ -58,7 +58,7 @@ pub fn end_to_end(
     let mut producer = Broker::connect(&leader, &target.security)?;
     let mut consumer = Broker::connect(&leader, &target.security)?;
     let ends = consumer.offsets(topic, &[0], -1)?;
-    let mut next = ends.first().context("no end of partition 0")?.1;
+    let mut next = ends.first().context("cannot find the end offset of partition 0")?.1;
     let mut noise = Noise::new(0x6532_6500);
     let mut messages = |bytes: usize| {
         let message = || b'A' + u8::try_from(noise.below(26)).unwrap_or(0);
@@ -100,8 +100,8 @@ fn produce(broker: &mut Broker, topic: &str, acks: i16, records: bytes::Bytes) -
     };
     let response = broker.call(&request, 12)?;
     let response = response.responses.first().and_then(|topic| topic.partition_responses.first());
-    let code = response.context("an answer without the partition")?.error_code;
-    ensure!(code == 0, "producing: {}", name_of(code));
+    let code = response.context("the response does not include the partition")?.error_code;
+    ensure!(code == 0, "produce failed: {}", name_of(code));
     Ok(())
 }
 
@@ -112,12 +112,12 @@ fn consume(broker: &mut Broker, topic: &str, from: i64, value: &[u8]) -> Result<
         let records = broker.fetch(topic, 0, from)?;
         let Some(view) = BatchIter::new(&records).next() else { continue };
         let open = OpenBatch::open(&view, BODY_BYTES_MAX)?;
-        let first = open.records().next().context("an empty batch")??;
+        let first = open.records().next().context("received an empty batch")??;
         ensure!(
             first.record.value == Some(value),
-            "another record came than the one that was sent: does somebody else write to the topic?"
+            "received a different record than was sent; check that no other client writes to the topic"
         );
         return Ok(view.header.next_offset().0);
     }
-    bail!("the record did not come within {} s", TIMEOUT.as_secs())
+    bail!("the record did not arrive within {} s", TIMEOUT.as_secs())
 }

@@ -1,4 +1,4 @@
-//! A batch that is being filled, and the request that takes batches to their leader.
+//! Builds batches and the produce requests that carry them.
 
 use anyhow::Result;
 use millrace_engine::batch::{BatchFlags, BatchHeader, TimestampType};

@@ -1,6 +1,6 @@
-//! A connection to any broker that speaks Kafka's protocol: versions agreed on, logged in.
+//! A connection to a Kafka-protocol broker, with version negotiation and authentication.
 //!
-//! Blocking, for what has to be known before a run; [`super::link`] goes on with it for the load.
+//! It blocks, and is used to prepare a run. [`super::link`] takes it over for the load.
 
 use std::collections::BTreeMap;
 use std::io::{Read as _, Write as _};
@@ -30,7 +30,7 @@ use millrace_sasl::client::Login;
 
 use crate::security::{Credentials, Security, Stream};
 
-/// The name that this client gives itself.
+/// The `client.id` of the benchmark.
 pub const CLIENT_ID: &str = "millrace-bench";
 /// How long connecting may take, and an answer.
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -39,7 +39,7 @@ const RESPONSE_BYTES_MAX: usize = 64 << 20;
 /// Partitions that one request makes: a controller of Kafka writes at most 10,000 records for it, settings included.
 const PARTITIONS_MAX: i32 = 5_000;
 
-/// See the file's head.
+/// A blocking, authenticated connection to a broker.
 #[derive(Debug)]
 pub struct Broker {
     stream: Stream,
@@ -47,36 +47,39 @@ pub struct Broker {
     correlation_id: i32,
 }
 
-/// The versions that a broker serves, by API key.
+/// The versions that a broker supports, by API key.
 #[derive(Clone, Debug, Default)]
 pub struct Versions(BTreeMap<i16, (i16, i16)>);
 
 impl Versions {
-    /// The newest version that both sides have, `most` at most.
+    /// Returns the newest version up to `most` that both sides support.
     pub fn of<R: Request>(&self, most: i16) -> Result<i16> {
         let name = R::KEY.name();
-        let (least_there, most_there) =
-            *self.0.get(&R::KEY.code()).with_context(|| format!("it does not serve {name}"))?;
+        let (least_there, most_there) = *self
+            .0
+            .get(&R::KEY.code())
+            .with_context(|| format!("the broker does not support {name}"))?;
         let version = most.min(most_there).min(R::VERSION_MAX);
         ensure!(
             version >= least_there.max(R::VERSION_MIN),
-            "it serves {name} from version {least_there} to {most_there}, which is not spoken here"
+            "the broker supports only versions {least_there} to {most_there} of {name}, \
+             which this client does not"
         );
         Ok(version)
     }
 }
 
-/// A topic's partitions and who leads them.
+/// The partition leaders of a topic.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Topic {
-    /// By partition: the leader's address, or none at the moment.
+    /// The address of each partition's leader, if it has one.
     pub leaders: Vec<Option<String>>,
-    /// The addresses of all the cluster's brokers.
+    /// The addresses of all brokers in the cluster.
     pub brokers: Vec<String>,
 }
 
 impl Broker {
-    /// Connects to `host:port`, or to the first that answers of several with commas between them.
+    /// Connects to the first reachable broker in a comma-separated list of `host:port`.
     pub fn connect(address: &str, security: &Security) -> Result<Self> {
         let mut last = None;
         for one in address.split(',').map(str::trim).filter(|one| !one.is_empty()) {
@@ -86,7 +89,7 @@ impl Broker {
                 Err(error) => last = Some(error),
             }
         }
-        Err(last.unwrap_or_else(|| anyhow::anyhow!("no address of a broker")))
+        Err(last.unwrap_or_else(|| anyhow::anyhow!("no broker address was given")))
     }
 
     /// Connects to one `host:port` and says hello, without waiting for an answer.
@@ -108,7 +111,7 @@ impl Broker {
                 Err(error) => last = Some(error),
             }
         }
-        Err(last.map_or_else(|| anyhow::anyhow!("no such host"), Into::into))
+        Err(last.map_or_else(|| anyhow::anyhow!("cannot resolve the host name"), Into::into))
     }
 
     /// Goes on from [`Self::greet`] until requests can be sent.
@@ -139,7 +142,11 @@ impl Broker {
         let handshake = SaslHandshakeRequest { mechanism: mechanism.name().to_owned() };
         let response = self.call(&handshake, 1)?;
         let served = response.mechanisms.join(", ");
-        ensure!(response.error_code == 0, "{}; it serves {served}", name_of(response.error_code));
+        ensure!(
+            response.error_code == 0,
+            "{}; the broker supports {served}",
+            name_of(response.error_code)
+        );
         let nonce = nonce()?;
         let (mut message, mut login) = Login::begin(*mechanism, user, password.clone(), &nonce);
         loop {
@@ -156,7 +163,7 @@ impl Broker {
         }
     }
 
-    /// Sends a request in the newest version that both have, `most` at most, and reads the answer.
+    /// Sends a request in the newest common version up to `most`, and reads the response.
     pub fn call<R: Request>(&mut self, request: &R, most: i16) -> Result<R::Response> {
         let version = self.versions.of::<R>(most)?;
         self.call_as(request, version)
@@ -168,17 +175,17 @@ impl Broker {
         self.stream.write_all(&frame)?;
         self.stream.flush()?;
         let mut length = [0; 4];
-        self.stream.read_exact(&mut length).context("no answer")?;
+        self.stream.read_exact(&mut length).context("no response")?;
         let length = u32::from_be_bytes(length) as usize;
-        ensure!(length <= RESPONSE_BYTES_MAX, "what answers does not speak Kafka's protocol");
+        ensure!(length <= RESPONSE_BYTES_MAX, "the server does not speak the Kafka protocol");
         let mut reply = vec![0; length];
-        self.stream.read_exact(&mut reply).context("no whole answer")?;
+        self.stream.read_exact(&mut reply).context("incomplete response")?;
         let (_, response) = read_response::<R>(&reply, version)
             .map_err(|error| anyhow::anyhow!("{}: {error}", R::KEY.name()))?;
         Ok(response)
     }
 
-    /// The topic, or `None` if there is none of this name.
+    /// Returns a topic's metadata, or `None` if it does not exist.
     pub fn topic(&mut self, name: &str) -> Result<Option<Topic>> {
         let requested =
             MetadataRequestTopic { name: Some(name.to_owned()), ..MetadataRequestTopic::default() };
@@ -188,7 +195,7 @@ impl Broker {
             ..MetadataRequest::default()
         };
         let response = self.call(&request, 9)?;
-        let topic = response.topics.first().context("no topic in the answer")?;
+        let topic = response.topics.first().context("the response has no topic")?;
         if topic.error_code == ErrorCode::UnknownTopicOrPartition.code() {
             return Ok(None);
         }
@@ -197,7 +204,8 @@ impl Broker {
             let leader = response.brokers.iter().find(|one| one.node_id == partition.leader_id);
             let address = leader.map(address_of);
             let index = usize::try_from(partition.partition_index)?;
-            *leaders.get_mut(index).context("partitions without numbers of their own")? = address;
+            *leaders.get_mut(index).context("the metadata has invalid partition numbers")? =
+                address;
         }
         Ok(Some(Topic { leaders, brokers: response.brokers.iter().map(address_of).collect() }))
     }
@@ -226,7 +234,7 @@ impl Broker {
             ..CreateTopicsRequest::default()
         };
         let response = self.call(&request, 5)?;
-        let result = response.topics.first().context("no result")?;
+        let result = response.topics.first().context("the response has no result")?;
         made(name, result.error_code, result.error_message.as_deref())?;
         let mut count = PARTITIONS_MAX;
         while count < partitions {
@@ -238,18 +246,19 @@ impl Broker {
                 validate_only: false,
             };
             let response = self.call(&request, i16::MAX)?;
-            let result = response.results.first().context("no result")?;
+            let result = response.results.first().context("the response has no result")?;
             made(name, result.error_code, result.error_message.as_deref())?;
         }
         Ok(())
     }
 
-    /// Waits until every partition of a topic has a leader, and tells them.
+    /// Waits until every partition of a topic has a leader, and returns the leaders.
     pub fn await_topic(&mut self, name: &str) -> Result<Topic> {
         self.await_partitions(name, 1)
     }
 
-    /// The same, once it has at least so many: a broker hears of new ones after the controller has answered.
+    /// Like [`Self::await_topic`], and also waits for a minimum partition count. A broker learns of
+    /// new partitions only after the controller has responded.
     pub fn await_partitions(&mut self, name: &str, least: usize) -> Result<Topic> {
         let begun = Instant::now();
         loop {
@@ -259,7 +268,7 @@ impl Broker {
             {
                 return Ok(topic);
             }
-            ensure!(begun.elapsed() < TIMEOUT, "{name} has partitions without a leader");
+            ensure!(begun.elapsed() < TIMEOUT, "topic {name} has partitions without a leader");
             std::thread::sleep(Duration::from_millis(20));
         }
     }
@@ -273,13 +282,17 @@ impl Broker {
             timeout_ms: 30_000,
         };
         let response = self.call(&request, i16::MAX)?;
-        let result = response.responses.first().context("no result")?;
-        ensure!(result.error_code == 0, "deleting {name}: {}", name_of(result.error_code));
+        let result = response.responses.first().context("the response has no result")?;
+        ensure!(
+            result.error_code == 0,
+            "cannot delete topic {name}: {}",
+            name_of(result.error_code)
+        );
         Ok(())
     }
 
-    /// The ends of partitions that this broker leads: the offset that is next (`timestamp` -1) or the first
-    /// that is there (-2).
+    /// Returns the log end offsets (`timestamp` -1) or log start offsets (-2) of partitions that
+    /// this broker leads.
     pub fn offsets(
         &mut self,
         topic: &str,
@@ -307,7 +320,7 @@ impl Broker {
             // A leader may be named before it has taken over.
             ensure!(
                 begun.elapsed() < TIMEOUT,
-                "offsets of {topic}-{}: {}",
+                "cannot list the offsets of {topic}-{}: {}",
                 wrong.partition_index,
                 name_of(wrong.error_code)
             );
@@ -315,7 +328,7 @@ impl Broker {
         }
     }
 
-    /// Batches of a partition from an offset on; empty if there is nothing within half a second.
+    /// Fetches batches from an offset. The result is empty if nothing arrives within half a second.
     pub fn fetch(&mut self, topic: &str, partition: i32, from: i64) -> Result<Bytes> {
         let requested = FetchPartition {
             partition,
@@ -338,27 +351,32 @@ impl Broker {
             ..FetchRequest::default()
         };
         let response = self.call(&request, 12)?;
-        ensure!(response.error_code == 0, "fetching: {}", name_of(response.error_code));
+        ensure!(response.error_code == 0, "fetch failed: {}", name_of(response.error_code));
         let part = response.responses.into_iter().flat_map(|topic| topic.partitions).next();
-        let part = part.context("an answer without the partition")?;
-        ensure!(part.error_code == 0, "fetching: {}", name_of(part.error_code));
+        let part = part.context("the response does not include the partition")?;
+        ensure!(part.error_code == 0, "fetch failed: {}", name_of(part.error_code));
         Ok(part.records.unwrap_or_default())
     }
 
-    /// The connection and the versions that are served on it.
+    /// Returns the stream and the versions that the broker supports.
     pub fn into_parts(self) -> (Stream, Versions) {
         (self.stream, self.versions)
     }
 }
 
-/// An error code's name, or its number.
+/// Returns the name of an error code, or its number if it is unknown.
 pub fn name_of(code: i16) -> String {
     ErrorCode::from_code(code)
         .map_or_else(|| format!("error {code}"), |code| code.name().to_owned())
 }
 
 fn made(topic: &str, code: i16, says: Option<&str>) -> Result<()> {
-    ensure!(code == 0, "creating {topic}: {} {}", name_of(code), says.unwrap_or_default());
+    ensure!(
+        code == 0,
+        "cannot create topic {topic}: {} {}",
+        name_of(code),
+        says.unwrap_or_default()
+    );
     Ok(())
 }
 

@@ -1,8 +1,8 @@
-//! Consumers of one thread: they follow the partitions' ends and look at every record.
+//! The consumers of one thread, which follow the partitions and verify every record.
 //!
-//! Partitions are shared out beforehand, without the protocol of consumer groups: a rebalance would be measured
-//! with the log, and not every broker has groups. Where the broker keeps fetch sessions, a request names only the
-//! partitions from which something was read since the last one (KIP-227), as Kafka's own consumers do.
+//! Partitions are assigned in advance, without the group protocol, because a rebalance would
+//! distort the measurement and some brokers have no groups. If the broker supports fetch sessions
+//! (KIP-227), a request lists only the partitions that have advanced, as Kafka's consumer does.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -275,7 +275,7 @@ impl Worker {
             let version = link.versions.of::<FetchRequest>(12)?;
             if let Some(frame) = link.frame()? {
                 let (_, response) = read_response::<FetchRequest>(frame, version)
-                    .map_err(|error| anyhow!("an answer that cannot be read: {error}"))?;
+                    .map_err(|error| anyhow!("cannot decode a response: {error}"))?;
                 self.connections[index].is_requested = false;
                 self.take_response(index, &response)?;
             } else if !link.receive()? {
@@ -293,7 +293,7 @@ impl Worker {
             return Ok(());
         }
         if response.error_code != 0 {
-            bail!("fetching: {}", name_of(response.error_code));
+            bail!("fetch failed: {}", name_of(response.error_code));
         }
         *session = match response.session_id {
             0 => Session::default(),
@@ -320,7 +320,7 @@ impl Worker {
     /// An error of one partition: told, and asked for again a little later.
     fn refuse(&mut self, index: usize, data: &PartitionData, now: u64) {
         self.shared.leaders.on_error(data.error_code);
-        let reason = format!("fetching: {}", name_of(data.error_code));
+        let reason = format!("fetch failed: {}", name_of(data.error_code));
         *self.tape.sheet.errors.entry(reason).or_default() += 1;
         let connection = &mut self.connections[index];
         connection.request_at = now + RETRY_NS;
@@ -338,7 +338,7 @@ impl Worker {
         let connection = &mut self.connections[index];
         let (group, is_last) = (connection.group, connection.is_last);
         let Some(position) = position_of(connection, data.partition_index) else {
-            bail!("an answer for a partition that was not asked for");
+            bail!("the response includes a partition that was not requested");
         };
         let from = position.next;
         for view in BatchIter::new(bytes) {
@@ -361,7 +361,7 @@ impl Worker {
 
     /// Gives a broken connection up and has it made anew.
     fn lose(&mut self, index: usize, error: &anyhow::Error) -> Result<()> {
-        let reason = format!("consumer's connection lost: {error}");
+        let reason = format!("consumer connection lost: {error}");
         *self.tape.sheet.errors.entry(reason).or_default() += 1;
         self.renew(index)
     }

@@ -1,7 +1,8 @@
-//! What records hold: lines as applications log them, so that codecs find what they find in practice.
+//! Generates record content that resembles application logs, so that compression ratios are
+//! realistic.
 //!
-//! A pool of lines is made once; a record is a piece of it from the start of some line on. Within a batch
-//! hardly a line is there twice.
+//! A pool of lines is built once, and each record is a slice that starts at a line boundary. A line
+//! rarely occurs twice in a batch.
 
 use std::fmt::Write as _;
 use std::path::PathBuf;
@@ -12,22 +13,22 @@ use anyhow::{Context as _, Result, ensure};
 use super::schedule::unit;
 use crate::load::Noise;
 
-/// What the lines are.
+/// The kind of record content.
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub enum Content {
-    /// Lines of a web server's access log.
+    /// Web server access log lines.
     Access,
-    /// Lines of a system's log, RFC 5424.
+    /// Syslog lines in the format of RFC 5424.
     Syslog,
-    /// Events of a service, one JSON object each.
+    /// Service events, one JSON object each.
     Json,
-    /// Bytes that no codec makes smaller.
+    /// Incompressible bytes.
     Random,
     /// The lines of a file.
     File(PathBuf),
-    /// The parts of a file between these words.
+    /// The parts of a file, split at this delimiter.
     Parts(PathBuf, String),
-    /// Numbers from 0, one after the other.
+    /// Consecutive integers from 0.
     Numbers,
 }
 
@@ -43,21 +44,21 @@ impl FromStr for Content {
             other => match other.strip_prefix('@') {
                 Some(path) => Self::File(path.into()),
                 None => {
-                    return Err("it is access, syslog, json, random or @FILE".to_owned());
+                    return Err("expected access, syslog, json, random or @FILE".to_owned());
                 }
             },
         })
     }
 }
 
-/// How long records are, bytes of their value.
+/// The distribution of value sizes.
 #[derive(Clone, Debug, PartialEq, serde::Serialize, serde::Deserialize)]
 pub enum Sizes {
-    /// As long as the line is.
+    /// Each record is one line.
     Lines,
-    /// Each length with its weight, ascending.
+    /// Sizes with their weights, in ascending order.
     Mix(Vec<(usize, f64)>),
-    /// Evenly between the two, both included.
+    /// A uniform distribution over an inclusive range.
     Range(usize, usize),
 }
 
@@ -70,9 +71,13 @@ impl FromStr for Sizes {
     /// `1000`, `100-2000`, `200:80,1000:15,50000:5` or `line`.
     fn from_str(text: &str) -> Result<Self, String> {
         let size = |text: &str| {
-            let bytes = text.trim().parse::<usize>().map_err(|_| format!("{text} is no size"))?;
+            let bytes = text.trim().parse::<usize>().map_err(|_| format!("invalid size {text}"))?;
             let most = VALUE_BYTES_MAX;
-            if bytes <= most { Ok(bytes) } else { Err(format!("{bytes} is more than {most}")) }
+            if bytes <= most {
+                Ok(bytes)
+            } else {
+                Err(format!("the size {bytes} exceeds the maximum of {most}"))
+            }
         };
         if text == "line" {
             return Ok(Self::Lines);
@@ -82,15 +87,15 @@ impl FromStr for Sizes {
             return if least <= most {
                 Ok(Self::Range(least, most))
             } else {
-                Err(format!("{least} is more than {most}"))
+                Err(format!("the minimum {least} exceeds the maximum {most}"))
             };
         }
         let mut mix = Vec::new();
         for part in text.split(',') {
             let (bytes, weight) = part.split_once(':').unwrap_or((part, "1"));
-            let weight: f64 = weight.parse().map_err(|_| format!("{weight} is no weight"))?;
+            let weight: f64 = weight.parse().map_err(|_| format!("invalid weight {weight}"))?;
             if weight.is_nan() || weight <= 0.0 {
-                return Err(format!("a weight of {weight}"));
+                return Err(format!("the weight {weight} is out of range"));
             }
             mix.push((size(bytes)?, weight));
         }
@@ -100,7 +105,7 @@ impl FromStr for Sizes {
 }
 
 impl Sizes {
-    /// The shortest and the longest; none for lines.
+    /// Returns the minimum and maximum size, or `None` for lines.
     pub fn bounds(&self) -> Option<(usize, usize)> {
         match self {
             Self::Lines => None,
@@ -110,7 +115,7 @@ impl Sizes {
     }
 }
 
-/// A pool of lines, and how records are cut from it.
+/// A pool of lines from which records are sliced.
 #[derive(Clone, Debug)]
 pub struct Pool {
     bytes: Vec<u8>,
@@ -119,8 +124,8 @@ pub struct Pool {
     sizes: Sizes,
 }
 
-/// The line at which the next record is cut from a pool. One behind the other they come from memory as a stream; taken
-/// at random, each would be waited for.
+/// The line at which the next record starts. Lines are used in order, because random access would
+/// cause cache misses.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct NextLine(usize);
 
@@ -128,7 +133,7 @@ pub struct NextLine(usize);
 const POOL_BYTES: usize = 8 << 20;
 
 impl Pool {
-    /// Makes the lines; the same arguments give the same pool.
+    /// Builds the pool. The same arguments give the same pool.
     pub fn new(content: &Content, sizes: &Sizes) -> Result<Self> {
         let wanted = POOL_BYTES.max(2 * sizes.bounds().map_or(0, |(_, most)| most));
         let mut noise = Noise::new(0x6c69_6e65);
@@ -145,7 +150,7 @@ impl Pool {
         };
         if let Some((path, between)) = parts {
             let text = std::fs::read(path).with_context(|| path.display().to_string())?;
-            ensure!(!between.is_empty(), "nothing stands between the parts");
+            ensure!(!between.is_empty(), "the payload delimiter is empty");
             let is_utf16 = matches!(text[..], [0xff, 0xfe, _, 0, ..] | [0xfe, 0xff, 0, _, ..]);
             ensure!(!is_utf16, "{} is UTF-16; save it as UTF-8", path.display());
             let lines = split(&text, between.as_bytes());
@@ -179,7 +184,7 @@ impl Pool {
         Ok(Self { bytes, starts, sizes: sizes.clone() })
     }
 
-    /// The next record's value, without the `stamp_bytes` that go in front of it and are part of its size.
+    /// Returns the next value without its stamp. The `stamp_bytes` count towards the record size.
     pub fn draw(&self, stamp_bytes: usize, noise: &mut Noise, next: &mut NextLine) -> &[u8] {
         let size = match &self.sizes {
             Sizes::Lines => {
@@ -203,7 +208,7 @@ impl Pool {
         self.cut(size.saturating_sub(stamp_bytes), next)
     }
 
-    /// So many bytes from the start of the next line on.
+    /// Returns `length` bytes from the start of the next line.
     pub fn cut(&self, length: usize, NextLine(line): &mut NextLine) -> &[u8] {
         if self.starts[*line] + length > self.bytes.len() {
             *line = 0;
@@ -220,7 +225,7 @@ impl Pool {
         usize::try_from(noise.below(self.starts.len() as u64 - 1)).unwrap_or(0)
     }
 
-    /// The mean length of a value, stamp included.
+    /// Returns the mean size of a value, including the stamp.
     pub fn mean_bytes(&self, stamp_bytes: usize) -> f64 {
         let mean = match &self.sizes {
             Sizes::Lines => {

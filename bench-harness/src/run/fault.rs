@@ -1,4 +1,4 @@
-//! What is done to a target in the middle of a run. Only to one that this program has started.
+//! The faults that can be injected during a run, and the events that they cause.
 
 use std::fmt;
 use std::str::FromStr;
@@ -6,35 +6,36 @@ use std::str::FromStr;
 use anyhow::{Result, bail};
 use serde::{Deserialize, Serialize};
 
-/// What is done, after a third of the seconds that count.
+/// A fault that is injected after a third of the measured time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Fault {
-    /// kill -9, and at once a start on the same folder.
+    /// The server is killed with SIGKILL and immediately restarted on the same directory.
     Kill,
-    /// The process stands still.
+    /// The process is paused.
     Halt {
-        /// For so long.
+        /// The duration of the pause.
         ms: u32,
     },
-    /// Its logs are synced and leave the page cache.
+    /// The logs are flushed and evicted from the page cache.
     Cold,
-    /// The disk is filled, for another third. A target that ends by it is started again afterwards.
+    /// The disk is filled for the next third of the run. A server that exits meanwhile is restarted
+    /// afterwards.
     Full {
-        /// What is left of it.
+        /// The space that is left free.
         left_mb: u32,
     },
 }
 
-/// Something that happened in a run.
+/// An event during a run.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Event {
-    /// From the start of the load, s.
+    /// The time since the start of the load.
     pub at_s: f64,
-    /// What.
+    /// The kind of event.
     pub what: Happened,
 }
 
-/// What an [`Event`] is.
+/// The kind of event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[allow(missing_docs, reason = "each is told in words below")]
 pub enum Happened {
@@ -59,7 +60,7 @@ impl FromStr for Fault {
             ("cold", None) => Self::Cold,
             ("halt", Some(Ok(ms))) => Self::Halt { ms },
             ("full", Some(Ok(left_mb))) => Self::Full { left_mb },
-            _ => bail!("a fault is kill, halt:MS, cold or full:MB"),
+            _ => bail!("expected kill, halt:MS, cold or full:MB"),
         })
     }
 }
@@ -79,13 +80,13 @@ impl fmt::Display for Happened {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Killed => "is killed",
-            Self::Halted => "is halted",
-            Self::GoesOn => "goes on",
-            Self::Evicted => "has no logs in the page cache any more",
-            Self::Filled => "has a disk that is nearly full",
-            Self::Freed => "has room again",
-            Self::FoundEnded => "has ended, and is started again",
-            Self::Answers => "answers again",
+            Self::Halted => "is paused",
+            Self::GoesOn => "resumes",
+            Self::Evicted => "has its logs evicted from the page cache",
+            Self::Filled => "has a nearly full disk",
+            Self::Freed => "has free disk space again",
+            Self::FoundEnded => "has exited and is restarted",
+            Self::Answers => "responds again",
             Self::Acknowledges => "acknowledges records again",
         })
     }

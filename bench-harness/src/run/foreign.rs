@@ -1,11 +1,10 @@
-//! A run against a broker of another protocol, by a client library for it.
+//! A run against a broker with another protocol, using that protocol's client library.
 //!
-//! ```text
-//!  maker (a thread): records by the schedule ─▶ batches ─▶ clients (a thread): write, read ─▶ books
-//! ```
+//! One thread creates batches on schedule (`maker`). Another runs the clients, which write and read
+//! them and record the results (`books`).
 //!
-//! Schedule, batches, stamps and verdicts are those of any run. A partition is a stream, a queue or a topic of its
-//! own; a key chooses it and is not sent.
+//! The schedule, batches, stamps and verdicts are the same as in any run. Each partition is a
+//! separate stream, queue or topic. A key selects the partition but is not sent.
 
 mod books;
 mod client;
@@ -98,12 +97,12 @@ pub(super) fn run(
         let log = log.insert(Log::new(plan, start_ns));
         log.follow(&written, &books.stop, stop, watch.as_mut(), &mut on_second);
     }
-    clients.join().map_err(|_| anyhow!("the clients' thread ended"))??;
+    clients.join().map_err(|_| anyhow!("the client thread panicked"))??;
     let (writings, readings) = books.take_ledger();
     // Nobody here asks where a partition ends: what never came is told as not read.
     let integrity = integrity_of(plan, &writings, readings, false);
     let calls = calls.and_then(SyscallCounter::finish);
-    let found = log.context("the run did not begin")?.finish(plan, watch.as_ref(), calls);
+    let found = log.context("the run did not start")?.finish(plan, watch.as_ref(), calls);
     Ok(begun.judge(found, target, integrity, stop))
 }
 
@@ -190,5 +189,5 @@ async fn together<T>(
 }
 
 async fn patiently<T>(step: impl Future<Output = Result<T>>) -> Result<T> {
-    timeout(SETUP_TIMEOUT, step).await.context("the broker does not answer")?
+    timeout(SETUP_TIMEOUT, step).await.context("the broker does not respond")?
 }

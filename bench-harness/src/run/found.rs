@@ -1,4 +1,4 @@
-//! What a run found, as it is written to a file and drawn.
+//! The results of a run, as written to JSON and shown in reports.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -12,73 +12,73 @@ use super::setup::Plan;
 use super::tape::{Counts, Sheet};
 use super::watch::Use;
 
-/// Everything about one run.
+/// The results of one run.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Found {
-    /// What the target is called in reports.
+    /// The name of the target in reports.
     pub target: String,
-    /// Where it listens.
+    /// The server's address.
     pub bootstrap: String,
     /// The command line.
     pub command: Vec<String>,
-    /// Seconds since 1970 when the load started.
+    /// The start time, in seconds since the Unix epoch.
     pub started_s: u64,
-    /// The machine.
+    /// A description of the machine.
     pub host: Host,
-    /// What was asked for.
+    /// The parameters of the run.
     pub plan: Plan,
-    /// Whether somebody ended the run before its time.
+    /// Whether the run was stopped early.
     pub is_interrupted: bool,
-    /// Seconds that count.
+    /// The measured time, excluding the warm-up.
     pub steady_s: f64,
-    /// Each second, those of the warm-up and those after the load included.
+    /// The results of each second, including the warm-up and the time after the load ended.
     pub seconds: Vec<Second>,
-    /// Sums over the seconds that count, and what was still on its way then.
+    /// The totals over the measured time, including records that were in flight at its end.
     pub totals: Counts,
-    /// From when a record was due to its acknowledgement.
+    /// The time from a record's scheduled send to its acknowledgement.
     pub publish: Latency,
-    /// The same without the first records, where some were to be left out.
+    /// The publish latency without the warm-up records, if any were configured.
     #[serde(default)]
     pub settled: Latency,
-    /// When those began, s from the start.
+    /// When the warm-up records ended, since the start.
     #[serde(default)]
     pub settled_after_s: f64,
-    /// From when a request was sent to its answer.
+    /// The time from sending a request to its response.
     pub service: Latency,
-    /// From when a record was due to its arrival at a consumer.
+    /// The time from a record's scheduled send to its arrival at a consumer.
     pub end_to_end: Latency,
-    /// How late the generator was by its own fault.
+    /// The delay that the generator itself caused.
     pub lateness: Latency,
-    /// Records refused, by reason.
+    /// The number of rejected records by reason.
     pub errors: BTreeMap<String, u64>,
-    /// The target's processes, if they were found.
+    /// The resource use of the target's processes, if they were found.
     pub process: Option<Process>,
-    /// What came back of what was written.
+    /// The result of comparing consumed records with produced ones.
     pub integrity: Integrity,
-    /// Share of its time that the busiest thread of the generator ran, percent.
+    /// The CPU utilization of the busiest generator thread, in percent.
     pub generator_busy: f64,
-    /// The largest share of its time that a thread of the generator waited for a CPU, percent.
+    /// The highest percentage of time that a generator thread waited for a CPU.
     pub generator_waited: f64,
-    /// What to think of the figures.
+    /// The validity checks of the results.
     pub verdicts: Vec<Verdict>,
-    /// What was done to the target, and what came of it.
+    /// The injected fault and its consequences.
     #[serde(default)]
     pub events: Vec<Event>,
 }
 
-/// How a question was answered.
+/// The outcome of a check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum State {
-    /// Something is wrong.
+    /// The check failed.
     Failed,
-    /// It could not be looked at.
+    /// The check could not be performed.
     Unchecked,
-    /// All is well.
+    /// The check passed.
     Passed,
 }
 
 impl State {
-    /// How it stands in front of a line; all are equally long.
+    /// Returns the prefix of a report line. All prefixes have the same width.
     pub const fn mark(self) -> &'static str {
         match self {
             Self::Failed => "FAILED   ",
@@ -88,123 +88,123 @@ impl State {
     }
 }
 
-/// One question about a run.
+/// One validity check of a run.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Verdict {
-    /// What was looked at.
+    /// The name of the check.
     pub about: String,
-    /// How it went.
+    /// The outcome of a check.
     pub state: State,
-    /// What was found, in a sentence.
+    /// A one-line explanation.
     pub says: String,
 }
 
-/// What a run tells while it goes on.
+/// The progress of a running benchmark.
 #[derive(Clone, Copy, Debug)]
 pub struct Progress<'a> {
-    /// The last whole second.
+    /// The last complete second.
     pub second: &'a Second,
-    /// Its histograms.
+    /// The histograms of that second.
     pub sheet: &'a Sheet,
-    /// When the load began, since 1970.
+    /// The start of the load, since the Unix epoch.
     pub began: Duration,
-    /// Seconds of load there will be.
+    /// The planned duration of the load in seconds.
     pub seconds: f64,
-    /// Whether it counts.
+    /// Whether the second belongs to the warm-up.
     pub is_warmup: bool,
 }
 
-/// One second of a run.
+/// The results of one second.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Second {
-    /// From the start of the load.
+    /// The number of the second, from the start of the load.
     pub second: u64,
-    /// What was counted.
+    /// The counters of this second.
     pub counts: Counts,
-    /// p50, p99, p99.9 and the longest, µs; `None` if there was nothing.
+    /// The p50, p99, p99.9 and maximum publish latency in µs, or `None` without samples.
     pub publish: Option<[f64; 4]>,
-    /// The mean of it, µs.
+    /// The mean publish latency in µs.
     #[serde(default)]
     pub publish_mean: f64,
-    /// The same end to end.
+    /// The same percentiles of the end-to-end latency.
     pub end_to_end: Option<[f64; 4]>,
-    /// The generator's lateness, 99th percentile, µs.
+    /// The p99 of the generator's delay.
     pub late_us: f64,
-    /// Processors that the target kept busy.
+    /// The number of CPUs that the target used.
     pub target_cpus: Option<f64>,
-    /// The target's memory.
+    /// The target's memory use.
     pub target_memory: Option<Use>,
-    /// Share of the machine's time that its hypervisor gave to others, percent.
+    /// The machine's CPU steal, in percent.
     pub steal: f64,
-    /// Share of the machine's time that was not idle, percent.
+    /// The machine's CPU utilization, in percent.
     pub busy: f64,
 }
 
-/// A distribution of times, µs.
+/// A latency distribution, in µs.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Latency {
-    /// How many.
+    /// The number of samples.
     pub count: u64,
     /// The mean.
     pub mean: f64,
-    /// The shortest.
+    /// The minimum.
     pub min: f64,
     /// The median.
     pub p50: f64,
-    /// 95th percentile.
+    /// The 95th percentile.
     pub p95: f64,
-    /// 99th percentile.
+    /// The 99th percentile.
     pub p99: f64,
-    /// 99.9th percentile.
+    /// The 99.9th percentile.
     pub p999: f64,
-    /// 99.99th percentile.
+    /// The 99.99th percentile.
     pub p9999: f64,
-    /// The longest.
+    /// The maximum.
     pub max: f64,
-    /// Percentile and time, for plots: so many points for each nine.
+    /// Pairs of percentile and latency for charts, with the same number of points for each nine.
     pub curve: Vec<(f64, f64)>,
 }
 
-/// The target's processes over the seconds that count.
+/// The resource use of the target's processes over the measured time.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Process {
-    /// The one that listens.
+    /// The ID of the listening process.
     pub pid: u32,
-    /// Its name.
+    /// The name of the process.
     pub name: String,
-    /// CPU time, s.
+    /// The CPU time.
     pub cpu_s: f64,
-    /// The most memory that no file backs, bytes.
+    /// The peak anonymous memory in bytes.
     pub anonymous_max: u64,
-    /// System calls for each acknowledged record, warm-up included, if they were counted.
+    /// The system calls per acknowledged record, including the warm-up, if they were counted.
     #[serde(default)]
     pub calls_per_record: Option<f64>,
 }
 
-/// What came back of what was written.
+/// The result of comparing consumed records with produced ones.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Integrity {
-    /// Acknowledged records that were looked for, by each group; 0 if nobody read.
+    /// The number of acknowledged records that each group checked, or 0 without consumers.
     pub checked: u64,
-    /// Acknowledged and not there.
+    /// The number of acknowledged records that are missing.
     pub lost: u64,
-    /// There more than once.
+    /// The number of duplicated records.
     pub doubled: u64,
-    /// Behind one that was written later.
+    /// The number of records that arrived after a later one.
     pub reordered: u64,
-    /// Not as they were written.
+    /// The number of corrupted records.
     pub changed: u64,
-    /// Of others.
+    /// The number of records from other runs or clients.
     pub foreign: u64,
-    /// Acknowledged and not read within the time for it.
+    /// The number of acknowledged records that were not read in time.
     pub unread: u64,
-    /// The first ones.
+    /// Descriptions of the first problems of each kind.
     pub examples: Vec<String>,
 }
 
 impl Found {
-    /// How long the last group needed to come up with what had been written before it began to read, s, to a second;
-    /// `None` where it began with the others, or never came up.
+    /// Returns how many seconds the late group took to catch up, to the nearest second. Returns
+    /// `None` if no group started late or it never caught up.
     pub fn caught_up_s(&self) -> Option<f64> {
         let plan = &self.plan;
         let began_s = plan.late * plan.load_s();
@@ -222,7 +222,8 @@ impl Found {
         None
     }
 
-    /// From the end of what was done to the target, a kill or a full disk, until records were acknowledged again, s.
+    /// Returns the seconds from a kill, or from freeing a full disk, until records were
+    /// acknowledged again.
     pub fn recovered_s(&self) -> Option<f64> {
         let at = |what: &[Happened]| {
             self.events.iter().find(|it| what.contains(&it.what)).map(|it| it.at_s)
@@ -230,14 +231,14 @@ impl Found {
         Some(at(&[Happened::Acknowledges])? - at(&[Happened::Killed, Happened::Freed])?)
     }
 
-    /// How a question about the run was answered, by its name.
+    /// Returns the outcome of the check with this name.
     pub fn state_of(&self, about: &str) -> Option<State> {
         self.verdicts.iter().find(|verdict| verdict.about == about).map(|verdict| verdict.state)
     }
 }
 
 impl Integrity {
-    /// Whether all is there, once, in order and unchanged.
+    /// Returns whether every record arrived once, in order and unchanged.
     pub const fn is_whole(&self) -> bool {
         self.lost == 0 && self.doubled == 0 && self.reordered == 0 && self.changed == 0
     }
@@ -248,7 +249,7 @@ fn us(ns: u64) -> f64 {
 }
 
 impl Latency {
-    /// Of a histogram in ns.
+    /// Summarizes a histogram of nanoseconds.
     pub fn of(all: &Histogram<u64>) -> Self {
         if all.is_empty() {
             return Self::default();
@@ -284,7 +285,7 @@ fn brief(all: &Histogram<u64>) -> Option<[f64; 4]> {
 }
 
 impl Second {
-    /// Of all threads' sheets together.
+    /// Summarizes the merged sheets of all threads.
     pub fn of(sheet: &Sheet) -> Self {
         Self {
             second: sheet.second,

@@ -1,4 +1,4 @@
-//! The headers that each record carries: the same ones for all, so that a reader knows them.
+//! Record headers. All records have the same ones, so that consumers can verify them.
 
 use std::str::FromStr;
 
@@ -6,12 +6,12 @@ use anyhow::{Context as _, Result, ensure};
 use millrace_wire::Writer;
 use serde::{Deserialize, Serialize};
 
-/// So many headers, `h0`, `h1` and so on, each with a value of so many bytes.
+/// The headers of each record, which are named `h0`, `h1` and so on.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Headers {
-    /// How many.
+    /// The number of headers per record.
     pub count: u8,
-    /// Bytes of each value.
+    /// The size of each value in bytes.
     pub value_bytes: u16,
 }
 
@@ -54,10 +54,10 @@ impl FromStr for Headers {
 
     fn from_str(text: &str) -> Result<Self> {
         let (count, bytes) = text.split_once(':').map_or((text, None), |(a, b)| (a, Some(b)));
-        let count = count.parse().context("a record has 0 to 255 headers")?;
+        let count = count.parse().context("the header count must be from 0 to 255")?;
         let value_bytes = bytes.map_or(Ok(VALUE_BYTES), str::parse);
-        let value_bytes = value_bytes.context("a header has 0 to 65,535 bytes")?;
-        ensure!(count > 0 || bytes.is_none(), "no headers have no bytes");
+        let value_bytes = value_bytes.context("the header size must be from 0 to 65,535 bytes")?;
+        ensure!(count > 0 || bytes.is_none(), "a header size requires at least one header");
         Ok(Self { count, value_bytes })
     }
 }

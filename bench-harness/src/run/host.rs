@@ -1,4 +1,4 @@
-//! The machine a run was made on, as far as it decides the figures.
+//! The properties of the machine that affect benchmark results.
 
 use std::path::Path;
 
@@ -6,12 +6,12 @@ use serde::{Deserialize, Serialize};
 
 use crate::meter;
 
-/// A machine's fingerprint: each line a name and what was found.
+/// A description of a machine, as pairs of name and value.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Host(pub Vec<(String, String)>);
 
 impl Host {
-    /// This machine.
+    /// Describes this machine.
     pub fn read() -> Self {
         let text = |path: &str| {
             std::fs::read_to_string(path)

@@ -17,7 +17,7 @@ use super::shared::Shared;
 use crate::server::{DIRECTORY_PREFIX, Server};
 use crate::targets::Leash;
 
-/// A server that was started here, shared by whoever watches it and whoever does things to it.
+/// A server that this program has started, shared by the monitoring and fault injection threads.
 #[derive(Debug)]
 pub struct Own {
     server: Mutex<Server>,
@@ -32,18 +32,18 @@ const FILLED_BYTES_MIN: u64 = 128 << 10;
 const LOOK: Duration = Duration::from_millis(1);
 
 impl Own {
-    /// Takes a server that runs.
+    /// Takes ownership of a running server.
     pub fn new(server: Server) -> Self {
         let leash = Mutex::new(server.leash().ok());
         Self { pid: AtomicU32::new(server.pid()), server: Mutex::new(server), leash }
     }
 
-    /// Its process, or its last one during a start.
+    /// Returns the process ID, or the previous one during a restart.
     pub fn pid(&self) -> u32 {
         self.pid.load(Ordering::Relaxed)
     }
 
-    /// Asks it to end, and waits for that.
+    /// Stops the server gracefully and waits for it to exit.
     pub fn stop(&self) -> Result<()> {
         let mut server = self.server();
         if server.has_ended()? { Ok(()) } else { server.terminate().map(drop) }
@@ -137,7 +137,7 @@ fn ensure_apart(dir: &Path) -> Result<()> {
     let mut names = fs::read_dir(dir)?.flatten().map(|entry| entry.file_name());
     ensure!(
         is_mounted && names.all(|name| name.to_str().is_some_and(is_ours)),
-        "a disk is only filled where --dir is a filesystem of its own that holds nothing else; {} is not",
+        "this fault requires --dir to be a dedicated, otherwise empty filesystem; {} is not",
         dir.display()
     );
     Ok(())
@@ -153,7 +153,7 @@ fn fill(dir: &Path, left_bytes: u64) -> Result<File> {
     {
         match sys::allocate(ballast.as_fd(), taken, half) {
             Err(error) if error.kind() == ErrorKind::StorageFull => break,
-            allocated => allocated.context("filling the disk")?,
+            allocated => allocated.context("cannot fill the disk")?,
         }
         taken += half;
     }

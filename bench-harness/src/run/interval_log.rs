@@ -1,4 +1,5 @@
-//! A run's latencies as an interval log of HdrHistogram, which its tools read: one line a second and kind, in ns.
+//! Writes a run's latencies as an HdrHistogram interval log, with one line per second and kind, in
+//! ns.
 
 use std::fs::File;
 use std::io::{self, Write as _};
@@ -10,7 +11,8 @@ use hdrhistogram::serialization::interval_log::{IntervalLogWriterBuilder, Tag};
 
 use super::found::Progress;
 
-/// See the file's head. Publish latencies have no tag, which is what tools read unless they are told one.
+/// An open interval log. Publish latencies are untagged, because HdrHistogram's tools read untagged
+/// lines by default.
 #[derive(Debug)]
 pub struct IntervalLog {
     file: File,
@@ -25,12 +27,12 @@ const END_TO_END: &str = "end-to-end";
 const NS_PER_MS: f64 = 1e6;
 
 impl IntervalLog {
-    /// Makes the file.
+    /// Creates the file.
     pub fn create(path: &Path) -> io::Result<Self> {
         Ok(Self { file: File::create(path)?, has_head: false, written: Ok(()) })
     }
 
-    /// Writes a second, unless it is of the warm-up.
+    /// Writes one second, unless it belongs to the warm-up.
     pub fn take(&mut self, progress: Progress<'_>) {
         if self.written.is_ok() && !progress.is_warmup {
             self.written = self.write(progress);
@@ -57,7 +59,7 @@ impl IntervalLog {
         self.file.write_all(&lines.concat())
     }
 
-    /// Tells whether all of it was written.
+    /// Finishes the log and returns any write error.
     pub fn finish(self) -> io::Result<()> {
         self.written
     }

@@ -1,16 +1,16 @@
-//! Keys of records, how unevenly they are used, and the partition that Kafka's clients give each.
+//! Generates record keys with a configurable skew, and partitions them as Kafka's clients do.
 
 use std::str::FromStr;
 
 use super::schedule::unit;
 use crate::load::Noise;
 
-/// Which keys records have.
+/// The distribution of keys.
 #[derive(Clone, Copy, Debug, PartialEq, serde::Serialize, serde::Deserialize)]
 pub struct Keys {
-    /// Different ones; 0 for records without a key.
+    /// The number of distinct keys, or 0 for records without keys.
     pub count: u64,
-    /// Zipf's exponent: key number k is used k^-skew times as often as the first. 0 is evenly.
+    /// The Zipf exponent: key number k is used k^-skew times as often as the first. 0 is uniform.
     pub skew: f64,
 }
 
@@ -20,18 +20,18 @@ impl FromStr for Keys {
     /// `COUNT` or `COUNT:SKEW`.
     fn from_str(text: &str) -> Result<Self, String> {
         let (count, skew) = text.split_once(':').unwrap_or((text, "0"));
-        let count = count.parse().map_err(|_| format!("{count} is no number of keys"))?;
-        let skew: f64 = skew.parse().map_err(|_| format!("{skew} is no exponent"))?;
+        let count = count.parse().map_err(|_| format!("invalid key count {count}"))?;
+        let skew: f64 = skew.parse().map_err(|_| format!("invalid Zipf exponent {skew}"))?;
         if (0.0..=10.0).contains(&skew) {
             Ok(Self { count, skew })
         } else {
-            Err(format!("a skew of {skew} is not between 0 and 10"))
+            Err(format!("the Zipf exponent must be between 0 and 10, got {skew}"))
         }
     }
 }
 
 impl Keys {
-    /// Draws a key's number, from 0; `None` where records have none.
+    /// Draws a key number, counted from 0. Returns `None` if records have no keys.
     pub fn draw(&self, noise: &mut Noise) -> Option<u64> {
         if self.count == 0 {
             return None;
@@ -56,7 +56,7 @@ impl Keys {
     }
 }
 
-/// A key's bytes: a word of text, as applications have them.
+/// Writes a key as a short text, as applications commonly use.
 pub fn key_text(number: u64, into: &mut Vec<u8>) {
     use std::io::Write as _;
     into.clear();

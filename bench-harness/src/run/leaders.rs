@@ -1,7 +1,8 @@
-//! Who leads the partitions of a run's topic, kept up while it goes on.
+//! Tracks the partition leaders of a run's topic.
 //!
-//! Nobody is asked while all goes well: metadata of thousands of partitions would be measured with the load. A thread
-//! that is refused, or cannot reach a leader, has its doubt looked into by a thread that may block.
+//! Metadata is requested only after an error, because metadata for thousands of partitions would
+//! distort the measurement. A thread that gets an error or cannot reach a leader triggers a refresh
+//! on a separate thread, which may block.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
@@ -14,19 +15,19 @@ use millrace_net::ErrorCode;
 use super::broker::{Broker, Topic};
 use crate::security::Security;
 
-/// See the file's head.
+/// The current leaders and the thread that refreshes them.
 #[derive(Debug)]
 pub struct Leaders {
     known: Arc<Known>,
     doubts: SyncSender<()>,
 }
 
-/// The leaders at one time.
+/// A snapshot of the leaders.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Map {
-    /// The addresses of all that have led. Each keeps its number.
+    /// The addresses of all brokers that have been leaders. Their indices are stable.
     pub brokers: Vec<String>,
-    /// By partition: its leader's number, or the last one's while there is none.
+    /// The index of each partition's leader, or of its previous leader while it has none.
     pub leaders: Vec<usize>,
     /// How many maps there were before it.
     moves: u64,
@@ -43,7 +44,8 @@ struct Known {
 const BACKOFF: Duration = Duration::from_millis(100);
 
 impl Leaders {
-    /// Begins with `topic`, each of whose partitions has a leader. Its thread ends when it is dropped.
+    /// Starts tracking `topic`, whose partitions must all have leaders. The thread exits when this
+    /// is dropped.
     pub fn follow(name: &str, topic: &Topic, security: &Security) -> Result<Self> {
         let mut map = Map { leaders: vec![0; topic.leaders.len()], ..Map::default() };
         map.learn(topic);
@@ -57,17 +59,17 @@ impl Leaders {
         Ok(Self { known, doubts })
     }
 
-    /// As they were last heard of.
+    /// Returns the latest snapshot.
     pub fn map(&self) -> Arc<Map> {
         Arc::clone(&self.known.map())
     }
 
-    /// The same, if a leader has moved since `old`.
+    /// Returns the latest snapshot if a leader has changed since `old`.
     pub fn newer_than(&self, old: &Map) -> Option<Arc<Map>> {
         (self.known.moves.load(Ordering::Acquire) != old.moves).then(|| self.map())
     }
 
-    /// Takes a partition's error, which may say that another broker leads it.
+    /// Triggers a refresh if a partition's error code indicates a leader change.
     pub fn on_error(&self, code: i16) {
         let elsewhere = [
             ErrorCode::NotLeaderOrFollower,
@@ -80,7 +82,7 @@ impl Leaders {
         }
     }
 
-    /// Takes note that broker number `broker` cannot be reached.
+    /// Reports that the broker with index `broker` is unreachable.
     pub fn on_unreachable(&self, broker: usize) {
         if self.map().leaders.contains(&broker) {
             self.doubt();

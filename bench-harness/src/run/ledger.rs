@@ -1,29 +1,29 @@
-//! Who wrote what, what came back, and what that says: lost, doubled, reordered and changed records.
+//! Detects lost, duplicated, reordered and corrupted records.
 //!
-//! Each producer numbers its records of each partition from 0. A reader knows the number that is next, and
-//! which of those before it are missing. A missing one that comes later was reordered; one that comes and is
-//! not missing was doubled; one that is missing in the end and was acknowledged is lost.
+//! Each producer numbers its records per partition from 0. A consumer tracks the next expected
+//! number and the gaps before it. A record that fills a gap was reordered. One that arrives again
+//! is a duplicate. An acknowledged record that is still missing at the end is lost.
 
 use std::collections::BTreeMap;
 
 use super::stamp::Stamp;
 
-/// One producer's records of one partition.
+/// Identifies one producer's records in one partition.
 pub type Lane = (i32, u32);
 
-/// What one reader, or several that share the partitions, found.
+/// The findings of one consumer, or of several that share the partitions.
 #[derive(Clone, Debug, Default)]
 pub struct Readings {
     lanes: BTreeMap<Lane, Reading>,
-    /// Records that are not as they were written.
+    /// The number of corrupted records.
     pub changed: u64,
-    /// Records of other runs and of others.
+    /// The number of records from other runs or clients.
     pub foreign: u64,
-    /// Records that came a second time.
+    /// The number of duplicated records.
     pub doubled: u64,
-    /// Records that came behind a later one.
+    /// The number of records that arrived after a later one.
     pub reordered: u64,
-    /// Where the first of each kind stood, for people.
+    /// Descriptions of the first problems of each kind.
     pub examples: Vec<String>,
 }
 
@@ -39,7 +39,7 @@ struct Reading {
 const EXAMPLES_MAX: usize = 8;
 
 impl Readings {
-    /// Takes a record. Returns whether it is one that had not come before.
+    /// Registers a record, and returns whether it is new.
     pub fn take(&mut self, partition: i32, offset: i64, stamp: &Stamp) -> bool {
         let reading = self.lanes.entry((partition, stamp.producer)).or_default();
         let number = stamp.number;
@@ -64,7 +64,7 @@ impl Readings {
                 }
                 ("reordered", &mut self.reordered, true)
             }
-            Some(_) | None => ("doubled", &mut self.doubled, false),
+            Some(_) | None => ("duplicated", &mut self.doubled, false),
         };
         *count += 1;
         let producer = stamp.producer;
@@ -76,10 +76,10 @@ impl Readings {
         is_new
     }
 
-    /// Takes a record whose checksum does not fit.
+    /// Registers a record with an invalid checksum.
     pub fn take_changed(&mut self, partition: i32, offset: i64) {
         self.changed += 1;
-        self.report(|| format!("changed: partition {partition}, offset {offset}"));
+        self.report(|| format!("corrupted: partition {partition}, offset {offset}"));
     }
 
     fn report(&mut self, example: impl FnOnce() -> String) {
@@ -88,7 +88,7 @@ impl Readings {
         }
     }
 
-    /// Adds what another reader found in other partitions.
+    /// Merges the findings of a consumer of other partitions.
     pub fn add(&mut self, other: Self) {
         self.lanes.extend(other.lanes);
         self.changed += other.changed;
@@ -100,7 +100,7 @@ impl Readings {
     }
 }
 
-/// What was written: of each lane how many records left, and which of them nobody promised to keep.
+/// The number of records sent in each lane, and those that were not acknowledged.
 #[derive(Clone, Debug, Default)]
 pub struct Writings {
     lanes: BTreeMap<Lane, Writing>,
@@ -114,34 +114,34 @@ struct Writing {
 }
 
 impl Writings {
-    /// Says that all records of a lane below `end` have left.
+    /// Registers that all records of a lane below `end` were sent.
     pub fn sent(&mut self, lane: Lane, end: u64) {
         let writing = self.lanes.entry(lane).or_default();
         writing.sent = writing.sent.max(end);
     }
 
-    /// Says that records `from` to below `to` of a lane were not acknowledged.
+    /// Registers that the records `from..to` of a lane were not acknowledged.
     pub fn unacknowledged(&mut self, lane: Lane, from: u64, to: u64) {
         self.lanes.entry(lane).or_default().unacknowledged.insert(from, to);
     }
 
-    /// Adds what other producers wrote.
+    /// Merges the records of other producers.
     pub fn add(&mut self, other: Self) {
         self.lanes.extend(other.lanes);
     }
 
-    /// Records that left and were acknowledged.
+    /// Returns the number of acknowledged records.
     pub fn acknowledged(&self) -> u64 {
         let not =
             |one: &Writing| one.unacknowledged.iter().map(|(from, to)| to - from).sum::<u64>();
         self.lanes.values().map(|one| one.sent - not(one)).sum()
     }
 
-    /// Acknowledged records that `readings` has not: those that are lost, those that were not read in time, and
-    /// the first lost ones for people.
+    /// Returns the numbers of lost and of unread records that `readings` lacks, and descriptions of
+    /// the first lost ones.
     ///
-    /// - `is_whole`: whether the reader reached the ends. Otherwise only what lies before others that were read is
-    ///   lost.
+    /// `is_whole` is whether the consumer reached the ends of the partitions. If it did not, only
+    /// gaps before a consumed record count as lost.
     pub fn missing(&self, readings: &Readings, is_whole: bool) -> (u64, u64, Vec<String>) {
         let (mut lost, mut unread, mut examples) = (0, 0, Vec::new());
         let nothing = Reading::default();
@@ -161,7 +161,8 @@ impl Writings {
                 if within < to - from && examples.len() < EXAMPLES_MAX {
                     let (partition, producer) = lane;
                     examples.push(format!(
-                        "lost: {} records from {from} on of producer {producer}, partition {partition}",
+                        "lost: {} records starting at {from} of producer {producer}, \
+                         partition {partition}",
                         to - from - within
                     ));
                 }

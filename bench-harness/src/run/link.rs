@@ -1,4 +1,4 @@
-//! A connection for the load: it never blocks, and frames go both ways.
+//! A non-blocking connection that sends and receives frames during a run.
 
 use std::collections::VecDeque;
 use std::io::{self, IoSlice, Read as _, Write as _};
@@ -166,7 +166,7 @@ impl Link {
         };
         let length = usize::try_from(u32::from_be_bytes(*length)).unwrap_or(usize::MAX);
         if length > FRAME_BYTES_MAX {
-            return Err(io::Error::other(format!("an answer of {length} bytes")));
+            return Err(io::Error::other(format!("invalid response size: {length} bytes")));
         }
         Ok(Some(length + 4))
     }

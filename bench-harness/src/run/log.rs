@@ -1,4 +1,5 @@
-//! The threads' sheets and what the target used meanwhile, second by second, and their sums.
+//! Merges the threads' measurements and the target's resource use for each second, and computes the
+//! totals.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};

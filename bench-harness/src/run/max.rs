@@ -1,5 +1,5 @@
-//! How much a target takes: runs at one rate after the other, as [`Search`] says, until the highest one that holds
-//! has held for longer.
+//! Finds the highest sustainable rate. It runs the rates that [`Search`] selects, and confirms the
+//! result with a longer run.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -13,62 +13,63 @@ use super::search::{Bound, Limit, Next, Search};
 use super::setup::{Pace, Plan};
 use super::target::Target;
 
-/// How a search goes.
+/// The parameters of a search.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub struct MaxOptions {
-    /// What a rate has to keep to.
+    /// The limits that a sustainable rate must meet.
     pub bound: Bound,
-    /// The first rate, records a second.
+    /// The first rate, in records per second.
     pub start: f64,
-    /// How exactly the highest rate is found, as a share of it.
+    /// The relative precision of the result.
     pub precision: f64,
-    /// Seconds that the highest rate has to hold in the end.
+    /// The duration of the confirmation run.
     pub confirm_s: f64,
 }
 
-/// One rate that was tried.
+/// The result for one tested rate.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Tried {
-    /// Records a second that were due.
+    /// The scheduled rate in records per second.
     pub rate: f64,
-    /// Whether it was the long run.
+    /// Whether this was a confirmation run.
     pub is_confirmation: bool,
-    /// Why it did not hold, if it did not.
+    /// The reason why the rate was not sustained, if any.
     pub limit: Option<Limit>,
-    /// What was measured.
+    /// The results of one run.
     pub found: Found,
 }
 
-/// What a search found.
+/// The result of a search.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Maximum {
-    /// What was asked for.
+    /// The parameters of a search.
     pub options: MaxOptions,
-    /// The highest rate that held, records a second; `None` if none did, or the search was ended early.
+    /// The highest sustained rate in records per second, or `None` if there was none or the search
+    /// was stopped.
     pub rate: Option<f64>,
-    /// All rates in the order they were tried.
+    /// All tested rates, in order.
     pub tried: Vec<Tried>,
 }
 
 impl Maximum {
-    /// The run that confirmed the highest rate.
+    /// Returns the run that confirmed the highest rate.
     pub fn confirmation(&self) -> Option<&Tried> {
         self.rate?;
         self.tried.iter().rev().find(|one| one.is_confirmation && one.limit.is_none())
     }
 
-    /// What the last rate failed by that did not hold.
+    /// Returns the reason for the most recent failure.
     pub fn limit(&self) -> Option<&Limit> {
         self.tried.iter().rev().find_map(|one| one.limit.as_ref())
     }
 }
 
-/// What a search tells while it goes on.
+/// The progress of a search.
 #[derive(Clone, Copy, Debug)]
 pub enum Event<'a> {
-    /// A second of a run at this rate.
+    /// One second of a run at this rate has passed.
     Second(f64, Progress<'a>),
-    /// A rate was tried.
+    /// The test of a rate has finished.
     Tried(&'a Tried),
 }
 
@@ -77,10 +78,8 @@ const TRIES_MAX: usize = 60;
 /// A rate whose p99 is less than so many times too long gets a second chance: the machine may have had a hiccup.
 const CLOSE: f64 = 3.0;
 
-/// Searches the highest rate at which `target` keeps to the bound.
-///
-/// - `plan`: its pace is replaced by the rates that are tried.
-/// - When `stop` is set, the search ends early, and tells what was tried until then.
+/// Finds the highest rate at which `target` meets the limits. The tested rates replace the pace of
+/// `plan`. Setting `stop` ends the search early with the rates tested so far.
 pub fn find(
     target: &Target,
     plan: &Plan,
@@ -88,10 +87,10 @@ pub fn find(
     stop: &AtomicBool,
     mut report: impl FnMut(Event<'_>),
 ) -> Result<Maximum> {
-    ensure!(plan.producers > 0, "without producers there is no rate to search");
+    ensure!(plan.producers > 0, "the search needs at least one producer");
     ensure!(
         options.start > 0.0 && options.precision > 0.0,
-        "the start and the precision are above 0"
+        "the starting rate and the precision must be above 0"
     );
     let mut search = Search::new(options.start, options.precision);
     let mut tried: Vec<Tried> = Vec::new();

@@ -1,7 +1,8 @@
-//! Producers of one thread: records when they are due, gathered into batches, sent to their leaders.
+//! The producers of one thread, which create records on schedule, batch them and send them to the
+//! leaders.
 //!
-//! Records are made by the schedule, whatever the broker does. While what waits for the broker takes all the
-//! room there is for it, none are made, but they stay due: their latency counts from then.
+//! The schedule does not depend on the broker. While the send buffer is full, no records are
+//! created, but their latency still counts from their scheduled time.
 
 mod connections;
 mod lane;
@@ -513,10 +514,11 @@ impl Worker {
             let version = link.versions.of::<ProduceRequest>(12)?;
             if let Some(frame) = link.frame()? {
                 let (correlation_id, response) = read_response::<ProduceRequest>(frame, version)
-                    .map_err(|error| anyhow::anyhow!("an answer that cannot be read: {error}"))?;
+                    .map_err(|error| anyhow::anyhow!("cannot decode a response: {error}"))?;
                 let request = in_flight.pop_front();
                 let request = request.filter(|sent| sent.correlation_id == correlation_id);
-                let request = request.ok_or_else(|| anyhow::anyhow!("an answer to no request"))?;
+                let request = request
+                    .ok_or_else(|| anyhow::anyhow!("received a response without a request"))?;
                 self.take_response(request, &response)?;
             } else if !link.receive()? {
                 return Ok(());
@@ -540,7 +542,7 @@ impl Worker {
                     self.shared.leaders.on_error(code);
                     self.refuse(&batch, &name_of(code));
                 }
-                None => self.refuse(&batch, "an answer without the partition"),
+                None => self.refuse(&batch, "the response does not include the partition"),
             }
         }
         Ok(())
@@ -621,7 +623,7 @@ impl Worker {
         for index in 0..self.connections.len() {
             let left = std::mem::take(&mut self.connections[index].in_flight);
             for batch in left.into_iter().flat_map(|request| request.batches) {
-                self.refuse(&batch, "no answer within 10 s");
+                self.refuse(&batch, "no response within 10 s");
             }
         }
         for producer in 0..self.producers.len() {

@@ -1,4 +1,5 @@
-//! Brokers that do not speak Kafka's protocol: how they are named, and which loads they cannot be given.
+//! The addresses of brokers with other protocols, and the workload features that they do not
+//! support.
 
 use anyhow::{Context as _, Result};
 use millrace_sasl::Secret;
@@ -6,27 +7,27 @@ use millrace_sasl::Secret;
 use super::content::Content;
 use super::setup::{Pace, Plan};
 
-/// What is spoken.
+/// A protocol other than Kafka's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Protocol {
-    /// RabbitMQ's streams.
+    /// The RabbitMQ stream protocol.
     Streams,
-    /// AMQP 0-9-1, to RabbitMQ's quorum queues.
+    /// AMQP 0-9-1 with RabbitMQ quorum queues.
     QuorumQueues,
-    /// Apache Pulsar's.
+    /// The Apache Pulsar protocol.
     Pulsar,
 }
 
-/// `SCHEME://[USER:PASSWORD@]HOST:PORT`; it is shown as `HOST:PORT`.
+/// An address of the form `SCHEME://[USER:PASSWORD@]HOST:PORT`. It is displayed as `HOST:PORT`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Address {
-    /// By the scheme.
+    /// The protocol that the scheme selects.
     pub protocol: Protocol,
-    /// Name or address.
+    /// The host name or IP address.
     pub host: String,
-    /// TCP port.
+    /// The TCP port.
     pub port: u16,
-    /// Who logs in, and the password.
+    /// The user name and password.
     pub user: Option<(String, Secret)>,
 }
 
@@ -34,10 +35,10 @@ pub struct Address {
 const LANES_MAX: usize = 2_000;
 
 impl Protocol {
-    /// All of them.
+    /// All supported protocols.
     pub const ALL: [Self; 3] = [Self::Streams, Self::QuorumQueues, Self::Pulsar];
 
-    /// What stands before `://`, and what a target is called that is started here.
+    /// Returns the URL scheme, which is also the name of a locally started target.
     pub const fn scheme(self) -> &'static str {
         match self {
             Self::Streams => "rabbitmq-stream",
@@ -46,12 +47,12 @@ impl Protocol {
         }
     }
 
-    /// The one of this scheme.
+    /// Returns the protocol with this scheme.
     pub fn named(scheme: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|it| it.scheme() == scheme)
     }
 
-    /// What an acknowledgement stands on there, whatever `acks` says.
+    /// Returns the durability of this broker's acknowledgements, which does not depend on `acks`.
     pub const fn acknowledgement(self) -> &'static str {
         match self {
             Self::Streams => "page cache",
@@ -60,29 +61,31 @@ impl Protocol {
         }
     }
 
-    /// What of a load has no counterpart here, if anything: without it the figures would be of another load.
+    /// Returns a feature of `plan` that this protocol lacks, if any. Running without it would
+    /// measure a different workload.
     pub fn lacks(self, plan: &Plan) -> Option<&'static str> {
         let lanes = plan.producers * plan.partitions.unsigned_abs() as usize;
         let lacking = [
-            (plan.topic.is_some() || plan.replicas > 1, "a named topic or a number of replicas"),
-            (!plan.topic_configs.is_empty(), "settings of a topic"),
+            (plan.topic.is_some() || plan.replicas > 1, "a named topic or a replication factor"),
+            (!plan.topic_configs.is_empty(), "topic settings"),
             (plan.codec != "none", "compression"),
             (plan.headers.count > 0, "headers"),
-            (plan.fault.is_some(), "a fault"),
-            (plan.acks == 0, "records without acknowledgements"),
+            (plan.fault.is_some(), "fault injection"),
+            (plan.acks == 0, "acks=0"),
             (plan.has_transactions(), "transactions"),
-            (plan.threads > 1, "more threads"),
-            (plan.content == Content::Numbers, "numbers as content"),
-            (matches!(plan.pace, Pace::Trace { .. }), "a recorded load"),
-            (lanes > LANES_MAX, "more than 2,000 pairs of producer and partition"),
-            (self == Self::QuorumQueues && plan.groups > 1, "a second reader of the same record"),
+            (plan.threads > 1, "more than one thread"),
+            (plan.content == Content::Numbers, "numbered records"),
+            (matches!(plan.pace, Pace::Trace { .. }), "trace playback"),
+            (lanes > LANES_MAX, "more than 2,000 producer-partition pairs"),
+            (self == Self::QuorumQueues && plan.groups > 1, "more than one consumer group"),
         ];
         lacking.into_iter().find_map(|(is_requested, what)| is_requested.then_some(what))
     }
 }
 
 impl Address {
-    /// Reads one. `None`: it has none of these schemes, and so is of Kafka's protocol.
+    /// Parses an address. Returns `None` if it has none of these schemes and is therefore a Kafka
+    /// address.
     pub fn parse(text: &str) -> Result<Option<Self>> {
         let (scheme, rest) = text.split_once("://").unwrap_or_default();
         let Some(protocol) = Protocol::named(scheme) else { return Ok(None) };
@@ -93,11 +96,11 @@ impl Address {
         let (host, port) = place
             .and_then(|(host, port)| Some((host.to_owned(), port.parse().ok()?)))
             .filter(|_| user.is_some() || login.is_empty())
-            .with_context(|| format!("an address is {scheme}://[USER:PASSWORD@]HOST:PORT"))?;
+            .with_context(|| format!("expected {scheme}://[USER:PASSWORD@]HOST:PORT"))?;
         Ok(Some(Self { protocol, host, port, user }))
     }
 
-    /// User and password; RabbitMQ's own for its machine where there are none.
+    /// Returns the user name and password, by default RabbitMQ's local guest account.
     pub fn login(&self) -> (&str, &str) {
         self.user.as_ref().map_or(("guest", "guest"), |(user, password)| (user, password.reveal()))
     }
@@ -109,7 +112,7 @@ impl std::fmt::Display for Address {
     }
 }
 
-/// An argument as reports may show it.
+/// Removes any credentials from an argument, so that reports can show it.
 pub fn without_login(text: &str) -> String {
     let parts =
         text.split_once("://").and_then(|(front, rest)| Some((front, rest.rsplit_once('@')?.1)));

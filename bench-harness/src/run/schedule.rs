@@ -1,34 +1,34 @@
-//! When records are due: fixed before the run, and never moved by what the broker does.
+//! The send schedule of records. It is fixed before the run and does not depend on the broker.
 
 use std::sync::Arc;
 
 use super::trace::{Entry, Trace};
 use crate::load::Noise;
 
-/// How records arrive.
+/// The arrival pattern of records.
 #[derive(Clone, Copy, Debug, PartialEq, serde::Serialize, serde::Deserialize)]
 pub enum Arrivals {
-    /// Evenly spread.
+    /// Records are evenly spaced.
     Constant,
-    /// At random, each independent of all others, as many users together are.
+    /// Records arrive independently at random, like the combined traffic of many users.
     Poisson,
-    /// So many at the same moment, then nothing until the mean rate allows the next ones.
+    /// Records arrive in bursts of this size, spaced to give the mean rate.
     Bursts(u32),
 }
 
-/// A rate and how long it is kept.
+/// A rate and its duration.
 #[derive(Clone, Copy, Debug, PartialEq, serde::Serialize, serde::Deserialize)]
 pub struct Step {
-    /// Records a second, of all producers together.
+    /// The records per second of all producers together.
     pub rate: f64,
-    /// Seconds; without end where it is infinite.
+    /// The duration, which may be infinite.
     pub seconds: f64,
 }
 
 /// More than the steps of some minutes are off by, records.
 const ROUNDING: f64 = 1e-3;
 
-/// One worker's share of all arrivals: of `workers`, each takes every one's turn.
+/// One worker's share of the arrivals, which the workers take in rotation.
 #[derive(Debug)]
 pub struct Schedule {
     steps: Vec<Step>,
@@ -55,7 +55,7 @@ struct Playback {
 }
 
 impl Schedule {
-    /// The share of worker number `worker`.
+    /// Creates the schedule of worker number `worker`.
     pub fn new(steps: &[Step], arrivals: Arrivals, worker: usize, workers: usize) -> Self {
         let first = steps.first().copied().unwrap_or(Step { rate: 0.0, seconds: 0.0 });
         let mut schedule = Self {
@@ -80,18 +80,20 @@ impl Schedule {
         schedule
     }
 
-    /// The share of worker number `worker` in what was recorded, `speed` times as fast.
+    /// Creates the schedule of worker number `worker` from a trace, at `speed` times the original
+    /// rate.
     pub fn of_trace(trace: Arc<Trace>, speed: f64, worker: usize, workers: usize) -> Self {
         let playback = Some(Playback { trace, speed, at: worker });
         Self { playback, ..Self::new(&[], Arrivals::Constant, worker, workers) }
     }
 
-    /// What the next record is like, if it is played back.
+    /// Returns the size and key of the next record during playback.
     pub fn shape(&self) -> Option<Entry> {
         self.playback.as_ref()?.next().copied()
     }
 
-    /// When the next record is due, ns from the start; `None` once the steps are over.
+    /// Returns the scheduled time of the next record since the start, or `None` after the last
+    /// step.
     pub fn due_ns(&self) -> Option<u64> {
         if let Some(playback) = &self.playback {
             return Some(nanos(playback.next()?.at_us as f64 / 1e6 / playback.speed));
@@ -99,7 +101,7 @@ impl Schedule {
         (self.step < self.steps.len()).then(|| nanos(self.next))
     }
 
-    /// Goes on to the record after it.
+    /// Advances to the next record.
     #[allow(clippy::cast_possible_truncation, reason = "a number of threads")]
     pub fn step(&mut self) {
         if let Some(playback) = &mut self.playback {

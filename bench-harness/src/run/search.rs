@@ -1,26 +1,27 @@
-//! The highest rate that holds: doubled until one does not, halved in between, and kept for longer in the end.
+//! Searches for the highest sustainable rate: it doubles the rate until one fails, bisects, and
+//! confirms the result with a longer run.
 //!
-//! The search knows nothing of brokers: it is told whether a rate held, and says what to try next. What "holds"
-//! means is [`Bound::limit_of`]: a bound on the latency, and no backlog that grows. A backlog is looked for on both
-//! sides, since records can wait in front of a broker and behind it.
+//! The search is independent of brokers. It receives whether a rate was sustained and returns the
+//! next one to test. [`Bound::limit_of`] defines a sustained rate: the latency meets its limit and
+//! no backlog grows, on either the producer side or the consumer side.
 
 use serde::{Deserialize, Serialize};
 
 use super::found::{Found, Second, State};
 use crate::units::time;
 
-/// What to do next.
+/// The next step of a search.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Next {
-    /// Keep this rate for a while, records a second.
+    /// Run briefly at this rate, in records per second.
     Probe(f64),
-    /// Keep it for as long as one that is told has to hold.
+    /// Run at this rate for the confirmation time.
     Confirm(f64),
-    /// It is over: the highest rate, or `None` where not even one of [`RATE_MIN`] holds.
+    /// The search has ended with this rate, or with `None` if even [`RATE_MIN`] fails.
     Done(Option<f64>),
 }
 
-/// See the file's head.
+/// The state of a search.
 #[derive(Clone, Debug)]
 pub struct Search {
     start: f64,
@@ -33,16 +34,16 @@ pub struct Search {
     is_over: bool,
 }
 
-/// Below this rate nothing is looked for, records a second.
+/// The lowest rate that is tested, in records per second.
 pub const RATE_MIN: f64 = 1.0;
 
 impl Search {
-    /// A search from `start` records a second.
+    /// Starts a search at `start` records per second.
     pub const fn new(start: f64, precision: f64) -> Self {
         Self { start, precision, held: None, failed: None, retreats: 0, is_over: false }
     }
 
-    /// What to try next; the same until [`Self::take`] is told how it went.
+    /// Returns the next step. It stays the same until [`Self::take`] is called.
     pub fn next(&self) -> Next {
         match (self.held, self.failed) {
             (held, _) if self.is_over => Next::Done(held),
@@ -58,7 +59,7 @@ impl Search {
         }
     }
 
-    /// Takes whether the rate that [`Self::next`] named held.
+    /// Records whether the rate from [`Self::next`] was sustained.
     pub fn take(&mut self, has_held: bool) {
         match self.next() {
             Next::Probe(rate) if has_held => self.held = Some(rate),
@@ -76,30 +77,30 @@ impl Search {
     }
 }
 
-/// What a rate has to keep to.
+/// The limits that a sustainable rate must meet.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Bound {
-    /// The 99th percentile from when a record was due to its acknowledgement, µs.
+    /// The maximum p99 publish latency.
     pub p99_us: f64,
 }
 
-/// Why a rate does not hold.
+/// The reason why a rate was not sustained.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Limit {
-    /// Records were lost, doubled, reordered or changed.
+    /// Records were lost, duplicated, reordered or corrupted.
     Integrity(String),
-    /// The target refused records.
+    /// The target rejected records.
     Refused(String),
-    /// Readers fall behind.
+    /// Consumer lag grew.
     Backlog(String),
-    /// The latency is above its bound.
+    /// The latency exceeded its limit.
     Latency(String),
-    /// The same, and the generator says that it is part of it.
+    /// The latency exceeded its limit, and the generator contributed to it.
     Generator(String),
 }
 
 impl Limit {
-    /// In a few words.
+    /// Returns a short description.
     pub fn says(&self) -> &str {
         match self {
             Self::Integrity(says)
@@ -117,10 +118,10 @@ const BEHIND_SHARE_MAX: f64 = 0.02;
 const HOPELESS_SECONDS: usize = 3;
 
 impl Bound {
-    /// Why a run's rate does not hold; `None` if it does.
+    /// Returns why a run's rate was not sustained, or `None` if it was.
     pub fn limit_of(&self, found: &Found) -> Option<Limit> {
         if !found.integrity.is_whole() {
-            return Some(Limit::Integrity("records are lost or damaged".to_owned()));
+            return Some(Limit::Integrity("records were lost or corrupted".to_owned()));
         }
         // What ended early may have ended before anything counted.
         let seconds = found.seconds.iter().filter(|_| found.is_interrupted);
@@ -129,13 +130,13 @@ impl Bound {
         if p99 > self.p99_us {
             let says = format!("p99 {}", time(p99));
             return Some(if found.state_of("generator") == Some(State::Failed) {
-                Limit::Generator(format!("{says}; the generator is part of it"))
+                Limit::Generator(format!("{says}; the load generator contributed to it"))
             } else {
                 Limit::Latency(says)
             });
         }
         if let Some((reason, _)) = found.errors.iter().next() {
-            return Some(Limit::Refused(format!("refused: {reason}")));
+            return Some(Limit::Refused(format!("rejected: {reason}")));
         }
         if found.totals.acknowledged == 0 {
             return Some(Limit::Refused("nothing was acknowledged".to_owned()));
@@ -143,10 +144,10 @@ impl Bound {
         let (behind, written) = fell_behind(found);
         let share = behind / written.max(1.0);
         (share > BEHIND_SHARE_MAX)
-            .then(|| Limit::Backlog(format!("readers fell {:.0} % behind", share * 100.0)))
+            .then(|| Limit::Backlog(format!("consumers lagged by {:.0} %", share * 100.0)))
     }
 
-    /// Whether the last seconds leave no hope that the rest of a run keeps to the bound.
+    /// Returns whether the last seconds are so slow that the run cannot meet the limit.
     pub fn is_hopeless(&self, last: &[Second]) -> bool {
         let is_far_off = |one: &Second| {
             let p50 = one.publish.map_or(f64::INFINITY, |four| four[0]);

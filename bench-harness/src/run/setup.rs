@@ -1,4 +1,4 @@
-//! What is asked of a run, and what its threads share.
+//! The parameters of a run.
 
 use std::path::PathBuf;
 
@@ -15,89 +15,93 @@ use super::stamp::STAMP_BYTES;
 /// Bytes that may wait for the broker in one thread, by schedule. Kafka: `buffer.memory`, which is a producer's.
 const WAITING_BYTES_MAX: usize = 64 << 20;
 
-/// What is asked of a run.
+/// The parameters of the run.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Plan {
-    /// An existing topic; without one, a new one is made and deleted in the end.
+    /// The topic to use. Without one, a temporary topic is created and deleted.
     pub topic: Option<String>,
-    /// Partitions of a new topic.
+    /// The number of partitions of a new topic.
     pub partitions: i32,
-    /// Replicas of a new topic; -1 is the broker's default.
+    /// The replication factor of a new topic, or -1 for the broker's default.
     pub replicas: i16,
-    /// Settings of a new topic.
+    /// The settings of a new topic.
     pub topic_configs: Vec<(String, String)>,
-    /// Producers, each with a connection to every broker that leads a partition.
+    /// The number of producers. Each connects to every partition leader.
     pub producers: usize,
-    /// Consumers in each group.
+    /// The number of consumers per group.
     pub consumers: usize,
-    /// How often all records are read.
+    /// The number of consumer groups. Each reads every record.
     pub groups: usize,
-    /// When records are due.
+    /// The timing of the records.
     pub pace: Pace,
-    /// How they arrive.
+    /// The arrival pattern of records.
     pub arrivals: Arrivals,
-    /// Seconds that do not count, before those that do.
+    /// The warm-up time before the measurement.
     pub warmup_s: f64,
-    /// Seconds that count.
+    /// The measured time, excluding the warm-up.
     pub duration_s: f64,
-    /// The most records in all, warm-up included.
+    /// The maximum number of records, including the warm-up.
     pub records_max: Option<u64>,
-    /// What records hold.
+    /// The kind of record content.
     pub content: Content,
-    /// How long they are.
+    /// The distribution of value sizes.
     pub sizes: Sizes,
-    /// Their keys.
+    /// The distribution of keys.
     pub keys: Keys,
-    /// Their headers.
+    /// The headers of each record.
     pub headers: Headers,
-    /// How long a batch waits for more records, ms.
+    /// How long a batch waits for more records.
     pub linger_ms: f64,
-    /// Bytes of a batch, at most.
+    /// The maximum batch size.
     pub batch_bytes: usize,
-    /// Requests that a connection has in flight, at most.
+    /// The maximum number of requests in flight per connection.
     pub in_flight: usize,
-    /// The codec's name.
+    /// The name of the compression codec.
     pub codec: String,
-    /// 0, 1 or -1.
+    /// The acks setting: 0, 1 or -1 (all).
     pub acks: i16,
-    /// Threads that produce, and as many that consume.
+    /// The number of producer threads, and of consumer threads.
     pub threads: usize,
-    /// The share of the load after which the last group begins to read, from where the run began; 0 for at once.
+    /// The fraction of the run after which the last group starts reading from the run's first
+    /// record. With 0, it starts immediately.
     pub late: f64,
-    /// Where nothing is written: whether reading begins at the end, and for how many seconds it waits there for more.
+    /// Whether a run without producers starts reading at the log end.
     pub reads_from_end: bool,
-    /// See [`Self::reads_from_end`].
+    /// How long a run without producers waits for more records at the log end.
     pub patience_s: f64,
-    /// Records of a producer's transaction, and how long it lasts at most, ms; with neither there are none.
+    /// The maximum number of records per transaction. If this and [`Self::transaction_ms`] are 0,
+    /// transactions are not used.
     pub transaction_records: u64,
-    /// See [`Self::transaction_records`].
+    /// The maximum duration of a transaction.
     pub transaction_ms: f64,
-    /// Bytes of a partition in one answer to a consumer, at most. Kafka: `max.partition.fetch.bytes`.
+    /// The maximum bytes per partition in a fetch response, like Kafka's
+    /// `max.partition.fetch.bytes`.
     pub partition_fetch_bytes: i32,
-    /// Records that are left out of [`super::found::Found::settled`].
+    /// The number of initial records that [`super::found::Found::settled`] excludes.
     pub warmup_records: u64,
-    /// Seconds for which the load may be tried beforehand, until the target takes it evenly; 0 for not at all.
+    /// The maximum time spent waiting for a steady state before the run. 0 skips this.
     pub until_stable_s: f64,
-    /// What is done to the target after a third of the seconds that count.
+    /// A fault that is injected after a third of the measured time.
     pub fault: Option<Fault>,
-    /// Whether the target's system calls are counted, which costs it a little.
+    /// Whether to count the target's system calls, which slows it slightly.
     pub counts_calls: bool,
 }
 
-/// When records are due.
+/// The timing of the records.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Pace {
-    /// By a schedule that nothing moves: the steps one after the other, the last one until the end.
+    /// An open loop that runs the steps in order, and the last one until the end.
     Open(Vec<Step>),
-    /// As a recorded load came.
+    /// The playback of a recorded trace.
     Trace {
-        /// The recording.
+        /// The trace file.
         path: PathBuf,
-        /// How many times as fast.
+        /// The playback speed factor.
         speed: f64,
     },
-    /// As soon as the broker has taken others: nothing is due while it stands still.
+    /// A closed loop, which sends as fast as the broker responds and schedules nothing during a
+    /// stall.
     Closed,
 }
 
@@ -141,27 +145,29 @@ impl Default for Plan {
 }
 
 impl Plan {
-    /// Bytes in front of each record's content by which readers know it; without readers there are none.
+    /// Returns the size of the stamp that precedes each record's content, which is 0 without
+    /// consumers.
     pub const fn stamp_bytes(&self) -> usize {
         if self.consumers > 0 { STAMP_BYTES } else { 0 }
     }
 
-    /// Threads that produce: each has its share of the schedule, so it needs a producer.
+    /// Returns the number of producer threads. Each has a share of the schedule, so it needs at
+    /// least one producer.
     pub fn producing_threads(&self) -> usize {
         self.threads.min(self.producers)
     }
 
-    /// Whether records are written in transactions.
+    /// Returns whether the run uses transactions.
     pub fn has_transactions(&self) -> bool {
         self.transaction_records > 0 || self.transaction_ms > 0.0
     }
 
-    /// Records of a transaction, at most.
+    /// Returns the maximum number of records per transaction.
     pub const fn transaction_records_max(&self) -> u64 {
         if self.transaction_records > 0 { self.transaction_records } else { u64::MAX }
     }
 
-    /// Bytes that may wait for the broker in a thread with so many producers.
+    /// Returns the send buffer limit of a thread with `producers` producers.
     pub fn waiting_bytes_max(&self, producers: usize) -> usize {
         match self.pace {
             Pace::Open(_) | Pace::Trace { .. } => WAITING_BYTES_MAX,
@@ -170,18 +176,18 @@ impl Plan {
         }
     }
 
-    /// Seconds of load, warm-up included.
+    /// Returns the duration of the load, including the warm-up.
     pub fn load_s(&self) -> f64 {
         self.warmup_s + self.duration_s
     }
 
-    /// Whether a group begins to read long after the others, so that its latency says nothing.
+    /// Returns whether a group starts late, which makes its latency meaningless.
     pub fn is_late(&self, group: usize) -> bool {
         self.late > 0.0 && group + 1 == self.groups
     }
 }
 
-/// The codec of this name.
+/// Returns the codec with this name.
 pub fn codec_named(name: &str) -> Option<Codec> {
     [Codec::None, Codec::Gzip, Codec::Snappy, Codec::Lz4, Codec::Zstd]
         .into_iter()

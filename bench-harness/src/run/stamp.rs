@@ -1,30 +1,30 @@
-//! What each record carries besides its content: of which run and producer it is, which number it has there,
-//! when it was due, and a checksum over all of it.
+//! The stamp at the start of each record: its run, producer, sequence number and scheduled time,
+//! and a checksum of the whole record.
 //!
-//! The batch's own checksum is made anew by whoever writes the batch anew, so it cannot tell what happened
-//! before that. This one goes from the producer to the consumer.
+//! A broker that rewrites a batch also recomputes the batch's CRC, which hides earlier corruption.
+//! This checksum is end to end.
 
 use millrace_engine::crc::crc32c;
 
 /// One record's stamp.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Stamp {
-    /// The run, so that what others wrote to the topic is told apart.
+    /// The ID of the run, which distinguishes its records from others in the topic.
     pub run: u32,
-    /// The producer.
+    /// The number of the producer.
     pub producer: u32,
-    /// From 0 and without gaps for each producer and partition.
+    /// The sequence number, contiguous from 0 for each producer and partition.
     pub number: u64,
-    /// When it was due, ns of the machine's monotonic clock.
+    /// The scheduled send time on the machine's monotonic clock.
     pub due_ns: u64,
 }
 
-/// Bytes of a stamp, in front of the content.
+/// The encoded size of a stamp.
 pub const STAMP_BYTES: usize = 28;
 const CRC_AT: usize = 24;
 
 impl Stamp {
-    /// The stamp of a record with this key and content.
+    /// Encodes the stamp of a record with this key and content.
     pub fn encode(&self, key: &[u8], content: &[u8]) -> [u8; STAMP_BYTES] {
         let mut bytes = [0; STAMP_BYTES];
         bytes[..4].copy_from_slice(&self.run.to_be_bytes());
@@ -36,7 +36,7 @@ impl Stamp {
         bytes
     }
 
-    /// Reads the stamp of a value. `Err` tells that the record is not as it was written, or was never stamped.
+    /// Decodes the stamp of a value. It fails if the record is corrupt or was never stamped.
     pub fn decode(key: &[u8], value: &[u8]) -> Result<Self, Damaged> {
         let (stamp, content) = value.split_first_chunk::<STAMP_BYTES>().ok_or(Damaged)?;
         let word = |at: usize| u32::from_be_bytes([0, 1, 2, 3].map(|byte| stamp[at + byte]));
@@ -48,7 +48,7 @@ impl Stamp {
     }
 }
 
-/// The checksum of a record does not fit.
+/// The error for a record with an invalid checksum.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Damaged;
 

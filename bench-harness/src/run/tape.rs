@@ -1,74 +1,74 @@
-//! What one thread measures, in sheets of a second each, and what it cost the thread.
+//! One thread's measurements and CPU use, collected in one sheet per second.
 
 use std::collections::BTreeMap;
 use std::sync::mpsc::Sender;
 
 use hdrhistogram::Histogram;
 
-/// ns of a second.
+/// The number of nanoseconds in a second.
 pub const SECOND_NS: u64 = 1_000_000_000;
 
-/// What one thread saw within one second.
+/// One thread's measurements for one second.
 #[derive(Clone, Debug)]
 pub struct Sheet {
-    /// Which thread, for what is told of each.
+    /// The number of the thread.
     pub thread: usize,
-    /// The second, from the start of the load.
+    /// The number of the second, from the start of the load.
     pub second: u64,
-    /// From when a record was due to its acknowledgement, ns.
+    /// The time from a record's scheduled send to its acknowledgement, in ns.
     pub publish: Histogram<u64>,
-    /// The same of records behind the first ones, where some are left out.
+    /// The publish latency without the warm-up records, if any were configured.
     pub settled: Histogram<u64>,
-    /// When those began, ns from the start; 0 while they have not.
+    /// When the warm-up records ended, since the start, or 0 if they have not.
     pub settled_ns: u64,
-    /// From when a request was sent to its answer, ns.
+    /// The time from sending a request to its response, in ns.
     pub service: Histogram<u64>,
-    /// From when a record was due to its arrival at a consumer, ns.
+    /// The time from a record's scheduled send to its arrival at a consumer, in ns.
     pub end_to_end: Histogram<u64>,
-    /// How late the generator made records that nothing but itself held back, ns.
+    /// The delay that the generator itself caused, in ns.
     pub lateness: Histogram<u64>,
-    /// When the last record was acknowledged or received, ns from the start of the load.
+    /// When the last record was acknowledged or received, since the start of the load.
     pub last_ns: u64,
-    /// Sums.
+    /// The counters of this second.
     pub counts: Counts,
-    /// Records that were refused, by reason.
+    /// The number of rejected records by reason.
     pub errors: BTreeMap<String, u64>,
 }
 
-/// Sums over a second, or more.
+/// The counters for one or more seconds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct Counts {
-    /// Records that were made.
+    /// The number of records created.
     pub made: u64,
-    /// Records that were due and never made, because the broker had not taken others.
+    /// The number of scheduled records that were never created because the send buffer was full.
     pub unmade: u64,
-    /// Records that were acknowledged.
+    /// The number of acknowledged records.
     pub acknowledged: u64,
-    /// Bytes of their keys and values.
+    /// The key and value bytes of the acknowledged records.
     pub acknowledged_bytes: u64,
-    /// Batches that were acknowledged.
+    /// The number of acknowledged batches.
     pub batches: u64,
-    /// Bytes of these, as they were sent.
+    /// The size of those batches as sent.
     pub batch_bytes: u64,
-    /// Requests that they were in.
+    /// The number of requests that carried those batches.
     pub requests: u64,
-    /// Transactions that ended.
+    /// The number of completed transactions.
     #[serde(default)]
     pub transactions: u64,
-    /// Records that consumers got.
+    /// The number of records that consumers received.
     pub received: u64,
-    /// Bytes of their keys and values.
+    /// The key and value bytes of the received records.
     pub received_bytes: u64,
-    /// Answers with records in them.
+    /// The number of fetch responses that contained records.
     pub fetches: u64,
-    /// CPU time of the thread, ns.
+    /// The CPU time of the thread.
     pub cpu_ns: u64,
-    /// Time the thread was ready to run and had no CPU, ns.
+    /// The time that the thread was runnable but waiting for a CPU.
     pub waited_ns: u64,
 }
 
 impl Counts {
-    /// Adds another's.
+    /// Adds the counts of `other`.
     pub const fn add(&mut self, other: &Self) {
         self.made += other.made;
         self.unmade += other.unmade;
@@ -86,13 +86,13 @@ impl Counts {
     }
 }
 
-/// A histogram that grows with what it is given: three digits, no upper end.
+/// Returns an auto-resizing histogram with three significant digits.
 pub fn histogram() -> Histogram<u64> {
     Histogram::new(3).expect("three digits are possible")
 }
 
 impl Sheet {
-    /// An empty one.
+    /// Creates an empty sheet.
     pub fn new(thread: usize, second: u64) -> Self {
         Self {
             thread,
@@ -109,7 +109,7 @@ impl Sheet {
         }
     }
 
-    /// Adds what another sheet has.
+    /// Merges another sheet into this one.
     pub fn add(&mut self, other: &Self) {
         let both = [
             (&mut self.publish, &other.publish),
@@ -130,10 +130,10 @@ impl Sheet {
     }
 }
 
-/// The sheet that a thread writes on, and where full ones go.
+/// A thread's current sheet and the channel for completed ones.
 #[derive(Debug)]
 pub struct Tape {
-    /// The present one.
+    /// The current sheet.
     pub sheet: Sheet,
     sheets: Sender<Sheet>,
     start_ns: u64,
@@ -142,17 +142,17 @@ pub struct Tape {
 }
 
 impl Tape {
-    /// An empty tape of thread number `thread`.
+    /// Creates the tape of thread number `thread`.
     pub fn new(thread: usize, sheets: Sender<Sheet>) -> Self {
         Self { sheet: Sheet::new(thread, 0), sheets, start_ns: 0, used: (0, 0) }
     }
 
-    /// Says when the load starts, ns. For the thread itself to call.
+    /// Sets the start time of the load. The measured thread itself must call this.
     pub fn begin(&mut self, start_ns: u64) {
         (self.start_ns, self.used) = (start_ns, thread_times());
     }
 
-    /// Begins a new sheet if the second is over.
+    /// Starts a new sheet if the current second has ended.
     pub fn turn(&mut self, now: u64) {
         let second = now.saturating_sub(self.start_ns) / SECOND_NS;
         if second > self.sheet.second {
@@ -160,12 +160,12 @@ impl Tape {
         }
     }
 
-    /// Says that a record was acknowledged or received at this time, ns.
+    /// Records that a record was acknowledged or received at `now`, in ns.
     pub fn moved(&mut self, now: u64) {
         self.sheet.last_ns = self.sheet.last_ns.max(now.saturating_sub(self.start_ns));
     }
 
-    /// When the present sheet ends, ns.
+    /// Returns when the current sheet ends, in ns.
     pub const fn sheet_ends(&self) -> u64 {
         self.start_ns + (self.sheet.second + 1) * SECOND_NS
     }
@@ -181,7 +181,7 @@ impl Tape {
         let _sent = self.sheets.send(full);
     }
 
-    /// Hands over the last sheet.
+    /// Sends the last sheet.
     pub fn finish(mut self) {
         self.send(0);
     }

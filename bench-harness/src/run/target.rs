@@ -8,23 +8,23 @@ use super::setup::Plan;
 use super::watch::Watch;
 use crate::security::Security;
 
-/// Where to, and how to get there.
+/// A broker and its connection settings.
 #[derive(Clone, Debug, Default)]
 pub struct Target {
-    /// What it is called in reports; its address if that is empty.
+    /// The name in reports. If it is empty, the address is used.
     pub name: String,
-    /// `HOST:PORT`, or an [`super::protocol::Address`].
+    /// The address, as `HOST:PORT` or as an [`super::protocol::Address`].
     pub bootstrap: String,
-    /// How connections are secured.
+    /// The TLS and SASL settings.
     pub security: Security,
-    /// Its process, if the one that listens is not the one to watch.
+    /// The process to monitor, if it is not the listening one.
     pub pid: Option<u32>,
-    /// The server itself, if this program has started it: nothing is done to any other.
+    /// The server, if this program has started it. Faults are injected only into such a server.
     pub own: Option<Arc<Own>>,
 }
 
 impl Target {
-    /// What it speaks, if that is not Kafka's protocol.
+    /// Returns the protocol if it is not Kafka's.
     pub fn protocol(&self) -> Option<Protocol> {
         Protocol::named(self.bootstrap.split_once("://")?.0)
     }
@@ -35,12 +35,11 @@ impl Target {
         known.or_else(|| Watch::listener(address))
     }
 
-    /// What of a load it cannot be given, if anything.
+    /// Returns a feature of `plan` that this target does not support, if any.
     pub fn lacks(&self, plan: &Plan) -> Option<&'static str> {
         let is_out_of_reach = plan.fault.is_some() && self.own.is_none();
         let lacking = self.protocol().and_then(|it| it.lacks(plan));
-        lacking
-            .or(is_out_of_reach
-                .then_some("a fault: that is for those that `compare --target` starts"))
+        lacking.or(is_out_of_reach
+            .then_some("a fault, which needs a broker that `compare --target` has started"))
     }
 }

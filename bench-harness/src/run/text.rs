@@ -1,4 +1,4 @@
-//! A run in a few lines for a terminal: what to think of it first, then the figures.
+//! Formats a run for a terminal: first the validity checks, then the figures.
 
 use std::fmt::Write as _;
 
@@ -8,16 +8,16 @@ use super::setup::{Pace, Plan};
 use crate::figures::Figures;
 use crate::units::{bytes, short, time};
 
-/// What was asked for, in one line.
+/// Describes a plan in one line.
 pub fn plan_line(plan: &Plan) -> String {
     let load = match &plan.pace {
-        Pace::Closed => "as fast as answers come (closed loop)".to_owned(),
+        Pace::Closed => "unthrottled (closed loop)".to_owned(),
         Pace::Trace { path, speed } => {
-            format!("played back from {}, {speed} times as fast", path.display())
+            format!("replayed from {} at {speed}x speed", path.display())
         }
         Pace::Open(steps) => {
             let rates: Vec<String> = steps.iter().map(|step| short(step.rate)).collect();
-            format!("{} records/s by schedule ({:?})", rates.join(", then "), plan.arrivals)
+            format!("{} records/s open loop ({:?})", rates.join(", then "), plan.arrivals)
         }
     };
     let keys = if plan.keys.count == 0 {
@@ -51,7 +51,7 @@ pub fn plan_line(plan: &Plan) -> String {
     }
     if plan.late > 0.0 {
         let _written =
-            write!(rest, "; the last readers begin after {:.0} s", plan.late * plan.load_s());
+            write!(rest, "; the last group starts after {:.0} s", plan.late * plan.load_s());
     }
     format!(
         "{load}; {size} each, {keys}; {} producers, {} x {} consumers, {} partitions; acks={acks}, codec {}, linger \
@@ -66,7 +66,7 @@ pub fn plan_line(plan: &Plan) -> String {
     )
 }
 
-/// The whole report.
+/// Returns the full report.
 pub fn report(found: &Found) -> String {
     let mut out = String::new();
     // Writing to a string does not fail.
@@ -76,7 +76,7 @@ pub fn report(found: &Found) -> String {
     }
     if found.is_interrupted {
         let _written =
-            writeln!(out, "The run was ended early; this is what was measured until then.");
+            writeln!(out, "The run ended early. The results cover only the completed part.");
     }
     for example in found.integrity.examples.iter().take(8) {
         let _written = writeln!(out, "          {example}");
@@ -84,9 +84,9 @@ pub fn report(found: &Found) -> String {
     let _written = writeln!(out, "\n{}: {}", found.target, plan_line(&found.plan));
     for (name, latency) in [
         ("publish", &found.publish),
-        ("end to end", &found.end_to_end),
-        ("a request alone", &found.service),
-        ("generator late", &found.lateness),
+        ("end-to-end", &found.end_to_end),
+        ("request only", &found.service),
+        ("generator delay", &found.lateness),
     ] {
         if latency.count > 0 {
             let _written = writeln!(out, "{name:>16}  {}", latency_line(latency));
@@ -94,15 +94,16 @@ pub fn report(found: &Found) -> String {
     }
     let _written = writeln!(out, "{:>16}  {}", "throughput", throughput_line(found));
     if let Some(seconds) = found.caught_up_s() {
-        let _written = writeln!(out, "{:>16}  {seconds:.0} s after it began to read", "caught up");
+        let _written =
+            writeln!(out, "{:>16}  {seconds:.0} s after it started reading", "caught up");
     }
     if let Some(process) = &found.process {
         let gb = found.totals.acknowledged_bytes.max(found.totals.received_bytes) as f64 / 1e9;
         let million = found.totals.acknowledged.max(found.totals.received) as f64 / 1e6;
         let _written = writeln!(
             out,
-            "{:>16}  {:.2} CPU-s ({:.2} CPUs), {:.2} CPU-s/GB, {:.2} CPU-s per million records; {} of memory \
-             without page cache",
+            "{:>16}  {:.2} CPU-s ({:.2} CPUs), {:.2} CPU-s/GB, {:.2} CPU-s per million \
+             records; {} of memory excluding the page cache",
             process.name,
             process.cpu_s,
             process.cpu_s / found.steady_s.max(1e-9),
@@ -111,7 +112,7 @@ pub fn report(found: &Found) -> String {
             bytes(process.anonymous_max as f64)
         );
         if let Some(calls) = process.calls_per_record {
-            let _written = writeln!(out, "{:>16}  {calls:.3} for each record", "system calls");
+            let _written = writeln!(out, "{:>16}  {calls:.3} per record", "system calls");
         }
     }
     let generator = found.totals.cpu_ns as f64 / 1e9 / found.steady_s.max(1e-9);
@@ -159,39 +160,39 @@ fn throughput_line(found: &Found) -> String {
     if parts.is_empty() { "nothing".to_owned() } else { parts.join("; ") }
 }
 
-/// One second, for a line that is written over.
+/// Returns the progress line for one second.
 pub fn second_line(second: &Second) -> String {
     let p99 = |four: Option<[f64; 4]>| four.map_or("-".to_owned(), |four| time(four[1]));
     format!(
-        "{} records/s  p99 {}  end to end {}",
+        "{} records/s  p99 {}  end-to-end {}",
         short(second.counts.acknowledged.max(second.counts.received) as f64),
         p99(second.publish),
         p99(second.end_to_end)
     )
 }
 
-/// A rate that was tried, as a line.
+/// Describes a tested rate in one line.
 pub fn tried_line(tried: &Tried) -> String {
-    let outcome = tried.limit.as_ref().map_or("holds", |limit| limit.says());
-    let long = if tried.is_confirmation { " for longer" } else { "" };
+    let outcome = tried.limit.as_ref().map_or("sustained", |limit| limit.says());
+    let long = if tried.is_confirmation { " (confirmation)" } else { "" };
     format!("{:>8} records/s{long}: {outcome}", short(tried.rate))
 }
 
-/// What a search found, in a sentence.
+/// Describes the result of a search in one line.
 pub fn maximum_line(maximum: &Maximum) -> String {
     let bound = time(maximum.options.bound.p99_us);
     let Some(Tried { rate, found, .. }) = maximum.confirmation() else {
-        return format!("no rate was found whose p99 stays under {bound}");
+        return format!("no rate kept the p99 below {bound}");
     };
     let volume = found.totals.acknowledged_bytes as f64 / found.steady_s.max(1e-9);
     let p99 = time(found.publish.p99);
-    format!("{} records/s ({}/s) with a p99 of {p99}, bound {bound}", short(*rate), bytes(volume))
+    format!("{} records/s ({}/s) with a p99 of {p99}, limit {bound}", short(*rate), bytes(volume))
 }
 
-/// All rates that were tried, in their order.
+/// Returns the table of all tested rates, in order.
 pub fn tried_figures(maximum: &Maximum) -> Figures {
     let columns =
-        ["records/s", "bytes/s", "p50", "p99", "p99.9", "end to end p99", "CPUs", "outcome"];
+        ["records/s", "bytes/s", "p50", "p99", "p99.9", "end-to-end p99", "CPUs", "outcome"];
     let rows = maximum.tried.iter().map(|one| {
         let found = &one.found;
         let seconds = found.steady_s.max(1e-9);
@@ -205,9 +206,9 @@ pub fn tried_figures(maximum: &Maximum) -> Figures {
             time(found.publish.p999),
             read.map_or("-".to_owned(), |latency| time(latency.p99)),
             cpus.unwrap_or("-".to_owned()),
-            one.limit.as_ref().map_or("holds", |limit| limit.says()).to_owned(),
+            one.limit.as_ref().map_or("sustained", |limit| limit.says()).to_owned(),
         ]
     });
-    let (title, rows) = ("Rates that were tried".to_owned(), rows.collect());
+    let (title, rows) = ("Tested rates".to_owned(), rows.collect());
     Figures { title, columns: columns.map(str::to_owned).to_vec(), rows }
 }

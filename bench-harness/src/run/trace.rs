@@ -1,7 +1,8 @@
-//! The shape of a real load: when each record came, how long it was and which key it had, without a byte of it.
+//! A trace of real traffic: the time, size and key of each record, without its content.
 //!
-//! As text, one record a line: µs since the first one, bytes of the value, and the key as a number; 0 is none. Keys are
-//! hashed, with a secret that is drawn anew for each recording and written nowhere.
+//! The text format has one record per line: the µs since the first record, the value size and the
+//! key as a number (0 for none). Keys are hashed with a random secret that is new for each
+//! recording and is never stored.
 //!
 //! ```text
 //! millrace-bench trace 1
@@ -22,18 +23,18 @@ use millrace_uring::sys;
 use super::broker::Broker;
 use crate::security::Security;
 
-/// One record's shape.
+/// One record of a trace.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Entry {
-    /// µs since the first record.
+    /// The time since the first record.
     pub at_us: u64,
-    /// Bytes of its value.
+    /// The size of the value.
     pub bytes: usize,
-    /// Its key, hashed; 0 for none.
+    /// The hashed key, or 0 for none.
     pub key: u64,
 }
 
-/// All records, by their times.
+/// The records of a trace, ordered by time.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Trace(Vec<Entry>);
 
@@ -44,16 +45,16 @@ const BODY_BYTES_MAX: usize = 256 << 20;
 const VALUE_BYTES_MAX: usize = 64 << 20;
 
 impl Trace {
-    /// Reads what [`Self::text`] wrote.
+    /// Reads a file in the format of [`Self::text`].
     pub fn read(path: &Path) -> Result<Self> {
         let text = std::fs::read_to_string(path).with_context(|| path.display().to_string())?;
         Self::parse(&text).with_context(|| path.display().to_string())
     }
 
-    /// The same from the text itself.
+    /// Parses the format of [`Self::text`].
     pub fn parse(text: &str) -> Result<Self> {
         let mut lines = text.lines().map(str::trim_end);
-        ensure!(lines.next() == Some(HEAD), "it does not begin with '{HEAD}'");
+        ensure!(lines.next() == Some(HEAD), "the file does not start with '{HEAD}'");
         let mut entries: Vec<Entry> = Vec::new();
         for (index, line) in lines.enumerate().filter(|(_, line)| !line.is_empty()) {
             let mut fields = line.split_whitespace();
@@ -63,16 +64,20 @@ impl Trace {
                 anyhow::bail!("line {} is not TIME BYTES KEY", index + 2);
             };
             let bytes = usize::try_from(bytes)?;
-            ensure!(bytes <= VALUE_BYTES_MAX, "line {}: {bytes} bytes", index + 2);
+            ensure!(
+                bytes <= VALUE_BYTES_MAX,
+                "line {}: a record of {bytes} bytes is too large",
+                index + 2
+            );
             let last = entries.last().map_or(0, |last| last.at_us);
-            ensure!(at_us >= last, "line {}: the time goes back", index + 2);
+            ensure!(at_us >= last, "line {}: the timestamp goes backwards", index + 2);
             entries.push(Entry { at_us, bytes, key });
         }
-        ensure!(!entries.is_empty(), "there are no records in it");
+        ensure!(!entries.is_empty(), "the trace has no records");
         Ok(Self(entries))
     }
 
-    /// The trace as text.
+    /// Returns the trace as text.
     pub fn text(&self) -> String {
         let mut out = format!("{HEAD}\n");
         for Entry { at_us, bytes, key } in &self.0 {
@@ -82,25 +87,25 @@ impl Trace {
         out
     }
 
-    /// The records.
+    /// Returns the records.
     pub fn entries(&self) -> &[Entry] {
         &self.0
     }
 
-    /// From the first record to the last, s.
+    /// Returns the seconds from the first record to the last.
     pub fn seconds(&self) -> f64 {
         self.0.last().map_or(0.0, |last| last.at_us as f64 / 1e6)
     }
 
-    /// Bytes of the shortest and of the longest value.
+    /// Returns the smallest and the largest value size.
     pub fn bounds(&self) -> (usize, usize) {
         let sizes = || self.0.iter().map(|entry| entry.bytes);
         (sizes().min().unwrap_or(0), sizes().max().unwrap_or(0))
     }
 
-    /// Takes the shape of what a topic was given in the last `seconds`, of `records_max` records at most.
+    /// Records a topic's traffic of the last `seconds`, up to `records_max` records.
     ///
-    /// Times are those of the records, so they are as exact as producers made them: mostly to the ms.
+    /// The times are the records' timestamps, so their resolution is at best a millisecond.
     pub fn record(
         bootstrap: &str,
         security: &Security,
@@ -109,7 +114,7 @@ impl Trace {
         records_max: usize,
     ) -> Result<Self> {
         let mut broker = Broker::connect(bootstrap, security)?;
-        ensure!(broker.topic(topic)?.is_some(), "there is no topic {topic}");
+        ensure!(broker.topic(topic)?.is_some(), "topic {topic} does not exist");
         let leaders = broker.await_topic(topic)?.leaders;
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let since = now.saturating_sub(Duration::from_secs_f64(seconds));
@@ -121,7 +126,8 @@ impl Trace {
             if !brokers.contains_key(&leader) {
                 brokers.insert(leader.clone(), Broker::connect(&leader, security)?);
             }
-            let broker = brokers.get_mut(&leader).context("a broker that was just added")?;
+            let broker =
+                brokers.get_mut(&leader).context("no connection to the partition leader")?;
             // -1 where nothing is as young as that.
             let mut next = broker.offsets(topic, &[partition], since_ms)?[0].1;
             let end = broker.offsets(topic, &[partition], -1)?[0].1;
@@ -144,10 +150,13 @@ impl Trace {
                         of_partition += 1;
                     }
                 }
-                ensure!(sys::mono().0 - begun < TIMEOUT_NS, "partition {partition} does not end");
+                ensure!(
+                    sys::mono().0 - begun < TIMEOUT_NS,
+                    "cannot find the end offset of partition {partition}"
+                );
             }
         }
-        ensure!(!found.is_empty(), "{topic} was given nothing in the last {seconds} s");
+        ensure!(!found.is_empty(), "topic {topic} received no records in the last {seconds} s");
         found.sort_by_key(|(time, _, _)| *time);
         found.truncate(records_max);
         let first = found[0].0;
@@ -179,8 +188,8 @@ mod tests {
         assert_eq!(Trace::parse(&trace.text()).unwrap(), trace);
         assert_eq!((trace.bounds(), trace.seconds()), ((0, 412), 0.001));
         for (text, says) in [
-            ("", "does not begin"),
-            ("0 1 2\n", "does not begin"),
+            ("", "does not start"),
+            ("0 1 2\n", "does not start"),
             ("millrace-bench trace 1\n", "no records"),
             ("millrace-bench trace 1\r\n0 1 2\r\n5 x 2\r\n", "line 3"),
             ("millrace-bench trace 1\n9 1 2\n5 1 2\n", "goes back"),

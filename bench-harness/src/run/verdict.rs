@@ -1,4 +1,4 @@
-//! Whether the figures may be believed: said on top of every report, the worst first.
+//! The validity checks of a run, which appear at the top of every report with failures first.
 
 use super::found::{Found, Second, State, Verdict};
 use super::setup::Pace;
@@ -37,17 +37,17 @@ fn state(is_good: bool) -> State {
 fn integrity(found: &Found) -> Verdict {
     let it = &found.integrity;
     if found.plan.producers == 0 {
-        return verdict("integrity", State::Unchecked, "this run wrote nothing".to_owned());
+        return verdict("integrity", State::Unchecked, "this run produced no records".to_owned());
     }
     if found.plan.consumers == 0 {
-        let says = "nobody read what was written; consumers look at every record";
+        let says = "the run had no consumers, so no record was verified";
         return verdict("integrity", State::Unchecked, says.to_owned());
     }
     let kinds = [
         (it.lost, "lost"),
-        (it.doubled, "doubled"),
+        (it.doubled, "duplicated"),
         (it.reordered, "out of order"),
-        (it.changed, "changed"),
+        (it.changed, "corrupted"),
         (it.unread, "not read in time"),
     ];
     let found_kinds = kinds.iter().filter(|(count, _)| *count > 0);
@@ -58,10 +58,10 @@ fn integrity(found: &Found) -> Verdict {
         return verdict("integrity", State::Unchecked, "no record was acknowledged".to_owned());
     }
     if reported.is_empty() {
-        let says = format!("{of} each came once, in order and unchanged");
+        let says = format!("{of} each arrived once, in order and unchanged");
         return verdict("integrity", State::Passed, says);
     }
-    let excuse = if found.plan.acks == 0 { " (with acks=0 none was promised)" } else { "" };
+    let excuse = if found.plan.acks == 0 { " (acks=0 does not guarantee delivery)" } else { "" };
     let state = if it.is_whole() { State::Unchecked } else { State::Failed };
     verdict("integrity", state, format!("{}{excuse}, {of}", reported.join(", ")))
 }
@@ -71,8 +71,8 @@ fn rate(found: &Found) -> Verdict {
     let errors = found.errors.iter().map(|(reason, count)| format!("{count} {reason}"));
     let errors = errors.collect::<Vec<_>>().join(", ");
     if found.plan.pace == Pace::Closed {
-        let says = "closed loop: no record is due while the broker stands still, so its pauses hardly show in the \
-                    latency";
+        let says = "closed loop: no record is scheduled while the broker stalls, so the latency \
+            understates its pauses";
         return if refused > 0 {
             verdict("rate", State::Failed, errors)
         } else {
@@ -82,19 +82,19 @@ fn rate(found: &Found) -> Verdict {
     let counts = &found.totals;
     let due = counts.made + counts.unmade;
     if due == 0 {
-        return verdict("rate", State::Unchecked, "nothing was due".to_owned());
+        return verdict("rate", State::Unchecked, "no record was scheduled".to_owned());
     }
     let share = counts.acknowledged as f64 / due as f64;
     if refused > 0 && found.recovered_s().is_some() {
-        return verdict("rate", State::Unchecked, format!("refused around the fault: {errors}"));
+        return verdict("rate", State::Unchecked, format!("rejected during the fault: {errors}"));
     }
     if refused > 0 {
-        return verdict("rate", State::Failed, format!("refused: {errors}"));
+        return verdict("rate", State::Failed, format!("rejected: {errors}"));
     }
     if counts.unmade as f64 > due as f64 * (1.0 - RATE_SHARE) || share < RATE_SHARE {
         let says = format!(
-            "the target did not keep up: {} records were due, {} were acknowledged; the latency grows with the \
-             length of the run and says nothing else",
+            "the target did not keep up: {} records were scheduled and {} acknowledged, so \
+             the latency reflects only the length of the run",
             due, counts.acknowledged
         );
         return verdict("rate", State::Failed, says);
@@ -106,8 +106,8 @@ fn rate(found: &Found) -> Verdict {
 fn generator(found: &Found) -> Verdict {
     let late = found.lateness.p99;
     let says = format!(
-        "records left {late:.0} us late (p99); its busiest thread ran {:.0} % of the time and waited {:.1} % for a \
-         CPU",
+        "records were sent {late:.0} us late (p99); the busiest generator thread ran {:.0} % \
+         of the time and waited {:.1} % for a CPU",
         found.generator_busy, found.generator_waited
     );
     let is_punctual = late <= LATE_US.max(LATE_SHARE * found.publish.p99);
@@ -115,7 +115,8 @@ fn generator(found: &Found) -> Verdict {
     let advice = if is_punctual && has_cpu {
         ""
     } else {
-        ": part of what was measured is the generator; give it a CPU of its own, more --threads or a lower rate"
+        ": the load generator distorts the results; give it a dedicated CPU, more --threads \
+         or a lower rate"
     };
     verdict("generator", state(is_punctual && has_cpu), format!("{says}{advice}"))
 }
@@ -131,7 +132,7 @@ fn noise(found: &Found) -> Verdict {
         .collect();
     let steal = steady.iter().map(|one| one.steal).sum::<f64>() / steady.len().max(1) as f64;
     if steady.len() < 6 {
-        let says = format!("{} whole seconds are too few to compare them", steady.len());
+        let says = format!("{} full seconds are too few to measure noise", steady.len());
         return verdict("noise", State::Unchecked, says);
     }
     let (first, second) = steady.split_at(steady.len() / 2);
@@ -145,9 +146,13 @@ fn noise(found: &Found) -> Verdict {
     let (p50, records) = (apart(&p50), apart(&records));
     let is_quiet = steal <= STEAL_MAX && p50 <= HALVES_MAX && records <= HALVES_MAX;
     let says = format!(
-        "first and second half differ by a factor of {p50:.2} in the median latency and {records:.2} in throughput; \
-         {steal:.1} % of the machine's time went to its neighbours"
+        "the two halves of the run differ by a factor of {p50:.2} in median latency and \
+         {records:.2} in throughput; CPU steal was {steal:.1} %"
     );
-    let advice = if is_quiet { "" } else { ": repeat it on a quieter machine or for longer" };
+    let advice = if is_quiet {
+        ""
+    } else {
+        ": repeat the run on a quieter machine or with a longer --duration"
+    };
     verdict("noise", state(is_quiet), format!("{says}{advice}"))
 }

@@ -1,6 +1,7 @@
-//! A warm-up that lasts until the target takes the load evenly: a JVM compiles for as long as it does.
+//! Warms up until the target reaches a steady state, which a JVM does only after it has finished
+//! compiling.
 //!
-//! A run's schedule is fixed beforehand, so this is made of short runs before it.
+//! A run's schedule is fixed in advance, so this warm-up consists of separate short runs.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -39,9 +40,9 @@ pub(super) fn until_stable(
         costs.push(found.process.map_or(found.publish.p50, |process| process.cpu_s / records));
     }
     let (state, says) = if is_stable(&costs) {
-        (State::Passed, "the target took the load evenly")
+        (State::Passed, "the target reached a steady state")
     } else {
-        (State::Failed, "the target was still changing")
+        (State::Failed, "the target had not reached a steady state")
     };
     let says = format!("{says} after {:.0} s", seconds(&costs));
     Ok(Some(Verdict { about: "warm-up".to_owned(), state, says }))

@@ -1,4 +1,4 @@
-//! The target's processes, if they run on this machine: what they use each second.
+//! Monitors the resource use of the target's processes, if they run on this machine.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr, TcpListener, ToSocketAddrs as _};
@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use super::injection::Own;
 use crate::meter::{self, SyscallCounter};
 
-/// A process and all that it started.
+/// Monitors a process and its descendants.
 #[derive(Debug)]
 pub struct Watch {
     root: u32,
@@ -21,34 +21,34 @@ pub struct Watch {
     cpu: BTreeMap<u32, u64>,
 }
 
-/// What the processes use at one moment.
+/// The resource use of the processes at one moment.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Use {
-    /// CPU time up to now, s.
+    /// The CPU time so far.
     pub cpu_s: f64,
-    /// Resident memory that no file backs, bytes: the page cache is not in it.
+    /// The anonymous resident memory in bytes, which excludes the page cache.
     pub anonymous: u64,
-    /// All resident memory, bytes.
+    /// The total resident memory in bytes.
     pub resident: u64,
 }
 
 impl Watch {
-    /// Watches this process.
+    /// Monitors the process `pid`.
     pub const fn process(pid: u32) -> Self {
         Self { root: pid, own: None, cpu: BTreeMap::new() }
     }
 
-    /// Watches a server that was started here, over its starts.
+    /// Monitors a server that this program has started, across restarts.
     pub fn own(own: Arc<Own>) -> Self {
         Self { root: own.pid(), own: Some(own), cpu: BTreeMap::new() }
     }
 
-    /// Begins to count the system calls of the processes that are there now.
+    /// Starts counting the system calls of the current processes.
     pub fn count_calls(&self) -> SyscallCounter {
         SyscallCounter::start(&tree_of(self.root))
     }
 
-    /// Watches whoever listens at `address`, if that is this machine and the process may be looked at.
+    /// Monitors the process that listens on `address`, if it is local and may be inspected.
     pub fn listener(address: &str) -> Option<Self> {
         let addr = address.to_socket_addrs().ok()?.next()?;
         // Only an address of this machine can be bound.
@@ -57,18 +57,18 @@ impl Watch {
         owner_of(&inode).map(Self::process)
     }
 
-    /// The process that was found.
+    /// Returns the ID of the monitored process.
     pub const fn pid(&self) -> u32 {
         self.root
     }
 
-    /// Its command's name.
+    /// Returns the command name of the process.
     pub fn name(&self) -> String {
         let name = std::fs::read_to_string(format!("/proc/{}/comm", self.root));
         name.map_or_else(|_| self.root.to_string(), |name| name.trim().to_owned())
     }
 
-    /// What is used now.
+    /// Reads the current resource use.
     pub fn read(&mut self) -> Use {
         let mut used = Use::default();
         self.root = self.own.as_ref().map_or(self.root, |own| own.pid());

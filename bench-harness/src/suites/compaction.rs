@@ -1,11 +1,14 @@
-//! What a compaction takes, and what it takes from producers beside it.
+//! Measures the cost of compaction and its effect on producers.
 //!
-//! A topic is filled with keyed records and becomes a compacted one only then, so that all of it is
-//! dirty. *Beside*: while it is being compacted, one producer keeps a schedule on another topic, and
-//! compaction is let go and held back in turns by `log.cleaner.io.max.bytes.per.second`; each pair of
-//! phases gives a ratio of percentiles, and the broker's own counters say how many bytes were
-//! compacted in each phase: next to none in one, and some in the other, or the run fails. *Quiet*: one
-//! compaction and nothing else, until `cleaner-offset-checkpoint` tells its end.
+//! A topic is filled with keyed records before compaction is enabled, so all of it is dirty. There
+//! are two modes:
+//!
+//! - *Beside*: an open-loop producer writes to another topic while
+//!   `log.cleaner.io.max.bytes.per.second` alternately enables and pauses compaction. Each pair of
+//!   phases gives a ratio of percentiles. The run fails unless the broker's counters show progress
+//!   in one phase and almost none in the other.
+//! - *Quiet*: one compaction runs without other load, until `cleaner-offset-checkpoint` shows that
+//!   it has finished.
 
 use std::path::Path;
 use std::process::Command;
@@ -28,73 +31,73 @@ use crate::meter;
 use crate::server::{Place, Server, Spec};
 use crate::stats::{Estimate, estimate, estimate_by, median};
 
-/// What is compacted, and what is produced beside it.
+/// The data to compact and the concurrent producer load.
 #[derive(Clone, Debug, PartialEq)]
 pub struct CompactionOptions {
-    /// Dirty bytes of a compaction.
+    /// The amount of data to compact.
     pub dirty_bytes: u64,
-    /// Different keys in them.
+    /// The number of distinct keys in that data.
     pub keys: u64,
-    /// Rates of the producer, MB/s of values, one row each.
+    /// The producer rates in MB/s of values. Each gives one row.
     pub rates_mb: Vec<f64>,
-    /// acks of the producer, 1 or -1, one row each.
+    /// The producer's acks settings, 1 or -1. Each gives one row.
     pub acks: Vec<i16>,
-    /// Bytes of a record's value.
+    /// The size of a record's value in bytes.
     pub record_bytes: usize,
-    /// Records of a batch, of the producer's and of what is compacted.
+    /// The number of records per batch, for both topics.
     pub records: usize,
-    /// Partitions of the producer's topic.
+    /// The number of partitions of the producer's topic.
     pub partitions: i32,
-    /// Connections of the producer.
+    /// The number of producer connections.
     pub connections: usize,
-    /// Length of a phase, s.
+    /// The duration of a phase in seconds.
     pub seconds: f64,
-    /// Pairs of phases for each row.
+    /// The number of phase pairs per row.
     pub pairs: usize,
-    /// `log.cleaner.io.max.bytes.per.second` of the phases with compaction.
+    /// The `log.cleaner.io.max.bytes.per.second` of the phases with compaction.
     pub cleaner_rate: String,
 }
 
-/// One phase of a pair.
+/// The result of one phase.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub struct Phase {
-    /// µs.
+    /// The median latency.
     pub p50_us: f64,
-    /// µs.
+    /// The p99 latency.
     pub p99_us: f64,
-    /// µs.
+    /// The p99.9 latency.
     pub p999_us: f64,
-    /// How late the generator was, 99th percentile, µs.
+    /// The p99 of the generator's delay.
     pub late_us: f64,
-    /// Its length, s.
+    /// The duration of the phase.
     pub seconds: f64,
-    /// Bytes that compaction read meanwhile.
+    /// The bytes that compaction read during the phase.
     pub bytes_read: f64,
-    /// Bytes that it wrote.
+    /// The bytes that compaction wrote during the phase.
     pub bytes_written: f64,
-    /// CPU time of the server's process, s.
+    /// The CPU time of the server.
     pub cpu_s: f64,
 }
 
-/// One server at one rate with one kind of acknowledgement.
+/// The result of one server at one rate and acks setting.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct CompactionResult {
-    /// The server.
+    /// The name of the server.
     pub server: String,
-    /// MB of values a second, as scheduled.
+    /// The scheduled rate in MB/s of values.
     pub rate_mb: f64,
-    /// acks.
+    /// The acks setting.
     pub acks: i16,
-    /// Without compaction, with it.
+    /// Each pair of phases, without and with compaction.
     pub pairs: Vec<(Phase, Phase)>,
-    /// With over without, of each pair.
+    /// The p50 with compaction relative to that without, per pair.
     pub p50_ratio: Estimate,
-    /// The same.
+    /// The same ratio for the p99.
     pub p99_ratio: Estimate,
-    /// The same.
+    /// The same ratio for the p99.9.
     pub p999_ratio: Estimate,
-    /// p99 of all phases with compaction together over that of all phases without: a phase's own p99
-    /// swings with the stalls of a virtual machine, which are near one request in a hundred.
+    /// The p99 over all phases with compaction, relative to that over all phases without. A single
+    /// phase's p99 is unstable, because virtual machine stalls affect about 1 % of requests.
     #[serde(default)]
     pub p99_together: Estimate,
 }
@@ -125,9 +128,10 @@ const RATE: &str = "log.cleaner.io.max.bytes.per.second";
 /// The default of `log.cleaner.io.max.bytes.per.second`.
 pub const UNBOUNDED: &str = "1.7976931348623157E308";
 
-/// Measures producers beside compactions: `specs` must be brokers that tell metrics.
+/// Measures producers during compaction. `specs` must be brokers that expose metrics.
 ///
-/// Returns the rows, and for plots the latencies of all phases with and without together.
+/// Returns the rows, and for charts the combined latencies of the phases with and without
+/// compaction.
 pub fn compaction_beside(
     specs: &[Spec],
     options: &CompactionOptions,
@@ -188,13 +192,13 @@ fn row(
                 starved += 1;
                 ensure!(
                     starved < STARVED_MAX,
-                    "no compaction in phases with it: the machine is busy"
+                    "compaction made no progress while it was enabled; the machine may be busy"
                 );
                 continue;
             }
             // A piece that was under way may have ended in it.
             let share = without.bytes_read / with.bytes_read;
-            ensure!(share < HELD_BACK_SHARE, "compaction ran in a phase without it");
+            ensure!(share < HELD_BACK_SHARE, "compaction ran while it was paused");
             pairs.push((without, with));
             for (which, outcome) in outcomes {
                 sums[which].push(outcome);
@@ -204,12 +208,15 @@ fn row(
         client.delete_topic(DIRTY)?;
     }
     client.delete_topic(TAIL)?;
-    ensure!(!pairs.is_empty(), "compaction is over before a phase: shorter phases, or more data");
+    ensure!(
+        !pairs.is_empty(),
+        "compaction finished before the last phase; use shorter phases or more data"
+    );
     let name = format!("{} acks={acks}", server.spec().name());
     let requests = rate_mb * 1e6 / (options.record_bytes * options.records) as f64;
     let curves = [
         curve(format!("{name} alone"), requests, &sums[0], options)?,
-        curve(format!("{name} beside a compaction"), requests, &sums[1], options)?,
+        curve(format!("{name} during compaction"), requests, &sums[1], options)?,
     ];
     let ratio = |of: fn(&Phase) -> f64| {
         let ratios: Vec<f64> =
@@ -258,7 +265,7 @@ fn curve(
     runs: &[Outcome],
     options: &CompactionOptions,
 ) -> Result<LatencyResult> {
-    let mut all: Histogram<u64> = runs.first().context("no phases")?.latency.clone();
+    let mut all: Histogram<u64> = runs.first().context("no phase was measured")?.latency.clone();
     for run in &runs[1..] {
         all.add(&run.latency)?;
     }
@@ -338,7 +345,7 @@ fn fill(client: &mut Client, options: &CompactionOptions) -> Result<()> {
                     bytes -= length;
                     is_early = true;
                 }
-                Some(code) => bail!("filling {DIRTY} is refused: error {code}"),
+                Some(code) => bail!("cannot fill topic {DIRTY}: error {code}"),
             }
         }
         if is_early {
@@ -362,7 +369,7 @@ fn metric(server: &Server, name: &str) -> f64 {
 fn await_metric(server: &Server, name: &str, holds: impl Fn(f64) -> bool) -> Result<()> {
     let begun = Instant::now();
     while !holds(metric(server, name)) {
-        ensure!(begun.elapsed() < TIMEOUT, "{name} stays {}", metric(server, name));
+        ensure!(begun.elapsed() < TIMEOUT, "{name} is still {}", metric(server, name));
         std::thread::sleep(Duration::from_millis(20));
     }
     Ok(())
@@ -386,7 +393,7 @@ fn let_go(server: &Server, client: &mut Client, rate: &str) -> Result<()> {
         if is_heeded || is_over {
             return Ok(());
         }
-        ensure!(begun.elapsed() < TIMEOUT, "compaction does not heed its rate");
+        ensure!(begun.elapsed() < TIMEOUT, "compaction does not follow its rate limit");
     }
 }
 
@@ -441,7 +448,7 @@ fn produce(
     load::run(server.addr(), &mut ProducePlan::new(&shape)?, run)
 }
 
-/// The rows as a table.
+/// Formats the results as a table.
 pub fn compaction_figures(title: String, results: &[CompactionResult]) -> Figures {
     let columns = [
         "server",
@@ -449,15 +456,15 @@ pub fn compaction_figures(title: String, results: &[CompactionResult]) -> Figure
         "acks",
         "pairs",
         "alone p50/p99/p99.9 us",
-        "beside p50/p99/p99.9 us",
+        "during p50/p99/p99.9 us",
         "p99 ratio (95 %)",
-        "p99 ratio of all phases together (95 %)",
+        "p99 ratio over all phases (95 %)",
         "p50 ratio",
         "p99.9 ratio",
         "compaction read MB/s",
         "written MB/s",
         "CPU-s/GB moved",
-        "sent late p99 us",
+        "send delay p99 us",
     ];
     let row = |one: &CompactionResult| {
         let with = || one.pairs.iter().map(|(_, with)| with);
@@ -499,7 +506,7 @@ pub fn compaction_figures(title: String, results: &[CompactionResult]) -> Figure
     Figures { title, columns, rows: results.iter().map(row).collect() }
 }
 
-/// One compaction of each broker with nothing beside it, as a table. Kafka's is measured as well.
+/// Measures one compaction on each broker without other load. This also supports Kafka.
 pub fn compaction_quiet(
     specs: &[Spec],
     options: &CompactionOptions,
@@ -550,7 +557,7 @@ pub fn compaction_quiet(
             cached(cached_after),
         ]);
     }
-    let title = "one compaction, nothing beside it".to_owned();
+    let title = "one compaction without other load".to_owned();
     Ok(Figures { title, columns: columns.map(str::to_owned).to_vec(), rows })
 }
 
@@ -563,7 +570,7 @@ fn await_cleaned(server: &Server) -> Result<()> {
             return Ok(());
         }
         if begun.elapsed() > COMPACTION_TIMEOUT {
-            bail!("{} does not say that {DIRTY} is compacted", path.display());
+            bail!("{} does not report {DIRTY} as compacted", path.display());
         }
         std::thread::sleep(Duration::from_millis(10));
     }

@@ -1,4 +1,5 @@
-//! How fast three nodes make topics, and how long those are without a leader when one is killed.
+//! Measures how fast three nodes create topics, and how long the topics are leaderless after a node
+//! is killed.
 
 use std::time::Instant;
 
@@ -25,12 +26,12 @@ pub fn failover(spec: &Spec, counts: &[usize], place: &Place) -> Result<Figures>
     let columns = [
         "topics",
         "killed",
-        "created a second",
+        "topics created/s",
         "all written, s",
-        "kill to all led, s",
+        "kill to all elected, s",
         "kill to all written, s",
     ];
-    let title = format!("{}: three nodes, kill -9 of the one that leads all topics", spec.name());
+    let title = format!("{}: three nodes, kill -9 of the leader of all topics", spec.name());
     Ok(Figures { title, columns: columns.map(str::to_owned).to_vec(), rows })
 }
 
@@ -52,7 +53,7 @@ fn measure(mut trio: Trio, count: usize, distance: i32) -> Result<[String; 4]> {
     // Its folder goes later: that is work, too.
     let mut dead = trio.nodes.remove(usize::try_from(victim - 1)?);
     dead.kill()?;
-    wait_for("other leaders", || {
+    wait_for("new leaders", || {
         Ok(trio
             .partitions(&names)?
             .iter()

@@ -1,8 +1,8 @@
-//! How long a group coordinator takes to load: one partition of `__consumer_offsets` with a long
-//! history, from the whole log, from its snapshot, and from the log once it is compacted.
+//! Measures how long a group coordinator takes to load an `__consumer_offsets` partition with a
+//! long history: from the whole log, from a snapshot, and from the compacted log.
 //!
-//! The history is made by OffsetCommit requests. Each load follows a kill. Its CPU time is the
-//! process's from its start until no partition is loading; so the start is in it.
+//! OffsetCommit requests create the history, and each load follows a kill. The CPU time runs from
+//! process start until no partition is loading, so it includes startup.
 
 use std::time::{Duration, Instant};
 
@@ -17,16 +17,16 @@ use crate::figures::Figures;
 use crate::meter;
 use crate::server::{Place, Server, Spec};
 
-/// What is committed.
+/// The commit history to create.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct GroupLoadOptions {
-    /// Commits of one partition each, in all.
+    /// The total number of partition offsets committed.
     pub commits: u64,
-    /// Groups that commit in turn.
+    /// The number of groups, which commit in rotation.
     pub groups: u64,
-    /// Partitions that each group commits for.
+    /// The number of partitions that each group commits offsets for.
     pub partitions: i32,
-    /// Of how many partitions a request, and so a batch of the log, tells.
+    /// The number of partitions per OffsetCommit request.
     pub per_request: usize,
 }
 
@@ -40,7 +40,7 @@ const DEPTH: usize = 64;
 /// How long one step may take.
 const TIMEOUT: Duration = Duration::from_mins(10);
 
-/// Settings that the broker needs for this.
+/// The broker settings that this benchmark requires.
 pub const GROUP_LOAD_SETTINGS: [&str; 4] = [
     "offsets.topic.num.partitions=1",
     "log.flush.interval.ms=500",
@@ -49,7 +49,7 @@ pub const GROUP_LOAD_SETTINGS: [&str; 4] = [
     "log.cleaner.backoff.ms=100",
 ];
 
-/// Measures the loads of one broker.
+/// Measures the load times of one broker.
 pub fn group_load(spec: &Spec, options: GroupLoadOptions, place: &Place) -> Result<Figures> {
     let mut server = Server::start(spec, place)?;
     let mut client = Client::connect(server.addr())?;
@@ -64,7 +64,7 @@ pub fn group_load(spec: &Spec, options: GroupLoadOptions, place: &Place) -> Resu
     rows.push(load(&mut server, "whole log")?);
     // A log of such a length gets a snapshot as soon as it is loaded.
     if await_snapshot(&server)? {
-        rows.push(load(&mut server, "snapshot and the log behind it")?);
+        rows.push(load(&mut server, "snapshot and log tail")?);
     }
     let mut client = Client::connect(server.addr())?;
     client.set_configs(ConfigOf::Broker(""), &[("log.cleaner.min.compaction.lag.ms", "0")])?;
@@ -72,7 +72,7 @@ pub fn group_load(spec: &Spec, options: GroupLoadOptions, place: &Place) -> Resu
     forget_snapshot(&server);
     rows.push(load(&mut server, "compacted log")?);
     let title = format!(
-        "{}: loading {} commits of {} groups, {} partitions each, {} a request ({rate:.0} committed/s)",
+        "{}: loading {} commits of {} groups, {} partitions each, {} per request ({rate:.0} committed/s)",
         spec.name(),
         options.commits,
         options.groups,
@@ -125,7 +125,7 @@ fn commit(client: &mut Client, options: GroupLoadOptions) -> Result<()> {
         for sent in sent.drain(..) {
             let response = client.receive::<OffsetCommitRequest>(sent, COMMIT_VERSION)?;
             let mut parts = response.topics.iter().flat_map(|topic| &topic.partitions);
-            ensure!(parts.all(|part| part.error_code == 0), "a commit is refused");
+            ensure!(parts.all(|part| part.error_code == 0), "an offset commit failed");
         }
     }
     Ok(())
@@ -153,7 +153,7 @@ fn load(server: &mut Server, from: &str) -> Result<Vec<String>> {
         || metric(server, "millrace_group_partitions_loading") > 0.0
         || metric(server, "millrace_group_records_loaded_total") < 1.0
     {
-        ensure!(begun.elapsed() < TIMEOUT, "the groups do not load");
+        ensure!(begun.elapsed() < TIMEOUT, "the coordinator did not finish loading");
         std::thread::sleep(Duration::from_millis(2));
     }
     let seconds = begun.elapsed().as_secs_f64();
@@ -178,7 +178,7 @@ fn await_snapshot(server: &Server) -> Result<bool> {
             Some(count) if *count > 0.0 => return Ok(true),
             Some(_) => {}
         }
-        ensure!(begun.elapsed() < TIMEOUT, "no snapshot is taken");
+        ensure!(begun.elapsed() < TIMEOUT, "the coordinator took no snapshot");
         std::thread::sleep(Duration::from_millis(50));
     }
 }
@@ -191,7 +191,7 @@ fn await_cleaned(server: &Server) -> Result<()> {
         if text.lines().any(|line| line.starts_with("__consumer_offsets 0 ")) {
             return Ok(());
         }
-        ensure!(begun.elapsed() < TIMEOUT, "the log is not compacted");
+        ensure!(begun.elapsed() < TIMEOUT, "the log was not compacted");
         std::thread::sleep(Duration::from_millis(50));
     }
 }

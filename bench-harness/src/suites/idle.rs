@@ -1,4 +1,4 @@
-//! Ten thousand consumers that wait: what parked fetches cost.
+//! Measures the cost of thousands of idle long polls.
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
@@ -13,14 +13,14 @@ use crate::figures::Figures;
 use crate::meter::{self, Machine};
 use crate::server::{Place, Server, Spec};
 
-/// How many wait for how long.
+/// The parameters of the idle benchmark.
 #[derive(Clone, Copy, Debug)]
 pub struct IdleOptions {
-    /// Connections, each with one fetch that waits.
+    /// The number of connections, each with one waiting fetch.
     pub connections: usize,
-    /// Partitions they are spread over.
+    /// The number of partitions that the fetches are spread over.
     pub partitions: i32,
-    /// How long is measured.
+    /// The duration of each measurement.
     pub window: Duration,
 }
 
@@ -52,7 +52,7 @@ fn parked_fetch(topic: &str, partition: i32) -> Vec<u8> {
     request_frame(&request, 12, 1, Some("idle"))
 }
 
-/// Parks the fetches on one broker and measures it.
+/// Parks the fetches on one broker and measures its resource use.
 pub fn idle(spec: &Spec, options: IdleOptions, place: &Place) -> Result<Figures> {
     let server = Server::start(spec, place)?;
     let megabytes = |bytes: u64| format!("{:.1}", bytes as f64 / 1e6);
@@ -89,12 +89,12 @@ pub fn idle(spec: &Spec, options: IdleOptions, place: &Place) -> Result<Figures>
         let responded = (&*stream).read(&mut byte);
         ensure!(
             responded.is_err_and(|error| error.kind() == std::io::ErrorKind::WouldBlock),
-            "a fetch that should wait was answered"
+            "a long poll returned early"
         );
     }
     drop(waiting);
     settle(&server)?;
-    row("after they left", None, &server)?;
+    row("after disconnecting", None, &server)?;
     let title = format!(
         "{}: idle long polls; connecting and parking cost {each:.1} CPU-us each",
         spec.name()

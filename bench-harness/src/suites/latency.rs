@@ -1,8 +1,8 @@
-//! Latency at a fixed rate: produce by schedule, counted from when a request was due.
+//! Measures open-loop produce latency at fixed rates, from each request's scheduled time.
 //!
-//! Every server gets the same schedule, one after the other, several times over in alternating
-//! order. A quantile is the median over those runs, so that one hiccup of the machine does not
-//! become one server's tail; the worst run stands beside it.
+//! Every server gets the same schedule several times, in alternating order. Each quantile is the
+//! median over those runs, so that one machine stall does not become one server's tail latency. The
+//! worst run is reported too.
 
 use anyhow::{Result, ensure};
 use hdrhistogram::Histogram;
@@ -14,47 +14,47 @@ use crate::load::{self, BatchShape, Outcome, Pace, ProducePlan, ProduceShape, Ru
 use crate::server::{Place, Server, Spec};
 use crate::stats::median;
 
-/// What is sent, and how often.
+/// The parameters of the latency benchmark.
 #[derive(Clone, Debug, PartialEq)]
 pub struct LatencyOptions {
-    /// Requests a second, one table row each.
+    /// The rates in requests per second. Each gives one row.
     pub rates: Vec<f64>,
-    /// Length of a run, s.
+    /// The duration of a run in seconds.
     pub seconds: f64,
-    /// Runs of each server at each rate.
+    /// The number of runs per server and rate.
     pub repeats: usize,
-    /// Seconds at the first rate before anything counts: a virtual machine compiles.
+    /// The warm-up time at the first rate, in which a JVM compiles.
     pub warmup_seconds: f64,
-    /// One request's batch.
+    /// The shape of each batch.
     pub batch: BatchShape,
-    /// Partitions of the topic.
+    /// The number of partitions of the topic.
     pub partitions: i32,
-    /// Connections.
+    /// The number of connections.
     pub connections: usize,
 }
 
-/// One server at one rate.
+/// The result of one server at one rate.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct LatencyResult {
-    /// The server.
+    /// The name of the server.
     pub server: String,
-    /// Requests a second, as scheduled.
+    /// The scheduled requests per second.
     pub rate: f64,
-    /// The same, as answered: lower where the server could not keep up.
+    /// The achieved requests per second, which is lower if the server could not keep up.
     pub answered_per_s: f64,
-    /// Median over the runs, µs.
+    /// The median of the runs' p50.
     pub p50_us: f64,
-    /// Median over the runs, µs.
+    /// The median of the runs' p99.
     pub p99_us: f64,
-    /// The worst run's, µs.
+    /// The p99 of the worst run.
     pub p99_worst_us: f64,
-    /// Median over the runs, µs.
+    /// The median of the runs' p99.9.
     pub p999_us: f64,
-    /// The longest of all runs, µs.
+    /// The maximum latency over all runs.
     pub max_us: f64,
-    /// How late the generator itself was, 99th percentile of the worst run, µs.
+    /// The p99 of the generator's delay in the worst run.
     pub late_us: f64,
-    /// Percentile and latency in µs over all runs together, for plots.
+    /// Pairs of percentile and latency in µs over all runs, for charts.
     pub curve: Vec<(f64, f64)>,
 }
 
@@ -64,13 +64,16 @@ const DEPTH: usize = 64;
 /// Percentiles of a curve, ascending.
 const CURVE: [f64; 12] = [10.0, 25.0, 50.0, 75.0, 90.0, 95.0, 98.0, 99.0, 99.5, 99.8, 99.9, 99.95];
 
-/// Measures all `specs` side by side.
+/// Measures all `specs` in alternating order.
 pub fn latency(
     specs: &[Spec],
     options: &LatencyOptions,
     place: &Place,
 ) -> Result<Vec<LatencyResult>> {
-    ensure!(options.repeats > 0 && !options.rates.is_empty(), "nothing to run");
+    ensure!(
+        options.repeats > 0 && !options.rates.is_empty(),
+        "nothing to measure: check the servers and the number of rounds"
+    );
     let mut servers = Vec::new();
     for spec in specs {
         let server = Server::start(spec, place)?;
@@ -150,7 +153,7 @@ pub(super) fn micros(histogram: &Histogram<u64>, quantile: f64) -> f64 {
     histogram.value_at_quantile(quantile) as f64 / 1000.0
 }
 
-/// The results as a table.
+/// Formats the results as a table.
 pub fn latency_figures(title: String, results: &[LatencyResult]) -> Figures {
     let columns = [
         "server",
@@ -161,7 +164,7 @@ pub fn latency_figures(title: String, results: &[LatencyResult]) -> Figures {
         "p99 worst run",
         "p99.9 us",
         "max us",
-        "sent late p99 us",
+        "send delay p99 us",
     ];
     let row = |one: &LatencyResult| {
         let whole = |value: f64| format!("{value:.0}");

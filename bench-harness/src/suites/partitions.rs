@@ -1,5 +1,5 @@
-//! What many partitions cost: the same batches into one of them and over all of them, and the memory that
-//! each keeps.
+//! Measures the cost of many partitions: the CPU time for the same batches sent to one partition
+//! and to all, and the memory per partition.
 
 use std::time::Duration;
 
@@ -16,18 +16,18 @@ use crate::stats::{estimate, median};
 /// The broker is left alone for so long before it is asked what it keeps: its next checkpoints are over by then.
 const REST: Duration = Duration::from_secs(20);
 
-/// What is compared.
+/// The parameters of the partitions benchmark.
 #[derive(Clone, Copy, Debug)]
 pub struct PartitionsOptions {
-    /// Partitions that the batches are spread over.
+    /// The number of partitions that the batches are spread over.
     pub partitions: i32,
-    /// Bytes of a batch.
+    /// The batch size in bytes.
     pub batch_bytes: usize,
-    /// Connections, with five requests in flight each.
+    /// The number of connections, each with five requests in flight.
     pub connections: usize,
-    /// Batches that each of the partitions gets in a run; the one partition gets as many in all.
+    /// The number of batches per partition and run. The single partition gets the same total.
     pub batches: u64,
-    /// Measured pairs of runs, after one that is thrown away.
+    /// The number of measured pairs of runs, after one warm-up pair.
     pub pairs: usize,
 }
 
@@ -85,7 +85,7 @@ pub fn partitions(spec: &Spec, options: PartitionsOptions, place: &Place) -> Res
         vec![format!("{count} created"), none(), none(), none(), each(created, empty)],
         row("into one partition".to_owned(), &alone, none(), none()),
         row(format!("over {count}, first time"), &[first], none(), each(written, created)),
-        vec!["both, after a rest".to_owned(), none(), none(), none(), each(rested, empty)],
+        vec!["both, after idling".to_owned(), none(), none(), none(), each(rested, empty)],
         row(
             format!("over {count}"),
             &spread,
@@ -99,7 +99,7 @@ pub fn partitions(spec: &Spec, options: PartitionsOptions, place: &Place) -> Res
         options.batch_bytes,
         options.connections
     );
-    let columns = ["batches", "CPU-s/GB", "MB/s", "CPU of one / of many", "KiB more a partition"];
+    let columns = ["batches", "CPU-s/GB", "MB/s", "CPU of one / of many", "extra KiB/partition"];
     Ok(Figures { title, columns: columns.map(str::to_owned).to_vec(), rows })
 }
 

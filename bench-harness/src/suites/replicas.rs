@@ -1,4 +1,4 @@
-//! What three replicas cost: acks=all on three nodes of this machine, all their processes counted.
+//! Measures acks=all with three replicas on this machine, counting the CPU time of all three nodes.
 
 use anyhow::Result;
 use indicatif::ProgressBar;
@@ -11,12 +11,13 @@ use crate::server::{Place, Spec};
 use crate::stats::{estimate, median};
 use crate::{canary, client::Client};
 
-/// What is sent.
+/// The parameters of the replication benchmark.
 #[derive(Clone, Copy, Debug)]
 pub struct ReplicasOptions {
-    /// Batches of 256 KiB in a closed loop; ten times as many single records follow by schedule.
+    /// The number of 256 KiB batches in the closed loop. Ten times as many single records follow in
+    /// an open loop.
     pub batches: u64,
-    /// Rounds that count, and those before them.
+    /// The number of warm-up rounds and measured rounds.
     pub rounds: crate::compare::Rounds,
 }
 
@@ -45,8 +46,8 @@ pub fn replicas(
     }
     progress.finish_and_clear();
     let title = format!(
-        "three replicas, acks=all, {PARTITIONS} partitions: batches of 256 KiB in a closed loop; latency of \
-         {RATE} records of 1,000 B a second"
+        "three replicas, acks=all, {PARTITIONS} partitions: batches of 256 KiB in a closed \
+         loop; latency at {RATE} records of 1,000 B per second"
     );
     let columns = ["servers", "CPU-s/GB", "CPU of the first / this", "MB/s", "p50 ms", "p99 ms"];
     let rows = arms.iter().map(|arm| arm.row(&arms[0])).collect();

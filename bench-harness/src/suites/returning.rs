@@ -1,9 +1,10 @@
-//! After a restart or a cut network all clients are back at once, each with a handshake and a login. What does one
-//! notice that is there already?
+//! Measures the latency of a connected client while many others reconnect with TLS and SASL, as
+//! after a restart or a network partition.
 //!
-//! Each round has a new broker. That client writes by a schedule, beside them and then as long alone. Elsewhere each
-//! would have a machine of its own, so here it goes first and they take what is left: else its waits for this
-//! program's processor would be measured. The broker has no priority.
+//! Each round uses a new broker. The measured client produces in an open loop, first during the
+//! reconnects and then alone for the same time. Real clients would run on separate machines, so the
+//! measured client gets CPU priority over the others. Otherwise the result would include its waits
+//! for this program's CPU. The broker has no priority.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -27,12 +28,12 @@ use crate::security::Security;
 use crate::server::{Place, Server, Spec, free_port};
 use crate::stats::{estimate, median};
 
-/// Who comes.
+/// The parameters of the reconnect benchmark.
 #[derive(Clone, Copy, Debug)]
 pub struct ReturningOptions {
-    /// So many clients.
+    /// The number of clients that reconnect.
     pub clients: usize,
-    /// So often.
+    /// The number of measured rounds.
     pub rounds: usize,
 }
 
@@ -52,9 +53,12 @@ const GAP_NS: u64 = 1_000_000;
 const RECORDS_MIN: u64 = 100;
 const START_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Measures each of `specs`, which are of Millrace, with SASL_SSL and the certificates that it makes for a trial.
+/// Measures each Millrace broker in `specs`, using SASL_SSL with generated test certificates.
 pub fn returning(specs: &[Spec], options: ReturningOptions, place: &Place) -> Result<Figures> {
-    ensure!(options.clients > 0 && options.rounds > 0, "nothing to run");
+    ensure!(
+        options.clients > 0 && options.rounds > 0,
+        "nothing to measure: check the servers and the number of rounds"
+    );
     sys::raise_open_files()?;
     let progress = ProgressBar::new((specs.len() * options.rounds) as u64);
     let (mut rows, mut is_fair) = (Vec::new(), true);
@@ -69,7 +73,7 @@ pub fn returning(specs: &[Spec], options: ReturningOptions, place: &Place) -> Re
                 Ok((measure(&server, &security, options.clients)?, is_first))
             };
             let measured: Result<_> = std::thread::scope(|scope| scope.spawn(first).join())
-                .map_err(|_| anyhow!("the measuring thread ended"))?;
+                .map_err(|_| anyhow!("the measurement thread panicked"))?;
             let (sample, is_first) = measured?;
             samples.push(sample);
             is_fair &= is_first;
@@ -81,18 +85,18 @@ pub fn returning(specs: &[Spec], options: ReturningOptions, place: &Place) -> Re
     let doubt = if is_fair {
         ""
     } else {
-        "; without CAP_SYS_NICE the one that is there waits for them here"
+        "; without CAP_SYS_NICE, the measured client competes with them for this program's CPU"
     };
     let title = format!(
-        "{} clients come back at once; medians of {} rounds{doubt}",
+        "{} clients reconnect at once; medians of {} rounds{doubt}",
         options.clients, options.rounds
     );
     let columns = [
         "server",
-        "all in, ms",
+        "all connected, ms",
         "CPU-ms each",
-        "p50 alone, beside us",
-        "p99 alone, beside us",
+        "p50 alone, during us",
+        "p99 alone, during us",
         "p99 ratio",
     ];
     Ok(Figures { title, columns: columns.map(str::to_owned).to_vec(), rows })
@@ -102,7 +106,7 @@ pub fn returning(specs: &[Spec], options: ReturningOptions, place: &Place) -> Re
 fn secured(spec: &Spec, directory: &Path) -> Result<(Spec, Security)> {
     let mut spec = spec.clone();
     let Spec::Millrace { program, set, .. } = &mut spec else {
-        bail!("only Millrace is set up for it")
+        bail!("this benchmark supports only Millrace")
     };
     let made = Command::new(program).args(["certs", "make"]).arg(directory).output()?;
     ensure!(made.status.success(), "{}", String::from_utf8_lossy(&made.stderr));
@@ -162,9 +166,9 @@ fn measure(server: &Server, security: &Security, clients: usize) -> Result<Sampl
     });
     // They stay until the end.
     let come_in =
-        come_in.into_iter().map(|it| it.map_err(|_| anyhow!("a thread of clients ended"))?);
+        come_in.into_iter().map(|it| it.map_err(|_| anyhow!("a client thread panicked"))?);
     let (_all, beside) =
-        (come_in.collect::<Result<Vec<_>>>().context("a client that came back")?, beside?);
+        (come_in.collect::<Result<Vec<_>>>().context("a client could not reconnect")?, beside?);
     let cpu_ms = meter::read(server.pid())?.since(before).cpu_ns as f64 / 1e6 / clients as f64;
     let alone = write_until(there, |count| count >= beside.len())?;
     Ok(Sample { took_ms: (beside.len() * GAP_NS) as f64 / 1e6, beside, alone, cpu_ms })
@@ -191,7 +195,10 @@ fn write_until(broker: &mut Broker, is_over: impl Fn(u64) -> bool) -> Result<His
         }
         let response = broker.call(&request, 12)?;
         let mut parts = response.responses.iter().flat_map(|topic| &topic.partition_responses);
-        ensure!(parts.next().is_some_and(|part| part.error_code == 0), "a record was refused");
+        ensure!(
+            parts.next().is_some_and(|part| part.error_code == 0),
+            "the broker rejected a record"
+        );
         took.record(sys::mono().0 - due)?;
     }
     Ok(took)

@@ -1,6 +1,6 @@
-//! What a round trip of a small message costs a server on each loop: system calls, and CPU time.
+//! Measures the system calls and CPU time of a small round trip on each event loop.
 //!
-//! Counting slows a server down, so the time is taken in runs without it.
+//! Counting system calls slows a server down, so the time is measured in separate runs.
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
@@ -13,24 +13,27 @@ use crate::meter::{self, SyscallCounter};
 use crate::server::{Place, Server, Spec};
 use crate::stats::{estimate, median};
 
-/// What is sent.
+/// The parameters of the round-trip benchmark.
 #[derive(Clone, Copy, Debug)]
 pub struct RoundTripsOptions {
-    /// Connections, each with one message on its way.
+    /// The number of connections, each with one message in flight.
     pub connections: usize,
-    /// Messages on each in a run.
+    /// The number of messages per connection and run.
     pub messages: usize,
-    /// Rounds.
+    /// The number of measured rounds.
     pub rounds: usize,
 }
 
 /// Of a message, its length in front included.
 const MESSAGE_BYTES: u8 = 100;
 
-/// Measures `echo` on each of `loops`; the others are held against the first.
+/// Measures `echo` on each of `loops`, relative to the first.
 pub fn round_trips(loops: &[Loop], options: RoundTripsOptions, place: &Place) -> Result<Figures> {
     let RoundTripsOptions { connections, messages, rounds } = options;
-    ensure!(connections > 0 && messages > 0 && rounds > 0, "nothing to run");
+    ensure!(
+        connections > 0 && messages > 0 && rounds > 0,
+        "nothing to measure: check the servers and the number of rounds"
+    );
     let trips = (connections * messages) as f64;
     let start = |serve: &Loop| {
         let (kind, files) = (Kind::Echo, Files::Nowhere);
@@ -62,7 +65,7 @@ pub fn round_trips(loops: &[Loop], options: RoundTripsOptions, place: &Place) ->
         ]);
     }
     let title = format!("a round trip of {MESSAGE_BYTES} B, {connections} connections");
-    let columns = ["loop", "system calls", "CPU-us", "x of the first"];
+    let columns = ["loop", "system calls", "CPU-us", "relative to first"];
     Ok(Figures { title, columns: columns.map(str::to_owned).to_vec(), rows })
 }
 
@@ -80,7 +83,7 @@ fn play(server: &Server, options: RoundTripsOptions) -> Result<()> {
     for left in (0..options.messages).rev() {
         for stream in &mut streams {
             stream.read_exact(&mut back)?;
-            ensure!(back == message, "{} has answered with other bytes", server.spec().name());
+            ensure!(back == message, "{} echoed different bytes", server.spec().name());
             if left > 0 {
                 stream.write_all(&message)?;
             }

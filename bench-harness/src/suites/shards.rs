@@ -1,7 +1,7 @@
-//! What a second, a fourth, an eighth shard costs: the same load on brokers that differ in nothing else.
+//! Measures the cost of additional shards, with the same workload on otherwise identical brokers.
 //!
-//! With one address, requests land on any shard, and most of them cross to the partition's owner. With an
-//! address each, clients go to the owner.
+//! With one address, a request can arrive on any shard, and most requests must cross to the
+//! partition's owner. With an address per shard, clients connect to the owner.
 
 use anyhow::{Context as _, Result};
 
@@ -12,14 +12,14 @@ use crate::load::Pace;
 use crate::server::{Place, SHARD_LISTENERS, Spec};
 use crate::stats::estimate;
 
-/// What is compared.
+/// The parameters of the shards benchmark.
 #[derive(Clone, Debug)]
 pub struct ShardsOptions {
-    /// Numbers of shards; the first is what the others are held against.
+    /// The shard counts. The others are compared with the first.
     pub counts: Vec<u16>,
-    /// Rounds.
+    /// The number of warm-up rounds and measured rounds.
     pub rounds: Rounds,
-    /// Multiplies the work of a run.
+    /// A factor for the amount of work per run.
     pub scale: f64,
 }
 
@@ -31,8 +31,7 @@ const COUNTED: [(&str, &str); 4] = [
     ("turns/req", "millrace_driver_turns_total"),
 ];
 
-/// Runs one suite's load on a broker with each number of shards, with one address and with an address
-/// each.
+/// Runs one suite's workload for each shard count, with one address and with an address per shard.
 pub fn shards(
     suite: Suite,
     broker: &Spec,
@@ -50,9 +49,9 @@ pub fn shards(
         }
     }
     let arms = compare(&specs, &recipe.workload, options.rounds, place, recipe.says)?;
-    let first = arms.first().context("no number of shards")?;
+    let first = arms.first().context("at least one shard count is required")?;
     let mut columns =
-        vec!["arm", "CPU-us/req", "x of the first", "95 % interval", "req/s", "p99 us"];
+        vec!["arm", "CPU-us/req", "relative to first", "95 % interval", "req/s", "p99 us"];
     columns.extend(COUNTED.iter().map(|(column, _)| column));
     Ok(Figures {
         title: format!("shards, {}", recipe.says),

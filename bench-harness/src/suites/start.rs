@@ -1,4 +1,4 @@
-//! How long a broker takes to its first answer: empty, with partitions, after a kill.
+//! Measures a broker's time to its first response: when empty, with partitions, and after a kill.
 
 use std::time::{Duration, Instant};
 
@@ -11,12 +11,12 @@ use crate::meter;
 use crate::server::{Place, Server, Spec};
 use crate::stats::median;
 
-/// How much is there.
+/// The parameters of the startup benchmark.
 #[derive(Clone, Copy, Debug)]
 pub struct StartOptions {
-    /// Partitions.
+    /// The number of partitions of the topic.
     pub partitions: i32,
-    /// Starts of each kind; the median is reported.
+    /// The number of starts of each kind. The median is reported.
     pub repeats: usize,
 }
 
@@ -45,10 +45,10 @@ struct Arm {
 
 const TOPIC: &str = "start";
 
-/// Measures brokers in rounds of alternating order; a table for each.
+/// Measures brokers in rounds of alternating order, and returns a table for each.
 pub fn start(specs: &[Spec], options: StartOptions, place: &Place) -> Result<Vec<Figures>> {
     let StartOptions { partitions, repeats } = options;
-    ensure!(repeats > 0, "no repeat");
+    ensure!(repeats > 0, "--repeats must be above 0");
     let mut arms: Vec<Arm> = specs.iter().map(|_| Arm::default()).collect();
     let last = specs.len().saturating_sub(1);
     let turns = || {
@@ -122,12 +122,13 @@ fn figures(spec: &Spec, arm: &Arm, partitions: i32) -> Figures {
         vec![what, response, all, of(|it| Some(it.cpu_ms)), of(|it| Some(it.resident_mb))]
     };
     let rows = [
-        ("first start, empty folder".to_owned(), &arm.empty),
+        ("first start, empty directory".to_owned(), &arm.empty),
         (format!("create {partitions} partitions"), &arm.created),
         (format!("start after a clean stop, {partitions} partitions"), &arm.clean),
         (format!("start after kill -9, {partitions} partitions"), &arm.killed),
     ];
     let title = format!("{}: a clean stop took {:.1} ms", spec.name(), median(&arm.stops_ms));
-    let columns = ["state", "first answer ms", "all partitions ms", "CPU ms since start", "RSS MB"];
+    let columns =
+        ["state", "first response ms", "all partitions ms", "CPU ms since start", "RSS MB"];
     Figures { title, columns: columns.map(str::to_owned).to_vec(), rows: rows.map(row).to_vec() }
 }

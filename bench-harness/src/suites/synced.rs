@@ -1,7 +1,7 @@
-//! What acknowledgements cost that wait for a sync, with few partitions and with many.
+//! Measures acknowledgements that wait for an fsync, with few partitions and with many.
 //!
-//! Servers run one at a time, in rounds of alternating order, each round on a new folder: what one of them
-//! syncs in the background would show in another's figures.
+//! Servers run one at a time, in rounds of alternating order and each time on a new directory.
+//! Otherwise one server's background fsyncs would affect another's results.
 
 use std::fs::File;
 use std::os::fd::AsFd as _;
@@ -19,16 +19,16 @@ use crate::load::{self, BatchShape, Outcome, Pace, ProducePlan, ProduceShape, Ru
 use crate::server::{Place, Server, Spec};
 use crate::stats::{estimate, median};
 
-/// What is sent.
+/// The parameters of the fsync benchmark.
 #[derive(Clone, Copy, Debug)]
 pub struct SyncedOptions {
-    /// How many partitions are many.
+    /// The number of partitions in the many-partition cases.
     pub partitions: i32,
-    /// Requests a second where they come by schedule.
+    /// The requests per second in the open-loop cases.
     pub rate: u32,
-    /// Length of such a run, s. Closed loops take half as long.
+    /// The duration of an open-loop run in seconds. Closed loops take half as long.
     pub seconds: u32,
-    /// Rounds.
+    /// The number of measured rounds.
     pub rounds: usize,
 }
 
@@ -65,15 +65,18 @@ const YOUNG_BYTES: u64 = 512 << 20;
 /// The case that other latencies are held against.
 const ONE_PARTITION: usize = 1;
 
-/// Measures all `specs`; throughputs are held against the first. Returns a table, and curves of the latencies
-/// with many partitions.
+/// Measures all `specs`, with throughput relative to the first. Returns a table and the latency
+/// curves of the many-partition cases.
 pub fn synced(
     specs: &[Spec],
     options: SyncedOptions,
     place: &Place,
 ) -> Result<(Figures, Vec<LatencyResult>)> {
-    ensure!(options.rounds > 0 && options.rate > 0 && options.seconds > 0, "nothing to run");
-    ensure!(options.partitions > 16, "many partitions are more than 16");
+    ensure!(
+        options.rounds > 0 && options.rate > 0 && options.seconds > 0,
+        "nothing to measure: check the servers and the number of rounds"
+    );
+    ensure!(options.partitions > 16, "--partitions must be above 16");
     let cases = cases(options);
     let mut samples = vec![vec![Vec::new(); cases.len()]; specs.len()];
     let progress = ProgressBar::new((options.rounds * specs.len() * cases.len()) as u64);
@@ -101,8 +104,9 @@ pub fn synced(
         }
     }
     let title = format!(
-        "flush.messages=1, records of 1,000 B, {CONNECTIONS} connections, medians of {} rounds; ratio: by \
-         schedule p99 over that of one partition, else MB/s over those of the first server",
+        "flush.messages=1, records of 1,000 B, {CONNECTIONS} connections, medians of {} \
+         rounds; ratio: in an open loop, p99 relative to one partition, otherwise MB/s \
+         relative to the first server",
         options.rounds
     );
     let columns = [
@@ -114,7 +118,7 @@ pub fn synced(
         "syncs/s",
         "ratio",
         "created in ms",
-        "syncs over the first's",
+        "syncs relative to first",
     ];
     Ok((Figures { title, columns: columns.map(str::to_owned).to_vec(), rows }, curves))
 }

@@ -1,8 +1,8 @@
-//! What a transaction costs: records into some partitions and a commit, one after the other, beside the same
-//! records without one.
+//! Measures sequential transactions over several partitions, compared with the same records without
+//! transactions.
 //!
-//! Each producer has a connection and waits for every answer. The latency is from the first byte of a
-//! transaction to the answer that says that it is committed; without one, to the answer for its records.
+//! Each producer has one connection and waits for every response. Latency runs from a transaction's
+//! first byte to the commit response, or to the produce response without a transaction.
 
 use std::thread;
 use std::time::{Duration, Instant};
@@ -22,20 +22,21 @@ use crate::meter;
 use crate::server::{Place, Server, Spec};
 use crate::stats::median;
 
-/// What is written.
+/// The parameters of the transactions benchmark.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TransactionsOptions {
-    /// Producers at the same time.
+    /// The number of concurrent producers.
     pub producers: usize,
-    /// Transactions that each commits in a run.
+    /// The number of transactions per producer and run.
     pub transactions: usize,
-    /// Records of a transaction, spread over the partitions.
+    /// The number of records per transaction, spread over the partitions.
     pub records: usize,
-    /// Bytes of a record's value.
+    /// The size of a record's value in bytes.
     pub record_bytes: usize,
-    /// Partitions, each of which every transaction writes to.
+    /// The number of partitions. Every transaction writes to all of them.
     pub partitions: usize,
-    /// Measured runs of each server with and without transactions, after one that is thrown away.
+    /// The number of measured runs per server, with and without transactions, after one warm-up
+    /// run.
     pub rounds: usize,
 }
 
@@ -56,7 +57,7 @@ struct Cost {
     p99_ms: f64,
 }
 
-/// Measures brokers, in turn and back again.
+/// Measures the brokers in alternating order.
 pub fn transactions(
     specs: &[Spec],
     options: TransactionsOptions,
@@ -113,7 +114,7 @@ pub fn transactions(
         options.rounds,
         options.transactions
     );
-    let columns = ["server", "records", "CPU-us each", "a second", "p50 ms", "p99 ms"];
+    let columns = ["server", "records", "CPU-us each", "per second", "p50 ms", "p99 ms"];
     Ok(Figures { title, columns: columns.map(str::to_owned).to_vec(), rows })
 }
 
@@ -184,7 +185,11 @@ impl Producer {
             if response.error_code == 0 {
                 break response;
             }
-            ensure!(begun.elapsed() < TIMEOUT, "no producer id: error {}", response.error_code);
+            ensure!(
+                begun.elapsed() < TIMEOUT,
+                "cannot get a producer ID: error {}",
+                response.error_code
+            );
             thread::sleep(Duration::from_millis(20));
         };
         let shape = BatchShape {
@@ -243,7 +248,7 @@ impl Producer {
                 None => break,
                 // The last transaction is not everywhere at its end yet. What is in already is known again.
                 Some(CONCURRENT_TRANSACTIONS) => {}
-                Some(code) => bail!("produce: error {code}"),
+                Some(code) => bail!("produce failed: error {code}"),
             }
         }
         if has_transactions {
@@ -260,7 +265,7 @@ impl Producer {
             committed: true,
         };
         let response = self.client.call(&request, END_VERSION)?;
-        ensure!(response.error_code == 0, "a commit: error {}", response.error_code);
+        ensure!(response.error_code == 0, "commit failed: error {}", response.error_code);
         if (self.id, self.epoch) != (response.producer_id, response.producer_epoch) {
             (self.id, self.epoch) = (response.producer_id, response.producer_epoch);
             self.sequence = 0;

@@ -1,4 +1,5 @@
-//! Three nodes on this machine, each broker and controller, with the ids 1 to 3; or `tee` and two sinks.
+//! Starts a local cluster of three combined broker and controller nodes with IDs 1 to 3, or a `tee`
+//! baseline with two sinks.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -53,7 +54,7 @@ impl Trio {
         nodes.iter_mut().try_for_each(Server::await_response)?;
         let trio = Self { nodes };
         if !spec.is_baseline() {
-            wait_for("three nodes", || {
+            wait_for("the cluster needs three nodes", || {
                 Ok(trio.controller()? > 0 && trio.metadata()?.brokers.len() == 3)
             })?;
         }
@@ -71,7 +72,10 @@ impl Trio {
         let topics = vec![TopicData { topic_name: "__cluster_metadata".to_owned(), partitions }];
         let response = self.client()?.call(&DescribeQuorumRequest { topics }, 1)?;
         let mut all = response.topics.iter().flat_map(|topic| &topic.partitions);
-        Ok(all.find(|it| it.current_voters.len() == 3).context("not all vote")?.leader_id)
+        Ok(all
+            .find(|it| it.current_voters.len() == 3)
+            .context("not all nodes are voters")?
+            .leader_id)
     }
 
     /// Makes topics by one request, each with a partition for each list of replicas.
@@ -89,7 +93,12 @@ impl Trio {
         });
         let request = CreateTopicsRequest { topics: topics.collect(), ..Default::default() };
         for it in self.client()?.call(&request, 5)?.topics {
-            ensure!(it.error_code == 0, "creating {}: error code {}", it.name, it.error_code);
+            ensure!(
+                it.error_code == 0,
+                "cannot create topic {}: error code {}",
+                it.name,
+                it.error_code
+            );
         }
         Ok(())
     }
@@ -160,7 +169,7 @@ pub(super) fn wait_for(what: &str, mut is_so: impl FnMut() -> Result<bool>) -> R
         if matches!(response, Ok(true)) {
             return Ok(());
         }
-        ensure!(begun.elapsed() < TIMEOUT, "waited in vain for {what}: {response:?}");
+        ensure!(begun.elapsed() < TIMEOUT, "timed out waiting for {what}: {response:?}");
         std::thread::sleep(Duration::from_millis(20).max(begun.elapsed() / 50));
     }
 }

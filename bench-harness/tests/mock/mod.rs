@@ -1,4 +1,5 @@
-//! A broker in memory that speaks just enough of Kafka's protocol, and can be told to spoil one record.
+//! An in-memory broker that implements a minimal part of the Kafka protocol and can corrupt one
+//! record on request.
 
 #![allow(clippy::unwrap_used, reason = "a test's broker ends its test when something is odd")]
 

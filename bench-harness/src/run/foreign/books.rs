@@ -1,4 +1,5 @@
-//! What the clients of another protocol were told, and when: acknowledgements and records.
+//! Records the acknowledgements and records that the clients of another protocol receive, with
+//! their times.
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
@@ -86,7 +87,9 @@ impl Books {
         let mut pages = self.pages();
         let Some(mut tape) = pages.tape.take() else { return };
         if pages.responded < pages.sent {
-            tape.sheet.errors.insert("never answered".to_owned(), pages.sent - pages.responded);
+            tape.sheet
+                .errors
+                .insert("no response received".to_owned(), pages.sent - pages.responded);
         }
         tape.finish();
     }

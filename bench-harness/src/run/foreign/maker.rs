@@ -1,6 +1,7 @@
-//! Records when they are due, in the batches that a producer of Kafka's protocol would make of them.
+//! Creates records on schedule and batches them as a Kafka producer would.
 //!
-//! A thread of its own: the timers of the clients' runtime count in milliseconds.
+//! It runs on its own thread, because the timers of the clients' runtime have only millisecond
+//! resolution.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

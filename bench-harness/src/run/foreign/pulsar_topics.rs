@@ -1,7 +1,9 @@
-//! Apache Pulsar: topics of `public/default`, which the broker makes when they are used.
+//! The Apache Pulsar client. It uses topics in `public/default`, which the broker creates on first
+//! use.
 //!
-//! Subscriptions are not durable and acknowledge nothing, as consumers of Kafka's protocol commit nothing here. Its
-//! protocol cannot delete a topic; by default the broker deletes one that has no subscription and no producer.
+//! Subscriptions are not durable and acknowledge nothing, just as the benchmark's Kafka consumers
+//! commit nothing. The protocol cannot delete a topic, but by default the broker deletes one
+//! without subscriptions or producers.
 
 use anyhow::{Result, bail, ensure};
 use futures_util::StreamExt as _;
@@ -24,7 +26,7 @@ impl Client for Topics {
     type Writer = Producer<TokioExecutor>;
 
     async fn open(address: &Address, _: &[String]) -> Result<Self> {
-        ensure!(address.user.is_none(), "logins to Pulsar are not made");
+        ensure!(address.user.is_none(), "Pulsar authentication is not supported");
         let connect = || Pulsar::builder(format!("pulsar://{address}"), TokioExecutor).build();
         Ok(Self { writing: connect().await?, reading: connect().await? })
     }
@@ -70,7 +72,7 @@ impl Client for Topics {
             while let Some(message) = consumer.next().await {
                 inbox.take(&message?.payload.data);
             }
-            bail!("the broker has ended a subscription")
+            bail!("the broker closed a subscription")
         })
     }
 

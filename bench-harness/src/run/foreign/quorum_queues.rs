@@ -1,4 +1,5 @@
-//! RabbitMQ's quorum queues, by AMQP 0-9-1 with publisher confirms. The protocol knows no batches.
+//! The client for RabbitMQ quorum queues, using AMQP 0-9-1 with publisher confirms. The protocol
+//! has no batches.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -92,7 +93,7 @@ impl Client for Queues {
                     channel.basic_ack(BasicAckArguments::new(tag, true)).await?;
                 }
             }
-            bail!("the broker has ended a subscription")
+            bail!("the broker closed a subscription")
         })
     }
 

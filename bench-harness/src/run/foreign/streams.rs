@@ -1,4 +1,5 @@
-//! RabbitMQ's streams, by their own protocol and its makers' client, which needs RabbitMQ 3.11 or later.
+//! The client for RabbitMQ streams, using the official stream client. It requires RabbitMQ 3.11 or
+//! later.
 
 use std::mem::ManuallyDrop;
 use std::sync::Arc;
@@ -75,7 +76,7 @@ impl Client for Streams {
             while let Some(delivery) = consumer.next().await {
                 inbox.take(delivery?.message().data().unwrap_or_default());
             }
-            bail!("the broker has ended a subscription")
+            bail!("the broker closed a subscription")
         })
     }
 

@@ -1,4 +1,5 @@
-//! Which connection a producer's batches take: one to each leader, made anew when it breaks or a leader moves.
+//! Manages each producer's connection to each leader, and reconnects after a failure or a leader
+//! change.
 
 use anyhow::Result;
 

@@ -1,14 +1,12 @@
-//! One producer's transactions, one after the other: records, all of them answered, and a commit.
+//! The transactions of one producer, which run one after another:
 //!
-//! | State | records are taken | goes on when |
-//! | --- | --- | --- |
-//! | `Taking` | yes | it has as many as it may, or its time is over |
-//! | `Flushing` | no | all its batches are answered |
-//! | `Ending` | no | the coordinator has answered |
+//! - `Taking` accepts records until the record limit or the time limit is reached.
+//! - `Flushing` waits until all batches are acknowledged.
+//! - `Ending` waits for the coordinator's response to the commit.
 //!
-//! Requests are those of KIP-890: a batch brings its partition into the transaction, and a commit tells the epoch of
-//! the next one. While the last transaction is not at its end everywhere, the first batches of the next one are refused
-//! and sent again, as every client does.
+//! The protocol is that of KIP-890: a batch adds its partition to the transaction, and the commit
+//! response carries the next epoch. Until the previous transaction has completed everywhere, the
+//! first batches of the next one are rejected and retried, as in any client.
 
 use std::time::{Duration, Instant};
 
@@ -104,7 +102,7 @@ impl Transaction {
                         && link.versions.of::<EndTxnRequest>(END_VERSION)? == END_VERSION;
                     ensure!(
                         has_both,
-                        "transactions need a broker with those of KIP-890 (Kafka 4.0)"
+                        "transactions require a broker that supports KIP-890 (Kafka 4.0 or later)"
                     );
                     return Ok(Self {
                         id,
@@ -123,11 +121,11 @@ impl Transaction {
                 }
                 ensure!(
                     begun.elapsed() < TIMEOUT,
-                    "no producer id: {}",
+                    "cannot get a producer ID: {}",
                     name_of(response.error_code)
                 );
             }
-            ensure!(begun.elapsed() < TIMEOUT, "no coordinator of transactions");
+            ensure!(begun.elapsed() < TIMEOUT, "cannot find the transaction coordinator");
             std::thread::sleep(Duration::from_millis(20));
         }
     }
@@ -222,7 +220,7 @@ impl Transaction {
         loop {
             if let Some(frame) = self.link.frame()? {
                 let (_, response) = read_response::<EndTxnRequest>(frame, END_VERSION)
-                    .map_err(|error| anyhow::anyhow!("an answer that cannot be read: {error}"))?;
+                    .map_err(|error| anyhow::anyhow!("cannot decode a response: {error}"))?;
                 return self.take_response(&response, poller, data);
             } else if !self.link.receive()? {
                 return Ok(None);
@@ -242,7 +240,7 @@ impl Transaction {
                 self.request(poller, data)?;
                 return Ok(None);
             }
-            Some(_) | None => bail!("ending a transaction: {}", name_of(response.error_code)),
+            Some(_) | None => bail!("cannot end a transaction: {}", name_of(response.error_code)),
         }
         if (self.producer_id, self.epoch) != (response.producer_id, response.producer_epoch) {
             (self.producer_id, self.epoch) = (response.producer_id, response.producer_epoch);

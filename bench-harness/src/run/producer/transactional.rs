@@ -1,5 +1,6 @@
-//! What producers do besides where they write in transactions: who takes records, when a transaction ends, and what is
-//! sent again because the one before it has not ended everywhere.
+//! The transactional part of a producer thread. It selects a producer that accepts records, ends
+//! transactions, and retries batches that were rejected while the previous transaction was
+//! completing.
 
 use anyhow::{Context as _, Result};
 use millrace_net::ErrorCode;
@@ -82,14 +83,14 @@ impl Worker {
         let data = COORDINATORS + producer as u64;
         let Some(transaction) = &mut self.producers[producer].transaction else { return Ok(()) };
         let ended = transaction.serve(&self.poller, data);
-        let Some(ended) = ended.context("the coordinator of transactions")? else { return Ok(()) };
+        let Some(ended) = ended.context("transaction coordinator")? else { return Ok(()) };
         let now = sys::mono().0;
         self.tape.sheet.counts.transactions += 1;
         for batch in &ended.batches {
             if ended.is_committed {
                 self.count_acknowledged(now, batch)?;
             } else {
-                self.count_refused(batch, "its transaction was aborted");
+                self.count_refused(batch, "transaction aborted");
             }
         }
         Ok(())

@@ -4,6 +4,9 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
+/// The file that selects the default TCP congestion control.
+pub(crate) const CONGESTION_CONTROL: &str = "/proc/sys/net/ipv4/tcp_congestion_control";
+
 /// The root directory that contains `/proc` and `/sys`.
 #[derive(Clone, Debug)]
 pub struct Host {

@@ -12,9 +12,8 @@ use std::path::Path;
 use serde::{Deserialize, Serialize};
 
 use crate::finding::Change;
-use crate::host::Host;
+use crate::host::{CONGESTION_CONTROL, Host};
 
-const CONGESTION_CONTROL: &str = "/proc/sys/net/ipv4/tcp_congestion_control";
 /// The kernel adds each default to these, and leaves it there.
 const CONGESTION_CONTROLS_ALLOWED: &str = "/proc/sys/net/ipv4/tcp_allowed_congestion_control";
 

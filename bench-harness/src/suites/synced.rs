@@ -41,10 +41,18 @@ struct Case {
     /// In a closed loop: of each piece, which is short enough for the pages that were touched before it.
     requests: u64,
     pace: Pace,
-    /// Its topic is created right before.
-    is_first: bool,
-    /// It lasts until every log has made its first sync, with which comes a file of its epochs.
-    is_young: bool,
+    age: Age,
+}
+
+/// The age of the topic that a case writes to.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Age {
+    /// The topic is created immediately before the case.
+    New,
+    /// The case lasts until every log has made its first fsync, which also creates its epoch file.
+    Young,
+    /// Earlier cases have written to the topic.
+    Established,
 }
 
 /// One load on one server, once.
@@ -97,7 +105,7 @@ pub fn synced(
             let is_closed = case.pace == Pace::Closed;
             let against = if is_closed { &samples[0][at] } else { &own[ONE_PARTITION] };
             rows.push(row(*case, spec.name(), &own[at], against, &samples[0][at]));
-            if !is_closed && !case.is_first && case.partitions == options.partitions {
+            if !is_closed && case.age != Age::New && case.partitions == options.partitions {
                 let runs: Vec<Outcome> = own[at].iter().map(|it| it.outcome.clone()).collect();
                 curves.push(result(spec.name(), f64::from(options.rate), &runs)?);
             }
@@ -127,22 +135,22 @@ fn cases(options: SyncedOptions) -> [Case; 9] {
     let (many, requests) =
         (options.partitions, u64::from(options.rate) * u64::from(options.seconds));
     let pace = Pace::Open(f64::from(options.rate));
-    let one = Case { partitions: 1, records: 1, requests, pace, is_first: false, is_young: false };
+    let one = Case { partitions: 1, records: 1, requests, pace, age: Age::Established };
     let piece = requests * 2;
     let closed = Case { partitions: many, pace: Pace::Closed, requests: piece, ..one };
     [
         // Warms up, and is not told.
-        Case { is_first: true, requests: requests.div_ceil(4), ..one },
+        Case { age: Age::New, requests: requests.div_ceil(4), ..one },
         one,
-        Case { partitions: many, is_first: true, requests: many as u64, ..one },
-        Case { is_young: true, ..closed },
+        Case { partitions: many, age: Age::New, requests: many as u64, ..one },
+        Case { age: Age::Young, ..closed },
         closed,
         // Behind that one, so that the logs are busy ones, and may owe syncs for a full half of the write-ahead log.
         Case { partitions: many, ..one },
         Case { records: 16, requests: piece.div_ceil(8), ..closed },
         Case {
             partitions: 16,
-            is_first: true,
+            age: Age::New,
             records: 256,
             requests: piece.div_ceil(128),
             ..closed
@@ -162,7 +170,7 @@ fn measure(server: &Server, case: Case, seconds: u32) -> Result<Sample> {
     // What the load before has left unwritten is not this one's to pay for.
     sys::sync_filesystem(File::open(&server.place().dir)?.as_fd())?;
     let begun = Instant::now();
-    if case.is_first && !server.spec().is_baseline() {
+    if case.age == Age::New && !server.spec().is_baseline() {
         let configs = [("flush.messages".to_owned(), "1".to_owned())];
         Client::connect(server.addr())?.create_topic(&topic, partitions, &configs)?;
     }
@@ -177,8 +185,11 @@ fn measure(server: &Server, case: Case, seconds: u32) -> Result<Sample> {
     };
     let mut outcome = piece()?;
     let whole_ns = u64::from(seconds) * 1_000_000_000;
-    let (ns_max, bytes_max) =
-        if case.is_young { (whole_ns, YOUNG_BYTES) } else { (whole_ns / 2, CLOSED_BYTES_MAX) };
+    let (ns_max, bytes_max) = if case.age == Age::Young {
+        (whole_ns, YOUNG_BYTES)
+    } else {
+        (whole_ns / 2, CLOSED_BYTES_MAX)
+    };
     while pace == Pace::Closed && outcome.wall_ns < ns_max && outcome.record_bytes < bytes_max {
         let next = piece()?;
         outcome.record_bytes += next.record_bytes;
@@ -212,9 +223,9 @@ fn row(
     let mb: Figure = |it| it.outcome.record_bytes as f64 * 1000.0 / it.outcome.wall_ns as f64;
     let syncs: Figure = |it| it.syncs.unwrap_or(0.0) * 1e9 / it.outcome.wall_ns as f64;
     let (how, compared) = match case.pace {
-        Pace::Open(_) if case.is_first => ("first records".to_owned(), p99),
+        Pace::Open(_) if case.age == Age::New => ("first records".to_owned(), p99),
         Pace::Open(rate) => (format!("{rate}/s"), p99),
-        Pace::Closed | Pace::Shared if case.is_young => {
+        Pace::Closed | Pace::Shared if case.age == Age::Young => {
             (format!("closed loop, {} kB, new logs", case.records), mb)
         }
         Pace::Closed | Pace::Shared => (format!("closed loop, {} kB", case.records), mb),

@@ -1,7 +1,7 @@
 //! Checks congestion control, connection backlogs and socket buffers.
 
 use crate::finding::{Change, Finding, Grade, Recommendation, Who, bytes_text};
-use crate::host::Host;
+use crate::host::{CONGESTION_CONTROL, Host};
 
 /// Connections that may wait to be accepted.
 const BACKLOG_MIN: u64 = 1024;
@@ -39,7 +39,7 @@ pub(super) fn look(host: &Host, findings: &mut Vec<Finding>) {
         who: Who::Root,
     };
     const CONTROL: &str = "net.ipv4.tcp_congestion_control";
-    if let Some(control) = host.text("/proc/sys/net/ipv4/tcp_congestion_control") {
+    if let Some(control) = host.text(CONGESTION_CONTROL) {
         let grade = if control.starts_with("bbr") { Grade::Warning } else { Grade::Good };
         findings.push(CONGESTION.found(control, grade, vec![Change::sysctl(CONTROL, "cubic")]));
     }

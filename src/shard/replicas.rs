@@ -60,11 +60,11 @@ enum Timer {
     Replicas,
     /// The backoff of a leader's fetcher is over.
     Follow(BrokerId),
-    /// The shard stops waiting for the files of new logs.
+    /// The shard stops waiting for the files of new logs to be created.
     Making,
 }
 
-/// What other components must react to.
+/// An event that other components must react to.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum ReplicaEvent {
     /// This broker leads the partition. `is_new` means that its log was just created.

@@ -1,18 +1,17 @@
-//! The shard's compactions: which log is next, how fast, and what becomes known of it.
+//! Schedules log compaction: chooses the next log, throttles the work and reports the result.
 //!
 //! ```text
-//!  due ─▶ the dirtiest log that is dirty enough, or overdue ─▶ begin ─┐
-//!   ▲                                                                 ▼
-//!   │ nothing to do: log.cleaner.backoff.ms          a piece is done ─┴▶ at the rate allowed: the next
-//!   └──────────────── done: what is clean is written down, the next log ◀─┘
+//! timer ─▶ choose the dirtiest eligible log ─▶ run one step ◀─▶ wait for the rate limit
+//!   ▲        │ none: log.cleaner.backoff.ms      │ done: write the cleaner checkpoint
+//!   └────────┴───────────────────────────────────┘
 //! ```
 //!
-//! One log at a time. What a compaction does is in `engine/src/compaction`; its computing runs on
-//! the process's one thread for that, its reading and writing goes through the driver like all
-//! else. A log whose compaction failed is told, counted, and left alone until the next start, as in
-//! Kafka; a compaction that only found the disk full comes again.
+//! A shard compacts one log at a time. The algorithm is in `engine/src/compaction`. Its CPU work
+//! runs on the process's background compute thread, and its I/O goes through the driver. As in
+//! Kafka, a log whose compaction failed is logged, counted and skipped until the next startup. A
+//! compaction that failed only because the disk was full is retried.
 //!
-//! Shard 0 also keeps `cleaner-offset-checkpoint` of each log dir: the others tell it.
+//! Shard 0 writes the `cleaner-offset-checkpoint` of each log directory for all shards.
 
 pub(crate) mod pace;
 
@@ -32,61 +31,61 @@ use crate::shard::context::tokens::COMPACTION_OWNER;
 use crate::shard::replicas::compaction::pace::Pace;
 use crate::shard::replicas::{Replicas, Timer};
 
-/// A partition's place in `cleaner-offset-checkpoint`: log dir, topic, partition.
+/// The key of a `cleaner-offset-checkpoint` entry: log directory, topic and partition.
 pub(super) type CleanerKey = (usize, Arc<str>, i32);
 
-/// How long one piece may take to be computed before it is worth a line, ms.
+/// A compaction step that takes longer than this is logged as stalled.
 const STALL_MS: u64 = 60_000;
-/// The smallest map of keys, bytes; Kafka does not start with less.
+/// The minimum size of the key map. Kafka does not start with a smaller one.
 const MAP_BYTES_MIN: usize = 1 << 20;
-/// Bounds of a read, bytes. Each piece is three rounds between the shard and the background, which
-/// is to take less time than the piece; and one whose end was waited for is a millisecond's work.
+/// The bounds of one read. A step takes three round trips between the shard and the background
+/// thread, which should cost less than the step itself. A step that must be waited for should take
+/// about a millisecond.
 const READ_BYTES_MIN: u32 = 4 << 10;
-/// See [`READ_BYTES_MIN`].
 const READ_BYTES_MAX: u32 = 1 << 20;
 
-/// The compaction that is under way.
+/// The compaction in progress.
 #[derive(Debug)]
 struct Running {
     id: PartitionId,
     slot: u32,
     since: Mono,
-    /// When its last piece began.
+    /// When its latest step began.
     moved_at: Mono,
     is_stalled: bool,
 }
 
-/// See the file's head.
+/// The compaction state of one shard.
 #[derive(Debug, Default)]
 pub(super) struct Compactions {
     running: Option<Running>,
-    /// Bytes read and written beyond what the rate allowed up to `owed_at`.
+    /// The bytes read and written in excess of the rate limit, as of `owed_at`.
     owed_bytes: u64,
     owed_at: Mono,
     pace: Pace,
-    /// As the image of this offset has it.
+    /// The cached settings, with the offset of the image that they were read from.
     allowance: Option<(i64, Allowance)>,
     deadline: Option<Mono>,
-    /// What logs told and nobody has looked at.
+    /// Unhandled compaction events, by partition slot.
     events: Vec<(u32, CompactionEvent)>,
-    /// Logs whose compaction failed.
+    /// The logs whose compaction failed.
     uncleanable: BTreeSet<PartitionId>,
-    /// Keys the hash of keys.
+    /// The secret key of the hash function for record keys.
     secret: (u64, u64),
-    /// Shard 0: up to where logs are compacted.
+    /// The offset up to which each log is compacted. Only shard 0 keeps this.
     cleaned: BTreeMap<CleanerKey, Offset>,
-    /// Log dirs whose file is to be written.
+    /// The log directories whose cleaner checkpoint is outdated.
     unwritten: BTreeSet<usize>,
     is_writing: bool,
 }
 
-/// What the broker's configuration allows compactions.
+/// The broker's compaction settings.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Allowance {
     is_on: bool,
     backoff_ms: u64,
     limits: CompactionLimits,
-    /// Bytes per second that all shards may read and write, if it was said.
+    /// The combined read and write rate limit of all shards, if one is configured.
     bytes_per_second: Option<u64>,
 }
 
@@ -95,17 +94,15 @@ impl Compactions {
         Self { secret, ..Self::default() }
     }
 
-    /// True if something is to be looked at in this turn.
     pub(super) const fn has_events(&self) -> bool {
         !self.events.is_empty()
     }
 
-    /// A log told something of its compaction.
     pub(super) fn on_event(&mut self, slot: u32, event: CompactionEvent) {
         self.events.push((slot, event));
     }
 
-    /// A partition is gone.
+    /// Drops the state of a removed partition.
     pub(super) fn forget(&mut self, id: PartitionId) {
         self.uncleanable.remove(&id);
         if self.running.as_ref().is_some_and(|running| running.id == id) {
@@ -147,13 +144,12 @@ impl Replicas {
         }
     }
 
-    /// From here on logs are compacted.
     pub(super) fn begin_compactions(&mut self, cx: &Context) {
         self.set_compaction_due(cx.now.mono.plus_ms(1));
     }
 
-    /// Configurations of brokers have changed: what waited for `log.cleaner.backoff.ms` is looked at
-    /// now. Kafka's cleaner starts anew.
+    /// Ends a wait for `log.cleaner.backoff.ms` after a broker configuration change. Kafka also
+    /// restarts its cleaner in that case.
     pub(super) fn hasten_compaction(&mut self, cx: &Context) {
         if self.compactions.running.is_none() && self.compactions.deadline.is_some() {
             self.set_compaction_due(cx.now.mono.plus_ms(1));
@@ -164,7 +160,7 @@ impl Replicas {
         self.deadlines.reset(&mut self.compactions.deadline, Some(at), Timer::Compaction);
     }
 
-    /// The next piece may begin, or the next log.
+    /// Starts the next step of the running compaction, or the next log.
     pub(super) fn on_compaction_due(&mut self, cx: &mut Context) {
         self.compactions.deadline = None;
         if cx.is_stopping() {
@@ -189,7 +185,7 @@ impl Replicas {
         self.go_on_or_wait(cx, slot);
     }
 
-    /// Does the next piece if the rate allows it, or waits until it does.
+    /// Runs the next step as soon as the rate limit allows it.
     fn go_on_or_wait(&mut self, cx: &mut Context, slot: u32) {
         let configured = self.compaction_allowance(cx).bytes_per_second;
         let (now, shards) = (cx.now.mono, u64::from(cx.setup.shards));
@@ -202,7 +198,8 @@ impl Replicas {
         compactions.owed_bytes = u64::try_from(owed).unwrap_or(u64::MAX);
         compactions.owed_at = now;
         let wait_ns = u64::try_from(owed * 1_000_000_000 / rate).unwrap_or(u64::MAX);
-        // Less than a timer's grain is carried on, not waited for; and the rate may be changed.
+        // A wait below the timer resolution is carried over. A long wait is split because the rate
+        // limit may change.
         if wait_ns < WAIT_NS_MIN {
             self.advance_compaction_of(cx, slot);
             self.set_compaction_due(now.plus_ms(STALL_MS));
@@ -221,7 +218,7 @@ impl Replicas {
         }
     }
 
-    /// Begins with the log that needs it most; without one, looks again later.
+    /// Starts compacting the dirtiest log, or backs off if no log is eligible.
     fn begin_next_compaction(&mut self, cx: &mut Context) {
         let allowance = self.compaction_allowance(cx);
         let chosen = if allowance.is_on { self.dirtiest(cx) } else { None };
@@ -246,7 +243,7 @@ impl Replicas {
         }
     }
 
-    /// The log with the largest dirty share among those that are dirty enough or overdue.
+    /// Returns the log with the highest dirty ratio among those that are dirty enough or overdue.
     fn dirtiest(&mut self, cx: &Context) -> Option<(PartitionId, u32)> {
         let mut best: Option<(u64, PartitionId, u32)> = None;
         let (mut ppm_max, mut dirty_bytes) = (0, 0_u64);
@@ -269,7 +266,7 @@ impl Replicas {
         best.map(|(_, id, slot)| (id, slot))
     }
 
-    /// Looks at what logs told in this turn.
+    /// Handles the compaction events that logs emitted in this turn.
     pub(super) fn run_compactions(&mut self, cx: &mut Context) {
         for (slot, event) in std::mem::take(&mut self.compactions.events) {
             match event {
@@ -318,7 +315,7 @@ impl Replicas {
         }
         self.compactions.running = None;
         cx.counters.compaction_running.set(0);
-        // At once: the next one may be as dirty.
+        // There is no backoff, because the next log may be just as dirty.
         self.set_compaction_due(cx.now.mono.plus_ms(1));
     }
 
@@ -355,7 +352,7 @@ impl Replicas {
         }
     }
 
-    /// A partition is gone.
+    /// Drops the compaction state of a removed partition.
     pub(super) fn forget_compaction(&mut self, cx: &Context, id: PartitionId) {
         self.compactions.forget(id);
         let count = self.compactions.uncleanable.len() as u64;
@@ -369,21 +366,22 @@ impl Replicas {
         }
     }
 
-    /// Shard 0: what the last process left.
+    /// Stores the cleaner checkpoint that was read at startup. Only shard 0 keeps it.
     pub(super) fn take_cleaned(&mut self, cx: &Context, cleaned: BTreeMap<CleanerKey, Offset>) {
         if cx.id == ShardId(0) {
             self.compactions.cleaned = cleaned;
         }
     }
 
-    /// Shard 0: a log is compacted up to an offset.
+    /// Records on shard 0 that a log is compacted up to `offset`.
     pub(super) fn on_cleaned(&mut self, cx: &mut Context, key: CleanerKey, offset: Offset) {
         self.compactions.unwritten.insert(key.0);
         self.compactions.cleaned.insert(key, offset);
         self.write_cleaned(cx);
     }
 
-    /// Shard 0: a topic is gone; another of its name begins dirty.
+    /// Removes a deleted topic from the cleaner checkpoint, so that a new topic with the same name
+    /// starts as dirty.
     pub(super) fn drop_cleaned(&mut self, cx: &mut Context, topic: &str) {
         let before = self.compactions.cleaned.len();
         let mut dirs = BTreeSet::new();
@@ -423,7 +421,7 @@ impl Replicas {
         cx.ops.push(Op::WriteWhole { token, path, content });
     }
 
-    /// Shard 0: a `cleaner-offset-checkpoint` is written.
+    /// Handles the completed write of a `cleaner-offset-checkpoint` on shard 0.
     pub(crate) fn on_cleaner_completion(
         &mut self,
         cx: &mut Context,
@@ -432,7 +430,7 @@ impl Replicas {
         let Completion::Done { result, .. } = completion else { return };
         self.compactions.is_writing = false;
         if let Err(error) = result {
-            // The old one stands: the next start compacts a little more than it would have to.
+            // The old file stays valid. After a restart, some records are compacted twice.
             cx.note(format!("{CLEANER_FILE} cannot be written: {error}"));
         }
         if !cx.is_stopping() {
@@ -441,7 +439,7 @@ impl Replicas {
     }
 }
 
-/// Waits shorter than this are none, ns.
+/// A shorter throttle delay is carried over instead of waited for.
 const WAIT_NS_MIN: u64 = 1_000_000;
-/// After this time the rate is looked at again, ns.
+/// The longest throttle delay before the rate limit is read again.
 const WAIT_NS_MAX: u64 = 1_000_000_000;

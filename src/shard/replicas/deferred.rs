@@ -1,11 +1,12 @@
-//! Logs that are opened while clients are served already.
+//! Opens logs in the background while the shard already serves clients.
 //!
-//! After a clean stop all that is left to do for a log is to list its folder, which on a cold disk takes longer than
-//! the rest of a start. So a node that is alone waits for its coordinators' logs and a few others. The rest follow
-//! at once, a handful at a time, and first those that somebody asks for.
+//! After a clean shutdown, opening a log only lists its directory, but on a cold disk that takes
+//! longer than the rest of startup. A standalone node therefore waits only for the coordinators'
+//! logs and a few others. The remaining logs are then opened in small batches, starting with those
+//! that clients request.
 //!
-//! Nothing is answered from a log before it is open: the ask waits for it. What concerns all logs (a new image,
-//! checkpoints, the stop) waits for the last.
+//! A request waits until its log is open. Work that involves all logs (applying an image,
+//! checkpoints and shutdown) waits for the last one.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -20,28 +21,27 @@ use crate::shard::context::topics::OFFSETS_TOPIC;
 use crate::shard::context::{Context, Phase};
 use crate::shard::replicas::{ReplicaEvent, Replicas};
 
-/// Logs that open together; what clients want of the disk waits behind no more listings than these.
+/// The most logs that open concurrently. This bounds the directory listings ahead of client I/O.
 const OPENING_MAX: usize = 16;
 
-/// See the file's head.
+/// The logs that startup did not wait for.
 #[derive(Debug)]
 pub(super) struct Deferred {
     known: Arc<Known>,
     unopened: BTreeSet<PartitionId>,
-    /// Taken out of `unopened` because they were asked for, in that order.
+    /// The logs that were moved out of `unopened` by a request, in request order.
     wanted: VecDeque<PartitionId>,
     opening: Vec<PartitionId>,
-    /// Of each log that is wanted or opening.
+    /// The waiting requests of each log in `wanted` or `opening`.
     requests: BTreeMap<PartitionId, Vec<(Ticket, OwnerRequest)>>,
 }
 
 impl Replicas {
-    /// Whether logs of the start are still to be opened.
     pub(crate) const fn has_deferred_logs(&self) -> bool {
         self.deferred.is_some()
     }
 
-    /// Takes the logs out of the start's queue that it need not wait for.
+    /// Removes the logs that startup need not wait for from the queue of logs to open.
     pub(super) fn defer_logs(&mut self, cx: &Context, known: &Arc<Known>) {
         let is_alone = !cx.has_peers && cx.setup.membership.is_none();
         if !is_alone || !known.is_as_left(cx.setup.shards) {
@@ -67,7 +67,7 @@ impl Replicas {
         });
     }
 
-    /// Where an ask has to wait, if its log is not open yet.
+    /// Returns the queue in which a request must wait, if its log is not open yet.
     pub(crate) fn deferred_requests(
         &mut self,
         id: PartitionId,
@@ -80,7 +80,8 @@ impl Replicas {
         deferred.requests.get_mut(&id)
     }
 
-    /// Does what has waited for logs that are open now, and opens the next. True if anything was done.
+    /// Releases the requests of a log that has opened, or starts opening more logs. Returns true if
+    /// it made progress.
     pub(crate) fn open_deferred(&mut self, cx: &mut Context) -> bool {
         let is_due = matches!(cx.phase, Phase::Serving | Phase::Draining);
         let Some(deferred) = self.deferred.as_mut().filter(|_| is_due) else {
@@ -93,7 +94,7 @@ impl Replicas {
             self.on_deferred_open(cx, id, requests);
             return true;
         }
-        // Several at once: each handful costs a wake-up.
+        // Logs are opened in batches, because each batch costs a wakeup.
         if deferred.opening.len() > OPENING_MAX / 2 {
             return false;
         }

@@ -1,7 +1,8 @@
-//! Records are deleted once no living replica gives them any more: whoever leads next must not show them again.
+//! Completes DeleteRecords only when all live replicas have deleted the records, so that a future
+//! leader cannot expose them again.
 //!
-//! A follower learns where the leader's log starts by the answer to a fetch, and tells with the next one that its
-//! own starts there. Source: KIP-107.
+//! A follower learns the leader's log start offset from a fetch response, and reports its own in
+//! the next fetch. Source: KIP-107.
 
 use millrace_io::Mono;
 use millrace_io::ticket::Ticket;
@@ -12,19 +13,18 @@ use crate::shard::context::partition::{OwnerResponse, PartitionId};
 use crate::shard::replicas::Replicas;
 use crate::shard::replicas::leading::Role;
 
-/// Somebody who deleted records and waits for the replicas.
+/// A DeleteRecords request that waits for the followers.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Deletion {
     ticket: Ticket,
-    /// Records below it go.
+    /// The records below this offset are deleted.
     offset: i64,
     until: Mono,
 }
 
 impl Replicas {
-    /// Records are deleted here: whoever wanted that is answered once they are gone from all living replicas.
-    ///
-    /// - `wait_ms`: how long that may take; it goes on behind that.
+    /// Responds to a local deletion once all live replicas have applied it. After `wait_ms` the
+    /// request times out, but the deletion continues.
     pub(super) fn await_deletion(
         &mut self,
         cx: &mut Context,
@@ -42,7 +42,7 @@ impl Replicas {
         }
     }
 
-    /// Answers those who have waited for long enough, one way or the other.
+    /// Responds to the deletions that have completed, failed or timed out.
     pub(super) fn settle_deletions(&mut self, cx: &mut Context, id: PartitionId) {
         let Some(partition) = self.partitions.get_mut(id) else { return };
         let Some(replica) = partition.replica.as_mut().filter(|it| !it.deletions.is_empty()) else {

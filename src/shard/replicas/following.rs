@@ -1,13 +1,14 @@
-//! Partitions that are led elsewhere: what their leaders have is fetched and appended as it is.
+//! The follower side of replication: fetches batches from leaders and appends them unchanged.
 //!
 //! ```text
-//!  Fetch, all partitions of one leader ──▶ batches ──▶ appended ──▶ all of them are in their logs ──▶ Fetch
-//!                                      ├─▶ the logs part ──▶ ours is cut there ──────────────────┐
-//!                                      └─▶ our end is out of range ──▶ ListOffsets ──▶ cut, or begun anew
+//! Fetch (all partitions of one leader)
+//!   ├─▶ batches ──────────────▶ append all of them ────────────────────────▶ next Fetch
+//!   ├─▶ diverging epoch ──────▶ truncate ──────────────────────────────────▶ next Fetch
+//!   └─▶ offset out of range ──▶ ListOffsets ──▶ truncate or reset the log ─▶ next Fetch
 //! ```
 //!
-//! The next fetch tells the leader that we have what came before, so it leaves only when that is as durable as
-//! the topic's contract says. Source: KIP-101, KIP-279, KIP-595.
+//! A fetch acknowledges all earlier records, so it is sent only when they are as durable as the
+//! topic's durability contract requires. Source: KIP-101, KIP-279, KIP-595.
 
 use std::collections::BTreeMap;
 
@@ -39,47 +40,48 @@ use crate::shard::replicas::throttles::Side;
 use crate::shard::replicas::truncation::Divergence;
 use crate::shard::replicas::{Replicas, Timer};
 
-/// How long a leader may hold a fetch that lacks a partition which it has just taken over, ms. The first pause
-/// after a refusal is as long: mostly the leader hears of its election a moment after its followers.
+/// How long a fetch may stay parked at a leader while it omits a partition that the leader has just
+/// taken over. This is also the first backoff after an error, because a leader often learns of its
+/// election slightly later than its followers.
 const SOON_MS: u64 = 20;
 /// How often the pause after a corrupt batch doubles, starting from `replica.fetch.backoff.ms`.
 const BACKOFF_DOUBLINGS_MAX: u32 = 3;
-/// ListOffsets' special timestamps.
+/// The special timestamps of ListOffsets.
 const LATEST: i64 = -1;
 const EARLIEST: i64 = -4;
 
-/// Where a partition stands that is followed.
+/// The fetch state of a followed partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum State {
-    /// It is in the next fetch.
+    /// The partition is included in the next fetch.
     Fetching,
-    /// Its log is being cut.
+    /// The log is being truncated.
     Cutting,
-    /// Its end is out of the leader's range: it is asked for its start, then for its end.
+    /// The log end offset is out of the leader's range. ListOffsets is sent with this timestamp,
+    /// first for the leader's start offset and then for its end offset.
     Seeking(i64),
-    /// Not before then.
+    /// The partition backs off until this time.
     Resting(Mono),
 }
 
-/// One leader, and what is followed of it.
+/// The state of fetching from one leader.
 #[derive(Debug, Default)]
 struct Fetcher {
     partitions: BTreeMap<PartitionId, State>,
-    /// Where the fetch under way begins: an answer for another place would leave a gap.
+    /// The offsets of the fetch in flight. A response for another offset would leave a gap.
     requested: BTreeMap<PartitionId, Offset>,
-    /// Batches of the last answer that are on their way into their logs.
+    /// The number of batches of the last response that are still being appended.
     appending: usize,
-    /// A request is under way.
     is_requesting: bool,
-    /// It lacks a partition whose producers wait for this broker.
+    /// The request in flight omits a partition whose producers wait for this broker.
     is_outdated: bool,
-    /// The pause of partitions that are refused, ms; it grows to `replica.fetch.backoff.ms`.
+    /// The backoff after a partition error. It grows up to `replica.fetch.backoff.ms`.
     rest_ms: u64,
     wake_at: Option<Mono>,
     session: Session,
 }
 
-/// What a shard follows.
+/// The fetchers of one shard.
 #[derive(Debug, Default)]
 pub(crate) struct Followers {
     fetchers: BTreeMap<BrokerId, Fetcher>,
@@ -95,7 +97,7 @@ impl Followers {
 }
 
 impl Replicas {
-    /// A partition is led by another broker from now on.
+    /// Starts fetching a partition from `leader`.
     pub(super) fn start_following(
         &mut self,
         cx: &Context,
@@ -109,24 +111,25 @@ impl Replicas {
         fetcher.rest_ms = SOON_MS;
         let has_moved = self.partitions.get(id).is_some_and(|it| it.log.spec().leader_epoch.0 > 0);
         fetcher.is_outdated |= fetcher.is_requesting && has_moved;
-        // Not at once: the same image may bring thousands more.
+        // A timer starts the fetch, because the same image may add thousands more partitions.
         let at = cx.now.mono.plus_ms(if fetcher.is_requesting { SOON_MS } else { 0 });
         self.deadlines.reset(&mut fetcher.wake_at, Some(at), Timer::Follow(leader));
         network.open_channel(cx, Channel::Leader(leader));
     }
 
-    /// It is led by nobody, by this broker, or is gone.
+    /// Stops fetching a partition that has no leader, is led by this broker, or was removed.
     pub(super) fn stop_following(&mut self, id: PartitionId) {
         if let Some(leader) = self.followers.by_partition.remove(&id)
             && let Some(fetcher) = self.followers.fetchers.get_mut(&leader)
         {
             fetcher.partitions.remove(&id);
-            // An answer under way is of an epoch that is over.
+            // A response in flight belongs to an old leader epoch and must be ignored.
             fetcher.requested.remove(&id);
         }
     }
 
-    /// This process is let in. Until then another one may have its id, and a fetch would speak for that one.
+    /// Starts fetching once this broker is unfenced. Before that, another process may hold the
+    /// broker id, and a fetch would be attributed to it.
     pub(super) fn begin_following(&mut self, cx: &mut Context, network: &mut Network) {
         for leader in self.followers.fetchers.keys().copied().collect::<Vec<_>>() {
             self.follow(cx, network, leader);
@@ -141,7 +144,7 @@ impl Replicas {
         }
     }
 
-    /// Asks a leader for more, if nothing is under way between us.
+    /// Sends the next request to a leader, unless a request or an append is in flight.
     pub(crate) fn follow(&mut self, cx: &mut Context, network: &mut Network, leader: BrokerId) {
         if !cx.is_serving() {
             return;
@@ -184,7 +187,7 @@ impl Replicas {
                 State::Cutting | State::Resting(_) => {}
             }
         }
-        // What came from the leader before this one, or from clients, may still be on its way to the disk.
+        // Records from the previous leader or from clients may still be waiting for the disk.
         let is_unsettled = |id: &PartitionId| {
             let log = self.partitions.get(*id).map(|it| &it.log).filter(|log| log.is_running());
             log.is_some_and(|log| log.committed_offset() < log.log_end_offset())
@@ -204,7 +207,7 @@ impl Replicas {
         }
     }
 
-    /// Partitions of a leader have rested.
+    /// Resumes fetching from a leader after a backoff.
     pub(super) fn on_follow_due(
         &mut self,
         cx: &mut Context,
@@ -214,7 +217,7 @@ impl Replicas {
         if let Some(fetcher) = self.followers.fetchers.get_mut(&leader) {
             fetcher.wake_at = None;
             if std::mem::take(&mut fetcher.is_outdated) && fetcher.is_requesting {
-                // Nothing else ends a fetch that waits.
+                // Closing the connection is the only way to cancel a parked fetch.
                 network.lose_channel(cx, Channel::Leader(leader));
                 network.set_channel_deadline(Channel::Leader(leader), Some(cx.now.mono));
             }
@@ -222,7 +225,8 @@ impl Replicas {
         self.follow(cx, network, leader);
     }
 
-    /// - `until`: when other partitions are to be asked for, too.
+    /// Sends a fetch and returns true on success. The fetch waits no longer than `until`, when
+    /// other partitions become due.
     fn fetch_from(
         &mut self,
         cx: &mut Context,
@@ -272,7 +276,6 @@ impl Replicas {
         network.call(cx, Channel::Leader(leader), &request, (0, timeout_ms))
     }
 
-    /// A leader has answered.
     pub(super) fn on_leader_response(
         &mut self,
         cx: &mut Context,
@@ -302,7 +305,7 @@ impl Replicas {
             let key = self.requests.insert(leader);
             for data in response.partitions {
                 let id = PartitionId { topic: data.topic_id, index: data.index };
-                // The metadata may have said something else of it since it was asked for.
+                // The partition's leader may have changed since the request was sent.
                 if self.followers.by_partition.get(&id) == Some(&leader) {
                     self.take_from_leader(cx, (key, leader), id, &data);
                 }
@@ -355,7 +358,7 @@ impl Replicas {
         let mut appended = 0;
         for batch in batches(&data.records) {
             let is_next = partition.log.takes(&batch.header);
-            // A batch of a later epoch than we asked in is another leader's: it is asked for again.
+            // A batch from a later epoch than the request's is another leader's. It is refetched.
             let is_its = batch.header.leader_epoch <= partition.log.spec().leader_epoch;
             if !is_next || !is_its {
                 break;
@@ -428,18 +431,18 @@ impl Replicas {
         }
     }
 
-    /// What the leader deleted goes here, too.
+    /// Advances the log start offset to the leader's.
     fn follow_log_start(&mut self, cx: &mut Context, id: PartitionId, log_start: i64) {
         if let Some(partition) = self.partitions.get_mut(id)
             && Offset(log_start) > partition.log.log_start_offset()
             && Offset(log_start) <= partition.log.high_watermark()
         {
-            // Above the high watermark it comes with the next answer.
+            // A start offset above the high watermark is applied after a later response.
             let _ = partition.log.advance_log_start(cx.now, Offset(log_start), &mut cx.ops);
         }
     }
 
-    /// A batch of a leader's is in its log, or is not.
+    /// Handles the successful or failed append of a replicated batch.
     pub(crate) fn on_replicated(&mut self, cx: &mut Context, network: &mut Network, key: Key) {
         let Some(&leader) = self.requests.get(key) else { return };
         let Some(fetcher) = self.followers.fetchers.get_mut(&leader) else { return };
@@ -450,7 +453,7 @@ impl Replicas {
         }
     }
 
-    /// The leader has said where partitions start, or end, that were out of its range.
+    /// Handles the ListOffsets response for partitions whose fetch offset was out of range.
     fn on_sought(
         &mut self,
         cx: &mut Context,
@@ -502,7 +505,7 @@ impl Replicas {
         }
     }
 
-    /// A log that was cut may go on.
+    /// Resumes replication of a truncated log.
     pub(crate) fn on_truncated(
         &mut self,
         cx: &mut Context,
@@ -523,7 +526,7 @@ impl Replicas {
         }
     }
 
-    /// A leader cannot be reached: it is asked again when it can.
+    /// Resets a fetcher whose connection was lost. Fetching resumes after the reconnect.
     pub(super) fn on_leader_lost(
         &mut self,
         cx: &mut Context,
@@ -540,13 +543,13 @@ impl Replicas {
 }
 
 impl Partition {
-    /// Whether its log is neither what it was nor what it will be.
+    /// Whether a truncation of the log is in progress or has failed partway.
     pub(crate) fn is_half_partitioned(&self) -> bool {
         self.replica.as_ref().is_some_and(|it| it.is_truncated)
             && (self.log.is_being_truncated() || self.log.has_failed())
     }
 
-    /// It takes no role until [`Shard::on_truncated`].
+    /// Keeps the partition from taking a role until [`Replicas::on_truncated`].
     fn begin_truncation(&mut self) {
         self.is_ready = false;
         if let Some(replica) = &mut self.replica {
@@ -567,7 +570,8 @@ fn stays_out_of_isr(
         && known().is_some_and(|it| !it.isr.contains(&me))
 }
 
-/// Whether a partition waits while the followers' rate is used up: those in sync do not.
+/// Whether a partition must wait while the follower throttle is exceeded. A replica that has caught
+/// up never waits.
 fn is_held(partitions: &Partitions, id: PartitionId) -> bool {
     partitions.get(id).is_some_and(|partition| {
         let replica = partition.replica.as_ref().filter(|it| it.held_sides.as_follower);
@@ -580,7 +584,7 @@ fn is_held(partitions: &Partitions, id: PartitionId) -> bool {
     })
 }
 
-/// The whole and right batches at the front of what a leader sent.
+/// Returns the longest prefix of `records` that consists of complete, valid batches.
 fn batches(records: &Bytes) -> Vec<ValidatedBatch> {
     let right = BatchIter::new(records).take_while(BatchView::is_crc_right);
     let own = right.map(|batch| {
@@ -602,7 +606,7 @@ fn batches(records: &Bytes) -> Vec<ValidatedBatch> {
     valid
 }
 
-/// Asks where partitions start or end.
+/// Sends ListOffsets for the start or end offsets of partitions.
 fn seek(
     cx: &mut Context,
     network: &mut Network,

@@ -1,8 +1,8 @@
-//! What a partition is to its replicas on other brokers: led here, followed, or without a leader.
+//! The role of each replica (leader, follower or neither) and the leader side of replication.
 //!
-//! The metadata decides. A partition that is led here takes what clients write, is read by its followers, and
-//! tells consumers of records once the ISR has them. Who is in sync is decided in `millrace-replication`;
-//! proposals go to the controller through shard 0 (`proposals.rs`).
+//! The metadata image determines the role. A leader accepts writes, serves its followers, and
+//! exposes records to consumers once the ISR has them. `millrace-replication` decides which
+//! followers are in sync. Shard 0 sends ISR changes to the controller (`metadata/proposals.rs`).
 
 use std::collections::VecDeque;
 
@@ -27,19 +27,18 @@ use crate::shard::replicas::deletions::Deletion;
 use crate::shard::replicas::throttles::Held;
 use crate::shard::replicas::{ReplicaEvent, Replicas, Timer};
 
-/// Part of `replica.lag.time.max.ms` after which followers are looked at, and the longest, ms: what is told
-/// of them is to be of now.
+/// Followers are checked this many times per `replica.lag.time.max.ms`, and at least every
+/// `LOOK_MS_MAX`, so that the replication metrics stay current.
 const LAG_LOOKS: u64 = 2;
 const LOOK_MS_MAX: u64 = 1_000;
 /// The delay of a check that an event asks for, ms. One check then covers many partitions.
 const SOON_MS: u64 = 20;
 
-/// How this broker stands to a partition that it has a replica of.
+/// This broker's role for a partition that it replicates.
 #[derive(Debug)]
 pub(crate) enum Role {
-    /// It leads.
     Leading(Box<Leading>),
-    /// It follows a leader, whose high watermark is known.
+    /// This broker follows. `high_watermark` is the latest one that the leader sent.
     Following {
         epoch: i32,
         high_watermark: i64,
@@ -48,35 +47,35 @@ pub(crate) enum Role {
         /// How many fetches in a row began with a batch that could not be appended.
         rejected_fetches: u32,
     },
-    /// Nobody leads, or nothing is known yet.
+    /// The partition has no leader, or the role has not been assigned yet.
     Waiting,
 }
 
-/// What is kept of a partition for its other replicas.
+/// The replication state of a partition.
 #[derive(Debug)]
 pub(crate) struct Replica {
     pub(crate) role: Role,
-    /// Appends for which the ISR has to stand, with where they end; in the log's order.
+    /// The `acks=all` appends that are not yet written locally, with end offsets, in log order.
     queued: VecDeque<(Ticket, i64)>,
-    /// Those of them that this log has, and since when.
+    /// The `acks=all` appends that are written locally and wait for the ISR, and since when.
     held: VecDeque<(Ticket, i64, Appended, Mono)>,
-    /// `min.insync.replicas`.
+    /// The effective `min.insync.replicas`.
     pub(crate) min_isr: usize,
-    /// Its coordinator, if it has one, may load: the high watermark has come to the epoch's start.
+    /// Whether the high watermark has reached `epoch_start`. A coordinator may load only then.
     pub(crate) is_settled: bool,
     epoch_start: i64,
-    /// From when its log begins to be cut until it may go on.
+    /// This is set from the start of a truncation until replication may resume.
     pub(crate) is_truncated: bool,
-    /// Whoever deleted records and waits for the followers.
+    /// The DeleteRecords requests that wait for the followers.
     pub(super) deletions: Vec<Deletion>,
     pub(super) held_sides: Held,
 }
 
-/// What is answered in the place of what was asked.
+/// The response to a request that this replica does not serve.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Instead {
     Refusal(ErrorCode),
-    /// A consumer is to read there.
+    /// The consumer should fetch from this preferred read replica.
     ReadAt(BrokerId),
 }
 
@@ -95,15 +94,14 @@ impl Replica {
         }
     }
 
-    /// Of a partition that this broker has led alone.
-    ///
-    /// - `end`: of its log. `now_ms`: monotonic.
+    /// Creates the state of a partition that this broker has so far led as the only replica. `end`
+    /// is the log end offset, and `now_ms` is monotonic time.
     pub(super) fn leading(me: BrokerId, known: &Partition, end: i64, now_ms: u64) -> Self {
         let leading = Leading::new(me, known, end, now_ms);
         Self { role: Role::Leading(Box::new(leading)), is_settled: true, ..Self::new(1) }
     }
 
-    /// What is answered if something is not done here.
+    /// Returns an error or a redirect if this replica must not serve the request.
     pub(crate) fn instead(&self, image: &Image, request: &OwnerRequest) -> Option<Instead> {
         if let (OwnerRequest::Read(read), Role::Leading(leading)) = (request, &self.role)
             && read.near != BrokerId::NONE
@@ -124,7 +122,7 @@ impl Replica {
                 let is_thin = is_all && leading.is_under_min_isr(self.min_isr);
                 is_thin.then_some(ErrorCode::NotEnoughReplicas)
             }
-            // Consumers may read from a follower, as far as it knows the high watermark.
+            // Consumers may read from a follower, up to the high watermark that it knows.
             Role::Following { .. } if matches!(request, OwnerRequest::Read(read) if read.fetched.is_none()) => {
                 None
             }
@@ -137,12 +135,12 @@ impl Replica {
         }
     }
 
-    /// An append waits for the ISR.
+    /// Registers an append that must wait for the ISR.
     pub(crate) fn note_queued(&mut self, ticket: Ticket, end: i64) {
         self.queued.push_back((ticket, end));
     }
 
-    /// This log has an append. True if that is not enough: it is answered later.
+    /// Handles a locally written append. Returns true if its response must wait for the ISR.
     pub(crate) fn hold(&mut self, now: Mono, ticket: Ticket, appended: Appended) -> bool {
         let Some(at) = self.queued.iter().position(|(queued, _)| *queued == ticket) else {
             return false;
@@ -158,7 +156,7 @@ impl Replica {
         matches!(self.role, Role::Leading(_))
     }
 
-    /// An append has failed, perhaps one from before the election, and the log goes on at `end`.
+    /// Handles a failed append, which may predate the election. The log now ends at `end`.
     pub(crate) fn on_append_failed(&mut self, ticket: Ticket, end: i64) {
         self.queued.retain(|(queued, _)| *queued != ticket);
         self.epoch_start = self.epoch_start.min(end);
@@ -176,8 +174,8 @@ fn implied_min_isr(image: &Image, partition: &Partition) -> usize {
 }
 
 impl Replicas {
-    /// A partition's log is open, or the metadata says something new of it: it takes the place that it has
-    /// in the cluster.
+    /// Applies the role that the image assigns to a partition, after its log has opened or its
+    /// metadata has changed.
     pub(super) fn take_role(&mut self, cx: &mut Context, network: &mut Network, id: PartitionId) {
         let me = BrokerId(cx.setup.node_id);
         let (now_ms, _) = lag_time(cx);
@@ -190,7 +188,7 @@ impl Replicas {
         let Some(partition) = self.partitions.get_mut(id) else { return };
         let Some(replica) = &mut partition.replica else { return };
         if !partition.is_ready || partition.log.is_being_truncated() {
-            // It is asked again once the log is open.
+            // This function is called again when the log is open.
             return;
         }
         replica.min_isr = min_isr;
@@ -256,7 +254,7 @@ impl Replicas {
         }
     }
 
-    /// Something moved that the high watermark depends on.
+    /// Recomputes the high watermark, responds to replicated appends and proposes ISR changes.
     pub(super) fn advance_replica(&mut self, cx: &mut Context, id: PartitionId) {
         let times = lag_time(cx);
         let Some(partition) = self.partitions.get_mut(id) else { return };
@@ -305,7 +303,7 @@ impl Replicas {
         }
     }
 
-    /// Whoever waits for the ISR waits in vain.
+    /// Fails all appends that wait for the ISR.
     pub(super) fn release_held(&mut self, cx: &mut Context, id: PartitionId, error: ErrorCode) {
         let Some(partition) = self.partitions.get_mut(id) else { return };
         let Some(replica) = &mut partition.replica else { return };
@@ -317,7 +315,7 @@ impl Replicas {
         }
     }
 
-    /// Followers that have not been heard of for too long leave the ISR.
+    /// Runs the periodic check, which removes lagging followers from the ISR.
     pub(super) fn on_replicas_due(&mut self, cx: &mut Context) {
         self.reports.check_at = None;
         let led = self.partitions.iter().filter(
@@ -332,7 +330,7 @@ impl Replicas {
         self.look_at_replicas_later(cx);
     }
 
-    /// Brings the gauges of replicas up to date.
+    /// Updates the replication gauges.
     pub(crate) fn count_replicas(&mut self, cx: &Context) {
         let shared = self.partitions.iter().filter(|it| it.replica.is_some());
         let known =
@@ -363,7 +361,7 @@ impl Replicas {
         cx.counters.replica_lag_records_max.set(lag);
     }
 
-    /// Sets the timer for that.
+    /// Schedules the next periodic check.
     pub(crate) fn look_at_replicas_later(&mut self, cx: &Context) {
         let wait_ms = (cx.setup.replicas.lag_ms_max / LAG_LOOKS).clamp(1, LOOK_MS_MAX);
         self.look_at_replicas_by(cx, cx.now.mono.plus_ms(wait_ms));
@@ -382,7 +380,7 @@ impl Replicas {
         }
     }
 
-    /// A follower has fetched: it has everything below.
+    /// Records a follower's fetch, which acknowledges all records below the fetch offset.
     pub(super) fn note_fetched(&mut self, cx: &mut Context, id: PartitionId, fetched: Fetched) {
         let (now_ms, _) = lag_time(cx);
         let Some(partition) = self.partitions.get_mut(id) else { return };
@@ -395,7 +393,7 @@ impl Replicas {
         }
     }
 
-    /// The controller has decided about a partition of this shard.
+    /// Handles the controller's response to an ISR change that this shard proposed.
     pub(super) fn on_decided(&mut self, cx: &mut Context, id: PartitionId, decided: Decided) {
         let now_ms = cx.now.mono.0 / 1_000_000 + 1;
         let known = cx.image.topic_by_id(id.topic).and_then(|topic| topic.partition(id.index));
@@ -412,7 +410,7 @@ impl Replicas {
                 known.leader_recovery_state = decided.recovery_state;
                 leading.on_partition(&known, now_ms);
             }
-            // Nothing was wrong with the rest of it, or the controller is behind: the next fetch counts.
+            // The partition state was valid, or the controller lags. The next fetch may retry.
             Some(
                 ErrorCode::IneligibleReplica
                 | ErrorCode::OperationNotAttempted
@@ -424,7 +422,7 @@ impl Replicas {
     }
 }
 
-/// Monotonic time for who lags, ms; never 0.
+/// Returns the monotonic time, which is never 0, and `replica.lag.time.max.ms`, both in ms.
 fn lag_time(cx: &Context) -> (u64, u64) {
     (cx.now.mono.0 / 1_000_000 + 1, cx.setup.replicas.lag_ms_max)
 }

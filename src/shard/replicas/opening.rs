@@ -16,7 +16,7 @@ use crate::shard::network::Network;
 use crate::shard::replicas::leading::Replica;
 use crate::shard::replicas::{ReplicaEvent, Replicas};
 
-/// Logs of a shard that recover at the same time. Each holds a handful of descriptors meanwhile.
+/// The most logs that a shard recovers concurrently. Each one holds several file descriptors.
 pub(crate) const LOGS_OPENING_MAX: usize = 64;
 
 impl Replicas {
@@ -70,14 +70,14 @@ impl Replicas {
         self.apply_configs(cx, network, delta);
     }
 
-    /// Opens the next partitions of a start. True if there were any.
+    /// Opens the next partitions during startup. Returns true if there were any.
     pub(crate) fn open_more(&mut self, cx: &mut Context) -> bool {
         let Some(known) = self.partitions.known.clone() else { return false };
         let before = self.partitions.unopened.len();
         while self.partitions.opening < LOGS_OPENING_MAX
             && let Some((topic, index)) = self.partitions.unopened.pop_front()
         {
-            // By the newest image: it may have changed since this one was put in the queue.
+            // The topic may have changed since it was queued, so the latest image is used.
             let topic = cx.image.topic_by_id(topic.id).map_or(topic, Arc::clone);
             if let Some(partition) = topic.partition(index) {
                 self.open_partition(cx, &topic, partition, Some(&known));
@@ -89,7 +89,7 @@ impl Replicas {
         before > self.partitions.unopened.len()
     }
 
-    /// A partition may be led by somebody else, be new to this broker, or gone from it.
+    /// Applies a partition change: a new leader, or a replica added to or removed from this broker.
     fn change_replica(
         &mut self,
         cx: &mut Context,
@@ -113,8 +113,8 @@ impl Replicas {
         }
     }
 
-    /// A partition of this node has changed. True if it has replicas elsewhere: from now on it is led with
-    /// regard to them.
+    /// Creates replication state for a partition that has gained replicas on other brokers. Returns
+    /// true if the partition is replicated.
     fn share_partition(&mut self, cx: &mut Context, id: PartitionId, known: &Partition) -> bool {
         let is_shared = cx.is_shared(id);
         let now_ms = cx.now.mono.0 / 1_000_000 + 1;
@@ -128,13 +128,12 @@ impl Replicas {
             partition.log.begin_epoch(epoch, &mut cx.ops);
         }
         let end = partition.log.log_end_offset().0;
-        // It has led all the while, and its coordinator is at work.
+        // This broker has been the leader throughout, so its coordinator is already running.
         partition.replica = Some(Box::new(Replica::leading(me, known, end, now_ms)));
         true
     }
 
-    /// A log goes on in the epoch that an election began: clients ask by it from now on, and records are
-    /// stamped with it.
+    /// Adopts a new leader epoch. Clients send it in requests, and new batches are stamped with it.
     fn raise_leader_epoch(&mut self, topic: &Topic, partition: &Partition) {
         let id = PartitionId { topic: topic.id, index: partition.index };
         let epoch = LeaderEpoch(partition.leader_epoch);
@@ -174,7 +173,7 @@ impl Replicas {
         }
     }
 
-    /// Takes a partition in if it is this shard's. `known` is there at the start only.
+    /// Opens or creates a partition's log if this shard owns it. `known` is set only at startup.
     pub(super) fn open_partition(
         &mut self,
         cx: &mut Context,
@@ -191,8 +190,8 @@ impl Replicas {
             return;
         }
         if cx.phase >= Phase::Closing {
-            // Nobody would close this one: what it takes would be unknown to the checkpoint of a clean
-            // stop, and gone after it. The next start makes it.
+            // Shutdown would neither close nor checkpoint this log, so its records would be lost.
+            // The next startup creates it.
             return;
         }
         let Some(info) = cx.topics.by_id(&cx.setup, &cx.image, topic.id) else { return };
@@ -209,7 +208,7 @@ impl Replicas {
             cx.send(ShardId(0), MetadataMessage::Chosen(id, chosen));
         }
         let (log_dir, known) = match home {
-            // Its disk may have gone since the start.
+            // The disk may have failed since startup.
             Location::Found(dir) if cx.directory_ids[dir].is_some() => (dir, known),
             Location::New(dir) => (dir, None),
             Location::Found(_) | Location::Offline => return self.add_offline(cx, id),
@@ -244,7 +243,7 @@ impl Replicas {
         }
     }
 
-    /// A folder that was in a partition's way is gone: if there is that partition, it begins.
+    /// Opens the partition, if any, that was blocked by a directory that has now been removed.
     pub(super) fn on_vacated(&mut self, cx: &mut Context, dir: usize, directory: &str) {
         self.partitions.occupied.remove(&(dir, directory.to_owned()));
         let Some((name, index)) = directory.rsplit_once('-') else { return };
@@ -253,7 +252,7 @@ impl Replicas {
         }
     }
 
-    /// A partition begins that had to wait, if this node is still to have it.
+    /// Opens a partition that had to wait, if it is still assigned to this node.
     pub(super) fn open_if_wanted(&mut self, cx: &mut Context, id: PartitionId) {
         if let Some(topic) = cx.image.topic_by_id(id.topic).cloned()
             && let Some(partition) = topic.partition(id.index)
@@ -263,7 +262,7 @@ impl Replicas {
         }
     }
 
-    /// Where a partition is made that has just come: the controller has chosen.
+    /// Returns the log directory for a new partition, as chosen by the controller.
     fn new_location(&self, cx: &Context, partition: &Partition) -> Location {
         let node = BrokerId(cx.setup.node_id);
         let place = partition.replicas.iter().position(|id| *id == node);

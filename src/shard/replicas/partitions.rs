@@ -1,6 +1,6 @@
-//! The partitions a shard owns: their logs, who waits on them, and what others ask of them.
+//! The partitions that a shard owns, and the requests that are served from their logs.
 //!
-//! Not here: how a log works (`engine`), what a request is made of (`handlers`).
+//! The log itself is in `engine`, and client requests are decoded in `api/handlers`.
 
 pub(crate) mod events;
 pub(crate) mod recovered;
@@ -37,9 +37,9 @@ use crate::shard::replicas::topic_tally::Tallied;
 use crate::shard::replicas::waiters::WaiterList;
 use crate::shard::replicas::{ReplicaEvent, Replicas, Timer};
 
-/// Partitions one shard can own.
+/// The most partitions that one shard can own.
 const PARTITIONS_MAX: u32 = 1 << 20;
-/// Logs of a shard that close at the same time. Each holds a handful of descriptors meanwhile.
+/// The most logs that a shard closes concurrently. Each one holds several file descriptors.
 const LOGS_CLOSING_MAX: usize = 64;
 
 /// A partition that this shard owns.
@@ -47,69 +47,68 @@ const LOGS_CLOSING_MAX: usize = 64;
 pub(crate) struct Partition {
     pub id: PartitionId,
     pub topic: Arc<str>,
-    /// The log dir it lies in, by index into the configured ones.
+    /// The index of the partition's log directory in the configuration.
     pub log_dir: usize,
     pub log: Log,
     waiters: WaiterList,
-    /// Reads that wait for the disk, with what they asked.
+    /// The reads that wait for the disk.
     reads: Vec<(Ticket, PartitionRead)>,
-    /// Searches by timestamp that wait for the disk and stay below the last stable offset.
+    /// The `read_committed` timestamp searches that wait for the disk.
     committed_searches: Vec<Ticket>,
-    /// It has something to do at the end of the turn.
+    /// Whether the partition has work to do at the end of the turn.
     touched: bool,
     deadline: Option<Mono>,
     pub is_ready: bool,
-    /// What the last process left of it, until the log is open.
+    /// The recovery input from the previous process. It is kept until the log is open.
     pub opening: Option<Box<Opening>>,
-    /// The start waits for its log to open, or to fail at that.
+    /// Whether startup waits for the log to open or fail.
     pub is_awaited: bool,
-    /// The stop waits for its log to close, or to fail at that.
+    /// Whether shutdown waits for the log to close or fail.
     is_closing: bool,
-    /// The log takes nothing more until the next start.
+    /// Whether the log rejects requests until the next startup.
     pub has_failed: bool,
-    /// The log has no space to write to.
+    /// Whether the log has run out of disk space.
     pub is_full: bool,
-    /// It goes away: asks find nothing.
+    /// Whether the log is being deleted. Requests no longer find it.
     is_deleted: bool,
-    /// Its replicas elsewhere, where this broker is one of several.
+    /// The replication state, if the partition is replicated across brokers.
     pub replica: Option<Box<Replica>>,
 }
 
 /// All partitions of a shard.
 #[derive(Debug)]
 pub(crate) struct Partitions {
-    /// Boxed: a log is a kilobyte, and a slab that grows moves what it holds.
+    /// Partitions are boxed because a log takes a kilobyte and a growing slab moves its entries.
     slab: Slab<Box<Partition>>,
     by_id: BTreeMap<PartitionId, Key>,
     touched: Vec<u32>,
-    /// Logs that are still opening.
+    /// The number of logs that are still opening.
     pub opening: usize,
-    /// Partitions of the start whose turn to open has not come.
+    /// The partitions that are queued to be opened at startup.
     pub unopened: VecDeque<(Arc<Topic>, i32)>,
-    /// What the last process left, until all are open.
+    /// The state that the previous process left on disk. It is kept until all logs are open.
     pub known: Option<Arc<Known>>,
 
     /// This process started without any of the log directories that the node had registered.
     pub has_new_disks: bool,
-    /// Partitions in a log dir that is missing.
+    /// The partitions whose log directory is missing.
     pub offline: BTreeSet<PartitionId>,
-    /// Folders that are not their partitions': log dir and name. A log that would be made there
-    /// waits.
+    /// Stale directories that block a new log of the same name, as log directory and name.
     pub occupied: BTreeSet<(usize, String)>,
-    /// Those whose folders are being deleted. A replica that is given back meanwhile begins afterwards: it would
-    /// take that folder for its own.
+    /// The partitions whose directories are being deleted. A replica that is assigned again is
+    /// created only afterwards, because it would otherwise adopt the old directory.
     pub leaving: BTreeSet<PartitionId>,
-    /// Logs that are still closing, while the shard stops.
+    /// The number of logs that are still closing during shutdown.
     pub closing: usize,
-    /// Logs whose turn to close has not come.
+    /// The logs that are queued to be closed.
     pub unclosed: Vec<Key>,
-    /// Something moved since the last checkpoint.
+    /// Whether anything has changed since the last checkpoint.
     pub is_changed: bool,
-    /// Some log may have moved since shard 0 was told where they stand.
+    /// Whether any offsets may have changed since they were last sent to shard 0.
     pub has_moved: bool,
-    /// What the admin port was told of them last.
+    /// The per-topic totals that were last published for the admin port.
     pub(super) tallied: Tallied,
-    /// Logs that have no space to write to.
+    /// The number of logs that have run out of disk space.
     full: u64,
     events: Vec<LogEvent>,
     recovered: recovered::Recovered,
@@ -142,22 +141,22 @@ impl Partitions {
         }
     }
 
-    /// Partitions owned, without those that are being deleted.
+    /// The number of partitions, excluding those that are being deleted.
     pub(crate) fn len(&self) -> usize {
         self.by_id.len()
     }
 
-    /// The partitions owned, in the order of their ids.
+    /// Iterates over the partitions in id order.
     pub(crate) fn iter(&self) -> impl Iterator<Item = &Partition> {
         self.by_id.values().filter_map(|key| self.slab.get(*key).map(Box::as_ref))
     }
 
-    /// The partitions owned with their slots, in the order of their ids.
+    /// Iterates over the partitions and their slots in id order.
     pub(super) fn iter_slots(&self) -> impl Iterator<Item = (u32, &Partition)> {
         self.by_id.values().filter_map(|key| Some((key.slot, self.slab.get(*key)?.as_ref())))
     }
 
-    /// Closes the files of all logs that are only kept open in case.
+    /// Closes the files that logs keep open only as a cache.
     pub(super) fn shed_files(&mut self, now: Now) {
         let slots: Vec<u32> = self.by_id.values().map(|key| key.slot).collect();
         for slot in slots {
@@ -168,48 +167,44 @@ impl Partitions {
         }
     }
 
-    /// A partition by its slot.
     pub(super) fn at_mut(&mut self, slot: u32) -> Option<&mut Partition> {
         self.slab.at_mut(slot).map(Box::as_mut)
     }
 
-    /// A partition by its id.
     pub(super) fn get_mut(&mut self, id: PartitionId) -> Option<&mut Partition> {
         let key = *self.by_id.get(&id)?;
         self.slab.get_mut(key).map(Box::as_mut)
     }
 
-    /// A partition by its id.
     pub(crate) fn get(&self, id: PartitionId) -> Option<&Partition> {
         self.by_id.get(&id).and_then(|key| self.slab.get(*key).map(Box::as_ref))
     }
 
-    /// A read of a partition waits for the disk.
+    /// Registers a read that waits for the disk.
     fn note_read(&mut self, id: PartitionId, ticket: Ticket, request: PartitionRead) {
         if let Some(partition) = self.get_mut(id) {
             partition.reads.push((ticket, request));
         }
     }
 
-    /// True if the shard owns it.
     pub(crate) fn contains(&self, id: PartitionId) -> bool {
         self.by_id.contains_key(&id)
     }
 
-    /// A partition's name, for the log of the process.
+    /// Returns `topic-index` for log messages.
     pub(super) fn name(&self, slot: u32) -> String {
         let partition = self.slab.at(slot);
         partition.map_or_else(String::new, |it| format!("{}-{}", it.topic, it.id.index))
     }
 
-    /// The same as [`Self::touch`], by its id; returns it.
+    /// Calls [`Self::touch`] for the partition with this id, and returns the partition.
     pub(super) fn touch_id(&mut self, id: PartitionId) -> Option<&mut Partition> {
         let slot = self.by_id.get(&id)?.slot;
         self.touch(slot);
         self.at_mut(slot)
     }
 
-    /// Puts a partition on the list of those whose turn is to be ended.
+    /// Schedules a partition's end-of-turn work.
     pub(super) fn touch(&mut self, slot: u32) {
         if let Some(partition) = self.slab.at_mut(slot)
             && !partition.touched
@@ -221,7 +216,7 @@ impl Partitions {
 }
 
 impl Replicas {
-    /// Takes a partition in. `make` gets the token owner and makes its log.
+    /// Adds a partition. `make` receives the token owner and creates the log.
     pub(super) fn add_partition(
         &mut self,
         cx: &mut Context,
@@ -231,7 +226,7 @@ impl Replicas {
         opening: Option<Opening>,
         make: impl FnOnce(u32, &mut Context) -> Log,
     ) {
-        // The slot names the log's tokens, so it is taken before the log exists.
+        // The log's tokens contain the slot, so the slot is determined before the log is created.
         let owner = LOG_OWNER_BASE + self.partitions.slab.next_slot();
         let mut log = make(owner, cx);
         if cx.setup.wal_bytes > 0 {
@@ -265,12 +260,12 @@ impl Replicas {
         cx.counters.partitions.set(self.partitions.len() as u64);
     }
 
-    /// The shard's logs, by topic and index, for whoever holds them to a model.
+    /// Returns the shard's logs with topic and index, so that tests can check them against a model.
     pub(crate) fn logs(&self) -> impl Iterator<Item = (&str, i32, &Log)> {
         self.partitions.iter().map(|it| (&*it.topic, it.id.index, &it.log))
     }
 
-    /// A partition's log takes and gives nothing more until the next start.
+    /// Rejects all reads and writes of a partition until the next startup.
     fn refuse_partition(&mut self, cx: &mut Context, slot: u32) {
         let Some(partition) = self.partitions.slab.at_mut(slot) else { return };
         partition.has_failed = true;
@@ -280,13 +275,13 @@ impl Replicas {
         self.wake_waiters(cx, slot);
     }
 
-    /// Notes that a partition lies in a log dir that is missing: its clients are refused.
+    /// Marks a partition as offline because its log directory is missing. Its requests fail.
     pub(super) fn add_offline(&mut self, cx: &Context, id: PartitionId) {
         self.partitions.offline.insert(id);
         cx.counters.partitions_offline.set(self.partitions.offline.len() as u64);
     }
 
-    /// Lets a partition go: asks find nothing any more, its files go in the background.
+    /// Removes a partition. Requests no longer find it, and its files are deleted asynchronously.
     pub(super) fn delete_partition(&mut self, cx: &mut Context, id: PartitionId) {
         self.remove_partition(cx, id, Log::delete);
     }
@@ -303,7 +298,7 @@ impl Replicas {
         remove: fn(&mut Log, u128, &mut Vec<Op<MessageBatch>>),
     ) {
         if self.partitions.offline.remove(&id) {
-            // Its folder is put aside as a stray once it is back.
+            // The partition's directory is renamed as a stray when its disk returns.
             cx.counters.partitions_offline.set(self.partitions.offline.len() as u64);
         }
         self.release_held(cx, id, ErrorCode::NotLeaderOrFollower);
@@ -322,7 +317,6 @@ impl Replicas {
         cx.counters.partitions.set(self.partitions.len() as u64);
     }
 
-    /// Changes a partition's log configuration.
     pub(super) fn reconfigure_partition(
         &mut self,
         id: PartitionId,
@@ -337,13 +331,13 @@ impl Replicas {
         }
     }
 
-    /// The asker's image is ahead of ours, or behind it: the partition is being made, or has just gone.
-    /// Source: Kafka's ReplicaManager.getPartitionOrError.
+    /// Returns the error for a partition that this shard lacks. The requester's image may be newer
+    /// or older than this shard's. Source: Kafka's ReplicaManager.getPartitionOrError.
     fn why_absent(&self, cx: &Context, id: PartitionId) -> ErrorCode {
         if self.partitions.offline.contains(&id) {
             ErrorCode::KafkaStorageError
         } else if cx.has_peers {
-            // Another broker has it.
+            // Another broker hosts the partition.
             ErrorCode::NotLeaderOrFollower
         } else {
             ErrorCode::UnknownTopicOrPartition
@@ -489,7 +483,7 @@ impl Replicas {
         self.end_read(cx, (key, id), ticket, query, outcome);
     }
 
-    /// Answers a read, unless it waits for the disk.
+    /// Responds to a read, or parks it until the disk read completes.
     pub(super) fn end_read(
         &mut self,
         cx: &mut Context,
@@ -505,8 +499,8 @@ impl Replicas {
         }
     }
 
-    /// Reads from a partition of this shard, if that takes no file operation: no waiter is set up,
-    /// and nothing follows. `None` where it does, or where the partition is not this shard's.
+    /// Serves a read that needs no file operation, without registering a waiter. Returns `None` if
+    /// the read needs I/O or this shard does not own the partition.
     pub(crate) fn read_recent_here(
         &mut self,
         cx: &Context,
@@ -578,7 +572,7 @@ impl Replicas {
         cx.respond(ticket, OwnerResponse::Read(Ok(done)));
     }
 
-    /// Takes a waiter off its partition's list.
+    /// Removes a waiter from its partition's list.
     pub(super) fn unwatch_here(&mut self, waiter: Key) {
         if let Some(slot) = self.waiters.partition_of(waiter)
             && let Some(partition) = self.partitions.slab.at_mut(slot)
@@ -587,7 +581,7 @@ impl Replicas {
         }
     }
 
-    /// Wakes whoever waits for a partition of this shard to move.
+    /// Wakes the fetches that wait on a partition of this shard.
     pub(super) fn wake_partition(&mut self, cx: &mut Context, id: PartitionId) {
         if let Some(key) = self.partitions.by_id.get(&id).copied() {
             self.wake_waiters(cx, key.slot);
@@ -607,8 +601,7 @@ impl Replicas {
         }
     }
 
-    /// A log is open or cannot be opened: nobody waits for it any more. One that failed must not
-    /// keep the others from being served.
+    /// Stops waiting for a log that has opened or failed. A failed log must not block the others.
     fn end_opening(&mut self, slot: u32) {
         if let Some(partition) = self.partitions.slab.at_mut(slot)
             && std::mem::take(&mut partition.is_awaited)
@@ -617,7 +610,7 @@ impl Replicas {
         }
     }
 
-    /// A log is closed, or will never be: the stop goes on.
+    /// Lets shutdown stop waiting for a log that has closed or failed.
     fn end_closing(&mut self, slot: u32) {
         if let Some(partition) = self.partitions.slab.at_mut(slot)
             && std::mem::take(&mut partition.is_closing)
@@ -626,7 +619,8 @@ impl Replicas {
         }
     }
 
-    /// Counts the logs without space: one that has some again says nothing of the others.
+    /// Updates the count of full logs. Each log is tracked separately, because one may regain space
+    /// while others are still full.
     fn note_space(&mut self, cx: &Context, slot: u32, is_full: bool) {
         let Some(partition) = self.partitions.slab.at_mut(slot) else { return };
         if std::mem::replace(&mut partition.is_full, is_full) != is_full {
@@ -638,7 +632,7 @@ impl Replicas {
 
     fn drop_partition(&mut self, cx: &mut Context, slot: u32) {
         self.note_space(cx, slot, false);
-        // A topic can be deleted while a stop closes its logs.
+        // A topic can be deleted while shutdown is closing its logs.
         self.end_closing(slot);
         let key = self.partitions.slab.key_at(slot);
         let Some(partition) = key.and_then(|key| self.partitions.slab.remove(key)) else { return };
@@ -683,13 +677,13 @@ impl Replicas {
         self.deadlines.add(cx.now.mono.plus_ms(interval_ms), Timer::ProducerExpiry);
     }
 
-    /// Closes all logs, so many at once.
+    /// Starts closing all logs, [`LOGS_CLOSING_MAX`] at a time.
     pub(crate) fn close_logs(&mut self, cx: &mut Context) {
         self.partitions.unclosed = self.partitions.by_id.values().rev().copied().collect();
         self.close_more(cx);
     }
 
-    /// Closes the next logs of a stop. True if there were any.
+    /// Closes the next logs during shutdown. Returns true if there were any.
     pub(crate) fn close_more(&mut self, cx: &mut Context) -> bool {
         let before = self.partitions.unclosed.len();
         while self.partitions.closing < LOGS_CLOSING_MAX
@@ -727,7 +721,7 @@ impl Replicas {
 }
 
 impl Partition {
-    /// What is answered if another replica is to do it, or none can.
+    /// Returns an error or a redirect if this replica must not serve the request.
     fn respond_instead(&self, image: &Image, request: &OwnerRequest) -> Option<OwnerResponse> {
         let response = match self.replica.as_ref()?.instead(image, request)? {
             Instead::Refusal(error) => refuse(request, error),
@@ -738,7 +732,7 @@ impl Partition {
         Some(response)
     }
 
-    /// Appends a batch; the answer is there at once if nothing has to be written for it.
+    /// Appends a batch. Returns the response immediately if it need not wait for a write.
     fn append(
         &mut self,
         now: Now,
@@ -763,7 +757,7 @@ impl Partition {
                 if let Some(replica) = replica
                     && end > self.log.high_watermark()
                 {
-                    // It came before, and the ISR has not got it yet.
+                    // The batch is a duplicate whose original has not reached the whole ISR yet.
                     replica.note_queued(ticket, end.0);
                     replica.hold(now.mono, ticket, appended);
                     return None;
@@ -774,7 +768,7 @@ impl Partition {
         }
     }
 
-    /// Refuses a client that believes in another leader epoch. Source: KIP-320.
+    /// Rejects a request whose leader epoch differs from this replica's. Source: KIP-320.
     fn check_epoch(&self, current: i32) -> Result<(), ErrorCode> {
         let ours = self.log.spec().leader_epoch.0;
         match current {
@@ -785,15 +779,15 @@ impl Partition {
         }
     }
 
-    /// Where a read must stop.
+    /// Returns the offset at which a consumer's read must stop.
     fn limit(&self, read_committed: bool) -> Offset {
         if read_committed { self.log.last_stable_offset() } else { self.log.high_watermark() }
     }
 
-    /// What its log is asked for a fetch.
+    /// Builds the log read for a fetch.
     pub(super) fn request(&self, request: &PartitionRead, ticket: u64) -> ReadRequest {
         let limit = match request.fetched {
-            // A replica gets what consumers do not see yet: they see it once it has it.
+            // Followers read past the high watermark, which advances once they have the records.
             Some(_) => self.log.written_offset(),
             None => self.limit(request.read_committed),
         };
@@ -807,8 +801,8 @@ impl Partition {
         }
     }
 
-    /// Where the log that the client has read parted from this one before its offset; `None` if it
-    /// did not. An epoch that this log has not come to has no offsets. Source: KIP-595.
+    /// Returns where the fetcher's log diverges from this one, if it does so before the fetch
+    /// offset. An epoch that this log has not reached is out of range. Source: KIP-595.
     fn diverging(&self, request: &PartitionRead) -> Result<Option<First>, ErrorCode> {
         if request.last_fetched_epoch < 0 {
             return Ok(None);
@@ -823,7 +817,7 @@ impl Partition {
 
     fn epoch_end(&self, epoch: i32) -> (i32, i64) {
         let end = self.log.epoch_end(LeaderEpoch(epoch));
-        // The leader's own epoch is there from its election on, before it has a record.
+        // The leader's own epoch exists from its election, even before it has a record.
         let is_own = epoch == self.log.spec().leader_epoch.0;
         let without = if is_own { (epoch, self.log.committed_offset().0) } else { (-1, -1) };
         end.map_or(without, |end| (end.epoch.0, end.end_offset.0))
@@ -845,7 +839,7 @@ impl Partition {
         }
     }
 
-    /// Answers ListOffsets; `None` when the log has to look.
+    /// Serves ListOffsets. Returns `None` if the log must search on disk first.
     fn find_offset(
         &mut self,
         cx: &mut Context,
@@ -863,13 +857,13 @@ impl Partition {
         };
         let is_unsettled = self.replica.as_ref().is_some_and(|replica| !replica.is_settled);
         match timestamp {
-            // The leader before this one may have told a higher one. Source: KIP-207.
+            // The previous leader may have returned a higher offset. Source: KIP-207.
             LATEST | MAX_TIMESTAMP | 0.. if is_unsettled => {
                 Some(OwnerResponse::Offset(Err(ErrorCode::OffsetNotAvailable)))
             }
             LATEST => Some(at(self.limit(read_committed))),
             EARLIEST | EARLIEST_LOCAL => Some(at(self.log.log_start_offset())),
-            // Nothing is tiered here.
+            // This broker has no tiered storage.
             LAST_TIERED | PENDING_UPLOAD => Some(OwnerResponse::Offset(Ok(NOTHING_FOUND))),
             MAX_TIMESTAMP => {
                 let outcome = self.log.offset_of_max_timestamp(cx.now, ticket.pack(), &mut cx.ops);
@@ -886,7 +880,7 @@ impl Partition {
         }
     }
 
-    /// The answer to a search; `None` if an event is to bring the outcome.
+    /// Returns the response to a timestamp search, or `None` if a later event delivers the result.
     fn timestamp_response(
         &mut self,
         outcome: TimestampOutcome,
@@ -951,7 +945,7 @@ impl Partition {
     }
 }
 
-/// ListOffsets' special timestamps. Source: KIP-79, KIP-405, KIP-734, KIP-1005.
+/// The special timestamps of ListOffsets. Source: KIP-79, KIP-405, KIP-734, KIP-1005.
 const LATEST: i64 = -1;
 const EARLIEST: i64 = -2;
 const MAX_TIMESTAMP: i64 = -3;
@@ -962,19 +956,19 @@ const PENDING_UPLOAD: i64 = -6;
 const NOTHING_FOUND: FoundOffset = FoundOffset { offset: -1, timestamp: -1, leader_epoch: -1 };
 
 fn append_failure(partition: &Partition, error: AppendError) -> AppendFailure {
-    // Kafka tells where the log starts when its producer state refused the batch, and only then.
+    // Kafka returns the log start offset only if the producer state rejected the batch.
     let judged = matches!(error, AppendError::Producer(_));
     let log_start_offset = if judged { partition.log.log_start_offset().0 } else { -1 };
     let (error, message) = error_map::append_error(&error);
     AppendFailure { error, message, records: Vec::new(), log_start_offset }
 }
 
-/// Whether all is asked that is known of groups, which is not refused for one partition's sake.
+/// Whether the request lists all groups. One failed partition must not fail such a request.
 fn is_group_listing(request: &OwnerRequest) -> bool {
     matches!(request, OwnerRequest::Group(request) if matches!(**request, GroupRequest::List { .. }))
 }
 
-/// The answer to an ask that cannot be done at all.
+/// Builds the error response for a request.
 pub(crate) fn refuse(request: &OwnerRequest, error: ErrorCode) -> OwnerResponse {
     match request {
         OwnerRequest::Append { .. }
@@ -991,7 +985,7 @@ pub(crate) fn refuse(request: &OwnerRequest, error: ErrorCode) -> OwnerResponse 
         OwnerRequest::DeleteRecords { .. } => OwnerResponse::DeletedRecords(Err(error)),
         OwnerRequest::Producers => OwnerResponse::Producers(Err(error)),
         OwnerRequest::Size => OwnerResponse::Size(Err(error)),
-        // A client that hears this looks for the coordinator again.
+        // `NOT_COORDINATOR` makes the client look up the coordinator again.
         OwnerRequest::Group(request) | OwnerRequest::GroupInTransaction { request, .. } => {
             OwnerResponse::Group(Box::new(request.refuse(ErrorCode::NotCoordinator)))
         }

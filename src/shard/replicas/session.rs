@@ -1,12 +1,9 @@
-//! What a leader remembers of a follower's fetches, so that each one says only what is new.
+//! The follower side of incremental fetch sessions, in which a fetch lists only what has changed.
 //!
-//! ```text
-//!  id 0, epoch 0   all partitions ──▶ the leader has room: its id ──▶ epoch 1, 2, …   what changed, what goes
-//!                       ▲                  └─ none: 0 again                   │
-//!                       └──────── it does not know the session, or its connection is lost
-//! ```
-//!
-//! Source: KIP-227.
+//! The first request has session id 0 and epoch 0 and lists all partitions. If the leader has room
+//! for a session, it returns an id, and requests with epochs 1, 2, … list only changed and removed
+//! partitions. The follower starts over if the leader returns id 0, does not know the session, or
+//! disconnects. Source: KIP-227.
 
 use std::collections::BTreeMap;
 
@@ -15,17 +12,17 @@ use millrace_net::messages::fetch::{FetchPartition, FetchRequest, FetchTopic, Fo
 
 use crate::shard::context::partition::PartitionId;
 
-/// See the file's head.
+/// A fetch session with one leader.
 #[derive(Debug, Default)]
 pub(super) struct Session {
     id: i32,
     epoch: i32,
-    /// What the leader was told last of each partition in the session.
+    /// The state of each partition as it was last sent to the leader.
     reported: BTreeMap<PartitionId, FetchPartition>,
 }
 
 impl Session {
-    /// Writes into a request what the leader has to be told, so that it reads for all of `wanted`.
+    /// Fills `request` with the changes that make the session cover exactly `wanted`.
     pub(super) fn request(
         &mut self,
         wanted: BTreeMap<PartitionId, FetchPartition>,
@@ -55,14 +52,14 @@ impl Session {
                 }),
             }
         }
-        // Whether it remembers any of this, the answer to a first one says.
+        // The response to a full fetch shows whether the leader has cached these partitions.
         self.reported = wanted;
         if self.id != 0 {
             self.epoch = if self.epoch == i32::MAX { 1 } else { self.epoch + 1 };
         }
     }
 
-    /// The leader has answered. False if that is no answer: everything is to be asked again.
+    /// Handles a response. Returns false if the session is invalid and a full fetch must be sent.
     pub(super) fn on_response(&mut self, error: i16, id: i32) -> bool {
         let unknown = [
             ErrorCode::FetchSessionIdNotFound.code(),
@@ -97,7 +94,7 @@ mod tests {
         offsets.iter().map(one).collect()
     }
 
-    /// Session, epoch, partitions with offsets, and those that go.
+    /// Returns the request's session id, epoch, partitions with offsets, and removed partitions.
     fn requested(
         session: &mut Session,
         offsets: &[(i32, i64)],
@@ -124,7 +121,7 @@ mod tests {
         assert_eq!(next, (44, 1, vec![(1, 9)], vec![2]));
         assert!(session.on_response(0, 44));
         assert_eq!(requested(&mut session, &[(0, 5), (1, 9)]), (44, 2, vec![], vec![]));
-        // It has forgotten the session.
+        // The leader has evicted the session.
         assert!(!session.on_response(ErrorCode::FetchSessionIdNotFound.code(), 0));
         assert_eq!(requested(&mut session, &[(0, 5)]), (0, 0, vec![(0, 5)], vec![]));
     }

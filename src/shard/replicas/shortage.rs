@@ -1,38 +1,36 @@
-//! Descriptors or memory are short: that is told, and files that nobody needs now are closed.
+//! Handles a shortage of file descriptors or memory by logging it and closing idle files.
 //!
-//! Whoever ran short tries again by itself, logs and listeners alike. What is done here makes it
-//! likelier to work: every log keeps files open that it only might need again.
+//! Logs and listeners retry on their own. Closing the files that logs keep open only as a cache
+//! makes the retry more likely to succeed.
 
 use millrace_io::{IoError, Mono};
 
 use crate::shard::context::Context;
 use crate::shard::replicas::Replicas;
 
-/// How often it is told, ms.
+/// The minimum interval between log lines.
 const REPORT_MS: u64 = 60_000;
-/// How often files are closed, ms.
+/// The minimum interval between rounds of closing idle files.
 const SHED_MS: u64 = 1_000;
-/// Errors of the system that mean descriptors: those of the process and those of the machine.
+/// The errno values for the per-process and the system-wide limit on open files.
 const EMFILE: i32 = 24;
-/// See [`EMFILE`].
 const ENFILE: i32 = 23;
 
-/// See the file's head.
 #[derive(Debug, Default)]
 pub(super) struct Shortage {
-    /// What ran short last and was not looked at: who, and the system's number.
+    /// The latest unhandled shortage: the operation that failed, and its errno.
     seen: Option<(String, i32)>,
     reported_at: Option<Mono>,
     shed_at: Option<Mono>,
 }
 
-/// Whether something that was done last at `last` may be done again.
+/// Whether `every_ms` has passed since `last`.
 fn is_due(last: Option<Mono>, now: Mono, every_ms: u64) -> bool {
     last.is_none_or(|last| now >= last.plus_ms(every_ms))
 }
 
 impl Replicas {
-    /// A log had to put something off.
+    /// Records that a log had to defer an operation.
     pub(super) fn on_log_exhausted(
         &mut self,
         cx: &Context,
@@ -43,18 +41,17 @@ impl Replicas {
         self.note_shortage(cx, format!("{}: {what}", self.partitions.name(slot)), error.errno);
     }
 
-    /// The driver stopped accepting connections for a moment. Whoever drives the shard tells it.
+    /// Records that the driver has paused accepting connections. The event loop calls this.
     pub(crate) fn on_accept_paused(&mut self, cx: &Context) {
         self.note_shortage(cx, "a connection".to_owned(), EMFILE);
     }
 
-    /// Somebody ran short, and tries again.
     pub(crate) fn note_shortage(&mut self, cx: &Context, who: String, errno: i32) {
         cx.counters.exhausted.add(1);
         self.shortage.seen = Some((who, errno));
     }
 
-    /// Does what the file's head says, if something ran short.
+    /// Logs a recorded shortage and closes idle files, each at a limited rate.
     pub(super) fn relieve_shortage(&mut self, cx: &mut Context) {
         let Some((who, errno)) = self.shortage.seen.take() else { return };
         let now = cx.now.mono;

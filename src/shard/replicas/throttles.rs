@@ -1,8 +1,9 @@
-//! Replicas that are held to a rate, so that what a reassignment copies leaves room for clients.
+//! Replication throttles, which keep a reassignment from taking the clients' bandwidth.
 //!
-//! Topics name the replicas (`leader.replication.throttled.replicas`, and `follower.` the same), brokers have the
-//! rates. Who is in sync is never held, but what it takes counts. A rate is the whole process's, so its shards
-//! count together; nobody else looks there. Source: KIP-73.
+//! Topics list the throttled replicas in `leader.replication.throttled.replicas` and
+//! `follower.replication.throttled.replicas`, and brokers set the rates. An in-sync replica is
+//! never delayed, but its traffic counts. A rate applies to the whole process, so the shards share
+//! one meter, which only throttled replication accesses. Source: KIP-73.
 
 use std::sync::{Mutex, PoisonError};
 
@@ -21,23 +22,23 @@ use crate::shard::context::partition::{PartitionId, PartitionRead};
 use crate::shard::replicas::Replicas;
 use crate::shard::replicas::leading::{Replica, Role};
 
-/// What throttled replicas took of late, by all shards of a process.
+/// The recent traffic of throttled replicas, summed over all shards of the process.
 #[derive(Debug, Default)]
 pub struct ReplicationUse {
     led: Mutex<Rate>,
     followed: Mutex<Rate>,
 }
 
-/// On which side a replica is held.
+/// The direction of a replication throttle.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Side {
-    /// This broker leads, and sends.
+    /// This broker sends as the leader.
     Leader,
-    /// It follows, and receives.
+    /// This broker receives as a follower.
     Follower,
 }
 
-/// The rates of this broker, bytes per second; none where nothing is held.
+/// This broker's throttle rates in bytes per second. `None` means unlimited.
 #[derive(Debug, Default)]
 pub(crate) struct Throttles {
     window: WindowConfig,
@@ -68,7 +69,7 @@ impl Throttles {
     }
 }
 
-/// On which sides a topic has this broker's replica of a partition held.
+/// The directions in which a topic throttles this broker's replica of a partition.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Held {
     pub(super) as_leader: bool,
@@ -76,7 +77,7 @@ pub(crate) struct Held {
 }
 
 impl Held {
-    /// Reads it from the topic's configuration.
+    /// Reads the throttled directions from the topic's configuration.
     pub(super) fn of(image: &Image, topic: &str, index: i32, broker: BrokerId) -> Self {
         let Some(config) = image.topic_config(topic) else { return Self::default() };
         let names = |key: &str| config.get(key).is_some_and(|list| is_named(list, index, broker));
@@ -87,7 +88,7 @@ impl Held {
     }
 }
 
-/// Whether a list of `partition:broker` pairs, or `*`, has a replica.
+/// Whether a replica matches a list of `partition:broker` pairs, or `*`.
 fn is_named(list: &str, index: i32, broker: BrokerId) -> bool {
     list.split(',').map(str::trim).any(|entry| {
         let pair = entry.split_once(':').map(|(index, broker)| (index.parse(), broker.parse()));
@@ -96,14 +97,14 @@ fn is_named(list: &str, index: i32, broker: BrokerId) -> bool {
 }
 
 impl Replicas {
-    /// How long replicas on one side are to be held from now on, ms.
+    /// Returns how long throttled replicas must wait in this direction.
     pub(super) fn held_ms(&self, cx: &Context, now: Mono, side: Side) -> u64 {
         let Some(rate) = self.throttles.rate(side) else { return 0 };
         let window = self.throttles.window;
         with_use(cx, side, |used| used.wait_ms_from_first(&window, now.0 / 1_000_000, rate))
     }
 
-    /// A replica that is held took so many bytes.
+    /// Charges a throttled replica's traffic to the throttle.
     pub(super) fn note_use(&self, cx: &Context, now: Mono, side: Side, bytes: usize) {
         if self.throttles.rate(side).is_some() {
             let window = self.throttles.window;
@@ -112,7 +113,8 @@ impl Replicas {
         }
     }
 
-    /// Reads for a follower, which has everything below where it reads. One that is held gets nothing now.
+    /// Serves a follower's fetch, which acknowledges all records below the fetch offset. A follower
+    /// that is being throttled receives no records.
     pub(super) fn read_for_replica(
         &mut self,
         cx: &mut Context,
@@ -162,7 +164,7 @@ impl Replicas {
 }
 
 impl Replica {
-    /// Whether a follower waits while the leader's rate is used up.
+    /// Whether a follower must wait while the leader throttle is exceeded.
     fn holds(&self, follower: BrokerId) -> bool {
         let is_in_sync = match &self.role {
             Role::Leading(leading) => leading.is_in_sync(follower),

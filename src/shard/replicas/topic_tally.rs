@@ -1,4 +1,4 @@
-//! Tells the admin port what this shard's logs hold, by topic, whenever a checkpoint is due.
+//! Publishes per-topic totals of this shard's logs for the admin port at each checkpoint interval.
 
 use std::sync::Arc;
 
@@ -8,7 +8,7 @@ use crate::metrics::topics::TopicTally;
 use crate::shard::context::Context;
 use crate::shard::replicas::Replicas;
 
-/// The last tally, and when it was last known to be right.
+/// The latest totals, and when they were last known to be current.
 #[derive(Debug, Default)]
 pub(super) struct Tallied {
     tally: Arc<TopicTally>,
@@ -16,7 +16,7 @@ pub(super) struct Tallied {
 }
 
 impl Replicas {
-    /// A shard on which nothing happens walks no logs for it.
+    /// Publishes the totals. An idle shard reuses the previous ones instead of visiting its logs.
     pub(crate) fn tally_topics(&mut self, cx: &Context, now: Mono) {
         let partitions = &self.partitions;
         let Tallied { tally, at } = &partitions.tallied;
@@ -30,7 +30,7 @@ impl Replicas {
             });
             Arc::new(tally.next((*at, now), logs))
         };
-        // If somebody reads at this very moment, it is there the next time.
+        // If a reader holds the lock right now, the next call publishes the totals.
         cx.counters.topics.publish(Arc::clone(&tally));
         self.partitions.tallied = Tallied { tally, at: now };
     }

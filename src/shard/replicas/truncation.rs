@@ -1,12 +1,13 @@
-//! Decides whether a follower may truncate its log where its leader's differs.
+//! Decides whether a follower may truncate its log where it diverges from the leader's.
 //!
-//! Records below the follower's high watermark were committed. A leader that lacks them is stale: it lost unsynced
-//! data, was restored from a backup, or won an unclean election. The follower never deletes such records, unless the
-//! topic has `unclean.leader.election.enable=true`.
+//! Records below the follower's high watermark were committed. A leader that lacks them is stale:
+//! it lost unsynced data, was restored from a backup, or won an unclean election. The follower
+//! never deletes such records, unless the topic has `unclean.leader.election.enable=true`.
 //!
-//! - If the leader has committed nothing in their place, the follower keeps its log and asks to lead (`reports.rs`).
-//! - Otherwise both histories hold committed records. The leader's continues, and the follower renames its directory
-//!   to `…-stray` for the operator and replicates the partition again.
+//! - If the leader has committed nothing in their place, the follower keeps its log and asks to
+//!   lead (`reports.rs`).
+//! - Otherwise both histories hold committed records. The leader's continues, and the follower
+//!   renames its directory to `…-stray` for the operator and replicates the partition again.
 
 use crate::shard::context::Context;
 use crate::shard::context::partition::PartitionId;

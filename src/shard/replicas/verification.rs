@@ -1,9 +1,9 @@
-//! What transactions are to the partitions they write to: who may begin one there, and what ends it.
+//! Verifies that a partition belongs to a transaction before the transaction's first write to it.
 //!
-//! A batch that comes late, behind its transaction's marker, would begin a transaction that nobody ends, and
-//! readers of committed records would wait for ever. So the first batch of a producer's transaction goes in
-//! once the coordinator has said that the partition is in it, and only if the producer wrote nothing there
-//! meanwhile, a marker among it:
+//! A batch that arrives after its transaction's marker would open a transaction that never ends,
+//! which blocks `read_committed` consumers forever. The first batch is therefore appended only
+//! after the coordinator has confirmed that the partition is in the transaction, and only if no
+//! batch or marker of that producer was written in the meantime:
 //!
 //! ```text
 //!  connection's shard         owner of the partition       coordinator
@@ -25,9 +25,8 @@ use crate::shard::context::partition::{AppendFailure, OwnerResponse, Verified};
 use crate::shard::replicas::partitions::Partition;
 
 impl Partition {
-    /// What stands in the way of a write of a producer's transaction, if anything does.
-    ///
-    /// - `base_sequence`: of its batch; none for a group's offsets.
+    /// Returns the response that rejects a transactional write or demands its verification, if any.
+    /// `base_sequence` is that of the batch, or `None` for a group's offset commit.
     pub(crate) fn refuses_transaction(
         &self,
         producer: Producer,

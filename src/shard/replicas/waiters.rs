@@ -1,13 +1,12 @@
-//! Who waits for a partition to move: intrusive lists over one slab.
+//! The fetches that wait on each partition, stored as intrusive lists in one slab.
 //!
-//! A long poll waits on each of its partitions; an append wakes exactly those that wait on that
-//! partition, and a poll that ends takes itself off all its lists. Both cost O(1) per waiter; no
-//! list is ever scanned.
+//! A parked fetch waits on each of its partitions. An append wakes only that partition's waiters,
+//! and a fetch that ends removes itself from all its lists. Both cost O(1) per waiter.
 
 use millrace_io::slab::{Key, Slab};
 use millrace_io::ticket::Ticket;
 
-/// The waiters of one partition: the ends of its list.
+/// The head and tail of one partition's list of waiters.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct WaiterList {
     first: Option<Key>,
@@ -15,7 +14,6 @@ pub(crate) struct WaiterList {
 }
 
 impl WaiterList {
-    /// True if nobody waits.
     pub(crate) const fn is_empty(&self) -> bool {
         self.first.is_none()
     }
@@ -24,13 +22,13 @@ impl WaiterList {
 #[derive(Debug)]
 struct Waiter {
     ticket: Ticket,
-    /// The partition's slot, to find its list's ends again.
+    /// The partition's slot, which locates the list's head and tail.
     partition: u32,
     previous: Option<Key>,
     next: Option<Key>,
 }
 
-/// Waiters that one shard can hold: one per partition of each parked fetch.
+/// The most waiters that a shard can hold. A parked fetch needs one for each partition.
 pub(crate) const WAITERS_MAX: u32 = 1 << 24;
 
 /// All waiters of one shard's partitions.
@@ -46,14 +44,13 @@ impl Default for Waiters {
 }
 
 impl Waiters {
-    /// True if nobody waits on anything.
     #[cfg(test)]
     pub(crate) fn is_empty(&self) -> bool {
         self.waiters.is_empty()
     }
 
-    /// Adds a waiter at the end of `list`, the list of `partition`. `None` when the shard holds
-    /// [`WAITERS_MAX`]: the poll then ends by its deadline alone.
+    /// Appends a waiter to the list of `partition`. Returns `None` if the shard already holds
+    /// [`WAITERS_MAX`] waiters, in which case only its deadline ends the fetch.
     pub(crate) fn add(
         &mut self,
         list: &mut WaiterList,
@@ -73,12 +70,11 @@ impl Waiters {
         Some(key)
     }
 
-    /// The partition on which a waiter waits.
     pub(crate) fn partition_of(&self, key: Key) -> Option<u32> {
         self.waiters.get(key).map(|waiter| waiter.partition)
     }
 
-    /// Takes a waiter off its list, the list of [`Self::partition_of`].
+    /// Removes a waiter. `list` must belong to the partition that [`Self::partition_of`] returns.
     pub(crate) fn remove(&mut self, list: &mut WaiterList, key: Key) {
         let Some(waiter) = self.waiters.remove(key) else { return };
         match waiter.previous.and_then(|previous| self.waiters.get_mut(previous)) {
@@ -91,7 +87,7 @@ impl Waiters {
         }
     }
 
-    /// Takes all waiters off `list`, first come first, and hands each ticket to `wake`.
+    /// Removes all waiters from `list` in arrival order and passes each ticket to `wake`.
     pub(crate) fn drain(&mut self, list: &mut WaiterList, mut wake: impl FnMut(Ticket)) {
         let mut next = list.first.take();
         list.last = None;
@@ -114,7 +110,7 @@ mod tests {
 
     #[test]
     fn waiters_wake_in_order_and_removed_ones_never() {
-        // Every subset of five waiters removed, in both directions.
+        // Every subset of five waiters is removed, in both directions.
         for removed in 0_u32..32 {
             for backwards in [false, true] {
                 let mut waiters = Waiters::default();

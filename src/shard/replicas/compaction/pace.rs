@@ -1,41 +1,41 @@
-//! How fast compactions go beside clients.
+//! Throttles compaction while clients are active.
 //!
-//! A compaction that has a CPU and the memory to itself reads more than a gigabyte a second, and the
-//! slowest hundredth of produce requests beside it take twice as long. So where nobody set
-//! `log.cleaner.io.max.bytes.per.second`, a shard with clients at work holds its compactions to
-//! [`BESIDE_CLIENTS`]; one without lets them go. docs/PERFORMANCE.md has the figures.
+//! An unthrottled compaction reads more than 1 GB/s and doubles the p99 latency of concurrent
+//! produce requests. Unless `log.cleaner.io.max.bytes.per.second` is set, a busy shard therefore
+//! limits compaction to [`BESIDE_CLIENTS`], and an idle shard does not limit it. See
+//! docs/PERFORMANCE.md for the measurements.
 //!
-//! Held back so, compaction might fall behind what is produced: each time that there is more to do
-//! than there was when the last one began, twice as much is allowed, and half of it otherwise.
+//! A throttled compaction could fall behind the producers. The limit doubles whenever a compaction
+//! starts with a larger backlog than the previous one, and halves otherwise.
 
 use millrace_io::Mono;
 
-/// What all shards together read and write beside clients, bytes per second.
+/// The combined read and write rate of all shards while clients are active, in bytes per second.
 const BESIDE_CLIENTS: u64 = 100_000_000;
-/// The most doublings of it: 1.6 GB/s.
+/// The limit doubles at most this many times, to 1.6 GB/s.
 const DOUBLINGS_MAX: u32 = 4;
-/// A shard that takes so many requests a second has clients at work. Idle consumers stay below: each
-/// asks twice a second.
+/// The request rate at which a shard counts as busy. Idle consumers stay below it, because each one
+/// fetches twice a second.
 const BUSY_REQUESTS_PER_S: u64 = 250;
-/// How long requests are counted before they count, ns.
+/// The minimum window over which the request rate is measured.
 const WINDOW_NS: u64 = 100_000_000;
 
-/// See the file's head.
+/// The adaptive compaction rate limit of one shard.
 #[derive(Debug, Default)]
 pub(super) struct Pace {
-    /// Begin of the window, and the shard's requests up to then.
+    /// The start of the measurement window. `requests` is the shard's request count at that time.
     since: Mono,
     requests: u64,
     is_busy: bool,
     doublings: u32,
-    /// A compaction was held back since the last one began.
+    /// Whether the latest compaction was throttled.
     was_held: bool,
-    /// What there was to compact when the last one began, bytes.
+    /// The backlog when the latest compaction started.
     dirty_bytes: u64,
 }
 
 impl Pace {
-    /// A compaction begins, with `dirty_bytes` to do in all logs of the shard.
+    /// Adjusts the limit when a compaction starts. `dirty_bytes` is the shard's total backlog.
     pub(super) fn begin(&mut self, now: Mono, requests: u64, dirty_bytes: u64) {
         let is_behind = self.was_held && dirty_bytes > self.dirty_bytes;
         self.doublings = if is_behind {
@@ -43,14 +43,14 @@ impl Pace {
         } else {
             self.doublings.saturating_sub(1)
         };
-        // Nothing is known of its time yet.
+        // The shard counts as busy until the first window has been measured.
         let (since, is_busy) = (now, true);
         let doublings = self.doublings;
         *self = Self { since, requests, is_busy, doublings, was_held: false, dirty_bytes };
     }
 
-    /// Bytes per second that one of `shards` shards may read and write now; `configured` of them all,
-    /// if somebody said so.
+    /// Returns the current limit of one shard in bytes per second. `configured` is the operator's
+    /// limit for all `shards` together.
     pub(super) fn allowed(
         &mut self,
         now: Mono,

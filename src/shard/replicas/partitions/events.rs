@@ -1,4 +1,4 @@
-//! What a shard's logs tell: completions and timers go in, and what came of them reaches whoever waits.
+//! Passes completions and timers to the shard's logs, and handles the events that the logs emit.
 
 use std::path::Path;
 
@@ -46,7 +46,7 @@ impl Replicas {
         }
     }
 
-    /// Ends the turn of each log that was touched: its queued batches go down in one write.
+    /// Ends the turn of each touched log, which submits its queued batches as one write.
     pub(crate) fn end_log_turns(&mut self, cx: &mut Context, network: &mut Network) {
         let mut events = std::mem::take(&mut self.partitions.events);
         while let Some(slot) = self.partitions.touched.pop() {
@@ -55,7 +55,7 @@ impl Replicas {
             partition.log.end_turn(cx.now, &mut cx.ops);
             partition.log.take_events(&mut events);
             let deadline = partition.log.next_deadline();
-            // Nearly every request puts it off, and one that comes early does no harm.
+            // Almost every request extends the deadline. An early timer is harmless, so it is kept.
             if deadline.is_none_or(|at| partition.deadline.is_none_or(|set| at < set)) {
                 self.deadlines.reset(&mut partition.deadline, deadline, Timer::Log(slot));
             }
@@ -153,7 +153,7 @@ impl Replicas {
         }
     }
 
-    /// A log is open: at the start, when it was made, or after it was cut.
+    /// Handles a log that has become ready after startup, creation or truncation.
     fn on_log_ready(
         &mut self,
         cx: &mut Context,
@@ -187,7 +187,7 @@ impl Replicas {
         }
     }
 
-    /// A batch is in its log, or is not. Where others have to have it, too, it is answered once they do.
+    /// Handles the result of a local append. An `acks=all` response then waits for the ISR.
     pub(crate) fn on_appended(
         &mut self,
         cx: &mut Context,
@@ -211,12 +211,12 @@ impl Replicas {
         if !is_held {
             cx.respond(ticket, OwnerResponse::Appended(result));
         } else if !is_leading {
-            // It went into the log while another broker took over, which may not have it.
+            // Another broker became the leader during the append and may not have the batch.
             self.release_held(cx, id, ErrorCode::NotLeaderOrFollower);
         }
     }
 
-    /// More of a log counts as appended.
+    /// Handles an advance of the log's locally committed offset.
     pub(crate) fn on_committed(&mut self, cx: &mut Context, slot: u32) {
         self.partitions.is_changed = true;
         let Some(partition) = self.partitions.slab.at_mut(slot) else { return };
@@ -227,11 +227,11 @@ impl Replicas {
             let committed = partition.log.committed_offset();
             partition.log.set_high_watermark(committed);
         }
-        // Followers read to the end of the log, whatever consumers may.
+        // Followers read to the log end, so they are woken even if the high watermark is unchanged.
         self.wake_waiters(cx, slot);
     }
 
-    /// Notes what opening a log came to, where it is worth a line.
+    /// Logs any notable results of a log's recovery.
     fn note_recovery(&mut self, cx: &mut Context, slot: u32, report: &RecoveryReport) {
         cx.counters.corruptions.add(u64::from(report.damaged_batches));
         let remarks = report.remarks();
@@ -262,8 +262,8 @@ impl Replicas {
     }
 }
 
-/// Notes that a deleted partition's folder cannot be removed. Under its own name it is also in the
-/// way of the next topic of that name.
+/// Logs that the directory of a deleted partition cannot be removed. If it was not renamed, it also
+/// blocks a new topic with the same name.
 fn note_remains(cx: &mut Context, path: &Path, error: IoError) {
     let is_renamed = path.extension().is_some_and(|it| it.as_encoded_bytes().ends_with(b"-delete"));
     let then = if is_renamed {
@@ -275,8 +275,8 @@ fn note_remains(cx: &mut Context, path: &Path, error: IoError) {
     cx.note(format!("{path}: of a deleted partition, and not removed: {error}; {then}"));
 }
 
-/// A log has no room. If others in sync wait for it, or could lead in its place, this broker has itself fenced for
-/// a moment: that takes it out of every ISR, and it gets back into those in which it keeps up.
+/// Has this broker fenced briefly when a log is full and other in-sync replicas wait for it or
+/// could lead. Fencing removes the broker from every ISR, and it rejoins those where it keeps up.
 fn step_aside_for(cx: &mut Context, id: PartitionId) {
     let known = cx.image.topic_by_id(id.topic).and_then(|it| it.partition(id.index));
     if known.is_some_and(|it| it.isr.len() > 1 && it.isr.contains(&BrokerId(cx.setup.node_id))) {

@@ -1,4 +1,4 @@
-//! Sums up what a shard's logs went through at a start after an unclean shutdown, for one log line.
+//! Totals the recovery of a shard's logs after an unclean shutdown, for a single log line.
 
 use millrace_engine::RecoveryReport;
 
@@ -26,7 +26,7 @@ impl Recovered {
 }
 
 impl Replicas {
-    /// Logs the totals once the last log of the start is open or has failed.
+    /// Logs the totals once every log has opened or failed at startup.
     pub(crate) fn report_recovery(&mut self, cx: &mut Context) {
         let Recovered { logs, batches, bytes, truncated_logs, truncated_bytes } =
             std::mem::take(&mut self.partitions.recovered);

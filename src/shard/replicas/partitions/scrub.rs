@@ -30,21 +30,21 @@ use crate::shard::network::Network;
 use crate::shard::replicas::repair::{begin_repair_fetch, end_repair_fetch};
 use crate::shard::replicas::{Replicas, Timer};
 
-/// The longest time before the first pass, between looks at the settings, and between repair attempts, ms.
+/// The longest delay before the first pass, between reads of the settings, and between repairs.
 const RETRY_MS: u64 = 60_000;
 /// How long a replica may take to connect and respond, ms.
 const FETCH_TIMEOUT_MS: u64 = 15_000;
 /// A follower that is sent the same sealed batches this many times in a row is refusing them.
 const STUCK_READS: u32 = 4;
 
-/// A shard's scrub.
+/// The scrub state of one shard.
 #[derive(Debug, Default)]
 pub(super) struct Scrubber {
     deadline: Option<Mono>,
     job: Option<Job>,
     /// The partitions left in this pass, each with the offset to continue at.
     pass: VecDeque<(PartitionId, Offset)>,
-    /// Where the pass was interrupted for a suspect.
+    /// Where the pass was interrupted to verify a suspect segment.
     paused: Option<(PartitionId, Scrub)>,
     pass_started: Option<Mono>,
     /// Segments to verify first, by partition and base offset.
@@ -101,7 +101,7 @@ impl Replicas {
         self.deadlines.reset(&mut self.partitions.scrubber.deadline, Some(at), Timer::Scrub);
     }
 
-    /// Has the sealed segment that holds `offset` verified ahead of the pass.
+    /// Queues the sealed segment that holds `offset` for verification ahead of the pass.
     pub(super) fn suspect_segment(&mut self, cx: &Context, id: PartitionId, offset: Offset) {
         let segment = self.partitions.get(id).and_then(|it| it.log.sealed_segment_from(offset));
         let Some(segment) = segment else { return };
@@ -113,7 +113,7 @@ impl Replicas {
         }
     }
 
-    /// A follower is sent batches of a sealed segment.
+    /// Records a follower's read of a sealed segment. Repeated reads make the segment a suspect.
     pub(super) fn note_sealed_read(
         &mut self,
         cx: &Context,
@@ -325,7 +325,7 @@ impl Replicas {
                     None => self.wake_scrub_in(cx, 0),
                 }
             }
-            // Descriptors are short, or the file has just been renamed. The next pass tries again.
+            // File descriptors ran out, or the file was just renamed. The next pass retries.
             (Step::Opening | Step::Reading, _) => self.wake_scrub_in(cx, 0),
             (step, done) => self.on_repair_completion(cx, network, job, step, done),
         }
@@ -383,7 +383,7 @@ impl Replicas {
             .then(|| (job.id, job.scrub.boundary().offset))
     }
 
-    /// A replica has sent batches for a repair; none if the fetch failed.
+    /// Handles the batches that a replica sent for a repair. They are empty if the fetch failed.
     pub(crate) fn on_repair_fetched(
         &mut self,
         cx: &mut Context,

@@ -74,11 +74,11 @@ pub(crate) struct Metadata {
     /// The broker's requests to the controller in its own process.
     local: LocalClient,
     requests: Slab<Own>,
-    /// The broker's registration, if a quorum controls it.
+    /// The broker's membership state, if a quorum controls the cluster.
     member: Option<Box<Member>>,
-    /// This node's part in the quorum, if it has one.
+    /// This node's Raft state, if it takes part in the quorum.
     quorum: Option<Box<QuorumNode>>,
-    /// The bootstrap records that `kafka-storage.sh format` left.
+    /// The bootstrap records that `kafka-storage.sh format` wrote.
     formatted: Option<Vec<Record>>,
     observers: Observers,
     probes: Probes,
@@ -137,7 +137,7 @@ impl Metadata {
         self.formatted = self.formatted.take().or(records);
     }
 
-    /// The controlled shutdown is over, so that the next request to stop takes effect at once.
+    /// Marks the controlled shutdown as complete, so that another stop request acts immediately.
     pub(crate) const fn on_left(&mut self) {
         self.is_leaving = true;
     }

@@ -1,6 +1,7 @@
-//! The topic in which transactional ids' states lie: `__transaction_state`.
+//! The `__transaction_state` topic, which stores the state of each transactional id.
 //!
-//! It is created when the first client looks for a coordinator, with Kafka's settings, as the offsets topic is.
+//! Like the offsets topic, it is created with Kafka's settings when a client first looks for a
+//! coordinator.
 
 use millrace_engine::{BatchBuilder, BatchSpec, ProducerRules, ValidatedBatch};
 use millrace_io::Now;
@@ -11,7 +12,7 @@ use millrace_transactions::{TRANSACTION_TOPIC, TxnConfig};
 use crate::config::View;
 use crate::shard::coordinators::offsets_topic::internal_topic;
 
-/// The topic as it is to be created.
+/// Returns the specification with which the topic is created.
 pub(crate) fn new_topic(view: &View<'_>, image: &Image) -> NewTopic {
     let size = [
         "transaction.state.log.num.partitions",
@@ -29,7 +30,7 @@ pub(crate) fn new_topic(view: &View<'_>, image: &Image) -> NewTopic {
     topic
 }
 
-/// What coordinators are configured with.
+/// Returns the transaction coordinator's settings.
 pub(crate) fn config(view: &View<'_>, image: &Image) -> TxnConfig {
     let time = |name| u64::try_from(view.number(name)).unwrap_or(0);
     TxnConfig {
@@ -42,7 +43,7 @@ pub(crate) fn config(view: &View<'_>, image: &Image) -> TxnConfig {
     }
 }
 
-/// A state's record as a batch, ready to append.
+/// Encodes a transaction state record as a batch.
 pub(crate) fn encode(now: Now, key: &[u8], value: Option<&[u8]>) -> ValidatedBatch {
     let mut builder = BatchBuilder::new(BatchSpec::default());
     builder.append(now.wall.0, Some(key), value, &[]);

@@ -38,7 +38,7 @@ impl Metadata {
         }
     }
 
-    /// Does what the controller wants done.
+    /// Executes the controller's pending actions and resets its timer.
     pub(super) fn execute_actions(&mut self, cx: &mut Context, network: &mut Network) {
         let actions = self.controller.as_mut().map(Controller::take_actions).unwrap_or_default();
         for action in actions {
@@ -85,7 +85,7 @@ impl Metadata {
             ControllerAction::Note(line) => cx.note(line),
             ControllerAction::Leave => self.leave(cx, network),
             ControllerAction::End(reason) => {
-                // The others end with it, as if killed: who would tell them that they may?
+                // The other shards exit as if killed, because no orderly shutdown can follow.
                 cx.send_all(|| LifecycleMessage::Exit);
                 cx.fail(reason);
             }
@@ -115,7 +115,7 @@ impl Metadata {
         self.execute_actions(cx, network);
     }
 
-    /// Tells a single node's controller which log directories take new partitions.
+    /// Updates the log directories in which a single node's controller places new partitions.
     pub(crate) fn register_again(&mut self, directories: Vec<Uuid>) {
         if let Some(controller) = self.controller.as_mut().filter(|_| self.member.is_none()) {
             controller.register_again(directories);
@@ -129,7 +129,7 @@ impl Metadata {
         }
     }
 
-    /// A shard has applied the latest image.
+    /// Handles a shard's report that it has applied the latest image.
     pub(super) fn on_applied(&mut self, cx: &mut Context, network: &mut Network) {
         if self.member.is_some() {
             self.on_metadata_applied(cx, network);

@@ -1,18 +1,17 @@
-//! The controller, on shard 0: the one writer of the cluster's metadata log.
+//! The active controller, which runs on shard 0 and is the only writer of the metadata log.
 //!
-//! A change is decided from the image as it stands, appended as records, and only when the log has
-//! committed them are they replayed into the next image. That image goes to every shard; the
-//! asker is answered when all of them work by it, so that whatever it asks next, on any
-//! connection, finds the change done.
+//! The controller validates a request against the current image and appends the resulting records.
+//! Once they are committed, it replays them into a new image and sends that to every shard. It
+//! responds when all shards have applied the image, so the client's next request sees the change on
+//! any connection.
 //!
 //! ```text
-//! ask ─▶ queue ─▶ decide ─▶ append ─▶ committed ─▶ replay ─▶ image to all shards ─▶ applied by all
-//!                   └─ nothing to change: answer ◀──────────────────────────────────────┘
+//! request ─▶ queue ─▶ decide ─▶ append ─▶ commit ─▶ replay ─▶ all shards apply ─▶ respond
+//!                       └─────────────────── nothing to change ──────────────────────┘
 //! ```
 //!
-//! One change is under way at a time, so each is decided from what all before it led to. Where a quorum
-//! commits them, all that waited meanwhile go together (`lead.rs`).
-//! Source: KIP-500, KIP-630, KIP-631.
+//! Only one change is in flight, so every decision sees all earlier changes. With a quorum, the
+//! queued requests are appended as one batch (`lead.rs`). Source: KIP-500, KIP-630, KIP-631.
 
 pub(crate) mod brokers;
 pub(crate) mod internal_topics;
@@ -49,80 +48,80 @@ use crate::shard::context::tokens::CONTROLLER_OWNER;
 use crate::shard::metadata::controller::brokers::Brokers;
 use crate::shard::metadata::controller::lead::Lead;
 
-/// What this broker says of its log dirs when it registers.
+/// The log directory information with which this broker registers.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Registration {
-    /// The ids of those that it serves from.
+    /// The ids of the online log directories.
     pub log_dirs: Vec<Uuid>,
-    /// The id of the folder that has the metadata log, which may be none of those.
+    /// The id of the directory that holds the metadata log. It need not be in `log_dirs`.
     pub metadata: Uuid,
-    /// Partitions that lie in another one than the metadata says.
+    /// The partitions that are in a different log directory than the metadata records.
     pub assigned: Vec<(PartitionId, Uuid)>,
-    /// The registration under which the last process stopped cleanly, or -1.
+    /// The broker epoch at the previous process's clean shutdown, or -1.
     pub previous_epoch: i64,
 }
 
-/// What the controller wants its shard to do.
+/// An action that the shard executes for the controller.
 #[derive(Debug)]
 pub(crate) enum ControllerAction {
-    /// Send an answer, and the time that the asker has to wait, ms.
+    /// Send a response with its throttle time in ms.
     Response(Ticket, AdminResponse, u64),
-    /// Give an image to every shard.
+    /// Send an image to every shard.
     Publish(Arc<Image>, Arc<ImageDelta>),
-    /// Hand records of the log on that an observer asked for.
+    /// Deliver the result of an observer's metadata log read.
     Found(u64, ReadOutcome),
-    /// The broker is registered; its own life goes on.
+    /// Continue startup, because the broker is registered.
     Registered,
-    /// Append a batch to the quorum's log, and tell whether that could be; its first record gets this offset.
+    /// Append a batch to the quorum's log at this base offset, and report the result.
     Append(Box<ValidatedBatch>, i64),
-    /// Tell somebody that another node decides, or will.
+    /// Respond that this node is not the active controller.
     Elsewhere(Ticket),
-    /// Tell it the time from now on.
+    /// Start the timer that calls [`Controller::on_time`].
     Watch,
-    /// A line for the log of the process.
+    /// Log a message.
     Note(String),
-    /// This node's broker is needed no more: it may stop.
+    /// Stop this node's broker, whose controlled shutdown is complete.
     Leave,
-    /// End the process: nothing can be changed any more.
+    /// Exit the process, because the metadata can no longer be changed.
     End(String),
 }
 
-/// Who asked, the answer, and how long it has to wait, ms.
+/// A request's ticket, its response and its throttle time in ms.
 type Responded = (Ticket, AdminResponse, u64);
 
-/// Who waits for the change under way.
+/// The originator of the change in flight.
 #[derive(Debug)]
 enum Requester {
     Clients(Vec<Responded>),
-    /// The broker itself, at its start.
+    /// This node's broker, which registers at startup.
     Registration,
-    /// Nobody: it is the controller's own wish.
+    /// The controller itself.
     Nobody,
 }
 
 #[derive(Debug)]
 enum Change {
     None,
-    /// A new cluster's registration, while what it begins with is read.
+    /// The registration in a new cluster waits while the bootstrap records are read.
     Formatting,
-    /// The log becomes that of a quorum.
+    /// The log is being transferred to a quorum.
     HandingOver,
-    /// Appended; waits for the log.
+    /// The records are appended but not yet committed.
     Appending {
         requester: Requester,
         entries: Entries,
     },
-    /// In force; waits for so many shards.
+    /// The records are committed, and some shards have not applied them yet.
     Applying {
         requester: Requester,
         shards_left: u16,
     },
 }
 
-/// What a change appends.
+/// The records that one change appends.
 #[derive(Debug, Default)]
 struct Entries {
-    /// Records of the quorum's own: they stand in a batch before the others'.
+    /// Raft control records. They are written in a separate batch before `records`.
     controls: Vec<ControlRecord>,
     records: Vec<Record>,
 }
@@ -139,41 +138,39 @@ impl Entries {
     }
 }
 
-/// Token numbers of the controller's own files.
+/// The token sequence numbers of the controller's own file operations.
 const SEQ_SNAPSHOT: u32 = 1;
 const SEQ_QUORUM_STATE: u32 = 2;
-/// What a new cluster begins with, in the order of looking.
+/// The files that may hold the bootstrap records, in the order in which they are tried.
 const SEQ_FIRST_SNAPSHOT: u32 = 3;
 const SEQ_BOOTSTRAP: u32 = 4;
-/// Bound on what a new cluster begins with, bytes: some hundred thousand users.
+/// The size limit of the bootstrap records. It allows for several hundred thousand users.
 const BOOTSTRAP_BYTES_MAX: u32 = 64 << 20;
 
-/// See the file's head.
 #[derive(Debug)]
 pub(crate) struct Controller {
     setup: Arc<Setup>,
     pub(crate) image: Arc<Image>,
     log: Option<Log>,
-    /// In the log's place, where several controllers keep one.
+    /// This replaces `log` when a quorum replicates the metadata log.
     lead: Option<Lead>,
-    /// Other brokers, if there are any.
+    /// The state of the brokers, if the cluster has more than one.
     brokers: Option<Box<Brokers>>,
     queue: VecDeque<(Ticket, AdminRequest, Option<Charge>)>,
-    /// What clients may create and delete.
+    /// The token buckets of the controller mutation quota.
     buckets: Buckets,
     change: Change,
     random: Random,
     actions: Vec<ControllerAction>,
-    /// The id of the folder that holds the metadata log.
+    /// The id of the directory that holds the metadata log.
     directory: Uuid,
-    /// What it will say, while its registration waits for room on the disk.
+    /// The pending registration. It is retried if the disk was full.
     unregistered: Option<Registration>,
-    /// The disk was full, and the metadata log takes records again.
+    /// Whether the pending registration must be retried, as when a full disk has space again.
     has_space_again: bool,
     is_closed: bool,
-    /// Bytes of records since the last snapshot.
     bytes_since_snapshot: u64,
-    /// Snapshot that is being written: the offset it ends before.
+    /// The end offset (exclusive) of the snapshot that is being written.
     snapshot: Option<i64>,
 }
 
@@ -199,29 +196,26 @@ impl Controller {
         }
     }
 
-    /// What its shard is to do.
     pub(crate) fn take_actions(&mut self) -> Vec<ControllerAction> {
         std::mem::take(&mut self.actions)
     }
 
-    /// The metadata log is read: this is the state it led to.
+    /// Takes the metadata log and the image that replaying it produced.
     pub(crate) fn begin(&mut self, log: Log, image: Arc<Image>) {
         self.log = Some(log);
         self.image = image;
     }
 
-    /// True once the metadata log is closed.
     pub(crate) const fn is_closed(&self) -> bool {
         self.is_closed
     }
 
-    /// The metadata log.
     pub(crate) fn log_mut(&mut self) -> Option<&mut Log> {
         self.log.as_mut()
     }
 
-    /// Registers this broker, on a new cluster after the records that it starts with: those that
-    /// `kafka-storage format` has left, or this broker's own.
+    /// Registers this broker. In a new cluster, the bootstrap records are appended first: those
+    /// from `kafka-storage format`, or this broker's defaults.
     pub(crate) fn register(
         &mut self,
         now: Now,
@@ -243,7 +237,7 @@ impl Controller {
         }
     }
 
-    /// One of the files that may hold what a new cluster begins with is read, or is not there.
+    /// Handles the read of a file that may hold the bootstrap records.
     fn on_bootstrap(
         &mut self,
         now: Now,
@@ -322,13 +316,12 @@ impl Controller {
         self.append(now, ops, Requester::Registration, entries);
     }
 
-    /// `min.insync.replicas` as file, environment and flags say.
+    /// Returns `min.insync.replicas` from the static configuration.
     fn min_isr(&self) -> String {
         View::of(&self.setup.statics).number("min.insync.replicas").to_string()
     }
 
-    /// The broker serves from other log dirs than it said: it registers again, before anything else is
-    /// decided.
+    /// Registers the broker again with changed log directories, ahead of any queued request.
     pub(crate) fn register_again(&mut self, log_dirs: Vec<Uuid>) {
         let metadata = self.directory;
         // The process has lost no records since it registered, so its replicas stay eligible.
@@ -339,9 +332,8 @@ impl Controller {
         self.has_space_again = true;
     }
 
-    /// Takes a change up, or queues it.
-    ///
-    /// - `charge`: who is held to a quota of what it creates and deletes; none for the broker itself.
+    /// Queues a request and processes it if no change is in flight. `charge` identifies the client
+    /// for the mutation quota, and is `None` for the broker's own requests.
     pub(crate) fn request(
         &mut self,
         now: Now,
@@ -389,12 +381,12 @@ impl Controller {
         Some((entries, (ticket, response, wait_ms)))
     }
 
-    /// Holds clients to other quotas of what they create and delete.
+    /// Replaces the controller mutation quotas.
     pub(crate) fn set_mutation_rules(&mut self, rules: Rules) {
         self.buckets.set_rules(rules);
     }
 
-    /// What clients created and deleted, since the last time.
+    /// Takes the mutation quota usage since the last call.
     pub(crate) fn take_spent(&mut self) -> Vec<(Holder, Spent)> {
         self.buckets.take_spent()
     }
@@ -461,7 +453,7 @@ impl Controller {
                 match controller::update_features(&self.image, (by.0, &by.1), &updates, mode) {
                     Ok(decision) => {
                         let voter = || quorum::own_voter(&self.setup, self.directory);
-                        // Where others vote, too, their quorum writes that down itself.
+                        // With a quorum, the Raft layer writes these control records itself.
                         let level = decision.kraft_version.filter(|_| self.lead.is_none());
                         let controls = level.map(|_| voter()).unwrap_or_default();
                         let entries = Entries { controls, records: decision.records };
@@ -484,7 +476,7 @@ impl Controller {
         }
     }
 
-    /// Appends a change: the quorum's own records first, the others once those are committed.
+    /// Appends a change. Control records go first, and the rest follow once those are committed.
     fn append(
         &mut self,
         now: Now,
@@ -493,7 +485,7 @@ impl Controller {
         entries: Entries,
     ) {
         let batch = if entries.controls.is_empty() {
-            // By the version that holds from this batch on, if it says one.
+            // A batch that sets `metadata.version` is already encoded with the new version.
             let version = entries.records.iter().rev().find_map(snapshot::metadata_version_in);
             let version = version.unwrap_or_else(|| self.image.feature_level(METADATA_VERSION));
             encode(now, &entries.records, version)
@@ -524,10 +516,10 @@ impl Controller {
                 };
                 self.actions.extend(all.into_iter().map(failed));
             }
-            // It wishes for it again.
+            // The controller retries its own changes.
             Requester::Nobody => {}
-            // The disk is full. With the registration of an earlier life all that is there can be
-            // served; it is done anew when there is room. A new broker has nothing to serve.
+            // The disk is full. A broker that registered in an earlier run serves its existing data
+            // and registers again when there is space. A new broker has nothing to serve.
             Requester::Registration => {
                 if self.image.broker(BrokerId(self.setup.node_id)).is_some() {
                     self.actions.push(ControllerAction::Registered);
@@ -536,7 +528,7 @@ impl Controller {
         }
     }
 
-    /// Takes a completion of the metadata log's.
+    /// Handles a completion of the metadata log or of the controller's own files.
     pub(crate) fn on_completion(
         &mut self,
         now: Now,
@@ -563,7 +555,7 @@ impl Controller {
         self.on_events(now, ops, events);
     }
 
-    /// The metadata log's time has come.
+    /// Runs the metadata log's timer.
     pub(crate) fn on_timer(&mut self, now: Now, ops: &mut Vec<Op<MessageBatch>>) {
         let Some(log) = &mut self.log else { return };
         log.on_timer(now, ops);
@@ -580,7 +572,7 @@ impl Controller {
         self.pump(now, ops);
     }
 
-    /// Writes the image down once enough has been appended since the last time.
+    /// Writes a snapshot once enough bytes have been appended since the last one.
     fn maybe_snapshot(&mut self, now: Now, ops: &mut Vec<Op<MessageBatch>>) {
         let is_due = self.bytes_since_snapshot >= self.setup.metadata_snapshot_bytes;
         if !is_due || self.snapshot.is_some() || !matches!(self.change, Change::Applying { .. }) {
@@ -596,11 +588,11 @@ impl Controller {
         ops.push(Op::WriteWhole { token, path, content });
     }
 
-    /// A snapshot is there: the log below it may go. Without one (a full disk) the log just stays.
+    /// Deletes the log below a written snapshot. If the write failed, the log is kept.
     fn on_snapshot(&mut self, now: Now, ops: &mut Vec<Op<MessageBatch>>, is_written: bool) {
         let Some(end) = self.snapshot.take().filter(|_| is_written) else { return };
         if let Some(log) = &mut self.log {
-            // Only whole segments go; what cannot go now goes with the next snapshot.
+            // Only whole segments are deleted. The rest is deleted after the next snapshot.
             let _ = log.advance_log_start(now, Offset(end), ops);
             log.end_turn(now, ops);
         }
@@ -645,7 +637,7 @@ impl Controller {
         }
     }
 
-    /// The records under way are committed: they make the next image.
+    /// Replays the committed records of the change in flight into the next image.
     fn apply(&mut self, now: Now, ops: &mut Vec<Op<MessageBatch>>, base_offset: i64) {
         let Change::Appending { requester, mut entries } =
             std::mem::replace(&mut self.change, Change::None)
@@ -671,7 +663,7 @@ impl Controller {
             (Arc::clone(brokers.state.image()), delta)
         } else {
             for (record, offset) in entries.records.iter().zip(base_offset..) {
-                // What was decided from this very image follows on it.
+                // The records were derived from this image, so replaying them cannot fail.
                 draft.replay(offset, record).unwrap_or_else(|error| {
                     panic!("a record that the controller made does not follow: {error}")
                 });
@@ -683,12 +675,12 @@ impl Controller {
         if is_own_log {
             self.actions.push(ControllerAction::Publish(image, Arc::new(delta)));
         }
-        // Otherwise this node's broker gives it to the shards, as it does on any other node.
+        // With a quorum, the node's observer publishes the image, as on any other node.
         let shards_left = if is_own_log { self.setup.shards } else { 1 };
         self.change = Change::Applying { requester, shards_left };
     }
 
-    /// A shard works by the newest image.
+    /// Counts a shard that has applied the latest image, and responds after the last one.
     pub(crate) fn on_applied(&mut self, now: Now, ops: &mut Vec<Op<MessageBatch>>) {
         let Change::Applying { shards_left, .. } = &mut self.change else { return };
         *shards_left -= 1;
@@ -758,7 +750,7 @@ fn read_bootstrap(seq: u32, path: PathBuf) -> Op<MessageBatch> {
     Op::ReadWhole { token, path, length_max: BOOTSTRAP_BYTES_MAX }
 }
 
-/// Over how long what a client may create and delete gathers.
+/// Returns the measurement window of the controller mutation quota.
 fn quota_window(setup: &Setup) -> WindowConfig {
     let view = View::of(&setup.statics);
     let number = |name| u64::try_from(view.number(name)).unwrap_or(1).max(1);
@@ -768,7 +760,7 @@ fn quota_window(setup: &Setup) -> WindowConfig {
     }
 }
 
-/// Records as one batch, ready to append.
+/// Encodes metadata records as one batch.
 fn encode(now: Now, records: &[Record], metadata_version: i16) -> ValidatedBatch {
     let mut builder = BatchBuilder::new(BatchSpec::default());
     for record in records {
@@ -777,7 +769,7 @@ fn encode(now: Now, records: &[Record], metadata_version: i16) -> ValidatedBatch
     finish(builder)
 }
 
-/// The same for control records.
+/// Encodes control records as one batch.
 fn encode_controls(now: Now, records: &[ControlRecord]) -> ValidatedBatch {
     let flags = BatchFlags { control: true, ..BatchFlags::default() };
     let mut builder = BatchBuilder::new(BatchSpec { flags, ..BatchSpec::default() });
@@ -795,9 +787,9 @@ fn finish(builder: BatchBuilder) -> ValidatedBatch {
 /// Why the metadata log cannot be read.
 #[derive(Debug)]
 pub(crate) enum MetadataError {
-    /// Its batches or records are damaged.
+    /// A batch or record is corrupt.
     Damaged(String),
-    /// A record does not follow on those before it.
+    /// A record is inconsistent with the records before it.
     Replay(ReplayError),
 }
 
@@ -810,8 +802,8 @@ impl std::fmt::Display for MetadataError {
     }
 }
 
-/// Replays whole batches of the metadata log into a draft, control records of the quorum among them.
-/// Records below `from` are in the draft already. Returns the offset behind the last whole batch.
+/// Replays complete batches, including Raft control records, into `draft`, which already contains
+/// the records below `from`. Returns the offset after the last complete batch.
 pub(crate) fn replay(
     draft: &mut ImageDraft,
     from: i64,

@@ -1,5 +1,6 @@
-//! A controller in Kafka's way: it has listeners of its own, is configured or formatted as a voter, registers
-//! with the active one, and need be no broker. Source: KIP-631, KIP-853, KIP-919.
+//! Kafka's controller role: a node that has controller listeners, is configured or formatted as a
+//! voter, registers with the active controller, and need not be a broker. Source: KIP-631, KIP-853,
+//! KIP-919.
 
 use millrace_io::ticket::Ticket;
 use millrace_net::messages::controller_registration::{
@@ -23,7 +24,8 @@ use crate::shard::network::Network;
 use crate::shard::network::channels::Channel;
 
 impl Metadata {
-    /// Tells the active controller of this one, once in a process. True if it is told now.
+    /// Registers this controller with the active one, once per process. Returns true if it sent the
+    /// request.
     pub(super) fn maybe_register_controller(
         &mut self,
         cx: &mut Context,
@@ -57,8 +59,8 @@ impl Metadata {
         network.call(cx, Channel::Controller, &request, (0, TIMEOUT_MS))
     }
 
-    /// Moves the voters into the log if `request` raises `kraft.version`: that level is the quorum's own. False if
-    /// it cannot be; then the asker is told so.
+    /// Moves the voter set into the log if `request` raises `kraft.version`, a feature that Raft
+    /// manages itself. If that fails, it responds with an error and returns false.
     pub(super) fn maybe_raise_kraft_version(
         &mut self,
         cx: &mut Context,
@@ -91,7 +93,7 @@ impl Metadata {
     }
 }
 
-/// Who votes until the log says otherwise.
+/// Returns the initial voters, which apply until the log contains a voter set.
 pub(super) fn configured_voters(setup: &Setup) -> Voters {
     let Some(role) = setup.controller_role() else {
         return Voters { kraft_version: 1, all: Vec::new() };

@@ -1,7 +1,7 @@
-//! What clients want changed goes to the controller: as they said it, in an envelope.
+//! Forwards clients' admin requests to the active controller, unchanged and in an Envelope.
 //!
-//! The answer comes back as the client is to get it. What this broker wants itself, topics that clients name and
-//! blocks of producer ids, it asks for in its own words. Source: KIP-590.
+//! The controller's response is relayed unchanged. For automatic topic creation and producer id
+//! blocks, the broker sends requests of its own. Source: KIP-590.
 
 use std::net::IpAddr;
 
@@ -28,12 +28,13 @@ use crate::shard::metadata::Metadata;
 use crate::shard::network::Network;
 use crate::shard::network::channels::{Channel, Sent};
 
-/// How long a request is offered to controllers, ms. Kafka's `request.timeout.ms` of brokers.
+/// How long a request is retried on controllers. It matches the `request.timeout.ms` of Kafka's
+/// brokers.
 const TIMEOUT_MS: u64 = 30_000;
-/// How long somebody who had a topic created waits for this broker to know it, ms.
+/// How long a topic creation waits for the topic to appear in this broker's image.
 const KNOWN_MS_MAX: u64 = 5_000;
 
-/// Something that the controller is to answer.
+/// A request that awaits the controller's response.
 #[derive(Debug)]
 pub(super) struct ForwardedRequest {
     ticket: Ticket,
@@ -47,12 +48,12 @@ pub(crate) enum What {
     Client(Forwarded),
     Topics(Vec<NewTopic>, Mode),
     ProducerIds,
-    /// The controller has created them; they are waited for here.
+    /// The controller has created the topics, and they are not yet in this broker's image.
     Created(Vec<Result<CreatedTopic, Refusal>>),
 }
 
 impl Metadata {
-    /// Shard 0: a shard has something for the controller.
+    /// Forwards a client's request that a shard has passed to shard 0.
     pub(super) fn on_forward(
         &mut self,
         cx: &mut Context,
@@ -63,7 +64,7 @@ impl Metadata {
         self.request_remotely(cx, network, ticket, What::Client(request));
     }
 
-    /// Shard 0: this broker wants something itself.
+    /// Sends one of the broker's own requests to a remote controller.
     pub(super) fn on_own_request(
         &mut self,
         cx: &mut Context,
@@ -79,7 +80,7 @@ impl Metadata {
             AdminRequest::ProducerIds => {
                 self.request_remotely(cx, network, ticket, What::ProducerIds);
             }
-            // It came for another broker or its client while this node controlled the cluster.
+            // The request was accepted while this node was still the active controller.
             AdminRequest::CreateTopics(..)
             | AdminRequest::DeleteTopics(_)
             | AdminRequest::CreatePartitions(..)
@@ -116,7 +117,7 @@ impl Metadata {
         self.forward_unsent(cx, network);
     }
 
-    /// The controller can be asked again: what it has not answered, too.
+    /// Resends all unanswered requests after a reconnect to the controller.
     pub(super) fn forward_all(&mut self, cx: &mut Context, network: &mut Network) {
         for request in self.member.iter_mut().flat_map(|member| member.requests.values_mut()) {
             request.is_sent = false;
@@ -137,7 +138,7 @@ impl Metadata {
         self.member = Some(member);
     }
 
-    /// The controller has answered one of these.
+    /// Handles the controller's response to a forwarded request.
     pub(super) fn on_forwarded(
         &mut self,
         cx: &mut Context,
@@ -197,7 +198,7 @@ impl Metadata {
         }
     }
 
-    /// Who had topics created is answered once all shards know them, or have had time enough.
+    /// Responds to topic creations once all shards have the topics or the wait has timed out.
     pub(super) fn settle_controller_requests(&mut self, cx: &mut Context) {
         let Some(member) = &mut self.member else { return };
         let image = &cx.image;
@@ -220,8 +221,8 @@ impl Metadata {
         }
     }
 
-    /// Another node controls the cluster now: the metadata log will tell which. Where this node votes, the
-    /// quorum does.
+    /// Forgets the active controller, so that the metadata fetch discovers the new one. A member of
+    /// the quorum learns it from Raft instead.
     pub(super) fn forget_controller(&mut self) {
         if let Some(member) = self.member.as_mut().filter(|_| self.quorum.is_none()) {
             member.observer.leader = None;
@@ -235,7 +236,7 @@ enum Reply {
     Created(Vec<Result<CreatedTopic, Refusal>>),
 }
 
-/// Whether another node is to be asked.
+/// Whether the request must be retried on another controller.
 fn is_elsewhere(error: i16) -> bool {
     error == ErrorCode::NotController.code()
 }
@@ -256,7 +257,7 @@ fn creatable(topic: &NewTopic) -> CreatableTopic {
 
 fn created(response: CreateTopicsResponse) -> Vec<Result<CreatedTopic, Refusal>> {
     let topics = response.topics.into_iter().map(|topic| {
-        // Somebody else was faster: it is there.
+        // Another request created the topic first, which counts as success.
         let exists = topic.error_code == ErrorCode::TopicAlreadyExists.code();
         if topic.error_code != 0 && !exists {
             return Err(refusal(topic.error_code, topic.error_message.unwrap_or_default()));
@@ -272,7 +273,7 @@ fn created(response: CreateTopicsResponse) -> Vec<Result<CreatedTopic, Refusal>>
     topics.collect()
 }
 
-/// A refusal in the controller's words; of its codes those are told apart that clients are told.
+/// Converts a controller's error. Only the codes that are passed on to clients are distinguished.
 fn refusal(code: i16, message: String) -> Refusal {
     const KINDS: [RefusalKind; 7] = [
         RefusalKind::InvalidTopic,
@@ -287,7 +288,8 @@ fn refusal(code: i16, message: String) -> Refusal {
     Refusal { kind: kind.unwrap_or(RefusalKind::InvalidRequest), message }
 }
 
-/// A user as Kafka's `DefaultKafkaPrincipalBuilder` writes one: version 0, type, name, no token.
+/// Serializes a principal like Kafka's `DefaultKafkaPrincipalBuilder`: version 0, type, name, and
+/// no token authentication.
 fn principal_bytes(principal: &Principal) -> Bytes {
     let mut writer = Writer::new();
     writer.i16(0);

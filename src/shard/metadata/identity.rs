@@ -25,7 +25,7 @@ impl Metadata {
         let Some(own) = own else { return Responder::default() };
         let is_node = network.is_node_connection(cx, to);
         let is_same_cluster = *caller.cluster_id == *cx.cluster_id;
-        // While the inter-broker listener changes, nodes of the cluster also call at the other listeners.
+        // While the inter-broker listener changes, nodes also connect to the other listeners.
         if !is_node && !is_same_cluster {
             return Responder::default();
         }
@@ -51,7 +51,7 @@ impl Metadata {
     }
 }
 
-/// Where other nodes reach this one.
+/// Returns the address at which other nodes reach this one.
 pub(super) fn own_route(cx: &Context) -> Option<Route> {
     let own = cx.setup.quorum_endpoint()?;
     Some(Route { listener: own.name.clone(), host: own.host.clone(), port: own.port })

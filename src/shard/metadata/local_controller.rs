@@ -1,5 +1,5 @@
-//! What a broker has to do with the others where the controller is this very node: the same as anywhere, by
-//! letters in place of a connection.
+//! The broker's client for a controller in the same process. It sends the same requests as a remote
+//! broker, as shard messages instead of over a connection.
 
 use std::collections::BTreeMap;
 
@@ -20,42 +20,42 @@ use crate::shard::context::partition::PartitionId;
 use crate::shard::metadata::{Metadata, Timer};
 use crate::shard::network::Network;
 
-/// How long a stop waits for others to take over, ms. Kafka's own figure.
+/// How long a controlled shutdown waits for other brokers to take over. Kafka uses the same value.
 const LEAVE_MS_MAX: u64 = 300_000;
 
-/// Proposals of other ISRs, with the shards that made them.
+/// Proposed ISR changes, with the shard that proposed each one.
 type Proposed = BTreeMap<PartitionId, (ShardId, Proposal)>;
 
-/// What this node waits for from its own controller (shard 0 only).
+/// The state of this broker's requests to the local controller (shard 0 only).
 #[derive(Debug, Default)]
 pub(crate) struct LocalClient {
     proposed: Proposed,
     is_proposing: bool,
-    /// When the controller is told the time next.
+    /// When the controller's session timer fires next.
     watch_at: Option<Mono>,
     is_leaving: bool,
-    /// When a stop no longer waits for the others.
+    /// The deadline of the controlled shutdown.
     leave_by: Option<Mono>,
 }
 
-/// What the controller was asked by this node's broker.
+/// A pending request from this broker to the local controller.
 #[derive(Debug)]
 pub(crate) enum Own {
-    /// To decide on other ISRs.
+    /// An AlterPartition request with these ISR changes.
     Proposals(Proposed),
-    /// To note something.
+    /// A request whose response is ignored.
     Nothing,
 }
 
 impl LocalClient {
-    /// Whether this node waits for others to take over.
+    /// Whether a controlled shutdown has begun.
     pub(super) const fn is_leaving(&self) -> bool {
         self.is_leaving
     }
 }
 
 impl Metadata {
-    /// Shard 0: a shard proposes another ISR.
+    /// Queues a shard's ISR change for the local controller.
     pub(super) fn propose_here(
         &mut self,
         cx: &mut Context,
@@ -89,8 +89,8 @@ impl Metadata {
         self.request_from_local_controller(cx, request, Own::Proposals(proposed));
     }
 
-    /// Shard 0: has others lead what is led here, before the process stops. False if that was asked for before:
-    /// then it stops at once.
+    /// Starts a controlled shutdown. Returns false if one was already requested, in which case the
+    /// process stops immediately.
     pub(super) fn request_local_shutdown(
         &mut self,
         cx: &mut Context,
@@ -111,13 +111,13 @@ impl Metadata {
         true
     }
 
-    /// Shard 0: the controller is to be told the time.
+    /// Schedules the controller's session check to run right away.
     pub(super) fn watch_sessions(&mut self, cx: &Context) {
         let at = cx.now.mono.plus_ms(1);
         self.deadlines.reset(&mut self.local.watch_at, Some(at), Timer::Sessions);
     }
 
-    /// Shard 0: sessions of brokers may be over.
+    /// Runs the controller's session check and the timeout of a controlled shutdown.
     pub(super) fn on_sessions_due(&mut self, cx: &mut Context, network: &mut Network) {
         self.local.watch_at = None;
         if cx.is_stopping() {
@@ -136,7 +136,7 @@ impl Metadata {
         }
     }
 
-    /// The connection is gone by which a broker told that it is alive.
+    /// Notifies the controller that the connection with a broker's heartbeats has closed.
     pub(crate) fn report_lost(&mut self, cx: &mut Context, broker: BrokerId, connection: Key) {
         if !cx.is_stopping() {
             let request = BrokerRequest::Lost(broker, (cx.id, connection));
@@ -155,7 +155,7 @@ impl Metadata {
         cx.request_from_controller(ticket, AdminRequest::Brokers(request), None);
     }
 
-    /// Shard 0: a partition was made in a log dir that the metadata does not name yet.
+    /// Reports the log directory of a new partition to the local controller.
     pub(super) fn assign_here(
         &mut self,
         cx: &mut Context,
@@ -174,11 +174,11 @@ impl Metadata {
         self.request_from_local_controller(cx, request, Own::Nothing);
     }
 
-    /// Shard 0: this node's controller has answered its broker.
+    /// Handles the local controller's response to this broker.
     pub(crate) fn on_own_response(&mut self, cx: &mut Context, key: Key, response: AdminResponse) {
         let Some(Own::Proposals(proposed)) = self.requests.remove(key) else { return };
         self.local.is_proposing = false;
-        // Otherwise the broker registers anew, or the log takes nothing: the next occasion counts.
+        // On failure the broker is re-registering or the log rejects writes. Leaders retry later.
         let responses =
             if let AdminResponse::Brokers(BrokerResponse::AlteredPartitions(Ok(responses))) =
                 response

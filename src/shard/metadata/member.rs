@@ -24,37 +24,37 @@ use crate::shard::network::Network;
 use crate::shard::network::channels::{Channel, Route, Sent};
 use crate::shard::network::peer_security::can_dial;
 
-/// What shard 0 knows of the cluster that this broker is in.
+/// This broker's cluster membership, which shard 0 keeps.
 #[derive(Debug)]
 pub(crate) struct Member {
     pub(super) observer: Observer,
     pub(super) phase: Phase,
-    /// The start has got its image.
+    /// Whether startup has received its first image.
     pub(super) has_begun: bool,
-    /// The active controller knows of this process as a controller.
+    /// Whether this process has registered as a controller with the active one.
     pub(super) is_controller_registered: bool,
-    /// It wants to be fenced, once.
+    /// Whether the broker asks to be fenced. The flag is cleared once it is fenced.
     pub(super) steps_aside: bool,
-    /// Random for each process.
+    /// The incarnation id, which is random for each process.
     pub(super) incarnation: Uuid,
-    /// The id of the folder that would have the metadata log.
+    /// The id of the metadata directory.
     pub(super) directory: Uuid,
     pub(super) own: Registration,
-    /// What the controller was told of where partitions lie, until it answers.
+    /// The directory assignments of the AssignReplicasToDirs request in flight.
     pub(super) is_assigning: Vec<(PartitionId, Uuid)>,
-    /// Log dirs that were lost since the start.
+    /// The log directories that have failed since startup.
     pub(super) lost_dirs: Vec<Uuid>,
-    /// The registration's epoch, -1 before the first.
+    /// The broker epoch, or -1 before the first registration.
     pub(super) epoch: i64,
     pub(super) heartbeat: Option<Mono>,
-    /// When a stop no longer waits for the controller.
+    /// The deadline of the controlled shutdown.
     pub(super) leave_by: Option<Mono>,
-    /// When the controller answered a heartbeat last.
+    /// When the last heartbeat response arrived.
     pub(super) heard: Mono,
-    /// Shards that do not work by the last image yet, and the offset it goes to.
+    /// The number of shards that have not yet applied the image at offset `applying`.
     pub(super) shards_left: u16,
     pub(super) applying: i64,
-    /// The offset up to which all shards know the metadata.
+    /// The offset up to which all shards have applied the metadata.
     pub(super) applied: i64,
     pub(super) refused_for: Option<ErrorCode>,
     pub(super) requests: BTreeMap<u64, forward::ForwardedRequest>,
@@ -89,9 +89,8 @@ impl Member {
         }
     }
 
-    /// A broker that serves, and was the controller's own until now.
-    ///
-    /// - `directories`: the id of the folder with the metadata log, and those of the log dirs.
+    /// Creates the state of a running broker that used the local controller until now. `directory`
+    /// is the id of the metadata directory.
     pub(super) fn serving(
         setup: &Setup,
         image: &Arc<Image>,
@@ -119,22 +118,21 @@ impl Member {
         }
     }
 
-    /// Whether the shards are given images.
+    /// Whether new images are sent to the shards.
     pub(super) fn is_publishing(&self) -> bool {
         self.phase != Phase::Learning && self.phase != Phase::Left
     }
 }
 
 impl Metadata {
-    /// Shard 0: the cluster as far as this node knows it to be committed; shards may not work by it yet.
+    /// The committed metadata known to shard 0. The shards may not have applied it yet.
     pub(crate) fn committed_image(&self) -> Option<&Image> {
         let observed = self.member.as_ref().map(|member| member.observer.image());
         observed.or_else(|| self.controller.as_ref().map(|controller| &*controller.image))
     }
 
-    /// Begins to read the cluster's metadata; the start goes on once it is known.
-    ///
-    /// - `directory`: the id of the folder that would have the metadata log, if it has one.
+    /// Starts fetching the cluster's metadata. Startup continues once it has caught up. `directory`
+    /// is the id of the metadata directory, if it has one.
     pub(crate) fn learn_cluster(
         &mut self,
         cx: &Context,
@@ -147,7 +145,7 @@ impl Metadata {
         }
     }
 
-    /// Where a channel leads, if that is known.
+    /// Returns the address to dial for a channel, if it is known.
     pub(super) fn route_of(&mut self, cx: &Context, channel: Channel) -> Option<Route> {
         let (node, (host, port)) = match channel {
             Channel::Probe(number) => return self.probes.target(number),
@@ -214,7 +212,7 @@ impl Metadata {
         }
     }
 
-    /// A channel is lost, and with it what was asked through it.
+    /// Handles the loss of a channel and of the requests in flight on it.
     pub(super) fn on_channel_lost(
         &mut self,
         cx: &mut Context,

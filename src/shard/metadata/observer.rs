@@ -1,12 +1,12 @@
-//! How a broker knows its cluster: it reads the metadata log of the controllers, as their observer.
+//! Fetches the metadata log from the controllers as a Raft observer.
 //!
-//! Nothing of it is stored: the log is the controllers', and what a process knew is no use to the next one,
-//! which may serve nobody before it has reached them anyway. What stands above the high watermark may go
-//! away again, so it is held and not believed.
+//! The observer stores nothing on disk: a restarted broker cannot serve clients before it has
+//! reached the controllers anyway. Batches above the high watermark may still be truncated, so they
+//! are buffered and not replayed.
 //!
 //! ```text
-//!  Fetch from 0 ──▶ a snapshot's id ──▶ FetchSnapshot, piece by piece ──▶ image ──▶ Fetch from its end
-//!       │ batches ──▶ held ── the high watermark passes them ──▶ replayed into the next image
+//! Fetch from 0 ─▶ snapshot id ─▶ FetchSnapshot in chunks ─▶ image ─▶ Fetch from its end
+//! Fetch ─▶ batches ─▶ buffered until the high watermark passes ─▶ replayed into the next image
 //! ```
 //!
 //! Source: KIP-595, KIP-630.
@@ -37,20 +37,19 @@ use crate::shard::metadata::{Metadata, MetadataEvent};
 use crate::shard::network::Network;
 use crate::shard::network::channels::{Channel, Sent};
 
-/// Endpoint types of DescribeCluster.
+/// The endpoint types of DescribeCluster.
 const BROKERS: i8 = 1;
-/// See [`BROKERS`].
 const CONTROLLERS: i8 = 2;
-/// How long the controller may hold an answer back, ms.
+/// The `max_wait_ms` of a fetch.
 const WAIT_MS: i32 = 500;
-/// How long an answer may take, ms.
+/// The request timeout.
 const TIMEOUT_MS: u64 = 5_000;
-/// Bytes of the log, or of a snapshot, in one answer.
+/// The most log or snapshot bytes in one response.
 const BYTES_MAX: i32 = 8 << 20;
-/// The largest snapshot that is taken, bytes: some ten million partitions.
+/// The largest accepted snapshot. It allows for about ten million partitions.
 const SNAPSHOT_BYTES_MAX: u64 = 4 << 30;
 
-/// A snapshot that is being read.
+/// A snapshot that is being downloaded.
 #[derive(Debug)]
 struct Reading {
     end: i64,
@@ -58,30 +57,30 @@ struct Reading {
     bytes: Vec<u8>,
 }
 
-/// See the file's head.
+/// This broker's view of the metadata log.
 #[derive(Debug)]
 pub(super) struct Observer {
-    /// The next of the configured addresses to ask.
+    /// The index of the next bootstrap server to try.
     next_server: usize,
-    /// Who has the log, as far as is known.
+    /// The id and address of the quorum's leader, if they are known.
     pub(super) leader: Option<(BrokerId, String, u16)>,
     /// The quorum's epoch.
     epoch: i32,
-    /// The address that was asked last.
+    /// The address of the latest request.
     requested: Option<(String, u16)>,
-    /// Behind the last batch received, and the epoch of that.
+    /// The end offset and epoch of the last batch received.
     end: (i64, i32),
-    /// The same of the last one replayed.
+    /// The end offset and epoch of the last batch replayed.
     replayed: (i64, i32),
     high_watermark: i64,
-    /// Whole batches above that, with where they end.
+    /// The batches above the high watermark, each with its end offset and epoch.
     held: VecDeque<((i64, i32), Bytes)>,
     reading: Option<Reading>,
     /// The state as of the high watermark.
     draft: ImageDraft,
-    /// It is ahead of the image that was given out last.
+    /// Whether `draft` is newer than the last published image.
     pub(super) is_ahead: bool,
-    /// It has come to where the log ended when it was asked.
+    /// Whether the observer has reached the leader's high watermark at least once.
     pub(super) is_caught_up: bool,
 }
 
@@ -103,7 +102,7 @@ impl Observer {
         }
     }
 
-    /// One that knows an image.
+    /// Creates an observer that starts from `image`.
     pub(super) fn of(image: &Image) -> Self {
         let end = (image.offset() + 1, 0);
         Self {
@@ -115,9 +114,8 @@ impl Observer {
         }
     }
 
-    /// Takes in a committed batch of this node's own copy of the log.
-    ///
-    /// - `end`: the offset behind it, and its epoch.
+    /// Replays a committed batch from this node's own copy of the log. `end` is the batch's end
+    /// offset and epoch.
     pub(super) fn take_committed(&mut self, end: (i64, i32), bytes: &Bytes) -> Result<(), String> {
         if end.0 > self.replayed.0 {
             replay(&mut self.draft, self.replayed.0, bytes).map_err(|error| error.to_string())?;
@@ -126,7 +124,7 @@ impl Observer {
         Ok(())
     }
 
-    /// Goes on from a snapshot that ends there.
+    /// Replaces the state with a snapshot whose end offset and epoch are `end`.
     pub(super) fn take_snapshot(&mut self, end: (i64, i32), bytes: &Bytes) -> Result<(), String> {
         self.draft.become_image(&*snapshot::read(end.0, bytes)?);
         (self.end, self.replayed, self.is_ahead) = (end, end, true);
@@ -134,12 +132,12 @@ impl Observer {
         Ok(())
     }
 
-    /// Behind the last batch replayed, and the epoch of that.
+    /// The end offset and epoch of the last batch replayed.
     pub(super) const fn replayed(&self) -> (i64, i32) {
         self.replayed
     }
 
-    /// Another node leads the controllers, or none. False if that is no news.
+    /// Sets the quorum's leader. Returns true if it has changed.
     pub(super) fn follow(&mut self, leader: Option<(BrokerId, String, u16)>, epoch: i32) -> bool {
         self.epoch = epoch;
         let is_news = self.leader != leader;
@@ -147,19 +145,18 @@ impl Observer {
         is_news
     }
 
-    /// The state as it is known.
     pub(super) const fn image(&self) -> &Image {
         self.draft.image()
     }
 
-    /// The image of what is known and how it differs from the last one given out.
+    /// Returns the current image and its delta from the last published one.
     pub(super) fn take_image(&mut self) -> (Arc<Image>, millrace_replication::ImageDelta) {
         self.is_ahead = false;
         let next = ImageDraft::new(self.draft.image());
         std::mem::replace(&mut self.draft, next).finish()
     }
 
-    /// Takes in whole batches behind the last one.
+    /// Buffers the complete batches that follow the last one received.
     fn hold(&mut self, records: &Bytes) {
         for batch in BatchIter::new(records) {
             let end = batch.header.next_offset().0;
@@ -173,7 +170,7 @@ impl Observer {
         }
     }
 
-    /// Replays what the high watermark has passed.
+    /// Replays the buffered batches below the high watermark.
     fn advance(&mut self, high_watermark: i64) -> Result<(), String> {
         self.high_watermark = self.high_watermark.max(high_watermark);
         while let Some((end, bytes)) = self.held.front()
@@ -187,20 +184,20 @@ impl Observer {
         Ok(())
     }
 
-    /// The controllers' logs part from what was received: nothing of it was believed.
+    /// Discards the buffered batches after a divergence. None of them has been replayed.
     fn drop_held(&mut self) {
         self.held.clear();
         self.end = self.replayed;
     }
 
-    /// The last offset that the next image has in it.
+    /// The last offset that the next image includes.
     pub(super) const fn offset(&self) -> i64 {
         self.replayed.0 - 1
     }
 }
 
 impl Metadata {
-    /// The controller with its epoch, and where it is, as far as this broker knows.
+    /// Returns the id, epoch and address of the active controller, as far as they are known.
     pub(super) fn known_controller(&self) -> ((i32, i32), Option<(String, u16)>) {
         let observer = self.member.as_ref().map(|member| &member.observer);
         let epoch = observer.map_or(-1, |observer| observer.epoch);
@@ -210,7 +207,7 @@ impl Metadata {
         }
     }
 
-    /// Where the metadata log is to be read.
+    /// Returns the address to fetch from: the known leader, or else the next bootstrap server.
     pub(super) fn metadata_address(&mut self, cx: &Context) -> Option<(String, u16)> {
         let servers = &cx.setup.membership.as_ref()?.controllers;
         let observer = &mut self.member.as_mut()?.observer;
@@ -222,16 +219,16 @@ impl Metadata {
         observer.requested.clone()
     }
 
-    /// Whoever may have the log can be asked: first of which cluster it is, where nobody told us.
+    /// Starts fetching on a new connection, after asking for the cluster id if it is unknown.
     pub(super) fn begin_metadata(&mut self, cx: &mut Context, network: &mut Network) {
-        // Who joins has to know besides whether these are controllers of Apache Kafka, or nodes like this one.
+        // A joining node must also learn whether the peers are Kafka controllers or Millrace nodes.
         if formatted_cluster(cx).is_some() && !is_joining(cx) {
             return self.fetch_metadata(cx, network);
         }
         request_for_cluster(cx, network, CONTROLLERS);
     }
 
-    /// Asks for what comes next.
+    /// Requests the next batches, or the next chunk of a snapshot.
     pub(crate) fn fetch_metadata(&mut self, cx: &mut Context, network: &mut Network) {
         let replica_id = cx.setup.node_id;
         let cluster_id = formatted_cluster(cx);
@@ -285,7 +282,7 @@ impl Metadata {
         network.call(cx, Channel::Metadata, &request, (0, TIMEOUT_MS));
     }
 
-    /// A piece of the log or of a snapshot has come.
+    /// Handles a DescribeCluster, Fetch or FetchSnapshot response.
     pub(super) fn on_metadata_response(
         &mut self,
         cx: &mut Context,
@@ -295,7 +292,7 @@ impl Metadata {
     ) {
         if sent.key == ApiKey::DescribeCluster {
             let response = read_response::<DescribeClusterRequest>(frame, sent.version);
-            // A controller may listen where brokers do.
+            // A controller may share its listener with a broker.
             let wrong = ErrorCode::MismatchedEndpointType.code();
             if response.as_ref().is_ok_and(|(_, response)| response.error_code == wrong)
                 && sent.number != u64::from(BROKERS.unsigned_abs())
@@ -350,12 +347,12 @@ impl Metadata {
         self.maybe_end_learning();
     }
 
-    /// The start goes on once the cluster is known.
+    /// Lets startup continue once the metadata has caught up.
     pub(super) fn maybe_end_learning(&mut self) {
         let is_caught_up = self.quorum_log().is_some_and(|log| log.quorum().is_caught_up());
         let Some(member) = &mut self.member else { return };
         member.observer.is_caught_up |= is_caught_up;
-        // A new quorum has a leader before it has a cluster.
+        // A new quorum elects a leader before the bootstrap records are written.
         let is_founded = member.observer.image().feature_level(METADATA_VERSION) > 0;
         if member.phase == Phase::Learning
             && member.observer.is_caught_up
@@ -422,7 +419,7 @@ impl Metadata {
         let Some(mut reading) = observer.reading.take() else { return Next::More };
         let gone = [ErrorCode::SnapshotNotFound.code(), ErrorCode::PositionOutOfRange.code()];
         if gone.contains(&part.error_code) {
-            // The log tells of the next one.
+            // The next Fetch response names a newer snapshot.
             return Next::More;
         }
         if error_code != 0 || part.error_code != 0 {
@@ -455,21 +452,21 @@ impl Metadata {
     }
 }
 
-/// Ids, hosts and ports of nodes.
+/// The id, host and port of each node.
 type Nodes = Vec<(i32, String, u16)>;
 
-/// What follows from an answer.
+/// What to do after a response.
 pub(crate) enum Next {
-    /// Go on.
+    /// Continue fetching.
     More,
-    /// Ask another node, or the same one later.
+    /// Try another node, or the same one later.
     Elsewhere,
-    /// It cannot go on.
+    /// Exit with this fatal error.
     End(String),
 }
 
 impl Observer {
-    /// The node that was asked has the log.
+    /// Records that the node that responded is the leader.
     fn on_found(&mut self, (id, epoch): (i32, i32)) {
         self.epoch = self.epoch.max(epoch);
         if self.leader.is_none()
@@ -479,7 +476,8 @@ impl Observer {
         }
     }
 
-    /// It has not got the log, or believes in another epoch. It says what it knows.
+    /// Handles an error from a node that is not the leader or is in another epoch. The response
+    /// carries the leader that the node knows.
     fn on_refused(&mut self, error: i16, (id, epoch): (i32, i32), nodes: &Nodes) -> Next {
         let is_newer = epoch > self.epoch;
         self.epoch = self.epoch.max(epoch);
@@ -491,14 +489,14 @@ impl Observer {
         Next::Elsewhere
     }
 
-    /// It cannot be reached, or went away.
+    /// Forgets the leader after the connection has failed.
     pub(super) fn on_lost(&mut self) {
         self.leader = None;
         self.reading = None;
     }
 }
 
-/// The cluster's id, where the log dirs have it.
+/// Returns the cluster id stored in the log directories, if any.
 fn formatted_cluster(cx: &Context) -> Option<String> {
     Some(cx.cluster_id.to_string()).filter(|id| !id.is_empty())
 }
@@ -511,7 +509,7 @@ fn request_for_cluster(cx: &mut Context, network: &mut Network, endpoint_type: i
     }
 }
 
-/// Whether this node was told to join others.
+/// Whether this node was started with `--join`.
 pub(crate) fn is_joining(cx: &Context) -> bool {
     cx.setup.membership.as_ref().is_some_and(|membership| membership.is_joining)
 }

@@ -1,8 +1,9 @@
-//! Who reads the metadata log: every other node of the cluster, as an observer of the controller.
+//! Serves the metadata log to the other nodes of the cluster, which fetch it as observers.
 //!
-//! They fetch it as any log, by the same file ranges, up to what is committed; where its beginning is gone
-//! they are told of a snapshot, which is made when it is asked for and kept as long as somebody reads it.
-//! A node that is not the controller says who is. Source: KIP-595, KIP-630.
+//! Observers read committed records as file ranges, like any other log. One that is below the log
+//! start offset is directed to a snapshot, which is built on demand and kept while it is being
+//! read. A node that is not the active controller returns the one that is. Source: KIP-595,
+//! KIP-630.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
@@ -26,15 +27,15 @@ use crate::shard::metadata::quorum::refuse_node;
 use crate::shard::metadata::{Metadata, Timer};
 use crate::shard::network::Network;
 
-/// A snapshot that nobody has read for so long is forgotten, ms.
+/// A snapshot that has not been read for this long is dropped.
 const SNAPSHOT_MS_MAX: u64 = 60_000;
-/// A node that has not asked for so long is no observer any more, ms. Kafka's own figure.
+/// An observer that has not fetched for this long is no longer listed, as in Kafka.
 const OBSERVER_MS_MAX: u64 = 300_000;
-/// Nodes that are remembered; any more are served all the same.
+/// The most observers that are tracked. Any others are still served.
 const OBSERVERS_MAX: usize = 4_096;
-/// Who has asked for a vote so lately still wants one, ms.
+/// How long a node's request to become a voter stays valid.
 const WANTED_MS: u64 = 3_000;
-/// Nodes that join get a vote as long as there are fewer: more make the log slower, and hardly safer.
+/// Joining nodes become voters up to this number. More voters slow the log and add little safety.
 pub(crate) const VOTERS_MAX: usize = 5;
 
 #[derive(Debug)]
@@ -44,24 +45,24 @@ struct Kept {
     used: Mono,
 }
 
-/// See the file's head.
+/// The controller's state for serving observers.
 #[derive(Debug, Default)]
 pub(super) struct Observers {
     known: BTreeMap<(i32, Uuid), Observer>,
-    /// Those that have everything, and wait for more.
+    /// The parked fetches of observers that have caught up.
     waiting: Vec<(Ticket, Follow)>,
-    /// Those whose records are looked for on the disk.
+    /// The fetches that wait for a disk read.
     reading: Vec<(Ticket, Follow)>,
     snapshot: Option<Kept>,
     deadline: Option<Mono>,
-    /// The high watermark that was told last.
+    /// The high watermark when parked fetches were last woken.
     reported: i64,
-    /// Nodes that want a vote, and when they last said so.
+    /// The nodes that asked to become voters, and when they last did.
     wanting: BTreeMap<BrokerId, Mono>,
 }
 
 impl Metadata {
-    /// Shard 0: a node asks about the metadata log.
+    /// Handles another node's request for the metadata log on shard 0.
     pub(super) fn on_metadata_request(
         &mut self,
         cx: &mut Context,
@@ -100,7 +101,7 @@ impl Metadata {
         self.set_observers_deadline();
     }
 
-    /// Shard 0: a node asks something about who votes, or who leads.
+    /// Handles a Raft request about the voter set or the leadership.
     fn on_vote_request(
         &mut self,
         cx: &mut Context,
@@ -127,14 +128,14 @@ impl Metadata {
             } else if self.has_quorum() && is_welcome {
                 return self.on_node_request(cx, network, ticket, request);
             }
-            // It asks again.
+            // The joining node retries.
             return refuse_node(cx, ticket, Fault::RequestTimedOut);
         }
         if self.has_quorum() {
             return self.on_node_request(cx, network, ticket, request);
         }
-        // Nobody else votes here. Nodes that join change that by themselves; whoever asks for it is told what
-        // Kafka tells where the voters are fixed.
+        // This node is the only voter, and only joining nodes change that. An explicit change gets
+        // the error that Kafka returns for a static voter set.
         let is_change = matches!(request, Request::RemoveVoter(_) | Request::UpdateVoter { .. });
         let fault = match (is_controller, is_change) {
             (true, true) => Fault::UnsupportedVersion,
@@ -144,8 +145,8 @@ impl Metadata {
         refuse_node(cx, ticket, fault);
     }
 
-    /// Whether a node that joins may have a vote now. An even number of voters outlives no more of them than
-    /// one less, and two do not outlive one: so they come in pairs.
+    /// Whether a joining node may become a voter now. Voters are added in pairs, because an even
+    /// number tolerates no more failures than one voter fewer, and two tolerate none.
     fn takes_voter(&mut self, now: Mono, id: BrokerId) -> bool {
         let voters = self.quorum_log().map(|log| log.quorum().voters().clone()).unwrap_or_default();
         let wanting = &mut self.observers.wanting;
@@ -155,19 +156,19 @@ impl Metadata {
         count < VOTERS_MAX && (count.is_multiple_of(2) || wanting.len() > 1)
     }
 
-    /// Whether this node is about to get a vote without which no other voter may stop: that of its lost disk, or
-    /// the second of a pair.
+    /// Whether this node is about to become a voter that the quorum needs before another may stop:
+    /// it replaces the voter of its lost disk, or completes a pair.
     pub(super) fn is_vote_due(&self, cx: &Context) -> bool {
         self.quorum_log().filter(|log| log.quorum().wants_vote()).is_some_and(|log| {
             let voters = log.quorum().voters();
-            // A first node that decides alone is in no list.
+            // A first node that is the sole controller is not in any voter set.
             let count = voters.all.len().max(1);
             voters.by_id(BrokerId(cx.setup.node_id)).is_some()
                 || count < VOTERS_MAX && count.is_multiple_of(2)
         })
     }
 
-    /// Those that read the log ask the quorum from now on.
+    /// Fails all pending fetches, so that the observers retry and the quorum serves them.
     fn release_observers(&mut self, cx: &mut Context) {
         let waiting = std::mem::take(&mut self.observers.waiting);
         let reading = std::mem::take(&mut self.observers.reading);
@@ -262,7 +263,7 @@ impl Metadata {
         respond_to_observer(cx, ticket, Ok(Found::Log { plan, high_watermark, log_start }));
     }
 
-    /// Shard 0: records of the metadata log were found on the disk.
+    /// Responds to the fetch whose disk read has completed.
     pub(super) fn on_metadata_found(
         &mut self,
         cx: &mut Context,
@@ -277,7 +278,7 @@ impl Metadata {
         }
     }
 
-    /// Shard 0: there may be more of the log for those that wait.
+    /// Wakes the parked fetches if the high watermark has advanced.
     pub(super) fn serve_observers(&mut self, cx: &mut Context) {
         if self.observers.waiting.is_empty() {
             return;
@@ -300,7 +301,7 @@ impl Metadata {
         self.set_observers_deadline();
     }
 
-    /// Shard 0: some have waited for long enough.
+    /// Responds to the fetches that have timed out, and drops an unused snapshot.
     pub(super) fn on_observers_due(&mut self, cx: &mut Context) {
         self.observers.deadline = None;
         let now = cx.now.mono;
@@ -315,7 +316,7 @@ impl Metadata {
         self.deadlines.reset(&mut self.observers.deadline, deadline, Timer::Observers);
     }
 
-    /// The snapshot that whoever is too far behind is to read: the one that is kept, or a new one.
+    /// Returns the id of the snapshot for a lagging observer, and builds one if necessary.
     fn snapshot_to_read(&mut self, cx: &Context) -> Result<(i64, i32), ErrorCode> {
         let now = cx.now.mono;
         let Some(controller) = &mut self.controller else {
@@ -331,7 +332,7 @@ impl Metadata {
         }
         let epoch = log.epochs().latest().map_or(0, |latest| latest.epoch.0);
         let id = (image.offset() + 1, epoch);
-        // Not while a metadata transaction is open; it is asked again.
+        // No snapshot is possible during a metadata transaction. The observer retries.
         let bytes = snapshot::write(&image, cx.now.wall).ok_or(ErrorCode::BrokerNotAvailable)?;
         self.observers.snapshot = Some(Kept { id, bytes, used: now });
         Ok(id)
@@ -357,7 +358,7 @@ impl Metadata {
 }
 
 impl Observers {
-    /// A node has everything below an offset.
+    /// Records an observer's fetch offset.
     fn note(&mut self, cx: &Context, follow: &Follow, mark: i64) {
         if self.known.len() >= OBSERVERS_MAX {
             self.known.retain(|_, it| cx.now.mono < it.seen.plus_ms(OBSERVER_MS_MAX));
@@ -378,12 +379,12 @@ impl Observers {
     }
 }
 
-/// Where a node's log parts from this one before its end, if it does: the epoch, and its end.
+/// Returns the epoch and its end offset at which an observer's log diverges, if it does.
 fn parted(log: &Log, follow: &Follow) -> Option<(i32, i64)> {
     if follow.offset == 0 || follow.last_epoch < 0 {
         return None;
     }
-    // A log that begins behind a snapshot knows no epoch before its first record.
+    // A log that starts after a snapshot has no epochs before its first record.
     let end = log.epoch_end(LeaderEpoch(follow.last_epoch))?;
     let is_parted = end.epoch.0 < follow.last_epoch || end.end_offset.0 < follow.offset;
     is_parted.then_some((end.epoch.0, end.end_offset.0))
@@ -399,7 +400,7 @@ fn respond_to_observer(cx: &mut Context, ticket: Ticket, found: Result<Found, Er
     cx.send(ticket.origin, ApiMessage::Metadata { ticket, response });
 }
 
-/// Whether a node believes in the epoch that this one controls in.
+/// Checks a request's epoch against the controller's.
 pub(crate) fn check_epoch(cx: &Context, epoch: i32) -> Result<(), ErrorCode> {
     match epoch.cmp(&cx.metadata_epoch.0) {
         Ordering::Less => Err(ErrorCode::FencedLeaderEpoch),

@@ -48,7 +48,7 @@ struct Probe {
     expected_id: i32,
     /// The last reply on the current connection, if a node of this cluster sent it.
     reply: Option<Responder>,
-    /// The probe has received a reply or has failed at least once.
+    /// Whether the probe has received a reply or has failed at least once.
     has_outcome: bool,
 }
 
@@ -237,7 +237,7 @@ impl Metadata {
         self.after_probe(cx, network);
     }
 
-    /// A node of this cluster has probed this one.
+    /// Probes a node of this cluster that has probed this one.
     pub(crate) fn probe_back(&mut self, cx: &mut Context, network: &mut Network, caller: &Caller) {
         let (listener, host) = (caller.listener.clone(), caller.host.clone());
         let route = Route { listener, host, port: caller.port };

@@ -1,7 +1,7 @@
-//! Changes of ISRs go to the controller: one request at a time, with all that have gathered meanwhile.
+//! Batches ISR changes into AlterPartition requests, with one request in flight at a time.
 //!
-//! Shard 0 asks for all shards. What is lost on the way is asked again; the partition epoch keeps a proposal
-//! from being taken twice. Source: KIP-497.
+//! Shard 0 sends the changes of all shards. A lost request is resent, and the partition epoch keeps
+//! a change from being applied twice. Source: KIP-497.
 
 use std::collections::BTreeMap;
 
@@ -21,10 +21,10 @@ use crate::shard::metadata::Metadata;
 use crate::shard::network::Network;
 use crate::shard::network::channels::{Channel, Sent};
 
-/// How long the controller may take, ms.
+/// The request timeout.
 const TIMEOUT_MS: u64 = 30_000;
 
-/// Proposals that wait for the controller (shard 0 only).
+/// The ISR changes that wait for the controller (shard 0 only).
 #[derive(Debug, Default)]
 pub(super) struct Proposals {
     waiting: BTreeMap<PartitionId, (ShardId, Proposal)>,
@@ -32,7 +32,7 @@ pub(super) struct Proposals {
 }
 
 impl Metadata {
-    /// Shard 0: a shard proposes another ISR.
+    /// Queues a shard's ISR change for the controller.
     pub(super) fn on_propose(
         &mut self,
         cx: &mut Context,
@@ -49,7 +49,7 @@ impl Metadata {
         }
     }
 
-    /// Asks for all that wait, unless an answer is due.
+    /// Sends all queued changes, unless a request is in flight.
     pub(super) fn propose_all(&mut self, cx: &mut Context, network: &mut Network) {
         let Some(member) = &mut self.member else { return };
         let is_ready = network.peers().is_ready(Channel::Isr) && member.epoch >= 0;
@@ -90,7 +90,7 @@ impl Metadata {
         }
     }
 
-    /// What was asked was not answered.
+    /// Requeues the changes of a request that got no response.
     pub(super) fn propose_again(&mut self) {
         let Some(member) = &mut self.member else { return };
         for (id, requested) in std::mem::take(&mut member.proposals.requested) {
@@ -98,7 +98,7 @@ impl Metadata {
         }
     }
 
-    /// The controller has decided.
+    /// Passes the controller's decisions to the shards that proposed the changes.
     pub(super) fn on_proposals_response(
         &mut self,
         cx: &mut Context,

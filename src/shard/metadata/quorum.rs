@@ -1,14 +1,15 @@
-//! A node among several controllers: it keeps its copy of the metadata log, votes, and controls the cluster
-//! while it leads.
+//! Runs this node's part in the Raft quorum: it keeps a copy of the metadata log, votes, and runs
+//! the active controller while it is the leader.
 //!
 //! ```text
-//!  requests of nodes ─▶ MetadataLog ─▶ Send: through a channel to each node   Reply: to the shard that asked
-//!                            ├─▶ Committed ─▶ the observer of this node's broker ─▶ an image for all shards
-//!                            └─▶ Lead, and its first record committed ─▶ a controller, until another one leads
+//! Raft requests ─▶ MetadataLog ─┬─▶ Send ──────▶ the channel to that node
+//!                               ├─▶ Reply ─────▶ the shard that received the request
+//!                               ├─▶ Committed ─▶ the observer ─▶ an image for all shards
+//!                               └─▶ Lead ──────▶ a controller, after the first commit
 //! ```
 //!
-//! This node's broker speaks to the controller as on any other node, through a connection, if need be to itself.
-//! Source: KIP-595, KIP-853.
+//! This node's broker always reaches the controller over a connection, even when the controller is
+//! in the same process. Source: KIP-595, KIP-853.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -45,31 +46,31 @@ use crate::shard::metadata::{Metadata, MetadataEvent, Timer};
 use crate::shard::network::Network;
 use crate::shard::network::channels::{Channel, Sent};
 
-/// How long a node may take to answer, ms; the quorum itself asks another one sooner.
+/// The connection's request timeout. Raft tries another node sooner.
 const TIMEOUT_MS: u64 = 5_000;
-/// How long a node that joins follows before it asks for a vote, and before it asks again, ms.
+/// How long a joining node follows before it asks to become a voter, and between such requests.
 const INTRODUCTION_MS: u64 = 300;
-/// What Apache Kafka's controllers call the listener where they speak to each other, unless they are told.
+/// The default name of the controller listener in Apache Kafka.
 const KAFKAS_LISTENER: &str = "CONTROLLER";
 
-/// This node in the quorum (shard 0 only).
+/// This node's Raft state (shard 0 only).
 #[derive(Debug)]
 pub(crate) struct QuorumNode {
     stage: Stage,
-    /// What happened and is not taken in yet.
+    /// The Raft events that have not been handled yet.
     events: VecDeque<Event>,
     is_settling: bool,
-    /// What other nodes are asked; one thing each.
+    /// The pending request to each node. There is at most one per channel.
     requested: BTreeMap<Channel, Requested>,
     servers: Vec<(String, u16)>,
-    /// The epoch that it leads, and the offset of its first record there.
+    /// The epoch in which this node leads, and the offset of its first record in that epoch.
     leads: Option<(i32, i64)>,
-    /// Who else led last.
+    /// The most recent leader other than this node.
     before: Option<BrokerId>,
     deadline: Option<Mono>,
-    /// Bytes committed since the last snapshot.
+    /// The bytes committed since the last snapshot.
     bytes: u64,
-    /// Who votes, as the log of the process has it.
+    /// The voters that were last logged.
     reported: Vec<i32>,
 }
 
@@ -83,7 +84,7 @@ enum Stage {
 struct Requested {
     call: u64,
     address: Address,
-    /// Until it is sent.
+    /// The request, until it is sent.
     request: Option<Request>,
 }
 
@@ -96,8 +97,8 @@ impl QuorumNode {
     }
 }
 
-/// Whether a metadata log is one on which nodes like this one vote, and be it this one alone. Where a node has it
-/// from Apache Kafka, its voters listen as controllers, and are gone.
+/// Whether the voters in a metadata log are Millrace nodes, even just this one. In a log that was
+/// taken over from Apache Kafka, the voters have only controller listeners and no longer run.
 pub(crate) fn has_quorum(setup: &Setup, image: &Image) -> bool {
     let voters = image.quorum().voters.as_ref().and_then(|value| read_kraft_voters(value).ok());
     let mut controllers = View::of(&setup.statics).list("controller.listener.names");
@@ -108,11 +109,12 @@ pub(crate) fn has_quorum(setup: &Setup, image: &Image) -> bool {
 }
 
 impl Metadata {
-    /// Opens this node's copy of the metadata log, at a start. The start goes on once all is known that is
-    /// committed.
+    /// Opens this node's copy of the metadata log. Startup continues once it has all committed
+    /// records.
     ///
-    /// - `known`: what it knows, committed or not: the other nodes may be where they were.
-    /// - `log`: the log itself, if it is open already.
+    /// - `known`: the local metadata, committed or not. It supplies the other nodes' last
+    ///   addresses.
+    /// - `log`: the log, if it is already open.
     pub(crate) fn start_in_quorum(
         &mut self,
         cx: &mut Context,
@@ -134,14 +136,14 @@ impl Metadata {
         servers.sort();
         servers.dedup();
         cx.note(format!("clients wait until the cluster is found, at {}", servers.join(" or ")));
-        // Who may ask what before there is a cluster, the last one says.
+        // Until the quorum is reached, requests are authorized with the last known metadata.
         let known = Arc::new(known.clone());
         cx.send_all(|| LifecycleMessage::Known(Arc::clone(&known)));
         self.report_control(cx, Control::Elsewhere);
         self.start_probes(cx, true);
     }
 
-    /// No other process runs as this node: the requests that the quorum wanted to send are sent.
+    /// Sends the Raft requests that were held back during the check for a duplicate node.
     pub(super) fn release_quorum(&mut self, cx: &mut Context, network: &mut Network) {
         let waiting = self.quorum.iter().flat_map(|quorum| quorum.requested.keys().copied());
         for channel in waiting.collect::<Vec<_>>() {
@@ -150,8 +152,8 @@ impl Metadata {
         self.settle_quorum(cx, network);
     }
 
-    /// A node that was the only controller becomes the first of several, while it serves. False if something is
-    /// under way that has to end first.
+    /// Turns a running standalone controller into the first voter of a quorum. Returns false if
+    /// work in flight must finish first.
     pub(super) fn begin_quorum(&mut self, cx: &mut Context, network: &mut Network) -> bool {
         if !cx.is_serving() || self.is_leaving || self.local.is_leaving() {
             return false;
@@ -218,14 +220,14 @@ impl Metadata {
         }));
     }
 
-    /// All shards are told who decides.
+    /// Notifies all shards of whether this node is the active controller.
     fn report_control(&mut self, cx: &mut Context, control: Control) {
         cx.counters.active_controller.set(self.controller.is_some().into());
         let cluster_id = Arc::clone(&cx.cluster_id);
         cx.send_all(|| LifecycleMessage::Control(control, Arc::clone(&cluster_id)));
     }
 
-    /// Something that the metadata log asked for is done.
+    /// Handles the completion of a metadata log operation.
     pub(super) fn on_quorum_completion(
         &mut self,
         cx: &mut Context,
@@ -274,7 +276,7 @@ impl Metadata {
         self.settle_quorum(cx, network);
     }
 
-    /// Takes in what happened, in its order, whatever follows from it meanwhile.
+    /// Handles all Raft events in order, including those that the handling itself produces.
     pub(super) fn settle_quorum(&mut self, cx: &mut Context, network: &mut Network) {
         if self.quorum.as_ref().is_none_or(|quorum| quorum.is_settling) {
             return;
@@ -298,12 +300,12 @@ impl Metadata {
             Stage::Opening(starting) => starting.next_deadline(),
             Stage::Open(log) => log.next_deadline(),
         };
-        // In the future in any case: deadlines that are due are worked off in a loop.
+        // A deadline that is already due would make the timer loop run forever.
         let next = next.map(|at| at.max(cx.now.mono.plus_ms(1)));
         self.deadlines.reset(&mut quorum.deadline, next, Timer::Quorum);
     }
 
-    /// Whoever runs the nodes sees here which of them may die.
+    /// Logs changes of the voter set, so that operators know which nodes may be stopped.
     fn report_voters(&mut self, cx: &mut Context) {
         let log = self.quorum_log().filter(|log| log.quorum().is_caught_up());
         let voters = log.map(|log| log.quorum().voters().all.iter().map(|voter| voter.id.0));
@@ -393,7 +395,7 @@ impl Metadata {
         }
     }
 
-    /// This node was elected and knows all that there is: it decides, if it does not already.
+    /// Starts or resumes the controller, once this node leads and has replayed the whole log.
     pub(crate) fn control(&mut self, cx: &mut Context, network: &mut Network) {
         if let Some(controller) = &mut self.controller {
             return controller.go_on(cx.now, &mut cx.ops);
@@ -409,7 +411,8 @@ impl Metadata {
         controller.set_next_offset(next_offset);
         let mut formatted = self.formatted();
         if let Some(records) = formatted.as_mut().filter(|_| cx.setup.has_broker()) {
-            // With these its own broker could not start, and nobody would be there to switch them off.
+            // These features would keep this node's broker from starting, and no other broker would
+            // be there to disable them.
             records.retain(
                 |it| !matches!(it, Record::FeatureLevel(it) if NOT_SERVED.contains(&&*it.name)),
             );
@@ -422,7 +425,7 @@ impl Metadata {
         self.execute_actions(cx, network);
     }
 
-    /// Another node leads, or none.
+    /// Discards the controller after this node has lost the leadership.
     fn stop_controlling(&mut self, cx: &mut Context, network: &mut Network) {
         let Some(mut controller) = self.controller.take() else { return };
         cx.note("this node controls the cluster no longer".to_owned());
@@ -432,7 +435,8 @@ impl Metadata {
         }
     }
 
-    /// This node's broker speaks to whoever leads. Where that one is may be learnt later than who it is.
+    /// Points the broker's controller channels at the current leader. The leader's address may
+    /// become known later than its id.
     fn find_leader(&mut self, cx: &mut Context, network: &mut Network) {
         let Some(quorum) = self.quorum_log().map(MetadataLog::quorum) else { return };
         let leader = quorum.known_leader().map(|(id, address)| (id, address.host, address.port));
@@ -448,7 +452,7 @@ impl Metadata {
         }
     }
 
-    /// The controller appends what it has decided.
+    /// Appends the controller's batch to the Raft log.
     pub(super) fn append_to_quorum(
         &mut self,
         cx: &mut Context,
@@ -466,7 +470,7 @@ impl Metadata {
                     controller.on_appended(base_offset);
                 }
             }
-            // It leads no longer, and will be told so; or its disk failed, which ends the process.
+            // Either the leadership was lost and an event follows, or the disk failed fatally.
             Err(_) => self.resign_quorum(cx, network),
         }
         self.settle_quorum(cx, network);
@@ -479,7 +483,7 @@ impl Metadata {
         self.stop_controlling(cx, network);
     }
 
-    /// This node is to stop: somebody else is to lead, and soon.
+    /// Resigns before shutdown, so that another leader is elected quickly.
     pub(super) fn leave_quorum(&mut self, cx: &mut Context, network: &mut Network) {
         if let Some(log) = self.quorum.as_mut().and_then(|quorum| quorum.log()) {
             log.stop(cx.now, &mut cx.ops);
@@ -487,8 +491,8 @@ impl Metadata {
         self.settle_quorum(cx, network);
     }
 
-    /// Who waits for a change is answered once all shards know it; while there are none that could, at once.
-    /// True if something was settled.
+    /// Completes the controller's change once all shards have applied it, or immediately if images
+    /// are not being published. Returns true if a change was completed.
     fn settle_change(&mut self, cx: &mut Context, network: &mut Network) -> bool {
         let Some(member) = &self.member else { return false };
         let (applied, is_publishing) = (member.applied, member.is_publishing());
@@ -508,7 +512,7 @@ impl Metadata {
             return;
         }
         let (offset, epoch) = member.observer.replayed();
-        // Not while a metadata transaction is open.
+        // No snapshot is possible during a metadata transaction.
         let Some(bytes) = snapshot::write(member.observer.image(), cx.now.wall) else { return };
         quorum.bytes = 0;
         if let Some(log) = quorum.log() {
@@ -516,7 +520,7 @@ impl Metadata {
         }
     }
 
-    /// A node asks something; the answer goes to the shard that it came to.
+    /// Passes a node's request to Raft. The response goes to the shard that received the request.
     pub(super) fn on_node_request(
         &mut self,
         cx: &mut Context,
@@ -532,12 +536,12 @@ impl Metadata {
         self.settle_quorum(cx, network);
     }
 
-    /// Whether this node is one of several controllers, or is about to be.
+    /// Whether this node takes part in a quorum or is opening its log to do so.
     pub(crate) const fn has_quorum(&self) -> bool {
         self.quorum.is_some()
     }
 
-    /// The quorum as it stands, if this node has a part in it.
+    /// The quorum's metadata log, if this node has it open.
     pub(crate) fn quorum_log(&self) -> Option<&MetadataLog> {
         match &self.quorum.as_ref()?.stage {
             Stage::Open(log) => Some(log),
@@ -565,7 +569,8 @@ impl Metadata {
         if self.probes.is_checking() {
             return;
         }
-        // A late reply to the last request would be in the way. A slow connect is worth waiting for.
+        // A late reply to the previous request would block the channel, so it is reopened. A
+        // connection attempt in progress is kept.
         let route = self.route_of(cx, channel);
         if has_given_up && !route.is_some_and(|it| network.peers().is_dialing(channel, &it)) {
             network.close_channel(cx, channel);
@@ -574,13 +579,13 @@ impl Metadata {
         self.send_requested(cx, network, channel);
     }
 
-    /// Where a node of the quorum is reached.
+    /// Returns the address of the quorum node on a channel.
     pub(super) fn quorum_address(&self, channel: Channel) -> Option<(String, u16)> {
         let address = &self.quorum.as_ref()?.requested.get(&channel)?.address;
         Some((address.host.clone(), address.port))
     }
 
-    /// Asks a node what it is to be asked, if it can be.
+    /// Sends a channel's pending request if the channel is ready.
     pub(super) fn send_requested(
         &mut self,
         cx: &mut Context,
@@ -613,14 +618,13 @@ impl Metadata {
             }
         };
         if !is_sent {
-            // It is older than what it was to be asked.
+            // The peer is too old to support the request.
             let fault = Some(Fault::UnsupportedVersion);
             let known = Known { fault, epoch: -1, leader: None, address: None };
             self.take_response_of(cx, network, channel, (call, known, ResponseBody::Nothing));
         }
     }
 
-    /// A node of the quorum has answered.
     pub(super) fn on_node_response(
         &mut self,
         cx: &mut Context,
@@ -651,7 +655,7 @@ impl Metadata {
         self.settle_quorum(cx, network);
     }
 
-    /// A node of the quorum is not there, or no longer. It is tried again when the quorum has something to ask.
+    /// Closes the channel to an unreachable node. The next Raft request reopens it.
     pub(super) fn on_node_lost(
         &mut self,
         cx: &mut Context,
@@ -685,7 +689,7 @@ fn quorum_config(setup: &Setup, own: Voter) -> Config {
     }
 }
 
-/// This node as others are to know it, first by the listener at which voters speak to each other.
+/// Returns this node's voter record. Its first endpoint is the quorum listener.
 fn own_voter(setup: &Setup, directory_id: Uuid) -> Option<Voter> {
     let first = setup.quorum_endpoint()?;
     let others = setup.controller_endpoints.iter().filter(|it| *it != first);
@@ -698,18 +702,18 @@ fn own_voter(setup: &Setup, directory_id: Uuid) -> Option<Voter> {
     })
 }
 
-/// What the metadata log has reserved ahead of its end, bytes: thousands of small records.
+/// The disk space reserved beyond the metadata log's end. It holds thousands of small records.
 pub(crate) const METADATA_RESERVE_BYTES: u64 = 256 << 10;
 
-/// How the metadata log is kept, whoever controls the cluster.
+/// Returns the metadata log's configuration, with or without a quorum.
 pub(crate) fn metadata_log_config() -> LogConfig {
     LogConfig {
-        // What the controller has answered must survive the machine, not only the process.
+        // An acknowledged change must survive a power failure, not only a process crash.
         durability: Durability::GroupCommit,
         segment_bytes: 64 << 20,
         retention_ms: None,
         preallocate: false,
-        // Topics are deleted to make room: that has to be written down on a full disk, too.
+        // Operators delete topics to free space, so that must work on a full disk.
         reserve_bytes: METADATA_RESERVE_BYTES,
         ..LogConfig::default()
     }

@@ -1,13 +1,13 @@
-//! A broker's life in a cluster that others control: registered, let in, and led out again.
+//! The broker lifecycle under a quorum: registration, unfencing and controlled shutdown.
 //!
 //! ```text
-//!  Learning ── the metadata is read, the logs are open ──▶ Registering ── epoch ──▶ Fenced
-//!                                                              ▲                      │ heartbeats, until the
-//!                          the controller forgot us ───────────┤                      ▼ controller lets us in
-//!  Left ◀── nothing is led here any more ◀── Leaving ◀── a stop was asked for ──── Serving
+//! Learning ── caught up, logs open ──▶ Registering ── broker epoch ──▶ Fenced
+//!                                           ▲                            │ unfenced by
+//!                                           └── stale epoch ──┐          ▼ a heartbeat
+//! Left ◀── leaderships moved ── Leaving ◀── stop requested ───┴────── Serving
 //! ```
 //!
-//! A controller that is no broker goes from Learning to Controlling, and from there to Left.
+//! A controller-only node goes from `Learning` to `Controlling` and then to `Left`.
 //!
 //! Source: KIP-631, Kafka's `BrokerLifecycleManager`.
 
@@ -35,21 +35,21 @@ use crate::shard::metadata::{Metadata, Timer};
 use crate::shard::network::Network;
 use crate::shard::network::channels::{Channel, Sent};
 
-/// How long the controller may take for an answer about this broker, ms. Half a session.
+/// The timeout of registration and heartbeat requests, which is half of a session.
 pub(super) const TIMEOUT_MS: u64 = 4_500;
-/// The pause before the controller is asked again whether we are let in, ms.
+/// The delay of a heartbeat that should not wait for the regular interval.
 const SOON_MS: u64 = 10;
-/// How long a stop waits for the controller to find other leaders, ms. Kafka's own figure.
+/// How long a controlled shutdown waits for leaderships to move. Kafka uses the same value.
 const LEAVE_MS_MAX: u64 = 300_000;
-/// The same for a controller that says nothing at all, ms: it may have stopped, too.
+/// How long a controlled shutdown waits for a silent controller, which may have stopped too.
 const UNHEARD_MS_MAX: u64 = 10_000;
-/// The same where this node votes, and knows that none was elected since, ms.
+/// How long a controlled shutdown waits if this node is in the quorum and knows it has no leader.
 const LEADERLESS_MS_MAX: u64 = 3_000;
 
-/// Features whose coordinators this broker has not got. Any broker may become one of them.
+/// The features whose coordinators this broker lacks. Any broker may be chosen as a coordinator.
 pub(super) const NOT_SERVED: [&str; 2] = ["share.version", "streams.version"];
 
-/// See the file's head.
+/// The lifecycle state, as shown in the module's diagram.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Phase {
     Learning,
@@ -62,7 +62,7 @@ pub(super) enum Phase {
 }
 
 impl Metadata {
-    /// The logs are open: the controller is told of this broker.
+    /// Starts the registration with the controller, once the logs are open.
     pub(super) fn join_cluster(
         &mut self,
         cx: &mut Context,
@@ -85,7 +85,7 @@ impl Metadata {
         self.notify_controller(cx, network);
     }
 
-    /// Says what there is to say to the controller, if it can be asked and owes no answer.
+    /// Sends the next registration, directory assignment or heartbeat, if the channel is idle.
     pub(super) fn notify_controller(&mut self, cx: &mut Context, network: &mut Network) {
         if !network.peers().is_ready(Channel::Controller)
             || !network.peers().is_quiet(Channel::Controller)
@@ -140,7 +140,8 @@ impl Metadata {
         network.call(cx, Channel::Controller, &request, (0, TIMEOUT_MS));
     }
 
-    /// Tells in which log dirs partitions lie that the metadata has elsewhere. True if there were any.
+    /// Reports the partitions whose log directory differs from the metadata. Returns true if it
+    /// sent a request.
     pub(super) fn assign_directories(&mut self, cx: &mut Context, network: &mut Network) -> bool {
         let Some(member) = &mut self.member else { return false };
         if member.own.assigned.is_empty() || !member.is_assigning.is_empty() {
@@ -182,8 +183,8 @@ impl Metadata {
         network.call(cx, Channel::Controller, &request, (0, TIMEOUT_MS));
     }
 
-    /// A log dir is served from no more: the next heartbeat says so, and others lead what was in it. With the
-    /// last one goes the process, as Kafka's does.
+    /// Reports a failed log directory in the next heartbeat, so that its leaderships move. As in
+    /// Kafka, the process exits when the last directory fails.
     pub(crate) fn report_of_lost_dir(&mut self, cx: &mut Context, id: Uuid) {
         let Some(member) = &mut self.member else { return };
         member.lost_dirs.push(id);
@@ -193,7 +194,7 @@ impl Metadata {
         }
     }
 
-    /// Shard 0: the next heartbeat asks for that.
+    /// Asks to be fenced in the next heartbeat, because a disk is full.
     pub(super) fn on_step_aside(&mut self, cx: &mut Context) {
         let Some(member) = self.member.as_mut().filter(|it| it.phase == Phase::Serving) else {
             return;
@@ -226,7 +227,7 @@ impl Metadata {
         self.next_heartbeat(cx, heartbeat_ms(cx));
     }
 
-    /// The controller has answered about this broker.
+    /// Handles the response to a registration, directory assignment or heartbeat.
     pub(super) fn on_controller_response(
         &mut self,
         cx: &mut Context,
@@ -289,7 +290,7 @@ impl Metadata {
                 self.forget_controller();
                 network.lose_channel(cx, Channel::Controller);
             }
-            // Our last life's session has not ended yet.
+            // The session of this broker's previous incarnation has not expired yet.
             ErrorCode::DuplicateBrokerRegistration => {
                 if is_first {
                     cx.note(format!(
@@ -375,7 +376,7 @@ impl Metadata {
         }
     }
 
-    /// A partition was made in a log dir that the metadata does not name yet.
+    /// Reports the log directory of a new partition to the controller.
     pub(super) fn on_directory_chosen(&mut self, cx: &mut Context, chosen: (PartitionId, Uuid)) {
         if let Some(member) = &mut self.member {
             member.own.assigned.push(chosen);
@@ -387,8 +388,8 @@ impl Metadata {
         }
     }
 
-    /// Asks the controller to lead elsewhere what is led here, before the process stops. False if nobody
-    /// has to be asked, or was asked already: then it stops at once.
+    /// Starts a controlled shutdown, which moves this broker's leaderships elsewhere. Returns false
+    /// if none is needed or one was already requested. The process then stops immediately.
     pub(crate) fn request_shutdown(&mut self, cx: &mut Context, network: &mut Network) -> bool {
         if !cx.has_peers || !cx.is_serving() {
             return false;
@@ -423,7 +424,7 @@ impl Metadata {
         cx.send_all(|| LifecycleMessage::Leave);
     }
 
-    /// The newest image goes to all shards, unless they still work on the last one.
+    /// Sends the latest image to all shards, unless they are still applying the previous one.
     pub(super) fn publish_metadata(&mut self, cx: &mut Context) {
         let shards = cx.setup.shards;
         let Some(member) = &mut self.member else { return };
@@ -436,7 +437,7 @@ impl Metadata {
                 it.epoch > member.epoch && it.incarnation_id != member.incarnation
             })
         {
-            // What the metadata says of this id from here on is meant for that one, and its logs.
+            // From here on, the metadata for this id describes the other process and its logs.
             cx.send_all(|| LifecycleMessage::Exit);
             return cx.fail("another process has taken this broker's node.id".to_owned());
         }
@@ -447,7 +448,7 @@ impl Metadata {
         cx.send_all(|| LifecycleMessage::Image(Arc::clone(&image), Arc::clone(&delta)));
     }
 
-    /// A shard works by the image that was given out.
+    /// Counts a shard that has applied the published image.
     pub(super) fn on_metadata_applied(&mut self, cx: &mut Context, network: &mut Network) {
         let Some(member) = &mut self.member else { return };
         member.shards_left -= 1;
@@ -465,7 +466,7 @@ impl Metadata {
     }
 }
 
-/// What the cluster has switched on and this broker cannot do, with the way out.
+/// Returns an error with a remedy if the cluster has enabled a feature that this broker lacks.
 fn feature_in_the_way(image: &Image) -> Option<String> {
     let is_on = |name: &&str| feature_level(image, name) > 0;
     let on: Vec<&str> = NOT_SERVED.into_iter().filter(is_on).collect();

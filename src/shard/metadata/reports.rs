@@ -20,7 +20,7 @@ const REPORTS_MAX: usize = 10_000;
 pub(super) struct CollectedReports {
     /// The latest reports of every shard.
     by_shard: BTreeMap<ShardId, Vec<ReplicaReport>>,
-    /// The reports have changed since the last heartbeat.
+    /// Whether the reports have changed since the last heartbeat.
     is_unsent: bool,
 }
 
@@ -52,7 +52,7 @@ impl CollectedReports {
 }
 
 impl Metadata {
-    /// Shard 0: a shard has examined its replicas.
+    /// Stores a shard's latest reports and passes them to the controller.
     pub(super) fn on_reports(
         &mut self,
         cx: &mut Context,

@@ -1,4 +1,4 @@
-//! Whether the next node of the cluster may be restarted: the cluster-wide part of `/insync`.
+//! Decides whether the next node may be restarted. This is the cluster-wide part of `/insync`.
 
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ use crate::shard::context::Context;
 use crate::shard::metadata::Metadata;
 
 impl Metadata {
-    /// Gives the admin port the current answer, on shard 0 of a node that has peers.
+    /// Publishes for the admin port what blocks a restart. Only shard 0 of a cluster node does so.
     pub(crate) fn publish_restart_blocker(&self, cx: &Context) {
         if cx.id != ShardId(0) || !cx.has_peers {
             return;
@@ -46,7 +46,7 @@ impl Metadata {
             .then(|| "fewer than three nodes vote so far".to_owned())
     }
 
-    /// Whether a voter runs, on the disk that has the vote.
+    /// Whether a voter is running with the metadata directory that the voter set records.
     fn is_voting(&self, cx: &Context, voter: &Voter) -> bool {
         let is_unfenced = cx.image.broker(voter.id).map(|it| !it.fenced);
         match self.probes.directory_of(voter.id) {

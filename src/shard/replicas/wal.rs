@@ -1,7 +1,7 @@
-//! The shard's write-ahead logs, one in each log dir in which it has logs under `group-commit`: they are made
-//! when first needed, and what they and the logs say to each other is carried here.
+//! Connects the shard's logs to its write-ahead logs (WALs). The shard has one WAL for each log
+//! directory in which it has `group-commit` logs, and creates it on first use.
 //!
-//! Not here: how one works (`engine/src/wal.rs`), what a start does with one (`lifecycle/replay.rs`).
+//! The WAL itself is in `engine/src/wal.rs`, and its replay at startup is in `lifecycle/replay.rs`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,50 +21,52 @@ use crate::shard::network::Network;
 use crate::shard::replicas::partitions::Partition;
 use crate::shard::replicas::{Replicas, Timer};
 
-/// After one has failed, the next is made no sooner than this, ms.
+/// The delay before a failed WAL is replaced.
 const RETRY_MS: u64 = 60_000;
-/// Those of all shards together take at most one part in so many of what is free on a disk.
+/// The WALs of all shards together use at most one over this number of a disk's free space.
 const FREE_SPACE_PARTS: u64 = 8;
-/// Room for each log, bytes: each syncs once while a half fills, which is to be little beside writing its share.
+/// The WAL capacity per log. Each log fsyncs once while half of the WAL fills, which should cost
+/// little compared with writing that log's share.
 const LOG_BYTES: u64 = 512 << 10;
-/// The room for few logs, bytes, unless `millrace.wal.bytes` is less.
+/// The minimum WAL size, unless `millrace.wal.bytes` is smaller.
 const WAL_BYTES_MIN: u64 = 64 << 20;
-/// The longest that a change of the cluster's state waits for the files of its new logs, ms.
+/// The longest time that a metadata change waits for the files of its new logs.
 const MAKING_MS_MAX: u64 = 3_000;
 
-/// See the file's head.
+/// The write-ahead logs of one shard.
 #[derive(Debug, Default)]
 pub(super) struct Wals {
-    /// By log dir, with the time at which each was last without an operation.
+    /// The WAL of each log directory, and when it was last idle.
     by_dir: BTreeMap<usize, (Wal, Mono)>,
-    /// Log dirs in which none is made before that time.
+    /// The earliest time at which a log directory's failed WAL is replaced.
     retry_at: BTreeMap<usize, Mono>,
-    /// Log dirs that have got logs, so that theirs may be missing or too small.
+    /// The log directories that have gained logs, so that their WAL may be missing or too small.
     grown: BTreeSet<usize>,
-    /// Log dirs in which one ends to make way for a larger one.
+    /// The log directories whose WAL is closing so that a larger one can replace it.
     outgrown: BTreeSet<usize>,
     responses: Vec<(LogId, WalResponse)>,
     replies: Replies,
-    /// When the first group that lingers goes.
+    /// When the first lingering group commit must be written.
     deadline: Option<Mono>,
-    /// Logs that write what they hold once the next group's sync is asked for: the shard has nothing else to do then.
+    /// The logs that write their buffered batches once the next group's fsync is submitted, because
+    /// the shard is otherwise idle then.
     to_follow: Vec<PartitionId>,
-    /// New logs for whose files the newest image waits, and until when.
+    /// The new logs whose files must exist before the latest image counts as applied.
     making: Vec<PartitionId>,
     making_until: Option<Mono>,
 }
 
-/// What a log hands over.
+/// The batches that a log passes to the WAL.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Batches<'a> {
-    /// A write that it has made, in pieces.
+    /// The chunks of a write that the log has already issued.
     Written(&'a [Bytes]),
-    /// So many bytes of those that it holds.
+    /// A range of the batches that the log still buffers.
     Held { length: usize },
 }
 
-/// When a group is written, replies wait one turn, in which its sync is asked for. So the disk works while they are
-/// sent, and not behind them.
+/// When a group is written, responses wait one turn so that its fsync is submitted first. The disk
+/// then works while the responses are sent instead of afterwards.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum Replies {
     #[default]
@@ -78,19 +80,19 @@ impl Wals {
         self.replies = if self.holds_replies() { Replies::HaveWaited } else { Replies::Leave };
     }
 
-    /// A log that was there before has come to be one of those that write to the write-ahead log of its log dir.
+    /// Rechecks the WAL's size when an existing log starts to use it.
     pub(super) fn note_log(&mut self, partition: &Partition) {
         if partition.log.wants_wal() && self.by_dir.contains_key(&partition.log_dir) {
             self.grown.insert(partition.log_dir);
         }
     }
 
-    /// When a turn is due, though nothing happens.
+    /// When the next turn must run even if no completion arrives.
     pub(super) fn next_deadline(&self) -> Option<Mono> {
         if self.holds_replies() { Some(Mono(0)) } else { self.deadline }
     }
 
-    /// Whether replies wait for the next turn, which then has to come at once.
+    /// Whether responses wait for the next turn, which must then run immediately.
     pub(super) fn holds_replies(&self) -> bool {
         self.replies == Replies::Wait
     }
@@ -109,7 +111,8 @@ impl From<LogId> for PartitionId {
 }
 
 impl Replicas {
-    /// A log does not sync the batches that belong at `place` and end at `end`.
+    /// Appends batches to the WAL on behalf of a log that does not fsync them itself. They belong
+    /// at `place` in the log and end at offset `end`.
     pub(super) fn write_ahead(
         &mut self,
         cx: &mut Context,
@@ -135,7 +138,7 @@ impl Replicas {
         }
     }
 
-    /// A log takes its writes back.
+    /// Invalidates a log's entries in the WAL, because the log has rolled back those writes.
     pub(super) fn void_writes(&mut self, slot: u32) {
         let Some(partition) = self.partitions.at_mut(slot) else { return };
         match self.wals.by_dir.get_mut(&partition.log_dir) {
@@ -144,7 +147,7 @@ impl Replicas {
         }
     }
 
-    /// The room that the write-ahead log of a log dir is to have, bytes; `None` if the disk has too little.
+    /// Returns the target size of a log directory's WAL, or `None` if the disk is too full.
     pub(super) fn wal_bytes(&self, cx: &Context, dir: usize) -> Option<u64> {
         let space = cx.disk_space.get(dir).copied().flatten();
         let parts = u64::from(cx.setup.shards) * FREE_SPACE_PARTS;
@@ -157,7 +160,7 @@ impl Replicas {
         })
     }
 
-    /// Makes those that are missing, and lets those that have become too small go; their successors follow.
+    /// Creates missing WALs, and closes those that are too small so that they are replaced.
     fn fit_wals(&mut self, cx: &mut Context) {
         for dir in std::mem::take(&mut self.wals.grown) {
             self.maybe_make_wal(cx, dir);
@@ -177,7 +180,7 @@ impl Replicas {
             && cx.directory_ids[dir].is_some()
             && self.wals.retry_at.get(&dir).is_none_or(|at| *at <= cx.now.mono);
         let Some(bytes) = is_due.then(|| self.wal_bytes(cx, dir)).flatten() else { return };
-        // Clients are told other numbers of the same generator.
+        // Clients see other outputs of this generator, so the salt also depends on the secret.
         let (high, low) = cx.setup.secret.split_at(16);
         let salt = cx.random.u64() ^ (u64::from(crc32c(high)) << 32 | u64::from(crc32c(low)));
         let spec = WalSpec {
@@ -225,7 +228,8 @@ impl Replicas {
         }
     }
 
-    /// Sends down what has gathered, and tells logs what there is for them. True if it is to be called again, after their turns.
+    /// Submits pending group commits and delivers WAL results to the logs. Returns true if it must
+    /// be called again after the logs have ended their turns.
     pub(super) fn end_wal_turns(&mut self, cx: &mut Context, network: &Network) -> bool {
         if !self.wals.grown.is_empty() && !self.has_deferred_logs() {
             self.fit_wals(cx);
@@ -246,7 +250,7 @@ impl Replicas {
                 *since = cx.now.mono;
             }
             wal.take_responses(&mut self.wals.responses);
-            // Logs that are answered may have more for the next group, and so may their clients.
+            // Pending results are delivered first: their logs and clients may add to the group.
             if self.wals.responses.is_empty() && cx.responses.is_empty() && !wal.is_busy() {
                 wal.end_turn(cx.now.mono, &mut cx.ops);
                 cx.counters.wal_groups_lingered.add(u64::from(wal.is_writing_lingered()));
@@ -278,8 +282,8 @@ impl Replicas {
         has_touched
     }
 
-    /// The logs are closed: the write-ahead logs go. Once nothing is under way any more, returns the log dirs
-    /// in which one stays, because a log could not sync what is in it.
+    /// Closes the WALs after the logs have closed. Once no I/O is in flight, it returns the log
+    /// directories whose WAL must be kept because a log could not fsync its contents.
     pub(crate) fn close_wals(&mut self, cx: &mut Context, network: &Network) -> Option<Vec<usize>> {
         self.wals.by_dir.values_mut().for_each(|(wal, _)| wal.close());
         self.end_wal_turns(cx, network);
@@ -288,10 +292,10 @@ impl Replicas {
         (!is_busy).then(|| self.wals.by_dir.keys().copied().collect())
     }
 
-    /// A log is new, and its first record is not to wait for files.
+    /// Prepares a new log's files in advance, so that its first record does not wait for them.
     ///
-    /// On a node that is alone, whoever asked for the log waits for them instead. Among several the next
-    /// change of the cluster's state may be an election, and cannot.
+    /// On a standalone node, the request that created the log waits instead. In a cluster it does
+    /// not, because the next metadata change may be an election, which must not be delayed.
     pub(super) fn prepare_for_syncs(&mut self, cx: &Context, id: PartitionId) {
         let Some(partition) = self.partitions.get(id).filter(|it| it.log.wants_wal()) else {
             return;
@@ -302,7 +306,7 @@ impl Replicas {
         }
     }
 
-    /// Tells shard 0 that this one works by the newest image, once the files of its new logs are made.
+    /// Reports to shard 0 that the latest image is applied, once the files of its new logs exist.
     pub(crate) fn maybe_report_applied(&mut self, cx: &mut Context) {
         let Wals { by_dir, grown, outgrown, making, making_until, .. } = &mut self.wals;
         let is_made = |id: &mut PartitionId| {

@@ -1,9 +1,9 @@
-//! Transactions that no coordinator knows: Apache Kafka may have left some in the folder, and they hold back
-//! readers of committed records, and compaction.
+//! Aborts hanging transactions, which no coordinator knows. Apache Kafka may have left some in the
+//! log directory, and they block `read_committed` consumers and compaction.
 //!
-//! One whose last record is older than `transaction.max.timeout.ms` is a suspect, and no more: producers choose
-//! their timestamps. It is aborted where it lies once all shards, asked while it was open, have said that it is not
-//! theirs, and its producer has written nothing since.
+//! A transaction whose last record is older than `transaction.max.timeout.ms` is only a suspect,
+//! because producers choose their timestamps. It is aborted in its partition once every shard has
+//! confirmed that it does not coordinate it, and only if the producer has written nothing since.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,28 +19,28 @@ use crate::shard::coordinators::{Coordinators, Pending, Timer};
 use crate::shard::network::Network;
 use crate::shard::replicas::Replicas;
 
-/// An open transaction, by where its last batch lies.
+/// An open transaction, identified by the position of its last batch.
 type Suspect = (PartitionId, Offset);
 
-/// What the shards were asked at the last look.
+/// The query that the latest check sent to all shards.
 #[derive(Debug, Default)]
 pub(super) struct Inquiry {
-    /// Tells its answers from those to an earlier one.
+    /// This number distinguishes the query's responses from those to earlier queries.
     round: u64,
     suspects: BTreeSet<Suspect>,
-    /// Producers with coordinators, by the shard that has answered.
+    /// The producers that each responding shard coordinates.
     known: BTreeMap<ShardId, BTreeSet<i64>>,
 }
 
 impl Coordinators {
-    /// A batch of a transaction goes into a partition of this shard.
+    /// Records that a partition of this shard may have an open transaction.
     pub(crate) fn note_transaction(&mut self, cx: &Context, id: PartitionId) {
         if self.transactions.open.insert(id) {
             self.set_stray_timer(cx, cx.now);
         }
     }
 
-    /// The timer runs while something may be open, and not otherwise.
+    /// Schedules the next check. The timer runs only while a transaction may be open.
     pub(super) fn set_stray_timer(&mut self, cx: &Context, now: Now) {
         let transactions = &mut self.transactions;
         if transactions.open.is_empty() || transactions.has_timer || !transactions.is_begun {
@@ -51,7 +51,7 @@ impl Coordinators {
         self.deadlines.add(at, Timer::Transactions);
     }
 
-    /// Looks for transactions that are open for too long.
+    /// Looks for transactions that have been open for too long.
     pub(crate) fn on_transactions_due(
         &mut self,
         cx: &mut Context,
@@ -68,7 +68,7 @@ impl Coordinators {
             Inquiry { round, suspects: late.keys().copied().collect(), known: BTreeMap::new() };
         let Inquiry { suspects, known, .. } =
             std::mem::replace(&mut self.transactions.inquiry, next);
-        // In a cluster others may coordinate them.
+        // In a cluster, another broker may coordinate these transactions.
         if !late.is_empty() && !cx.has_peers {
             cx.send_all(|| CoordinatorMessage::WhoseTransactions(round));
         }
@@ -84,8 +84,8 @@ impl Coordinators {
         self.set_stray_timer(cx, cx.now);
     }
 
-    /// Transactions of which nothing was heard for the longest time that one may take, with what would end
-    /// them.
+    /// Returns the transactions that have been idle for `transaction.max.timeout.ms`, each with the
+    /// marker that would abort it.
     fn late_transactions(
         &mut self,
         cx: &Context,
@@ -102,7 +102,7 @@ impl Coordinators {
             };
             let producers = partition.log.producers();
             for (producer_id, entry) in producers.iter() {
-                // A clock that ran ahead must not keep it open.
+                // A timestamp in the future must not keep the transaction open.
                 let is_ahead = entry.last_timestamp > now.wall.0;
                 let last = if is_ahead { since } else { entry.last_timestamp };
                 let is_over = now.wall.0.saturating_sub(last) >= timeout_ms;
@@ -149,7 +149,7 @@ impl Coordinators {
         );
     }
 
-    /// Another shard asks whose transactions are coordinated here; it is told once all are known.
+    /// Sends another shard the producers with open transactions, if all coordinators are loaded.
     pub(crate) fn report_transactions(&mut self, cx: &mut Context, to: ShardId, round: u64) {
         let hosted = self.txns.hosted.values().map(|hosted| &hosted.coordinator);
         if hosted.clone().all(TxnCoordinator::is_loaded) {
@@ -158,7 +158,7 @@ impl Coordinators {
         }
     }
 
-    /// A shard has said whose transactions it coordinates.
+    /// Records the producers that a shard coordinates.
     pub(crate) fn on_transactions_of(&mut self, from: ShardId, round: u64, known: BTreeSet<i64>) {
         if round == self.transactions.inquiry.round {
             self.transactions.inquiry.known.insert(from, known);

@@ -1,8 +1,9 @@
-//! The controller of several brokers: what they ask of it, who of them is alive, and what it does by itself.
+//! The controller's management of multiple brokers: their requests, their sessions, and the
+//! controller's periodic tasks.
 //!
-//! A node that is alone has none of this. It begins with the first other broker that registers, or with a
-//! metadata log that has others in it. Its own broker is one of them: it registers at the start and is let in
-//! like the others, and before a stop its leaderships go to those that stay.
+//! A standalone node has none of this state. It is created when a second broker registers or is
+//! found in the metadata log. The node's own broker is treated like the others: it registers and is
+//! unfenced at startup, and its leaderships move to the remaining brokers before shutdown.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -22,31 +23,31 @@ use crate::shard::metadata::controller::{
     Change, Controller, ControllerAction, Entries, Requester,
 };
 
-/// See the file's head.
+/// The controller's state for a cluster of several brokers. Times are monotonic, in ms.
 #[derive(Debug)]
 pub(super) struct Brokers {
     pub(super) state: ClusterState,
     pub(super) heartbeats: Heartbeats,
     session_ms: u64,
-    /// When the time was told last, ms.
+    /// When the controller last ran its periodic checks.
     reported_ms: u64,
-    /// Where each broker was heard last.
+    /// The connection on which each broker's latest heartbeat arrived.
     heard: BTreeMap<BrokerId, Via>,
-    /// When leaders are looked at again, ms: those that are not the preferred ones, and those that are missing.
+    /// When the preferred leader check is next due. `unclean_ms` is the same for unclean elections.
     balance_ms: u64,
     unclean_ms: u64,
-    /// When the replication factor of the internal topics is checked next, ms.
+    /// When the replication factor of the internal topics is checked next.
     internal_topics_ms: u64,
-    /// This node's broker wants to stop.
+    /// Whether this node's broker is in controlled shutdown.
     is_leaving: bool,
-    /// It has not been asked for since the last time.
+    /// Whether the next step of that controlled shutdown is due.
     leave_is_due: bool,
 }
 
 /// The interval between checks of the internal topics, ms.
 const INTERNAL_TOPICS_MS: u64 = 1_000;
 
-/// Monotonic time, ms.
+/// Returns the monotonic time in ms.
 pub(super) const fn ms(now: Now) -> u64 {
     now.mono.0 / 1_000_000
 }
@@ -75,9 +76,9 @@ impl Brokers {
         }
     }
 
-    /// Committed records make the next image.
+    /// Replays records into the next image.
     pub(super) fn replay(&mut self, now: Now, first_offset: i64, records: &[Record]) -> ImageDelta {
-        // What was decided from this very state follows on it.
+        // The records were derived from this state, so replaying them cannot fail.
         let delta = self.state.replay(first_offset, records).unwrap_or_else(|error| {
             panic!("a record that the controller made does not follow: {error}")
         });
@@ -111,12 +112,12 @@ impl Controller {
         BrokerId(self.setup.node_id)
     }
 
-    /// Whether it controls others than its own broker.
+    /// Whether the controller manages brokers other than its own.
     pub(crate) const fn has_brokers(&self) -> bool {
         self.brokers.is_some()
     }
 
-    /// Begins to control others if the metadata log has some.
+    /// Creates the multi-broker state if the image contains other brokers.
     pub(super) fn maybe_begin_brokers(&mut self, now: Now) {
         let me = self.me();
         if self.brokers.is_none() && self.image.brokers().any(|broker| broker.id != me) {
@@ -131,7 +132,8 @@ impl Controller {
         }
     }
 
-    /// The registration of this node's broker among others: its leaderships of the last life are over.
+    /// Returns the records that register this node's broker in a multi-broker cluster. They end the
+    /// leaderships of its previous incarnation.
     pub(super) fn own_registration(
         &mut self,
         now: Now,
@@ -146,14 +148,15 @@ impl Controller {
             cordoned_log_dirs: None,
             previous_epoch,
         };
-        // The process before this one is gone, however lately it was heard from.
+        // The previous process is gone, however recent its last heartbeat was.
         let nobody = Heartbeats::new(0);
         let (_, records) =
             controller::register(&brokers.state, &nobody, &request, next_offset, ms(now))?;
         Ok(records)
     }
 
-    /// What lets this node's broker in, or out.
+    /// Runs a heartbeat for this node's broker. Returns whether it may shut down, and the records
+    /// that unfence it or advance its controlled shutdown.
     fn own_heartbeat(&mut self, now: Now, want_shut_down: bool) -> (bool, Vec<Record>) {
         let (me, next_offset) = (self.me(), self.next_offset());
         let Some(brokers) = &mut self.brokers else { return (false, Vec::new()) };
@@ -175,12 +178,12 @@ impl Controller {
         }
     }
 
-    /// The records that let this node's broker in once it is registered; none if it is in.
+    /// Returns the records that unfence this node's broker, or none if it is already unfenced.
     pub(super) fn let_own_in(&mut self, now: Now) -> Vec<Record> {
         self.own_heartbeat(now, false).1
     }
 
-    /// This node's broker is to stop. False if nobody is there who could take over from it.
+    /// Starts this broker's controlled shutdown. Returns false if no other broker could take over.
     pub(crate) fn begin_leaving(&mut self, now: Now, ops: &mut Vec<Op<MessageBatch>>) -> bool {
         let me = self.me();
         let has_others = self.image.brokers().any(|broker| broker.id != me && !broker.fenced);
@@ -190,15 +193,15 @@ impl Controller {
         true
     }
 
-    /// Offset of the next record.
+    /// The offset of the next record.
     pub(super) fn next_offset(&self) -> i64 {
         let own = || self.log.as_ref().map_or(0, |log| log.log_end_offset().0);
         self.lead.as_ref().map_or_else(own, |lead| lead.next_offset)
     }
 
-    /// Time has passed: sessions may be over. Returns when it is to be told again, in ms from now.
+    /// Expires sessions and runs the periodic tasks. Returns the delay until the next call in ms.
     pub(crate) fn on_time(&mut self, now: Now, ops: &mut Vec<Op<MessageBatch>>) -> u64 {
-        /// What is looked at regularly, and while this node's broker is leaving.
+        /// The check interval in normal operation, and during this broker's controlled shutdown.
         const TICK_MS: (u64, u64) = (500, 50);
         if let Some(brokers) = &mut self.brokers {
             brokers.leave_is_due = brokers.is_leaving;
@@ -210,19 +213,19 @@ impl Controller {
         due_ms.map_or(tick_ms, |due_ms| due_ms.clamp(10, tick_ms))
     }
 
-    /// Does one thing that nobody asked for, if there is one to do: fences a broker that is silent, elects
-    /// leaders, leaves. True if something is under way now.
+    /// Starts at most one change of the controller's own: fencing an expired broker, an election or
+    /// a controlled shutdown step. Returns true if a change is now in flight.
     pub(super) fn act_by_itself(&mut self, now: Now, ops: &mut Vec<Op<MessageBatch>>) -> bool {
         let me = self.me();
         let Some(brokers) = &mut self.brokers else { return false };
         let reported_ms = std::mem::replace(&mut brokers.reported_ms, ms(now));
         if ms(now).saturating_sub(reported_ms) > brokers.session_ms / 2 {
-            // This process stood still: what the others said meanwhile has yet to be heard.
+            // This process was paused, so heartbeats may be unread. All sessions start over.
             brokers.heartbeats = new_heartbeats(&View::of(&self.setup.statics), brokers.session_ms);
             brokers.heartbeats.follow(&self.image, ms(now));
         }
         if self.lead.is_none() {
-            // It lives in this process, and sends no heartbeats.
+            // This node's broker runs in the same process and sends no heartbeats.
             brokers.heartbeats.touch(me, self.image.offset(), ms(now));
         }
         let records = if let Some(stale) = brokers.heartbeats.stale(ms(now)) {
@@ -242,8 +245,8 @@ impl Controller {
         !matches!(self.change, Change::None)
     }
 
-    /// Has others take over what this node's broker leads. Those that want to stop, too, go first: without a
-    /// controller they would wait.
+    /// Moves this broker's leaderships to other brokers. Brokers that are also in controlled
+    /// shutdown finish first, because they cannot finish without a controller.
     fn leave(&mut self, now: Now) -> Vec<Record> {
         let me = self.me();
         let others = self.image.brokers().filter(|broker| broker.id != me && !broker.fenced);
@@ -283,7 +286,7 @@ impl Controller {
         Vec::new()
     }
 
-    /// Decides what brokers ask for.
+    /// Handles a request from a broker, or one that concerns brokers.
     pub(super) fn decide_for_brokers(
         &mut self,
         now: Now,
@@ -313,7 +316,7 @@ impl Controller {
                 (records, BrokerResponse::Heartbeat(response))
             }
             BrokerRequest::Lost(broker, via) => {
-                // One that has been replaced says nothing.
+                // The loss of a connection that has since been replaced is ignored.
                 if heard.get(&broker) == Some(&via) {
                     heartbeats.on_disconnect(broker, ms(now));
                     self.actions.push(ControllerAction::Watch);
@@ -362,7 +365,7 @@ fn whole(done: Result<Vec<Record>, Refusal>) -> (Vec<Record>, BrokerResponse) {
     (records, BrokerResponse::Done(response))
 }
 
-/// Answer and records; a refusal has none.
+/// Splits a result into the response and the records. An error has no records.
 fn split<T>(done: Result<(T, Vec<Record>), Refusal>) -> (Result<T, Refusal>, Vec<Record>) {
     match done {
         Ok((response, records)) => (Ok(response), records),

@@ -1,7 +1,7 @@
-//! Raises the topics of groups and transactions to their configured replication factor as brokers join.
+//! Raises the internal topics to their configured replication factor as brokers join.
 //!
-//! These topics are created with at most as many replicas as there are brokers. Without this step a cluster that
-//! has grown from one node would stop all commits when that node fails.
+//! The offsets and transaction topics are created with at most one replica per broker. Without this
+//! step, a cluster that grew from one node would stop all commits when that node fails.
 
 use std::collections::BTreeSet;
 
@@ -74,9 +74,11 @@ fn with_more_replicas(
     replicas
 }
 
-/// The transaction topic was created with no higher `min.insync.replicas` than it had replicas.
+/// Raises the transaction topic's `min.insync.replicas`, which was capped at its replica count when
+/// the topic was created.
 ///
-/// The value rises only with a third replica: two replicas that both must be in sync survive no failure.
+/// The value rises only with a third replica, because two replicas that must both be in sync
+/// tolerate no failure.
 fn raise_min_isr(image: &Image, view: &View<'_>, replicas: usize) -> Option<Record> {
     let configured = usize::try_from(view.int("transaction.state.log.min.isr")).ok()?;
     let wanted = configured.min(replicas.saturating_sub(1));

@@ -1,6 +1,6 @@
-//! The controller of a node that leads a quorum: its shard appends to the log that all controllers keep, and
-//! tells what is committed. Another leader may come at any time; then this controller is over, and whoever
-//! waits for it asks that one.
+//! The controller of the node that leads a quorum. The shard appends to the replicated log and
+//! reports commits. When another leader is elected, this controller is discarded, and its pending
+//! requests must be retried on the new leader.
 
 use std::sync::Arc;
 
@@ -18,23 +18,21 @@ use crate::shard::metadata::controller::{
     Change, Controller, ControllerAction, Entries, Requester, Responded, brokers, encode,
 };
 
-/// A batch with so many records takes no further change; Kafka's voters take 8 MiB at most.
+/// A batch with this many records accepts no more changes. Kafka's voters accept at most 8 MiB.
 const TOGETHER_RECORDS_MAX: usize = 2_000;
 
-/// Where the quorum's log stands.
+/// The controller's position in the quorum's log.
 #[derive(Debug)]
 pub(super) struct Lead {
-    /// Offset of the next record.
     pub(super) next_offset: i64,
-    /// Where the change under way stands in the log.
+    /// The base offset of the change in flight.
     appended: Option<i64>,
 }
 
 impl Controller {
-    /// A node that leads from now on.
-    ///
-    /// - `image`: all that other leaders have left.
-    /// - `before`: who led last, if that node was lost: its broker is, too, unless it says otherwise.
+    /// Creates the controller of a newly elected leader. `image` contains all records of earlier
+    /// leaders. `before` is the previous leader, whose broker counts as disconnected until it sends
+    /// a heartbeat.
     pub(crate) fn leading(
         setup: &Arc<Setup>,
         seed: u64,
@@ -54,9 +52,8 @@ impl Controller {
         controller
     }
 
-    /// Before all else, ends a transaction that a controller of Kafka's left open, and begins a new cluster.
-    ///
-    /// - `formatted`: what `kafka-storage format` left for that.
+    /// Aborts a metadata transaction that a Kafka controller left open, and bootstraps a new
+    /// cluster. `formatted` holds the records from `kafka-storage format`.
     pub(crate) fn activate(
         &mut self,
         now: Now,
@@ -74,13 +71,14 @@ impl Controller {
         }
     }
 
-    /// Appends a change and those that wait behind it as one batch, each decided on what the ones before it lead
-    /// to. Nothing has to be taken back: a controller whose batch is not committed is over.
+    /// Appends a change and the queued ones as one batch. Each is decided on the state that the
+    /// earlier ones produce. No rollback is needed, because a controller whose batch is not
+    /// committed is discarded.
     pub(super) fn append_together(&mut self, now: Now, mut records: Vec<Record>, first: Responded) {
         let base_offset = self.next_offset();
         let mut requesters = vec![first];
         self.assume(now, &records);
-        // A batch is written by one `metadata.version`.
+        // All records of a batch are encoded with the same `metadata.version`.
         while records.len() < TOGETHER_RECORDS_MAX
             && !matches!(self.queue.front(), Some((_, AdminRequest::UpdateFeatures(..), _)))
             && let Some((entries, requester)) = self.decide_next(now)
@@ -104,7 +102,7 @@ impl Controller {
         self.image = Arc::clone(brokers.state.image());
     }
 
-    /// Whether something that is asked is right, and raises `kraft.version`.
+    /// Whether `request` is valid and raises `kraft.version`.
     pub(crate) fn raises_kraft_version(&self, request: &AdminRequest) -> bool {
         let AdminRequest::UpdateFeatures(updates, mode) = request else { return false };
         let by = (self.setup.node_id, &*self.min_isr());
@@ -112,7 +110,7 @@ impl Controller {
         decision.is_ok_and(|decision| decision.kraft_version.is_some())
     }
 
-    /// The quorum has written records of its own, which `committed` has.
+    /// Copies the voters and `kraft.version` from `committed`, after Raft wrote control records.
     pub(crate) fn take_quorum_of(&mut self, committed: &Image) {
         if self.image.quorum() == committed.quorum() {
             return;
@@ -127,8 +125,8 @@ impl Controller {
         }
     }
 
-    /// Gives the log away, to become that of a quorum; until [`Self::go_on`] nothing is decided. `None` if
-    /// something is under way: then it can be asked again.
+    /// Gives up the log so that a quorum can adopt it. No request is processed until
+    /// [`Self::go_on`]. Returns `None` if work is in flight, and the caller may retry later.
     pub(crate) fn hand_over(&mut self, now: Now) -> Option<Log> {
         let is_at_rest = matches!(self.change, Change::None)
             && self.snapshot.is_none()
@@ -143,17 +141,17 @@ impl Controller {
         Some(log)
     }
 
-    /// The id of the folder that holds the metadata log.
+    /// The id of the directory that holds the metadata log.
     pub(crate) const fn directory(&self) -> Uuid {
         self.directory
     }
 
-    /// Whether it controls by election: the log is its shard's matter.
+    /// Whether a quorum elected this controller. The shard then owns the metadata log.
     pub(crate) const fn is_elected(&self) -> bool {
         self.lead.is_some()
     }
 
-    /// The quorum has elected this node: what waits is decided.
+    /// Resumes processing requests once the quorum has elected this node.
     pub(crate) fn go_on(&mut self, now: Now, ops: &mut Vec<Op<MessageBatch>>) {
         if matches!(self.change, Change::HandingOver) {
             self.change = Change::None;
@@ -161,21 +159,20 @@ impl Controller {
         }
     }
 
-    /// The quorum's log has grown.
     pub(crate) const fn set_next_offset(&mut self, next_offset: i64) {
         if let Some(lead) = &mut self.lead {
             lead.next_offset = next_offset;
         }
     }
 
-    /// The change under way is in the log from this offset on.
+    /// Records the base offset of the change in flight.
     pub(crate) const fn on_appended(&mut self, base_offset: i64) {
         if let Some(lead) = &mut self.lead {
             lead.appended = Some(base_offset);
         }
     }
 
-    /// A batch of the log is committed: perhaps it is the change under way.
+    /// Applies the change in flight if it is the batch that was committed.
     pub(crate) fn on_committed(
         &mut self,
         now: Now,
@@ -189,13 +186,14 @@ impl Controller {
         }
     }
 
-    /// The offset that this node's shards have to know before the one who asked for it is answered.
+    /// The offset that this node's shards must apply before the response is sent.
     pub(crate) fn awaits(&self) -> Option<i64> {
         let is_applying = self.lead.is_some() && matches!(self.change, Change::Applying { .. });
         is_applying.then(|| self.image.offset())
     }
 
-    /// Somebody else leads. What was decided here may come to be or not; who waits is told so.
+    /// Redirects all pending requests after the loss of leadership. The change in flight may or may
+    /// not be committed.
     pub(crate) fn give_up(&mut self) -> Vec<ControllerAction> {
         let change = std::mem::replace(&mut self.change, Change::None);
         if let Change::Appending { requester, .. } | Change::Applying { requester, .. } = change

@@ -1,8 +1,8 @@
-//! What the quorum of this one node leaves for Apache Kafka: its voter and its epoch.
+//! Writes the voter set and epoch of a single-node quorum for Apache Kafka.
 //!
-//! One node is its whole quorum, and nobody asks it for a vote. The records are for the Apache Kafka
-//! that may serve the folder later: at `kraft.version` 1 it knows its voters from them alone, and
-//! reaches its controller at the address in them. Source: KIP-853.
+//! A single node holds no elections and does not need them. Apache Kafka may take over the
+//! directory later: at `kraft.version` 1 it reads the voters and the controller's address only from
+//! these records. Source: KIP-853.
 
 use bytes::Bytes;
 use millrace_engine::LeaderEpoch;
@@ -14,12 +14,11 @@ use millrace_wire::Uuid;
 use crate::config::{Listener, Listeners, View};
 use crate::setup::Setup;
 
-/// The listener that Kafka's own `config/server.properties` has for its controller.
+/// The controller listener in Kafka's default `config/server.properties`.
 const LISTENER: (&str, &str, u16) = ("CONTROLLER", "localhost", 9093);
 
-/// The records of `kraft.version` 1 with this node as the only voter.
-///
-/// - `directory`: the id of the log dir that holds the metadata log.
+/// Returns the `kraft.version` 1 records with this node as the only voter. `directory` is the id of
+/// the directory that holds the metadata log.
 pub(super) fn own_voter(setup: &Setup, directory: Uuid) -> Vec<ControlRecord> {
     let configured = controller_listeners(setup);
     let endpoints = if configured.is_empty() {
@@ -37,18 +36,18 @@ pub(super) fn own_voter(setup: &Setup, directory: Uuid) -> Vec<ControlRecord> {
     vec![kraft_version(1), kraft_voters(&[voter])]
 }
 
-/// Whether the configuration is one of a node whose voters stand in its log: it has a listener for its
-/// controller, and no `controller.quorum.voters`.
+/// Whether the node is configured for a dynamic quorum: it has a controller listener and no
+/// `controller.quorum.voters`.
 pub(super) fn has_voters_in_log(setup: &Setup) -> bool {
     let view = View::of(&setup.statics);
     let voters = view.text("controller.quorum.voters").unwrap_or_default();
     voters.trim().is_empty() && !controller_listeners(setup).is_empty()
 }
 
-/// In the metadata log's folder: the last election, as Kafka's voters remember it.
+/// The file in the metadata log's directory in which Kafka's voters store the latest election.
 pub(super) const STATE_FILE: &str = "quorum-state";
 
-/// The text of [`STATE_FILE`] for a new log. Kafka looks there for the epoch that it has to go beyond.
+/// Returns the contents of [`STATE_FILE`] for a new log. Kafka reads the epoch to exceed from it.
 pub(super) fn state(setup: &Setup, epoch: LeaderEpoch, quorum: &Quorum) -> Bytes {
     let node = setup.node_id;
     let text = if quorum.kraft_version == 0 && !has_voters_in_log(setup) {
@@ -64,7 +63,7 @@ pub(super) fn state(setup: &Setup, epoch: LeaderEpoch, quorum: &Quorum) -> Bytes
     Bytes::from(text)
 }
 
-/// Name, host and port of the listeners for controllers.
+/// Returns the name, host and port of each controller listener.
 fn controller_listeners(setup: &Setup) -> Vec<(String, String, u16)> {
     let listeners = Listeners::resolve(&View::of(&setup.statics));
     let all = listeners.map(|it| it.controller).unwrap_or_default();

@@ -1,14 +1,14 @@
-//! Snapshots of the cluster's state, in Kafka's format: `<end offset>-<epoch>.checkpoint`.
+//! Metadata snapshots in Kafka's format: `<end offset>-<epoch>.checkpoint`.
 //!
 //! ```text
-//! control batch: SnapshotHeader, and where voters stand in the log KRaftVersion, KRaftVoters
-//! batches of records: the image
+//! control batch: SnapshotHeader, and for a dynamic quorum KRaftVersion and KRaftVoters
+//! data batches:  the records of the image
 //! control batch: SnapshotFooter
 //! ```
 //!
-//! A snapshot bounds the replay of a start: records below its end offset are in it. The file in which
-//! `kafka-storage format` leaves what a new cluster begins with, `bootstrap.checkpoint`, is laid out
-//! alike. Source: KIP-630, KIP-853.
+//! A snapshot contains all records below its end offset, which bounds the replay at startup.
+//! `bootstrap.checkpoint`, in which `kafka-storage format` stores the bootstrap records of a new
+//! cluster, has the same layout. Source: KIP-630, KIP-853.
 
 use std::sync::Arc;
 
@@ -20,22 +20,22 @@ use millrace_replication::controller::{METADATA_VERSION, metadata_version_check}
 use millrace_replication::image::SNAPSHOT_BATCH_RECORDS_MAX;
 use millrace_replication::{Image, ImageDraft, Record};
 
-/// What `kafka-storage format` leaves beside the metadata log's folder for a new cluster. Since Kafka 4.4
-/// the records stand in the snapshot before the log's first offset instead, behind the voters.
+/// The file with the bootstrap records, which `kafka-storage format` writes beside the metadata
+/// log's directory. Since Kafka 4.4 they follow the voters in the snapshot at offset 0 instead.
 pub(crate) const BOOTSTRAP_FILE: &str = "bootstrap.checkpoint";
 
-/// The name of the snapshot that ends before `end`.
+/// Returns the file name of the snapshot with the exclusive end offset `end`.
 pub(crate) fn name(end: i64, epoch: i32) -> String {
     format!("{end:020}-{epoch:010}.checkpoint")
 }
 
-/// The end offset in a snapshot's name, if it is one.
+/// Returns the end offset if `name` is the name of a snapshot.
 pub(crate) fn parse_name(name: &str) -> Option<i64> {
     let (end, epoch) = name.strip_suffix(".checkpoint")?.split_once('-')?;
     (end.len() == 20 && epoch.len() == 10).then(|| end.parse().ok())?
 }
 
-/// Writes an image down. `None` while a metadata transaction is open.
+/// Serializes an image. Returns `None` while a metadata transaction is open.
 pub(crate) fn write(image: &Image, now: WallMs) -> Option<Bytes> {
     let records = image.snapshot().ok()?;
     let metadata_version = image.feature_level(METADATA_VERSION);
@@ -68,11 +68,11 @@ fn control_batch(offset: &mut i64, now: WallMs, records: &[ControlRecord]) -> By
     builder.build().expect("packing without a codec cannot fail")
 }
 
-/// Reads a snapshot that ends before `end`. The error says what is wrong with it.
+/// Parses a snapshot with the exclusive end offset `end`.
 pub(crate) fn read(end: i64, bytes: &Bytes) -> Result<Arc<Image>, String> {
     let (mut records, controls) = parse(bytes)?;
     if end == 0 {
-        // They begin a cluster, and count once its controller has appended them.
+        // These are bootstrap records, which take effect only when the controller appends them.
         records.clear();
     }
     let image = Image::restore(end - 1, &records).map_err(|error| error.to_string())?;
@@ -89,8 +89,7 @@ pub(super) fn metadata_version_in(record: &Record) -> Option<i16> {
     (it.name == METADATA_VERSION).then_some(it.feature_level)
 }
 
-/// Reads the records that a new cluster begins with, from one of the files that may hold them; none if
-/// this one does not. The error says what is wrong.
+/// Parses the bootstrap records in a file. Returns `None` if the file has none.
 pub(crate) fn read_bootstrap(bytes: &Bytes) -> Result<Option<Vec<Record>>, String> {
     let (records, _) = parse(bytes)?;
     if records.is_empty() {
@@ -103,10 +102,10 @@ pub(crate) fn read_bootstrap(bytes: &Bytes) -> Result<Option<Vec<Record>>, Strin
     }
 }
 
-/// Keys and values of control records.
+/// The keys and values of control records.
 type Controls = Vec<(Vec<u8>, Vec<u8>)>;
 
-/// The records in a file laid out like a snapshot. The error says what is wrong with it.
+/// Parses a file in the snapshot format.
 fn parse(bytes: &Bytes) -> Result<(Vec<Record>, Controls), String> {
     let mut records = Vec::new();
     let mut controls = Vec::new();

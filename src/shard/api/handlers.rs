@@ -1,8 +1,8 @@
-//! What each API does: one file per API, named after it.
+//! Request handlers: one file per API, named after it.
 //!
-//! A handler decodes the request, answers what it can at once from the shard's image, and parks
-//! the rest. It never waits. Codes and defaults are Kafka's; where ours differ on purpose,
-//! `docs/PROTOCOL.md` says why.
+//! A handler decodes the request, responds immediately if the shard's metadata image suffices, and
+//! otherwise parks the request. It never blocks. Error codes and defaults are Kafka's;
+//! `docs/PROTOCOL.md` explains the intentional differences.
 
 pub(crate) mod acls;
 pub(crate) mod add_offsets_to_txn;
@@ -75,7 +75,7 @@ pub(crate) mod unregister_controller;
 pub(crate) mod update_features;
 pub(crate) mod write_txn_markers;
 
-/// What Kafka says beside INVALID_REQUEST where it has nothing closer.
+/// Kafka's default error message for INVALID_REQUEST.
 pub(crate) const MALFORMED: &str = "This most likely occurs because of a request being malformed by \
     the client library or the message was sent to an incompatible broker. See the broker logs for \
     more details.";

@@ -1,7 +1,7 @@
 //! DescribeAcls, CreateAcls and DeleteAcls, versions 1 to 3. Source: KIP-140, KIP-290.
 //!
-//! Without an authorizer they are refused, as in Kafka: everything is allowed, and nothing is stored
-//! that would look otherwise.
+//! As in Kafka, these requests fail if no authorizer is configured: every operation is then
+//! allowed, and a stored ACL would suggest otherwise.
 
 use std::collections::BTreeMap;
 
@@ -26,10 +26,10 @@ use crate::shard::context::admin::{AdminRequest, AdminResponse, SecurityRequest}
 use crate::shard::network::reply::{ReplyTo, Request};
 
 const NO_AUTHORIZER: &str = "No Authorizer is configured.";
-/// The same, where entries are asked for.
+/// The variant of [`NO_AUTHORIZER`] that DescribeAcls returns.
 const NONE_TO_DESCRIBE: &str = "No Authorizer is configured on the broker";
 
-/// A request with the number that stands for "unknown" is none, in Kafka as here.
+/// Rejects the request as malformed if an ACL field is 0 (UNKNOWN), as Kafka does.
 fn known(numbers: [i8; 4]) -> Result<(), WireError> {
     if numbers.contains(&0) {
         return Err(WireError::Invalid("an unknown kind in an access control entry"));
@@ -38,7 +38,6 @@ fn known(numbers: [i8; 4]) -> Result<(), WireError> {
 }
 
 impl Handler<'_> {
-    /// Answers from the image, resource by resource.
     pub(crate) fn handle_describe_acls(&mut self, request: &Request) -> Result<(), WireError> {
         let body: DescribeAclsRequest = request.decode()?;
         let DescribeAclsRequest { resource_type_filter, pattern_type_filter, .. } = body;
@@ -66,7 +65,6 @@ impl Handler<'_> {
         Ok(())
     }
 
-    /// Hands the entries to the controller.
     pub(crate) fn handle_create_acls(&mut self, request: &Request) -> Result<(), WireError> {
         let body: CreateAclsRequest = request.decode()?;
         for it in &body.creations {
@@ -101,7 +99,6 @@ impl Handler<'_> {
         Ok(())
     }
 
-    /// The controller has answered.
     pub(super) fn finish_create_acls(
         &mut self,
         to: &ReplyTo,
@@ -129,7 +126,6 @@ impl Handler<'_> {
         self.network.reply(self.cx, to, &response);
     }
 
-    /// Hands the filters to the controller.
     pub(crate) fn handle_delete_acls(&mut self, request: &Request) -> Result<(), WireError> {
         let body: DeleteAclsRequest = request.decode()?;
         for it in &body.filters {
@@ -166,7 +162,6 @@ impl Handler<'_> {
         Ok(())
     }
 
-    /// The controller has answered.
     pub(super) fn finish_delete_acls(&mut self, to: &ReplyTo, count: usize, reply: AdminResponse) {
         let filter_results = if let AdminResponse::DeletedAcls(responses) = reply {
             for entry in responses.iter().flatten() {
@@ -185,7 +180,7 @@ impl Handler<'_> {
         self.network.reply(self.cx, to, &response);
     }
 
-    /// Who changed what anybody may do stands in the log.
+    /// Records an ACL change, and the principal that made it, in the audit log.
     fn report_changed(&mut self, to: &ReplyTo, what: &str, entry: &AccessControlEntry) {
         let did = format!("{what} a right: {}", Authorizer::describe(entry));
         self.network.audit_change(self.cx, self.cx.now.mono, to.client, &did);

@@ -1,4 +1,4 @@
-//! AddOffsetsToTxn, versions 0 to 4: the partition that holds a group's offsets enters the transaction.
+//! AddOffsetsToTxn, versions 0 to 4: adds the group's offsets partition to a transaction.
 
 use millrace_net::ErrorCode;
 use millrace_net::messages::add_offsets_to_txn::{AddOffsetsToTxnRequest, AddOffsetsToTxnResponse};
@@ -14,22 +14,22 @@ use crate::shard::context::topics::OFFSETS_TOPIC;
 use crate::shard::coordinators::groups::coordinator_of;
 use crate::shard::network::reply::{ReplyTo, Request};
 
-/// From this version on who is fenced has a code of its own.
+/// The first version that supports PRODUCER_FENCED.
 const FENCED_FROM: i16 = 2;
 
-/// The response, and the version it will be written in.
+/// The response and its API version.
 #[derive(Debug)]
 pub(crate) struct AddedOffsets {
     version: i16,
     pub response: AddOffsetsToTxnResponse,
 }
 
-/// A request that waits for the offsets topic.
+/// A request that is waiting for the offsets topic to be created.
 #[derive(Debug)]
 pub(crate) struct Waiting(AddOffsetsToTxnRequest);
 
 impl Handler<'_> {
-    /// Asks the coordinator; where no group has ever committed anything, the topic is created first.
+    /// Sends the request to the transaction coordinator. Creates the offsets topic first if needed.
     pub(crate) fn handle_add_offsets_to_txn(&mut self, request: &Request) -> Result<(), WireError> {
         let body: AddOffsetsToTxnRequest = request.decode()?;
         let client = request.to.client;
@@ -54,7 +54,7 @@ impl Handler<'_> {
         Ok(())
     }
 
-    /// The offsets topic is there, or cannot be.
+    /// Continues the request once the offsets topic exists or its creation has failed.
     pub(super) fn add_offsets_to_txn(&mut self, to: &ReplyTo, Waiting(body): Waiting) {
         let mut added =
             AddedOffsets { version: to.version, response: AddOffsetsToTxnResponse::default() };

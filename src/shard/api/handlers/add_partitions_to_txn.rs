@@ -1,5 +1,5 @@
-//! AddPartitionsToTxn, versions 0 to 5. Clients speak up to version 3, about one transaction; brokers ask
-//! about many from version 4 on, and may ask only whether partitions are in them.
+//! AddPartitionsToTxn, versions 0 to 5. Clients use versions up to 3, with one transaction. Brokers
+//! use version 4 and later, which batch transactions and support verify-only checks.
 
 use millrace_authorizer::{Operation, ResourceKind};
 use millrace_io::slab::Key;
@@ -18,12 +18,12 @@ use crate::shard::api::handlers::transactions::code_of;
 use crate::shard::context::partition::OwnerResponse;
 use crate::shard::network::reply::Request;
 
-/// From this version on a request names many transactions.
+/// The first version that batches several transactions in one request.
 const BATCH_FROM: i16 = 4;
-/// From this version on who is fenced has a code of its own.
+/// The first version that supports PRODUCER_FENCED.
 const FENCED_FROM: i16 = 2;
 
-/// The results, and the version they will be written in.
+/// The per-transaction results and the API version of the response.
 #[derive(Debug)]
 pub(crate) struct AddedPartitions {
     version: i16,
@@ -49,7 +49,7 @@ impl AddedPartitions {
 }
 
 impl Handler<'_> {
-    /// Asks the coordinators. Nothing is added if one of the partitions does not exist.
+    /// Sends each transaction to its coordinator. If one partition does not exist, none is added.
     pub(crate) fn handle_add_partitions_to_txn(
         &mut self,
         request: &Request,
@@ -90,14 +90,15 @@ impl Handler<'_> {
         Ok(())
     }
 
-    /// A result that says which partitions cannot be added, and that so no other is.
+    /// Validates the partitions. If any is invalid, the others fail with OPERATION_NOT_ATTEMPTED.
     fn check_partitions(
         &self,
         client: Key,
         transaction: &AddPartitionsToTxnTransaction,
         version: i16,
     ) -> AddPartitionsToTxnResult {
-        // Brokers ask for each other; and who may not use the id learns nothing of the topics.
+        // Topic ACLs are skipped for inter-broker requests. A client that is not authorized for the
+        // transactional id must not learn anything about the topics.
         let id = (ResourceKind::TransactionalId, transaction.transactional_id.as_str());
         let is_judged = version < BATCH_FROM && self.network.sees(client, Operation::Write, id);
         let is_unjudged = version < BATCH_FROM && !is_judged;

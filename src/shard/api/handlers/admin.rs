@@ -1,4 +1,4 @@
-//! Requests that change cluster state: they wait for the controller.
+//! Shared handling of requests that change cluster metadata and therefore wait for the controller.
 
 use std::collections::BTreeSet;
 
@@ -29,88 +29,70 @@ const COORDINATOR_WAIT_MS: u64 = 250;
 /// How long other requests wait for a topic that they create implicitly, ms.
 const IMPLICIT_TOPIC_WAIT_MS: u64 = 5_000;
 
-/// A request that waits for the controller.
+/// A request that is waiting for the controller.
 #[derive(Debug)]
 pub(crate) struct Waiting {
     to: ReplyTo,
     then: Then,
 }
 
-/// What is done with the controller's answer.
+/// Selects how the request is completed when the controller responds.
 #[derive(Debug)]
 pub(crate) enum Then {
-    /// CreateTopics.
     CreateTopics(create_topics::Waiting),
-    /// DeleteTopics.
     DeleteTopics(delete_topics::Waiting),
-    /// CreatePartitions.
     CreatePartitions(create_partitions::Waiting),
-    /// AlterConfigs.
     AlterConfigs(alter_configs::Waiting),
-    /// IncrementalAlterConfigs.
     IncrementalAlterConfigs(alter_configs::Waiting),
-    /// AlterClientQuotas.
     AlterClientQuotas(alter_client_quotas::Waiting),
-    /// AlterUserScramCredentials; the users.
+    /// Holds the user names in the request.
     AlterScramCredentials(BTreeSet<String>),
-    /// CreateAcls; the entries.
+    /// Holds the ACLs to create.
     CreateAcls(Vec<AccessControlEntry>),
-    /// DeleteAcls; how many filters.
+    /// Holds the number of filters.
     DeleteAcls(usize),
-    /// CreateDelegationToken; its owner, and who asked for it.
+    /// Holds the token's owner and requester.
     CreateDelegationToken((Principal, Principal)),
-    /// RenewDelegationToken.
     RenewDelegationToken,
-    /// ExpireDelegationToken.
     ExpireDelegationToken,
-    /// InitProducerId.
     InitProducerId,
-    /// Metadata that creates the topics it asks for.
+    /// A Metadata request that auto-creates topics.
     AutoCreate(metadata::Waiting),
-    /// UpdateFeatures; the features.
+    /// Holds the feature names.
     UpdateFeatures(Vec<String>),
-    /// AddOffsetsToTxn that creates the offsets topic.
+    /// An AddOffsetsToTxn request that creates the offsets topic.
     AddOffsetsToTxn(add_offsets_to_txn::Waiting),
-    /// FindCoordinator that creates the topic of its coordinators.
+    /// A FindCoordinator request that creates the offsets topic or the transaction state topic.
     FindCoordinator(find_coordinator::Waiting),
-    /// What is asked for brokers.
+    /// A request that the controller handles as a [`BrokerRequest`].
     ForBroker(ForBroker),
-    /// A request about groups that came before there was an offsets topic.
+    /// A group request that arrived before the offsets topic existed.
     Groups(groups::Deferred),
 }
 
-/// The same of a [`BrokerRequest`].
+/// Selects how a [`BrokerRequest`] is completed when the controller responds.
 #[derive(Debug)]
 pub(crate) enum ForBroker {
-    /// BrokerRegistration.
     Registration,
-    /// BrokerHeartbeat.
     Heartbeat,
-    /// AlterPartition; the partitions.
+    /// Holds the topic id and index of each partition.
     AlterPartition(Vec<(Uuid, i32)>),
-    /// AssignReplicasToDirs.
     AssignReplicas(Box<AssignReplicasToDirsRequest>),
-    /// AllocateProducerIds.
     AllocateProducerIds,
-    /// UnregisterBroker.
     UnregisterBroker,
-    /// ControllerRegistration.
     ControllerRegistration,
-    /// UnregisterController.
     UnregisterController,
-    /// ElectLeaders; whether partitions were named.
     ElectLeaders(elect_leaders::Named),
-    /// AlterPartitionReassignments.
     Reassign(Box<AlterPartitionReassignmentsRequest>),
 }
 
-/// The text of a refusal. As in Kafka, a client that is over its quota gets none: how long it has to
-/// wait is beside it.
+/// Returns the error message. As in Kafka, a quota violation has none, because the response carries
+/// the throttle time instead.
 pub(super) fn without_text_of_waits(refusal: Refusal) -> Option<String> {
     (refusal.kind != RefusalKind::ThrottlingQuotaExceeded).then_some(refusal.message)
 }
 
-/// Error code and text of what is done or refused as a whole.
+/// Returns the error code and message for a request that succeeds or fails as a whole.
 pub(super) fn outcome_of(response: Option<BrokerResponse>) -> (i16, Option<String>) {
     match response {
         Some(BrokerResponse::Done(Ok(()))) => (0, None),
@@ -120,12 +102,12 @@ pub(super) fn outcome_of(response: Option<BrokerResponse>) -> (i16, Option<Strin
 }
 
 impl Handler<'_> {
-    /// Asks the controller, and waits.
+    /// Sends a request to the controller and parks the client's request until it responds.
     pub(super) fn request_and_wait(&mut self, to: &ReplyTo, request: AdminRequest, then: Then) {
         self.request_charged(to, request, None, then);
     }
 
-    /// The same for what counts against the client's quota, if there is a `charge`.
+    /// Like [`Self::request_and_wait`], but applies `charge` to the client's mutation quota.
     pub(super) fn request_charged(
         &mut self,
         to: &ReplyTo,
@@ -138,7 +120,7 @@ impl Handler<'_> {
         self.cx.request_from_controller(self.cx.ticket(key, 0), request, charge);
     }
 
-    /// Has topics created as a side effect of a request. The request is answered from the image when the
+    /// Creates topics as a side effect of a request. The response is built from the image when the
     /// controller has responded or the wait has timed out; the creation continues in either case.
     pub(super) fn create_implicitly(
         &mut self,
@@ -153,15 +135,15 @@ impl Handler<'_> {
         self.cx.request_from_controller(self.cx.ticket(key, 0), request, charge);
     }
 
-    /// The wait of [`Self::create_implicitly`] has timed out.
+    /// Completes a request whose wait in [`Self::create_implicitly`] has timed out.
     pub(crate) fn on_creation_due(&mut self, key: Key) {
         if let Some(Pending::Admin(waiting)) = self.api.requests.remove(key) {
             self.finish_admin(*waiting, AdminResponse::CreatedTopics(Vec::new()), 0);
         }
     }
 
-    /// Asks the controller something for a broker, and waits. Where this node is not the controller, there is
-    /// no answer.
+    /// Sends a [`BrokerRequest`] to the controller and parks the request. If this node is not the
+    /// controller, the request completes immediately without a controller response.
     pub(super) fn request_for_broker(
         &mut self,
         to: &ReplyTo,
@@ -174,11 +156,10 @@ impl Handler<'_> {
         self.request_and_wait(to, AdminRequest::Brokers(request), Then::ForBroker(then));
     }
 
-    /// The controller has answered, and every shard works by the change.
-    ///
-    /// - `wait_ms`: how long the client has to wait for what it created and deleted.
+    /// Completes a request after the controller has responded and every shard has applied the
+    /// change. `wait_ms` is the throttle time imposed by the controller mutation quota.
     pub(crate) fn finish_admin(&mut self, waiting: Waiting, response: AdminResponse, wait_ms: u64) {
-        // Who asked for metadata is told of no wait: its topic is not there yet.
+        // A Metadata request is not throttled: the client only sees that its topic is missing.
         let is_reported = wait_ms > 0 && !matches!(waiting.then, Then::AutoCreate(_));
         let to = if is_reported {
             self.network.mutation_throttled(self.cx, &waiting.to, wait_ms)
@@ -225,8 +206,9 @@ impl Handler<'_> {
         }
     }
 
-    /// This node controls the cluster no longer, and may not have decided: whoever asked for another broker, or
-    /// for its client, asks the next controller. A client of this broker's own does so itself.
+    /// Completes a request after this node has stopped being the active controller; the outcome is
+    /// unknown. A broker that sent or forwarded the request retries it on the next controller. A
+    /// directly connected client must retry by itself.
     pub(crate) fn finish_elsewhere(&mut self, waiting: Waiting) {
         let Waiting { to, then } = waiting;
         if let Then::ForBroker(then) = then {
@@ -236,7 +218,7 @@ impl Handler<'_> {
         }
     }
 
-    /// The same for what is asked for brokers.
+    /// Completes a [`BrokerRequest`]. `response` is `None` if the controller returned no result.
     fn finish_for_broker(
         &mut self,
         to: &ReplyTo,

@@ -1,4 +1,4 @@
-//! AllocateProducerIds, version 0: a broker gets a block of ids for its producers. Source: KIP-730.
+//! AllocateProducerIds, version 0: gives a broker a block of producer ids. Source: KIP-730.
 
 use millrace_net::ErrorCode;
 use millrace_net::messages::allocate_producer_ids::{
@@ -13,7 +13,6 @@ use crate::shard::context::admin::{BrokerRequest, BrokerResponse};
 use crate::shard::network::reply::{ReplyTo, Request};
 
 impl Handler<'_> {
-    /// Asks the controller for a block.
     pub(crate) fn handle_allocate_producer_ids(
         &mut self,
         request: &Request,
@@ -25,7 +24,6 @@ impl Handler<'_> {
         Ok(())
     }
 
-    /// The controller has answered.
     pub(super) fn finish_allocate_producer_ids(
         &mut self,
         to: &ReplyTo,

@@ -14,13 +14,13 @@ use crate::shard::api::handlers::admin::Then;
 use crate::shard::context::admin::{AdminRequest, AdminResponse};
 use crate::shard::network::reply::{ReplyTo, Request};
 
-/// The entities of a request, in its order.
+/// The entities of a pending request, in request order.
 #[derive(Debug)]
 pub(crate) struct Waiting {
     entities: Vec<Vec<EntityData>>,
 }
 
-/// The last name that is given for each entity type, as Kafka takes it.
+/// Keeps only the last name given for each entity type, as Kafka does.
 fn each_type_once(entity: Vec<EntityData>) -> Vec<EntityData> {
     let names: BTreeMap<String, Option<String>> =
         entity.into_iter().map(|part| (part.entity_type, part.entity_name)).collect();
@@ -29,7 +29,6 @@ fn each_type_once(entity: Vec<EntityData>) -> Vec<EntityData> {
 }
 
 impl Handler<'_> {
-    /// Hands the changes to the controller.
     pub(crate) fn handle_alter_client_quotas(
         &mut self,
         request: &Request,
@@ -54,7 +53,6 @@ impl Handler<'_> {
         Ok(())
     }
 
-    /// The controller has answered.
     pub(super) fn finish_alter_client_quotas(
         &mut self,
         to: &ReplyTo,

@@ -1,7 +1,7 @@
-//! AlterConfigs, versions 0 to 2, and what it shares with IncrementalAlterConfigs.
+//! AlterConfigs, versions 0 to 2, and the code it shares with IncrementalAlterConfigs.
 //!
-//! What a broker itself has to say to a change is said before the controller is asked: which
-//! broker is meant, and that each name comes once with a value. Source: KIP-226, KIP-339.
+//! The broker validates a change before it goes to the controller: it checks the broker id, and
+//! that each name appears once and has a value. Source: KIP-226, KIP-339.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -25,39 +25,38 @@ use crate::shard::context::admin::{AdminRequest, AdminResponse};
 use crate::shard::network::certificates::{Requested, Wanted, wanted};
 use crate::shard::network::reply::{ReplyTo, Request};
 
-/// Configurations that Kafka can change while it runs, and this broker cannot.
+/// Settings that are dynamic in Kafka but require a restart here.
 const FIXED: [&str; 2] = ["listener.security.protocol.map", "listeners"];
 
-/// What the limits of single addresses begin with, which hold together or not at all.
+/// The prefix of the per-IP connection limits, which must be validated together.
 const PER_IP: &str = "max.connections.per.ip";
 
-/// The code of a resource's answer, and words for people.
+/// The error code and error message for one resource.
 pub(crate) type Outcome = (ErrorCodeNumber, Option<String>);
-/// A Kafka error code as it stands in a response.
+/// A Kafka error code in its wire form.
 pub(crate) type ErrorCodeNumber = i16;
 
-/// One resource of a request, in the form of either API.
+/// One resource of an AlterConfigs or IncrementalAlterConfigs request.
 #[derive(Debug)]
 pub(crate) struct Resource {
-    /// The wire's number.
+    /// The resource type in its wire form.
     pub kind: i8,
-    /// Its name.
     pub name: String,
-    /// Name, operation (the wire's number) and value.
+    /// The name, operation (in its wire form) and value of each change.
     pub changes: Vec<(String, i8, Option<String>)>,
 }
 
-/// What the answer needs beyond the controller's.
+/// The request state that is kept until the controller responds.
 #[derive(Debug)]
 pub(crate) struct Waiting {
-    /// Kind and name of each resource of the request.
+    /// The type and name of each resource in the request.
     pub resources: Vec<(i8, String)>,
-    /// What is known already; none where the controller's answers go, in order.
+    /// The outcomes decided locally. The controller's results fill the `None` entries in order.
     pub outcomes: Vec<Option<Outcome>>,
 }
 
 impl Waiting {
-    /// Each resource with its outcome, in the request's order.
+    /// Returns each resource with its outcome, in request order.
     pub(crate) fn finish(
         self,
         response: AdminResponse,
@@ -92,7 +91,6 @@ impl Waiting {
 }
 
 impl Handler<'_> {
-    /// Hands the resources to the controller.
     pub(crate) fn handle_alter_configs(&mut self, request: &Request) -> Result<(), WireError> {
         let body: AlterConfigsRequest = request.decode()?;
         let mode = if body.validate_only { Mode::Validate } else { Mode::Apply };
@@ -110,7 +108,7 @@ impl Handler<'_> {
         Ok(())
     }
 
-    /// Has new certificates made, if there are to be any, and asks the controller.
+    /// Validates the request, loads any new TLS certificates, and then sends it to the controller.
     pub(super) fn begin_alter(
         &mut self,
         request: &Request,
@@ -138,13 +136,12 @@ impl Handler<'_> {
         }
     }
 
-    /// Asks the controller.
-    ///
-    /// - `refused`: why the certificates of the change cannot be had.
+    /// Sends the changes to the controller. If the new certificates failed to load, `refused` holds
+    /// the reason and the TLS changes are rejected.
     pub(crate) fn alter(&mut self, altering: Altering, refused: Option<&str>) {
         let Altering { request, mut requested, mut waiting, mode, loggers } = altering;
         if let Some(why) = refused {
-            // The resources that are asked for are those without an outcome, in their order.
+            // `requested` lists the resources that have no outcome yet, in the same order.
             let open = waiting.outcomes.iter_mut().filter(|outcome| outcome.is_none());
             for (resource, outcome) in requested.iter().zip(open) {
                 if changes_security(resource) {
@@ -168,8 +165,9 @@ impl Handler<'_> {
         self.request_and_wait(&request.to, query, then);
     }
 
-    /// Hands a request on as it came, unless this broker has answered for a part of it: the controller would take
-    /// that part, too.
+    /// Forwards the request unchanged, unless this broker has already decided the outcome of a
+    /// broker resource in it. The controller would apply that resource too, so the rest is
+    /// rejected.
     fn forward_or_refuse(&mut self, request: &Request, mut waiting: Waiting, loggers: LoggersAre) {
         let own = [ResourceType::Broker.id(), ResourceType::BrokerLogger.id()];
         let mut parts = waiting.resources.iter().zip(&waiting.outcomes);
@@ -188,14 +186,14 @@ impl Handler<'_> {
         }
     }
 
-    /// The listeners' TLS as a change leaves it.
+    /// Returns the TLS configuration that the listeners would have after the change.
     fn wanted_after(
         &self,
         resource: &AlterResource,
         loggers: LoggersAre,
     ) -> Result<Vec<Wanted>, String> {
         let view = topic_config::view(&self.cx.setup, &self.cx.image);
-        // AlterConfigs gives all that is to hold.
+        // AlterConfigs replaces the whole configuration.
         let before = view.broker.filter(|_| loggers == LoggersAre::Known);
         let mut after = before.cloned().unwrap_or_default();
         for AlterConfig { name, op, value } in &resource.changes {
@@ -207,7 +205,6 @@ impl Handler<'_> {
         wanted(&self.cx.setup, &View { broker: Some(&after), ..view })
     }
 
-    /// The controller has answered.
     pub(super) fn finish_alter_configs(
         &mut self,
         to: &ReplyTo,
@@ -227,7 +224,7 @@ impl Handler<'_> {
         self.network.reply(self.cx, to, &response);
     }
 
-    /// What the controller is asked, and what is known without it.
+    /// Splits the resources into those for the controller and those decided locally.
     fn plan_alter(
         &self,
         client: Key,
@@ -241,7 +238,8 @@ impl Handler<'_> {
         let plans: Vec<Result<Option<AlterResource>, Outcome>> = resources
             .iter()
             .map(|resource| {
-                // Before anything is read of it: what is refused is not told back (CVE-2026-112375).
+                // Authorize first, so that no error message echoes a rejected value
+                // (CVE-2026-112375).
                 let named = (resource.kind, resource.name.as_str());
                 self.check_config_right(client, Operation::AlterConfigs, named)?;
                 if counts[&(resource.kind, resource.name.as_str())] > 1 {
@@ -266,7 +264,7 @@ impl Handler<'_> {
         (requested, Waiting { resources: names.collect(), outcomes })
     }
 
-    /// What the controller is asked about one resource; none if there is nothing to ask.
+    /// Validates one resource. Returns `None` if there is nothing to send to the controller.
     fn plan_resource(
         &self,
         client: Key,
@@ -297,8 +295,9 @@ impl Handler<'_> {
         if kind != ResourceType::Broker {
             self.check_values(kind, resource, loggers)?;
         } else if !self.network.is_in_envelope(client) {
-            // Whoever hands it on has judged it, by its own listeners and files.
-            // With --bootstrap-controller, clients send the changes of every node to the active controller.
+            // A forwarding broker has already validated the change against its listeners and files.
+            // With --bootstrap-controller, clients send every node's changes to the active
+            // controller.
             if !resource.name.is_empty() && !self.network.is_at_controller(self.cx, client) {
                 self.check_broker_id(&resource.name)?;
             }
@@ -306,8 +305,8 @@ impl Handler<'_> {
             self.check_values(kind, resource, loggers)?;
         }
         let changes = resource.changes.iter().map(|(name, op, value)| {
-            // An operation nobody knows breaks Kafka's forwarding; the answer is its code.
-            // A broker's own configurations are looked at before they are forwarded.
+            // In Kafka an unknown operation makes forwarding fail with UNKNOWN_SERVER_ERROR. Broker
+            // resources get a different error because they are validated before forwarding.
             let op = AlterOp::from_id(*op).ok_or_else(|| match kind {
                 ResourceType::Broker => invalid_request(&format!("Unknown operations type {op}")),
                 ResourceType::Topic
@@ -323,7 +322,7 @@ impl Handler<'_> {
         }))
     }
 
-    /// Checks what depends on more than a configuration's own type.
+    /// Validates the constraints that go beyond the type of each setting.
     fn check_values(
         &self,
         kind: ResourceType,
@@ -356,7 +355,7 @@ impl Handler<'_> {
             };
             checked.map_err(|why| (ErrorCode::InvalidConfig.code(), Some(why)))?;
         }
-        // What Kafka left behind may break the rule already; that is no reason to refuse the rest.
+        // Limits inherited from Kafka may already be invalid. That must not block other changes.
         let is_limit = |(name, ..): &(String, i8, Option<String>)| name.starts_with(PER_IP);
         if kind == ResourceType::Broker && resource.changes.iter().any(is_limit) {
             self.after(resource, loggers, |view| self.check_connections(view))?;
@@ -369,7 +368,7 @@ impl Handler<'_> {
         Ok(())
     }
 
-    /// Looks at what would hold after a change.
+    /// Runs `check` on the configuration that would result from the change.
     fn after(
         &self,
         resource: &Resource,
@@ -381,7 +380,7 @@ impl Handler<'_> {
         let before = match loggers {
             LoggersAre::Known if is_for_all => view.cluster,
             LoggersAre::Known => view.broker,
-            // AlterConfigs gives all that is to hold.
+            // AlterConfigs replaces the whole configuration.
             LoggersAre::Unknown => None,
         };
         let mut after = before.cloned().unwrap_or_default();
@@ -398,7 +397,8 @@ impl Handler<'_> {
         }
     }
 
-    /// Refuses a change of logins that could not hold: the old ones would, and nobody would know.
+    /// Rejects an invalid SASL change, which would otherwise silently leave the old settings
+    /// active.
     fn check_logins(&self, view: &View<'_>) -> Result<(), Outcome> {
         for listener in &self.cx.setup.listeners {
             ListenerSecurity::resolve(view, &listener.name, listener.security.protocol)
@@ -407,7 +407,7 @@ impl Handler<'_> {
         Ok(())
     }
 
-    /// Refuses a change after which nobody could connect any more to take it back.
+    /// Rejects connection limits that would lock out every client, so that none could revert them.
     fn check_connections(&self, view: &View<'_>) -> Result<(), Outcome> {
         let limits = connections(view).map_err(|why| invalid_request(&why.to_string()))?;
         let is_unknown = |host: &&String| {
@@ -422,8 +422,8 @@ impl Handler<'_> {
         }
     }
 
-    /// Whether a client may see or change the configuration of something: a right to the topic or the
-    /// group, and for all else to the cluster.
+    /// Authorizes reading or changing a resource's configuration. Topics and groups need an ACL on
+    /// the resource itself; all other resource types need one on the cluster.
     pub(super) fn check_config_right(
         &self,
         client: Key,
@@ -452,7 +452,7 @@ impl Handler<'_> {
         }
     }
 
-    /// Refuses the name of a broker resource that is not this broker.
+    /// Rejects a broker resource name that is not this broker's id.
     pub(super) fn check_broker_id(&self, name: &str) -> Result<(), Outcome> {
         match name.parse::<i32>() {
             Ok(id) if self.cx.setup.meant_id(id) == self.cx.setup.node_id => Ok(()),
@@ -469,13 +469,13 @@ impl Handler<'_> {
     }
 }
 
-/// Whether a change is one of a listener's TLS.
+/// Returns true if the change affects a listener's TLS settings.
 fn changes_security(resource: &AlterResource) -> bool {
     let is_one = |change: &AlterConfig| base_name(&change.name).starts_with("ssl.");
     resource.resource.kind == ResourceType::Broker && resource.changes.iter().any(is_one)
 }
 
-/// TLS changes for one listener of one broker: for others it would be another certificate's.
+/// Requires a TLS change to target one listener of one broker, as each has its own certificate.
 fn check_security(resource: &Resource) -> Result<(), Outcome> {
     let is_one = |(name, ..): &&(String, i8, Option<String>)| base_name(name).starts_with("ssl.");
     for (name, op, _) in resource.changes.iter().filter(is_one) {
@@ -497,16 +497,14 @@ fn check_security(resource: &Resource) -> Result<(), Outcome> {
     Ok(())
 }
 
-/// Whether an API knows brokers' loggers.
+/// Whether the API supports broker logger resources. Only IncrementalAlterConfigs does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum LoggersAre {
-    /// IncrementalAlterConfigs does.
     Known,
-    /// AlterConfigs does not.
     Unknown,
 }
 
-/// This broker has no loggers whose level could change: each is one that does not exist.
+/// Reports any logger as nonexistent, because this broker has no configurable loggers.
 fn alter_loggers(resource: &Resource) -> Result<Option<AlterResource>, Outcome> {
     match resource.changes.first() {
         None => Ok(None),

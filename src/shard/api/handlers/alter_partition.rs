@@ -1,4 +1,4 @@
-//! AlterPartition, versions 2 and 3: the leader of partitions proposes who is in sync. Source: KIP-497, KIP-903.
+//! AlterPartition, versions 2 and 3: a leader proposes ISR changes. Source: KIP-497, KIP-903.
 
 use millrace_net::ErrorCode;
 use millrace_net::messages::alter_partition::{
@@ -13,11 +13,10 @@ use crate::shard::api::handlers::admin::ForBroker;
 use crate::shard::context::admin::{BrokerRequest, BrokerResponse};
 use crate::shard::network::reply::{ReplyTo, Request};
 
-/// The first version that tells the registrations of the brokers it means.
+/// The first version that includes the broker epoch of each ISR member.
 const EPOCHS_FROM: i16 = 3;
 
 impl Handler<'_> {
-    /// Hands the proposals to the controller.
     pub(crate) fn handle_alter_partition(&mut self, request: &Request) -> Result<(), WireError> {
         let body: AlterPartitionRequest = request.decode()?;
         let mut changes = Vec::new();
@@ -43,7 +42,6 @@ impl Handler<'_> {
         Ok(())
     }
 
-    /// The controller has answered.
     pub(super) fn finish_alter_partition(
         &mut self,
         to: &ReplyTo,

@@ -1,8 +1,7 @@
 //! AlterPartitionReassignments, versions 0 and 1. Source: KIP-455.
 //!
-//! On a node that is alone the only replicas a partition can have are those it has, so there is nothing to
-//! move: what is asked for is either what is already, or names brokers that do not exist. With others the
-//! controller decides.
+//! A single node has nowhere to move a partition, so a request either matches the current
+//! assignment or names brokers that do not exist. In a cluster the controller decides.
 
 use std::collections::BTreeSet;
 
@@ -24,7 +23,7 @@ use crate::shard::network::reply::{ReplyTo, Request};
 type Refused = (ErrorCode, Option<&'static str>);
 
 impl Handler<'_> {
-    /// Answers from the image, or asks the controller.
+    /// Responds from the image on a single node, and otherwise sends the request to the controller.
     pub(crate) fn handle_alter_partition_reassignments(
         &mut self,
         request: &Request,
@@ -34,7 +33,7 @@ impl Handler<'_> {
             self.have_replicas_moved(request, body);
             return Ok(());
         }
-        // Kafka's text for nothing asked is an empty one.
+        // For an empty request, Kafka returns an empty error message instead of null.
         let error_message = body.topics.is_empty().then(String::new);
         let responses = body.topics.into_iter().map(|requested| {
             let topic = self.cx.image.topic(&requested.name);
@@ -78,7 +77,6 @@ impl Handler<'_> {
         self.request_for_broker(&request.to, query, ForBroker::Reassign(Box::new(body)));
     }
 
-    /// The controller has answered.
     pub(super) fn finish_alter_partition_reassignments(
         &mut self,
         to: &ReplyTo,

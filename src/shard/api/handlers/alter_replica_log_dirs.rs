@@ -1,7 +1,7 @@
 //! AlterReplicaLogDirs, versions 1 and 2. Source: KIP-113.
 //!
-//! A partition stays in the log dir that it was made in. Where it is already is answered as done,
-//! as in Kafka; a move elsewhere is refused.
+//! A partition stays in the log directory where it was created. A request for its current directory
+//! succeeds, as in Kafka; a move to another directory is rejected.
 
 use millrace_net::ErrorCode;
 use millrace_net::messages::alter_replica_log_dirs::{
@@ -15,17 +15,16 @@ use crate::shard::api::handlers::gather::{Gathered, Item, Place};
 use crate::shard::context::partition::{OwnerRequest, OwnerResponse, PartitionId};
 use crate::shard::network::reply::Request;
 
-/// What is wanted, and what has been found so far.
+/// The requested moves and the results collected so far.
 #[derive(Debug)]
 pub(crate) struct Moves {
-    /// The answers.
     pub(crate) response: AlterReplicaLogDirsResponse,
-    /// The log dir that each topic of the response is to be in.
+    /// The requested log directory for each topic in the response.
     dirs: Vec<String>,
 }
 
 impl Handler<'_> {
-    /// Asks the partitions' owners where they are.
+    /// Queries each partition's owning shard for its current log directory.
     pub(crate) fn handle_alter_replica_log_dirs(
         &mut self,
         request: &Request,
@@ -74,7 +73,7 @@ impl Place for Moves {
         let OwnerResponse::Size(result) = response else { return };
         let error = match result {
             Ok(size) if size.log_dir == self.dirs[topic] => ErrorCode::None,
-            // What a client is told by a broker without this API.
+            // A client gets the same error from a broker that does not support this API.
             Ok(_) => ErrorCode::UnsupportedVersion,
             Err(error) => error,
         };

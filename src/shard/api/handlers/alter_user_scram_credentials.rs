@@ -1,7 +1,7 @@
 //! AlterUserScramCredentials, version 0. Source: KIP-554.
 //!
-//! The client has salted and hashed the password; the two keys that a server needs are made here, and
-//! the rest is forgotten.
+//! The client sends a salted password. The broker derives the stored key and the server key from it
+//! and then discards it.
 
 use std::collections::BTreeSet;
 
@@ -21,8 +21,8 @@ use crate::shard::context::admin::{AdminRequest, AdminResponse, SecurityRequest}
 use crate::shard::network::logins::scram_id;
 use crate::shard::network::reply::{ReplyTo, Request};
 
-/// The record of a credential. Where the mechanism is none, or nothing was hashed so often, the keys stay
-/// empty: the controller refuses it.
+/// Builds the metadata record for a credential. If the mechanism is unknown or the iteration count
+/// is negative, the keys stay empty and the controller rejects the record.
 fn record(set: ScramCredentialUpsertion) -> UserScramCredentialRecord {
     let hash = [Hash::Sha256, Hash::Sha512].into_iter().find(|it| scram_id(*it) == set.mechanism);
     let credential = hash.zip(u32::try_from(set.iterations).ok()).map(|(hash, iterations)| {
@@ -41,7 +41,6 @@ fn record(set: ScramCredentialUpsertion) -> UserScramCredentialRecord {
 }
 
 impl Handler<'_> {
-    /// Hands the changes to the controller.
     pub(crate) fn handle_alter_user_scram_credentials(
         &mut self,
         request: &Request,
@@ -56,7 +55,6 @@ impl Handler<'_> {
         Ok(())
     }
 
-    /// The controller has answered.
     pub(super) fn finish_alter_user_scram_credentials(
         &mut self,
         to: &ReplyTo,

@@ -1,8 +1,8 @@
-//! ApiVersions, versions 0 to 5: what this broker serves.
+//! ApiVersions, versions 0 to 5: lists the APIs and features that this broker supports.
 //!
-//! From version 5 on a client may say which cluster and node it means to reach. Addresses come to
-//! belong to others, and a client that reads or writes there by mistake does it to the wrong data:
-//! it is told to begin again from its bootstrap servers. Source: KIP-1242.
+//! From version 5, a client can state which cluster and node it expects. Addresses get reused, and
+//! a misrouted client would read or write the wrong data, so a mismatch returns
+//! REBOOTSTRAP_REQUIRED. Source: KIP-1242.
 
 use millrace_net::api_versions::{advertised, list};
 use millrace_net::messages::api_versions::{
@@ -16,18 +16,18 @@ use crate::shard::api::Handler;
 use crate::shard::api::table::{self, HANDLED};
 use crate::shard::network::reply::{ReplyTo, Request};
 
-/// What a client that does not know the node's id sends.
+/// The node id that a client sends when it does not know the node's id.
 const ANY_NODE: i32 = -1;
 
 impl Handler<'_> {
-    /// Tells versions and features. A version that is not served is answered in version 0, with
-    /// the list: the client asks again in one that is. Source: KIP-35, KIP-511, KIP-584.
+    /// Returns API versions and features. An unsupported request version gets a version 0 response
+    /// that lists the supported ones, so the client can retry. Source: KIP-35, KIP-511, KIP-584.
     pub(crate) fn handle_api_versions(&mut self, request: &Request) -> Result<(), WireError> {
         let version = request.to.version;
         let api_keys = list(|row| {
             HANDLED.contains(&row.key) && self.network.is_offered(self.cx, request.to.client, *row)
         });
-        // Brokers keep what a controller says, which may be the next one to lead.
+        // A controller advertises its own versions: brokers cache them, and it may lead next.
         let api_keys = if self.network.is_at_controller(self.cx, request.to.client) {
             api_keys
         } else {
@@ -35,7 +35,7 @@ impl Handler<'_> {
         };
         if !advertised(request.to.api).is_some_and(|row| row.serves(version)) {
             let error_code = ErrorCode::UnsupportedVersion.code();
-            // With the versions of this request the client can ask again. Source: KIP-511.
+            // The client needs the supported ApiVersions range to retry. Source: KIP-511.
             let api_keys = list(|row| row.key == ApiKey::ApiVersions);
             let response =
                 ApiVersionsResponse { error_code, api_keys, ..ApiVersionsResponse::default() };
@@ -70,7 +70,7 @@ impl Handler<'_> {
             min_version: feature.min_supported_version,
             max_version: feature.max_supported_version,
         });
-        // In Kafka a feature that is off is not among them.
+        // Kafka omits disabled features from the finalized list.
         let finalized = supported_features().into_iter().filter_map(|feature| {
             let level = feature_level(&self.cx.image, &feature.name);
             (level > 0).then_some(FinalizedFeatureKey {
@@ -81,7 +81,7 @@ impl Handler<'_> {
         });
         let response = ApiVersionsResponse {
             api_keys,
-            // Clients before version 4 take a lowest level of 0 for a mistake. KAFKA-17011.
+            // Before version 4, clients reject a minimum level of 0 (KAFKA-17011).
             supported_features: supported
                 .filter(|feature| version >= 4 || feature.min_version > 0)
                 .collect(),
@@ -94,7 +94,7 @@ impl Handler<'_> {
         Ok(())
     }
 
-    /// What is handed on to a controller is offered in the versions that it has.
+    /// Restricts forwarded APIs to the versions that the active controller also supports.
     fn within_controller(&self, mut api_keys: Vec<ApiVersion>) -> Vec<ApiVersion> {
         let Some(apis) = self.metadata.controller_apis() else { return api_keys };
         let is_forwarded = |code| {
@@ -114,8 +114,8 @@ impl Handler<'_> {
         api_keys
     }
 
-    /// Whether a client has reached whom it means: `cluster_id` and `node_id`, which are `None` and
-    /// [`ANY_NODE`] where it does not know, both or neither.
+    /// Checks that this is the cluster and node that the client expects. A client must send both
+    /// ids or neither (`None` and [`ANY_NODE`]).
     fn is_meant(&self, cluster_id: Option<&str>, node_id: i32) -> Result<(), ErrorCode> {
         match (cluster_id, node_id) {
             (None, ANY_NODE) => Ok(()),
@@ -129,7 +129,7 @@ impl Handler<'_> {
     }
 }
 
-/// Letters, digits, dots and dashes, with a letter or digit at both ends. Source: KIP-511.
+/// Accepts letters, digits, dots and dashes, with an alphanumeric at both ends. Source: KIP-511.
 fn is_software_name(name: &str) -> bool {
     let is_end = |byte: Option<&u8>| byte.is_some_and(u8::is_ascii_alphanumeric);
     let bytes = name.as_bytes();

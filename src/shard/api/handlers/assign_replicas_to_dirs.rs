@@ -1,4 +1,4 @@
-//! AssignReplicasToDirs, version 0: a broker tells in which log dirs its replicas lie. Source: KIP-858.
+//! AssignReplicasToDirs, version 0: reports the log directory of each replica. Source: KIP-858.
 
 use millrace_net::ErrorCode;
 use millrace_net::messages::assign_replicas_to_dirs::{
@@ -15,7 +15,6 @@ use crate::shard::context::admin::{BrokerRequest, BrokerResponse};
 use crate::shard::network::reply::{ReplyTo, Request};
 
 impl Handler<'_> {
-    /// Hands the places to the controller.
     pub(crate) fn handle_assign_replicas_to_dirs(
         &mut self,
         request: &Request,
@@ -39,7 +38,6 @@ impl Handler<'_> {
         Ok(())
     }
 
-    /// The controller has answered.
     pub(super) fn finish_assign_replicas_to_dirs(
         &mut self,
         to: &ReplyTo,

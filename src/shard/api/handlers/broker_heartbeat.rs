@@ -1,4 +1,4 @@
-//! BrokerHeartbeat, versions 0 to 2: a broker is alive, and hears how it stands. Source: KIP-631.
+//! BrokerHeartbeat, versions 0 to 2: renews a broker's session. Source: KIP-631.
 
 use millrace_net::ErrorCode;
 use millrace_net::messages::broker_heartbeat::{
@@ -32,7 +32,7 @@ fn report(state: &ReplicaState) -> Option<ReplicaReport> {
 }
 
 impl Handler<'_> {
-    /// Hands the heartbeat to the controller. When the connection ends it hears of that, too.
+    /// Passes the heartbeat to the controller, which is also notified when the connection closes.
     pub(crate) fn handle_broker_heartbeat(&mut self, request: &Request) -> Result<(), WireError> {
         let body: BrokerHeartbeatRequest = request.decode()?;
         let broker = BrokerId(body.broker_id);
@@ -56,7 +56,6 @@ impl Handler<'_> {
         Ok(())
     }
 
-    /// The controller has answered.
     pub(super) fn finish_broker_heartbeat(&mut self, to: &ReplyTo, reply: Option<BrokerResponse>) {
         let response = match reply {
             Some(BrokerResponse::Heartbeat(Ok(standing))) => BrokerHeartbeatResponse {

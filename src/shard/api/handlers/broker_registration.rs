@@ -1,4 +1,4 @@
-//! BrokerRegistration, versions 0 to 4: a node becomes a broker of the cluster. Source: KIP-631, KIP-858.
+//! BrokerRegistration, versions 0 to 4: registers a node as a broker. Source: KIP-631, KIP-858.
 
 use millrace_net::ErrorCode;
 use millrace_net::messages::broker_registration::{
@@ -15,7 +15,6 @@ use crate::shard::context::admin::{BrokerRequest, BrokerResponse};
 use crate::shard::network::reply::{ReplyTo, Request};
 
 impl Handler<'_> {
-    /// Hands the registration to the controller.
     pub(crate) fn handle_broker_registration(
         &mut self,
         request: &Request,
@@ -62,7 +61,6 @@ impl Handler<'_> {
         Ok(())
     }
 
-    /// The controller has answered.
     pub(super) fn finish_broker_registration(
         &mut self,
         to: &ReplyTo,
@@ -71,7 +69,8 @@ impl Handler<'_> {
         let result = match response {
             Some(BrokerResponse::Registered(Ok(epoch))) => Ok(epoch),
             Some(BrokerResponse::Registered(Err(refusal))) => {
-                // Nodes that join at the same time try the same ids, and a restarted broker logs this itself.
+                // Duplicate registrations are not logged: nodes that join at the same time try the
+                // same ids, and a restarted broker logs the error itself.
                 if refusal.code() != ErrorCode::DuplicateBrokerRegistration.code() {
                     self.cx.note(format!("a broker is refused: {}", refusal.message));
                 }

@@ -11,16 +11,15 @@ use crate::shard::api::Handler;
 use crate::shard::api::handlers::groups::Then;
 use crate::shard::network::reply::Request;
 
-/// What the answer needs beyond the coordinators'.
+/// The request state that is kept until the coordinators respond.
 #[derive(Debug)]
 pub(crate) struct Waiting {
     with_operations: bool,
-    /// What is said already, of names that no group can have.
+    /// The groups that were rejected without consulting a coordinator.
     refused: Vec<DescribedGroup>,
 }
 
 impl Handler<'_> {
-    /// Asks the coordinators of all groups named.
     pub(crate) fn handle_consumer_group_describe(
         &mut self,
         request: &Request,
@@ -45,7 +44,7 @@ impl Handler<'_> {
     }
 }
 
-/// What the client may do with a group, and whether it may see a topic.
+/// Callbacks that return a group's authorized operations and whether a topic may be described.
 type Authorization<'a> = (&'a dyn Fn(&str) -> i32, &'a dyn Fn(&str) -> bool);
 
 pub(crate) fn response(

@@ -15,7 +15,6 @@ use crate::shard::api::handlers::groups::Then;
 use crate::shard::network::reply::Request;
 
 impl Handler<'_> {
-    /// Asks the group's coordinator.
     pub(crate) fn handle_consumer_group_heartbeat(
         &mut self,
         request: &Request,
@@ -33,7 +32,7 @@ impl Handler<'_> {
         }
         let client = request.to.client;
         let sees = |topic: &String| self.network.may_topic(client, Operation::Describe, topic);
-        // Who may not join learns nothing of the topics.
+        // A client that is not authorized for the group must not learn anything about the topics.
         let may_join = self.network.sees(
             client,
             Operation::Read,

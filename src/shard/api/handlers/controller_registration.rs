@@ -1,4 +1,5 @@
-//! ControllerRegistration, version 0: a controller says where it listens and what it can run. Source: KIP-919.
+//! ControllerRegistration, version 0: registers a controller's listeners and supported features.
+//! Source: KIP-919.
 
 use millrace_net::messages::controller_registration::{
     ControllerRegistrationRequest, ControllerRegistrationResponse,
@@ -14,7 +15,6 @@ use crate::shard::context::admin::{BrokerRequest, BrokerResponse};
 use crate::shard::network::reply::{ReplyTo, Request};
 
 impl Handler<'_> {
-    /// Hands the registration to the active controller.
     pub(crate) fn handle_controller_registration(
         &mut self,
         request: &Request,
@@ -42,7 +42,6 @@ impl Handler<'_> {
         Ok(())
     }
 
-    /// It has answered.
     pub(super) fn finish_controller_registration(
         &mut self,
         to: &ReplyTo,

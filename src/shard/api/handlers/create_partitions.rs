@@ -18,10 +18,10 @@ use crate::shard::api::handlers::admin::Then;
 use crate::shard::context::admin::{AdminRequest, AdminResponse};
 use crate::shard::network::reply::{ReplyTo, Request};
 
-/// From this version on a client knows what it means to be throttled. Source: KIP-599.
+/// The first version that supports THROTTLING_QUOTA_EXCEEDED. Source: KIP-599.
 const STRICT_FROM: i16 = 3;
 
-/// What the answer needs beyond the controller's.
+/// The request state that is kept until the controller responds.
 #[derive(Debug)]
 pub(crate) struct Waiting {
     names: Vec<String>,
@@ -29,7 +29,6 @@ pub(crate) struct Waiting {
 }
 
 impl Handler<'_> {
-    /// Hands the topics to the controller.
     pub(crate) fn handle_create_partitions(&mut self, request: &Request) -> Result<(), WireError> {
         let body: CreatePartitionsRequest = request.decode()?;
         let mode = if body.validate_only { Mode::Validate } else { Mode::Apply };
@@ -46,7 +45,7 @@ impl Handler<'_> {
         let topics: Vec<NewPartitions> =
             topics.into_iter().map(|topic| new_partitions(&self.cx.setup, topic)).collect();
         let names = topics.iter().map(|topic| topic.topic.clone()).collect();
-        // A topic that comes twice is answered once, as in Kafka.
+        // As in Kafka, a duplicated topic gets a single error entry.
         let refused = counts.into_iter().filter(|(_, count)| *count > 1).map(|(name, _)| {
             let why = "Duplicate topic name.".to_owned();
             result(name, ErrorCode::InvalidRequest.code(), Some(why))
@@ -61,7 +60,6 @@ impl Handler<'_> {
         Ok(())
     }
 
-    /// The controller has answered.
     pub(super) fn finish_create_partitions(
         &mut self,
         to: &ReplyTo,
@@ -92,7 +90,7 @@ fn new_partitions(setup: &Setup, topic: CreatePartitionsTopic) -> NewPartitions 
     NewPartitions { topic: topic.name, total: topic.count, assignments }
 }
 
-/// Kafka's answers, without a text where it has none.
+/// Builds an error result. The message is omitted for the errors where Kafka omits it.
 fn refused(name: String, refusal: Refusal) -> CreatePartitionsTopicResult {
     match refusal.kind {
         RefusalKind::UnknownTopicOrPartition | RefusalKind::ThrottlingQuotaExceeded => {

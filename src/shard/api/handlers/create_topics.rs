@@ -20,19 +20,18 @@ use crate::shard::api::handlers::admin::{Then, without_text_of_waits};
 use crate::shard::context::admin::{AdminRequest, AdminResponse};
 use crate::shard::network::reply::{ReplyTo, Request};
 
-/// From this version on a client knows what it means to be throttled. Source: KIP-599.
+/// The first version that supports THROTTLING_QUOTA_EXCEEDED. Source: KIP-599.
 const STRICT_FROM: i16 = 6;
 
-/// What the answer needs beyond the controller's.
+/// The request state that is kept until the controller responds.
 #[derive(Debug)]
 pub(crate) struct Waiting {
     names: Vec<String>,
-    /// Those that the client may not create.
+    /// The results for topics that the client is not authorized to create.
     denied: Vec<CreatableTopicResult>,
 }
 
 impl Handler<'_> {
-    /// Hands the topics to the controller.
     pub(crate) fn handle_create_topics(&mut self, request: &Request) -> Result<(), WireError> {
         let body: CreateTopicsRequest = request.decode()?;
         let mode = if body.validate_only { Mode::Validate } else { Mode::Apply };
@@ -54,7 +53,6 @@ impl Handler<'_> {
         Ok(())
     }
 
-    /// The controller has answered.
     pub(super) fn finish_create_topics(
         &mut self,
         to: &ReplyTo,
@@ -67,7 +65,7 @@ impl Handler<'_> {
             AdminResponse::CreatedTopics(results) => names
                 .into_iter()
                 .zip(results)
-                // A name that comes twice is refused, and told so once.
+                // A duplicated name is rejected and gets a single error entry.
                 .filter(|(name, _)| reported.insert(name.clone()))
                 .map(|(name, result)| match result {
                     Ok(created) => self.created(to.client, created),
@@ -105,7 +103,7 @@ impl Handler<'_> {
         }
         let view = topic_config::view(&self.cx.setup, &self.cx.image);
         let configs = describe::describe_topic(&view, Some(&created.configs), None);
-        // What the client wrote is told as it wrote it.
+        // Values that the client supplied are returned verbatim.
         let written = |name: &String| created.configs.get(name).cloned();
         let configs = configs.into_iter().map(|config| CreatableTopicConfigs {
             value: written(&config.name).or(config.value),
@@ -128,7 +126,7 @@ impl Handler<'_> {
 
 fn new_topic(setup: &Setup, topic: CreatableTopic) -> NewTopic {
     let brokers = |ids: Vec<i32>| ids.into_iter().map(|id| BrokerId(setup.meant_id(id))).collect();
-    // Of a config that comes twice the last one counts.
+    // If a setting is repeated, the last value wins.
     let configs: BTreeMap<_, _> =
         topic.configs.into_iter().map(|config| (config.name, config.value)).collect();
     NewTopic {

@@ -1,9 +1,10 @@
 //! CreateDelegationToken, RenewDelegationToken, ExpireDelegationToken and DescribeDelegationToken.
 //! Source: KIP-48.
 //!
-//! A token stands for somebody who has authenticated, and is a secret: over PLAINTEXT nobody can ask for one, nor
-//! who showed no certificate, nor who logged in with a token himself. In a cluster of several brokers that is
-//! decided here, and the rest by the controller, which cannot see how the client came in.
+//! A token is a secret that represents an authenticated principal. Token requests are therefore
+//! rejected over PLAINTEXT, over SSL without a client certificate, and from clients that
+//! authenticated with a token. The broker checks this before forwarding, because the controller
+//! cannot see how the client authenticated; the controller checks everything else.
 
 use millrace_authorizer::{Operation, ResourceKind};
 use millrace_io::slab::Key;
@@ -31,7 +32,7 @@ use crate::shard::api::handlers::admin::Then;
 use crate::shard::context::admin::{AdminRequest, AdminResponse, SecurityRequest};
 use crate::shard::network::reply::{ReplyTo, Request};
 
-/// A principal as texts of their own; a text without a type is none that Kafka wrote.
+/// Splits a principal into type and name. Kafka always writes the type; the fallback is `User`.
 fn parts(text: &str) -> (String, String) {
     let (kind, name) = text.split_once(':').unwrap_or((Principal::USER, text));
     (kind.to_owned(), name.to_owned())
@@ -41,7 +42,7 @@ fn principal(kind: &str, name: &str) -> Option<Principal> {
     Principal::parse(&format!("{kind}:{name}"))
 }
 
-/// The token as it is after a change, or the error's code.
+/// Extracts the updated token, or the error code, from the controller's response.
 fn changed(response: AdminResponse) -> Result<DelegationToken, i16> {
     let AdminResponse::ChangedToken(changed) = response else {
         return Err(ErrorCode::KafkaStorageError.code());
@@ -50,7 +51,7 @@ fn changed(response: AdminResponse) -> Result<DelegationToken, i16> {
 }
 
 impl Handler<'_> {
-    /// Whether the client may have to do with tokens at all.
+    /// Checks that the client's authentication method permits token requests.
     fn may_use_tokens(&self, key: Key) -> Result<(), ErrorCode> {
         let Some(client) = self.network.client(key) else { return Ok(()) };
         let protocol = self.cx.setup.listeners[usize::from(client.listener)].security.protocol;
@@ -67,7 +68,7 @@ impl Handler<'_> {
         }
     }
 
-    /// Whether this broker decides, and has tokens to decide about.
+    /// Checks that delegation tokens are enabled on this node.
     fn has_tokens(&self) -> Result<(), ErrorCode> {
         match self.cx.setup.delegation {
             Some(_) => Ok(()),
@@ -75,7 +76,7 @@ impl Handler<'_> {
         }
     }
 
-    /// The id of the token with this secret.
+    /// Returns the id of the token whose HMAC is `secret`.
     fn token_with(&self, secret: &[u8]) -> Option<String> {
         let key = &self.cx.setup.delegation.as_ref()?.key;
         let mut tokens = self.cx.image.delegation_tokens();
@@ -87,7 +88,7 @@ impl Handler<'_> {
         self.request_and_wait(&request.to, query, then);
     }
 
-    /// Asks for a token, for the client or, if it may, for somebody else.
+    /// Creates a token for the client or, if the client is authorized, for another owner.
     pub(crate) fn handle_create_delegation_token(
         &mut self,
         request: &Request,
@@ -145,7 +146,6 @@ impl Handler<'_> {
         Ok(())
     }
 
-    /// The controller has answered.
     pub(super) fn finish_create_delegation_token(
         &mut self,
         to: &ReplyTo,
@@ -192,7 +192,7 @@ impl Handler<'_> {
         self.network.reply(self.cx, to, &response);
     }
 
-    /// Lets a token live on.
+    /// Extends a token's expiry time.
     pub(crate) fn handle_renew_delegation_token(
         &mut self,
         request: &Request,
@@ -213,7 +213,6 @@ impl Handler<'_> {
         Ok(())
     }
 
-    /// The controller has answered.
     pub(super) fn finish_renew_delegation_token(&mut self, to: &ReplyTo, response: AdminResponse) {
         self.respond_renewed(to, changed(response).map(|token| token.expiration_timestamp));
     }
@@ -227,7 +226,7 @@ impl Handler<'_> {
         self.network.reply(self.cx, to, &response);
     }
 
-    /// Ends a token, now or sooner than it would.
+    /// Expires a token immediately or brings its expiry time forward.
     pub(crate) fn handle_expire_delegation_token(
         &mut self,
         request: &Request,
@@ -248,7 +247,6 @@ impl Handler<'_> {
         Ok(())
     }
 
-    /// The controller has answered.
     pub(super) fn finish_expire_delegation_token(&mut self, to: &ReplyTo, response: AdminResponse) {
         self.respond_expired(to, changed(response).map(|token| token.expiration_timestamp));
     }
@@ -262,8 +260,8 @@ impl Handler<'_> {
         self.network.reply(self.cx, to, &response);
     }
 
-    /// Lists the tokens that the client may see: its own, those that it may renew, and those for which it has the
-    /// right. With them come their secrets.
+    /// Lists the tokens that the client owns, may renew or is authorized to describe. The response
+    /// includes their HMACs.
     pub(crate) fn handle_describe_delegation_token(
         &mut self,
         request: &Request,

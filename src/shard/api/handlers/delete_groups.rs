@@ -12,17 +12,16 @@ use crate::shard::api::Handler;
 use crate::shard::api::handlers::groups::Then;
 use crate::shard::network::reply::Request;
 
-/// What the answer needs beyond the coordinators'.
+/// The request state that is kept until the coordinators respond.
 #[derive(Debug)]
 pub(crate) struct Waiting {
     groups: Vec<String>,
 }
 
 impl Handler<'_> {
-    /// Asks the coordinators of all groups named.
     pub(crate) fn handle_delete_groups(&mut self, request: &Request) -> Result<(), WireError> {
         let body: DeleteGroupsRequest = request.decode()?;
-        // A group that is named twice is answered once, as in Kafka.
+        // As in Kafka, a duplicated group gets a single result.
         let names: BTreeSet<String> = body.groups_names.into_iter().collect();
         let groups: Vec<String> = names.into_iter().collect();
         let requests = groups.iter().map(|group| GroupRequest::Delete { group_id: group.clone() });

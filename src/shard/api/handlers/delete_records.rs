@@ -17,7 +17,6 @@ use crate::shard::network::authorization::unless_denied;
 use crate::shard::network::reply::Request;
 
 impl Handler<'_> {
-    /// Asks each partition's owner.
     pub(crate) fn handle_delete_records(&mut self, request: &Request) -> Result<(), WireError> {
         let body: DeleteRecordsRequest = request.decode()?;
         let mut response = DeleteRecordsResponse::default();
@@ -31,7 +30,7 @@ impl Handler<'_> {
             let refusal = match &info {
                 None => ErrorCode::UnknownTopicOrPartition,
                 Some(info) if info.is_internal => ErrorCode::InvalidTopicException,
-                // Who compacts wants the last record of each key kept.
+                // A compact-only topic must retain the last record of each key.
                 Some(info)
                     if info.log_config.cleanup_compact && !info.log_config.cleanup_delete =>
                 {
@@ -68,7 +67,7 @@ impl Handler<'_> {
     }
 }
 
-/// Each partition once, with the offset that comes last, and no topic without one: as in Kafka.
+/// Deduplicates partitions (the last offset wins) and drops empty topics, as Kafka does.
 fn once_each(topics: Vec<DeleteRecordsTopic>) -> Vec<DeleteRecordsTopic> {
     let mut offsets: BTreeMap<String, BTreeMap<i32, i64>> = BTreeMap::new();
     for topic in topics {

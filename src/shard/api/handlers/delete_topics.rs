@@ -17,20 +17,20 @@ use crate::shard::api::handlers::admin::{Then, without_text_of_waits};
 use crate::shard::context::admin::{AdminRequest, AdminResponse};
 use crate::shard::network::reply::{ReplyTo, Request};
 
-/// From this version on a client knows what it means to be throttled. Source: KIP-599.
+/// The first version that supports THROTTLING_QUOTA_EXCEEDED. Source: KIP-599.
 const STRICT_FROM: i16 = 5;
 
-/// What the answer needs beyond the controller's.
+/// The request state that is kept until the controller responds.
 #[derive(Debug)]
 pub(crate) struct Waiting {
-    /// The topics handed to the controller, in its order.
+    /// The topics sent to the controller, in the order of its results.
     requested: Vec<TopicRef>,
-    /// What was refused before.
+    /// The results for topics that were rejected locally.
     refused: Vec<DeletableTopicResult>,
 }
 
 impl Handler<'_> {
-    /// Hands the topics to the controller, but for those that are asked for in a wrong way.
+    /// Sends the valid, authorized topics to the controller and rejects the others.
     pub(crate) fn handle_delete_topics(&mut self, request: &Request) -> Result<(), WireError> {
         let body: DeleteTopicsRequest = request.decode()?;
         let by_name = |name| DeleteTopicState { name: Some(name), topic_id: Uuid::ZERO };
@@ -71,20 +71,21 @@ impl Handler<'_> {
         }
     }
 
-    /// Whether a client may delete a topic: this one, or any.
+    /// Returns true if the client has the Delete permission on the cluster or on this topic.
     fn may_delete(&self, client: Key, topic: &TopicRef) -> bool {
         let any = (ResourceKind::Cluster, CLUSTER_NAME);
         let name = match (topic, self.known(topic)) {
             (_, Some(known)) => &*known.name,
             (TopicRef::Name(name), None) => name.as_str(),
-            // It has no name that somebody could have a right to.
+            // An unknown topic id has no name to authorize against.
             (TopicRef::Id(_), None) => return true,
         };
         self.network.sees(client, Operation::Delete, any)
             || self.network.may_topic(client, Operation::Delete, name)
     }
 
-    /// Who may not even see a topic is told no more than it said itself.
+    /// Builds the authorization error. Without the Describe permission, the client gets back only
+    /// the name or id that it sent.
     pub(crate) fn denied(&self, client: Key, topic: TopicRef) -> DeletableTopicResult {
         let seen = self.known(&topic).filter(|known| {
             self.network.sees(client, Operation::Describe, (ResourceKind::Topic, &known.name))
@@ -97,7 +98,6 @@ impl Handler<'_> {
         result(name, topic_id, error, "Topic authorization failed.")
     }
 
-    /// The controller has answered.
     pub(super) fn finish_delete_topics(
         &mut self,
         to: &ReplyTo,
@@ -121,8 +121,8 @@ impl Handler<'_> {
         self.reply_delete_topics(to, responses);
     }
 
-    /// The answer for one topic; none for the id of a topic that is also asked for by name, as the
-    /// name's answer speaks for both.
+    /// Builds the result for one topic. Returns `None` for the id of a topic that was also
+    /// requested by name, because the result for the name covers both.
     fn responded(
         &self,
         topic: TopicRef,
@@ -164,8 +164,8 @@ impl Handler<'_> {
     }
 }
 
-/// What can be asked for, and the answers to the rest: a name or id that comes twice is answered
-/// once, as in Kafka.
+/// Splits the topics into valid references and error results. As in Kafka, a duplicated name or id
+/// gets a single error entry.
 fn sort_out(topics: Vec<DeleteTopicState>) -> (Vec<TopicRef>, Vec<DeletableTopicResult>) {
     let mut counts: BTreeMap<TopicRef, u32> = BTreeMap::new();
     let mut refused = Vec::new();

@@ -19,7 +19,6 @@ const MATCH_DEFAULT: i8 = 1;
 const MATCH_ANY: i8 = 2;
 
 impl Handler<'_> {
-    /// Answers from the image.
     pub(crate) fn handle_describe_client_quotas(
         &mut self,
         request: &Request,
@@ -59,7 +58,7 @@ impl Handler<'_> {
     }
 }
 
-/// What is asked for, by entity type.
+/// Validates the filter components and indexes them by entity type.
 fn filter(
     components: &[ComponentData],
 ) -> Result<BTreeMap<String, QuotaMatch>, (ErrorCode, String)> {

@@ -10,13 +10,12 @@ use millrace_wire::WireError;
 use crate::shard::api::Handler;
 use crate::shard::network::reply::Request;
 
-/// Endpoints of brokers, as an endpoint type.
+/// The endpoint type for brokers.
 const BROKERS: i8 = 1;
-/// Endpoints of controllers.
+/// The endpoint type for controllers.
 const CONTROLLERS: i8 = 2;
 
 impl Handler<'_> {
-    /// Answers from the image.
     pub(crate) fn handle_describe_cluster(&mut self, request: &Request) -> Result<(), WireError> {
         let body: DescribeClusterRequest = request.decode()?;
         let endpoint_type = if request.to.version == 0 { BROKERS } else { body.endpoint_type };
@@ -62,7 +61,7 @@ impl Handler<'_> {
         Ok(())
     }
 
-    /// The registered controllers at the listener that a request came to. Source: KIP-919.
+    /// Lists the registered controllers' endpoints on the request's listener. Source: KIP-919.
     fn controllers_for(&self, request: &Request) -> Vec<DescribeClusterBroker> {
         let name = self.network.listener_of(self.cx, request.to.client).map(|it| &it.name);
         let described = self.cx.image.controllers().filter_map(|controller| {

@@ -18,7 +18,7 @@ use crate::shard::api::handlers::alter_configs::Outcome;
 use crate::shard::network::reply::Request;
 
 impl Handler<'_> {
-    /// Answers from the image and the settings of this start.
+    /// Responds from the image and the static configuration.
     pub(crate) fn handle_describe_configs(&mut self, request: &Request) -> Result<(), WireError> {
         let body: DescribeConfigsRequest = request.decode()?;
         let results = body.resources.iter().map(|resource| {
@@ -75,7 +75,7 @@ impl Handler<'_> {
                 self.check_broker_id(name)?;
                 Ok(describe::describe_broker(&view, wanted))
             }
-            // Log levels are no configuration here: there are no loggers.
+            // This broker has no configurable loggers.
             Some(ResourceType::BrokerLogger) => {
                 self.check_broker_id(name)?;
                 Ok(Vec::new())

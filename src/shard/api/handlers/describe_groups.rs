@@ -8,14 +8,13 @@ use crate::shard::api::Handler;
 use crate::shard::api::handlers::groups::Then;
 use crate::shard::network::reply::Request;
 
-/// What the answer needs beyond the coordinators'.
+/// The request state that is kept until the coordinators respond.
 #[derive(Debug)]
 pub(crate) struct Waiting {
     with_operations: bool,
 }
 
 impl Handler<'_> {
-    /// Asks the coordinators of all groups named.
     pub(crate) fn handle_describe_groups(&mut self, request: &Request) -> Result<(), WireError> {
         let body: DescribeGroupsRequest = request.decode()?;
         let version = request.to.version;
@@ -27,7 +26,7 @@ impl Handler<'_> {
     }
 }
 
-/// - `operations`: what the client may do with a group, one bit each.
+/// Builds the response. `operations` returns a group's authorized operations as a bit field.
 pub(crate) fn response(
     waiting: &Waiting,
     responses: Vec<GroupResponse>,

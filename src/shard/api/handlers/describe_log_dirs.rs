@@ -1,4 +1,4 @@
-//! DescribeLogDirs, versions 1 to 5: what lies in each log dir, and how full its disk is.
+//! DescribeLogDirs, versions 1 to 5: reports partition sizes and disk space per log directory.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -17,21 +17,21 @@ use crate::shard::context::DiskSpace;
 use crate::shard::context::partition::{OwnerRequest, OwnerResponse, PartitionId};
 use crate::shard::network::reply::Request;
 
-/// The sizes that have been told so far.
+/// The partition sizes collected so far.
 #[derive(Debug)]
 pub(crate) struct Sizes {
     dirs: Vec<LogDir>,
-    /// Those that are served from, by index.
+    /// The indexes of the log directories that are in use.
     used: BTreeSet<usize>,
     space: Vec<Option<DiskSpace>>,
-    /// The partitions asked, by their place.
+    /// The requested partitions, indexed by [`Item::place`].
     requested: Vec<(Arc<str>, i32)>,
-    /// By log dir and topic: partitions and their bytes.
+    /// The size in bytes of each partition, grouped by log directory and topic.
     found: BTreeMap<(usize, Arc<str>), BTreeMap<i32, i64>>,
 }
 
 impl Handler<'_> {
-    /// Asks the owners of the partitions that are meant and exist.
+    /// Queries the owning shard of each requested partition that exists.
     pub(crate) fn handle_describe_log_dirs(&mut self, request: &Request) -> Result<(), WireError> {
         let body: DescribeLogDirsRequest = request.decode()?;
         let meant = body.topics.map(|topics| {
@@ -83,7 +83,7 @@ impl Handler<'_> {
 
 impl Place for Sizes {
     fn place(&mut self, (requested, _): (usize, usize), response: OwnerResponse) {
-        // A partition that was deleted meanwhile lies nowhere.
+        // A partition that was deleted in the meantime is omitted.
         let OwnerResponse::Size(Ok(size)) = response else { return };
         let Some(dir) = self.dirs.iter().position(|dir| dir.name == size.log_dir) else { return };
         let (topic, index) = &self.requested[requested];
@@ -93,7 +93,6 @@ impl Place for Sizes {
 }
 
 impl Sizes {
-    /// The response, once all have answered.
     pub(crate) fn response(&self) -> DescribeLogDirsResponse {
         let results = self.dirs.iter().enumerate().map(|(index, dir)| {
             let topics = self.found.iter().filter(|((dir, _), _)| *dir == index);

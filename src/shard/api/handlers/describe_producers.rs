@@ -15,7 +15,6 @@ use crate::shard::context::partition::{OwnerRequest, OwnerResponse, PartitionId}
 use crate::shard::network::reply::Request;
 
 impl Handler<'_> {
-    /// Asks each partition's owner.
     pub(crate) fn handle_describe_producers(&mut self, request: &Request) -> Result<(), WireError> {
         let body: DescribeProducersRequest = request.decode()?;
         let mut response = DescribeProducersResponse::default();
@@ -41,7 +40,8 @@ impl Handler<'_> {
                     None if is_name_bad => ErrorCode::InvalidTopicException,
                     None => ErrorCode::UnknownTopicOrPartition,
                 };
-                // Kafka has words for an unknown topic, and none for an unknown partition.
+                // Kafka has an error message for an unknown topic, but not for an unknown
+                // partition.
                 let is_unknown = image.is_none() && is_granted;
                 let message = is_unknown.then(|| "there is no such topic".to_owned());
                 partitions.push(PartitionResponse {

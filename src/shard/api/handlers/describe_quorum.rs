@@ -1,4 +1,4 @@
-//! DescribeQuorum, versions 0 to 2: who votes on the metadata log, and who else reads it. Source: KIP-595, KIP-836.
+//! DescribeQuorum, versions 0 to 2: lists the voters and observers. Source: KIP-595, KIP-836.
 
 use millrace_net::ErrorCode;
 use millrace_net::messages::describe_quorum::{
@@ -17,7 +17,7 @@ use crate::shard::context::metadata_log::{
 use crate::shard::network::reply::{ReplyTo, Request};
 
 impl Handler<'_> {
-    /// Asks whoever has the log for those that read it.
+    /// Queries shard 0, which owns the metadata log, for the quorum state.
     pub(crate) fn handle_describe_quorum(&mut self, request: &Request) -> Result<(), WireError> {
         let body: DescribeQuorumRequest = request.decode()?;
         let is_metadata = match body.topics.as_slice() {
@@ -40,7 +40,7 @@ impl Handler<'_> {
         Ok(())
     }
 
-    /// Answers from the image: what this shard knows of the metadata log is committed.
+    /// Builds the response. A single node uses the image, which holds only committed records.
     pub(super) fn finish_describe_quorum(&mut self, to: &ReplyTo, reply: MetadataLogResponse) {
         let response = if let Found::Quorum(standing) = reply.found {
             of_several(reply.leader, *standing)
@@ -61,7 +61,7 @@ impl Handler<'_> {
         let end_offset = self.cx.image.offset() + 1;
         let voter = ReplicaState {
             replica_id: node_id,
-            // A quorum whose voters are fixed does not know them by their directories.
+            // A static quorum does not identify its voters by directory id.
             replica_directory_id: Uuid::ZERO,
             log_end_offset: end_offset,
             last_fetch_timestamp: now_ms,
@@ -77,7 +77,7 @@ impl Handler<'_> {
         };
         DescribeQuorumResponse {
             topics: of_metadata(partition),
-            // The controller is in the broker's process and listens nowhere by itself.
+            // The controller runs inside the broker process and has no listener of its own.
             nodes: vec![Node { node_id, listeners: Vec::new() }],
             ..DescribeQuorumResponse::default()
         }
@@ -89,7 +89,7 @@ fn of_metadata(partition: ResponsePartitionData) -> Vec<ResponseTopicData> {
     vec![ResponseTopicData { topic_name, partitions: vec![partition] }]
 }
 
-/// Another node has to be asked.
+/// Builds the error response that refers the client to the current leader.
 fn refused(response: &MetadataLogResponse) -> DescribeQuorumResponse {
     let partition = ResponsePartitionData {
         error_code: response.error.code(),
@@ -100,7 +100,7 @@ fn refused(response: &MetadataLogResponse) -> DescribeQuorumResponse {
     DescribeQuorumResponse { topics: of_metadata(partition), ..Default::default() }
 }
 
-/// A quorum of several nodes.
+/// Builds the response for a multi-node quorum.
 fn of_several((leader_id, leader_epoch): (i32, i32), standing: Standing) -> DescribeQuorumResponse {
     let partition = ResponsePartitionData {
         leader_id,

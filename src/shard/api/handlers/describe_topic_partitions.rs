@@ -1,4 +1,4 @@
-//! DescribeTopicPartitions, version 0: topics page by page. Source: KIP-966.
+//! DescribeTopicPartitions, version 0: describes topics with pagination. Source: KIP-966.
 
 use std::collections::BTreeSet;
 
@@ -20,7 +20,7 @@ use crate::shard::network::reply::Request;
 use crate::shard::network::shard_addresses::Telling;
 
 impl Handler<'_> {
-    /// Answers from the image, topics by name, from the cursor on.
+    /// Responds from the image with topics in name order, starting at the cursor.
     pub(crate) fn handle_describe_topic_partitions(
         &mut self,
         request: &Request,
@@ -106,7 +106,7 @@ impl Handler<'_> {
     }
 }
 
-/// A cursor must name one of the topics asked for, and a partition.
+/// Checks that the cursor names a requested topic and a non-negative partition index.
 fn is_cursor_right(body: &DescribeTopicPartitionsRequest) -> bool {
     let Some(cursor) = &body.cursor else { return true };
     let is_requested =

@@ -13,7 +13,6 @@ use crate::shard::context::partition::OwnerResponse;
 use crate::shard::network::reply::Request;
 
 impl Handler<'_> {
-    /// Asks the coordinators of all ids named.
     pub(crate) fn handle_describe_transactions(
         &mut self,
         request: &Request,

@@ -13,7 +13,6 @@ use crate::shard::api::Handler;
 use crate::shard::network::reply::Request;
 
 impl Handler<'_> {
-    /// Answers from the image.
     pub(crate) fn handle_describe_user_scram_credentials(
         &mut self,
         request: &Request,

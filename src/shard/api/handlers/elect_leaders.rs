@@ -1,4 +1,4 @@
-//! ElectLeaders, versions 0 to 2. A node that is alone leads all it can lead. Source: KIP-183, KIP-460.
+//! ElectLeaders, versions 0 to 2. Source: KIP-183, KIP-460.
 
 use millrace_net::ErrorCode;
 use millrace_net::messages::elect_leaders::{
@@ -15,16 +15,17 @@ use crate::shard::api::handlers::admin::ForBroker;
 use crate::shard::context::admin::{BrokerRequest, BrokerResponse};
 use crate::shard::network::reply::{ReplyTo, Request};
 
-/// The first replica is to lead.
+/// The election type that elects the first replica.
 const PREFERRED: i8 = 0;
-/// Any replica is to lead, whatever it lacks.
+/// The election type that may elect an out-of-sync replica.
 const UNCLEAN: i8 = 1;
 
-/// A topic's name, and the topic if there is one.
+/// A requested topic name, and the topic if it exists.
 type Requested<'a> = (&'a str, Option<&'a Topic>);
 
 impl Handler<'_> {
-    /// Answers from the image: with one node, what can have a leader has it since the start.
+    /// Handles an election. A single node responds from the image, because it has led every
+    /// partition that can have a leader since startup.
     pub(crate) fn handle_elect_leaders(&mut self, request: &Request) -> Result<(), WireError> {
         let body: ElectLeadersRequest = request.decode()?;
         let kind = if request.to.version == 0 { PREFERRED } else { body.election_type };
@@ -35,7 +36,7 @@ impl Handler<'_> {
             return Ok(());
         }
         let results: Vec<ReplicaElectionResult> = match body.topic_partitions {
-            // For all partitions, those that need nothing are left out.
+            // A request for all partitions omits those that need no election.
             None => self
                 .cx
                 .image
@@ -73,17 +74,15 @@ impl Handler<'_> {
     }
 }
 
-/// Whether partitions were named: if not, those that need nothing are left out of the answer.
+/// Whether the request listed partitions. If not, the response omits those that need no election.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Named {
-    /// These.
     Some,
-    /// None: all are meant.
     All,
 }
 
 impl Handler<'_> {
-    /// With several brokers the controller elects.
+    /// Sends the election to the controller. Used in a multi-broker cluster.
     fn have_leaders_elected(
         &mut self,
         request: &Request,
@@ -102,7 +101,6 @@ impl Handler<'_> {
         self.request_for_broker(&request.to, query, ForBroker::ElectLeaders(named));
     }
 
-    /// The controller has answered.
     pub(super) fn finish_elect_leaders(
         &mut self,
         to: &ReplyTo,

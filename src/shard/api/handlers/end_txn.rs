@@ -1,4 +1,4 @@
-//! EndTxn, versions 0 to 5. From version 5 on the answer tells under which epoch the producer goes on.
+//! EndTxn, versions 0 to 5. From version 5, the response carries the producer's next epoch.
 
 use millrace_net::ErrorCode;
 use millrace_net::messages::end_txn::{EndTxnRequest, EndTxnResponse};
@@ -11,12 +11,12 @@ use crate::shard::api::handlers::transactions::{code_of, protocol_of};
 use crate::shard::context::partition::OwnerResponse;
 use crate::shard::network::reply::Request;
 
-/// From this version on each end raises the epoch.
+/// The first version that bumps the producer epoch at the end of every transaction.
 const RAISES_FROM: i16 = 5;
-/// From this version on who is fenced has a code of its own.
+/// The first version that supports PRODUCER_FENCED.
 const FENCED_FROM: i16 = 2;
 
-/// The response, and the version it will be written in.
+/// The response and its API version.
 #[derive(Debug)]
 pub(crate) struct Ended {
     version: i16,
@@ -24,7 +24,6 @@ pub(crate) struct Ended {
 }
 
 impl Handler<'_> {
-    /// Asks the coordinator.
     pub(crate) fn handle_end_txn(&mut self, request: &Request) -> Result<(), WireError> {
         let body: EndTxnRequest = request.decode()?;
         let version = request.to.version;

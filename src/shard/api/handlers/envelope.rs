@@ -1,7 +1,7 @@
-//! Envelope, version 0: a broker hands on what a client has asked of it, to be decided here. Source: KIP-590.
+//! Envelope, version 0: carries a client request that a broker forwarded. Source: KIP-590.
 //!
-//! The request runs as if its client had come here by itself: with its user, its address and its rights. For
-//! that it has an entry among the connections of the shard, one without a socket, until it is answered.
+//! The inner request runs with the original client's principal, address and ACLs. For that purpose
+//! it gets a connection entry without a socket, which exists until the response is sent.
 
 use std::net::IpAddr;
 
@@ -16,7 +16,7 @@ use crate::shard::context::Control;
 use crate::shard::network::reply::{ReplyTo, Request};
 
 impl Handler<'_> {
-    /// Runs the request that is in it.
+    /// Unwraps the inner request and dispatches it.
     pub(crate) fn handle_envelope(&mut self, request: &Request) -> Result<(), WireError> {
         let body: EnvelopeRequest = request.decode()?;
         if self.cx.control == Control::Elsewhere {
@@ -66,7 +66,7 @@ impl Handler<'_> {
     }
 }
 
-/// Whose request is in an envelope, and where it came from.
+/// Returns the principal and address of the client that sent the inner request.
 fn open(body: &EnvelopeRequest) -> Option<(Principal, IpAddr)> {
     let address = &body.client_host_address;
     let ip = if let Ok(octets) = <[u8; 4]>::try_from(&address[..]) {
@@ -83,7 +83,7 @@ fn open(body: &EnvelopeRequest) -> Option<(Principal, IpAddr)> {
     Some((principal, ip))
 }
 
-/// A user as brokers write one: version 0, type, name, whether a token stood for it.
+/// Decodes a serialized principal: version 0, type, name and a token-authenticated flag.
 fn principal_of(bytes: &[u8]) -> Result<Principal, WireError> {
     let mut reader = Reader::new(bytes);
     if reader.i16()? != 0 {

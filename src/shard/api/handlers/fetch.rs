@@ -1,13 +1,13 @@
-//! Fetch, versions 4 to 18: reads, long polls, sessions.
+//! Fetch, versions 4 to 18: reads, long polling and fetch sessions.
 //!
-//! A fetch asks each partition's owner, then answers if there is enough, something is wrong, or
-//! its time is up. Otherwise it waits: each owner holds a waiter for it and says when its
-//! partition has moved; only that partition is asked again.
+//! A fetch reads from each partition's owning shard. It responds when there is enough data, an
+//! error occurs or the deadline passes. Until then each owner holds a waiter and wakes the fetch
+//! when its partition changes; only that partition is read again.
 //!
 //! ```text
-//! Asking ── all answered, not enough ──▶ Waiting ── woken ──▶ Asking (the woken partitions)
-//!    │                                      │
-//!    └── enough, or an error ──▶ reply ◀────┴── deadline
+//! Reading ── all read, not enough ──▶ Waiting ── woken ──▶ Reading (the woken partitions)
+//!    │                                   │
+//!    └── enough, or an error ──▶ reply ◀─┴── deadline
 //! ```
 
 use std::sync::Arc;
@@ -42,21 +42,21 @@ use crate::shard::context::partition::{
 };
 use crate::shard::network::reply::{ReplyTo, Request};
 
-/// From this version on a client that asked the wrong broker is told the right one.
+/// The first version that returns the current leader to a client that used the wrong broker.
 const HINT_FROM: i16 = 16;
 
-/// Who asks.
+/// Identifies the sender of a fetch.
 #[derive(Clone, Copy, Debug)]
 struct Requester {
-    /// A broker that follows, [`BrokerId::NONE`] for a consumer.
+    /// The follower's broker id, or [`BrokerId::NONE`] for a consumer.
     replica: BrokerId,
-    /// The epoch of its registration, or -1.
+    /// The follower's broker epoch, or -1.
     replica_epoch: i64,
-    /// A broker in the rack of a consumer that may be sent to a replica there.
+    /// A broker in the consumer's rack, if the consumer may be redirected to a replica there.
     near: BrokerId,
 }
 
-/// A fetch that waits for answers, or for more records.
+/// A fetch that is waiting for partition reads or for more records.
 #[derive(Debug)]
 pub(crate) struct Waiting {
     to: ReplyTo,
@@ -66,14 +66,14 @@ pub(crate) struct Waiting {
     min_bytes: u64,
     max_bytes: u32,
     requester: Requester,
-    /// When it is answered with what there is; none while it is not to wait.
+    /// When the fetch responds with whatever is available. `None` if it must not wait.
     deadline: Option<Mono>,
     parts: Vec<Part>,
-    /// Parts that were asked and have not answered.
+    /// The number of partition reads in flight.
     requested: usize,
-    /// The deadline has passed while parts were being asked.
+    /// True once the deadline has passed.
     is_due: bool,
-    /// Since when it waits for records, while it does.
+    /// When the fetch started waiting for records. `None` while it is not waiting.
     parked: Option<Mono>,
 }
 
@@ -83,29 +83,27 @@ pub(crate) struct Part {
     request: SessionPartition,
     topic_name: Arc<str>,
     topic_id: Uuid,
-    /// Where it lives, unless it is unknown.
+    /// The partition to read. `None` if it is unknown or was rejected.
     id: Option<PartitionId>,
     result: PartResult,
-    /// The waiter that its owner holds for this fetch.
+    /// The waiter that the owning shard holds for this fetch.
     waiter: Option<WaiterRef>,
-    /// It has moved since it was asked.
+    /// True if the partition has changed since it was last read.
     is_woken: bool,
     is_requested: bool,
-    /// Its limit or the whole request's is less than nothing.
+    /// True if the byte limit of the partition or of the request is negative.
     has_negative_limit: bool,
 }
 
 #[derive(Debug)]
 enum PartResult {
-    /// Not asked yet.
     Unknown,
     Done(ReadDone),
     Failed(ErrorCode),
 }
 
 impl Part {
-    /// Takes its owner's answer. A negative limit fails where there is something to limit, as in
-    /// Kafka.
+    /// Stores the read result. As in Kafka, a negative limit fails only if there is data to read.
     fn settle(&mut self, result: Result<ReadDone, ErrorCode>) {
         self.result = match result {
             Ok(done) if self.has_negative_limit && done.plan.is_some() => {
@@ -116,8 +114,8 @@ impl Part {
         };
     }
 
-    /// Bytes that the partition has for its reader. One read may give fewer: it ends with a segment, and
-    /// where it would stall the shard.
+    /// Returns the bytes available to the reader. A single read may return fewer, because it stops
+    /// at the end of a segment and where it would block the shard.
     fn readable(&self) -> u64 {
         match &self.result {
             PartResult::Done(done) => done.plan.as_ref().map_or(0, |plan| plan.readable),
@@ -125,14 +123,14 @@ impl Part {
         }
     }
 
-    /// Whether the partition has as much as the request takes of it: waiting brings no more.
+    /// Returns true if the available data reaches the partition's limit, so waiting cannot add
+    /// more.
     fn is_full(&self, bytes_max: u32) -> bool {
         self.readable() >= u64::from(self.request.bytes_max(bytes_max))
     }
 
-    /// Whether it has no records, and is as its client knows it; see [`FetchSessions::known`].
-    ///
-    /// [`FetchSessions::known`]: crate::shard::api::fetch_session::FetchSessions::known
+    /// Returns true if the partition has no records and matches the state that its fetch session
+    /// has cached.
     fn is_as(&self, (request, offsets): (&SessionPartition, (i64, i64))) -> bool {
         let PartResult::Done(done) = &self.result else { return false };
         done.first.is_none()
@@ -151,15 +149,15 @@ impl Part {
 }
 
 impl Waiting {
-    /// It waits for records no more, for now.
+    /// Stops the wait for records and adds its duration to the request's parked time.
     fn unpark(&mut self, now: Mono) {
         if let Some(parked) = self.parked.take() {
             self.to.park_ns += now.since(parked);
         }
     }
 
-    /// Whether what the parts have is to be answered with now. What counts is what is there, not what
-    /// one answer can hold: a reader that is behind never waits.
+    /// Returns true if the fetch should respond now. This counts the available bytes, not the bytes
+    /// that fit in one response, so a lagging reader never waits.
     fn is_enough(&self) -> bool {
         let readable = self.parts.iter().map(Part::readable).fold(0, u64::saturating_add);
         readable >= self.min_bytes
@@ -170,13 +168,13 @@ impl Waiting {
 }
 
 impl SessionPartition {
-    /// Most bytes of the partition in one answer, within the whole request's `bytes_max`. Not even a
-    /// limit of nothing keeps the first batch back: a client must get on.
+    /// Returns the partition's byte limit, capped by the request's `bytes_max`. It is at least 1,
+    /// because the first batch must always be returned for the client to make progress.
     fn bytes_max(&self, bytes_max: u32) -> u32 {
         u32::try_from(self.partition_max_bytes).unwrap_or(0).min(bytes_max).max(1)
     }
 
-    /// What its owner is asked, within the whole request's `bytes_max`.
+    /// Builds the read request for the owning shard, capped by the request's `bytes_max`.
     fn read(
         &self,
         (bytes_max, requester): (u32, Requester),
@@ -196,7 +194,7 @@ impl SessionPartition {
             offset: self.fetch_offset,
             bytes_max: self.bytes_max(bytes_max),
             read_committed,
-            // Any negative epoch is "I do not know" here, other than in ListOffsets.
+            // Unlike ListOffsets, Fetch treats every negative epoch as unknown.
             current_leader_epoch: self.current_leader_epoch.max(-1),
             last_fetched_epoch: self.last_fetched_epoch,
             watch,
@@ -205,7 +203,6 @@ impl SessionPartition {
 }
 
 impl Handler<'_> {
-    /// Starts a fetch.
     pub(crate) fn handle_fetch(&mut self, request: &Request) -> Result<(), WireError> {
         let version = request.to.version;
         let mut reader = Reader::new(&request.frame);
@@ -255,7 +252,7 @@ impl Handler<'_> {
             kind,
             uses_topic_ids,
             read_committed: body.isolation_level == 1,
-            // No answer can have more than the most. Source: Kafka's KafkaApis.
+            // `min_bytes` is capped at the response size limit. Source: Kafka's KafkaApis.
             min_bytes: u64::try_from(body.min_bytes).unwrap_or(0).min(max_bytes.into()),
             max_bytes,
             requester: Requester {
@@ -282,7 +279,7 @@ impl Handler<'_> {
         Ok(())
     }
 
-    /// The request as the sessions see it.
+    /// Converts the request into the form that the fetch session cache uses.
     fn session_request(&self, body: &FetchRequestView<'_>, uses_topic_ids: bool) -> SessionRequest {
         let key = |name: &str, id: Uuid| {
             if uses_topic_ids {
@@ -318,7 +315,8 @@ impl Handler<'_> {
         }
     }
 
-    /// Finds the partitions that a client names. Neighbours of one topic share the search for it, and for the right.
+    /// Resolves the requested partitions. Consecutive partitions of a topic share one lookup and
+    /// one authorization check.
     fn resolve_all(&self, requests: Vec<SessionPartition>, replica: i32, client: Key) -> Vec<Part> {
         let mut parts: Vec<Part> = Vec::with_capacity(requests.len());
         let (mut topic, mut is_denied) = (None, false);
@@ -356,7 +354,7 @@ impl Handler<'_> {
             (TopicKey::Id(_), None) => PartResult::Failed(ErrorCode::UnknownTopicId),
             _ if is_denied => PartResult::Failed(ErrorCode::TopicAuthorizationFailed),
             _ if !known => PartResult::Failed(ErrorCode::UnknownTopicOrPartition),
-            // A broker that holds no replica of the partition does not follow us, nor do we.
+            // A follower must be another broker that holds a replica of the partition.
             _ if replica >= 0
                 && (replica == self.cx.setup.node_id
                     || !is_replica(topic.map(Arc::as_ref), request.partition, replica)) =>
@@ -381,7 +379,7 @@ impl Handler<'_> {
         }
     }
 
-    /// Whether a client may read a topic; who says that it is a replica needs a broker's right.
+    /// Authorizes a fetch: a consumer needs Read on the topic, and a follower needs ClusterAction.
     fn may_fetch(&self, client: Key, topic: &str, replica: i32) -> bool {
         if replica >= 0 {
             self.network.may_cluster(client, Operation::ClusterAction)
@@ -390,9 +388,9 @@ impl Handler<'_> {
         }
     }
 
-    /// Reads what takes neither a file operation nor another shard. True if that is the answer;
-    /// else the parts are as they were. Most fetches of a consumer that keeps up end here: without
-    /// a parked request, a deadline, tickets and their answers.
+    /// Tries to serve the fetch without file I/O or another shard. Returns true on success, and
+    /// otherwise leaves the parts unchanged. Most fetches of a caught-up consumer take this path,
+    /// which needs no parked request, deadline or tickets.
     fn read_at_once(&mut self, waiting: &mut Waiting) -> bool {
         let mut is_known = true;
         for part in &mut waiting.parts {
@@ -419,7 +417,7 @@ impl Handler<'_> {
         false
     }
 
-    /// Asks all parts that were not asked yet, or have moved since.
+    /// Reads every partition that has not been read yet or has changed since.
     fn request_parts(&mut self, key: Key) {
         let Some(Pending::Fetch(waiting)) = self.api.requests.get_mut(key) else { return };
         let watch = match (waiting.deadline, waiting.is_due) {
@@ -439,7 +437,7 @@ impl Handler<'_> {
             );
             requests.push((id, item, request));
         }
-        // All are counted before any is asked: an answer may come at once.
+        // Count all reads before sending any, because a response may arrive immediately.
         waiting.requested += requests.len();
         for (id, item, request) in requests {
             let ticket = self.cx.ticket(key, item);
@@ -448,7 +446,7 @@ impl Handler<'_> {
         self.maybe_finish_fetch(key);
     }
 
-    /// A partition has answered.
+    /// Handles the result of one partition read.
     pub(crate) fn on_fetch_response(&mut self, key: Key, item: u32, response: OwnerResponse) {
         let Some(Pending::Fetch(waiting)) = self.api.requests.get_mut(key) else { return };
         let Some(part) = waiting.parts.get_mut(item as usize) else { return };
@@ -463,7 +461,7 @@ impl Handler<'_> {
         self.maybe_finish_fetch(key);
     }
 
-    /// A partition has moved; its waiter is used up.
+    /// Handles a change in a watched partition. The notification consumes the waiter.
     pub(crate) fn on_fetch_woken(&mut self, key: Key, item: u32) {
         let Some(Pending::Fetch(waiting)) = self.api.requests.get_mut(key) else { return };
         let Some(part) = waiting.parts.get_mut(item as usize) else { return };
@@ -475,7 +473,7 @@ impl Handler<'_> {
         }
     }
 
-    /// The fetch has waited long enough.
+    /// Handles the expiry of the fetch's deadline.
     pub(crate) fn on_fetch_due(&mut self, key: Key) {
         if let Some(Pending::Fetch(waiting)) = self.api.requests.get_mut(key) {
             waiting.is_due = true;
@@ -485,7 +483,7 @@ impl Handler<'_> {
         }
     }
 
-    /// The client is gone.
+    /// Cancels a fetch whose client has disconnected.
     pub(crate) fn abandon_fetch(&mut self, key: Key) {
         if let Some(Pending::Fetch(waiting)) = self.api.requests.remove(key) {
             self.end_waiting(key, &waiting);
@@ -493,7 +491,7 @@ impl Handler<'_> {
         }
     }
 
-    /// Takes back what a fetch left elsewhere: its deadline and its waiters.
+    /// Cancels the fetch's deadline and removes its waiters.
     fn end_waiting(&mut self, key: Key, waiting: &Waiting) {
         if let Some(deadline) = waiting.deadline {
             self.clear_deadline(deadline, key);
@@ -505,7 +503,7 @@ impl Handler<'_> {
         }
     }
 
-    /// Answers if there is enough to answer with; otherwise leaves the fetch waiting.
+    /// Responds if enough data is available, and otherwise leaves the fetch waiting.
     fn maybe_finish_fetch(&mut self, key: Key) {
         let Some(Pending::Fetch(waiting)) = self.api.requests.get_mut(key) else { return };
         if waiting.requested > 0 {
@@ -527,8 +525,8 @@ impl Handler<'_> {
 
     fn finish_fetch(&mut self, mut waiting: Waiting) {
         if let FetchKind::Incremental { session_id } = waiting.kind {
-            // Of thousands of partitions most have no news. They go first, side by side with the session and so
-            // without a search for each.
+            // In a large session most partitions are unchanged. Drop those first, iterating in step
+            // with the session to avoid a lookup for each.
             let mut known = self.api.sessions.known(session_id);
             waiting.parts.retain(|part| !known.next().is_some_and(|known| part.is_as(known)));
         }
@@ -588,7 +586,7 @@ impl Handler<'_> {
         self.network.reply_chunks(self.cx, &to, chunks);
     }
 
-    /// One partition's part of the answer, and the range of its log that goes with it.
+    /// Builds one partition's response entry and the log range that accompanies it.
     fn part_response(
         &self,
         part: &Part,
@@ -607,7 +605,8 @@ impl Handler<'_> {
             PartResult::Done(done) => done,
             PartResult::Failed(error) => {
                 data.error_code = error.code();
-                // An empty list where the partition was not found, none where it refused: Kafka's.
+                // As in Kafka, the list is empty for an unknown partition and null for other
+                // errors.
                 let refused = part.id.is_some() || *error == ErrorCode::NotLeaderOrFollower;
                 if refused && !read_committed {
                     data.aborted_transactions = None;
@@ -638,7 +637,7 @@ impl Handler<'_> {
         (data, chunk)
     }
 
-    /// Tells the leader where the client asked the wrong one. Source: KIP-951.
+    /// Adds the current leader for a client that used the wrong broker. Source: KIP-951.
     fn hint_leader(&self, client: Key, part: &Part, data: &mut PartitionData) {
         let wrong = [ErrorCode::NotLeaderOrFollower.code(), ErrorCode::FencedLeaderEpoch.code()];
         if wrong.contains(&data.error_code)
@@ -652,8 +651,8 @@ impl Handler<'_> {
         }
     }
 
-    /// Over its quota, a client gets nothing but the time to wait. Its session goes on; one that
-    /// it wanted to begin does not begin, so that it asks for everything again.
+    /// Sends only the throttle time to a client that exceeded its quota. An existing session
+    /// continues. A new session is not created, so the client repeats the full fetch.
     fn reply_throttled_fetch(&mut self, to: &ReplyTo, kind: FetchKind, throttle_time_ms: i32) {
         let session_id = match kind {
             FetchKind::Sessionless | FetchKind::Full => 0,
@@ -663,8 +662,8 @@ impl Handler<'_> {
         self.network.reply(self.cx, to, &response);
     }
 
-    /// An isolation level that nobody defines is a failure of the whole request, with an entry for
-    /// each partition where topics go by name: Kafka's answer to what it cannot read.
+    /// Fails the whole request because its isolation level is invalid. As in Kafka, versions that
+    /// use topic names also get an error entry for each partition.
     fn refuse_isolation(&mut self, to: &ReplyTo, body: &FetchRequestView<'_>) {
         let error_code = ErrorCode::UnknownServerError.code();
         let failed = |partition_index: i32| PartitionData {
@@ -694,7 +693,8 @@ impl Handler<'_> {
         self.network.reply(self.cx, to, &response);
     }
 
-    /// A broker in a rack, if consumers of this cluster may be sent to those near them, and we are in another.
+    /// Returns a broker in `rack`, if rack-aware replica selection is on and this broker is in a
+    /// different rack.
     fn broker_in(&self, rack: &str) -> BrokerId {
         let is_rack_aware = self.cx.has_peers && self.cx.setup.replicas.is_rack_aware;
         if !is_rack_aware || rack.is_empty() || self.cx.setup.rack.as_deref() == Some(rack) {
@@ -705,7 +705,7 @@ impl Handler<'_> {
     }
 }
 
-/// The entry in the answer: where the reader begins to skip the producer, up to its next marker.
+/// Builds the entry that makes a consumer skip a producer's records up to its next marker.
 const fn aborted_transaction(txn: &AbortedTxn) -> AbortedTransaction {
     AbortedTransaction { producer_id: txn.producer_id.0, first_offset: txn.first_offset.0 }
 }
@@ -715,10 +715,11 @@ fn is_replica(topic: Option<&Topic>, partition: i32, replica: i32) -> bool {
     partition.is_some_and(|partition| partition.replicas.contains(&BrokerId(replica)))
 }
 
-/// Takes a plan if it fits what is left of the request's limit; the first with records always does.
+/// Accepts a read plan if it fits the rest of the request's limit. The first plan with records is
+/// always accepted.
 ///
-/// One that does not fit is left out rather than cut: a client that gets less than one whole batch
-/// takes the batch for larger than it allows.
+/// A plan that does not fit is omitted instead of truncated, because a client that receives less
+/// than one whole batch concludes that the batch exceeds its size limit.
 fn fit(plan: &ReadPlan, left: &mut u32, is_first: &mut bool) -> Option<Chunk> {
     if plan.length == 0 || (plan.length > *left && !*is_first) {
         return None;
@@ -728,7 +729,7 @@ fn fit(plan: &ReadPlan, left: &mut u32, is_first: &mut bool) -> Option<Chunk> {
     Some(Chunk::File { file: plan.file.clone(), position: plan.position, length: plan.length })
 }
 
-/// Writes the answer around the file ranges; neighbouring partitions of a topic share its entry.
+/// Encodes the response around the file ranges. Consecutive partitions of a topic share one entry.
 fn write_responses(
     to: &ReplyTo,
     session_id: i32,

@@ -1,6 +1,6 @@
-//! Fetch of the metadata log, which is no topic's: other nodes read it as observers of the controller.
+//! Fetch requests for the metadata log, which other nodes send to replicate it.
 //!
-//! Shard 0 knows the log (`shard/observers.rs`); here its answers are put into words. Source: KIP-595.
+//! Shard 0 owns the log and serves the read; this module encodes its results. Source: KIP-595.
 
 use millrace_engine::ReadPlan;
 use millrace_io::Chunk;
@@ -24,27 +24,23 @@ use crate::shard::context::messages::MetadataMessage;
 use crate::shard::context::metadata_log::{Follow, Found, MetadataLogRequest, MetadataLogResponse};
 use crate::shard::network::reply::{ReplyTo, Request};
 
-/// The id of the metadata log's topic.
 const METADATA_TOPIC_ID: Uuid = TOPIC.1;
-/// The first version that names topics by id.
+/// The first version that identifies topics by id instead of by name.
 const TOPIC_IDS_FROM: i16 = 13;
-/// The last version that has the replica's id at its front.
+/// The last version that has the replica id as a top-level field.
 const REPLICA_ID_UNTIL: i16 = 14;
 
-/// A request about the metadata log that waits for shard 0.
+/// A metadata log request that is waiting for shard 0.
 #[derive(Debug)]
 pub(crate) enum Waiting {
-    /// Fetch.
     Log(ReplyTo),
-    /// FetchSnapshot.
     Snapshot(ReplyTo, Box<FetchSnapshotRequest>),
-    /// DescribeQuorum.
     Quorum(ReplyTo),
-    /// What nodes ask each other about who votes and who leads.
+    /// A quorum request: an election, an epoch change or a change of voters.
     Vote(ReplyTo),
 }
 
-/// Whether a replica's fetch is one of the metadata log.
+/// Returns true if a replica's fetch is for the metadata log.
 pub(super) fn is_of_metadata(body: &FetchRequestView<'_>) -> bool {
     let is_meant = |topic: millrace_net::fetch_request::FetchTopicView<'_>| {
         topic.topic_id == METADATA_TOPIC_ID || topic.name == CLUSTER_METADATA_TOPIC
@@ -52,14 +48,14 @@ pub(super) fn is_of_metadata(body: &FetchRequestView<'_>) -> bool {
     body.topics().next().is_some_and(is_meant)
 }
 
-/// The same of a decoded one.
+/// Like [`is_of_metadata`], for a decoded request.
 pub(crate) fn names_metadata(body: &FetchRequest) -> bool {
     let topic = body.topics.first();
     topic.is_some_and(|it| it.topic_id == METADATA_TOPIC_ID || it.topic == CLUSTER_METADATA_TOPIC)
 }
 
 impl Handler<'_> {
-    /// Asks whoever has the metadata log.
+    /// Parks the request and sends it to shard 0, which owns the metadata log.
     pub(super) fn request_metadata(&mut self, waiting: Waiting, request: MetadataLogRequest) {
         let to = *waiting.to();
         let key = self.park(&to, Pending::Metadata(Box::new(waiting)));
@@ -67,7 +63,6 @@ impl Handler<'_> {
         self.cx.send(millrace_io::ShardId(0), MetadataMessage::MetadataLog { ticket, request });
     }
 
-    /// Starts a fetch of the metadata log.
     pub(super) fn fetch_metadata_log(&mut self, request: &Request) -> Result<(), WireError> {
         let body: FetchRequest = request.decode()?;
         let to = request.to;
@@ -102,7 +97,7 @@ impl Handler<'_> {
         Ok(())
     }
 
-    /// Whoever has the metadata log has answered.
+    /// Completes a metadata log request with the response from shard 0.
     pub(crate) fn finish_metadata(&mut self, ticket: Ticket, response: MetadataLogResponse) {
         let Some(Pending::Metadata(_)) = self.api.requests.get(ticket.request) else { return };
         let Some(Pending::Metadata(waiting)) = self.api.requests.remove(ticket.request) else {
@@ -169,9 +164,8 @@ impl Handler<'_> {
         self.network.reply_chunks(self.cx, to, chunks);
     }
 
-    /// Where the controller is reached by the listener of a connection.
-    ///
-    /// - `known`: where it is, if it is another node.
+    /// Returns the controller's address on the connection's listener. `known` is its address if the
+    /// controller is another node.
     pub(super) fn controller_address(
         &self,
         to: &ReplyTo,

@@ -1,5 +1,5 @@
-//! FetchSnapshot, versions 0 and 1: the cluster's state, piece by piece, for a node that is too far behind to
-//! follow its log. Source: KIP-630.
+//! FetchSnapshot, versions 0 and 1: serves a metadata snapshot in chunks to a node that lags too
+//! far to catch up from the log. Source: KIP-630.
 
 use millrace_net::ErrorCode;
 use millrace_net::messages::fetch_snapshot::{
@@ -15,7 +15,6 @@ use crate::shard::context::metadata_log::{Found, MetadataLogRequest, MetadataLog
 use crate::shard::network::reply::{ReplyTo, Request};
 
 impl Handler<'_> {
-    /// Asks whoever has the metadata log.
     pub(crate) fn handle_fetch_snapshot(&mut self, request: &Request) -> Result<(), WireError> {
         let body: FetchSnapshotRequest = request.decode()?;
         let refusal =
@@ -43,7 +42,6 @@ impl Handler<'_> {
         Ok(())
     }
 
-    /// Puts the answer into words.
     pub(super) fn finish_fetch_snapshot(
         &mut self,
         to: &ReplyTo,

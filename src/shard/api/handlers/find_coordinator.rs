@@ -1,7 +1,7 @@
-//! FindCoordinator, versions 0 to 6: which broker coordinates a group or a transactional id.
+//! FindCoordinator, versions 0 to 6: finds the coordinator of a group or a transactional id.
 //!
-//! The first request creates the coordinators' topic. It waits briefly for that, and is otherwise answered
-//! with COORDINATOR_NOT_AVAILABLE, which clients retry.
+//! The first request creates the coordinators' topic and waits briefly for it. If that times out,
+//! the response is COORDINATOR_NOT_AVAILABLE, which clients retry.
 
 use millrace_authorizer::{Operation, ResourceKind};
 use millrace_io::slab::Key;
@@ -28,23 +28,23 @@ use crate::shard::network::reply::{ReplyTo, Request};
 
 const KEY_GROUP: i8 = 0;
 const KEY_TRANSACTION: i8 = 1;
-/// From this version on a request has many keys.
+/// The first version that batches several keys in one request.
 const BATCH_FROM: i16 = 4;
 
-/// A request that waits for the topic of its coordinators.
+/// A request that is waiting for the coordinators' topic to be created.
 #[derive(Debug)]
 pub(crate) struct Waiting {
     body: FindCoordinatorRequest,
 }
 
 impl Handler<'_> {
-    /// Answers from the image, or has the topic created first.
+    /// Responds from the image. Creates the coordinators' topic first if needed.
     pub(crate) fn handle_find_coordinator(&mut self, request: &Request) -> Result<(), WireError> {
         let body: FindCoordinatorRequest = request.decode()?;
         let is_single = request.to.version < BATCH_FROM;
         let keys =
             if is_single { std::slice::from_ref(&body.key) } else { &body.coordinator_keys[..] };
-        // Nobody has a topic created by asking for what they may not see.
+        // A client that may not describe any of the keys must not trigger topic creation.
         let may_request = kind_of(body.key_type).is_none_or(|(kind, _)| {
             let client = request.to.client;
             keys.iter()
@@ -70,14 +70,14 @@ impl Handler<'_> {
         Ok(())
     }
 
-    /// Has the offsets topic created.
+    /// Builds the controller request that creates the offsets topic.
     pub(super) fn new_offsets_topic(&self) -> AdminRequest {
         let view = topic_config::view(&self.cx.setup, &self.cx.image);
         let topic = offsets_topic::new_topic(&view, &self.cx.image);
         AdminRequest::CreateTopics(vec![topic], Mode::Apply)
     }
 
-    /// The topic is there, or cannot be; the image says which.
+    /// Responds from the image after the topic creation has finished, failed or timed out.
     pub(super) fn finish_find_coordinator(&mut self, to: &ReplyTo, waiting: Waiting) {
         self.respond_to_find_coordinator(to, waiting.body);
     }
@@ -88,7 +88,7 @@ impl Handler<'_> {
             let found = self.find_coordinator(to.client, &nodes, (body.key_type, body.key));
             FindCoordinatorResponse {
                 error_code: found.error_code,
-                // With one key, a success has a name.
+                // In the single-key versions, the error message of a success is "NONE".
                 error_message: found.error_message.map(|text| match found.error_code {
                     0 => ErrorCode::None.name().to_owned(),
                     _ => text,
@@ -160,7 +160,7 @@ impl Handler<'_> {
     }
 }
 
-/// What a key of this type names, and the code of who may not see it.
+/// Returns the resource type and the authorization error for a key type.
 const fn kind_of(key_type: i8) -> Option<(ResourceKind, ErrorCode)> {
     match key_type {
         KEY_GROUP => Some((ResourceKind::Group, ErrorCode::GroupAuthorizationFailed)),

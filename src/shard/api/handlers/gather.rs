@@ -1,4 +1,4 @@
-//! Requests that ask several partitions one thing each and answer when all have answered.
+//! Scatter-gather for requests that query several partitions and respond once all have replied.
 
 use millrace_authorizer::{Operation, ResourceKind};
 use millrace_io::slab::Key;
@@ -22,44 +22,32 @@ use crate::shard::api::requests::Pending;
 use crate::shard::context::partition::{OwnerRequest, OwnerResponse, PartitionId};
 use crate::shard::network::reply::ReplyTo;
 
-/// A request that gathers answers.
+/// A request that is collecting partition results.
 #[derive(Debug)]
 pub(crate) struct Waiting {
     to: ReplyTo,
     response: Gathered,
-    /// Where each item's answer goes: two indexes into the response.
+    /// The position of each item's result, as two indexes into the response.
     places: Vec<(usize, usize)>,
     left: usize,
 }
 
-/// The response in the making.
+/// The response under construction.
 #[derive(Debug)]
 pub(crate) enum Gathered {
-    /// ListOffsets.
     Offsets(ListOffsetsResponse),
-    /// OffsetForLeaderEpoch.
     EpochEnds(OffsetForLeaderEpochResponse),
-    /// DeleteRecords.
     DeletedRecords(DeleteRecordsResponse),
-    /// DescribeProducers.
     Producers(DescribeProducersResponse),
-    /// DescribeLogDirs.
     Sizes(Sizes),
-    /// AlterReplicaLogDirs.
     Moves(Moves),
-    /// InitProducerId with a transactional id.
+    /// An InitProducerId response for a transactional producer.
     BegunProducer(Begun),
-    /// AddPartitionsToTxn.
     AddedPartitions(AddedPartitions),
-    /// AddOffsetsToTxn.
     AddedOffsets(AddedOffsets),
-    /// EndTxn.
     EndedTxn(Ended),
-    /// WriteTxnMarkers.
     Markers(Written),
-    /// DescribeTransactions.
     Transactions(DescribeTransactionsResponse),
-    /// ListTransactions.
     ListedTransactions(Listed),
 }
 
@@ -83,19 +71,17 @@ impl Place for Gathered {
     }
 }
 
-/// One thing to ask: of which partition, and where in the response the answer goes.
+/// One request to one partition.
 #[derive(Debug)]
 pub(crate) struct Item {
-    /// The partition.
     pub partition: PartitionId,
-    /// What to ask.
     pub request: OwnerRequest,
-    /// Two indexes into the response.
+    /// The position of the result, as two indexes into the response.
     pub place: (usize, usize),
 }
 
 impl Handler<'_> {
-    /// Asks all items; replies when all have answered, at once if there are none.
+    /// Sends every item to its partition and responds when all have replied.
     pub(crate) fn gather(&mut self, to: &ReplyTo, response: Gathered, items: Vec<Item>) {
         if items.len() >= ITEMS_MAX as usize {
             self.network.close_client(self.cx, to.client);
@@ -114,7 +100,7 @@ impl Handler<'_> {
         }
     }
 
-    /// A partition has answered.
+    /// Stores one partition's result and responds if it was the last.
     pub(crate) fn on_gather_response(&mut self, key: Key, item: u32, response: OwnerResponse) {
         let Some(Pending::Gather(waiting)) = self.api.requests.get_mut(key) else { return };
         let Some(place) = waiting.places.get(item as usize).copied() else { return };
@@ -151,7 +137,7 @@ impl Handler<'_> {
         });
     }
 
-    /// Leaves out what the client may not see, of what it did not name itself.
+    /// Removes entries that the client did not name and is not authorized to describe.
     fn leave_unseen_out(&self, client: Key, response: &mut Gathered) {
         let sees = |kind, name: &str| self.network.sees(client, Operation::Describe, (kind, name));
         if let Gathered::ListedTransactions(listed) = response {
@@ -165,8 +151,8 @@ impl Handler<'_> {
     }
 }
 
-/// A response that partitions' answers are put into.
+/// A response that is assembled from partition results.
 pub(crate) trait Place {
-    /// Puts an answer at the place given with its item.
+    /// Stores a result at the position given in its [`Item`].
     fn place(&mut self, place: (usize, usize), response: OwnerResponse);
 }

@@ -1,5 +1,5 @@
-//! What requests about groups share: each is taken apart into asks of one group, the asks go to
-//! the coordinators, and the answers are put together in the file of the API.
+//! Shared handling of group requests. Each request is split into one request per group, those go to
+//! the coordinators, and the API's own module assembles the results.
 
 use millrace_authorizer::{CLUSTER_NAME, Operation, ResourceKind};
 use millrace_coordinator::{GroupRequest, GroupResponse, Requester};
@@ -20,46 +20,34 @@ use crate::shard::context::topics::OFFSETS_TOPIC;
 use crate::shard::coordinators::groups::coordinator_of;
 use crate::shard::network::reply::{ReplyTo, Request};
 
-/// A request that waits for coordinators.
+/// A request that is waiting for group coordinators.
 #[derive(Debug)]
 pub(crate) struct Waiting {
     to: ReplyTo,
-    /// By ask.
+    /// One slot for each per-group request.
     responses: Vec<Option<GroupResponse>>,
     left: usize,
     then: Then,
 }
 
-/// What is done with the coordinators' answers.
+/// Selects the API whose response is built from the coordinators' results.
 #[derive(Debug)]
 pub(crate) enum Then {
-    /// JoinGroup.
     Join,
-    /// SyncGroup.
     Sync,
-    /// Heartbeat.
     Heartbeat,
-    /// LeaveGroup.
     Leave,
-    /// DescribeGroups.
     Describe(describe_groups::Waiting),
-    /// ListGroups.
     List,
-    /// DeleteGroups.
     Delete(delete_groups::Waiting),
-    /// OffsetCommit.
     Commit(offset_commit::Waiting),
-    /// OffsetFetch.
     Fetch(offset_fetch::Waiting),
-    /// OffsetDelete.
     DeleteOffsets(offset_delete::Waiting),
-    /// ConsumerGroupHeartbeat.
     ConsumerHeartbeat,
-    /// ConsumerGroupDescribe.
     ConsumerDescribe(consumer_group_describe::Waiting),
 }
 
-/// A request that waits for the offsets topic.
+/// A request that is waiting for the offsets topic to be created.
 #[derive(Debug)]
 pub(crate) struct Deferred {
     requests: Vec<GroupRequest>,
@@ -67,8 +55,8 @@ pub(crate) struct Deferred {
 }
 
 impl Handler<'_> {
-    /// Asks the coordinators of the asks' groups, and waits. Where a group may come to be, the
-    /// topic that will hold it is created first.
+    /// Sends each request to its group's coordinator and parks the client's request. Creates the
+    /// offsets topic first if it is missing and a request could create a group.
     pub(super) fn request_from_groups(
         &mut self,
         to: &ReplyTo,
@@ -90,7 +78,7 @@ impl Handler<'_> {
         self.request_from_groups_now(to, requests, then)
     }
 
-    /// The offsets topic is there, or cannot be: then there is no coordinator.
+    /// Resumes a deferred request. If the offsets topic is still missing, there is no coordinator.
     pub(super) fn send_deferred_group_requests(&mut self, to: &ReplyTo, deferred: Deferred) {
         let Deferred { requests, then } = deferred;
         let requested = self.request_from_groups_now(to, requests, then);
@@ -110,8 +98,8 @@ impl Handler<'_> {
         self.request_from_coordinators(to, coordinators.into_iter().zip(requests).collect(), then)
     }
 
-    /// Asks coordinators, and waits. An ask without a coordinator is refused: the topic that
-    /// would hold the group does not exist.
+    /// Sends requests to the given coordinators and parks the client's request. A request has no
+    /// coordinator, and fails, if the offsets topic does not exist.
     pub(super) fn request_from_coordinators(
         &mut self,
         to: &ReplyTo,
@@ -145,7 +133,7 @@ impl Handler<'_> {
         Ok(())
     }
 
-    /// A coordinator has answered.
+    /// Stores one coordinator's result and responds if it was the last.
     pub(crate) fn on_groups_response(&mut self, key: Key, item: u32, response: OwnerResponse) {
         let OwnerResponse::Group(response) = response else { return };
         let Some(Pending::Groups(waiting)) = self.api.requests.get_mut(key) else { return };
@@ -231,12 +219,12 @@ impl Handler<'_> {
         }
     }
 
-    /// Who a request comes from, as groups know their members.
+    /// Returns the client id, host and API version that the coordinator records for a member.
     pub(super) fn requester(&self, request: &Request) -> Requester {
         let peer = self.network.client(request.to.client).map(|client| client.peer.ip());
         Requester {
             client_id: request.client_id().unwrap_or_default().to_owned(),
-            // As Java writes an address without a name.
+            // This is how Java formats an address without a host name.
             client_host: peer.map(|peer| format!("/{peer}")).unwrap_or_default(),
             version: request.to.version,
         }

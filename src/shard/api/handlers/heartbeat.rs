@@ -9,7 +9,6 @@ use crate::shard::api::handlers::groups::Then;
 use crate::shard::network::reply::Request;
 
 impl Handler<'_> {
-    /// Asks the coordinator.
     pub(crate) fn handle_heartbeat(&mut self, request: &Request) -> Result<(), WireError> {
         let body: HeartbeatRequest = request.decode()?;
         self.request_from_groups(&request.to, vec![GroupRequest::Heartbeat(body)], Then::Heartbeat)

@@ -12,7 +12,6 @@ use crate::shard::context::admin::AdminResponse;
 use crate::shard::network::reply::{ReplyTo, Request};
 
 impl Handler<'_> {
-    /// Hands the resources to the controller.
     pub(crate) fn handle_incremental_alter_configs(
         &mut self,
         request: &Request,
@@ -32,7 +31,6 @@ impl Handler<'_> {
         Ok(())
     }
 
-    /// The controller has answered.
     pub(super) fn finish_incremental_alter_configs(
         &mut self,
         to: &ReplyTo,

@@ -1,5 +1,5 @@
-//! InitProducerId, versions 0 to 5: without a transactional id from this shard's block of producer ids, with one
-//! from its coordinator.
+//! InitProducerId, versions 0 to 5. An idempotent producer gets an id from this shard's block; a
+//! transactional producer gets one from its coordinator.
 
 use millrace_net::ErrorCode;
 use millrace_net::messages::init_producer_id::{InitProducerIdRequest, InitProducerIdResponse};
@@ -14,10 +14,10 @@ use crate::shard::context::admin::{AdminRequest, AdminResponse};
 use crate::shard::context::partition::OwnerResponse;
 use crate::shard::network::reply::{ReplyTo, Request};
 
-/// From this version on who is fenced has a code of its own.
+/// The first version that supports PRODUCER_FENCED.
 const FENCED_FROM: i16 = 4;
 
-/// The response to a transactional producer, and the version it will be written in.
+/// The response to a transactional producer and its API version.
 #[derive(Debug)]
 pub(crate) struct Begun {
     version: i16,
@@ -52,10 +52,10 @@ fn refusal(error: ErrorCode) -> InitProducerIdResponse {
 }
 
 impl Handler<'_> {
-    /// Gives a new id, or asks for a new block of them first.
+    /// Assigns a producer id. Requests a new block from the controller first if needed.
     pub(crate) fn handle_init_producer_id(&mut self, request: &Request) -> Result<(), WireError> {
         let body: InitProducerIdRequest = request.decode()?;
-        // An id without its epoch, or the other way round, is nobody's.
+        // The producer id and epoch must be both present or both absent.
         if (body.producer_id < 0) != (body.producer_epoch < 0) {
             self.refuse_producer_id(&request.to, ErrorCode::InvalidRequest);
             return Ok(());
@@ -88,7 +88,7 @@ impl Handler<'_> {
         Ok(())
     }
 
-    /// A block of ids has come, or has not.
+    /// Completes the request once the controller has allocated a block or failed to.
     pub(super) fn finish_init_producer_id(&mut self, to: &ReplyTo, response: AdminResponse) {
         let AdminResponse::ProducerIds(Ok(block)) = response else {
             self.refuse_producer_id(to, ErrorCode::CoordinatorLoadInProgress);
@@ -97,7 +97,7 @@ impl Handler<'_> {
         if self.api.producer_ids.is_empty() {
             self.api.producer_ids = block.first..block.first + block.len;
         }
-        // Ids of a second block that was asked for at the same time are not used; there are 2^63.
+        // A second block that was requested concurrently is discarded; there are 2^63 ids.
         self.give_producer_id(to);
     }
 

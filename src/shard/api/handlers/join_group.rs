@@ -9,7 +9,7 @@ use crate::shard::api::handlers::groups::Then;
 use crate::shard::network::reply::Request;
 
 impl Handler<'_> {
-    /// Waits for the group's other members.
+    /// Sends the request to the coordinator, which responds once the other members have joined.
     pub(crate) fn handle_join_group(&mut self, request: &Request) -> Result<(), WireError> {
         let body: JoinGroupRequest = request.decode()?;
         let query = GroupRequest::Join(Box::new(body), self.requester(request));

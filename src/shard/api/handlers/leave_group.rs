@@ -8,11 +8,10 @@ use crate::shard::api::Handler;
 use crate::shard::api::handlers::groups::Then;
 use crate::shard::network::reply::Request;
 
-/// From this version on a request names several members, each with an answer of its own.
+/// The first version that lists several members, each with its own result.
 const BATCH_FROM: i16 = 3;
 
 impl Handler<'_> {
-    /// Asks the coordinator.
     pub(crate) fn handle_leave_group(&mut self, request: &Request) -> Result<(), WireError> {
         let mut body: LeaveGroupRequest = request.decode()?;
         if request.to.version < BATCH_FROM {

@@ -21,7 +21,7 @@ const ALL: [ResourceType; 5] = [
 ];
 
 impl Handler<'_> {
-    /// Answers from the image: topics and brokers as they exist, the rest as it is configured.
+    /// Lists all topics and live brokers, and the other resources that have a configuration.
     pub(crate) fn handle_list_config_resources(
         &mut self,
         request: &Request,

@@ -1,4 +1,4 @@
-//! ListGroups, versions 0 to 5: the groups of all coordinators.
+//! ListGroups, versions 0 to 5: merges the groups of all coordinators.
 
 use millrace_coordinator::{GroupRequest, GroupResponse};
 use millrace_net::messages::list_groups::{ListGroupsRequest, ListGroupsResponse};
@@ -10,7 +10,6 @@ use crate::shard::coordinators::groups::coordinators;
 use crate::shard::network::reply::Request;
 
 impl Handler<'_> {
-    /// Asks every coordinator.
     pub(crate) fn handle_list_groups(&mut self, request: &Request) -> Result<(), WireError> {
         let body: ListGroupsRequest = request.decode()?;
         let mut coordinators = coordinators(self.cx);
@@ -32,7 +31,7 @@ pub(crate) fn response(responses: Vec<GroupResponse>) -> ListGroupsResponse {
         let GroupResponse::Listed(listed) = reply else { continue };
         match listed {
             Ok(groups) => response.groups.extend(groups),
-            // What the others know would look like all there is.
+            // Fail the whole request, because a partial list would look complete.
             Err(error) => response.error_code = error.code(),
         }
     }

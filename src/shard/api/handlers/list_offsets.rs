@@ -14,11 +14,10 @@ use crate::shard::api::handlers::gather::{Gathered, Item, Place};
 use crate::shard::context::partition::{OwnerRequest, OwnerResponse, PartitionId};
 use crate::shard::network::reply::Request;
 
-/// Special timestamps, from the version on that knows them. Source: KIP-734, KIP-405, KIP-1005.
+/// The special timestamps and the first version of each. Source: KIP-734, KIP-405, KIP-1005.
 const SPECIAL: [(i64, i16); 4] = [(-3, 7), (-4, 8), (-5, 9), (-6, 11)];
 
 impl Handler<'_> {
-    /// Asks each partition's owner.
     pub(crate) fn handle_list_offsets(&mut self, request: &Request) -> Result<(), WireError> {
         let body: ListOffsetsRequest = request.decode()?;
         let version = request.to.version;
@@ -48,7 +47,7 @@ impl Handler<'_> {
                 let timestamp = partition.timestamp;
                 let is_repeated = times_named[&(topic.name.as_str(), index)] > 1;
                 if is_repeated && !refused.insert(index) {
-                    // Refused once, however often it is named.
+                    // A duplicated partition gets a single error entry.
                     continue;
                 }
                 let is_known = image.is_some_and(|topic| topic.partition(index).is_some());
@@ -93,7 +92,7 @@ impl Handler<'_> {
     }
 }
 
-/// Puts errors into the words of a version.
+/// Replaces error codes that the request's version does not support.
 pub(super) fn fit(response: &mut ListOffsetsResponse, version: i16) {
     const NOT_AVAILABLE_FROM: i16 = 5;
     let partitions = response.topics.iter_mut().flat_map(|topic| &mut topic.partitions);
@@ -104,7 +103,7 @@ pub(super) fn fit(response: &mut ListOffsetsResponse, version: i16) {
     }
 }
 
-/// An isolation level that nobody defines: each partition fails, as in Kafka.
+/// Fails every partition, which is Kafka's response to an invalid isolation level.
 fn failed(body: ListOffsetsRequest) -> ListOffsetsResponse {
     let error_code = ErrorCode::UnknownServerError.code();
     let topics = body.topics.into_iter().map(|topic| {

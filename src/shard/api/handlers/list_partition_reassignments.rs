@@ -12,7 +12,8 @@ use crate::shard::api::Handler;
 use crate::shard::network::reply::Request;
 
 impl Handler<'_> {
-    /// Answers from the image. A metadata log that a larger cluster wrote may hold some.
+    /// Responds from the image. Even on a single node, a metadata log written by a larger cluster
+    /// may contain reassignments.
     pub(crate) fn handle_list_partition_reassignments(
         &mut self,
         request: &Request,
@@ -40,7 +41,7 @@ impl Handler<'_> {
     }
 }
 
-/// The topic with those of its partitions that are being reassigned; none without any.
+/// Returns the topic's partitions that are being reassigned, or `None` if there are none.
 fn ongoing<'a>(
     topic: &Topic,
     partitions: impl Iterator<Item = &'a Partition>,

@@ -13,7 +13,7 @@ use crate::shard::api::handlers::gather::{Gathered, Item, Place};
 use crate::shard::context::partition::{OwnerRequest, OwnerResponse};
 use crate::shard::network::reply::Request;
 
-/// The names of the states a transaction can be in; nobody is seen in the last two.
+/// The transaction state names. No transaction is ever reported in the last two.
 const STATES: [&str; 8] = [
     "CompleteAbort",
     "CompleteCommit",
@@ -25,7 +25,7 @@ const STATES: [&str; 8] = [
     "PrepareEpochFence",
 ];
 
-/// The response, and which ids are wanted.
+/// The response under construction and the transactional id filter.
 #[derive(Debug)]
 pub(crate) struct Listed {
     pub response: ListTransactionsResponse,
@@ -33,7 +33,7 @@ pub(crate) struct Listed {
 }
 
 impl Handler<'_> {
-    /// Asks all coordinators, and names the states that nobody knows.
+    /// Queries all coordinators and reports unknown state filters.
     pub(crate) fn handle_list_transactions(&mut self, request: &Request) -> Result<(), WireError> {
         let body: ListTransactionsRequest = request.decode()?;
         let mut listed = Listed { response: ListTransactionsResponse::default(), pattern: None };
@@ -44,7 +44,7 @@ impl Handler<'_> {
             let is_known = |state: &String| STATES.contains(&state.as_str());
             let (states, unknown): (Vec<_>, Vec<_>) =
                 body.state_filters.iter().cloned().partition(is_known);
-            // Who asks for nothing but unknown states gets none.
+            // A filter that contains only unknown states matches nothing.
             let wants_any = body.state_filters.is_empty() || !states.is_empty();
             listed.response.unknown_state_filters = unknown;
             let coordinators = self.transaction_coordinators().into_iter();
@@ -83,7 +83,7 @@ impl Place for Listed {
                 });
                 self.response.transaction_states.extend(states);
             }
-            // One that is loading may know what was asked for.
+            // Fail the whole request, because a loading coordinator may have matching transactions.
             TxnResponse::Listed(Err(error)) => {
                 self.response.error_code = error.code();
                 self.response.transaction_states.clear();

@@ -1,9 +1,9 @@
 //! Metadata, versions 0 to 13: brokers, topics, partitions and their leaders.
 //!
-//! A topic that does not exist and may be created is created first, and the answer waits for it.
-//! It says that the topic has no leader, without partitions: who asks again finds them. Brokers of
-//! Apache Kafka before 4.0 said the same. Those of today call the topic unknown, which the leader of a
-//! kafka-go group takes for an answer: it assigns nobody anything, and nobody asks again.
+//! When a request auto-creates a topic, the response waits for the creation and then reports
+//! LEADER_NOT_AVAILABLE without partitions; the client finds them when it retries. Apache Kafka did
+//! the same before 4.0. Newer versions report an unknown topic, which a kafka-go group leader
+//! treats as final: it assigns no partitions and never retries.
 
 use std::collections::BTreeSet;
 
@@ -29,16 +29,16 @@ use crate::shard::coordinators::{offsets_topic, transactions_topic};
 use crate::shard::network::reply::{ReplyTo, Request};
 use crate::shard::network::shard_addresses::Telling;
 
-/// A Metadata request that waits for its topics to be created.
+/// A Metadata request that is waiting for its topics to be created.
 #[derive(Debug)]
 pub(crate) struct Waiting {
     body: MetadataRequest,
-    /// The topics that did not exist when the request came.
+    /// The topics that did not exist when the request arrived.
     missing: BTreeSet<String>,
 }
 
 impl Handler<'_> {
-    /// Answers from the image, or has topics created first.
+    /// Responds from the image. Auto-creates missing topics first if that is enabled.
     pub(crate) fn handle_metadata(&mut self, request: &Request) -> Result<(), WireError> {
         let body: MetadataRequest = request.decode()?;
         let version = request.to.version;
@@ -59,14 +59,15 @@ impl Handler<'_> {
             let names = missing.iter().map(|topic| topic.name.clone()).collect();
             let waiting = Waiting { body, missing: names };
             let query = AdminRequest::CreateTopics(missing, Mode::Apply);
-            // Refused while its client is over its quota, in all versions, as by CreateTopics.
+            // In every version, auto-creation is rejected while the client exceeds its mutation
+            // quota.
             let charge = Some(self.network.mutation_charge(request, 0));
             self.create_implicitly(&request.to, (query, charge), Then::AutoCreate(waiting));
         }
         Ok(())
     }
 
-    /// Lookup by id before version 12: every topic of the request is refused.
+    /// Rejects every topic of a request that uses topic ids before version 12.
     fn refuse_metadata(&mut self, to: &ReplyTo, topics: &[MetadataRequestTopic]) {
         let refuse = |topic: &MetadataRequestTopic| MetadataResponseTopic {
             // The name may not be null in these versions.
@@ -81,7 +82,7 @@ impl Handler<'_> {
         self.network.reply(self.cx, to, &response);
     }
 
-    /// True if the topics that a request names are created.
+    /// Returns true if this request may auto-create missing topics.
     fn creates_topics(&self, body: &MetadataRequest, version: i16) -> bool {
         (body.allow_auto_topic_creation || version < 4) && self.cx.setup.auto_create_topics
     }
@@ -127,8 +128,8 @@ impl Handler<'_> {
         missing.into_iter().map(new).collect()
     }
 
-    /// The topics are there, or were refused. This answer tells no partitions either way; a client
-    /// that deletes a topic and asks for it relies on that.
+    /// Responds after auto-creation has succeeded or failed. The new topics have no partitions in
+    /// this response either way; a client that deletes a topic and then looks it up relies on that.
     pub(super) fn finish_auto_create(
         &mut self,
         to: &ReplyTo,
@@ -139,7 +140,7 @@ impl Handler<'_> {
         self.respond_with_metadata(to, &waiting.body, &waiting.missing);
     }
 
-    /// Answers from the image, in which the topics of `missing` have no leaders yet.
+    /// Responds from the image. The topics in `missing` are reported without a leader.
     fn respond_with_metadata(
         &mut self,
         to: &ReplyTo,
@@ -202,7 +203,7 @@ impl Handler<'_> {
         self.network.reply(self.cx, to, &response);
     }
 
-    /// The brokers, as a client of a certain connection can reach them.
+    /// Returns the unfenced brokers with the addresses that this client can reach.
     fn brokers_for(&self, client: Key) -> Vec<MetadataResponseBroker> {
         let brokers = self.nodes_for(client, Fenced::LeftOut).into_iter();
         brokers
@@ -215,8 +216,7 @@ impl Handler<'_> {
             .collect()
     }
 
-    /// The brokers and where the client of a connection finds them: on the listener that it came
-    /// through.
+    /// Returns the brokers with their addresses on the listener that the client connected to.
     pub(super) fn nodes_for(&self, client: Key, fenced: Fenced) -> Vec<Node> {
         let came_through = self.network.client(client).map(|client| {
             let listener = self.cx.setup.listeners.get(usize::from(client.listener));
@@ -230,7 +230,7 @@ impl Handler<'_> {
             let Some(endpoint) = broker.endpoint(&listener.name) else { continue };
             let is_self = broker.id == BrokerId(self.cx.setup.node_id);
             let (host, port) = if is_self && listener.is_derived {
-                // Nobody said what to advertise: where the client has just reached us is right.
+                // No advertised address is configured, so use the one that the client connected to.
                 (local.ip().to_string(), local.port())
             } else {
                 (endpoint.host.clone(), endpoint.port)
@@ -283,7 +283,8 @@ impl Handler<'_> {
         )
     }
 
-    /// What a client is told of a topic that it may not see, or that it would have created and may not.
+    /// Returns the error entry for a topic that the client may not describe, or that it would
+    /// auto-create without permission.
     fn denied_topic(
         &self,
         client: Key,
@@ -307,7 +308,7 @@ impl Handler<'_> {
         })
     }
 
-    /// Whether a client may create a topic: this one, or any.
+    /// Returns true if the client has the Create permission on the cluster or on this topic.
     pub(super) fn may_create(&self, client: Key, topic: &str) -> bool {
         let any = (ResourceKind::Cluster, CLUSTER_NAME);
         self.network.sees(client, Operation::Create, any)
@@ -315,27 +316,21 @@ impl Handler<'_> {
     }
 }
 
-/// A broker as a client reaches it.
+/// A broker and the address that a client uses to reach it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Node {
-    /// Its id.
     pub id: i32,
-    /// Host name or address.
     pub host: String,
-    /// Port.
     pub port: i32,
-    /// Rack.
     pub rack: Option<String>,
-    /// Registered, but not serving.
+    /// True if the broker is registered but not serving.
     pub is_fenced: bool,
 }
 
-/// Whether brokers that do not serve are told.
+/// Whether fenced brokers are listed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Fenced {
-    /// Yes.
     Included,
-    /// No.
     LeftOut,
 }
 
@@ -384,8 +379,8 @@ fn describe_partition(
     }
 }
 
-/// Clients of version 0 look up every replica among the brokers, so a replica that is down is omitted and
-/// reported as REPLICA_NOT_AVAILABLE.
+/// Omits replicas that are down and reports REPLICA_NOT_AVAILABLE, because version 0 clients look
+/// up every replica in the broker list.
 fn omit_unavailable_replicas(
     partition: &mut MetadataResponsePartition,
     brokers: &[MetadataResponseBroker],

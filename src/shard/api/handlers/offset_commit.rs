@@ -1,4 +1,4 @@
-//! OffsetCommit, versions 2 to 10. From version 10 on topics are named by their ids.
+//! OffsetCommit, versions 2 to 10. Version 10 identifies topics by id.
 
 use millrace_authorizer::{Operation, ResourceKind};
 use millrace_coordinator::{GroupRequest, GroupResponse, commit_response};
@@ -10,18 +10,18 @@ use crate::shard::api::Handler;
 use crate::shard::api::handlers::groups::Then;
 use crate::shard::network::reply::Request;
 
-/// From this version on topics have ids and no names.
+/// The first version that identifies topics by id instead of by name.
 const TOPIC_IDS_FROM: i16 = 10;
 
-/// What the answer needs beyond the coordinator's.
+/// The request state that is kept until the coordinator responds.
 #[derive(Debug)]
 pub(crate) struct Waiting {
-    /// Already says what is wrong with partitions that the coordinator does not see.
+    /// The response, prefilled with errors for the partitions not sent to the coordinator.
     response: OffsetCommitResponse,
 }
 
 impl Handler<'_> {
-    /// Asks the coordinator to commit for the partitions that exist.
+    /// Sends the offsets of the partitions that exist to the group coordinator.
     pub(crate) fn handle_offset_commit(&mut self, request: &Request) -> Result<(), WireError> {
         let mut body: OffsetCommitRequest = request.decode()?;
         let by_id = request.to.version >= TOPIC_IDS_FROM;
@@ -60,7 +60,7 @@ impl Handler<'_> {
             }
             topic.partitions.retain(|partition| exists(partition.partition_index));
         }
-        // As Kafka does: nothing is said of a topic of which nothing was asked.
+        // As in Kafka, a topic without partitions is omitted from the response.
         response.topics.retain(|topic| !topic.partitions.is_empty());
         body.topics.retain(|topic| !topic.partitions.is_empty());
         if body.topics.is_empty() {
@@ -82,7 +82,7 @@ pub(crate) fn response(waiting: Waiting, responses: Vec<GroupResponse>) -> Offse
         .flat_map(|committed| committed.topics)
         .flat_map(|topic| topic.partitions)
         .map(|partition| partition.error_code);
-    // The coordinator saw the partitions that had no error, in their order.
+    // The coordinator's results correspond, in order, to the partitions without an error.
     let partitions = response.topics.iter_mut().flat_map(|topic| &mut topic.partitions);
     for partition in partitions.filter(|partition| partition.error_code == 0) {
         partition.error_code = codes.next().unwrap_or_default();

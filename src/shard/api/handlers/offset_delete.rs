@@ -14,21 +14,21 @@ use crate::shard::api::handlers::groups::Then;
 use crate::shard::network::authorization::unless_denied;
 use crate::shard::network::reply::Request;
 
-/// What the answer needs beyond the coordinator's.
+/// The request state that is kept until the coordinator responds.
 #[derive(Debug)]
 pub(crate) struct Waiting {
-    /// Already says what is wrong with partitions that the coordinator does not see.
+    /// The response, prefilled with errors for the partitions not sent to the coordinator.
     response: OffsetDeleteResponse,
 }
 
 impl Handler<'_> {
-    /// Asks the coordinator to forget the partitions that exist.
+    /// Deletes the committed offsets of the partitions that exist, through the group coordinator.
     pub(crate) fn handle_offset_delete(&mut self, request: &Request) -> Result<(), WireError> {
         let mut body: OffsetDeleteRequest = request.decode()?;
         let mut response = OffsetDeleteResponse::default();
         let client = request.to.client;
         let group = (ResourceKind::Group, body.group_id.as_str());
-        // Who may not touch the group learns nothing of the topics.
+        // A client that is not authorized for the group must not learn anything about the topics.
         let may_delete = self.network.sees(client, Operation::Delete, group);
         for topic in &mut body.topics {
             let image = &self.cx.image;
@@ -68,7 +68,7 @@ pub(crate) fn response(waiting: Waiting, responses: Vec<GroupResponse>) -> Offse
     });
     let deleted = deleted.unwrap_or_default();
     if deleted.error_code != 0 {
-        // The group as a whole is refused.
+        // A group-level error replaces the per-partition results.
         return deleted;
     }
     let mut codes = deleted
@@ -76,7 +76,7 @@ pub(crate) fn response(waiting: Waiting, responses: Vec<GroupResponse>) -> Offse
         .into_iter()
         .flat_map(|topic| topic.partitions)
         .map(|partition| partition.error_code);
-    // The coordinator saw the partitions that had no error, in their order.
+    // The coordinator's results correspond, in order, to the partitions without an error.
     let partitions = response.topics.iter_mut().flat_map(|topic| &mut topic.partitions);
     for partition in partitions.filter(|partition| partition.error_code == 0) {
         partition.error_code = codes.next().unwrap_or_default();

@@ -1,4 +1,4 @@
-//! OffsetFetch, versions 1 to 10: one group up to version 7, then many; topics by id from 10 on.
+//! OffsetFetch, versions 1 to 10. Version 8 adds batching of groups, and version 10 topic ids.
 
 use millrace_authorizer::Operation;
 use millrace_coordinator::{GroupRequest, GroupResponse};
@@ -15,26 +15,25 @@ use crate::shard::api::Handler;
 use crate::shard::api::handlers::groups::Then;
 use crate::shard::network::reply::Request;
 
-/// From this version on a response says what is wrong with the group as a whole.
+/// The first version with a group-level error code.
 const GROUP_ERROR_FROM: i16 = 2;
-/// From this version on a request names many groups.
+/// The first version that batches several groups in one request.
 const BATCH_FROM: i16 = 8;
-/// From this version on topics have ids and no names.
+/// The first version that identifies topics by id instead of by name.
 const TOPIC_IDS_FROM: i16 = 10;
 
-/// What the answer needs beyond the coordinators'.
+/// The request state that is kept until the coordinators respond.
 #[derive(Debug)]
 pub(crate) struct Waiting {
-    /// What each group asked for that does not exist.
+    /// For each group, the requested topics whose ids are unknown.
     unknown: Vec<Vec<OffsetFetchRequestTopics>>,
-    /// What each group asked for that the client may not see.
+    /// For each group, the requested topics that the client may not describe.
     denied: Vec<Vec<OffsetFetchRequestTopics>>,
-    /// The request, where it names one group and its answer may have to name each partition.
+    /// The requested group, kept for version 1, which reports a group error on each partition.
     requested: Vec<OffsetFetchRequestGroup>,
 }
 
 impl Handler<'_> {
-    /// Asks the coordinators of all groups named.
     pub(crate) fn handle_offset_fetch(&mut self, request: &Request) -> Result<(), WireError> {
         let body: OffsetFetchRequest = request.decode()?;
         let version = request.to.version;
@@ -70,7 +69,7 @@ impl Handler<'_> {
         )
     }
 
-    /// Finds the names of a group's topics; gives those back that no topic has the id of.
+    /// Resolves a group's topic ids to names. Removes and returns the topics with unknown ids.
     fn name_topics(&self, group: &mut OffsetFetchRequestGroup) -> Vec<OffsetFetchRequestTopics> {
         let Some(topics) = &mut group.topics else { return Vec::new() };
         let mut unknown = Vec::new();
@@ -103,8 +102,9 @@ fn single(body: OffsetFetchRequest) -> OffsetFetchRequestGroup {
     }
 }
 
-/// - `sees`: whether the client may see a topic. One that it named and may not is refused, whether it is
-///   there or not; where it asked for all it is left out.
+/// Builds the response. `sees` returns whether the client may describe a topic. An unauthorized
+/// topic fails if it was named, whether or not it exists, and is omitted from a fetch of all
+/// topics.
 pub(crate) fn response(
     (image, sees): (&Image, &dyn Fn(&str) -> bool),
     waiting: Waiting,
@@ -141,8 +141,7 @@ pub(crate) fn response(
     }
 }
 
-/// Topics leave with their ids; those that are gone are left out, those that were asked for in
-/// vain are said to be unknown.
+/// Fills in topic ids, omits deleted topics and reports unknown ids as UNKNOWN_TOPIC_ID.
 fn name_by_id(
     image: &Image,
     group: &mut OffsetFetchResponseGroup,
@@ -181,7 +180,7 @@ fn without_offsets(topic: OffsetFetchRequestTopics, error_code: i16) -> OffsetFe
     }
 }
 
-/// The same in the words of versions before 8.
+/// Converts a topic entry to the format used before version 8.
 fn old_topic(topic: OffsetFetchResponseTopics) -> OffsetFetchResponseTopic {
     let partitions = topic.partitions.into_iter().map(|it| OffsetFetchResponsePartition {
         partition_index: it.partition_index,

@@ -15,7 +15,6 @@ use crate::shard::network::authorization::unless_denied;
 use crate::shard::network::reply::Request;
 
 impl Handler<'_> {
-    /// Asks each partition's owner.
     pub(crate) fn handle_offset_for_leader_epoch(
         &mut self,
         request: &Request,

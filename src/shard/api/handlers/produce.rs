@@ -1,8 +1,8 @@
 //! Produce, versions 3 to 13.
 //!
-//! Batches are checked on the connection's shard, while they are hot, and appended by the
-//! partition's owner. The reply leaves when every partition has answered. What belongs to a transaction is in
-//! `produce/transaction.rs`.
+//! The connection's shard validates the batches while they are in the CPU cache, and each
+//! partition's owning shard appends them. The response is sent when every partition has replied.
+//! Transactional batches are handled in `produce/transaction.rs`.
 
 pub(crate) mod spares;
 pub(crate) mod transaction;
@@ -32,32 +32,32 @@ use crate::shard::context::partition::{
 use crate::shard::context::topics::TopicInfo;
 use crate::shard::network::reply::{ReplyTo, Request};
 
-/// A Produce request that waits for its appends.
+/// A Produce request that is waiting for its appends.
 #[derive(Debug)]
 pub(crate) struct Waiting {
     to: ReplyTo,
     response: ProduceResponse,
-    /// Where each item's answer goes: topic and partition, by index into the response.
+    /// The position of each item's result, as topic and partition indexes into the response.
     items: Vec<(u32, u32)>,
-    /// Appends that have not answered.
+    /// The number of appends in flight.
     left: usize,
-    /// Some partition failed; matters with acks=0 only.
+    /// True if any partition failed.
     failed: bool,
-    /// For batches of a transaction.
+    /// The state of the request's transactional batches, if it has any.
     transaction: Option<Box<InTransaction>>,
-    /// When replicas have taken too long.
+    /// When the wait for replication times out.
     deadline: Option<Mono>,
 }
 
-/// What a partition's owner is to be asked once the request waits.
+/// A request to send to a partition's owning shard once the Produce request is parked.
 #[derive(Debug)]
 pub(crate) struct Planned {
     partition: PartitionId,
     request: OwnerRequest,
 }
 
-/// Why nothing is appended, and the partition to be asked where its log starts: what Kafka's log
-/// refuses is answered with that.
+/// The reason a batch was rejected. `start_of` names the partition whose log start offset must be
+/// looked up, because Kafka includes that offset in errors raised by its log layer.
 pub(crate) struct Refused {
     failure: AppendFailure,
     start_of: Option<PartitionId>,
@@ -69,8 +69,8 @@ impl From<AppendFailure> for Refused {
     }
 }
 
-/// Whether a Produce request's body asks for a reply: all do but those with acks=0.
-/// A body that cannot be read owes nothing; its handler closes the connection.
+/// Returns true if a Produce request expects a response, which it does unless acks=0. Returns false
+/// for a malformed body, because the handler closes the connection.
 pub(crate) fn owes_reply(reader: &mut Reader<'_>, version: i16) -> bool {
     let transactional_id =
         if version >= 9 { reader.compact_nullable_string() } else { reader.nullable_string() };
@@ -78,7 +78,7 @@ pub(crate) fn owes_reply(reader: &mut Reader<'_>, version: i16) -> bool {
 }
 
 impl Handler<'_> {
-    /// Checks the batches and asks for their appends.
+    /// Validates the batches and sends them to their partitions.
     pub(crate) fn handle_produce(&mut self, request: &Request) -> Result<(), WireError> {
         let mut reader = Reader::new(&request.frame);
         reader.raw(request.body_at)?;
@@ -182,7 +182,7 @@ impl Handler<'_> {
         waiting.response.responses.push(response);
     }
 
-    /// Whether a client may write to a topic. One that is not there has no name where ids are used.
+    /// Authorizes a write to a topic. An unknown topic id passes, as it has no name to check.
     fn may_write(&self, client: Key, topic: &ProduceTopicView<'_>, version: i16) -> bool {
         if !self.network.has_authorizer() {
             return true;
@@ -215,7 +215,7 @@ impl Handler<'_> {
                 failure: error_map::produce_error(&error, (&info.topic.name, partition.index)),
                 start_of: is_found_by_the_log(&error, request.to.version).then_some(id),
             })?;
-        // A batch of a transaction belongs to a request that names the transaction.
+        // A transactional batch requires a transactional id in the request.
         if view.transactional_id.is_none() && batch.header.is_transactional() {
             return Err(failure(ErrorCode::TransactionalIdAuthorizationFailed).into());
         }
@@ -234,7 +234,7 @@ impl Handler<'_> {
         Ok(Planned { partition: id, request: query })
     }
 
-    /// A partition has answered.
+    /// Stores one partition's result and responds if it was the last.
     pub(crate) fn on_produce_response(&mut self, key: Key, item: u32, response: OwnerResponse) {
         let Some(Pending::Produce(waiting)) = self.api.requests.get_mut(key) else { return };
         let Some((topic, partition)) = waiting.items.get(item as usize).copied() else { return };
@@ -250,7 +250,7 @@ impl Handler<'_> {
                 waiting.failed = true;
                 refuse(place, failure);
             }
-            // It was refused before its log was asked; all that is told is where that starts.
+            // The batch was already rejected; this only supplies the log start offset.
             OwnerResponse::Offset(start) => {
                 place.log_start_offset = start.map_or(-1, |start| start.offset);
             }
@@ -278,7 +278,7 @@ impl Handler<'_> {
         }
     }
 
-    /// Replicas took longer than the producer waits. What was appended stays, and may yet count.
+    /// Times out the wait for replication. Appended records remain and may still be committed.
     pub(crate) fn on_produce_due(&mut self, key: Key) {
         let Some(Pending::Produce(mut waiting)) = self.api.requests.remove(key) else { return };
         for (topic, partition) in std::mem::take(&mut waiting.items) {
@@ -302,8 +302,8 @@ impl Handler<'_> {
             self.network.reply(self.cx, &waiting.to, response);
         } else {
             if waiting.failed {
-                // Nobody listens for an answer, so the connection tells: its client looks up the
-                // leaders again.
+                // With acks=0 there is no response. Closing the connection signals the failure and
+                // makes the client refresh its metadata.
                 self.network.close_client_after_replies(waiting.to.client);
             }
             self.network.finish_silently(self.cx, &waiting.to);
@@ -311,7 +311,7 @@ impl Handler<'_> {
         self.api.produce_spares.keep(waiting);
     }
 
-    /// Tells the leader where the client asked the wrong one. Source: KIP-951.
+    /// Adds the current leader for a client that used the wrong broker. Source: KIP-951.
     fn hint_leaders(&self, waiting: &mut Waiting) {
         if waiting.to.version < 10 {
             return;
@@ -338,14 +338,14 @@ impl Handler<'_> {
 /// The client id with which Kafka's own tools may write to internal topics.
 const ADMIN_CLIENT_ID: &str = "__admin_client";
 
-/// Whether Kafka's log is who finds this, so that its answer tells where the log starts. For old
-/// versions of Produce the codec is looked at before.
+/// Returns true if Kafka detects this error in its log layer and so returns the log start offset.
+/// Before Produce version 7, Kafka checks the codec earlier.
 fn is_found_by_the_log(error: &ProduceError, version: i16) -> bool {
     let is_codec = matches!(error, ProduceError::UnknownCodec { .. });
     error.is_found_by_the_log() && (version >= 7 || !is_codec)
 }
 
-/// Asks where a log starts.
+/// The request that looks up a partition's log start offset.
 const START: OwnerRequest =
     OwnerRequest::Offset { timestamp: -2, read_committed: false, current_leader_epoch: -1 };
 

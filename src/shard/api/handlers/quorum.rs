@@ -1,8 +1,8 @@
-//! What nodes ask each other about who votes and who leads: Vote, versions 0 to 2, BeginQuorumEpoch and
-//! EndQuorumEpoch, 0 and 1, AddRaftVoter, 0 and 1, RemoveRaftVoter and UpdateRaftVoter, 0.
+//! KRaft quorum requests: Vote (versions 0 to 2), BeginQuorumEpoch, EndQuorumEpoch and AddRaftVoter
+//! (0 and 1), and RemoveRaftVoter and UpdateRaftVoter (0).
 //!
-//! Shard 0 has this node's part in the quorum, and answers Fetch and FetchSnapshot of its log in the same way.
-//! Source: KIP-595, KIP-853, KIP-996.
+//! Shard 0 runs this node's quorum member and serves these requests, as it serves Fetch and
+//! FetchSnapshot for the metadata log. Source: KIP-595, KIP-853, KIP-996.
 
 use std::sync::Arc;
 
@@ -23,7 +23,7 @@ use crate::shard::context::metadata_log::{MetadataLogRequest, Said};
 use crate::shard::network::reply::{ReplyTo, Request};
 
 impl Handler<'_> {
-    /// Hands the request to the shard that knows.
+    /// Decodes the request and sends it to shard 0.
     pub(crate) fn handle_quorum(&mut self, request: &Request) -> Result<(), WireError> {
         #[expect(clippy::wildcard_enum_match_arm, reason = "the dispatcher knows which there are")]
         let message = match request.to.api {
@@ -47,7 +47,7 @@ impl Handler<'_> {
         Ok(())
     }
 
-    /// The whole request is refused: it is another cluster's, or about another log.
+    /// Rejects a request that is meant for another cluster or another log.
     fn refuse_quorum(&mut self, to: &ReplyTo, error: ErrorCode) {
         let error_code = error.code();
         self.network.reply_with(self.cx, to, |writer, version| {
@@ -80,7 +80,7 @@ impl Handler<'_> {
         });
     }
 
-    /// Puts the answer into words.
+    /// Encodes and sends the quorum's response.
     pub(super) fn reply_said(&mut self, to: &ReplyTo, said: Said) {
         let Said { known, response, content } = said;
         self.network.reply_with(self.cx, to, |writer, version| {

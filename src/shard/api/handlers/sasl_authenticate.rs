@@ -1,4 +1,4 @@
-//! SaslAuthenticate, versions 0 to 2: a step of a login, or one where none is due. Source: KIP-152.
+//! SaslAuthenticate, versions 0 to 2: carries one step of a SASL exchange. Source: KIP-152.
 
 use millrace_net::ErrorCode;
 use millrace_net::messages::sasl_authenticate::{
@@ -10,7 +10,7 @@ use crate::shard::api::Handler;
 use crate::shard::network::reply::Request;
 
 impl Handler<'_> {
-    /// Takes the token, or refuses it: nothing is to be authenticated.
+    /// Passes the token to the SASL exchange, or returns ILLEGAL_SASL_STATE if none is in progress.
     pub(crate) fn handle_sasl_authenticate(&mut self, request: &Request) -> Result<(), WireError> {
         let body: SaslAuthenticateRequest = request.decode()?;
         let client = self.network.client_mut(request.to.client);

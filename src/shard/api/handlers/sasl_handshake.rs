@@ -1,4 +1,4 @@
-//! SaslHandshake, versions 0 and 1: how a client will log in. Source: KIP-43.
+//! SaslHandshake, versions 0 and 1: selects the SASL mechanism. Source: KIP-43.
 
 use millrace_net::ErrorCode;
 use millrace_net::messages::sasl_handshake::{SaslHandshakeRequest, SaslHandshakeResponse};
@@ -10,7 +10,7 @@ use crate::shard::network::login::Handshake;
 use crate::shard::network::reply::Request;
 
 impl Handler<'_> {
-    /// Begins a login if the client's mechanism is served, and tells it which are.
+    /// Starts a login if the mechanism is enabled, and returns the enabled mechanisms.
     pub(crate) fn handle_sasl_handshake(&mut self, request: &Request) -> Result<(), WireError> {
         let body: SaslHandshakeRequest = request.decode()?;
         let key = request.to.client;

@@ -9,11 +9,11 @@ use crate::shard::api::Handler;
 use crate::shard::api::handlers::groups::Then;
 use crate::shard::network::reply::Request;
 
-/// From this version on a request must name protocol type and protocol.
+/// The first version that requires the protocol type and protocol name.
 const PROTOCOL_FROM: i16 = 5;
 
 impl Handler<'_> {
-    /// Waits for the leader's assignments.
+    /// Sends the request to the coordinator, which responds once it has the leader's assignments.
     pub(crate) fn handle_sync_group(&mut self, request: &Request) -> Result<(), WireError> {
         let body: SyncGroupRequest = request.decode()?;
         let is_nameless = body.protocol_type.is_none() || body.protocol_name.is_none();

@@ -1,5 +1,5 @@
-//! What requests about transactions share: they ask the coordinators of transactional ids, and the answers
-//! are put together in the file of the API.
+//! Shared handling of transaction requests. They go to the coordinators of their transactional ids,
+//! and the API's own module assembles the results.
 
 use millrace_net::ErrorCode;
 use millrace_transactions::{Protocol, TRANSACTION_TOPIC, TxnRequest};
@@ -13,10 +13,9 @@ use crate::shard::network::reply::ReplyTo;
 use crate::shard::network::shard_addresses::led_here;
 
 impl Handler<'_> {
-    /// Asks the coordinators of the asks' ids; replies when all have answered. An ask without a coordinator is
-    /// refused: its client looks for one, and the topic that has them is created.
-    ///
-    /// - `requests`: each with the two indexes into the response where its answer goes.
+    /// Sends each request to its transaction coordinator and responds when all have replied. Each
+    /// request is paired with the position of its result. A request without a coordinator fails
+    /// with NOT_COORDINATOR, so the client sends FindCoordinator, which creates the topic.
     pub(super) fn gather_transactions(
         &mut self,
         to: &ReplyTo,
@@ -45,18 +44,18 @@ impl Handler<'_> {
         self.gather(to, response, items);
     }
 
-    /// All partitions that coordinate transactions.
+    /// Returns the partitions of the transaction state topic that this broker leads.
     pub(super) fn transaction_coordinators(&self) -> Vec<PartitionId> {
         led_here(self.cx, offsets_topic::locations(&self.cx.image, TRANSACTION_TOPIC))
     }
 }
 
-/// By which rules a client ends its transactions, as the version of its request tells.
+/// Returns the transaction protocol version that a request's API version implies.
 pub(super) const fn protocol_of(version: i16, raises_from: i16) -> Protocol {
     if version >= raises_from { Protocol::V2 } else { Protocol::V1 }
 }
 
-/// What is wrong with a partition that is not in the transaction, in the words of a version. Source: KIP-890.
+/// Returns the error that `version` uses for a partition outside the transaction. Source: KIP-890.
 pub(super) const fn not_in_transaction(version: i16, abortable_from: i16) -> ErrorCode {
     if version >= abortable_from {
         ErrorCode::TransactionAbortable
@@ -65,8 +64,8 @@ pub(super) const fn not_in_transaction(version: i16, abortable_from: i16) -> Err
     }
 }
 
-/// The code of an error in the words of a version: older clients know one code for all who are fenced.
-/// Source: KIP-588.
+/// Returns the error code for `version`. Older clients get INVALID_PRODUCER_EPOCH instead of
+/// PRODUCER_FENCED. Source: KIP-588.
 pub(super) const fn code_of(error: ErrorCode, version: i16, fenced_from: i16) -> i16 {
     if matches!(error, ErrorCode::ProducerFenced) && version < fenced_from {
         ErrorCode::InvalidProducerEpoch.code()

@@ -1,8 +1,8 @@
-//! TxnOffsetCommit, versions 0 to 6: a group's offsets in a producer's transaction. From version 5 on the
-//! partition that holds them enters the transaction by this; from version 6 on topics are named by their ids.
+//! TxnOffsetCommit, versions 0 to 6: commits a group's offsets within a transaction. From version
+//! 5, it also adds the offsets partition to the transaction. Version 6 identifies topics by id.
 //!
-//! Three are asked, one after the other: the group's coordinator, the transaction's if the group has nothing in
-//! it yet, and the group's once more (`shard/in_transaction.rs`).
+//! The request goes to the group coordinator. If the offsets partition has no open transaction for
+//! the producer, it then goes to the transaction coordinator and back to the group coordinator.
 
 use millrace_authorizer::Operation;
 use millrace_coordinator::{GroupRequest, GroupResponse};
@@ -28,34 +28,35 @@ use crate::shard::coordinators::groups::coordinator_of;
 use crate::shard::coordinators::transactions::transaction_coordinator_of;
 use crate::shard::network::reply::{ReplyTo, Request};
 
-/// From this version on the partition need not have been added before.
+/// The first version that does not require a preceding AddOffsetsToTxn.
 const ADDS_FROM: i16 = 5;
-/// From this version on topics have ids and no names.
+/// The first version that identifies topics by id instead of by name.
 const TOPIC_IDS_FROM: i16 = 6;
-/// From this version on a partition that is not in the transaction has a code of its own.
+/// The first version that returns TRANSACTION_ABORTABLE for a partition outside the transaction.
 const ABORTABLE_FROM: i16 = 4;
-/// Before this version clients do not know a coordinator that is loading.
+/// The first version whose clients handle COORDINATOR_LOAD_IN_PROGRESS.
 const LOADING_FROM: i16 = 2;
-/// How often the partition may change between question and answer before the client is to come again.
+/// The most verification attempts before the client must retry. An attempt is repeated if the
+/// partition's state changes while the coordinator is being queried.
 const TRIES_MAX: u32 = 4;
 
-/// A commit that waits.
+/// A commit that is waiting for a coordinator.
 #[derive(Debug)]
 pub(crate) struct Waiting {
     to: ReplyTo,
     transactional_id: String,
     producer: Producer,
-    /// Where the group's offsets lie.
+    /// The group's partition of the offsets topic.
     partition: PartitionId,
     request: GroupRequest,
     guard: i64,
     tries: u32,
-    /// Already says what is wrong with partitions that the coordinator does not see.
+    /// The response, prefilled with errors for the partitions not sent to the coordinator.
     response: TxnOffsetCommitResponse,
 }
 
 impl Handler<'_> {
-    /// Asks the group's coordinator to commit for the partitions that exist.
+    /// Sends the offsets of the partitions that exist to the group coordinator.
     pub(crate) fn handle_txn_offset_commit(&mut self, request: &Request) -> Result<(), WireError> {
         let body: TxnOffsetCommitRequest = request.decode()?;
         let producer = Producer { id: body.producer_id, epoch: body.producer_epoch };
@@ -109,9 +110,8 @@ impl Handler<'_> {
         Ok(())
     }
 
-    /// What is asked of the coordinator about a topic, and what is answered so far.
-    ///
-    /// - `denied`: why the client may not commit at all.
+    /// Splits a topic into the part for the coordinator and a response entry with local errors.
+    /// `denied` is the authorization error that applies to the whole request, if any.
     fn known_partitions(
         &self,
         client: Key,
@@ -176,7 +176,7 @@ impl Handler<'_> {
         self.request(partition, ticket, request);
     }
 
-    /// One of the coordinators has answered.
+    /// Handles a response from the group coordinator or the transaction coordinator.
     pub(crate) fn on_txn_commit_response(&mut self, key: Key, response: OwnerResponse) {
         let Some(Pending::TxnCommit(waiting)) = self.api.requests.get_mut(key) else { return };
         let version = waiting.to.version;
@@ -203,7 +203,7 @@ impl Handler<'_> {
                     let verified = Verified { guard: waiting.guard, protocol };
                     return self.commit_in_transaction(key, Some(verified));
                 }
-                // The client asks the group's coordinator again, and that one the transaction's.
+                // This error makes the client retry on the same group coordinator.
                 TxnResponse::Added(Err(
                     ErrorCode::NotCoordinator | ErrorCode::CoordinatorNotAvailable,
                 ))
@@ -232,7 +232,7 @@ impl Handler<'_> {
         self.finish_txn_commit(key, std::iter::repeat(error.code()));
     }
 
-    /// The group has nothing in the transaction yet: its coordinator says whether it may.
+    /// Has the transaction coordinator verify or add the group's offsets partition.
     fn verify_commit(&mut self, key: Key) {
         let Some(Pending::TxnCommit(waiting)) = self.api.requests.get(key) else { return };
         let protocol = protocol_of(waiting.to.version, ADDS_FROM);
@@ -277,7 +277,7 @@ impl Handler<'_> {
     }
 }
 
-/// The coordinator saw the partitions that had no error, in their order.
+/// Assigns the coordinator's error codes, in order, to the partitions that have no error yet.
 fn put_codes(response: &mut TxnOffsetCommitResponse, mut codes: impl Iterator<Item = i16>) {
     let partitions = response.topics.iter_mut().flat_map(|topic| &mut topic.partitions);
     for partition in partitions.filter(|partition| partition.error_code == 0) {

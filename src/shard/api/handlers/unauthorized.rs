@@ -1,5 +1,6 @@
-//! What a request is answered with that its client has no right to as a whole: CLUSTER_AUTHORIZATION_FAILED
-//! in the form of its API, and no text. Kafka's text repeats the request.
+//! Responses for requests that fail authorization as a whole. Each returns
+//! CLUSTER_AUTHORIZATION_FAILED in its API's format, without a message; Kafka's message repeats the
+//! request.
 
 use millrace_net::messages::add_raft_voter::AddRaftVoterResponse;
 use millrace_net::messages::alter_client_quotas::{
@@ -45,7 +46,7 @@ use crate::shard::network::reply::Request;
 
 const DENIED: i16 = ErrorCode::ClusterAuthorizationFailed.code();
 
-/// Answers with a response that has the code of the whole request.
+/// Sends a response with a top-level error code.
 macro_rules! refuse {
     ($handler:ident, $request:ident, $response:ident) => {{
         let response = $response { error_code: DENIED, ..$response::default() };
@@ -54,7 +55,7 @@ macro_rules! refuse {
 }
 
 impl Handler<'_> {
-    /// Refuses. An API that no client has a right to has no answer either: the connection is closed.
+    /// Rejects an unauthorized request. For most inter-broker APIs this closes the connection.
     pub(crate) fn refuse_unauthorized(&mut self, request: &Request) -> Result<(), WireError> {
         #[expect(clippy::wildcard_enum_match_arm, reason = "what is left is for brokers")]
         match request.to.api {
@@ -98,7 +99,7 @@ impl Handler<'_> {
         Ok(())
     }
 
-    /// The same, where each item of the request has a code.
+    /// Rejects an unauthorized request whose response has an error code for each item.
     fn refuse_each(&mut self, request: &Request) -> Result<(), WireError> {
         #[expect(clippy::wildcard_enum_match_arm, reason = "what is left is for brokers")]
         match request.to.api {

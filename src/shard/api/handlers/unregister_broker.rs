@@ -13,7 +13,8 @@ use crate::shard::context::admin::{BrokerRequest, BrokerResponse};
 use crate::shard::network::reply::{ReplyTo, Request};
 
 impl Handler<'_> {
-    /// Refuses where one broker is alone: it is at work, and no other is registered. Else the controller decides.
+    /// Sends the request to the controller. Rejects it locally if it names this running broker, or
+    /// if this is a single node, where no other broker is registered.
     pub(crate) fn handle_unregister_broker(&mut self, request: &Request) -> Result<(), WireError> {
         let body: UnregisterBrokerRequest = request.decode()?;
         if self.cx.has_peers && body.broker_id != self.cx.setup.node_id {
@@ -37,7 +38,6 @@ impl Handler<'_> {
         Ok(())
     }
 
-    /// The controller has answered.
     pub(super) fn finish_unregister_broker(&mut self, to: &ReplyTo, reply: Option<BrokerResponse>) {
         let (error_code, error_message) = outcome_of(reply);
         let response = UnregisterBrokerResponse {

@@ -13,7 +13,8 @@ use crate::shard::context::admin::{BrokerRequest, BrokerResponse};
 use crate::shard::network::reply::{ReplyTo, Request};
 
 impl Handler<'_> {
-    /// Hands the id to the controller. What a node that is alone refuses does not make it one for others.
+    /// Sends the request to the controller. A single node validates it first, so that a rejected
+    /// request does not switch the node to cluster mode.
     pub(crate) fn handle_unregister_controller(
         &mut self,
         request: &Request,
@@ -31,7 +32,6 @@ impl Handler<'_> {
         Ok(())
     }
 
-    /// The controller has answered.
     pub(super) fn finish_unregister_controller(
         &mut self,
         to: &ReplyTo,

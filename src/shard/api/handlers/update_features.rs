@@ -1,4 +1,4 @@
-//! UpdateFeatures, versions 0 to 2: all of the levels asked for, or none. Source: KIP-584, KIP-1022.
+//! UpdateFeatures, versions 0 to 2: applies all updates or none. Source: KIP-584, KIP-1022.
 
 use millrace_net::ErrorCode;
 use millrace_net::messages::update_features::{
@@ -13,7 +13,7 @@ use crate::shard::context::admin::{AdminRequest, AdminResponse};
 use crate::shard::network::reply::{ReplyTo, Request};
 
 impl Handler<'_> {
-    /// Hands the levels to the controller. `allow_downgrade` of version 0 means nothing to Kafka.
+    /// Sends the updates to the controller. Like Kafka, it ignores version 0's `allow_downgrade`.
     pub(crate) fn handle_update_features(&mut self, request: &Request) -> Result<(), WireError> {
         let body: UpdateFeaturesRequest = request.decode()?;
         let mode = if body.validate_only { Mode::Validate } else { Mode::Apply };
@@ -30,7 +30,6 @@ impl Handler<'_> {
         Ok(())
     }
 
-    /// The controller has answered.
     pub(super) fn finish_update_features(
         &mut self,
         to: &ReplyTo,

@@ -1,5 +1,6 @@
-//! WriteTxnMarkers, versions 1 and 2: who ends transactions in partitions without being their coordinator
-//! here, as `kafka-transactions.sh abort` does with one that hangs. Source: KIP-664, KIP-1228.
+//! WriteTxnMarkers, versions 1 and 2: writes markers for a sender other than this broker's own
+//! coordinator, such as `kafka-transactions.sh abort` for a hanging transaction. Source: KIP-664,
+//! KIP-1228.
 
 use millrace_net::ErrorCode;
 use millrace_net::messages::write_txn_markers::{
@@ -14,7 +15,7 @@ use crate::shard::api::handlers::gather::{Gathered, Item, Place};
 use crate::shard::context::partition::{EndTransaction, OwnerRequest, OwnerResponse, PartitionId};
 use crate::shard::network::reply::Request;
 
-/// The response, and where in it each item's answer goes: marker, topic, partition.
+/// The response and the position of each item's result: marker, topic and partition indexes.
 #[derive(Debug)]
 pub(crate) struct Written {
     pub response: WriteTxnMarkersResponse,
@@ -22,7 +23,6 @@ pub(crate) struct Written {
 }
 
 impl Handler<'_> {
-    /// Asks each partition's owner.
     pub(crate) fn handle_write_txn_markers(&mut self, request: &Request) -> Result<(), WireError> {
         let body: WriteTxnMarkersRequest = request.decode()?;
         let mut written =

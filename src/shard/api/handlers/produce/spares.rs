@@ -1,5 +1,5 @@
-//! The memory of small Produce requests that are over, for the next ones: what was used last is still in the
-//! processor's cache, and a request would take five pieces from the allocator.
+//! Reuses the allocations of small, completed Produce requests. This saves five allocations per
+//! request, and the most recently used memory is still in the CPU cache.
 
 use millrace_net::messages::produce::{ProduceResponse, TopicProduceResponse};
 use millrace_net::produce::ProduceTopicView;
@@ -7,20 +7,20 @@ use millrace_net::produce::ProduceTopicView;
 use crate::shard::api::handlers::produce::{Planned, Waiting};
 use crate::shard::network::reply::ReplyTo;
 
-/// What a shard keeps between Produce requests.
+/// The allocations that a shard keeps between Produce requests.
 #[derive(Debug, Default)]
 pub(crate) struct Spares {
-    /// Empty.
+    /// An empty vector that is kept for its capacity.
     pub(super) planned: Vec<Planned>,
-    /// Their lists are empty.
+    /// Request states whose vectors have been cleared.
     #[expect(clippy::vec_box, reason = "the boxes are what is kept")]
     waiting: Vec<Box<Waiting>>,
-    /// Without name and partitions.
+    /// Topic entries whose name and partitions have been cleared.
     topics: Vec<TopicProduceResponse>,
 }
 
 impl Spares {
-    /// A request that has nothing planned yet.
+    /// Returns an empty request state, reusing a spare one if possible.
     pub(super) fn waiting(&mut self, to: ReplyTo) -> Box<Waiting> {
         let new = |responses, items| Waiting {
             to,
@@ -38,7 +38,7 @@ impl Spares {
         waiting
     }
 
-    /// The answer for a topic, without partitions.
+    /// Returns a response entry for `topic` that has no partitions yet.
     pub(super) fn topic(&mut self, topic: &ProduceTopicView<'_>) -> TopicProduceResponse {
         let mut response = self.topics.pop().unwrap_or_default();
         response.name.push_str(topic.name);
@@ -47,7 +47,8 @@ impl Spares {
         response
     }
 
-    /// A request is over. One that failed or was large is freed: a name that is no topic's may be of any length.
+    /// Recycles a completed request. Large requests are freed, and so are failed ones, because an
+    /// unknown topic name can have any length.
     pub(super) fn keep(&mut self, mut waiting: Box<Waiting>) {
         let is_small = !waiting.failed && waiting.items.capacity() <= PARTITIONS_MAX;
         if !is_small || self.waiting.len().max(self.topics.len()) >= KEPT_MAX {
@@ -64,7 +65,8 @@ impl Spares {
     }
 }
 
-/// Partitions of a request whose memory is kept. Beside the records of more an allocation does not show.
+/// The most partitions that a recycled request may have. For larger requests the allocation cost is
+/// negligible compared with processing the records.
 const PARTITIONS_MAX: usize = 4;
-/// Requests whose memory is kept: some 0.5 kB each.
+/// The most requests that are kept for reuse. Each takes about 0.5 kB.
 const KEPT_MAX: usize = 512;

@@ -1,5 +1,5 @@
-//! Batches of transactions: the first one for a partition goes in once the transaction's coordinator has the
-//! partition in it (`shard/in_transaction.rs`).
+//! Transactional batches. A transaction's first batch for a partition is appended only after the
+//! transaction coordinator confirms that the partition is part of the transaction.
 
 use std::collections::BTreeMap;
 
@@ -16,18 +16,19 @@ use crate::shard::api::requests::Pending;
 use crate::shard::context::partition::{OwnerRequest, OwnerResponse, PartitionId, Verified};
 use crate::shard::coordinators::transactions::transaction_coordinator_of;
 
-/// From this version on the broker adds partitions to the transaction; clients of earlier ones have done so.
+/// The first version in which the broker, not the client, adds partitions to the transaction.
 const ADDS_FROM: i16 = 12;
-/// From this version on a partition that is not in the transaction has a code of its own.
+/// The first version that returns TRANSACTION_ABORTABLE for a partition outside the transaction.
 const ABORTABLE_FROM: i16 = 11;
-/// How often a partition may change between question and answer before its client is to come again.
+/// The most verification attempts before the client must retry. An attempt is repeated if the
+/// partition's state changes while the coordinator is being queried.
 const TRIES_MAX: u32 = 4;
 
-/// What is kept of a request's batches until they are appended.
+/// Holds a request's transactional batches until they are appended.
 #[derive(Debug)]
 pub(super) struct InTransaction {
     transactional_id: String,
-    /// By item.
+    /// The batches, keyed by item number.
     batches: BTreeMap<u32, Unverified>,
 }
 
@@ -40,7 +41,7 @@ struct Unverified {
 }
 
 impl InTransaction {
-    /// Of a request that names a transaction; none if it has no batch of it.
+    /// Collects the transactional batches of a request. Returns `None` if there are none.
     pub(super) fn of(transactional_id: &str, planned: &[Planned]) -> Option<Box<Self>> {
         let batches = planned.iter().zip(0..).filter_map(|(planned, item)| {
             let OwnerRequest::AppendInTransaction { batch, .. } = &planned.request else {
@@ -56,7 +57,7 @@ impl InTransaction {
 }
 
 impl Handler<'_> {
-    /// A partition has no open transaction of the batch's producer: its coordinator is asked.
+    /// Queries the coordinator when a partition has no open transaction for the batch's producer.
     pub(super) fn verify_batch(&mut self, (key, item): (Key, u32), guard: i64) {
         let Some(Pending::Produce(waiting)) = self.api.requests.get_mut(key) else { return };
         let protocol = protocol_of(waiting.to.version, ADDS_FROM);
@@ -93,7 +94,7 @@ impl Handler<'_> {
         self.request(coordinator, ticket, OwnerRequest::Transaction(Box::new(request)));
     }
 
-    /// The coordinator has answered: the batch goes in, or its client hears why not.
+    /// Appends or rejects the batch according to the coordinator's response.
     pub(super) fn on_batch_verified(&mut self, (key, item): (Key, u32), response: TxnResponse) {
         let Some(Pending::Produce(waiting)) = self.api.requests.get_mut(key) else { return };
         let version = waiting.to.version;
@@ -124,11 +125,11 @@ impl Handler<'_> {
     }
 }
 
-/// A coordinator's error as producers understand it from the leader of a partition. Source: KIP-890.
+/// Maps a coordinator error to one that producers expect from a partition leader. Source: KIP-890.
 const fn reported(error: ErrorCode, version: i16) -> ErrorCode {
     #[expect(clippy::wildcard_enum_match_arm, reason = "the codes are Kafka's, most stand as is")]
     match error {
-        // They try again, without looking for another leader.
+        // Producers retry this error without looking for another leader.
         ErrorCode::CoordinatorLoadInProgress
         | ErrorCode::CoordinatorNotAvailable
         | ErrorCode::NotCoordinator => ErrorCode::NotEnoughReplicas,

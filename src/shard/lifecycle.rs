@@ -1,27 +1,28 @@
-//! A broker's life: start, checkpoints, stop. Shard 0 leads, the others follow its letters.
+//! The broker's lifecycle: startup, checkpoints and shutdown. Shard 0 coordinates the other shards
+//! with messages.
 //!
 //! ```text
-//! shard 0                                                              other shards
+//! shard 0                                                        other shards
 //! ──────────────────────────────────────────────────────────────────────────────────
-//! look what lies in all log dirs, and find the metadata log
-//! open it, replay it (from a snapshot, if there is one)
-//! find out where each partition lies; what is in a missing log dir is offline
-//! mark new log dirs, put strays aside, remove the clean-stop markers
-//! after an unclean stop: replay write-ahead logs
-//! Open(image, checkpoints) ───────────────────────────────────────────▶ open their partitions
-//! after an unclean stop: the checkpoint is written anew, and synced     the same
-//! all partitions open  ◀───────────────────────────────────── Ready ─── all partitions open
+//! scan all log directories and find the metadata log
+//! replay it, starting from a snapshot if there is one
+//! locate each partition; those in a missing directory are offline
+//! format new directories, rename strays, remove clean shutdown markers
+//! after an unclean shutdown: replay the write-ahead logs
+//! Open(image, checkpoints) ────────────────────────────────────▶ open partitions
+//! after an unclean shutdown: rewrite and fsync the checkpoints   the same
+//! all partitions are open ◀──────────────────────────── Ready ── partitions are open
 //! register the broker
-//! Serve ──────────────────────────────────────────────────────────────▶ let clients speak
-//!    …
-//! stop asked: no new requests, replies leave, logs close               the same
-//! all logs closed      ◀───────────────────────────────────── Stopped ─ all logs closed
-//! metadata log closes, offsets and the clean-stop marker are written
-//! Exit ───────────────────────────────────────────────────────────────▶ finished
+//! Serve ───────────────────────────────────────────────────────▶ serve clients
+//! …
+//! on stop: take no new requests, send responses, close logs      the same
+//! all logs are closed ◀────────────────────────────── Stopped ── logs are closed
+//! close the metadata log, write offset files and clean shutdown markers
+//! Exit ────────────────────────────────────────────────────────▶ finished
 //! ```
 //!
-//! Connections that come before `Serve` wait in their sockets. After a clean stop most logs are opened behind it
-//! (`deferred.rs`).
+//! Connections that arrive before `Serve` wait in their sockets. After a clean shutdown, most logs
+//! are opened after `Serve` (`replicas/deferred.rs`).
 
 pub(crate) mod dirs;
 pub(crate) mod files;
@@ -88,7 +89,7 @@ pub(crate) struct Lifecycle {
     /// Read-only log directories, which get no new partitions (shard 0 only).
     avoided: BTreeSet<usize>,
     metadata_log_deadline: Option<Mono>,
-    /// What the broker's registration will say about its log directories (shard 0 only).
+    /// The log directories with which the broker will register (shard 0 only).
     registration: Registration,
     renewal: renewal::Renewal,
     truncations: truncations::Truncations,
@@ -120,7 +121,7 @@ pub(crate) struct Supervisor<'a> {
 }
 
 impl Supervisor<'_> {
-    /// The first turn starts everything.
+    /// Begins startup in the first turn.
     pub(crate) fn begin_lifecycle(&mut self) {
         if self.cx.phase != Phase::Unborn {
             return;
@@ -139,7 +140,7 @@ impl Supervisor<'_> {
             return self.lifecycle.held.push(message);
         }
         match message {
-            // A stop that came with it, or before it, has ended the start.
+            // A stop request has already aborted startup.
             LifecycleMessage::Open { .. } if self.cx.is_stopping() => {}
             LifecycleMessage::Open { image, known, cluster_id, metadata_epoch } => {
                 self.cx.cluster_id = cluster_id;
@@ -187,13 +188,13 @@ impl Supervisor<'_> {
         } else if self.on_renewal_completion(&completion)
             || self.on_postponed_completion(&completion)
         {
-            // It was one of those.
+            // One of those two calls has handled the completion.
         } else if self.cx.is_stopping() {
             self.on_stop_completion(completion);
         }
     }
 
-    /// Goes on to the next phase if what this one waits for is there. True if it did.
+    /// Advances startup or shutdown if the current step is complete. Returns true on progress.
     pub(crate) fn advance_lifecycle(&mut self) -> bool {
         let is_opening = self.cx.phase == Phase::Opening;
         if is_opening && self.replicas.open_more(self.cx) {
@@ -213,7 +214,7 @@ impl Supervisor<'_> {
         self.replicas.open_deferred(self.cx) || self.settle_truncations() || self.maybe_close_logs()
     }
 
-    /// Shard 0: the partitions of all shards are open.
+    /// Counts a shard whose partitions are open, and continues startup after the last one.
     fn on_shard_ready(&mut self) {
         self.lifecycle.shards_left -= 1;
         if self.lifecycle.shards_left > 0 {
@@ -223,7 +224,7 @@ impl Supervisor<'_> {
         self.remove_extra_checkpoints();
     }
 
-    /// Writes the shard's checkpoints, unless one is being written.
+    /// Writes the shard's checkpoints, unless a write is already in flight.
     fn on_checkpoint_due(&mut self) {
         self.replicas.tally_topics(self.cx, self.cx.now.mono);
         let is_possible = !self.replicas.has_deferred_logs()
@@ -239,7 +240,8 @@ impl Supervisor<'_> {
             .add(self.cx.now.mono.plus_ms(self.cx.setup.checkpoint_ms), Timer::Checkpoint);
     }
 
-    /// What a later start needs to open this shard's logs in a log dir without reading them.
+    /// Encodes the checkpoint with which a later startup opens this shard's logs in one log
+    /// directory without scanning them.
     fn shard_checkpoint(&self, log_dir: usize) -> Bytes {
         let partitions = self
             .replicas
@@ -250,7 +252,7 @@ impl Supervisor<'_> {
                 let directory = format!("{}-{}", partition.topic, partition.id.index);
                 let checkpoint = match &partition.opening {
                     Some(opening) => opening.carried()?,
-                    // Half of what it knows is of the records that go.
+                    // Part of this log's state still describes the records being truncated.
                     None if partition.is_half_partitioned() => return None,
                     None => partition.log.checkpoint(),
                 };
@@ -320,12 +322,12 @@ impl Supervisor<'_> {
     }
 }
 
-/// A token of this shard's life.
+/// Returns a token for a lifecycle operation.
 const fn token(seq: u32) -> Token {
     Token { owner: LIFECYCLE_OWNER, seq }
 }
 
-/// Opens a file that is made anew.
+/// Returns the operation that creates a file.
 fn create<M>(seq: u32, path: std::path::PathBuf) -> Op<M> {
     Op::Open { token: token(seq), path, mode: OpenMode::Create }
 }

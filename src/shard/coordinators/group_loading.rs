@@ -20,18 +20,18 @@ use crate::shard::coordinators::runtime::{LOAD_BYTES, Load, Progress};
 use crate::shard::coordinators::{Coordinators, Pending};
 use crate::shard::replicas::Replicas;
 
-/// How many groups one line of the log names.
+/// The most groups that one log line names.
 const NAMES_REPORTED_MAX: usize = 10;
 
 /// A snapshot that is being read.
 #[derive(Debug, Default)]
 pub(crate) struct ReadingSnapshot {
     file: Option<FileRef>,
-    /// Of the batches, without the trailer.
+    /// The length of the batches, excluding the trailer.
     bytes: u64,
     position: u64,
     trailer: Option<Trailer>,
-    /// Records read.
+    /// The number of records read so far.
     records: u64,
 }
 
@@ -75,7 +75,8 @@ impl Coordinators {
         }
     }
 
-    /// Takes in the trailer, or a piece; asks for the next, or goes on with the log.
+    /// Applies the trailer or a chunk of the snapshot. Then it reads the next chunk, or continues
+    /// with the log.
     fn take_snapshot_piece(
         &mut self,
         cx: &mut Context,
@@ -134,8 +135,8 @@ impl Coordinators {
         Ok(())
     }
 
-    /// The snapshot is not used: it goes, lest it be believed when the log has grown, and all of the
-    /// log is read.
+    /// Discards an unusable snapshot and replays the whole log. The file is removed, because it
+    /// could appear valid again once the log has grown.
     fn ignore_snapshot(
         &mut self,
         cx: &mut Context,
@@ -158,7 +159,7 @@ impl Coordinators {
         }
     }
 
-    /// Once all coordinators are loaded: names the groups that only Kafka serves.
+    /// Logs the groups of types that only Kafka serves, once all coordinators are loaded.
     fn report_foreign_groups(&mut self, cx: &mut Context) {
         let hosted = self.groups.hosted.values();
         if !hosted.clone().all(|hosted| hosted.coordinator.is_loaded()) {
@@ -178,7 +179,7 @@ impl Coordinators {
         ));
     }
 
-    /// Begins to load a partition's coordinator, unless that has begun already.
+    /// Starts loading a partition's coordinator, unless it is already loading or loaded.
     pub(super) fn load_groups(
         &mut self,
         cx: &mut Context,
@@ -271,7 +272,7 @@ impl Coordinators {
     }
 }
 
-/// Whether a snapshot stands for a part of this log; in words why not.
+/// Checks that a snapshot matches a prefix of this log. The error gives the reason if it does not.
 fn check_snapshot(log: &Log, now: WallMs, trailer: &Trailer) -> Result<(), &'static str> {
     if trailer.log_start != log.log_start_offset().0 {
         return Err("the log began elsewhere then");
@@ -288,7 +289,7 @@ fn check_snapshot(log: &Log, now: WallMs, trailer: &Trailer) -> Result<(), &'sta
     Ok(())
 }
 
-/// No snapshot belongs to an empty log: one that is there must not be believed when the log has grown.
+/// Removes a snapshot that does not match the log, so that it cannot appear valid later.
 pub(super) fn remove_snapshot(cx: &mut Context, replicas: &Replicas, id: PartitionId) {
     if let Some(path) = snapshot_path(replicas, id) {
         let token = Token { owner: GROUP_TASKS_OWNER, seq: u32::MAX };

@@ -1,20 +1,21 @@
-//! Snapshots of group coordinators: written while they work, read before their logs.
+//! Writes snapshots of group coordinators while they keep serving requests.
 //!
-//! ```text
-//!  the log has grown by as much ─▶ Opening ─▶ Telling ─┬─▶ Settling ─▶ Closing ─▶ Syncing ─▶ Naming
-//!  as a snapshot takes             aside        ▲      │   what was under way is     trailer    folder
-//!                                               └──────┘   decided, and durable
-//! ```
+//! A snapshot starts when the log has grown by the size of the previous one. It is written to a
+//! temporary file in chunks. Once the appends that overlapped it have completed and are durable,
+//! the trailer is written, and the file is fsynced and renamed (see [`Stage`]).
 //!
-//! One at a time. A piece is a few hundred records: tens of microseconds of the shard, and what is
-//! written goes behind everything else. Whatever fails gives the snapshot up; the old one stays.
+//! A shard writes one snapshot at a time. A chunk has a few hundred records and takes the shard
+//! tens of microseconds, and its write has background priority. Any failure abandons the snapshot
+//! and keeps the old one.
 //!
-//! Why it may be believed:
-//! - It says where its log goes on, and everything behind that is read again (`coordinator/snapshot.rs`).
-//! - It has its name only once the log is durable as far as the snapshot knows it.
-//! - Compaction keeps the tombstones behind its beginning ([`Log::keep_tombstones_from`]): without
-//!   them a snapshot would bring back what was deleted since. Whoever else compacts the log keeps them
-//!   for `delete.retention.ms`: an older snapshot is not used.
+//! A snapshot is correct because:
+//!
+//! - It records a log offset, and everything after that offset is replayed on load (see
+//!   `snapshot.rs` in `millrace-coordinator`).
+//! - It is renamed into place only when the log is durable for everything that it contains.
+//! - Compaction keeps the tombstones after that offset
+//!   ([`millrace_engine::Log::keep_tombstones_from`]), so deleted state cannot reappear. Other
+//!   software keeps them only for `delete.retention.ms`, so an older snapshot is not used.
 
 use std::path::PathBuf;
 
@@ -33,21 +34,21 @@ use crate::shard::coordinators::group_loading::ReadingSnapshot;
 use crate::shard::coordinators::{Coordinators, Pending, Timer};
 use crate::shard::replicas::Replicas;
 
-/// Records of a piece.
+/// The number of records in one chunk.
 const PIECE_RECORDS: usize = 256;
-/// How often it is looked whether the log is durable, ms.
+/// The interval at which a finished snapshot checks whether the log is durable.
 const SETTLE_MS: u64 = 1_000;
-/// After a failure none is begun for so long, ms.
+/// The delay before another snapshot is attempted after a failure.
 const PAUSE_MS: u64 = 60_000;
 
-/// What is known of a partition's snapshots.
+/// The snapshot state of one partition.
 #[derive(Debug, Default)]
 pub(super) struct Snapshots {
-    /// The one that stands: its bytes, and when it was begun, ms since 1970.
+    /// The size of the snapshot on disk, and when it was started in ms since the Unix epoch.
     stored: Option<(u64, i64)>,
-    /// The coordinator was loaded from one.
+    /// Whether the coordinator was loaded from a snapshot.
     pub(super) was_loaded: bool,
-    /// Bytes of log behind it.
+    /// The bytes appended to the log since the snapshot.
     pub(super) tail_bytes: u64,
     taking: Option<Box<Taking>>,
     /// The snapshot that the coordinator is being loaded from.
@@ -63,11 +64,11 @@ struct Taking {
     walk: SnapshotWalk,
     file: Option<FileRef>,
     bytes: u64,
-    /// Appends of the coordinator that had failed when it was begun.
+    /// The coordinator's count of failed appends when the snapshot started.
     failed: u64,
-    /// Appends that had been begun when all was told.
+    /// The coordinator's count of started appends when the last chunk was produced.
     begun: u64,
-    /// They are decided, and what the snapshot may know ends at the trailer's `until`.
+    /// Whether those appends have completed. The trailer's `until` then bounds the snapshot.
     is_decided: bool,
 }
 
@@ -83,15 +84,15 @@ enum Stage {
     Committing,
 }
 
-/// Why a snapshot is given up.
+/// Why a snapshot is abandoned.
 pub(crate) enum Trouble {
     Io(IoError),
-    /// Nothing to tell anybody.
+    /// A shutdown or a failed append interrupted it, which is not logged.
     Gone,
 }
 
 impl Snapshots {
-    /// A snapshot was loaded: its bytes, and when it was begun.
+    /// Records the size and start time of the snapshot that was loaded.
     pub(super) const fn on_loaded(&mut self, bytes: u64, at_ms: i64) {
         self.stored = Some((bytes, at_ms));
         self.was_loaded = true;
@@ -99,14 +100,14 @@ impl Snapshots {
 }
 
 impl Coordinators {
-    /// Records are on their way into the log of a coordinator, as a batch of so many bytes.
+    /// Counts the size of a batch that is being appended to a coordinator's log.
     pub(super) fn count_tail(&mut self, id: PartitionId, bytes: usize) {
         if let Some(hosted) = self.groups.hosted.get_mut(&id) {
             hosted.snapshots.tail_bytes += bytes as u64;
         }
     }
 
-    /// Begins a snapshot if the log behind the last one has grown enough.
+    /// Starts a snapshot if the log has grown enough since the last one, or if that one is old.
     pub(super) fn maybe_begin_snapshot(
         &mut self,
         cx: &mut Context,
@@ -181,7 +182,7 @@ impl Coordinators {
         cx.ops.push(op(Token { owner: GROUP_TASKS_OWNER, seq: key.slot }));
     }
 
-    /// An operation of a snapshot ended.
+    /// Handles the completion of a snapshot's file operation.
     pub(super) fn on_snapshot_completion(
         &mut self,
         cx: &mut Context,
@@ -261,7 +262,7 @@ impl Coordinators {
         }
     }
 
-    /// Writes the next piece, or goes on behind the last.
+    /// Writes the next chunk, or moves on to the next stage after the last one.
     fn report_snapshot(
         &mut self,
         cx: &mut Context,
@@ -298,14 +299,14 @@ impl Coordinators {
         self.snapshot_op(cx, id, write);
     }
 
-    /// All is told: waits until nothing is under way that it may have missed or foreseen, and until
-    /// the log is durable as far as it knows it.
+    /// Writes the trailer once the appends that overlapped the snapshot have completed and the log
+    /// is durable up to them.
     fn settle_snapshot(&mut self, cx: &mut Context, replicas: &mut Replicas, id: PartitionId) {
         let Some(hosted) = self.groups.hosted.get_mut(&id) else { return };
         let Some(taking) = &mut hosted.snapshots.taking else { return };
         let Some(file) = taking.file.clone() else { return };
         if hosted.coordinator.appends_failed() != taking.failed {
-            // A group may have been out of sight that is there again.
+            // The snapshot may have missed a group whose deletion was then rolled back.
             self.give_up_snapshot(cx, replicas, id, Trouble::Gone);
             return;
         }
@@ -324,7 +325,7 @@ impl Coordinators {
         self.write_snapshot(cx, id, file, trailer);
     }
 
-    /// A snapshot that waits looks again.
+    /// Rechecks a snapshot that waits for its log to become durable.
     pub(super) fn on_group_snapshot_due(
         &mut self,
         cx: &mut Context,
@@ -357,7 +358,7 @@ impl Coordinators {
             hosted.snapshots.not_before = cx.now.mono.plus_ms(PAUSE_MS);
         }
         if let Some(path) = offsets_file(replicas, id, SNAPSHOT_ASIDE) {
-            // Whether it goes or not: the next one writes over it.
+            // The result is ignored, because the next snapshot overwrites the file.
             let token = Token { owner: GROUP_TASKS_OWNER, seq: u32::MAX };
             cx.ops.push(Op::Remove { token, path });
         }

@@ -29,16 +29,16 @@ use crate::shard::coordinators::{Coordinators, Pending};
 use crate::shard::network::shard_addresses::led_here;
 use crate::shard::replicas::Replicas;
 
-/// What a coordinator has taken in of its log, for whoever compares the two.
+/// A coordinator's state in a form that tests can compare with its log.
 #[derive(Clone, Debug)]
 pub struct GroupState {
-    /// The folder of its partition.
+    /// The partition's directory.
     pub directory: PathBuf,
-    /// Everything below this offset is taken in, and nothing else.
+    /// The state reflects exactly the records below this offset.
     pub next_offset: i64,
-    /// Whether it was loaded from a snapshot.
+    /// Whether the coordinator was loaded from a snapshot.
     pub had_snapshot: bool,
-    /// As a log without history would have it.
+    /// The state as the keys and values of a fully compacted log.
     pub records: BTreeMap<Vec<u8>, Vec<u8>>,
 }
 
@@ -141,12 +141,11 @@ impl Coordinators {
         self.maybe_begin_snapshot(cx, replicas, id);
     }
 
-    /// How many coordinators are loaded.
     pub(crate) fn loaded_groups(&self) -> usize {
         self.groups.hosted.values().filter(|hosted| hosted.coordinator.is_loaded()).count()
     }
 
-    /// What coordinators know that are loaded and have nothing on its way into their logs.
+    /// Returns the state of each loaded coordinator that has no append in flight.
     pub(crate) fn group_states(&self, replicas: &Replicas) -> Vec<GroupState> {
         let state = |(id, hosted): (&PartitionId, &Hosted<GroupCoordinator>)| {
             let coordinator = &hosted.coordinator;
@@ -166,8 +165,8 @@ impl Coordinators {
         self.groups.hosted.iter().filter_map(state).collect()
     }
 
-    /// Groups work by a new image: its topics are what they subscribe to, and its configurations, the
-    /// broker's and their own, hold from their next request on.
+    /// Gives the group coordinators a new image. They use its topics for subscriptions, and its
+    /// broker and group settings apply from their next request.
     pub(super) fn show_groups_image(&mut self, cx: &Context) {
         let view = topic_config::view(&cx.setup, &cx.image);
         let config = offsets_topic::group_config(&view);
@@ -189,7 +188,7 @@ impl Coordinators {
         }
     }
 
-    /// Does something for a group of this shard.
+    /// Passes a request to a group coordinator of this shard.
     pub(super) fn run_group_request(
         &mut self,
         cx: &mut Context,
@@ -222,7 +221,7 @@ impl Coordinators {
         }
     }
 
-    /// Topics are gone, and with them what groups have committed for them.
+    /// Deletes the committed offsets of deleted topics.
     pub(super) fn drop_offsets_of(
         &mut self,
         cx: &mut Context,
@@ -240,7 +239,7 @@ impl Coordinators {
         }
     }
 
-    /// Does what a coordinator wants done.
+    /// Executes a group coordinator's pending outputs.
     pub(super) fn drain_groups(
         &mut self,
         cx: &mut Context,
@@ -271,7 +270,7 @@ impl Coordinators {
         }
     }
 
-    /// It is computed what a group's expressions stand for.
+    /// Passes a coordinator the topics that match a group's regular expressions.
     pub(super) fn on_groups_resolved(
         &mut self,
         cx: &mut Context,
@@ -289,17 +288,17 @@ impl Coordinators {
     }
 }
 
-/// The partition that coordinates a group; none while the topic does not exist.
+/// Returns the partition that coordinates a group, or `None` if the topic does not exist yet.
 pub(crate) fn coordinator_of(cx: &Context, group_id: &str) -> Option<PartitionId> {
     offsets_topic::coordinator_partition_of(&cx.image, OFFSETS_TOPIC, group_id)
 }
 
-/// All partitions that coordinate groups.
+/// Returns the partitions of the offsets topic that this broker leads.
 pub(crate) fn coordinators(cx: &Context) -> Vec<PartitionId> {
     led_here(cx, offsets_topic::locations(&cx.image, OFFSETS_TOPIC))
 }
 
-/// A coordinator that has not loaded anything.
+/// Creates an empty group coordinator.
 pub(super) fn new_coordinator(cx: &mut Context) -> GroupCoordinator {
     let view = topic_config::view(&cx.setup, &cx.image);
     let config = offsets_topic::group_config(&view);

@@ -1,12 +1,9 @@
-//! Broker-side lag: every few seconds the shard writes down what its groups have committed, asks
-//! the owners of those partitions what there is to be read, and publishes how much of it is left.
+//! Computes consumer lag on the broker. Every few seconds a shard collects its groups' committed
+//! offsets, asks the shards that own those partitions for their watermarks, and publishes the
+//! difference.
 //!
-//! ```text
-//! timer ─▶ reports of all coordinators ─▶ a letter per owner ─▶ answers ─▶ published ─▶ timer
-//! ```
-//!
-//! Bounded by `millrace.group.metrics.max`; 0 turns it off. A shard without coordinators does
-//! nothing.
+//! `millrace.group.metrics.max` limits the number of series, and 0 disables them. A shard without
+//! coordinators does nothing.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -23,7 +20,7 @@ use crate::shard::context::partition::{PartitionId, owner_of};
 use crate::shard::coordinators::{Coordinators, Timer};
 use crate::shard::replicas::Replicas;
 
-/// Between the high watermark being asked for and being told.
+/// A lag computation that waits for watermarks from other shards.
 #[derive(Debug)]
 struct Round {
     number: u64,
@@ -33,7 +30,7 @@ struct Round {
     owners_left: usize,
 }
 
-/// What a shard remembers about its reports.
+/// The state of a shard's periodic lag computation.
 #[derive(Debug, Default)]
 pub(crate) struct LagRounds {
     number: u64,
@@ -42,7 +39,7 @@ pub(crate) struct LagRounds {
 }
 
 impl Coordinators {
-    /// A coordinator is loaded: from now on there is something to tell.
+    /// Starts the periodic computation when the first coordinator has loaded.
     pub(super) fn begin_lag_reports(&mut self, cx: &Context) {
         if self.lag.deadline.is_none() {
             self.set_lag_deadline(cx.now.mono);
@@ -87,7 +84,7 @@ impl Coordinators {
         }
     }
 
-    /// An owner says where its partitions end. The last one ends the round.
+    /// Records one shard's watermarks, and publishes the lag after the last shard has responded.
     pub(super) fn on_watermarks(
         &mut self,
         cx: &Context,
@@ -109,15 +106,15 @@ impl Coordinators {
         let lag = |report: GroupReport| {
             let lags = report.offsets.iter().map(|(topic, index, offset)| {
                 let readable = round.watermarks.get(&partition_id(cx, topic, *index)?)?;
-                // What was deleted is nobody's lag. The offset is of an earlier moment than the
-                // end, so it may lie beyond it.
+                // Deleted records do not count as lag. The offset and the end are sampled at
+                // different times, so the offset may be past the end.
                 Some((readable.end - readable.start.max(*offset)).max(0))
             });
             GroupLag { lags: lags.collect(), report }
         };
         let groups = round.reports.into_iter().map(lag).collect();
         let lags = GroupLags { groups, left_out: round.left_out };
-        // Read at this very moment; the next round tells.
+        // If a reader holds the lock right now, the next round publishes the lag.
         let _ = cx.counters.group_lags.publish(Arc::new(lags));
     }
 }
@@ -127,7 +124,7 @@ pub(crate) fn partition_id(cx: &Context, topic: &str, index: i32) -> Option<Part
     topic.partition(index).map(|_| PartitionId { topic: topic.id, index })
 }
 
-/// Somebody wants to know what there is to be read in partitions of this shard.
+/// Sends another shard the log start offsets and high watermarks that it requested.
 pub(super) fn report_watermarks(
     cx: &mut Context,
     replicas: &Replicas,
@@ -143,7 +140,7 @@ pub(super) fn report_watermarks(
     cx.send(to, CoordinatorMessage::Watermarks { number, watermarks });
 }
 
-/// The partitions that groups have committed offsets for, each once, by owner.
+/// Returns the distinct partitions with committed offsets, grouped by owning shard.
 fn lag_requests(cx: &Context, reports: &[GroupReport]) -> BTreeMap<ShardId, Vec<PartitionId>> {
     let mut requests: BTreeMap<ShardId, Vec<PartitionId>> = BTreeMap::new();
     for (topic, index, _) in reports.iter().flat_map(|report| &report.offsets) {

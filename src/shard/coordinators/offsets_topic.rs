@@ -1,8 +1,8 @@
-//! The topic in which groups' offsets and states lie: `__consumer_offsets`.
+//! The `__consumer_offsets` topic, which stores the offsets and state of groups.
 //!
-//! It is created when the first client looks for a coordinator, with Kafka's settings. Where Kafka
-//! insists on `offsets.topic.replication.factor` brokers and leaves consumers hanging without
-//! them, the factor here is at most the number of live brokers.
+//! It is created with Kafka's settings when a client first looks for a coordinator. Kafka makes
+//! consumers wait until there are `offsets.topic.replication.factor` brokers. Millrace instead caps
+//! the factor at the number of live brokers.
 
 use bytes::Bytes;
 use millrace_coordinator::{
@@ -21,10 +21,10 @@ use crate::config::View;
 use crate::shard::context::partition::PartitionId;
 use crate::shard::context::topics::OFFSETS_TOPIC;
 
-/// Most bytes that one batch of the topic may unpack to; ours are not packed.
+/// The limit on a batch's decompressed size. Millrace writes these batches uncompressed.
 const BATCH_BYTES_MAX: usize = 100 << 20;
 
-/// The topic as it is to be created.
+/// Returns the specification with which the topic is created.
 pub(crate) fn new_topic(view: &View<'_>, image: &Image) -> NewTopic {
     let size = [
         "offsets.topic.num.partitions",
@@ -36,9 +36,8 @@ pub(crate) fn new_topic(view: &View<'_>, image: &Image) -> NewTopic {
     topic
 }
 
-/// A compacted topic of the broker's own.
-///
-/// - `size`: the configurations of its partitions, its replicas, and the bytes of a segment.
+/// Returns the specification of a compacted internal topic. The array names the settings for its
+/// partition count, replication factor and segment size.
 pub(crate) fn internal_topic(
     view: &View<'_>,
     image: &Image,
@@ -61,7 +60,7 @@ pub(crate) fn internal_topic(
     }
 }
 
-/// What coordinators are configured with.
+/// Returns the group coordinator's settings.
 pub(super) fn group_config(view: &View<'_>) -> GroupConfig {
     let count = |name| usize::try_from(view.number(name)).unwrap_or(0);
     let time = |name| u64::try_from(view.number(name)).unwrap_or(0);
@@ -109,16 +108,14 @@ fn consumer_config(view: &View<'_>) -> ConsumerConfig {
     }
 }
 
-/// Records as one batch, ready to append.
-///
-/// - `producer`: id and epoch of the one in whose transaction they are.
+/// Encodes records as one batch. `producer` is the producer id and epoch of their transaction.
 pub(crate) fn encode(
     now: Now,
     records: &[GroupRecord],
     producer: Option<(i64, i16)>,
 ) -> ValidatedBatch {
     let stamp = producer.map(|(id, epoch)| {
-        // As Kafka's coordinators write them.
+        // Kafka's coordinators also use base sequence 0.
         ProducerStamp { id: ProducerId(id), epoch, base_sequence: 0 }
     });
     let mut builder = BatchBuilder::new(BatchSpec {
@@ -134,7 +131,8 @@ pub(crate) fn encode(
     ValidatedBatch::own(bytes, ProducerRules::Unnumbered)
 }
 
-/// The partition of an internal topic whose coordinator has a name; none while the topic does not exist.
+/// Returns the partition of an internal topic that coordinates the group or transactional id
+/// `name`, or `None` if the topic does not exist yet.
 pub(super) fn coordinator_partition_of(
     image: &Image,
     topic: &str,
@@ -145,38 +143,34 @@ pub(super) fn coordinator_partition_of(
     Some(PartitionId { topic: topic.id, index: partition_of(name, count) })
 }
 
-/// All partitions of an internal topic.
+/// Returns all partitions of an internal topic.
 pub(crate) fn locations(image: &Image, topic: &str) -> Vec<PartitionId> {
     let Some(topic) = image.topic(topic) else { return Vec::new() };
     let id = |index| PartitionId { topic: topic.id, index };
     topic.partitions().map(|partition| id(partition.index)).collect()
 }
 
-/// What lies in the log of an internal topic.
+/// An entry in the log of an internal topic.
 #[derive(Debug)]
 pub(crate) enum Entry<'a> {
-    /// A record.
     Record {
-        /// In whose transaction it is, if in one: it counts if that is committed.
+        /// The producer of a transactional record, which takes effect only on commit.
         producer_id: Option<i64>,
-        /// Its key.
         key: &'a [u8],
-        /// Its value; none for a tombstone.
+        /// The value, or `None` for a tombstone.
         value: Option<&'a [u8]>,
     },
-    /// The end of a producer's transaction.
+    /// The marker that ends a producer's transaction.
     End {
-        /// Whose.
         producer_id: i64,
-        /// Whether what was written in it counts.
         is_committed: bool,
     },
 }
 
-/// Gives what lies in whole batches to `take`; what is below `from` is left out.
+/// Passes the entries of complete batches to `take`, starting at offset `from`.
 ///
-/// - Returns the offset behind the last whole batch and how many records could not be read: they
-///   are passed over, as Kafka does.
+/// Returns the offset after the last complete batch and the number of unreadable records, which are
+/// skipped as in Kafka.
 pub(crate) fn decode(
     bytes: &Bytes,
     from: i64,

@@ -1,8 +1,9 @@
-//! Transactions reach over several brokers: a coordinator here ends them in partitions that others lead, and
-//! the leader of a partition here asks a coordinator elsewhere whether the partition is in one.
+//! Sends transaction requests to other brokers. A coordinator writes markers to partitions that
+//! other brokers lead, and a partition leader verifies or adds its partition at a remote
+//! coordinator.
 //!
-//! What cannot be asked is answered as if its partition had no leader: whoever asks tries again.
-//! Source: KIP-98, KIP-890.
+//! A request that cannot be delivered fails with `NOT_LEADER_OR_FOLLOWER`, so that the caller
+//! retries. Source: KIP-98, KIP-890.
 
 use std::collections::BTreeMap;
 
@@ -26,10 +27,10 @@ use crate::shard::network::Network;
 use crate::shard::network::channels::{Channel, Sent};
 use crate::shard::replicas::partitions::refuse;
 
-/// How long another broker may take, ms.
+/// The request timeout.
 const TIMEOUT_MS: u64 = 10_000;
 
-/// What was asked of another broker, and of which partition.
+/// A pending request to another broker.
 #[derive(Debug)]
 pub(crate) struct Remote {
     ticket: Ticket,
@@ -38,7 +39,7 @@ pub(crate) struct Remote {
     is_sent: bool,
 }
 
-/// What a shard has asked other brokers.
+/// A shard's pending transaction requests to other brokers.
 #[derive(Debug, Default)]
 pub(crate) struct Remotes {
     by_broker: BTreeMap<BrokerId, BTreeMap<u64, Remote>>,
@@ -46,8 +47,8 @@ pub(crate) struct Remotes {
 }
 
 impl Coordinators {
-    /// Asks another broker, if it leads the partition and this is something that brokers ask each other.
-    /// Otherwise the ask comes back.
+    /// Sends an inter-broker request to the partition's leader if that is another broker. Otherwise
+    /// it returns the request to be served locally.
     pub(super) fn request_elsewhere(
         &mut self,
         cx: &mut Context,
@@ -91,7 +92,7 @@ impl Coordinators {
         None
     }
 
-    /// Asks a broker all that waits for it.
+    /// Sends all unsent requests for a broker.
     pub(super) fn request_from_broker(
         &mut self,
         cx: &mut Context,
@@ -110,7 +111,6 @@ impl Coordinators {
         self.remotes.by_broker.insert(broker, requests);
     }
 
-    /// A broker has answered.
     pub(super) fn on_broker_response(
         &mut self,
         cx: &mut Context,
@@ -132,7 +132,7 @@ impl Coordinators {
         cx.respond(remote.ticket, response);
     }
 
-    /// A broker cannot be reached: what it was asked is not known.
+    /// Fails the pending requests to an unreachable broker. Their outcome is unknown.
     pub(super) fn on_broker_lost(
         &mut self,
         cx: &mut Context,
@@ -170,7 +170,7 @@ fn membership_response(remote: &Remote, sent: Sent, frame: &Bytes) -> Option<Own
     let response = match (&**request, error.or(first)) {
         (TxnRequest::Add { .. }, None) => TxnResponse::Added(Ok(())),
         (TxnRequest::Add { .. }, Some(error)) => TxnResponse::Added(Err(error)),
-        // That a partition is not in the transaction is an answer, and no failure.
+        // A partition that is not in the transaction is a valid result, not a failure.
         (_, None) => TxnResponse::Missing(Ok(Vec::new())),
         (_, Some(ErrorCode::InvalidTxnState | ErrorCode::TransactionAbortable)) => {
             TxnResponse::Missing(Ok(failed

@@ -29,23 +29,23 @@ use crate::shard::coordinators::{Coordinators, Pending, transactions_topic};
 use crate::shard::network::Network;
 use crate::shard::replicas::Replicas;
 
-/// With fewer producer ids left than this, the next block is asked for.
+/// The next block of producer ids is requested when fewer than this many are left.
 const IDS_MIN: i64 = 100;
 
-/// What a shard knows of transactions.
+/// The state that a shard's transaction coordinators share.
 #[derive(Debug, Default)]
 pub(super) struct Transactions {
-    /// Clients are served: what is loaded may do its work.
+    /// Whether the shard serves clients. Coordinators load only from then on.
     is_begun: bool,
-    /// Producer ids for new transactional ids, and the block after them.
+    /// The producer ids for new transactional ids. `ids_next` is the following block.
     ids: Range<i64>,
     ids_next: Range<i64>,
     is_requesting_ids: bool,
-    /// Partitions of this shard in which a transaction may be open.
+    /// The partitions of this shard that may have an open transaction.
     open: BTreeSet<PartitionId>,
     has_timer: bool,
     inquiry: hanging::Inquiry,
-    /// When serving began: the time of transactions whose records claim to be from the future.
+    /// When serving began. It replaces transaction timestamps that lie in the future.
     since: WallMs,
 }
 
@@ -83,7 +83,7 @@ impl Coordinators {
         }
     }
 
-    /// Coordinators work by a new image: its configurations hold from their next request on.
+    /// Gives the transaction coordinators new settings, which apply from their next request.
     pub(super) fn show_transactions_image(&mut self, cx: &Context) {
         if self.txns.hosted.is_empty() {
             return;
@@ -94,7 +94,7 @@ impl Coordinators {
         }
     }
 
-    /// Clients are served from now on: coordinators load, and what is open is looked for.
+    /// Loads the coordinators and finds open transactions, once the shard serves clients.
     pub(crate) fn begin_transactions(&mut self, cx: &mut Context, replicas: &mut Replicas) {
         self.transactions.since = cx.now.wall;
         self.transactions.is_begun = true;
@@ -108,7 +108,7 @@ impl Coordinators {
         self.set_stray_timer(cx, cx.now);
     }
 
-    /// Does something for a transactional id of this shard.
+    /// Passes a request to a transaction coordinator of this shard.
     pub(super) fn run_transaction_request(
         &mut self,
         cx: &mut Context,
@@ -129,7 +129,7 @@ impl Coordinators {
         }
     }
 
-    /// Sees to it that there are producer ids when one is needed.
+    /// Requests the next block of producer ids before the current one runs out.
     fn replenish_ids(&mut self, cx: &mut Context) {
         let transactions = &mut self.transactions;
         if transactions.ids.is_empty() {
@@ -144,7 +144,7 @@ impl Coordinators {
         }
     }
 
-    /// A block of producer ids has come, or has not.
+    /// Handles the controller's response to a request for producer ids.
     pub(crate) fn on_transaction_ids(
         &mut self,
         cx: &mut Context,
@@ -164,7 +164,7 @@ impl Coordinators {
         }
     }
 
-    /// Does what a coordinator wants done.
+    /// Executes a transaction coordinator's pending effects.
     fn drain_transactions(
         &mut self,
         cx: &mut Context,
@@ -208,9 +208,10 @@ impl Coordinators {
         cx.counters.transactions_open.set(open as u64);
     }
 
-    /// A transaction with a synced topic in it has its states synced. Else a power loss would keep its records and
-    /// take their commit, or leave an earlier commit to be repeated over them. A new producer has not said yet where
-    /// it writes, and its epoch must not be given out twice.
+    /// Fsyncs a transaction's state if the transaction includes a topic that is fsynced. Otherwise
+    /// a power failure could keep its records and lose their commit, or replay an earlier commit
+    /// over them. A new producer's state is fsynced too: its topics are not known yet, and its
+    /// epoch must not be issued twice.
     fn maybe_demand_sync(
         &mut self,
         cx: &mut Context,
@@ -236,7 +237,7 @@ impl Coordinators {
         }
     }
 
-    /// Has a marker written; a topic that is gone needs none.
+    /// Writes a transaction marker to a partition. A deleted topic needs none.
     fn mark(
         &mut self,
         cx: &mut Context,
@@ -345,7 +346,8 @@ impl Coordinators {
     }
 }
 
-/// The partition that coordinates a transactional id; none while the topic does not exist.
+/// Returns the partition that coordinates a transactional id, or `None` if the topic does not
+/// exist.
 pub(crate) fn transaction_coordinator_of(
     cx: &Context,
     transactional_id: &str,

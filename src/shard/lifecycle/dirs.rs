@@ -1,8 +1,8 @@
-//! What the node's folders are to each other: whether they belong together, and which has the metadata
-//! log. Decided from what they hold, never from their order or paths.
+//! Validates that the node's directories belong together, and finds the one with the metadata log.
+//! The decision depends on their contents, never on their order or paths.
 //!
-//! What does not fit ends the start and leaves everything as it is. Pure: who looked into the folders is
-//! `start.rs`. Where partitions lie is decided once the metadata log is read, in `locations.rs`.
+//! An inconsistency aborts startup before anything is modified. This module does no I/O: `start.rs`
+//! scans the directories. `locations.rs` locates the partitions after the metadata log is read.
 //!
 //! Source: Kafka's `MetaPropertiesEnsemble.verify` and `KafkaRaftServer.initializeLogDirs`.
 
@@ -17,23 +17,23 @@ use crate::setup::{METADATA_DIRECTORY, Setup};
 use crate::shard::lifecycle::files::checkpointed_shard;
 use crate::shard::metadata::controller::snapshot::BOOTSTRAP_FILE;
 
-/// One of the node's folders, as it was found.
+/// The result of scanning one of the node's directories.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Found {
-    /// Its `meta.properties`.
+    /// The contents of `meta.properties`.
     pub properties: Option<MetaProperties>,
-    /// The names in it.
+    /// The names of the directory's entries.
     pub names: BTreeSet<String>,
-    /// It has a metadata log, and there is something in that.
+    /// Whether it holds a non-empty metadata log.
     pub has_metadata_log: bool,
-    /// A folder in it that holds a partition. Looked for only where there is no metadata log.
+    /// One of its partition directories. This is searched for only if there is no metadata log.
     pub partition: Option<String>,
-    /// Why it cannot be used.
+    /// Why the directory is unusable.
     pub failure: Option<String>,
 }
 
 impl Found {
-    /// What tells that a broker has served from it.
+    /// Returns the name of an entry that shows that a broker has used the directory.
     fn trace(&self) -> Option<&str> {
         let is_trace = |name: &&String| {
             matches!(name.as_str(), RECOVERY_POINT_FILE | HIGH_WATERMARK_FILE)
@@ -43,18 +43,17 @@ impl Found {
     }
 }
 
-/// What the folders are to each other.
+/// The result of validating the directories.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Belonging {
-    /// The cluster's id; none for a new cluster for which nobody chose one.
+    /// The cluster id, or `None` for a new cluster without a configured id.
     pub cluster_id: Option<String>,
-    /// Which has the metadata log, or is to have it.
+    /// The index of the directory that holds or will hold the metadata log.
     pub metadata: usize,
 }
 
-/// Judges the folders, in the order of [`Setup::dirs`].
-///
-/// The error names the plainest cause and says what to do.
+/// Validates the directories, which are in the order of [`Setup::dirs`]. The error names the most
+/// likely cause and a remedy.
 pub(super) fn judge(setup: &Setup, found: &[Found]) -> Result<Belonging, String> {
     let log_dirs = &found[..setup.log_dirs.len()];
     if log_dirs.iter().all(|dir| dir.failure.is_some()) {
@@ -74,9 +73,9 @@ pub(super) fn judge(setup: &Setup, found: &[Found]) -> Result<Belonging, String>
         (0..found.len()).filter(|index| found[*index].has_metadata_log).collect();
     let metadata = match with_log[..] {
         [only] => only,
-        // The controllers have it; what is here of it is Apache Kafka's own copy.
+        // The controllers hold the log. Any local one is a copy that Apache Kafka left.
         _ if setup.membership.is_some() && !is_controller => with_log.first().copied().unwrap_or(0),
-        // The other controllers have it.
+        // This controller fetches the log from the others.
         [] if is_controller => planned_metadata_dir(setup, found),
         [] => new_metadata_dir(setup, found)?,
         [first, second, ..] => {
@@ -110,7 +109,8 @@ fn failures(setup: &Setup, found: &[Found]) -> String {
     failed.collect::<Vec<_>>().join("; ")
 }
 
-/// The one cluster that all folders belong to, and all to this node.
+/// Returns the cluster id, after checking that all directories belong to that cluster and this
+/// node.
 fn cluster_id(setup: &Setup, found: &[Found]) -> Result<Option<String>, String> {
     let formatted =
         || found.iter().enumerate().filter_map(|(at, dir)| Some((at, dir.properties.as_ref()?)));
@@ -152,7 +152,7 @@ fn cluster_id(setup: &Setup, found: &[Found]) -> Result<Option<String>, String> 
     }
 }
 
-/// No two folders are copies of one.
+/// Checks that no directory is a copy of another.
 fn check_directory_ids(setup: &Setup, found: &[Found]) -> Result<(), String> {
     let mut seen = BTreeMap::new();
     for (index, dir) in found.iter().enumerate() {
@@ -171,8 +171,8 @@ fn check_directory_ids(setup: &Setup, found: &[Found]) -> Result<(), String> {
     Ok(())
 }
 
-/// Where a new cluster's metadata log is to be. There may be none only where nothing was served yet:
-/// one that was made beside partitions would know none of them.
+/// Chooses the directory for a new cluster's metadata log. It fails if any directory has been used
+/// before, because a new metadata log would not know the existing partitions.
 fn new_metadata_dir(setup: &Setup, found: &[Found]) -> Result<usize, String> {
     if found.iter().any(|dir| dir.failure.is_some()) {
         return Err(format!(
@@ -196,12 +196,12 @@ fn new_metadata_dir(setup: &Setup, found: &[Found]) -> Result<usize, String> {
 }
 
 fn planned_metadata_dir(setup: &Setup, found: &[Found]) -> usize {
-    // Kafka's formatter writes this one where the metadata log is to be.
+    // `kafka-storage format` writes this file to the metadata directory.
     let formatted = found.iter().position(|dir| dir.names.contains(BOOTSTRAP_FILE));
     setup.metadata_dir_index.or(formatted).unwrap_or(0)
 }
 
-/// Whether names are those of a partition's files.
+/// Whether a directory with these entries holds a partition.
 pub(super) fn is_partition<'a>(names: impl IntoIterator<Item = &'a str>) -> bool {
     let is_segment = |name: &str| {
         let base = name.strip_suffix(".log");

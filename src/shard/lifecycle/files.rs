@@ -1,8 +1,9 @@
-//! Checkpoints while the broker runs: small files, written aside and renamed.
+//! Writes the periodic checkpoints, each to a temporary file that is then renamed.
 //!
-//! Not synced: a checkpoint that a power loss tears fails its CRC and is not used, and a sync every
-//! few seconds would make the filesystem's journal wait for all the data in flight. The first one after
-//! an unclean stop is, and after a cut; see `renewal.rs` and `truncations.rs`.
+//! They are not fsynced. A checkpoint torn by a power failure fails its CRC and is ignored, and an
+//! fsync every few seconds would make the filesystem journal wait for all data in flight. Only the
+//! first checkpoint after an unclean shutdown (`renewal.rs`) or a truncation (`truncations.rs`) is
+//! fsynced.
 
 use std::path::PathBuf;
 
@@ -13,8 +14,8 @@ use crate::shard::context::messages::MessageBatch;
 use crate::shard::lifecycle::offsets::OFFSET_FILES;
 use crate::shard::lifecycle::{Supervisor, create, token};
 
-/// Token numbers of these writes' ops; the start's and the stop's numbers stay below. Each job has
-/// [`STEPS`] of them.
+/// The first token sequence number of these writes. Startup and shutdown use lower ones. Each job
+/// has [`STEPS`] numbers.
 const SEQ_BASE: u32 = 1 << 30;
 const STEPS: u32 = 4;
 const STEP_OPEN: u32 = 0;
@@ -22,15 +23,15 @@ const STEP_TRUNCATE: u32 = 1;
 const STEP_WRITE: u32 = 2;
 const STEP_RENAME: u32 = 3;
 
-/// Jobs of each log dir: the shard's checkpoint, and Kafka's files behind it.
+/// The number of jobs per log directory: the shard's checkpoint, then Kafka's checkpoint files.
 const JOBS: usize = 1 + OFFSET_FILES.len();
 
-/// The job that writes a file of a log dir: 0 for the shard's checkpoint.
+/// Returns the job number for a file in a log directory. File 0 is the shard's checkpoint.
 pub(super) fn job(log_dir: usize, file: usize) -> u32 {
     u32::try_from(log_dir * JOBS + file).unwrap_or(u32::MAX)
 }
 
-/// A checkpoint on its way to the disk.
+/// A checkpoint write in flight.
 #[derive(Debug, Default)]
 pub(super) struct SlowWrite {
     content: Bytes,
@@ -42,23 +43,22 @@ pub(super) struct SlowWrite {
 const PREFIX: &str = "millrace-shard-";
 const SUFFIX: &str = ".checkpoint";
 
-/// The shard whose checkpoint a file of a log dir is, if it is one.
+/// Returns the shard number if `name` is the file name of a shard checkpoint.
 pub(crate) fn checkpointed_shard(name: &str) -> Option<u16> {
     name.strip_prefix(PREFIX)?.strip_suffix(SUFFIX)?.parse().ok()
 }
 
-/// The file name of a shard's checkpoint.
 pub(super) fn checkpoint_name(shard: u16) -> String {
     format!("{PREFIX}{shard}{SUFFIX}")
 }
 
 impl Supervisor<'_> {
-    /// Where this shard's checkpoint of a log dir lies: in that dir, so that it goes where the dir goes.
+    /// Returns the path of this shard's checkpoint. It is inside the log directory that it
+    /// describes, so that the two move together.
     pub(super) fn checkpoint_path(&self, log_dir: usize) -> PathBuf {
         self.cx.setup.log_dirs[log_dir].path.join(checkpoint_name(self.cx.id.0))
     }
 
-    /// Starts writing the shard's checkpoints.
     pub(super) fn begin_checkpoints(&mut self) {
         for dir in self.cx.used_log_dirs() {
             let (path, content) = (self.checkpoint_path(dir), self.shard_checkpoint(dir));
@@ -66,7 +66,7 @@ impl Supervisor<'_> {
         }
     }
 
-    /// The same so that they outlive the machine.
+    /// Starts writing the shard's checkpoints with fsync, so that they survive a power failure.
     pub(super) fn begin_synced_checkpoints(&mut self) {
         for dir in self.cx.used_log_dirs() {
             let (path, content) = (self.checkpoint_path(dir), self.shard_checkpoint(dir));
@@ -76,13 +76,13 @@ impl Supervisor<'_> {
         }
     }
 
-    /// Whether one of them is on its way.
+    /// Whether a write of this shard's checkpoints is in flight.
     pub(super) fn is_writing_checkpoints(&self) -> bool {
         self.cx.used_log_dirs().any(|dir| self.lifecycle.writes.contains_key(&job(dir, 0)))
     }
 
-    /// Starts writing a file aside, to be renamed once it is written. A job that is under way goes
-    /// on, and the new content waits for the next time.
+    /// Starts writing a temporary file that is then renamed to `path`. If the job is already in
+    /// flight, the new content is left for the next interval.
     pub(super) fn begin_slow_write(&mut self, job: u32, path: PathBuf, content: Bytes) {
         if self.lifecycle.writes.contains_key(&job) {
             return;
@@ -94,7 +94,7 @@ impl Supervisor<'_> {
         self.lifecycle.writes.insert(job, SlowWrite { content, file: None, aside, path });
     }
 
-    /// Takes the next step of such a write. True if the completion was one of theirs.
+    /// Runs the next step of a checkpoint write. Returns true if the completion belonged to one.
     pub(super) fn on_slow_write_completion(
         &mut self,
         completion: &Completion<MessageBatch>,
@@ -121,7 +121,7 @@ impl Supervisor<'_> {
         if !worked {
             self.lifecycle.truncations.on_write_failed();
         }
-        // What cannot be written (a full disk) is left out; the last one stays.
+        // A failed write, as on a full disk, is abandoned. The previous file stays in place.
         let write = self.lifecycle.writes.remove(&job).filter(|_| worked);
         let Some(mut write) = write else { return true };
         let next = token(seq + 1);

@@ -1,11 +1,12 @@
-//! Keeps a node from running a second cluster at the address of a member of an existing one.
+//! Keeps a node from creating a second cluster at the address of a member of an existing one.
 //!
-//! The members of a cluster redial each other's addresses ten times a second (`cluster/probes.rs`). A node with
-//! an empty disk therefore listens for `millrace.discovery.ms` before it creates a cluster. If a member calls,
-//! the process ends and reports where the cluster is; `main` records that and joins.
+//! The members of a cluster redial each other ten times a second (`metadata/probes.rs`). A node
+//! with an empty disk therefore listens for `millrace.discovery.ms` before it creates a cluster. If
+//! a member connects, the process exits and reports the cluster's address, which `main` records and
+//! then joins.
 //!
-//! If all nodes have the same `--join` list, the first of them also waits until each of the others has called
-//! with an empty disk. A member that is merely down never does that.
+//! If all nodes have the same `--join` list, the first one also waits until each of the others has
+//! connected with an empty disk. A member that is merely down never does that.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -18,7 +19,7 @@ use crate::shard::context::Control;
 use crate::shard::context::messages::LifecycleMessage;
 use crate::shard::lifecycle::{Supervisor, Timer};
 
-/// How far the creation of a cluster is (shard 0 only).
+/// The progress of creating a cluster (shard 0 only).
 #[derive(Debug, Default)]
 pub(super) enum Founding {
     /// This process has not found an empty disk.
@@ -26,7 +27,7 @@ pub(super) enum Founding {
     No,
     /// The node listens for other nodes.
     Waiting {
-        /// The addresses of the nodes that have called with an empty disk.
+        /// The addresses of the nodes that have connected with an empty disk.
         empty: BTreeSet<String>,
         has_listened: bool,
     },
@@ -35,7 +36,7 @@ pub(super) enum Founding {
 }
 
 impl Supervisor<'_> {
-    /// Starts the wait before a cluster is created. Returns false if the start may continue.
+    /// Starts the wait before a cluster is created. Returns false if startup may continue.
     pub(super) fn wait_before_founding(&mut self) -> bool {
         let discovery = &self.cx.setup.discovery;
         let (wait_ms, peers) = (discovery.wait_ms, discovery.founding_peers);
@@ -73,7 +74,7 @@ impl Supervisor<'_> {
         }
     }
 
-    /// Shard 0: another node has probed this one, which is in no quorum.
+    /// Handles another node's probe while this node is not in a quorum.
     fn on_probed_while_alone(&mut self, caller: &Caller) {
         let address = host_and_port(&caller.host, caller.port);
         if caller.cluster_id.is_empty() {
@@ -106,7 +107,7 @@ impl Supervisor<'_> {
         }
     }
 
-    /// Shard 0: another node has probed this one.
+    /// Handles another node's probe on shard 0.
     pub(super) fn on_probed(&mut self, caller: &Caller) {
         if !self.metadata.has_quorum() {
             self.on_probed_while_alone(caller);

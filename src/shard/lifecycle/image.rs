@@ -11,14 +11,14 @@ use crate::shard::context::known::Known;
 use crate::shard::lifecycle::Supervisor;
 
 impl Supervisor<'_> {
-    /// The registrations of brokers are new.
+    /// Switches to multi-broker operation when the image first contains another broker.
     fn note_peers(&mut self) {
         let me = BrokerId(self.cx.setup.node_id);
         if !self.cx.has_peers && self.cx.image.brokers().any(|broker| broker.id != me) {
             self.cx.has_peers = true;
             if self.cx.is_serving() {
                 self.replicas.look_at_replicas_later(self.cx);
-                // The rates of replication count from now on.
+                // Replication throttles apply from now on.
                 self.update_quotas();
             }
         }

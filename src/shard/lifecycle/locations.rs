@@ -1,21 +1,22 @@
-//! Where each partition lives: in the log dir that has its folder, wherever that dir lies now.
+//! Locates each partition. It belongs to the log directory that contains its directory, whatever
+//! that log directory's current path is.
 //!
 //! ```text
-//!  folder found in    the metadata names as its directory           the partition
-//!  ─────────────────  ────────────────────────────────────────────  ────────────────────────────────────
-//!  one log dir        any                                           is served from there
-//!  several            any                                           the start ends: one is a copy
-//!  none               one that is here                              is made there: it was never begun
-//!  none               one that is not here, or a lost one           is offline, until the dir is back
-//!  none               none yet, and all dirs of the last life are   is made
-//!                     here
-//!  none               none yet, and one of them is missing          is offline: it may be there
+//! found in       directory in the metadata                   result
+//! ─────────────  ──────────────────────────────────────────  ──────────────────────────────
+//! one log dir    any                                         served from there
+//! several        any                                         startup fails: one is a copy
+//! none           an online one                               created there (never started)
+//! none           a missing one, or marked as lost            offline until the disk returns
+//! none           unassigned; all registered dirs are online  created in the emptiest dir
+//! none           unassigned; a registered dir is missing     offline: it may be in that dir
 //! ```
 //!
-//! What would be offline is made anew if no configured log dir is missing and another broker has all of it: a disk
-//! was replaced. If all disks were replaced, any other replica is enough where the controller elects by the logs.
+//! A partition that would be offline is created empty if no configured log directory is missing and
+//! another broker has a complete replica, because that indicates a replaced disk. If all disks were
+//! replaced and the controller elects by comparing logs, any other replica is enough.
 //!
-//! Pure. Source: KIP-858, Kafka's `LogManager.loadLog` (a partition in two dirs).
+//! This module does no I/O. Source: KIP-858, Kafka's `LogManager.loadLog` (duplicate partitions).
 
 use std::collections::BTreeMap;
 
@@ -26,17 +27,17 @@ use millrace_wire::Uuid;
 use crate::shard::context::known::{Location, other_replicas};
 use crate::shard::context::partition::PartitionId;
 
-/// What is known of all partitions of this node.
+/// The locations of all partitions of this node.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Locations {
     pub by_partition: BTreeMap<PartitionId, Location>,
-    /// Partitions of which the metadata says something else, with the id of the dir that has them.
+    /// The partitions whose directory in the metadata is outdated, with the actual directory id.
     pub assigned: Vec<(PartitionId, Uuid)>,
-    /// Partitions that are offline, by the dir that they are in; [`directory::LOST`] if none knows.
+    /// The offline partitions by directory id, or under [`directory::LOST`] if that is unknown.
     pub offline: BTreeMap<Uuid, Vec<String>>,
 }
 
-/// A partition with a folder in two log dirs.
+/// A partition that exists in two log directories.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Duplicate {
     pub directory: String,
@@ -58,10 +59,10 @@ pub(super) fn are_all_new(image: &Image, node: BrokerId, dirs: &[Option<Uuid>]) 
     !registered.is_empty() && registered.iter().all(|id| !dirs.contains(&Some(*id)))
 }
 
-/// Finds each partition's home.
+/// Locates each partition of `node`.
 ///
-/// - `dirs`: the ids of the log dirs; none for one that is not used.
-/// - `directories`: the log dirs that have a folder of a partition.
+/// - `dirs`: the id of each log directory, or `None` if it is not in use.
+/// - `directories`: the log directories in which each partition was found.
 pub(super) fn find(
     image: &Image,
     node: BrokerId,
@@ -125,7 +126,7 @@ pub(super) fn find(
     Ok(locations)
 }
 
-/// The log dir that has the fewest partitions, as Kafka chooses; none if none is used.
+/// Returns the usable log directory with the fewest partitions, which is Kafka's choice too.
 fn emptiest(dirs: &[Option<Uuid>], counts: &[usize]) -> Option<usize> {
     let used = (0..dirs.len()).filter(|index| dirs[*index].is_some());
     used.min_by_key(|index| counts[*index])
@@ -145,7 +146,8 @@ mod tests {
     const B: Uuid = Uuid(12);
     const C: Uuid = Uuid(13);
 
-    /// A cluster whose node was last registered with these dirs, with a partition for each of the others.
+    /// Builds an image whose node has the `registered` log directories, and one partition for each
+    /// entry of `directories`.
     fn image(registered: &[Uuid], directories: &[Uuid]) -> std::sync::Arc<Image> {
         let registration = RegisterBrokerRecord {
             broker_id: NODE,
@@ -249,7 +251,7 @@ mod tests {
             locations(&found),
             [Location::New(0), Location::Offline, Location::Offline, Location::Offline]
         );
-        // The second start without it knows no more of the dir than this.
+        // A second startup without the directory knows it only from this assignment.
         assert_eq!(found.assigned, [(id(2), directory::LOST)]);
         let lost = vec!["t-2".to_owned(), "t-3".to_owned()];
         let offline = [(directory::LOST, lost), (B, vec!["t-1".to_owned()])];

@@ -1,10 +1,10 @@
-//! A log dir that goes while it is served from: its disk was unmounted, or taken out. Or one that becomes
-//! read-only, as the kernel makes a filesystem that it finds damaged: it gets no new partitions.
+//! Handles a log directory that disappears at runtime because its disk was unmounted or removed. A
+//! directory that becomes read-only, as a corrupt filesystem does, only gets no new partitions.
 //!
-//! What is written by its path from then on would land in the mount point, and be hidden by the disk when it
-//! is back. So its partitions are refused until the next start, as those of a log that failed, nothing is
-//! written there any more, and new partitions go elsewhere. Source: Kafka's `ReplicaManager`,
-//! `handleLogDirFailure`.
+//! Writes to a vanished directory's path would land in the mount point and be hidden when the disk
+//! returns. Its partitions therefore reject requests until the next startup, like failed logs.
+//! Nothing more is written there, and new partitions go elsewhere. Source: Kafka's
+//! `ReplicaManager.handleLogDirFailure`.
 
 use std::collections::BTreeSet;
 
@@ -14,10 +14,9 @@ use crate::shard::context::messages::LifecycleMessage;
 use crate::shard::lifecycle::Supervisor;
 
 impl Supervisor<'_> {
-    /// Whoever drives the shard has found that a folder of this node is not what it was at the start. The
-    /// first shard that is told tells the others: nobody is refused by one while another still takes in.
-    ///
-    /// - `dir`: by its index in [`crate::setup::Setup::dirs`].
+    /// Handles the event loop's report that a directory was unmounted or replaced. The first shard
+    /// to learn of it notifies the others, so that no shard keeps accepting writes. `dir` is an
+    /// index into [`crate::setup::Setup::dirs`].
     pub(crate) fn lose_dir(&mut self, dir: usize) {
         let is_news = self.cx.directory_ids.get(dir).is_some_and(Option::is_some);
         if is_news && self.cx.is_serving() {
@@ -26,14 +25,14 @@ impl Supervisor<'_> {
         self.give_up_dir(dir);
     }
 
-    /// Refuses what lies in a log dir that is gone.
+    /// Takes a log directory offline on this shard.
     pub(super) fn give_up_dir(&mut self, dir: usize) {
         let has_log = self.metadata.has_controller() || self.metadata.has_quorum();
         let has_metadata = has_log && dir == self.cx.metadata_dir;
         if has_metadata && self.cx.is_serving() {
             let path = self.cx.setup.dir(dir).path.display();
             let reason = format!("{path}: it is not there any more, and it has the metadata log");
-            // The others end with it, as if killed: nothing can be written down for them.
+            // The other shards exit as if killed, because no metadata can be written any more.
             self.cx.send_all(|| LifecycleMessage::Exit);
             return self.cx.fail(reason);
         }
@@ -53,8 +52,8 @@ impl Supervisor<'_> {
         self.metadata.report_of_lost_dir(self.cx, id);
     }
 
-    /// Shard 0: new partitions go to log dirs that can be written to, if there are any. What lies in the
-    /// others is read.
+    /// Keeps new partitions out of read-only log directories, unless all of them are read-only.
+    /// Existing partitions there can still be read.
     pub(crate) fn avoid_read_only_dirs(&mut self) {
         if self.cx.id != ShardId(0) || !self.cx.is_serving() {
             return;
@@ -75,7 +74,7 @@ impl Supervisor<'_> {
         self.register_log_dirs();
     }
 
-    /// Tells the controller which log dirs take partitions.
+    /// Reports to the controller which log directories accept new partitions.
     fn register_log_dirs(&mut self) {
         let taking = self.cx.used_log_dirs().filter(|dir| !self.lifecycle.avoided.contains(dir));
         let ids = taking.filter_map(|dir| self.cx.directory_ids[dir]).collect();

@@ -1,4 +1,4 @@
-//! The metadata log at a start: opened, and replayed into the cluster's image.
+//! Opens the metadata log at startup and replays it into an image.
 
 use std::sync::Arc;
 
@@ -18,11 +18,11 @@ use crate::shard::lifecycle::{Supervisor, Timer};
 use crate::shard::metadata::controller::{self, snapshot};
 use crate::shard::metadata::quorum::{has_quorum, metadata_log_config};
 
-/// Bytes of the metadata log that are read at once.
+/// The size of one read of the metadata log.
 const REPLAY_BYTES: u32 = 4 << 20;
 
 impl Supervisor<'_> {
-    /// Reads what a new cluster begins with, should this controller be the first to lead it.
+    /// Reads the bootstrap records, in case this controller becomes the cluster's first leader.
     pub(super) fn read_formatted(&mut self) {
         if self.cx.setup.controller_role().is_none() {
             return;
@@ -57,7 +57,7 @@ impl Supervisor<'_> {
         self.on_metadata_events(events);
     }
 
-    /// Completions while the metadata log opens and is read.
+    /// Handles a completion while the metadata log is being opened and replayed.
     pub(super) fn on_metadata_opening(&mut self, completion: Completion<MessageBatch>) {
         if let Completion::Read { token, result } = &completion
             && token.owner == CONTROLLER_OWNER
@@ -80,7 +80,7 @@ impl Supervisor<'_> {
         self.on_metadata_events(events);
     }
 
-    /// The metadata log waited for descriptors or memory to open.
+    /// Retries opening the metadata log after a shortage of file descriptors or memory.
     pub(super) fn on_metadata_due(&mut self) {
         self.lifecycle.metadata_log_deadline = None;
         if !self.lifecycle.start.is_reading_metadata() {
@@ -146,7 +146,7 @@ impl Supervisor<'_> {
         }
     }
 
-    /// Reads the next piece of the metadata log, or goes on to the partitions at its end.
+    /// Reads the next chunk of the metadata log, or ends the replay at the log's end.
     fn read_metadata(&mut self) {
         let start = &mut self.lifecycle.start;
         let Some(log) = &mut start.log else { return };
@@ -184,20 +184,21 @@ impl Supervisor<'_> {
         }
     }
 
-    /// The image is known: what the log dirs hold is compared with it.
+    /// Continues startup with the replayed image, or with the quorum if the node belongs to one.
     fn end_replay(&mut self) {
         let start = &mut self.lifecycle.start;
         let Some(draft) = start.draft.take() else { return };
         let image = draft.finish().0;
         let follows = start.is_led && image.quorum().voters.is_none();
         if follows || has_quorum(&self.cx.setup, &image) {
-            // Not all of this may be committed: the others have to say so.
+            // Some of these records may be uncommitted, which only the quorum can determine.
             let log = start.log.take();
             let directory = self.plan_directory_id();
             return self.metadata.start_in_quorum(self.cx, directory, &image, log);
         }
         if self.cx.setup.membership.is_some() {
-            // It was alone until now. Whether the others are of its cluster, they will say.
+            // The node was standalone until now. The controllers confirm whether the cluster
+            // matches.
             start.log = None;
             return self.learn();
         }
@@ -227,8 +228,8 @@ impl Supervisor<'_> {
     }
 }
 
-/// Goes on in the epoch the log has reached: one that a Kafka controller wrote is beyond our first,
-/// and epochs of a log never fall.
+/// Continues in the log's latest epoch. A Kafka controller may have written a higher epoch than
+/// Millrace's initial one, and epochs must never decrease.
 fn keep_epoch(log: &mut Log) {
     if let Some(last) = log.epochs().latest()
         && last.epoch > log.spec().leader_epoch

@@ -1,12 +1,12 @@
-//! Kafka's checkpoint files: recovery points, log starts and high watermarks, one file of each per
-//! log dir, for all shards' partitions.
+//! Writes Kafka's checkpoint files for recovery points, log start offsets and high watermarks. Each
+//! log directory has one of each, covering the partitions of all shards.
 //!
-//! Shard 0 asks at the intervals that Kafka has for them, the others tell where their logs stand,
-//! and what changed is written aside and renamed. Nothing here is synced while the broker runs: a
-//! torn file is refused as a whole, and a start then reads more. At a clean stop they are synced.
+//! At Kafka's configured intervals, shard 0 collects the offsets from all shards and replaces the
+//! files that have changed. The files are fsynced only at a clean shutdown. A torn file is ignored
+//! as a whole, and recovery then scans more data.
 //!
-//! Millrace itself opens its logs by its own checkpoints; these files are for folders that Kafka is
-//! to open, and for the case that a checkpoint of ours is damaged.
+//! Millrace opens logs from its own checkpoints. These files serve Apache Kafka if it takes over
+//! the directory, and are the fallback if a Millrace checkpoint is corrupt.
 
 use std::sync::Arc;
 
@@ -23,10 +23,10 @@ use crate::shard::lifecycle::files::job;
 use crate::shard::lifecycle::{Supervisor, Timer};
 use crate::shard::replicas::partitions::Partition;
 
-/// Intervals below this, ms, are taken for this: each round asks every shard.
+/// The minimum checkpoint interval, because each round queries every shard.
 const INTERVAL_MS_MIN: u64 = 100;
 
-/// One of the files.
+/// One of Kafka's checkpoint files.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum OffsetFile {
     RecoveryPoints,
@@ -62,12 +62,12 @@ impl OffsetFile {
         }
     }
 
-    /// The file's content for one log dir.
+    /// Returns the file's contents for one log directory.
     pub(super) fn content(self, dir: usize, standings: &[Standing]) -> Bytes {
         let mut entries: Vec<OffsetEntry> = standings
             .iter()
             .filter(|standing| standing.log_dir == dir)
-            // Where a log starts is told only where the segments do not tell it.
+            // A log start offset of 0 is implied by the segments and is not listed.
             .filter(|standing| self != Self::LogStarts || standing.log_start > Offset(0))
             .map(|standing| OffsetEntry {
                 topic: standing.topic.to_string(),
@@ -80,25 +80,25 @@ impl OffsetFile {
     }
 }
 
-/// What shard 0 knows of all logs, and of its files.
+/// Shard 0's state for writing Kafka's checkpoint files.
 #[derive(Debug, Default)]
 pub(super) struct OffsetFiles {
-    /// The latest of each shard.
+    /// The latest offsets that each shard has reported.
     standings: Vec<Vec<Standing>>,
-    /// Shards that have not told yet, in the round under way.
+    /// The number of shards that have not yet reported in the current round.
     shards_left: u16,
-    /// What the round is for.
+    /// The files that the current round writes.
     due: Vec<OffsetFile>,
-    /// When each file is due next.
+    /// When each file is next due.
     next: [Mono; OFFSET_FILES.len()],
-    /// For each file, whether no log has moved since it was made up.
+    /// For each file, whether the offsets are unchanged since it was last generated.
     is_current: [bool; OFFSET_FILES.len()],
-    /// What each file of each log dir holds.
+    /// The last contents of each file in each log directory.
     contents: Vec<[Bytes; OFFSET_FILES.len()]>,
 }
 
 impl Supervisor<'_> {
-    /// Shard 0: the files are kept from here on.
+    /// Starts the periodic writing of the files on shard 0.
     pub(super) fn begin_offset_files(&mut self) {
         let files = &mut self.lifecycle.offset_files;
         files.standings = (0..self.cx.setup.shards).map(|_| Vec::new()).collect();
@@ -114,7 +114,7 @@ impl Supervisor<'_> {
         }
     }
 
-    /// Shard 0: asks where the logs stand.
+    /// Requests the offsets from all shards.
     pub(super) fn on_offset_files_due(&mut self) {
         if self.cx.is_stopping() {
             return;
@@ -135,19 +135,19 @@ impl Supervisor<'_> {
         self.await_offset_files();
     }
 
-    /// Tells shard 0 where the logs stand; nothing if none has moved since it was told.
+    /// Sends this shard's offsets to shard 0, or `None` if they have not changed.
     pub(super) fn report_offsets(&mut self) {
         let has_moved = self.replicas.take_has_moved();
         let standings = has_moved.then(|| self.standings());
         self.cx.send(ShardId(0), LifecycleMessage::Offsets(standings));
     }
 
-    /// Where this shard's logs stand.
+    /// Returns the offsets of this shard's logs.
     pub(super) fn standings(&self) -> Vec<Standing> {
         self.replicas.partitions().iter().map(standing).collect()
     }
 
-    /// Shard 0: a shard has told.
+    /// Stores a shard's offsets, and writes the files that are due after the last shard reports.
     pub(super) fn on_offsets(&mut self, from: ShardId, standings: Option<Vec<Standing>>) {
         let files = &mut self.lifecycle.offset_files;
         if let (Some(standings), Some(known)) =
@@ -184,7 +184,7 @@ impl Supervisor<'_> {
 fn standing(partition: &Partition) -> Standing {
     let log = &partition.log;
     let (recovery_point, log_start, high_watermark) = match &partition.opening {
-        // Nothing is known of it yet, or ever will be, but what the last process left.
+        // The log is still opening or failed to open, so the previous process's offsets are kept.
         Some(opening) => (opening.recovery_point, opening.log_start, opening.high_watermark),
         None => (log.durable_offset(), log.log_start_offset(), log.high_watermark()),
     };

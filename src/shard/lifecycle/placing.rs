@@ -1,5 +1,5 @@
-//! What a start does with where partitions lie: it marks new log dirs as this node's, tells what is
-//! offline, and refuses to go on where the metadata log cannot be that of the folders.
+//! Acts on the partitions' locations at startup. It formats new log directories, logs what is
+//! offline, and aborts if the metadata log cannot belong to these directories.
 
 use bytes::Bytes;
 use millrace_engine::partition_metadata::{
@@ -19,15 +19,15 @@ use crate::shard::lifecycle::postponed::Job;
 use crate::shard::lifecycle::start::What;
 use crate::shard::metadata::controller::Registration;
 
-/// So many partitions are named in a line of the log.
+/// The most partitions that one log line names.
 const NAMED_MAX: usize = 5;
 
 impl Supervisor<'_> {
-    /// Finds the partitions' homes, and takes the log dirs that are new into use.
+    /// Locates the partitions and starts using new log directories.
     ///
-    /// A new one, which has nothing of this node's, may be the empty mount point of a disk that is
-    /// missing: what would be written there, would be hidden by the disk when it is back. So while
-    /// partitions are offline only a dir that has a filesystem mounted is taken.
+    /// An empty directory may be the mount point of a missing disk, which would hide anything
+    /// written there when it returns. While partitions are offline, a new directory is therefore
+    /// used only if a filesystem is mounted on it.
     pub(super) fn place_partitions(&mut self) {
         if let Err(reason) = self.check_strays() {
             return self.cx.fail(reason);
@@ -70,7 +70,8 @@ impl Supervisor<'_> {
             log_dirs: ids.iter().flatten().copied().collect(),
             metadata,
             assigned: locations.assigned,
-            // A broker that has lost records registers as after a crash, so that it does not lead with them missing.
+            // A broker that has lost records registers as if it had crashed, so that it is not
+            // elected leader without them.
             previous_epoch: if has_lost_records {
                 -1
             } else {
@@ -127,7 +128,7 @@ impl Supervisor<'_> {
         is_any
     }
 
-    /// A folder's id, if it has one and can be used.
+    /// Returns a directory's id, if it has one and is usable.
     pub(crate) fn directory_id(&self, dir: usize) -> Option<Uuid> {
         let found = &self.lifecycle.start.found[dir];
         let properties = found.properties.as_ref().filter(|_| found.failure.is_none());
@@ -157,11 +158,11 @@ impl Supervisor<'_> {
         )
     }
 
-    /// What the metadata does not know is put aside on its word, so it must know at least as much as the
-    /// last process that served from the folder.
+    /// Checks that the metadata is at least as new as the last process that used the directories,
+    /// because partitions that it does not list are renamed as strays.
     fn check_strays(&self) -> Result<(), String> {
         if self.metadata.has_member() && self.cx.setup.controller_role().is_none() {
-            // The controllers know all that there is. Configured voters may have begun anew.
+            // The controllers' metadata is authoritative. A configured voter's may have been reset.
             return Ok(());
         }
         let start = &self.lifecycle.start;
@@ -198,7 +199,7 @@ impl Supervisor<'_> {
         }
     }
 
-    /// Says what is offline, and what to do.
+    /// Logs the offline directories and partitions, with a remedy.
     fn report_offline(&mut self, locations: &Locations, left: &[usize]) {
         let failed = self.lifecycle.start.found.iter().enumerate().filter_map(|(dir, found)| {
             let failure = found.failure.as_ref()?;
@@ -236,7 +237,8 @@ impl Supervisor<'_> {
         MetaProperties { cluster_id, node_id: self.cx.setup.node_id, directory_id: Some(id) }
     }
 
-    /// Writes down who this node is before it takes a record or gives a vote: the next process has to be the same.
+    /// Persists this node's identity before it accepts a record or casts a vote, because the next
+    /// process must have the same identity.
     pub(super) fn mark_metadata_dir(&mut self) {
         let (dir, id) = (self.cx.metadata_dir, self.plan_directory_id());
         let path = self.cx.setup.dir(dir).path.join(META_PROPERTIES_FILE);
@@ -249,8 +251,8 @@ impl Supervisor<'_> {
         self.start_op(What::Directory, dir, |token| Op::WriteWhole { token, path, content });
     }
 
-    /// Marks the log dirs that have got an id, and the one for the metadata log alone. Returns the id of
-    /// the one that has the metadata log.
+    /// Writes `meta.properties` to each directory that has just received an id, including a
+    /// separate metadata directory. Returns the id of the metadata directory.
     fn write_properties(&mut self, known: &[Option<Uuid>], ids: &[Option<Uuid>]) -> Uuid {
         let is_known = self.lifecycle.start.found.iter().any(|dir| dir.properties.is_some());
         let mut fresh: Vec<(usize, Uuid)> = Vec::new();

@@ -1,13 +1,12 @@
-//! What a start on a full disk could not do: it is done once there is room, and all else is served
-//! meanwhile.
+//! Retries the startup steps that failed on a full disk, while the broker serves everything else.
 //!
-//! - `meta.properties` of a log dir that had none, or one without a directory id. What it would say is
-//!   known from another log dir, or stands in the old one; a broker that found none at all does not
-//!   start, for it would tell clients of a cluster that is another one the next time.
-//! - Folders of no partition that cannot be renamed. They stay, and are not looked into. A partition of
-//!   that name waits with its log: its clients are told that it is not here, and come again.
+//! - Writing `meta.properties` where it is missing or lacks a directory id. The cluster id is known
+//!   from another directory or from the old file. A broker that finds no such file at all does not
+//!   start, because its cluster id would change at the next startup.
+//! - Renaming a stray directory. It is left untouched until then. A new partition with the same
+//!   name waits, and its clients get a retriable error.
 //!
-//! It is tried again with every checkpoint of shard 0, one step at a time.
+//! Shard 0 retries the steps one at a time, at every checkpoint interval.
 
 use std::collections::VecDeque;
 use std::path::PathBuf;
@@ -18,30 +17,30 @@ use millrace_io::{Completion, IoErrorKind, Op};
 use crate::shard::context::messages::{MessageBatch, ReplicaMessage};
 use crate::shard::lifecycle::{Supervisor, token};
 
-/// Token number of these ops.
+/// The token sequence number of these operations.
 const SEQ: u32 = (1 << 28) + 16;
 
-/// One thing to be done.
+/// A postponed step.
 #[derive(Debug)]
 pub(crate) enum Job {
     /// Write a `meta.properties`.
     Properties { path: PathBuf, content: Bytes },
-    /// Rename the folder of a stray.
+    /// Rename a stray directory.
     Stray { dir: usize, directory: String, name: String },
-    /// Make that rename last.
+    /// Fsync the log directory after that rename.
     Sync { dir: usize, directory: String, name: String },
 }
 
-/// See the file's head.
+/// The queue of postponed steps.
 #[derive(Debug, Default)]
 pub(super) struct Postponed {
     jobs: VecDeque<Job>,
-    /// The first of them is under way.
+    /// Whether the first job is in flight.
     is_running: bool,
 }
 
 impl Supervisor<'_> {
-    /// A start's step found the disk full: it follows later.
+    /// Postpones a startup step that failed because the disk is full.
     pub(super) fn postponed(&mut self, job: Job) {
         match &job {
             Job::Properties { path, .. } => {
@@ -60,7 +59,7 @@ impl Supervisor<'_> {
         self.lifecycle.postponed.jobs.push_back(job);
     }
 
-    /// Tries what was put off.
+    /// Retries the first postponed step.
     pub(super) fn pursue_postponed(&mut self) {
         if self.lifecycle.postponed.is_running || self.cx.is_stopping() {
             return;
@@ -82,7 +81,7 @@ impl Supervisor<'_> {
         self.lifecycle.postponed.is_running = true;
     }
 
-    /// Takes the next step. True if the completion was of one.
+    /// Handles the result of a postponed step. Returns true if the completion belonged to one.
     pub(super) fn on_postponed_completion(
         &mut self,
         completion: &Completion<MessageBatch>,
@@ -106,7 +105,7 @@ impl Supervisor<'_> {
         true
     }
 
-    /// The first job is done.
+    /// Finishes the first job after it has succeeded.
     fn end_postponed(&mut self) {
         match self.lifecycle.postponed.jobs.pop_front() {
             None => {}

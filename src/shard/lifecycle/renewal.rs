@@ -1,16 +1,17 @@
-//! The checkpoints after an unclean stop: replaced durably before anything is appended.
+//! Durably replaces the checkpoints after an unclean shutdown, before anything is appended.
 //!
-//! A checkpoint tells the producers as of some offset. A power loss may take the end of a log below
-//! that offset and leave the checkpoint. Once other batches have taken those offsets, nothing tells that
-//! its producers are not theirs: if the process died again before the next checkpoint, a batch that was
-//! lost would be answered as a duplicate. The same holds for the file of a shard that there is not any
-//! more. So what recovery came to is written and synced before clients are served. Where there is no
-//! room for it the old one is removed: logs are then recovered from their folders alone.
+//! A checkpoint holds the producer state at some offset. A power failure can lose the log's tail
+//! below that offset and keep the checkpoint. Once new batches reuse those offsets, the checkpoint
+//! looks valid again. After a second crash, a retry of a lost batch would then be acknowledged as a
+//! duplicate. The checkpoint of a shard that no longer exists has the same problem. The recovered
+//! state is therefore written and fsynced before clients are served. If the disk is full, the old
+//! checkpoint is removed, and logs are later recovered from their directories alone.
 //!
-//! One log dir comes after the other. One with a checkpoint of version 1, which tells of the logs in all of
-//! them, comes last: a start that finds it gone finds the others' own.
+//! Log directories are processed in sequence. One with a version 1 checkpoint, which covers the
+//! logs of all directories, comes last, so that the others have their own before it is replaced.
 //!
-//! Between two such starts all checkpoints tell of one history, and may be torn or old.
+//! Between two such startups, all checkpoints describe the same history, though they may be torn or
+//! outdated.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -21,25 +22,25 @@ use crate::shard::context::known::Known;
 use crate::shard::context::messages::{LifecycleMessage, MessageBatch};
 use crate::shard::lifecycle::{Supervisor, Timer, files, token};
 
-/// Token numbers of these ops.
+/// The token sequence numbers of these operations.
 const SEQ_WRITE: u32 = (1 << 28) + 1;
 const SEQ_REMOVE: u32 = SEQ_WRITE + 1;
 const SEQ_SYNC: u32 = SEQ_WRITE + 2;
 const SEQ_REMOVE_EXTRA: u32 = SEQ_WRITE + 3;
 const SEQ_SYNC_EXTRA: u32 = SEQ_WRITE + 4;
-/// The pause before a step that found no descriptor is tried again, ms.
+/// The delay before a step is retried after file descriptors ran out.
 const RETRY_MS: u64 = 200;
 
-/// What is to be done about old checkpoints.
+/// The progress of replacing old checkpoints.
 #[derive(Debug, Default)]
 pub(super) struct Renewal {
-    /// Log dirs in which this shard's is to be written anew; the first is under way.
+    /// The log directories whose checkpoint this shard must rewrite. The first is in flight.
     due: VecDeque<usize>,
-    /// Those of shards that are no more, which go: log dir and shard (shard 0 only).
+    /// The checkpoints of shards that no longer exist, as log directory and shard (shard 0 only).
     extra: BTreeSet<(usize, u16)>,
-    /// Ops under way for those.
+    /// The number of operations in flight for removing `extra`.
     removing: usize,
-    /// One of them found no descriptor.
+    /// Whether one of those operations ran out of file descriptors.
     is_short: bool,
 }
 
@@ -55,13 +56,13 @@ impl Supervisor<'_> {
         self.lifecycle.renewal = Renewal { due, extra, removing: 0, is_short: false };
     }
 
-    /// The shard's partitions are open.
+    /// Starts replacing the checkpoints, once the shard's partitions are open.
     pub(super) fn begin_renewal(&mut self) {
         self.cx.phase = Phase::Renewing;
         self.renew_next();
     }
 
-    /// What found no descriptor is tried again.
+    /// Retries the step that ran out of file descriptors.
     pub(super) fn on_renewal_due(&mut self) {
         if self.cx.phase == Phase::Renewing {
             self.renew_next();
@@ -80,7 +81,7 @@ impl Supervisor<'_> {
         }
     }
 
-    /// Takes the next step. True if the completion was of one.
+    /// Runs the next step. Returns true if the completion belonged to the renewal.
     pub(super) fn on_renewal_completion(&mut self, completion: &Completion<MessageBatch>) -> bool {
         let Completion::Done { token: done, result } = completion else { return false };
         if !(SEQ_WRITE..=SEQ_SYNC_EXTRA).contains(&done.seq) {
@@ -93,7 +94,7 @@ impl Supervisor<'_> {
         if let Err(error) = result
             && error.kind == IoErrorKind::Exhausted
         {
-            // The logs that were just opened may hold them all.
+            // The logs that were just opened may hold all file descriptors.
             self.replicas.note_shortage(self.cx, "a checkpoint".to_owned(), error.errno);
             if dir.is_some() {
                 self.lifecycle.deadlines.add(self.cx.now.mono.plus_ms(RETRY_MS), Timer::Renewal);
@@ -140,7 +141,7 @@ impl Supervisor<'_> {
         true
     }
 
-    /// Shard 0: all shards have written theirs. Those of shards that are no more go.
+    /// Removes the checkpoints of shards that no longer exist, once all shards have written theirs.
     pub(super) fn remove_extra_checkpoints(&mut self) {
         self.lifecycle.renewal.removing = self.lifecycle.renewal.extra.len();
         if self.lifecycle.renewal.extra.is_empty() {
@@ -152,7 +153,7 @@ impl Supervisor<'_> {
         }
     }
 
-    /// Makes their removal last.
+    /// Fsyncs the log directories to make those removals durable.
     fn sync_extra_dirs(&mut self) {
         let dirs: BTreeSet<usize> =
             self.lifecycle.renewal.extra.iter().map(|(dir, _)| *dir).collect();

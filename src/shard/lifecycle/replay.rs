@@ -1,7 +1,8 @@
-//! The stage of a start at which write-ahead logs are replayed, one after the other, and removed.
+//! Replays the write-ahead logs (WALs) one after another at startup, and then removes them.
 //!
-//! A log that cannot be brought up to what was acknowledged has failed for this life. Its writes stay in the
-//! file for the next start, and nobody else's do: those logs go on, and may be cut or compacted.
+//! A log whose acknowledged writes cannot be restored stays failed until the next startup, and its
+//! entries are kept in the WAL. The entries of all other logs are removed, because those logs
+//! continue and may be truncated or compacted.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -18,26 +19,27 @@ use crate::shard::context::tokens::REPLAY_OWNER;
 use crate::shard::lifecycle::Supervisor;
 use crate::shard::lifecycle::start::advice_for;
 
-/// Logs that are replayed at the same time; each holds a descriptor.
+/// The most logs that are replayed concurrently. Each one holds a file descriptor.
 const LOGS_MAX: usize = 16;
-/// Replays in a row that may find no descriptor before the start gives up. Files are closed in the background.
+/// Startup fails after this many consecutive replays have run out of file descriptors. Retries can
+/// succeed because files are closed in the background.
 const SHORTAGES_MAX: u32 = 1_000;
-/// Token numbers: of the ops on a write-ahead log itself; those above are logs'.
+/// The token sequence numbers of operations on the WAL itself. Logs use higher numbers.
 const SEQ_READ: u32 = 0;
 const SEQ_REPLACE: u32 = 1;
 const SEQ_SYNC_DIR: u32 = 2;
 
-/// How far the stage is.
+/// The progress of the replay.
 #[derive(Debug, Default)]
 pub(super) struct Replays {
-    /// Write-ahead logs that are left; the last one is at hand.
+    /// The WALs that remain. The last one is being replayed.
     files: Vec<PathBuf>,
     waiting: Tails,
     running: BTreeMap<u32, (LogId, Vec<Write>, Replay)>,
     kept: Tails,
     begun: u32,
     shortages: u32,
-    /// Batches of the file at hand that their logs did not have.
+    /// The number of batches from the current WAL that were missing from their logs.
     restored: u64,
 }
 
@@ -110,7 +112,7 @@ impl Supervisor<'_> {
         Ok(())
     }
 
-    /// Begins the next logs; once all are done, lets the file go.
+    /// Starts replaying more logs. When all are done, it removes or rewrites the WAL.
     fn replay_more(&mut self) {
         while self.lifecycle.start.replays.running.len() < LOGS_MAX
             && let Some((log, writes)) = self.lifecycle.start.replays.waiting.pop_first()
@@ -126,7 +128,7 @@ impl Supervisor<'_> {
                     start.replays.running.insert(seq, (log, writes, replay));
                 }
                 Some(Location::Offline) => drop(start.replays.kept.insert(log, writes)),
-                // The partition was deleted, or its folder was.
+                // The partition or its directory was deleted.
                 Some(Location::New(_)) | None => {}
             }
         }

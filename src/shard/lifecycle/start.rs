@@ -1,11 +1,11 @@
-//! The start, on shard 0: from what the log dirs hold to a cluster image and open partitions.
+//! Startup on shard 0: from the contents of the log directories to an image and open partitions.
 //!
-//! One stage after the other; a stage emits its file operations and ends when all have completed.
-//! Anything that makes it unsafe to go on ends the process with a message that says what to do, and until
-//! all is known nothing is changed in a log dir: whoever mends what was wrong finds it as it was.
+//! Startup runs in stages. Each stage emits file operations and ends when all have completed. If it
+//! is unsafe to continue, the process exits with a message that gives a remedy. No log directory is
+//! modified until all checks have passed, so the operator finds it unchanged.
 //!
-//! A log dir that cannot be read is left out; what lies in it is offline. Which folders belong together is
-//! decided in `dirs.rs`, where partitions lie in `locations.rs`, what is done with it in `placing.rs`.
+//! An unreadable log directory is skipped, and its partitions are offline. `dirs.rs` validates the
+//! directories, `locations.rs` locates the partitions, and `placing.rs` acts on the result.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -35,41 +35,41 @@ use crate::shard::lifecycle::{Supervisor, token};
 use crate::shard::metadata::controller::snapshot as metadata_snapshot;
 use crate::shard::metadata::quorum::has_quorum;
 
-/// Bound on a text file that is read whole, bytes: offsets of some hundred thousand partitions.
+/// The size limit of a text file. It allows for the offsets of several hundred thousand partitions.
 pub(super) const TEXT_BYTES_MAX: u32 = 64 << 20;
-/// Bound on a shard checkpoint or a metadata snapshot, bytes.
+/// The size limit of a shard checkpoint or a metadata snapshot.
 const ARCHIVE_BYTES_MAX: u32 = 1 << 30;
 
-/// The stage that the start is in.
+/// The stages of startup, in order.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 enum Stage {
-    /// Folders are made where they are missing.
+    /// Missing directories are created.
     #[default]
     Make,
-    /// What lies in them.
+    /// The directories are listed, and their small files are read.
     Look,
-    /// Which of them has a metadata log.
+    /// The directories are searched for a metadata log.
     FindMetadata,
-    /// None has: whether there are partitions.
+    /// If there is no metadata log, they are searched for partitions.
     FindPartitions,
-    /// Checkpoints.
+    /// The checkpoints are read.
     Read,
     /// The metadata log is opened and replayed.
     Metadata,
-    /// What folders there are of partitions that the cluster does not have.
+    /// Partition directories are checked against the metadata to find strays.
     Strays,
-    /// Log dirs that are new are marked as this node's.
+    /// Partitions are located, and new log directories are formatted.
     Place,
     Rename,
     SyncDirs,
-    /// The markers of the last stop go.
+    /// The clean shutdown markers are removed.
     Unmark,
-    /// What write-ahead logs have goes into its logs.
+    /// The write-ahead logs are replayed.
     Replay,
     Done,
 }
 
-/// What an op of the start was for.
+/// The purpose of a startup operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum What {
     Properties,
@@ -90,46 +90,47 @@ pub(crate) enum What {
     Removed,
 }
 
-/// The start of shard 0.
+/// The state of startup on shard 0.
 #[derive(Debug, Default)]
 pub(super) struct Start {
     stage: Stage,
-    /// Ops under way: what, and of which folder.
+    /// The purpose and directory index of each operation in flight.
     pending: BTreeMap<u32, (What, usize)>,
     seq: u32,
-    /// The node's folders, as [`crate::setup::Setup::dirs`] counts them.
+    /// The node's directories, in the order of [`crate::setup::Setup::dirs`].
     pub(super) found: Vec<Found>,
     pub(super) known: Known,
-    /// Folders in the log dirs.
+    /// The subdirectories of the log directories.
     pub(super) directories: Vec<(usize, String)>,
-    /// Folders that are looked into, by the number of the op.
+    /// The directories that are being inspected, by token sequence number.
     pub(super) suspects: BTreeMap<u32, Suspect>,
-    /// What may follow later if the disk is full, by the number of the op.
+    /// The operations that may be postponed on a full disk, by token sequence number.
     pub(super) deferrable: BTreeMap<u32, Job>,
-    /// Which log dirs have a folder of a partition.
+    /// The log directories in which each partition was found.
     pub(super) places: BTreeMap<PartitionId, Vec<usize>>,
-    /// Folders of no partition, and the log dirs in which such were renamed.
+    /// The stray partition directories, each with the index of its log directory.
     pub(super) strays: Vec<(usize, String)>,
     pub(super) renamed_in: BTreeSet<usize>,
-    /// Newest metadata snapshot of each folder: end offset and file name.
+    /// The end offset and file name of the newest metadata snapshot in each directory.
     snapshots: BTreeMap<usize, (i64, String)>,
     pub(super) log: Option<Log>,
     pub(super) draft: Option<ImageDraft>,
-    /// The cluster as the log leaves it.
+    /// The image after the metadata log has been replayed.
     pub(super) image: Option<Arc<Image>>,
-    /// Offset of the next batch of the metadata log to replay.
+    /// The offset of the next metadata batch to replay.
     pub(super) replay_at: i64,
-    /// This node has followed another one that led controllers like it.
+    /// Whether `quorum-state` shows that this node followed another leader of a dynamic quorum.
     pub(super) is_led: bool,
-    /// The id that the folder with the metadata log gets, if it had to be known before it is given.
+    /// The id that the metadata directory will get, if it was needed before being written.
     pub(super) planned_id: Option<Uuid>,
-    /// The nodes that it was told to join are found, and vote among themselves.
+    /// Whether the nodes in `--join` were reached and form a quorum of their own.
     has_joined: bool,
     pub(super) replays: Replays,
 }
 
 impl Start {
-    /// - `names`: what a folder's metadata log consists of: name, whether it is a folder, bytes.
+    /// Records the listing of a metadata log. Each entry is a name, an is-directory flag and a
+    /// size.
     fn note_metadata_entries(&mut self, dir: usize, names: Vec<(String, bool, u64)>) {
         let is_log = |(name, _, length): &(String, bool, u64)| {
             *length > 0 && matches!(name.rsplit_once('.'), Some((_, "log" | "checkpoint")))
@@ -143,12 +144,12 @@ impl Start {
         }
     }
 
-    /// True while the metadata log is opened and read here.
+    /// Whether startup currently owns the metadata log.
     pub(super) const fn is_reading_metadata(&self) -> bool {
         self.log.is_some()
     }
 
-    /// The folders that can be used, by index.
+    /// Returns the indexes of the usable directories.
     fn usable(&self) -> Vec<usize> {
         (0..self.found.len()).filter(|dir| self.found[*dir].failure.is_none()).collect()
     }
@@ -265,7 +266,7 @@ impl Supervisor<'_> {
                 note_offsets(&mut known.cleaned, dir, &bytes);
             }
             (What::Checkpoint, Outcome::Read(Ok(bytes))) => {
-                // A damaged one is no error: partitions are then recovered from their folders.
+                // A corrupt checkpoint is ignored, and its partitions are recovered by scanning.
                 if let Ok(checkpoint) = ShardCheckpoint::decode(&bytes) {
                     let paths =
                         self.cx.setup.log_dirs.iter().map(|dir| dir.path.display().to_string());
@@ -289,10 +290,10 @@ impl Supervisor<'_> {
                 self.metadata.set_formatted(read);
             }
             (What::Election, Outcome::Read(Ok(bytes))) => {
-                // A damaged one is told of where it is needed.
+                // A corrupt file is reported later, by the code that needs it.
                 let text = String::from_utf8_lossy(&bytes);
                 let leader = ElectionState::from_json(&text).ok().and_then(|it| it.leader);
-                // Where voters are configured, as they were in Apache Kafka, the file knows no directories.
+                // A static quorum, as Apache Kafka may have had, stores no directory ids here.
                 start.is_led = leader.is_some_and(|leader| leader.0 != self.cx.setup.node_id)
                     && text.contains("votedDirectoryId");
             }
@@ -301,13 +302,13 @@ impl Supervisor<'_> {
         Ok(())
     }
 
-    /// Until it is known what lies where, a folder that fails is left out.
+    /// Handles a failed operation. During the initial scan, the directory is only marked offline.
     fn on_start_error(&mut self, what: What, dir: usize, error: IoError) -> Result<(), String> {
         let text = match error.errno {
             0 => error.to_string(),
             errno => failure_text(&std::io::Error::from_raw_os_error(errno)),
         };
-        // Files that may be there or not; a folder that is not there after it was made is none.
+        // These files are optional. A directory that is missing after its creation is an error.
         if error.kind == IoErrorKind::NotFound && !matches!(what, What::Entries | What::Directory) {
             return Ok(());
         }
@@ -346,11 +347,11 @@ impl Supervisor<'_> {
             Stage::Metadata
                 if self.votes() && self.directory_id(self.cx.metadata_dir).is_none() =>
             {
-                // This stage comes again once that is done.
+                // This stage runs again after `meta.properties` is written.
                 self.lifecycle.start.stage = Stage::Read;
                 self.mark_metadata_dir();
             }
-            // Their ends are told by the last record that was replayed.
+            // The next three cases end when the last metadata record has been replayed.
             Stage::Metadata if !self.votes() && !self.has_own_log() => return self.learn(),
             Stage::Metadata if self.votes() || self.has_snapshot_of_quorum() => {
                 let draft = self.lifecycle.start.draft.take();
@@ -379,8 +380,8 @@ impl Supervisor<'_> {
         }
     }
 
-    /// Whether the metadata log is to be read here: not where all of it is the controllers' matter. A node that
-    /// was told to join others has one from its first start on.
+    /// Whether this node reads a local metadata log, instead of only fetching it from controllers.
+    /// A node that uses `--join` has a local log after its first startup.
     fn has_own_log(&self) -> bool {
         let start = &self.lifecycle.start;
         let has_log = start.found[self.cx.metadata_dir].has_metadata_log;
@@ -388,30 +389,30 @@ impl Supervisor<'_> {
         membership.is_none_or(|it| it.controller_role.is_some() || it.is_joining && has_log)
     }
 
-    /// Whether it is known that this node keeps a copy of a quorum's log, whatever is in it.
+    /// Whether this node is known to keep a copy of a quorum's log, regardless of its contents.
     fn votes(&self) -> bool {
         self.lifecycle.start.has_joined || self.cx.setup.controller_role().is_some()
     }
 
-    /// The nodes that this one is to join have said which cluster they are.
+    /// Continues startup after the nodes in `--join` have reported their cluster id.
     pub(crate) fn join_quorum(&mut self) {
         (self.lifecycle.start.has_joined, self.lifecycle.start.stage) = (true, Stage::Read);
         self.next_stage();
     }
 
-    /// Whether the snapshot that a start begins with is one of nodes that vote.
+    /// Whether the metadata snapshot that was loaded comes from a quorum of Millrace nodes.
     fn has_snapshot_of_quorum(&self) -> bool {
         let draft = self.lifecycle.start.draft.as_ref();
         draft.is_some_and(|draft| has_quorum(&self.cx.setup, draft.image()))
     }
 
-    /// Asks the controllers for their metadata.
+    /// Starts fetching the metadata from the controllers.
     pub(super) fn learn(&mut self) {
         let directory = self.directory_id(self.cx.metadata_dir);
         self.metadata.learn_cluster(self.cx, self.network, directory);
     }
 
-    /// The id of the folder with the metadata log: the one that it has, or is to get.
+    /// Returns the id that the metadata directory has or will get.
     pub(super) fn plan_directory_id(&mut self) -> Uuid {
         let known = self.directory_id(self.cx.metadata_dir).or(self.lifecycle.start.planned_id);
         let id = known.unwrap_or_else(|| self.cx.random.uuid());
@@ -457,7 +458,7 @@ impl Supervisor<'_> {
         }
     }
 
-    /// Without a metadata log it matters whether there are partitions; see `dirs.rs`.
+    /// Searches for partitions if there is no metadata log, as `dirs.rs` requires.
     fn find_partitions(&mut self) {
         let is_member = self.cx.setup.membership.is_some();
         if is_member || self.lifecycle.start.found.iter().any(|dir| dir.has_metadata_log) {
@@ -470,14 +471,14 @@ impl Supervisor<'_> {
         }
     }
 
-    /// It is known which folders there are: the checkpoints in them are read.
+    /// Validates the directories and reads their checkpoints.
     fn read_checkpoints(&mut self) {
         let belonging = match dirs::judge(&self.cx.setup, &self.lifecycle.start.found) {
             Ok(belonging) => belonging,
             Err(reason) => return self.cx.fail(reason),
         };
         let is_member = self.cx.setup.membership.is_some();
-        // A member is told it by the controllers.
+        // A cluster member learns the id from the controllers.
         let cluster_id = belonging.cluster_id.unwrap_or_else(|| {
             if is_member { String::new() } else { self.cx.random.uuid().to_string() }
         });
@@ -527,7 +528,7 @@ impl Supervisor<'_> {
         }
     }
 
-    /// From here on a stop is unclean unless it says otherwise.
+    /// Removes the clean shutdown markers, so that a crash from here on counts as unclean.
     fn remove_markers(&mut self) {
         for dir in self.lifecycle.start.known.used_dirs().collect::<Vec<_>>() {
             if self.lifecycle.start.known.clean[dir].is_some() {
@@ -537,13 +538,13 @@ impl Supervisor<'_> {
         }
     }
 
-    /// The controllers' metadata is read as far as it went: what the log dirs hold is compared with it.
+    /// Continues startup with the metadata that was fetched from the controllers.
     pub(crate) fn end_learning(&mut self, image: Arc<Image>) {
         self.lifecycle.start.image = Some(image);
         self.next_stage();
     }
 
-    /// All shards open their partitions by the image.
+    /// Sends all shards the image, so that they open their partitions.
     fn end_start(&mut self) {
         let start = &mut self.lifecycle.start;
         let (log, Some(image)) = (start.log.take(), start.image.take()) else { return };
@@ -562,7 +563,7 @@ impl Supervisor<'_> {
     }
 }
 
-/// What to do about an error that passes once somebody frees something, as the end of a message.
+/// Returns the remedy to append to the message of an error caused by a resource shortage.
 pub(super) const fn advice_for(error: IoError) -> Option<&'static str> {
     match error.kind {
         IoErrorKind::NoSpace => Some("; make room on its disk and start again"),
@@ -575,7 +576,7 @@ pub(super) const fn advice_for(error: IoError) -> Option<&'static str> {
     }
 }
 
-/// Why a folder cannot be had, and what to do where that is known.
+/// Describes why a directory is unusable, with a remedy if one is known.
 pub(crate) fn failure_text(error: &std::io::Error) -> String {
     let advice = if error.kind() == std::io::ErrorKind::PermissionDenied {
         ": it belongs to another user than the broker's, or something in it does (chown -R USER: \
@@ -586,11 +587,11 @@ pub(crate) fn failure_text(error: &std::io::Error) -> String {
     format!("{error}{advice}")
 }
 
-/// What came of an op of the start.
+/// The result of a startup operation.
 pub(crate) enum Outcome {
     Read(Result<Bytes, IoError>),
     Done(Result<(), IoError>),
-    /// Names, whether they are folders, and the files' lengths.
+    /// The name, is-directory flag and size of each entry.
     Listed(Result<Vec<(String, bool, u64)>, IoError>),
 }
 

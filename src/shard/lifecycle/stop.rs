@@ -1,5 +1,5 @@
-//! The stop: replies leave, logs close, what the next start needs is written, and then the marker
-//! that says so.
+//! Shutdown: sends pending responses, closes the logs, writes the checkpoints, and finally writes
+//! the clean shutdown markers.
 
 use std::collections::BTreeSet;
 
@@ -14,27 +14,27 @@ use crate::shard::lifecycle::files::checkpoint_name;
 use crate::shard::lifecycle::offsets::OFFSET_FILES;
 use crate::shard::lifecycle::{Supervisor, Timer, token};
 
-/// Token numbers of the stop's ops: this and the log dir.
+/// The token sequence number of a shutdown operation is this plus the log directory's index.
 const SEQ_STOP: u32 = 1 << 29;
 
-/// What is under way in a stop.
+/// The progress of shutdown.
 #[derive(Debug, Default)]
 pub(super) struct Stop {
-    /// Ops under way.
+    /// The number of operations in flight.
     pending: u32,
-    /// The offsets are written; the markers are next.
+    /// Whether the writes of Kafka's checkpoint files were issued. The markers follow them.
     offsets_written: bool,
     markers_written: bool,
-    /// Log dirs in which a log failed, or something could not be written: they get no marker that says
-    /// that all is well, or the next start would open logs by what an older checkpoint tells of them.
+    /// The log directories in which a log or a write failed. They get no clean shutdown marker,
+    /// because the next startup would otherwise trust an outdated checkpoint.
     unclean: BTreeSet<usize>,
     metadata_closing: bool,
-    /// Where all logs stand (shard 0 gathers them).
+    /// The offsets of all logs, which shard 0 collects.
     pub(super) offsets: Vec<Standing>,
 }
 
 impl Supervisor<'_> {
-    /// The process is asked to stop.
+    /// Handles a request to stop the process.
     pub(crate) fn begin_stop(&mut self) {
         if self.cx.is_stopping() || self.metadata.request_shutdown(self.cx, self.network) {
             return;
@@ -43,8 +43,8 @@ impl Supervisor<'_> {
         self.cx.phase = Phase::Draining;
         self.cx.counters.serving.set(0);
         if !was_serving {
-            // Nothing was served and nothing written that recovery does not find. Shards that serve
-            // already end with it, as if killed: no word that they may will ever come.
+            // This shard has served nothing, and recovery finds all that it wrote. Shards that
+            // already serve exit as if killed, because no orderly shutdown can follow.
             self.cx.phase = Phase::Closed;
             self.cx.send_all(|| LifecycleMessage::Exit);
             return;
@@ -55,13 +55,13 @@ impl Supervisor<'_> {
         self.lifecycle.deadlines.add(deadline, Timer::Stop);
     }
 
-    /// Requests under way had their time.
+    /// Closes the remaining connections when the grace period for requests ends.
     pub(super) fn on_stop_due(&mut self) {
         self.network.close_all_clients(self.cx);
         self.maybe_close_logs();
     }
 
-    /// Once no client is left, the logs close. True if that went on.
+    /// Closes the logs once no client is connected. Returns true on progress.
     pub(super) fn maybe_close_logs(&mut self) -> bool {
         let before = self.cx.phase;
         if before == Phase::Draining
@@ -86,7 +86,7 @@ impl Supervisor<'_> {
         self.cx.phase != before
     }
 
-    /// The shard's logs are closed: the next start opens them by these.
+    /// Writes the final checkpoints of the closed logs, for the next startup.
     fn write_last_checkpoints(&mut self) {
         for dir in self.cx.used_log_dirs() {
             let content = self.shard_checkpoint(dir);
@@ -120,7 +120,7 @@ impl Supervisor<'_> {
         }
     }
 
-    /// Shard 0: another shard's logs are closed.
+    /// Counts a shard whose logs are closed, and closes the metadata log after the last one.
     pub(super) fn on_shard_stopped(&mut self, logs: Vec<Standing>, unclean: BTreeSet<usize>) {
         self.lifecycle.stop.offsets.extend(logs);
         self.lifecycle.stop.unclean.extend(unclean);
@@ -133,7 +133,7 @@ impl Supervisor<'_> {
         self.maybe_end_stop();
     }
 
-    /// Shard 0: writes the offsets, then the markers, then ends all shards.
+    /// Writes Kafka's checkpoint files, then the markers, and then ends all shards (shard 0 only).
     pub(super) fn maybe_end_stop(&mut self) {
         let stop = &self.lifecycle.stop;
         if !stop.metadata_closing || stop.pending > 0 {
@@ -169,7 +169,7 @@ impl Supervisor<'_> {
         let epoch = self.cx.broker_epoch();
         for dir in self.cx.used_log_dirs() {
             if self.lifecycle.stop.unclean.contains(&dir) {
-                // What lies there is not as a clean stop leaves it: the next start recovers it.
+                // Without a marker, the next startup recovers this directory.
                 continue;
             }
             let content = Bytes::from(write_clean_shutdown(epoch));

@@ -1,16 +1,16 @@
-//! Folders of partitions that the cluster does not have: renamed at the start, as Kafka does.
+//! Renames stray partition directories at startup, as Kafka does.
 //!
-//! A folder is a stray if its topic is not in the metadata (or has no such partition on this node), or if its
-//! `partition.metadata` names another topic than the one that has its name now. It becomes
-//! `<topic>-<partition>.<32 hex digits>-stray` and is left alone from then on: an operator looks at
-//! it, or moves it away. Folders that were being deleted (`…-delete`) are removed.
+//! A directory is a stray if the metadata does not assign that partition to this node, or if its
+//! `partition.metadata` has the id of another topic with the same name. It is renamed to
+//! `<topic>-<partition>.<32 hex digits>-stray` and left for the operator. Directories that were
+//! being deleted (`…-delete`) are removed.
 //!
-//! Only what looks like a partition's folder is renamed: others are somebody's own. The id is read only
-//! where no checkpoint of ours vouches for the folder. A folder without
-//! `partition.metadata` is taken for ours: the process died while it made it. Kafka takes that one
-//! for a stray, because it never writes a record before that file.
+//! Only directories that look like partitions are renamed. The topic id is read only if no Millrace
+//! checkpoint vouches for the directory. A directory without `partition.metadata` is accepted,
+//! because the process may have crashed while creating it. Kafka treats it as a stray, because
+//! Kafka never writes a record before that file.
 //!
-//! Whether the metadata may be believed about strays is asked in `placing.rs`.
+//! `placing.rs` checks that the metadata is recent enough to identify strays.
 //!
 //! Source: Kafka's `LogManager.isStrayKraftReplica`, KIP-858.
 
@@ -26,29 +26,29 @@ use crate::shard::lifecycle::dirs::is_partition;
 use crate::shard::lifecycle::postponed::Job;
 use crate::shard::lifecycle::start::{Outcome, TEXT_BYTES_MAX, What};
 
-/// A file name cannot be longer, bytes.
+/// The maximum length of a file name.
 const NAME_BYTES_MAX: usize = 255;
-/// The token number of removals that nobody waits for.
+/// The token sequence number of removals whose result is ignored.
 const SEQ_REMOVAL: u32 = (1 << 29) - 1;
 
-/// A folder that has to be looked into.
+/// A directory whose contents must be inspected.
 #[derive(Clone, Debug)]
 pub(crate) struct Suspect {
     pub(super) dir: usize,
     pub(super) directory: String,
-    /// The partition that has its name; none if the cluster has none, or is not known yet.
+    /// The partition with this name, or `None` if there is none or the metadata is not loaded yet.
     pub(super) partition: Option<PartitionId>,
 }
 
-/// What is known of a folder by its name alone.
+/// The classification of a directory by its name alone.
 enum Judged {
-    /// It is no partition's.
+    /// The name is not that of a partition.
     Other,
-    /// What was being deleted.
+    /// The directory is left over from an interrupted deletion.
     Leftover,
-    /// This node has no partition of that name.
+    /// This node has no partition with that name.
     Stray,
-    /// There is this one.
+    /// The name matches this partition of the node.
     Named(PartitionId),
 }
 
@@ -69,7 +69,7 @@ fn judge(image: &Image, node: BrokerId, directory: &str) -> Judged {
     }
 }
 
-/// The topic and partition that a folder of this name would be of.
+/// Parses a directory name as a topic and partition.
 pub(super) fn partition_of(directory: &str) -> Option<(&str, i32)> {
     if directory == METADATA_DIRECTORY {
         return None;
@@ -79,17 +79,17 @@ pub(super) fn partition_of(directory: &str) -> Option<(&str, i32)> {
     (!topic.is_empty()).then_some((topic, index))
 }
 
-/// The name that a stray folder gets.
+/// Returns the new name of a stray directory.
 fn stray_name(directory: &str, unique: u128) -> String {
     let (topic, index) = directory.rsplit_once('-').unwrap_or((directory, "0"));
     let suffix = format!("-{index}.{unique:032x}-stray");
-    // Names of topics are ASCII.
+    // Topic names are ASCII, so any byte index is a character boundary.
     let kept = topic.get(..topic.len().min(NAME_BYTES_MAX - suffix.len())).unwrap_or(topic);
     format!("{kept}{suffix}")
 }
 
 impl Supervisor<'_> {
-    /// Judges all folders by their names; the others are looked into.
+    /// Classifies all directories by name, and inspects those for which the name is not enough.
     pub(super) fn look_for_strays(&mut self) {
         let Some(image) = self.lifecycle.start.image.clone() else { return };
         let directories = std::mem::take(&mut self.lifecycle.start.directories);
@@ -114,7 +114,8 @@ impl Supervisor<'_> {
         }
     }
 
-    /// Asks for the topic's id in a folder; where no topic has its name, whether it is a partition's.
+    /// Reads a directory's topic id. If no partition has its name, it lists the directory instead,
+    /// to see whether it holds a partition.
     pub(super) fn look_into(&mut self, suspect: Suspect) {
         let path = self.cx.setup.log_dirs[suspect.dir].path.join(&suspect.directory);
         let seq = if suspect.partition.is_some() {
@@ -131,7 +132,7 @@ impl Supervisor<'_> {
         self.lifecycle.start.suspects.insert(seq, suspect);
     }
 
-    /// What there is in a suspect.
+    /// Handles the result of inspecting a directory.
     pub(super) fn on_suspect(&mut self, suspect: Suspect, outcome: Outcome) {
         let Suspect { dir, directory, partition } = suspect;
         let start = &mut self.lifecycle.start;
@@ -159,7 +160,7 @@ impl Supervisor<'_> {
         self.lifecycle.start.places.entry(id).or_default().push(dir);
     }
 
-    /// Renames the strays.
+    /// Renames the stray directories.
     pub(super) fn put_strays_aside(&mut self) {
         let strays = std::mem::take(&mut self.lifecycle.start.strays);
         for (dir, directory) in strays {
@@ -178,7 +179,7 @@ impl Supervisor<'_> {
         }
     }
 
-    /// Makes the renames last.
+    /// Fsyncs the log directories to make the renames durable.
     pub(super) fn sync_stray_dirs(&mut self) {
         for dir in std::mem::take(&mut self.lifecycle.start.renamed_in) {
             let path = self.cx.setup.log_dirs[dir].path.clone();

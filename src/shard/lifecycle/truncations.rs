@@ -1,30 +1,31 @@
-//! A replica that was cut takes no role until the shard's checkpoint is replaced, and synced.
+//! Keeps a truncated replica from taking a role until the shard's checkpoint is durably replaced.
 //!
-//! The old one tells of batches that are gone: their producers, and that they are on the device. Once others had
-//! their offsets, a start after a crash would believe that of those. All logs that are cut at about the same time
-//! wait for one write.
+//! The old checkpoint describes the truncated batches: their producer state, and that they are on
+//! disk. If new batches reused those offsets, recovery after a crash would apply that information
+//! to them. Logs that are truncated at about the same time share one checkpoint write.
 
 use crate::shard::context::Phase;
 use crate::shard::context::partition::PartitionId;
 use crate::shard::lifecycle::Supervisor;
 
-/// Logs that were cut.
+/// The truncated logs that wait for a checkpoint.
 #[derive(Debug, Default)]
 pub(super) struct Truncations {
     waiting: Vec<PartitionId>,
-    /// Those of which the checkpoints under way tell.
+    /// The logs that the checkpoint writes in flight cover.
     covered: Vec<PartitionId>,
-    /// A checkpoint could not be written; it is tried again when the next one is due.
+    /// Whether a checkpoint write failed. It is retried at the next checkpoint interval.
     has_failed: bool,
 }
 
 impl Supervisor<'_> {
-    /// A log that was cut is open again.
+    /// Queues a truncated log that has reopened for the next checkpoint.
     pub(crate) fn await_checkpoint(&mut self, id: PartitionId) {
         self.lifecycle.truncations.waiting.push(id);
     }
 
-    /// Lets those go on whose checkpoints are written, or begins the next ones. True if it did either.
+    /// Resumes the logs whose checkpoints are written, and starts the next writes. Returns true if
+    /// it did either.
     pub(super) fn settle_truncations(&mut self) -> bool {
         let Truncations { waiting, covered, has_failed } = &self.lifecycle.truncations;
         if waiting.is_empty() && covered.is_empty()

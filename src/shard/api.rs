@@ -1,5 +1,5 @@
-//! The Kafka APIs: the table that dispatches a request to its handler, the handlers, and the
-//! requests that wait for other components.
+//! The Kafka APIs: the dispatch table, the request handlers, and the requests that are waiting for
+//! other components.
 
 pub(crate) mod dispatch;
 pub(crate) mod fetch_session;
@@ -26,16 +26,16 @@ use crate::shard::network::Network;
 use crate::shard::network::reply::Request;
 use crate::shard::replicas::Replicas;
 
-/// The state that outlives one call of a handler.
+/// The handler state that persists between calls.
 pub(crate) struct Api {
     requests: Slab<Pending>,
     /// The timeouts of `requests`.
     deadlines: Deadlines<Key>,
-    /// Requests that arrived before the shard served clients.
+    /// Requests that arrived before the shard started serving clients.
     waiting: Vec<Request>,
     sessions: FetchSessions,
     produce_spares: Spares,
-    /// The rest of this shard's block of ids for idempotent producers.
+    /// The unused ids in this shard's block for idempotent producers.
     producer_ids: Range<i64>,
     uncreated: Uncreated,
 }

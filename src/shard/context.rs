@@ -33,10 +33,10 @@ use crate::shard::context::outbox::Outbox;
 use crate::shard::context::partition::{OwnerResponse, PartitionId};
 use crate::shard::context::topics::Topics;
 
-/// How far a shard has come between its creation and the end of its thread.
+/// The lifecycle phase of a shard, from its creation to the end of its thread.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Phase {
-    /// The shard has not had its first turn.
+    /// The shard has not run its first turn.
     Unborn,
     /// Shard 0 reads the log directories and the metadata log. The other shards wait.
     Starting,
@@ -80,7 +80,7 @@ pub struct DiskSpace {
     pub is_read_only: bool,
 }
 
-/// Every component receives this with each call.
+/// The shared state that is passed to every component call.
 pub(crate) struct Context {
     pub id: ShardId,
     pub setup: Arc<Setup>,
@@ -159,7 +159,7 @@ impl Context {
         self.phase >= Phase::Draining
     }
 
-    /// Whether a quorum controls this node, so that it does not decide alone.
+    /// Returns true if this node belongs to a quorum-controlled cluster instead of running alone.
     pub(crate) fn is_member(&self) -> bool {
         self.control != Control::Own
     }
@@ -231,7 +231,7 @@ impl Context {
         self.send(ShardId(0), MetadataMessage::Admin { ticket, request, charge });
     }
 
-    /// Whether a partition lies on other brokers, too, or may do so at any time.
+    /// Returns true if a partition has replicas on other brokers or could get them at any time.
     pub(crate) fn is_shared(&self, id: PartitionId) -> bool {
         if !self.has_peers || self.setup.membership.is_some() {
             return self.has_peers;

@@ -1,8 +1,7 @@
-//! The shard's connections: clients with their TLS, SASL, authorization, limits and quotas, and
-//! the channels to other nodes.
+//! The shard's connections: clients with their TLS, SASL, authorization, limits and quotas, and the
+//! channels to other nodes.
 //!
-//! This component yields the frames of requests and takes the responses. It does not know what a
-//! request does.
+//! This component yields request frames and accepts responses. It does not interpret requests.
 
 pub(crate) mod audit;
 pub(crate) mod authorization;
@@ -78,24 +77,24 @@ enum Timer {
     Parting(SocketId),
 }
 
-/// What other components must react to.
+/// An event that other components must handle.
 #[derive(Debug)]
 pub(crate) enum NetworkEvent {
     /// The connection of a waiting request was closed.
     Abandoned(Key),
-    /// The shard stops, so a request that waits for records must be completed now.
+    /// The shard is stopping, so a long-polling request must be completed now.
     Expired(Key),
     /// The connection on which a broker sent its heartbeats was closed.
     BrokerGone(BrokerId, Key),
     /// The certificate reload that a request waited for has ended, with this error if it failed.
     Renewed(Key, Option<String>),
-    /// Something happened on a channel to another node.
+    /// An event occurred on a channel to another node.
     Peer(Channel, PeerEvent),
 }
 
 #[derive(Debug)]
 pub(crate) enum PeerEvent {
-    /// The channel needs an address, which [`Network::dial`] takes.
+    /// The channel needs an address, which must be passed to [`Network::dial`].
     NeedsRoute,
     /// The channel is connected and authenticated.
     Ready,
@@ -104,7 +103,7 @@ pub(crate) enum PeerEvent {
     Lost,
 }
 
-/// A login that waits.
+/// A login that is waiting for a timer or a computation.
 #[derive(Debug)]
 enum Pending {
     /// The response to a failed login is delayed.
@@ -124,7 +123,7 @@ pub(crate) struct Network {
     audit: Audit,
     /// The authorizer, if one is configured.
     authorization: Option<Box<Authorization>>,
-    /// Connections are read during startup, so that other nodes can reach the quorum.
+    /// True if connections are read during startup, so that other nodes can reach the quorum.
     accepts_nodes: bool,
     peers: Channels,
     quotas: Quotas,
@@ -154,7 +153,7 @@ pub(crate) struct Network {
     /// The connection limits (shard 0 only).
     limiter: Option<ConnectionLimiter>,
     limiter_deadline: Option<Mono>,
-    /// A request must take longer than this to be among the slowest of `slow_period`.
+    /// The minimum duration for a request to rank among the slowest of `slow_period`.
     slow_ns_min: u64,
     slow_period: u64,
     deadlines: Deadlines<Timer>,

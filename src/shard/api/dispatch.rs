@@ -1,4 +1,4 @@
-//! From a frame to the handler of its API.
+//! Decodes a request header and dispatches the request to its API's handler.
 
 use bytes::Bytes;
 use millrace_io::Mono;
@@ -18,8 +18,8 @@ use crate::shard::api::table::{self, Routing, When};
 use crate::shard::network::reply::{ReplyTo, Request};
 
 impl Handler<'_> {
-    /// Starts a request. What cannot be understood ends the connection, as in Kafka: a reply in a
-    /// format that the client does not expect would be worse.
+    /// Starts a request. As in Kafka, a malformed or unsupported request closes the connection,
+    /// because a response in a format that the client does not expect would be worse.
     pub(crate) fn dispatch(&mut self, client: Key, frame: Bytes, received: Mono) {
         let mut reader = Reader::new(&frame);
         let Ok(header) = RequestHeader::decode(&mut reader) else {
@@ -31,10 +31,10 @@ impl Handler<'_> {
             && row.is_some_and(|row| {
                 row.serves(header.version) && self.network.is_served(self.cx, client, *row)
             });
-        // ApiVersions answers every version: that is how a client finds out.
+        // ApiVersions accepts every version, because clients use it to discover the supported ones.
         let is_understood = served || header.key == ApiKey::ApiVersions;
-        // A message in memory can be tens of times as large as it is on the wire, so what is not
-        // read in place is kept far smaller than a batch of records may be.
+        // A decoded message can be tens of times larger than its wire form, so requests other than
+        // Produce, which is parsed in place, have a much lower size limit.
         let is_small =
             header.key == ApiKey::Produce || frame.len() <= self.cx.setup.small_request_bytes_max;
         if !is_understood || !is_small || self.api.requests.is_full() {
@@ -48,7 +48,7 @@ impl Handler<'_> {
             client.set_client_id(header.client_id);
             owes_reply.then(|| client.connection.expect_reply())
         });
-        // A request that owes no reply could not be told to wait: Kafka exempts it.
+        // A request without a response cannot carry a throttle time, so Kafka exempts it.
         let throttle_ms = if owes_reply {
             self.network.begin_quotas(self.cx, client, header.client_id, frame.len())
         } else {
@@ -83,7 +83,7 @@ impl Handler<'_> {
         self.run(&request);
     }
 
-    /// Whether a request for the controller goes to it by a connection. One that has come so stays here.
+    /// Returns true if a controller request must be forwarded. It is never forwarded twice.
     pub(super) fn is_to_forward(&self, request: &Request) -> bool {
         self.cx.is_member() && !self.network.is_in_envelope(request.to.client)
     }
@@ -94,7 +94,7 @@ impl Handler<'_> {
         self.network.finish_request(self.cx, client, frame.len());
     }
 
-    /// Whether a request is served while the node starts or stops.
+    /// Returns true if the request is served during startup or shutdown.
     fn is_served_early(&self, request: &Request) -> bool {
         if !self.cx.is_member() {
             return self.cx.is_stopping() || self.is_for_founding(request);
@@ -104,7 +104,7 @@ impl Handler<'_> {
                 && request.decode::<FetchRequest>().is_ok_and(|body| names_metadata(&body))
     }
 
-    /// Runs the requests that arrived before the shard served clients.
+    /// Runs the requests that arrived before the shard started serving clients.
     pub(crate) fn run_waiting(&mut self) {
         for request in std::mem::take(&mut self.api.waiting) {
             self.run(&request);
@@ -136,10 +136,11 @@ impl Handler<'_> {
         handled
     }
 
-    /// Whether a request is served before a node that is alone is ready: only the greeting and the login of other
-    /// nodes are. Clients must not see the features and users of a cluster that does not exist yet.
+    /// Returns true if a single node serves the request before it is ready. Only ApiVersions and
+    /// SASL requests from other nodes qualify, because clients must not see the features and users
+    /// of a cluster that does not exist yet.
     fn is_for_founding(&self, request: &Request) -> bool {
-        // A node that has no id yet calls with the command-line client.
+        // A node that has no id yet connects with the command-line client.
         let awaits_peers = self.cx.setup.discovery.founding_peers > 0;
         let is_node = |name: &str| name == "millrace" || awaits_peers && name == "millrace-cli";
         if request.to.api == ApiKey::ApiVersions {

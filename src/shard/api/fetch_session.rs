@@ -1,14 +1,14 @@
-//! Fetch sessions: a consumer names its partitions once, then only what changes.
+//! Incremental fetch sessions: a client lists its partitions once and then sends only changes.
 //!
-//! State only: reading logs and writing responses are the fetch handler's. One cache per shard,
-//! because a connection stays on its shard; a client that comes back through another shard is told
-//! that its session is unknown and starts a new one, which is what it does after a restart too.
+//! This module holds only the session state; the Fetch handler reads logs and writes responses.
+//! Each shard has its own cache, because a connection stays on one shard. A client that reconnects
+//! to another shard gets FETCH_SESSION_ID_NOT_FOUND and starts a new session, as after a restart.
 //!
 //! ```text
-//! id 0, epoch 0    full fetch, a session is made if there is room     → new id, or 0
-//! id n, epoch 0    the same, session n is dropped first
-//! any,  epoch -1   full fetch without a session; session n is dropped
-//! id n, epoch e    incremental: e must be the session's next epoch    → 70, 71 or 106 otherwise
+//! id 0, epoch 0    full fetch; creates a session if there is room → new id, or 0
+//! id n, epoch 0    the same, after dropping session n
+//! any,  epoch -1   full fetch without a session; drops session n
+//! id n, epoch e    incremental; e must be the session's next epoch → error 70, 71 or 106 if not
 //! ```
 //!
 //! Source: KIP-227, KIP-516.
@@ -23,35 +23,31 @@ use millrace_wire::Uuid;
 /// (Kafka: `MIN_INCREMENTAL_FETCH_SESSION_EVICTION_MS`).
 const EVICTION_MS: u64 = 120_000;
 
-/// How a session names a topic: by id since Fetch 13, by name before.
+/// Identifies a topic in a session: by id from Fetch version 13, and by name before that.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum TopicKey {
-    /// By name; the cluster image's own copy of it where the topic is known.
+    /// Shares the metadata image's allocation of the name if the topic exists.
     Name(Arc<str>),
-    /// By id.
     Id(Uuid),
 }
 
-/// What a client asks of one partition.
+/// The fetch parameters of one partition.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct SessionPartition {
-    /// The topic.
     pub topic: TopicKey,
-    /// The partition's index.
     pub partition: i32,
-    /// The leader epoch the client believes in, or -1.
+    /// The leader epoch known to the client, or -1.
     pub current_leader_epoch: i32,
-    /// Where to read.
     pub fetch_offset: i64,
-    /// Epoch of the last record the client has, or -1.
+    /// The epoch of the last record that the client fetched, or -1.
     pub last_fetched_epoch: i32,
-    /// Bound on the answer, bytes.
+    /// The most bytes to return for this partition.
     pub partition_max_bytes: i32,
-    /// Where a follower's log starts; -1 of a consumer.
+    /// The follower's log start offset, or -1 for a consumer.
     pub log_start_offset: i64,
 }
 
-/// What the client was last told of a partition; what did not change is left out.
+/// The offsets last returned for a partition. Responses omit partitions that have not changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Reported {
     high_watermark: i64,
@@ -66,14 +62,13 @@ struct Cached {
     reported: Reported,
 }
 
-/// One client's session.
 #[derive(Debug)]
 struct Session {
-    /// The epoch that the next incremental fetch must carry; 1 to 2^31 - 1, then 1 again.
+    /// The epoch that the next incremental fetch must carry. It wraps from 2^31 - 1 to 1.
     next_epoch: i32,
     uses_topic_ids: bool,
     last_used: Mono,
-    /// Partitions by their turn; one that returned records goes to the end.
+    /// The partitions in read order. A partition that returned records moves to the end.
     turns: BTreeMap<u64, Cached>,
     turn_of: BTreeMap<(TopicKey, i32), u64>,
     turn_next: u64,
@@ -98,61 +93,59 @@ impl Session {
     }
 }
 
-/// What a fetch turns out to be.
+/// How a fetch relates to a session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum FetchKind {
-    /// All partitions are in the request, all are in the answer, and no session comes of it.
+    /// The request and the response list all partitions, and no session is created.
     Sessionless,
-    /// The same, and a session is made if there is room.
+    /// Like `Sessionless`, but a session is created if the cache has room.
     Full,
-    /// Partitions come from the session; the answer holds what changed.
+    /// The session supplies the partitions, and the response lists only those that changed.
     Incremental {
-        /// The session.
+        /// The id of the existing session.
         session_id: i32,
     },
 }
 
-/// Why an incremental fetch is refused as a whole.
+/// The reason an incremental fetch is rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum SessionError {
     /// 70 FETCH_SESSION_ID_NOT_FOUND.
     NotFound,
     /// 71 INVALID_FETCH_SESSION_EPOCH.
     Epoch,
-    /// 106 FETCH_SESSION_TOPIC_ID_ERROR: the session names topics the other way.
+    /// 106 FETCH_SESSION_TOPIC_ID_ERROR: the request and the session disagree on using topic ids.
     TopicIds,
 }
 
-/// A fetch as the session layer sees it.
+/// The parts of a Fetch request that concern sessions.
 #[derive(Debug)]
 pub(crate) struct SessionRequest {
-    /// The session, or 0.
+    /// The session id, or 0 for none.
     pub session_id: i32,
-    /// 0 new, -1 none, otherwise the count of this session's fetches.
+    /// 0 creates a session and -1 uses none. Other values number the fetches within a session.
     pub session_epoch: i32,
-    /// Whether the request names topics by id.
+    /// True if the request identifies topics by id.
     pub uses_topic_ids: bool,
-    /// Partitions in the request.
     pub partitions: Vec<SessionPartition>,
-    /// Partitions to leave the session.
+    /// The partitions to remove from the session.
     pub forgotten: Vec<(TopicKey, i32)>,
 }
 
-/// The sessions of one shard.
+/// The fetch session cache of one shard.
 #[derive(Debug)]
 pub(crate) struct FetchSessions {
     sessions: BTreeMap<i32, Session>,
     slots_max: usize,
-    /// Ids of this shard are `step` apart, so that no two shards hand out the same.
+    /// A shard's session ids are `id_step` apart, so no two shards assign the same id.
     id_next: i32,
     id_step: i32,
 }
 
 impl FetchSessions {
-    /// A cache of `slots_max` sessions
-    /// (`max.incremental.fetch.session.cache.slots` over the number of shards). `shard` of `shards`
-    /// keeps the shards' ids apart; `start` is random, so that a session of an earlier process is
-    /// not taken for one of this.
+    /// Creates a cache for `slots_max` sessions, which is this shard's share of
+    /// `max.incremental.fetch.session.cache.slots`. `start` is random, so that a session id from an
+    /// earlier process is not mistaken for a current one.
     pub(crate) fn new(slots_max: usize, shard: u16, shards: u16, start: u32) -> Self {
         let step = i32::from(shards.max(1));
         let start = i32::try_from(start >> 2).unwrap_or(1);
@@ -160,13 +153,11 @@ impl FetchSessions {
         Self { sessions: BTreeMap::new(), slots_max, id_next, id_step: step }
     }
 
-    /// Sessions in the cache.
     #[cfg(test)]
     pub(crate) fn len(&self) -> usize {
         self.sessions.len()
     }
 
-    /// True without sessions.
     #[cfg(test)]
     pub(crate) fn is_empty(&self) -> bool {
         self.sessions.is_empty()
@@ -208,7 +199,7 @@ impl FetchSessions {
         Ok((FetchKind::Incremental { session_id }, partitions))
     }
 
-    /// Makes a session of a full fetch that is being answered. Returns its id, or 0 without room.
+    /// Creates a session from a completed full fetch. Returns its id, or 0 if the cache is full.
     pub(crate) fn create(
         &mut self,
         now: Mono,
@@ -241,7 +232,7 @@ impl FetchSessions {
         id
     }
 
-    /// Drops the session that was unused longest, if it was unused long enough.
+    /// Evicts the least recently used session if it has been idle for longer than [`EVICTION_MS`].
     fn evict(&mut self, now: Mono) -> bool {
         let oldest = self.sessions.iter().min_by_key(|(_, session)| session.last_used);
         let Some((id, session)) = oldest else { return false };
@@ -252,8 +243,8 @@ impl FetchSessions {
         self.sessions.remove(&id).is_some()
     }
 
-    /// Each partition of a session with the high watermark and the log start offset that its client knows, in the
-    /// order in which [`Self::begin`] gives them; none if there is no such session.
+    /// Returns each partition of a session with the high watermark and log start offset last sent
+    /// to the client, in the order of [`Self::begin`]. Returns nothing for an unknown session.
     pub(crate) fn known(
         &self,
         session_id: i32,
@@ -264,10 +255,10 @@ impl FetchSessions {
         })
     }
 
-    /// Whether a partition belongs in an incremental answer, and notes what the client is told.
+    /// Records a partition's result and returns true if it belongs in the incremental response.
     ///
-    /// - `has_records`: it goes to the end of the session's order, so that partitions take turns.
-    /// - `failed`: it has an error; told again until it has none.
+    /// A partition with records moves to the end of the read order, for fairness. A partition with
+    /// an error is included in every response until the error clears.
     pub(crate) fn note_response(
         &mut self,
         session_id: i32,
@@ -284,7 +275,7 @@ impl FetchSessions {
             log_start_offset: response.log_start_offset,
         };
         let include = response.has_records || response.failed || cached.reported != reported;
-        // After an error the client is told everything again once it has passed.
+        // Once the error clears, the client must receive the offsets again.
         cached.reported = if response.failed { NOTHING_REPORTED } else { reported };
         if response.has_records
             && let Some(cached) = session.turns.remove(turn)
@@ -297,9 +288,9 @@ impl FetchSessions {
     }
 }
 
-/// Each partition once: where it is named first, with what is said of it last, as in Kafka.
+/// Deduplicates partitions as Kafka does: each keeps its first position and its last parameters.
 ///
-/// No client repeats itself, so the list is only looked through, topic by topic, as a rule.
+/// Real clients send no duplicates, so the common case is only a scan of each topic.
 fn once_each(partitions: Vec<SessionPartition>) -> Vec<SessionPartition> {
     let mut topics = BTreeSet::new();
     let repeats = partitions.chunk_by(|a, b| a.topic == b.topic).any(|of_topic| {
@@ -323,16 +314,15 @@ fn once_each(partitions: Vec<SessionPartition>) -> Vec<SessionPartition> {
     once
 }
 
-/// What a partition's answer holds.
+/// A summary of one partition's response entry.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Returned {
-    /// Its high watermark, or -1.
+    /// The high watermark, or -1.
     pub high_watermark: i64,
-    /// Its log start offset, or -1.
+    /// The log start offset, or -1.
     pub log_start_offset: i64,
-    /// Whether it holds records.
     pub has_records: bool,
-    /// Whether it holds an error, or a diverging epoch.
+    /// True if the entry has an error or a diverging epoch.
     pub failed: bool,
 }
 

@@ -1,7 +1,7 @@
-//! Requests that wait: for partitions' answers, for the controller, for more records, for time.
+//! Parked requests, which wait for partitions, the controller, new records or a timeout.
 //!
-//! A waiting request lives in one slab; its parts come back with tickets. A ticket of a request
-//! that is gone finds nothing, so late answers are harmless.
+//! All parked requests live in one slab, and results find them by ticket. The ticket of a completed
+//! request matches nothing, so late results are harmless.
 
 use bytes::Bytes;
 use millrace_io::slab::Key;
@@ -15,26 +15,26 @@ use crate::shard::context::partition::{OwnerRequest, OwnerResponse, PartitionId}
 use crate::shard::network::client::Busy;
 use crate::shard::network::reply::{ReplyTo, Request};
 
-/// A client's request, by what it waits for.
+/// A parked client request.
 #[derive(Debug)]
 pub(crate) enum Pending {
-    /// It waits for appends.
+    /// The request waits for appends.
     Produce(Box<handlers::produce::Waiting>),
-    /// It waits for reads, or for new records.
+    /// The request waits for reads or for new records.
     Fetch(Box<handlers::fetch::Waiting>),
-    /// It waits for one response from each of several partitions.
+    /// The request waits for one response from each of several partitions.
     Gather(Box<handlers::gather::Waiting>),
-    /// It waits for this node's controller.
+    /// The request waits for this node's controller.
     Admin(Box<handlers::admin::Waiting>),
-    /// It was forwarded to the active controller.
+    /// The request was forwarded to the active controller.
     Forwarded(Box<ReplyTo>),
-    /// It waits for certificates to be loaded.
+    /// The request waits for certificates to be loaded.
     Certificates(Box<handlers::alter_configs::Altering>),
-    /// It waits for group coordinators.
+    /// The request waits for group coordinators.
     Groups(Box<handlers::groups::Waiting>),
-    /// It waits for the transaction coordinator and then for the group coordinator.
+    /// The request waits for the transaction coordinator or the group coordinator.
     TxnCommit(Box<handlers::txn_offset_commit::Waiting>),
-    /// It waits for the metadata log on shard 0.
+    /// The request waits for the metadata log on shard 0.
     Metadata(Box<handlers::fetch_metadata::Waiting>),
 }
 
@@ -90,7 +90,7 @@ impl Handler<'_> {
         }
     }
 
-    /// Completes a fetch that waits for new records, with what it has.
+    /// Completes a long-polling fetch with the data that it has.
     pub(crate) fn expire_fetch(&mut self, key: Key) {
         if let Some(Pending::Fetch(_)) = self.api.requests.get(key) {
             self.on_fetch_due(key);
@@ -120,7 +120,7 @@ impl Handler<'_> {
         }
     }
 
-    /// Makes a request wait. The connection remembers it, to drop it if the client goes.
+    /// Parks a request. The connection stores its key, to cancel it if the client disconnects.
     pub(super) fn park(&mut self, reply_to: &ReplyTo, pending: Pending) -> Key {
         let key = self.api.requests.insert(pending);
         if let Some(client) = self.network.client_mut(reply_to.client)
@@ -131,7 +131,7 @@ impl Handler<'_> {
         key
     }
 
-    /// An answer whose request is gone. A waiter it set up is taken down again.
+    /// Discards a response whose request has completed, and removes any waiter that it registered.
     fn on_stray_response(&mut self, response: OwnerResponse) {
         if let OwnerResponse::Read(Ok(done)) = response
             && let Some(waiter) = done.waiter
@@ -140,24 +140,22 @@ impl Handler<'_> {
         }
     }
 
-    /// The client of a waiting request is gone.
+    /// Handles the disconnection of a parked request's client. Only fetches are cancelled.
     pub(crate) fn abandon_request(&mut self, key: Key) {
         if let Some(Pending::Fetch(_)) = self.api.requests.get(key) {
             self.abandon_fetch(key);
         }
     }
 
-    /// Sets or moves a request's deadline.
     pub(super) fn set_deadline(&mut self, at: Mono, request: Key) {
         self.api.deadlines.add(at, request);
     }
 
-    /// Takes a request's deadline back.
     pub(super) fn clear_deadline(&mut self, at: Mono, request: Key) {
         self.api.deadlines.remove(at, request);
     }
 
-    /// Hands a client's request on.
+    /// Forwards a client's request to the active controller.
     pub(super) fn forward(&mut self, request: &Request) {
         let Some(client) = self.network.client(request.to.client) else { return };
         let (principal, peer) = (client.principal.clone(), client.peer.ip());
@@ -167,7 +165,7 @@ impl Handler<'_> {
         self.cx.send(ShardId(0), MetadataMessage::Forward { ticket, request });
     }
 
-    /// The controller's answer to a client, or none.
+    /// Relays the controller's response to the client. `None` means that no controller responded.
     fn finish_forwarded(&mut self, ticket: Ticket, response: Option<Bytes>) {
         let Some(Pending::Forwarded(_)) = self.api.requests.get(ticket.request) else { return };
         let Some(Pending::Forwarded(to)) = self.api.requests.remove(ticket.request) else { return };
@@ -177,7 +175,7 @@ impl Handler<'_> {
             let prefix = Chunk::Bytes(Bytes::copy_from_slice(&length));
             self.network.reply_chunks(self.cx, &to, vec![prefix, Chunk::Bytes(response)]);
         } else {
-            // A client that hears nothing finds out by itself whom to ask next.
+            // Closing the connection makes the client choose a broker and retry.
             self.network.close_client_after_replies(to.client);
             self.network.finish_silently(self.cx, &to);
         }

@@ -15,7 +15,7 @@ use crate::shard::network::reply::Request;
 pub(super) enum When {
     /// Requests wait until startup is complete.
     Serving,
-    /// It is also served during startup and shutdown, because the quorum needs it to elect a
+    /// The API is also served during startup and shutdown, because the quorum needs it to elect a
     /// controller and to register brokers.
     Always,
 }
@@ -25,14 +25,13 @@ pub(super) enum When {
 pub(super) enum Routing {
     /// The node that receives the request serves it.
     Local,
-    /// A broker forwards it to the active controller.
+    /// A broker forwards the request to the active controller.
     Forwarded,
-    /// The handler validates it and then forwards it. The controller relies on the broker to check
-    /// how the client authenticated and whether a configuration is valid.
+    /// The handler validates the request and then forwards it. The controller relies on the broker
+    /// to check how the client authenticated and whether a configuration is valid.
     Validated,
 }
 
-/// One row of the table.
 #[derive(Clone, Copy)]
 pub(super) struct Row {
     pub handler: fn(&mut Handler<'_>, &Request) -> Result<(), WireError>,

@@ -1,5 +1,5 @@
-//! Topics that clients ask for and do not get: a line in the log, for whoever wonders why nothing
-//! arrives. The client itself is told an error code, which many keep to themselves.
+//! Logs topics that clients request but that are not auto-created. Many clients hide the error
+//! code, so this log line may be the operator's only clue why no records arrive.
 
 use millrace_io::Mono;
 use millrace_net::messages::metadata::MetadataRequest;
@@ -8,12 +8,12 @@ use millrace_replication::controller::{RefusalKind, topic_name_check};
 use crate::shard::api::Handler;
 use crate::shard::context::admin::AdminResponse;
 
-/// How often a shard says so, ms: clients ask again and again.
+/// The minimum interval between log lines on one shard, in ms. Clients retry continually.
 const REPORT_MS: u64 = 60_000;
-/// As much of a name is shown; no topic's is longer.
+/// Logged names are truncated to this length, which is the limit for a valid topic name.
 const NAME_CHARS_MAX: usize = 249;
 
-/// What was told, and what was not.
+/// The rate limiter for the log line.
 #[derive(Debug, Default)]
 pub(super) struct Uncreated {
     reported_at: Option<Mono>,
@@ -21,7 +21,7 @@ pub(super) struct Uncreated {
 }
 
 impl Uncreated {
-    /// A line for the log, unless there was one a moment ago.
+    /// Returns the log line, or `None` if one was logged within [`REPORT_MS`].
     fn line(&mut self, now: Mono, name: &str, why: &str) -> Option<String> {
         if self.reported_at.is_some_and(|at| now < at.plus_ms(REPORT_MS)) {
             self.untold += 1;
@@ -38,7 +38,7 @@ impl Uncreated {
 }
 
 impl Handler<'_> {
-    /// Tells of a topic that is not even tried to be created for a Metadata request.
+    /// Logs a topic of a Metadata request for which auto-creation is not attempted.
     pub(super) fn report_uncreated(&mut self, now: Mono, body: &MetadataRequest, version: i16) {
         if !body.allow_auto_topic_creation && version >= 4 {
             return;
@@ -61,9 +61,7 @@ impl Handler<'_> {
         }
     }
 
-    /// Tells of topics that the controller refused to create.
-    ///
-    /// - `names`: in the order in which they were asked for.
+    /// Logs the topics that the controller refused to create. `names` must be in request order.
     pub(super) fn report_refused<'a>(
         &mut self,
         now: Mono,
@@ -72,7 +70,7 @@ impl Handler<'_> {
     ) {
         let AdminResponse::CreatedTopics(results) = response else { return };
         for (name, result) in names.zip(results) {
-            // Two clients asked at once, and one of them has it made.
+            // An existing topic is not a failure: a concurrent request created it.
             let refusal =
                 result.as_ref().err().filter(|it| it.kind != RefusalKind::TopicAlreadyExists);
             if let Some(refusal) = refusal

@@ -21,179 +21,151 @@ use millrace_replication::report::ReplicaReport;
 use millrace_replication::{BrokerId, Principal};
 use millrace_wire::Uuid;
 
-/// A change of cluster state.
+/// A request to change cluster metadata.
 #[derive(Debug)]
 pub(crate) enum AdminRequest {
-    /// Create topics. Their ids are given out here.
+    /// Creates topics. The controller assigns their ids.
     CreateTopics(Vec<NewTopic>, Mode),
-    /// Delete topics.
     DeleteTopics(Vec<TopicRef>),
-    /// Add partitions to topics.
     CreatePartitions(Vec<NewPartitions>, Mode),
-    /// Change single configurations.
+    /// Changes individual settings.
     IncrementalAlterConfigs(Vec<AlterResource>, Mode),
-    /// Replace whole configurations.
+    /// Replaces whole configurations.
     AlterConfigs(Vec<AlterResource>, Mode),
-    /// Change client quotas.
     AlterClientQuotas(Vec<AlterQuota>, Mode),
-    /// Change who may log in, or what anybody may do.
+    /// Changes credentials or ACLs.
     Security(SecurityRequest),
-    /// Set feature levels: all of them, or none.
+    /// Sets feature levels atomically.
     UpdateFeatures(Vec<FeatureUpdate>, Mode),
-    /// Hand out a block of producer ids.
     ProducerIds,
-    /// Something for brokers.
+    /// Manages brokers, controllers or replicas.
     Brokers(BrokerRequest),
 }
 
-/// A change of users or rights.
+/// A change of credentials or ACLs.
 #[derive(Debug)]
 pub(crate) enum SecurityRequest {
-    /// Take SCRAM credentials away (user and mechanism), and set others.
+    /// Deletes SCRAM credentials, given by user and mechanism, and upserts others.
     AlterScramCredentials(Vec<(String, i8)>, Vec<UserScramCredentialRecord>),
-    /// Add access control entries. Their ids are given out here.
+    /// Creates ACLs. The controller assigns their ids.
     CreateAcls(Vec<AccessControlEntry>),
-    /// Take access control entries away.
+    /// Deletes the ACLs that match the filters.
     DeleteAcls(Vec<AclFilter>),
-    /// Make, renew or end a delegation token.
+    /// Creates, renews or expires a delegation token.
     ChangeToken(TokenChange),
 }
 
-/// Who asks for partitions to be created or deleted, to be held to its `controller_mutation_rate`.
+/// The client whose `controller_mutation_rate` quota pays for creating or deleting partitions.
 #[derive(Debug)]
 pub(crate) struct Charge {
-    /// Its user.
     pub user: Principal,
-    /// Its client id.
     pub client_id: Box<str>,
-    /// Whether its version of the request knows the error.
+    /// How an exceeded quota is handled, which depends on the request's API version.
     pub in_debt: InDebt,
 }
 
-/// What came of an [`AdminRequest`]: an answer per item, in its order.
+/// The result of an [`AdminRequest`]. A list has one entry per item, in request order.
 #[derive(Debug)]
 pub(crate) enum AdminResponse {
-    /// Of creating topics.
     CreatedTopics(Vec<Result<CreatedTopic, Refusal>>),
-    /// Of deleting topics.
     DeletedTopics(Vec<Result<(String, Uuid), Refusal>>),
-    /// Of adding partitions.
     CreatedPartitions(Vec<Result<i32, Refusal>>),
-    /// Of changing configurations.
     AlteredConfigs(Vec<Result<(), Refusal>>),
-    /// Of changing client quotas.
     AlteredQuotas(Vec<Result<(), Refusal>>),
-    /// Of changing SCRAM credentials: each user, in no order of the request's.
+    /// Holds one result per user, not in request order.
     AlteredScramCredentials(UserResponses),
-    /// Of adding access control entries.
     CreatedAcls(Vec<Result<(), Refusal>>),
-    /// Of taking them away: what went, by filter.
+    /// Holds the deleted ACLs for each filter.
     DeletedAcls(Vec<Vec<AccessControlEntry>>),
-    /// Of changing a delegation token: as it is then.
+    /// Holds the token after the change.
     ChangedToken(Result<DelegationToken, TokenRefused>),
-    /// Of setting feature levels.
     UpdatedFeatures(Result<(), Refusal>),
-    /// Of asking for producer ids.
     ProducerIds(Result<ProducerIdBlock, Refusal>),
-    /// Of what was asked for brokers.
     Brokers(BrokerResponse),
-    /// The metadata log takes no records: its disk failed or is full.
+    /// The metadata log cannot be written, because its disk has failed or is full.
     LogFailed,
 }
 
-/// What is asked for brokers, by themselves or by whoever manages them.
+/// A controller request about brokers or replicas, sent by a node or by an administrator.
 #[derive(Debug)]
 pub(crate) enum BrokerRequest {
-    /// Take one in.
+    /// Registers a broker.
     Register(Box<RegistrationRequest>),
-    /// It is alive, and wants something. It said so over this connection.
+    /// A broker's heartbeat, its replica reports, and the connection on which they arrived.
     Heartbeat(HeartbeatRequest, Vec<ReplicaReport>, Via),
     /// The broker in this process, which sends no heartbeats, reports replicas that need a decision.
     Report {
-        /// The broker.
         broker: BrokerId,
-        /// Its registration.
+        /// The broker epoch.
         epoch: i64,
-        /// The replicas.
         reports: Vec<ReplicaReport>,
     },
-    /// That connection is gone: perhaps the broker is, too.
+    /// A broker's heartbeat connection has closed, so the broker may be down.
     Lost(BrokerId, Via),
-    /// Change the ISRs of partitions that it leads.
+    /// Changes the ISRs of partitions that the broker leads.
     AlterPartitions {
-        /// The leader.
         broker: BrokerId,
-        /// Its registration.
+        /// The broker epoch.
         epoch: i64,
-        /// The ISRs.
         changes: Vec<IsrChange>,
     },
-    /// Note in which log dirs its replicas lie.
+    /// Records the log directories of the broker's replicas.
     AssignReplicas {
-        /// Whose.
         broker: BrokerId,
-        /// Its registration.
+        /// The broker epoch.
         epoch: i64,
-        /// Where they lie.
         replicas: Vec<FoundReplica>,
     },
-    /// Hand out a block of producer ids.
+    /// Allocates a block of producer ids to the broker.
     ProducerIds {
-        /// To whom.
         broker: BrokerId,
-        /// Its registration.
+        /// The broker epoch.
         epoch: i64,
     },
-    /// Forget one.
     Unregister(BrokerId),
-    /// Take a controller in.
     RegisterController(Box<RegisterControllerRecord>),
-    /// Forget one.
     UnregisterController(BrokerId),
-    /// Elect leaders, for some partitions or for all.
+    /// Elects leaders for the listed partitions, or for all if there is no list.
     ElectLeaders(ElectionType, Option<Vec<(String, i32)>>),
-    /// Move replicas.
+    /// Reassigns partitions.
     Reassign(Vec<Reassignment>, FactorChange),
 }
 
-/// What came of a [`BrokerRequest`].
+/// The result of a [`BrokerRequest`].
 #[derive(Debug)]
 pub(crate) enum BrokerResponse {
-    /// The registration's epoch.
+    /// Holds the new broker epoch.
     Registered(Result<i64, Refusal>),
-    /// Of a heartbeat.
     Heartbeat(Result<HeartbeatOutcome, Refusal>),
-    /// The partitions as they are now.
+    /// Holds the state of each partition after the change.
     AlteredPartitions(Result<Vec<Result<Partition, Refusal>>, Refusal>),
-    /// Of telling where replicas lie.
     AssignedReplicas(Result<Vec<Result<(), Refusal>>, Refusal>),
-    /// The block.
     ProducerIds(Result<ProducerIdBlock, Refusal>),
-    /// Of what has nothing else to tell.
+    /// The result of a request that returns no data.
     Done(Result<(), Refusal>),
-    /// Each partition that was looked at.
+    /// Holds one result for each partition that was considered.
     Elected(Vec<((String, i32), Result<(), Refusal>)>),
-    /// Each partition asked for.
+    /// Holds one result for each requested partition.
     Reassigned(Vec<Result<(), Refusal>>),
-    /// Nothing to say.
+    /// Acknowledges a notification that has no result.
     Noted,
 }
 
-/// A client's request on its way to the controller.
+/// A client request that is being forwarded to the controller.
 #[derive(Debug)]
 pub(crate) struct Forwarded {
-    /// Header and body as they came.
+    /// The original request header and body.
     pub frame: Bytes,
-    /// Whose it is, for the controller's authorizer.
+    /// The client's principal, for the controller's authorizer.
     pub principal: Principal,
-    /// Where it came from.
+    /// The client's address.
     pub peer: IpAddr,
 }
 
-/// What the controller said of a proposal.
+/// The controller's decision on an ISR proposal.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Decided {
-    /// The partition's epoch that the proposal was made in.
+    /// The partition epoch that the proposal was based on.
     pub requested_epoch: i32,
     pub error: Option<ErrorCode>,
     pub leader_epoch: i32,
@@ -203,7 +175,7 @@ pub(crate) struct Decided {
 }
 
 impl Decided {
-    /// This node's controller has taken a proposal: the partition as it is now.
+    /// Builds the decision for a proposal that the local controller accepted.
     pub(crate) fn taken(proposal: &Proposal, known: Partition) -> Self {
         Self {
             requested_epoch: proposal.partition_epoch,
@@ -215,7 +187,7 @@ impl Decided {
         }
     }
 
-    /// It has not.
+    /// Builds the decision for a rejected proposal.
     pub(crate) fn refused(proposal: &Proposal, error: ErrorCode) -> Self {
         Self {
             requested_epoch: proposal.partition_epoch,
@@ -240,5 +212,5 @@ impl Decided {
     }
 }
 
-/// A connection: its shard, and its key there.
+/// Identifies a connection by its shard and its key on that shard.
 pub(crate) type Via = (ShardId, Key);

@@ -1,7 +1,8 @@
-//! What the last process left, for opening logs quickly. The same for all shards.
+//! The checkpoints and other state that the previous process left, used to open logs quickly. All
+//! shards share one copy.
 //!
-//! Everything is found by the log dir that it lies in and the folder's name, so a dir that was moved, or
-//! stands elsewhere in the list, finds its own.
+//! Entries are keyed by the log directory that holds them and the partition directory's name, so
+//! they stay valid if a log directory is moved or reordered in the configuration.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -16,33 +17,33 @@ use millrace_wire::Uuid;
 use crate::shard::context::partition::PartitionId;
 use crate::shard::lifecycle::files::checkpointed_shard;
 
-/// Offsets of one of Kafka's files, by log dir, topic and partition.
+/// The offsets in one kind of Kafka checkpoint file, by log directory, topic and partition.
 pub(super) type Offsets = BTreeMap<(usize, String, i32), Offset>;
 
-/// See the file's head.
+/// The on-disk state found at startup.
 #[derive(Debug, Default)]
 pub(crate) struct Known {
-    /// Ids of the log dirs; none for one that is not used.
+    /// The id of each log directory, or `None` if it is not in use.
     pub(crate) directory_ids: Vec<Option<Uuid>>,
     /// None of the log directories that the node had registered is present.
     pub(crate) has_new_disks: bool,
-    /// Where each partition of this node is.
+    /// The location of each of this node's partitions.
     pub locations: BTreeMap<PartitionId, Location>,
-    /// Partitions that could not be given what a write-ahead log has of them.
+    /// The partitions for which replaying the write-ahead log failed.
     pub replay_errors: BTreeMap<PartitionId, IoError>,
-    /// Folders that are of no partition and could not be renamed: log dir and name.
+    /// Stray directories that could not be renamed, by log directory and name.
     pub(crate) occupied: BTreeSet<(usize, String)>,
-    /// Per log dir: the names in it.
+    /// The entry names in each log directory.
     pub names: Vec<BTreeSet<String>>,
-    /// Per log dir, if the last process there stopped cleanly: the epoch of its registration.
+    /// For each log directory, the broker epoch of the previous process if it shut down cleanly.
     pub clean: Vec<Option<i64>>,
-    /// Per log dir: the newest epoch in which its checkpoints were written.
+    /// For each log directory, the newest broker epoch in its checkpoints.
     epochs: BTreeMap<usize, i64>,
-    /// There are checkpoints of Millrace's own: the last process here was not Kafka's.
+    /// True if Millrace checkpoints exist, which means that the previous process was not Kafka.
     has_checkpoints: bool,
-    /// Log dirs with files of version 1.
+    /// The log directories that hold version 1 checkpoint files.
     by_path_in: BTreeSet<usize>,
-    /// By log dir and folder; by folder alone from files of version 1.
+    /// Keyed by log directory and partition directory. Version 1 entries have no log directory.
     checkpoints: BTreeMap<(Option<usize>, String), Entry>,
     /// Kafka's recovery points.
     pub recovery_points: Offsets,
@@ -51,23 +52,20 @@ pub(crate) struct Known {
     pub cleaned: Offsets,
 }
 
-/// What a checkpoint has of one partition.
+/// The checkpoint of one partition.
 #[derive(Clone, Debug)]
 struct Entry {
     topic: Uuid,
-    /// The page cache has what was written then.
+    /// True if the page cache still holds the data written before the checkpoint.
     is_cached: bool,
-    /// Who wrote it; see [`ShardCheckpoint::broker_epoch`].
+    /// The broker epoch of the writer; see [`ShardCheckpoint::broker_epoch`].
     broker_epoch: Option<i64>,
     state: PartitionCheckpoint,
 }
 
 impl Known {
-    /// Takes a checkpoint file of a log dir in.
-    ///
-    /// - `cache_id`: of that dir.
-    /// - `boot_id`, `log_dirs`: the machine's boot, and the log dirs' paths. In version 1 they identify
-    ///   what the page cache has.
+    /// Adds a checkpoint file from log directory `dir`. `cache_id` identifies that directory's page
+    /// cache contents. Version 1 files use the boot id and the log directory paths instead.
     pub(crate) fn add_checkpoint(
         &mut self,
         (dir, cache_id): (usize, u128),
@@ -95,24 +93,25 @@ impl Known {
         }
     }
 
-    /// The epoch of the newest registration that a log dir has seen, as far as it tells.
+    /// Returns the newest broker epoch that is recorded in a log directory.
     pub(crate) fn newest_epoch(&self, dir: usize) -> Option<i64> {
         self.clean.get(dir).copied().flatten().max(self.epochs.get(&dir).copied())
     }
 
-    /// The registration under which all log dirs were left cleanly; -1 if they were not.
+    /// Returns the broker epoch at which all log directories were shut down cleanly, or -1.
     pub(crate) fn stopped_epoch(&self) -> i64 {
         let mut epochs = self.clean.iter().map(|epoch| epoch.unwrap_or(-1));
         let first = epochs.next().unwrap_or(-1);
         if epochs.all(|epoch| epoch == first) { first } else { -1 }
     }
 
-    /// Notes whether there are checkpoints, once all names are known.
+    /// Sets `has_checkpoints`. Call this after all log directories have been listed.
     pub(crate) fn note_checkpoints(&mut self) {
         self.has_checkpoints = !self.checkpointed_shards().is_empty();
     }
 
-    /// What the last process left of a folder. Somebody may have moved it here from another log dir.
+    /// Returns a partition directory's checkpoint. Other log directories are searched too, because
+    /// the operator may have moved the partition.
     fn checkpoint(&self, dir: usize, directory: &str, topic: Uuid) -> Option<&Entry> {
         let of = |dir| {
             let entry = self.checkpoints.get(&(dir, directory.to_owned()));
@@ -122,33 +121,35 @@ impl Known {
         of(Some(dir)).or_else(|| of(None)).or_else(others)
     }
 
-    /// The only checkpoint of a folder is of another log dir: its files are copies.
+    /// Returns true if a partition directory has no checkpoint in this log directory. If it has one
+    /// in another, its files are copies.
     fn is_foreign(&self, dir: usize, directory: &str) -> bool {
         let has = |dir| self.checkpoints.contains_key(&(dir, directory.to_owned()));
         !has(Some(dir)) && !has(None)
     }
 
-    /// Whether the last process left a checkpoint of a folder, for the topic of this id. A log without
-    /// segments never had the folder: a deleted topic's may be in its place.
+    /// Returns true if a checkpoint shows that a partition directory belongs to this topic id. A
+    /// log without segments never created its directory, so the one on disk may be a deleted
+    /// topic's.
     pub(crate) fn vouches_for(&self, dir: usize, directory: &str, topic: Uuid) -> bool {
         let checkpoint = self.checkpoint(dir, directory, topic);
         checkpoint.is_some_and(|entry| !entry.state.segments.is_empty())
     }
 
-    /// Where a partition is; none if this node has none of it.
+    /// Returns a partition's location, or `None` if this node has no replica of it.
     pub(crate) fn home(&self, partition: PartitionId) -> Option<Location> {
         self.locations.get(&partition).copied()
     }
 
-    /// How a partition's log is to be opened.
+    /// Returns the parameters for opening a partition's log.
     ///
-    /// Kafka's files tell of topics by name. They may be older than the topic that has the name now,
-    /// and tell of another that was deleted: of a log start and a recovery point that are not this
-    /// log's. So they count only where all of them were written at a clean stop, or where Kafka wrote
-    /// them, which rewrites them when it deletes; else a checkpoint of ours does, by the topic's id.
+    /// Kafka's checkpoint files identify topics by name, so their log start offset and recovery
+    /// point may belong to a deleted topic of the same name. They are trusted only after a clean
+    /// shutdown, or if Kafka wrote them, because Kafka rewrites them when it deletes a topic.
+    /// Otherwise the Millrace checkpoint applies, which has the topic id.
     ///
-    /// After a clean stop a checkpoint counts only if it is of that very stop: another process, be it
-    /// Apache Kafka, may have been here since.
+    /// After a clean shutdown, a Millrace checkpoint applies only if that shutdown wrote it,
+    /// because another process, such as Apache Kafka, may have used the directory since.
     pub(crate) fn opening(
         &self,
         dir: usize,
@@ -181,19 +182,20 @@ impl Known {
             opening.cleaned_to = offset(&self.cleaned);
         } else if let Some(entry) = checkpoint {
             opening.high_watermark = Offset(entry.state.high_watermark);
-            // This one is rewritten when a topic is deleted.
+            // The cleaner checkpoint is safe to use: it is rewritten when a topic is deleted.
             opening.cleaned_to = offset(&self.cleaned);
         }
         opening
     }
 
-    /// Whether a log dir has a checkpoint that tells of all of them.
+    /// Returns true if a log directory has a version 1 checkpoint, which covers all log
+    /// directories.
     pub(crate) fn has_checkpoint_by_path(&self, dir: usize) -> bool {
         self.by_path_in.contains(&dir)
     }
 
-    /// Whether a shard's checkpoints could outlive what they tell of, and so have to be replaced before
-    /// anything is appended; see `renewal.rs`.
+    /// Returns true if the checkpoints could outlive the data that they describe, and so must be
+    /// replaced before anything is appended. See `renewal.rs`.
     pub(crate) fn has_stale_checkpoints(&self, shards: u16) -> bool {
         let found = self.checkpointed_shards();
         let is_clean = self.used_dirs().all(|dir| self.clean[dir].is_some());
@@ -201,23 +203,24 @@ impl Known {
         !found.is_empty() && (!is_clean || is_by_path || !found.iter().copied().eq(0..shards))
     }
 
-    /// Whether the last process stopped cleanly, with as many shards, and its checkpoints are of that stop.
+    /// Returns true if the previous process shut down cleanly with the same number of shards and
+    /// wrote its checkpoints during that shutdown.
     pub(crate) fn is_as_left(&self, shards: u16) -> bool {
         let is_current = |dir| self.epochs.get(&dir).is_some_and(|it| self.clean[dir] == Some(*it));
         !self.has_stale_checkpoints(shards) && self.used_dirs().all(is_current)
     }
 
-    /// The log dirs that are used, by index.
+    /// Returns the indexes of the log directories that are in use.
     pub(crate) fn used_dirs(&self) -> impl Iterator<Item = usize> {
         (0..self.directory_ids.len()).filter(|dir| self.directory_ids[*dir].is_some())
     }
 
-    /// The shards of which there is a checkpoint file in any log dir.
+    /// Returns the shards that have a checkpoint file in any log directory.
     fn checkpointed_shards(&self) -> BTreeSet<u16> {
         self.checkpoint_files().map(|(_, shard)| shard).collect()
     }
 
-    /// All checkpoint files: log dir and shard.
+    /// Returns the log directory and shard of every checkpoint file.
     pub(crate) fn checkpoint_files(&self) -> impl Iterator<Item = (usize, u16)> {
         let names = self.names.iter().enumerate();
         let shards = |(dir, names): (usize, &BTreeSet<String>)| {
@@ -227,7 +230,7 @@ impl Known {
         names.flat_map(shards)
     }
 
-    /// Up to where logs are compacted, as far as their topics are in the image.
+    /// Returns the log cleaner's offsets for the partitions that exist in `image`.
     pub(crate) fn cleaned_in(&self, image: &Image) -> BTreeMap<(usize, Arc<str>, i32), Offset> {
         let is_there = |topic: &str, index: i32| {
             image.topic(topic).is_some_and(|topic| topic.partition(index).is_some())
@@ -240,47 +243,47 @@ impl Known {
     }
 }
 
-/// Takes what a Kafka checkpoint file says. A damaged one says nothing: logs are then recovered.
+/// Adds the entries of a Kafka checkpoint file. A corrupt file adds none, so its logs are
+/// recovered.
 pub(crate) fn note_offsets(map: &mut Offsets, dir: usize, bytes: &[u8]) {
     for OffsetEntry { topic, partition, offset } in read_offsets(bytes).unwrap_or_default() {
         map.insert((dir, topic, partition), offset);
     }
 }
 
-/// Where one log stands, for the files.
+/// The offsets of one log, for Kafka's checkpoint files.
 #[derive(Clone, Debug)]
 pub(crate) struct Standing {
-    /// Log dir, by index.
+    /// The index of the log directory.
     pub log_dir: usize,
     pub topic: Arc<str>,
     pub partition: i32,
-    /// Everything below is on the device.
+    /// Everything below this offset is flushed to disk.
     pub recovery_point: Offset,
     pub log_start: Offset,
     pub high_watermark: Offset,
-    /// The log failed: its folder is not as a clean stop leaves it.
+    /// True if the log has failed, so that its directory does not count as cleanly shut down.
     pub is_failed: bool,
 }
 
 impl Standing {
-    /// Its log dir, by index.
     pub(crate) const fn log_dir(&self) -> usize {
         self.log_dir
     }
 }
 
-/// Where a partition is.
+/// The log directory of a partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Location {
-    /// In this log dir, with its folder.
+    /// The partition's directory exists in this log directory.
     Found(usize),
-    /// Nowhere yet; it is to be made in this log dir.
+    /// The partition does not exist yet and will be created in this log directory.
     New(usize),
-    /// In a log dir that is not here.
+    /// The partition is in a log directory that is offline.
     Offline,
 }
 
-/// What brokers other than `node` have of a partition.
+/// Classifies the replicas that brokers other than `node` hold of a partition.
 pub(crate) fn other_replicas(partition: &Partition, node: BrokerId) -> OtherReplicas {
     if partition.isr.iter().chain(&partition.eligible_leader_replicas).any(|id| *id != node) {
         OtherReplicas::Complete

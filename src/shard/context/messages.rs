@@ -41,7 +41,7 @@ pub(crate) enum Message {
         ticket: Ticket,
         request: OwnerRequest,
     },
-    /// The response to an [`Message::OwnerRequest`].
+    /// The response to a [`Message::OwnerRequest`].
     OwnerResponse {
         ticket: Ticket,
         response: OwnerResponse,
@@ -78,7 +78,7 @@ wrap!(Coordinators(CoordinatorMessage), Api(ApiMessage), Lifecycle(LifecycleMess
 
 #[derive(Debug)]
 pub(crate) enum NetworkMessage {
-    /// The sender closed a connection that had come through this listener from this address.
+    /// The sender closed a connection that had this listener and client address.
     Gone(ListenerId, IpAddr),
     /// What the sender's clients used of their quotas since its last report.
     QuotaUsage(Arc<[Usage]>),
@@ -102,7 +102,7 @@ pub(crate) enum MetadataMessage {
     Admin { ticket: Ticket, request: AdminRequest, charge: Option<Charge> },
     /// A client's request, to be forwarded to the active controller.
     Forward { ticket: Ticket, request: Forwarded },
-    /// Another node reads the metadata log or takes part in its quorum.
+    /// A request from another node that reads the metadata log or takes part in its quorum.
     MetadataLog { ticket: Ticket, request: MetadataLogRequest },
     /// A partition leader on shard `from` proposes a new ISR.
     Propose { from: ShardId, partition: PartitionId, proposal: Proposal },
@@ -176,7 +176,7 @@ pub(crate) enum LifecycleMessage {
     Exit,
 }
 
-/// A client's request can have fewer items than this. The higher item numbers of a ticket name
+/// The exclusive limit on the items of a client request. Ticket item numbers from here up identify
 /// the other recipients.
 pub(crate) const ITEMS_MAX: u32 = millrace_io::ticket::ITEMS_MAX - 8;
 

@@ -1,4 +1,4 @@
-//! Requests of other nodes about the metadata log and its quorum, and the responses to them.
+//! Requests from other nodes about the metadata log and its quorum, and their responses.
 
 use std::collections::BTreeSet;
 
@@ -13,21 +13,21 @@ use millrace_replication::control::Voter;
 use millrace_replication::random::Random;
 use millrace_wire::Uuid;
 
-/// What a node asks of the metadata log.
+/// A request to the owner of the metadata log.
 #[derive(Clone, Debug)]
 pub(crate) enum MetadataLogRequest {
-    /// What follows on an offset.
+    /// Reads records from an offset.
     Log(Follow),
-    /// A piece of a snapshot.
+    /// Reads a chunk of a snapshot.
     Snapshot(Piece),
-    /// Who reads it, and how far they are.
+    /// Lists the nodes that replicate the log, with their offsets.
     Observers,
-    /// Something about who votes and who leads.
+    /// Carries an election, an epoch change or a change of voters.
     Quorum(Box<Request>),
 }
 
 impl MetadataLogRequest {
-    /// The same as nodes of a quorum ask it; `None` for what they do not ask.
+    /// Converts the request to its quorum form. Returns `None` if it has none.
     pub(crate) fn for_quorum(self, now: Mono) -> Option<Request> {
         let key = |(id, directory_id)| VoterKey { id: BrokerId(id), directory_id };
         match self {
@@ -42,7 +42,7 @@ impl MetadataLogRequest {
                 replica: key(piece.node),
                 epoch: piece.epoch,
                 snapshot: LogEnd { epoch: piece.id.1, offset: piece.id.0 },
-                // One below 0 is as far out of range.
+                // A negative position is also out of range.
                 position: u64::try_from(piece.position).unwrap_or(u64::MAX),
                 bytes_max: piece.bytes_max,
             }),
@@ -52,137 +52,132 @@ impl MetadataLogRequest {
     }
 }
 
-/// A fetch of the log.
+/// A fetch of the metadata log.
 #[derive(Clone, Debug)]
 pub(crate) struct Follow {
-    /// Who asks, and the id of the folder where it would keep the log.
+    /// The fetching node's id and the id of its metadata directory.
     pub node: (i32, Uuid),
-    /// The quorum's epoch as it knows it.
+    /// The quorum epoch known to the fetching node.
     pub epoch: i32,
-    /// It has everything below.
+    /// The fetch offset. The node has all records below it.
     pub offset: i64,
-    /// The epoch of the last record that it has, or -1.
+    /// The epoch of the node's last record, or -1.
     pub last_epoch: i32,
-    /// The high watermark as it knows it; the largest number if it does not want to hear of another one alone.
+    /// The high watermark known to the node, or `i64::MAX` if a change of the high watermark alone
+    /// must not complete the fetch.
     pub high_watermark: i64,
-    /// Most bytes of the answer.
+    /// The most bytes to return.
     pub bytes_max: u32,
-    /// When it is answered with what there is.
+    /// When the fetch responds with whatever is available.
     pub until: Mono,
 }
 
-/// A fetch of a snapshot.
+/// A fetch of one chunk of a snapshot.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Piece {
-    /// Who asks, and the id of the folder where it would keep the log.
+    /// The fetching node's id and the id of its metadata directory.
     pub node: (i32, Uuid),
-    /// The quorum's epoch as the node knows it.
+    /// The quorum epoch known to the fetching node.
     pub epoch: i32,
-    /// Which snapshot: the offset that it ends before, and that record's epoch.
+    /// The snapshot id: its exclusive end offset and its epoch.
     pub id: (i64, i32),
-    /// Bytes that the node has of it.
+    /// The number of bytes that the node already has.
     pub position: i64,
-    /// Most bytes of the answer.
+    /// The most bytes to return.
     pub bytes_max: u32,
 }
 
-/// What comes of a [`MetadataLogRequest`].
+/// The result of a [`MetadataLogRequest`].
 #[derive(Debug)]
 pub(crate) struct MetadataLogResponse {
-    /// Why there is nothing, if there is nothing.
     pub error: ErrorCode,
-    /// The controller and its epoch, as far as they are known; -1 if not.
+    /// The id and epoch of the active controller, or -1 if unknown.
     pub leader: (i32, i32),
-    /// Where it is, if it is another node.
+    /// The controller's address, if it is another node.
     pub address: Option<(String, u16)>,
-    /// The rest.
     pub found: Found,
 }
 
 impl MetadataLogResponse {
-    /// One that says it all itself.
+    /// Wraps a payload that needs no separate error or leader fields.
     pub(crate) const fn of(found: Found) -> Self {
         Self { error: ErrorCode::None, leader: (-1, -1), address: None, found }
     }
 }
 
-/// See [`MetadataLogResponse`].
+/// The payload of a [`MetadataLogResponse`].
 #[derive(Debug, Default)]
 pub(crate) enum Found {
-    /// Nothing, because of the error.
     #[default]
     Nothing,
-    /// A range of the log.
     Log {
-        /// The records; none if there are no new ones.
+        /// The records, or `None` if there are no new ones.
         plan: Option<ReadPlan>,
-        /// Everything below is committed.
+        /// All records below this offset are committed.
         high_watermark: i64,
-        /// The first offset that is there.
         log_start: i64,
     },
-    /// Where the node's log parts from this one: the epoch, and its end.
+    /// The node's log diverges from this one. Holds the epoch and its end offset.
     Diverging(i32, i64),
-    /// The records asked for are in this snapshot: its end and epoch.
+    /// The requested records are only in a snapshot. Holds its end offset and epoch.
     InSnapshot(i64, i32),
-    /// Bytes of a snapshot, and how many it has in all.
+    /// Holds a chunk of a snapshot and the snapshot's total size.
     Piece(Bytes, i64),
-    /// All that are known.
+    /// Holds the observers of a single node's log.
     Observers(Vec<Observer>),
-    /// The same where several nodes vote.
+    /// Holds the state of a multi-node quorum.
     Quorum(Box<Standing>),
-    /// What a quorum answers.
+    /// Holds the response to a quorum request.
     Said(Box<Said>),
 }
 
-/// A quorum as its leader sees it.
+/// The state of a quorum as its leader sees it.
 #[derive(Debug)]
 pub(crate) struct Standing {
-    /// All below is committed.
+    /// All records below this offset are committed.
     pub high_watermark: i64,
-    /// How far voters are.
+    /// The replication progress of the voters.
     pub voters: Vec<Observer>,
-    /// And other nodes.
+    /// The replication progress of the other nodes.
     pub observers: Vec<Observer>,
-    /// Who votes.
+    /// The voters with their endpoints.
     pub nodes: Vec<Voter>,
 }
 
-/// An answer between nodes of a quorum.
+/// The response to a quorum request.
 #[derive(Debug)]
 pub(crate) struct Said {
-    /// Who leads, and what is wrong.
+    /// The current leader and the error, if any.
     pub known: Known,
-    /// What was asked for.
     pub response: Response,
-    /// Its bytes.
+    /// The log or snapshot bytes that accompany the response.
     pub content: Content,
 }
 
-/// A node that reads the log.
+/// The progress of a node that replicates the metadata log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Observer {
-    /// Its id, and that of its folder.
+    /// The node's id and the id of its metadata directory.
     pub node: (i32, Uuid),
-    /// It has everything below.
+    /// The node has all records below this offset.
     pub offset: i64,
-    /// When it asked last, ms since 1970, and when it last had everything.
+    /// The time of the node's last fetch, in ms since the Unix epoch.
     pub requested_ms: i64,
-    /// See above.
+    /// The time at which the node was last caught up, in ms since the Unix epoch.
     pub caught_up_ms: i64,
     pub seen: Mono,
 }
 
-/// What shard 0 knows and every shard needs to answer a probe.
+/// The state from shard 0 that every shard needs to respond to a probe.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Identity {
     /// Distinguishes this process from all others, also from one that runs on a copy of its disk.
     pub process_id: Uuid,
     /// The id of the directory with the metadata log.
     pub directory_id: Uuid,
-    /// The metadata log of this node names voters.
+    /// True if this node's metadata log names voters.
     pub has_voters: bool,
-    /// This node has yet to rule out that it is a duplicate.
+    /// True while this node is still checking that it is not a duplicate.
     pub is_checking: bool,
     /// The node ids and process ids that this node's probes reach.
     pub running: BTreeSet<(i32, Uuid)>,

@@ -1,26 +1,26 @@
-//! The letters of a turn, until they leave as one mail for each shard.
+//! Collects a turn's messages to other shards and sends them as one batch per shard.
 
 use millrace_io::{Op, ShardId};
 
 use crate::shard::context::messages::{Message, MessageBatch, ReplicaMessage};
 use crate::shard::context::partition::OwnerRequest;
 
-/// Letters by the shard that they are for.
+/// The outgoing messages, grouped by receiving shard.
 #[derive(Debug)]
 pub(crate) struct Outbox {
     addressed: Vec<Addressed>,
-    /// Those that have letters, so that a turn looks at no others.
+    /// The shards that have messages, so that a turn need not scan the others.
     receivers: Vec<ShardId>,
-    /// What all asks of the turn come to; see [`work_bytes`].
+    /// The total work of this turn's requests; see [`work_bytes`].
     work_bytes: usize,
-    /// The memory of mail that was read, the warmest last.
+    /// The emptied vectors of received batches, with the most recently used last.
     spare: Vec<Vec<Message>>,
 }
 
 #[derive(Debug, Default)]
 struct Addressed {
     messages: Vec<Message>,
-    /// Some of them are for the receiver's own thread.
+    /// True if any of the messages must be handled on the receiver's own thread.
     needs_thread: bool,
 }
 
@@ -43,7 +43,8 @@ impl Outbox {
         addressed.messages.push(message);
     }
 
-    /// Keeps the memory of a mail that was read, for one of our own: there are as many answers as asks.
+    /// Keeps a received batch's vector for reuse. Requests and responses balance, so a shard
+    /// receives about as many batches as it sends.
     pub(crate) fn reuse(&mut self, emptied: Vec<Message>) {
         debug_assert!(emptied.is_empty(), "{} letters are unread", emptied.len());
         if self.spare.len() < 2 * self.addressed.len() && emptied.capacity() <= KEPT_MESSAGES_MAX {
@@ -51,7 +52,7 @@ impl Outbox {
         }
     }
 
-    /// Ends the turn.
+    /// Emits one batch for each receiver at the end of a turn.
     pub(crate) fn post(&mut self, ops: &mut Vec<Op<MessageBatch>>) {
         let is_little = std::mem::take(&mut self.work_bytes) <= LIGHT_BYTES_MAX;
         self.receivers.sort_unstable();
@@ -66,8 +67,8 @@ impl Outbox {
     }
 }
 
-/// How much work a letter is, as bytes of records to be appended. None unless it is an ask: what follows an answer
-/// is a reply, which only the connection's own thread can send.
+/// Estimates the work of a message, in bytes of records to append. Returns `None` if it needs the
+/// receiver's thread: a response leads to a send, which only the connection's thread can do.
 fn work_bytes(message: &Message) -> Option<usize> {
     let Message::OwnerRequest { request, .. } = message else {
         return matches!(message, Message::Replicas(ReplicaMessage::Unwatch(_))).then_some(0);
@@ -80,12 +81,12 @@ fn work_bytes(message: &Message) -> Option<usize> {
     Some(REQUEST_BYTES)
 }
 
-/// What an ask counts at least.
+/// The minimum work that a request counts as.
 const REQUEST_BYTES: usize = 256;
-/// The work of a turn's asks up to which the sender may as well do it, bytes. More is
-/// worth the owners' processors, or one producer's records would all be written by one.
+/// The most work per turn, in bytes, that the sender may run inline. More is left to the owners'
+/// CPUs; otherwise a single CPU would write all of one producer's records.
 const LIGHT_BYTES_MAX: usize = 64 << 10;
-/// The memory of a mail with room for more is not kept.
+/// Vectors with a larger capacity are freed instead of reused.
 const KEPT_MESSAGES_MAX: usize = 128;
 
 #[cfg(test)]
@@ -107,7 +108,7 @@ mod tests {
         Message::OwnerRequest { partition, ticket: ticket(), request: OwnerRequest::Size }
     }
 
-    /// Receiver, letters and whether it is light, of each mail.
+    /// Returns the receiver, message count and `is_light` flag of each batch.
     fn posted(outbox: &mut Outbox) -> Vec<(u16, usize, bool)> {
         let mut ops = Vec::new();
         outbox.post(&mut ops);

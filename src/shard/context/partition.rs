@@ -1,8 +1,8 @@
 //! Requests to the shard that owns a partition, and their responses.
 //!
-//! A partition's work goes to its owner as an [`OwnerRequest`] with a [`Ticket`]; the [`OwnerResponse`] comes back
-//! to the ticket's shard. Only references cross: a batch is a slice of a received frame, a read is
-//! a file, a position and a length. Letters of one turn travel together.
+//! An [`OwnerRequest`] goes to the owner with a ticket, and the [`OwnerResponse`] returns to the
+//! ticket's shard. Records are not copied: a batch is a slice of a received frame, and a read
+//! result is a file range. The messages of one turn are sent as one batch.
 
 use millrace_coordinator::{GroupRequest, GroupResponse};
 use millrace_engine::{ReadPlan, ValidatedBatch};
@@ -14,267 +14,237 @@ use millrace_replication::isr::Fetched;
 use millrace_transactions::{Decision, Producer, Protocol, TxnRequest, TxnResponse};
 use millrace_wire::Uuid;
 
-/// A partition, by what never changes.
+/// Identifies a partition by its immutable topic id and index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct PartitionId {
-    /// Its topic.
     pub topic: Uuid,
-    /// Its index in the topic, 0-based.
     pub index: i32,
 }
 
-/// Work for one partition.
+/// A request for one partition.
 #[derive(Debug)]
 pub(crate) enum OwnerRequest {
-    /// Append a batch.
     Append {
-        /// What the connection's shard found out about it; holds the bytes.
+        /// The batch, as validated by the connection's shard.
         batch: ValidatedBatch,
-        /// When it counts as appended.
+        /// When the append is acknowledged.
         acks: Acks,
     },
-    /// Append a batch of a client's transaction. One that would begin the transaction in the partition is
-    /// answered with [`OwnerResponse::Unverified`] unless its coordinator was asked.
+    /// Appends a transactional batch. If it would begin a transaction in the partition and has not
+    /// been verified with the coordinator, the response is [`OwnerResponse::Unverified`].
     AppendInTransaction {
-        /// As for [`Self::Append`].
         batch: ValidatedBatch,
-        /// What the coordinator was asked for.
+        /// The coordinator's confirmation, once it has been obtained.
         verified: Option<Verified>,
     },
-    /// Append what ends a transaction in the partition.
+    /// Appends a transaction marker.
     EndTransaction(EndTransaction),
-    /// Find records to send.
+    /// Locates the records for a fetch.
     Read(PartitionRead),
-    /// Find an offset: by timestamp, or one of the wire's special values.
+    /// Looks up an offset by timestamp or by one of the special ListOffsets values.
     Offset {
-        /// The timestamp, or -1 and below.
+        /// A timestamp, or a negative special value.
         timestamp: i64,
-        /// Whether to stay below the last stable offset.
+        /// True if the result must stay below the last stable offset.
         read_committed: bool,
-        /// The leader epoch the client believes in, or -1.
+        /// The leader epoch known to the client, or -1.
         current_leader_epoch: i32,
     },
-    /// Find where a leader epoch ends.
+    /// Looks up the end offset of a leader epoch.
     EpochEnd {
-        /// The leader epoch the client believes in, or -1.
+        /// The leader epoch known to the client, or -1.
         current_leader_epoch: i32,
-        /// The epoch asked about.
         leader_epoch: i32,
     },
-    /// Move the log start offset up; -1 means to the high watermark.
+    /// Advances the log start offset to `offset`, or to the high watermark if that is -1.
     DeleteRecords {
-        /// The new log start offset.
         offset: i64,
-        /// How long other replicas may take to follow, ms.
+        /// How long to wait for the other replicas to follow, in ms.
         wait_ms: u64,
     },
-    /// List the producers with state.
+    /// Lists the producers that have state in the partition.
     Producers,
-    /// Tell the log's size.
+    /// Returns the log's size and directory.
     Size,
-    /// Do something for a group that the partition coordinates.
+    /// Runs a request on the partition's group coordinator.
     Group(Box<GroupRequest>),
-    /// The same in a transaction, as [`Self::AppendInTransaction`].
+    /// Runs a transactional offset commit, with verification as in [`Self::AppendInTransaction`].
     GroupInTransaction {
-        /// A commit of a producer.
         request: Box<GroupRequest>,
-        /// The producer.
         producer: Producer,
-        /// What the coordinator was asked for.
+        /// The coordinator's confirmation, once it has been obtained.
         verified: Option<Verified>,
     },
-    /// Do something for a transactional id that the partition coordinates.
+    /// Runs a request on the partition's transaction coordinator.
     Transaction(Box<TxnRequest>),
 }
 
-/// That a partition is in a transaction, as the transaction's coordinator said.
+/// The transaction coordinator's confirmation that a partition is part of a transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Verified {
-    /// From [`OwnerResponse::Unverified`]: where the producer wrote last. If that has moved, the transaction may
-    /// have ended since.
+    /// The producer's last write position, from [`OwnerResponse::Unverified`]. If it has changed,
+    /// the transaction may have ended since the verification.
     pub guard: i64,
-    /// Sequences begin at 0 with each transaction, so that of an unknown producer does, too.
+    /// In protocol V2 each transaction starts at sequence 0, so an unknown producer must as well.
     pub protocol: Protocol,
 }
 
-/// The end of a transaction in one partition.
+/// A transaction marker for one partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct EndTransaction {
-    /// Whose.
     pub producer: Producer,
-    /// Whether it counts.
+    /// Whether the transaction commits or aborts.
     pub decision: Decision,
-    /// By which rules the producer's epoch is judged.
+    /// The protocol version, which determines how the producer epoch is validated.
     pub protocol: Protocol,
-    /// The leader epoch of the coordinator's partition: fences older ones.
+    /// The leader epoch of the coordinator's partition. It fences older coordinators.
     pub coordinator_epoch: i32,
 }
 
-/// What a read asks for.
+/// The parameters of a partition read.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct PartitionRead {
-    /// Where to start.
     pub offset: i64,
-    /// Bound on the bytes, though one whole batch always comes.
+    /// The byte limit. At least one whole batch is always returned.
     pub bytes_max: u32,
-    /// Whether to stay below the last stable offset.
+    /// True if the result must stay below the last stable offset.
     pub read_committed: bool,
-    /// The leader epoch the client believes in, or -1.
+    /// The leader epoch known to the client, or -1.
     pub current_leader_epoch: i32,
-    /// Epoch of the last record the client has, or -1.
+    /// The epoch of the last record that the client fetched, or -1.
     pub last_fetched_epoch: i32,
-    /// Whether to be told when there is more.
+    /// Whether to register a waiter for new records.
     pub watch: Watch,
-    /// Which replica of the partition reads, if one does: it gets what consumers do not see yet.
+    /// The follower's fetch state, if a follower is reading. It may read past the high watermark.
     pub fetched: Option<Fetched>,
-    /// A broker in the rack of a consumer that may be sent to a replica there; mostly none.
+    /// A broker in the consumer's rack, if the consumer may be redirected to a replica there.
     pub near: BrokerId,
 }
 
-/// When a read wants to be told of new records.
+/// When a read registers a waiter for new records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Watch {
-    /// Never.
     No,
-    /// If there was nothing to read.
+    /// A waiter is registered only if there was nothing to read.
     IfEmpty,
-    /// In any case: it waits for more than there is.
+    /// A waiter is always registered, because the fetch may need more than is available.
     Always,
 }
 
-/// What came of an [`OwnerRequest`].
+/// The result of an [`OwnerRequest`].
 #[derive(Debug)]
 pub(crate) enum OwnerResponse {
-    /// Of an append.
     Appended(Result<Appended, AppendFailure>),
-    /// Of a read.
     Read(Result<ReadDone, ErrorCode>),
-    /// Of a search for an offset.
     Offset(Result<FoundOffset, ErrorCode>),
-    /// Of a search for an epoch's end: the epoch found and its end, or -1 and -1.
+    /// Holds the epoch that was found and its end offset, or -1 for both.
     EpochEnd(Result<(i32, i64), ErrorCode>),
-    /// Of deleting records: the log start offset.
+    /// Holds the new log start offset.
     DeletedRecords(Result<i64, ErrorCode>),
-    /// Of listing producers.
     Producers(Result<Vec<ProducerInfo>, ErrorCode>),
-    /// Of asking for the size.
     Size(Result<LogSize, ErrorCode>),
-    /// Of something done for a group.
     Group(Box<GroupResponse>),
-    /// The coordinator of the batch's transaction is to be asked first; see [`Verified::guard`].
+    /// The transaction coordinator must verify the partition first; see [`Verified::guard`].
     Unverified(i64),
-    /// Of something done for a transactional id.
     Transaction(Box<TxnResponse>),
 }
 
-/// Where a batch went.
+/// The result of a successful append.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Appended {
-    /// Offset of its first record.
+    /// The offset of the batch's first record.
     pub base_offset: i64,
-    /// The leader's timestamp if the topic uses it, else -1.
+    /// The log append time if the topic uses `LogAppendTime`, and otherwise -1.
     pub log_append_time_ms: i64,
-    /// The log start offset.
     pub log_start_offset: i64,
 }
 
-/// Why a batch went nowhere.
+/// The result of a failed append.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct AppendFailure {
-    /// The code for the client.
     pub error: ErrorCode,
-    /// Words for the client, if there are any.
+    /// The error message for the client, if any.
     pub message: Option<String>,
-    /// Records at fault, by index, with words of their own (Produce 8).
+    /// The index and error message of each invalid record (Produce version 8 and later).
     pub records: Vec<(i32, Option<String>)>,
     /// The log start offset, or -1.
     pub log_start_offset: i64,
 }
 
-/// What a read found.
+/// The result of a successful read.
 #[derive(Debug)]
 pub(crate) struct ReadDone {
-    /// The bytes, if there are any.
+    /// The file range to send, if there are records.
     pub plan: Option<ReadPlan>,
-    /// The offset below which consumers read.
     pub high_watermark: i64,
-    /// The offset below which no transaction is open.
     pub last_stable_offset: i64,
-    /// The first offset that is there.
     pub log_start_offset: i64,
-    /// The waiter that was set up, if one was asked for.
+    /// The waiter that was registered, if any.
     pub waiter: Option<WaiterRef>,
-    /// What the client is to do before it reads on.
+    /// What the client must do before it continues reading.
     pub first: Option<First>,
 }
 
-/// What a client is told in the place of records.
+/// An instruction that a client receives instead of records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum First {
-    /// Its log and ours part: where the epoch ends in which they do.
+    /// The client's log diverges from the leader's. Holds the epoch and its end offset.
     Diverging(i32, i64),
-    /// A replica nearby has them.
+    /// The client should fetch from this nearby replica.
     ReadAt(BrokerId),
 }
 
-/// A waiter, and the shard that holds it.
+/// Identifies a waiter by the shard that holds it and its key on that shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct WaiterRef {
-    /// Whose.
     pub shard: ShardId,
-    /// Its key there.
     pub key: Key,
 }
 
-/// A found offset; all -1 if no record matches.
+/// The result of an offset lookup. All fields are -1 if no record matches.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct FoundOffset {
-    /// The offset.
     pub offset: i64,
-    /// Its record's timestamp, or -1 for the special searches.
+    /// The record's timestamp, or -1 for the special lookups.
     pub timestamp: i64,
-    /// Its leader epoch, or -1.
+    /// The record's leader epoch, or -1.
     pub leader_epoch: i32,
 }
 
-/// One idempotent producer of a partition.
+/// The state of one idempotent producer in a partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct ProducerInfo {
-    /// Its id.
     pub producer_id: i64,
-    /// Its epoch.
     pub producer_epoch: i32,
-    /// Its last sequence.
     pub last_sequence: i32,
-    /// When it wrote last, ms since 1970.
+    /// The time of the producer's last write, in ms since the Unix epoch.
     pub last_timestamp: i64,
-    /// Epoch of the transaction coordinator, or -1.
+    /// The epoch of the transaction coordinator, or -1.
     pub coordinator_epoch: i32,
-    /// Where its open transaction starts, or -1.
+    /// The first offset of the producer's open transaction, or -1.
     pub current_txn_start_offset: i64,
 }
 
-/// How much a partition holds.
+/// The size and location of a partition's log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct LogSize {
-    /// Bytes in all segments.
+    /// The total size of all segments.
     pub bytes: u64,
-    /// The log dir, as configured.
+    /// The log directory's path as configured.
     pub log_dir: String,
 }
 
-/// Whose having a batch is enough for its producer.
+/// Whether the leader alone or the whole ISR must have a batch before it is acknowledged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Acks {
-    /// The leader's.
     Leader,
-    /// That of all in the ISR.
     All,
 }
 
-/// The shard that owns a partition. The same on every shard; partitions of a topic go round.
+/// Returns the shard that owns a partition. Every shard computes the same result, and a topic's
+/// partitions are assigned round-robin.
 pub(crate) fn owner_of(partition: PartitionId, shards: u16) -> ShardId {
-    // Topic ids are random: any of their bits spread topics evenly.
+    // Topic ids are random, so any of their bits spread topics evenly.
     let start = partition.topic.0 & 0xffff_ffff;
     let index = u128::from(partition.index.unsigned_abs());
     let shard = (start + index) % u128::from(shards.max(1));

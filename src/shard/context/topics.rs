@@ -1,4 +1,4 @@
-//! What a shard knows of topics beyond the image: their configuration, resolved once per image.
+//! A cache of each topic's resolved configuration, valid for one metadata image.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,24 +12,22 @@ use millrace_wire::Uuid;
 use crate::config::topic_config;
 use crate::setup::Setup;
 
-/// A topic with what its configuration comes to.
+/// A topic and its resolved configuration.
 #[derive(Debug)]
 pub(crate) struct TopicInfo {
-    /// Its partitions, name and id.
     pub topic: Arc<Topic>,
-    /// Kafka's own: clients may not write to it.
+    /// True for Kafka's internal topics, which clients may not write to.
     pub is_internal: bool,
-    /// What its batches must be like.
+    /// The rules for validating produced batches.
     pub rules: ValidationRules,
     /// `min.insync.replicas`.
     pub min_isr: usize,
     /// `unclean.leader.election.enable`.
     pub allows_unclean_election: bool,
-    /// How its logs behave.
     pub log_config: Arc<LogConfig>,
 }
 
-/// Topics that were asked for since the image changed.
+/// The topics that have been looked up since the image last changed.
 #[derive(Debug, Default)]
 pub(crate) struct Topics {
     by_id: BTreeMap<Uuid, Arc<TopicInfo>>,
@@ -37,13 +35,12 @@ pub(crate) struct Topics {
 }
 
 impl Topics {
-    /// Forgets everything: the image has changed.
+    /// Empties the cache. Call this when the image changes.
     pub(crate) fn clear(&mut self) {
         self.by_id.clear();
         self.by_name.clear();
     }
 
-    /// A topic by name.
     pub(crate) fn by_name(
         &mut self,
         setup: &Setup,
@@ -56,7 +53,6 @@ impl Topics {
         Some(self.resolve(setup, image, image.topic(name)?))
     }
 
-    /// A topic by id.
     pub(crate) fn by_id(
         &mut self,
         setup: &Setup,
@@ -85,5 +81,4 @@ impl Topics {
     }
 }
 
-/// Kafka's name.
 pub(crate) const OFFSETS_TOPIC: &str = "__consumer_offsets";

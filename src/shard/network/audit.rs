@@ -1,8 +1,8 @@
-//! What the log tells of connections, logins and rights: who was refused, and who changed what.
+//! The audit log: rejected connections, failed logins, denied operations and security changes.
 //!
-//! Somebody who tries passwords, or a client that is refused and tries again, must not fill the disk:
-//! a shard tells so many lines a second, and then how many it left out. Refusals and changes have their own
-//! lines, or whoever is refused often enough could hide what was changed.
+//! Each shard logs a limited number of lines per second and then reports how many it suppressed, so
+//! that password guessing or a retrying client cannot fill the disk. Denials and changes have
+//! separate limits; otherwise a flood of denials could hide a change.
 
 use millrace_io::Mono;
 use millrace_io::slab::Key;
@@ -10,19 +10,19 @@ use millrace_io::slab::Key;
 use crate::shard::context::Context;
 use crate::shard::network::Network;
 
-/// Lines of either kind that a shard tells in a second.
+/// The most lines of each kind that a shard logs per second.
 const LINES_MAX: u32 = 10;
 
-/// What a line tells.
+/// The kind of an audit line.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Audited {
-    /// Somebody was not let in, or may not do what was asked for.
+    /// A connection, login or operation was denied.
     Refusal,
-    /// Somebody has other rights or credentials now.
+    /// ACLs or credentials were changed.
     Change,
 }
 
-/// How much was told of late.
+/// The rate limiter for audit lines.
 #[derive(Debug, Default)]
 pub(super) struct Audit {
     refusals: Lines,
@@ -37,7 +37,8 @@ struct Lines {
 }
 
 impl Audit {
-    /// Whether a line may be told now; and how many of its kind were left out before it, if any.
+    /// Returns `None` if the line must be suppressed. Otherwise returns the number of lines of its
+    /// kind that were suppressed before it.
     fn admit(&mut self, now: Mono, what: Audited) -> Option<u64> {
         let lines = match what {
             Audited::Refusal => &mut self.refusals,
@@ -57,14 +58,14 @@ impl Audit {
 }
 
 impl Network {
-    /// Tells who has changed what somebody may do, or how somebody logs in.
+    /// Logs a change of ACLs or credentials with the principal that made it.
     pub(crate) fn audit_change(&mut self, cx: &mut Context, now: Mono, client: Key, did: &str) {
         let Some(client) = self.clients.get(client) else { return };
         let line = format!("{} from {} {did}", client.principal, client.peer.ip());
         self.audit(cx, now, Audited::Change, line);
     }
 
-    /// Tells something about connections, logins and rights, unless there is too much of it.
+    /// Logs an audit line, subject to the rate limit.
     pub(super) fn audit(&mut self, cx: &mut Context, now: Mono, what: Audited, line: String) {
         match self.audit.admit(now, what) {
             None => {}

@@ -1,11 +1,11 @@
-//! Rights on a shard: whether the client of a connection may do what it asks for.
+//! Authorization of client requests.
 //!
-//! One gate stands before the handlers, [`Shard::handle_if_authorized`]: it knows for every API which right the
-//! request as a whole needs, and what it does not know, only other brokers may do. Where a request names
-//! topics, groups or ids, its handler asks for each of them ([`Shard::may`]), since each has an answer of
-//! its own. Without an authorizer there is nothing here but one branch.
+//! The API table gives the permission that each request needs as a whole ([`Need`]), and dispatch
+//! checks it before the handler runs. If a request names topics, groups or transactional ids, its
+//! handler checks each with [`Network::may`], because each has its own error code. Without an
+//! authorizer, a check costs one branch.
 //!
-//! Whoever may not see a thing is told the same whether it exists or not.
+//! An unauthorized client gets the same response whether or not the resource exists.
 
 pub(crate) mod nodes;
 
@@ -25,37 +25,37 @@ use crate::shard::context::Context;
 use crate::shard::network::Network;
 use crate::shard::network::audit::Audited;
 
-/// Denials that are remembered until they are told.
+/// The most denials that are buffered until they are logged.
 const DENIALS_MAX: usize = 4;
 
-/// What decides on this shard.
+/// This shard's authorizer and its buffered denials.
 #[derive(Debug)]
 pub(crate) struct Authorization {
     authorizer: Authorizer,
-    /// What was denied in the request that runs, for the log.
+    /// The denials of the current request, for the audit log.
     denied: RefCell<Vec<String>>,
 }
 
 impl Authorization {
-    /// Before the entries are known: super users alone may do something.
+    /// Creates an authorizer without ACLs, which admits only super users until the ACLs are loaded.
     pub(super) fn new(config: AuthorizerConfig) -> Self {
         let authorizer = Authorizer::new(config, std::iter::empty());
         Self { authorizer, denied: RefCell::default() }
     }
 }
 
-/// The right that a request needs before its handler sees it.
+/// The permission that a request needs before its handler runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Need {
-    /// None: it is answered to everybody, or its handler asks for each thing that is named.
+    /// None is needed: the API is open to all clients, or its handler authorizes each resource.
     Own,
-    /// A right to the cluster.
+    /// The request needs this operation on the cluster.
     Cluster(Operation),
-    /// One of two.
+    /// The request needs one of these two operations on the cluster.
     Either(Operation, Operation),
 }
 
-/// The right to a group that an ask needs; none for a listing, of which what may be seen is told.
+/// Returns the group operation that a request needs. A listing needs none; its result is filtered.
 const fn need_of_group(request: &GroupRequest) -> Option<Operation> {
     match request {
         GroupRequest::Join(..)
@@ -75,7 +75,7 @@ const fn need_of_group(request: &GroupRequest) -> Option<Operation> {
 }
 
 impl Network {
-    /// The entries in the metadata have changed, or are there for the first time.
+    /// Rebuilds the authorizer from the ACLs in the image.
     pub(crate) fn update_authorizer(&mut self, cx: &Context) {
         let Some(config) = &cx.setup.authorizer else { return };
         let authorizer = Authorizer::new(config.clone(), cx.image.acls());
@@ -83,12 +83,13 @@ impl Network {
             Some(Box::new(Authorization { authorizer, denied: RefCell::default() }));
     }
 
-    /// True if somebody decides what clients may do.
+    /// Returns true if an authorizer is configured.
     pub(crate) const fn has_authorizer(&self) -> bool {
         self.authorization.is_some()
     }
 
-    /// Whether the client of a connection may do something; if not, the log says so.
+    /// Returns true if the client may perform the operation. A denial is recorded for the audit
+    /// log.
     pub(crate) fn may(
         &self,
         client: Key,
@@ -115,7 +116,7 @@ impl Network {
         is_granted
     }
 
-    /// The same without a word in the log: for what is left out of answers.
+    /// Like [`Self::may`], but does not log a denial. Use it to filter responses.
     pub(crate) fn sees(
         &self,
         client: Key,
@@ -142,7 +143,7 @@ impl Network {
         self.may(client, operation, (ResourceKind::TransactionalId, id))
     }
 
-    /// Why a client may not commit a group's offsets in a transaction, if it may not.
+    /// Returns the authorization error for committing a group's offsets in a transaction, if any.
     pub(crate) fn denied_in_transaction(
         &self,
         client: Key,
@@ -158,15 +159,14 @@ impl Network {
         }
     }
 
-    /// Whether the client may do with a group what is asked.
+    /// Authorizes a group request.
     pub(crate) fn may_access_group(&self, client: Key, request: &GroupRequest) -> bool {
         need_of_group(request).zip(request.group_id()).is_none_or(|(operation, group)| {
             self.may(client, operation, (ResourceKind::Group, group))
         })
     }
 
-    /// Whether the client may do with a transactional id what is asked. What brokers ask for each other is
-    /// judged by the handler.
+    /// Authorizes a transaction request. Inter-broker requests are authorized by their handler.
     pub(crate) fn may_access_transaction(&self, client: Key, request: &TxnRequest) -> bool {
         let operation = match request {
             TxnRequest::Init { .. } | TxnRequest::Add { .. } | TxnRequest::End { .. } => {
@@ -178,7 +178,7 @@ impl Network {
         request.transactional_id().is_none_or(|id| self.may_transaction(client, operation, id))
     }
 
-    /// Whether the client may have a producer id without a transactional id.
+    /// Returns true if the client may obtain a producer id without a transactional id.
     pub(crate) fn may_write_somewhere(&self, client: Key) -> bool {
         let cluster = (ResourceKind::Cluster, CLUSTER_NAME);
         self.sees(client, Operation::IdempotentWrite, cluster)
@@ -188,7 +188,7 @@ impl Network {
             || self.may(client, Operation::IdempotentWrite, cluster)
     }
 
-    /// The operations that the client may do with something, one bit each: all without an authorizer.
+    /// Returns the authorized operations on a resource as a bit field; all without an authorizer.
     pub(crate) fn operations(&self, client: Key, (kind, name): (ResourceKind, &str)) -> i32 {
         let all = kind.operations().iter().fold(0, |bits, operation| bits | 1 << operation.id());
         self.with_requester(client, all, |authorization, requester| {
@@ -196,7 +196,7 @@ impl Network {
         })
     }
 
-    /// The operations on the cluster; none for who may not describe it, as in Kafka.
+    /// Returns the authorized operations on the cluster. As in Kafka, this needs Describe.
     pub(crate) fn cluster_operations(&self, client: Key) -> i32 {
         let cluster = (ResourceKind::Cluster, CLUSTER_NAME);
         if self.sees(client, Operation::Describe, cluster) {
@@ -206,7 +206,7 @@ impl Network {
         }
     }
 
-    /// Asks the authorizer, if there is one. A client that is gone may do nothing more.
+    /// Calls the authorizer, or returns `unguarded` without one. A disconnected client is denied.
     fn with_requester<T: Default>(
         &self,
         client: Key,
@@ -219,7 +219,7 @@ impl Network {
         request(&authorization.authorizer, Requester { principal, host: client.peer.ip() })
     }
 
-    /// Tells what was denied.
+    /// Writes the buffered denials to the audit log.
     pub(crate) fn report_denied(&mut self, cx: &mut Context, now: Mono, api: ApiKey) {
         let denied = self
             .authorization
@@ -244,7 +244,7 @@ impl Network {
     }
 }
 
-/// The code of whoever may not do something with a topic.
+/// Returns TOPIC_AUTHORIZATION_FAILED if access was denied, and `otherwise` if it was granted.
 pub(crate) const fn unless_denied(is_granted: bool, otherwise: ErrorCode) -> ErrorCode {
     if is_granted { otherwise } else { ErrorCode::TopicAuthorizationFailed }
 }

@@ -1,13 +1,13 @@
-//! Certificates change while the broker runs: somebody asks for it, or a file has changed.
+//! Reloads TLS certificates at run time, on request or when a file changes.
 //!
 //! ```text
-//!  AlterConfigs of ssl.* ─▶ files are read ─▶ made beside the shard ─▶ good: taken, the controller is asked
-//!                                                                  └▶ bad: refused, nothing has changed
-//!  every 10 s, shard 0   ─▶ the same                               ─▶ good: taken; bad: a line in the log
+//! AlterConfigs of ssl.* ─▶ read files ─▶ build off-thread ─▶ valid: install, call the controller
+//!                                                         └▶ invalid: reject, change nothing
+//! every 10 s on shard 0 ─▶ read files ─▶ build off-thread ─▶ valid: install; invalid: log
 //! ```
 //!
-//! `kafka-configs.sh` is what people's scripts call, also where only the file behind the old name has changed.
-//! Source: KIP-226.
+//! Operators' scripts call `kafka-configs.sh` even when only the file's contents have changed and
+//! its path has not. Source: KIP-226.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -26,12 +26,12 @@ use crate::shard::context::messages::MessageBatch;
 use crate::shard::context::tokens::CERTIFICATES_OWNER;
 use crate::shard::network::{Network, NetworkEvent, Timer};
 
-/// How often the files are looked at, ms.
+/// The interval between checks of the certificate files, in ms.
 const LOOK_MS: u64 = 10_000;
-/// Keystores are small; a larger file is another one, bytes.
+/// The size limit of a keystore, in bytes. Keystores are small, so a larger file is not one.
 const STORE_BYTES_MAX: u32 = 16 << 20;
 
-/// One listener's TLS, as it is to be.
+/// The desired TLS configuration of one listener.
 pub(crate) struct Wanted {
     listener: String,
     secured: Arc<ListenerTls>,
@@ -43,16 +43,16 @@ pub(crate) struct Wanted {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Requested {
     pub request: Key,
-    /// The certificates are only validated.
+    /// True if the certificates are only validated and not installed.
     pub is_dry_run: bool,
 }
 
-/// What came of the files that were read, by path.
+/// The contents or the read error of each file, by path.
 type Read = BTreeMap<PathBuf, Result<Vec<u8>, String>>;
-/// What was made for each listener; none where nothing has changed.
+/// The TLS configuration built for each listener, or `None` if it is unchanged.
 type Outcome = Vec<(Arc<ListenerTls>, String, Result<Option<Made>, String>)>;
 
-/// A renewal under way; `requested` is who asked for it, nobody if it was time to look.
+/// A reload in progress. `requested` is `None` for a periodic check.
 pub(super) enum Renewal {
     /// The file `path` is being read.
     Reading {
@@ -62,11 +62,11 @@ pub(super) enum Renewal {
         unread: Vec<PathBuf>,
         read: Read,
     },
-    /// All was read.
+    /// All files have been read, and the configurations are being built.
     Making { requested: Option<Requested> },
 }
 
-/// The TLS of all listeners under some settings. The error says what is wrong with them.
+/// Returns the desired TLS configuration of all listeners, or why the settings are invalid.
 pub(crate) fn wanted(setup: &Setup, view: &View<'_>) -> Result<Vec<Wanted>, String> {
     let mut wanted = Vec::new();
     for (listener, secured) in setup.listeners.iter().zip(&setup.secured) {
@@ -90,7 +90,7 @@ pub(crate) fn wanted(setup: &Setup, view: &View<'_>) -> Result<Vec<Wanted>, Stri
         let PeerConfig { listener, protocol, .. } = &membership.to_controllers;
         let config = TlsConfig::resolve(view, listener, *protocol);
         let config = config.map_err(|error| error.to_string())?;
-        // Clients of others' listeners have no opinion on what this broker is called.
+        // This certificate is only used for outgoing connections, so its names may change.
         let may = MayDiffer { subject: true, names: true };
         let (listener, secured) = (listener.clone(), Arc::clone(secured));
         wanted.push(Wanted { listener, secured, config, may });
@@ -99,7 +99,7 @@ pub(crate) fn wanted(setup: &Setup, view: &View<'_>) -> Result<Vec<Wanted>, Stri
 }
 
 impl Network {
-    /// Shard 0: looks at the files from now on.
+    /// Starts the periodic check of the certificate files (shard 0 only).
     pub(crate) fn watch_certificates(&mut self, cx: &mut Context) {
         let controllers = cx.setup.secured_controllers.is_some();
         if controllers || cx.setup.secured.iter().any(Option::is_some) {
@@ -115,7 +115,7 @@ impl Network {
         }
     }
 
-    /// Makes what is wanted, and takes it if all of it is good.
+    /// Starts a reload. The new configurations are installed only if all of them are valid.
     pub(crate) fn renew(
         &mut self,
         cx: &mut Context,
@@ -131,7 +131,8 @@ impl Network {
         self.read_or_make(cx, requested, wanted, (unread, Read::new()));
     }
 
-    /// One operation at a time: the next file, or the making.
+    /// Issues the reload's next operation: reading one file or, after the last, building the
+    /// result.
     fn read_or_make(
         &mut self,
         cx: &mut Context,
@@ -218,7 +219,8 @@ impl Network {
         }
     }
 
-    /// A file is bad: what there is stays. Said once, not every time that it is looked at.
+    /// Logs a failed reload, after which the old certificate stays in use. A repeated error is
+    /// logged only once.
     fn report_kept(&mut self, cx: &mut Context, why: String) {
         if self.logged_reload_error.as_ref() != Some(&why) {
             cx.note(format!("warning: {why}; the certificate that is served stays"));
@@ -227,7 +229,7 @@ impl Network {
     }
 }
 
-/// Makes what is wanted out of what was read.
+/// Builds the TLS configurations from the file contents.
 fn make((wanted, read): (Vec<Wanted>, Read)) -> Outcome {
     let bytes_of = |store: Option<&Store>| match store.and_then(Store::path) {
         None => Ok(None),

@@ -1,15 +1,16 @@
-//! Connections that a shard makes to other nodes: each goes on trying as long as it is wanted.
+//! Outgoing connections to other nodes. A channel keeps reconnecting until it is closed.
 //!
 //! ```text
-//!  Resting ── its time has come, and somebody knows an address ──▶ Connecting ── connected ──▶ Greeting
-//!     ▲                                                                │              ApiVersions │
-//!     └──── lost: refused, closed, late, or bytes that are no answer ◀─┴──────── Ready ◀──────────┘
+//! Resting ── backoff over, address known ──▶ Connecting ── connected ──▶ Greeting
+//!    ▲                                            │                          │
+//!    └── refused, closed, timeout, bad response ◀─┴───────── Ready ◀─────────┘
 //! ```
 //!
-//! TLS and a login, where the other node wants them, are part of the greeting: `security.rs` has them.
+//! The greeting consists of ApiVersions and, if required, TLS and SASL; see `peer_security.rs`.
 //!
-//! A channel has one use (see [`Channel`]); the file of that use is told when it is ready, what was
-//! answered, and that it was lost with all that was asked. Answers come in the order of the requests.
+//! Each channel has one purpose (see [`Channel`]). Its owner receives a [`PeerEvent`] when it is
+//! ready, when a response arrives, and when it is lost together with its in-flight requests.
+//! Responses arrive in request order.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -27,47 +28,48 @@ use crate::shard::context::tokens::PEERS_OWNER;
 use crate::shard::network::peer_security::PeerSecurity;
 use crate::shard::network::{Network, NetworkEvent, PeerEvent, Timer};
 
-/// What a connection to another node is for.
+/// The purpose of a connection to another node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Channel {
-    /// To whoever has the metadata log, to read it (shard 0 only).
+    /// Fetches the metadata log (shard 0 only).
     Metadata,
-    /// To the controller, about this broker (shard 0 only).
+    /// Carries this broker's own requests to the controller (shard 0 only).
     Controller,
-    /// To the controller, with what clients ask of it (shard 0 only).
+    /// Forwards client requests to the controller (shard 0 only).
     Forwarding,
-    /// To the controller, about who is in sync (shard 0 only).
+    /// Sends ISR changes to the controller (shard 0 only).
     Isr,
-    /// To a broker that leads partitions which this shard follows.
+    /// Fetches from a broker that leads partitions which this shard follows.
     Leader(BrokerId),
-    /// To a broker, about transactions that reach to it.
+    /// Carries transaction requests to another broker.
     Transactions(BrokerId),
-    /// To a replica whose batches repair a corrupt segment.
+    /// Fetches batches from a replica to repair a corrupt segment.
     Repair(BrokerId),
-    /// To a node that votes, or wants to, about the quorum (shard 0 only).
+    /// Carries quorum requests to a voter or a prospective voter (shard 0 only).
     Voter(BrokerId),
-    /// The same to one of the configured addresses, whose node is not known.
+    /// Carries quorum requests to a configured address whose node id is unknown (shard 0 only).
     Server(usize),
-    /// To an address, to learn which process listens there (shard 0 only).
+    /// Probes an address to learn which process listens there (shard 0 only).
     Probe(u32),
 }
 
-/// The pause before a channel is tried again, ms: the first, and the longest. Kafka's
+/// The initial and maximum reconnect backoff, in ms. These correspond to Kafka's
 /// `reconnect.backoff.ms` and `reconnect.backoff.max.ms`.
 const REST_MS: (u64, u64) = (50, 1_000);
 /// The pause before a probe is dialed again, ms. It must be well below `millrace.discovery.ms`.
 const PROBE_REST_MS: u64 = 100;
-/// The connect timeout of a probe, ms. The kernel repeats a SYN ever more rarely, so a new attempt is faster.
+/// The connect timeout of a probe, in ms. The kernel backs off its SYN retransmissions, so a new
+/// attempt is faster.
 const PROBE_CONNECT_MS: u64 = 3_000;
-/// How long a connection may take to come and to be greeted, ms.
+/// The timeout for connecting and for each step of the greeting, in ms.
 pub(super) const GREETING_MS: u64 = 15_000;
-/// How long a node that joins waits for its first greetings, ms.
+/// The initial greeting timeout of a joining node, in ms.
 const FIRST_GREETING_MS: u64 = 500;
-/// Bound on an answer, bytes: one partition's largest batch may exceed what was asked for.
+/// The size limit of a response, in bytes. A single batch may exceed the requested fetch size.
 const RESPONSE_BYTES_MAX: usize = 512 << 20;
-/// The version in which peers are asked for theirs; all that there are have it.
+/// The ApiVersions version that is sent to peers. Every supported peer implements it.
 const API_VERSIONS: i16 = 3;
-/// The number of that question.
+/// The request number of the initial ApiVersions request.
 const GREETING: u64 = 0;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -78,14 +80,12 @@ enum Stage {
     Ready,
 }
 
-/// A request that waits for its answer.
+/// An in-flight request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Sent {
-    /// What was asked.
     pub key: ApiKey,
-    /// In which version.
     pub version: i16,
-    /// The sender's own number for it.
+    /// The number that the caller assigned to the request.
     pub number: u64,
     correlation_id: i32,
     due: Mono,
@@ -94,17 +94,17 @@ pub(crate) struct Sent {
 #[derive(Debug)]
 pub(super) struct Link {
     stage: Stage,
-    /// Tells the connection under way from earlier ones.
+    /// Distinguishes the current connection attempt from earlier ones.
     pub(super) seq: u32,
     pub(super) connection: Option<Connection>,
     pub(super) security: PeerSecurity,
-    /// Where it was dialed last.
+    /// The most recently dialed address.
     pub(super) route: Route,
     versions: Vec<ApiVersion>,
     correlation_id: i32,
     sent: VecDeque<Sent>,
     deadline: Option<Mono>,
-    /// Failures in a row.
+    /// The number of consecutive failures.
     failures: u32,
 }
 
@@ -113,7 +113,7 @@ pub(super) struct Link {
 pub(crate) struct Channels {
     pub(super) links: BTreeMap<Channel, Link>,
     pub(super) sockets: BTreeMap<SocketId, Channel>,
-    /// Those with TLS that have something to do.
+    /// The TLS channels that have work to do.
     pub(super) secured: Vec<Channel>,
     /// The causes of failure that were logged for each address since a connection to it last worked.
     pub(super) logged: BTreeMap<Route, BTreeSet<String>>,
@@ -136,29 +136,29 @@ impl Channels {
         link.is_some_and(|link| matches!(link.stage, Stage::Connecting | Stage::Greeting))
     }
 
-    /// Whether something can be asked through it now.
+    /// Returns true if the channel can send requests.
     pub(crate) fn is_ready(&self, channel: Channel) -> bool {
         self.links.get(&channel).is_some_and(|link| link.stage == Stage::Ready)
     }
 
-    /// Whether nothing that was asked through it waits for an answer.
+    /// Returns true if the channel has no requests in flight.
     pub(crate) fn is_quiet(&self, channel: Channel) -> bool {
         self.links.get(&channel).is_none_or(|link| link.sent.is_empty())
     }
 
-    /// Whether no secured connection has anything to do.
+    /// Returns true if no TLS channel has work to do.
     pub(crate) const fn are_settled(&self) -> bool {
         self.secured.is_empty()
     }
 
-    /// The APIs of the node at the other end; none before it is ready.
+    /// Returns the peer's API versions, which are empty until the greeting has been answered.
     pub(crate) fn versions(&self, channel: Channel) -> &[ApiVersion] {
         self.links.get(&channel).map_or(&[], |link| &link.versions)
     }
 }
 
 impl Network {
-    /// Wants a channel from now on.
+    /// Opens a channel, which keeps reconnecting until it is closed.
     pub(crate) fn open_channel(&mut self, cx: &Context, channel: Channel) {
         if self.peers.links.contains_key(&channel) {
             return;
@@ -179,7 +179,7 @@ impl Network {
         self.set_channel_deadline(channel, Some(cx.now.mono));
     }
 
-    /// Wants it no more. Nobody is told of what was asked.
+    /// Closes a channel. Its in-flight requests are dropped without an event.
     pub(crate) fn close_channel(&mut self, cx: &mut Context, channel: Channel) {
         self.discard_events(channel);
         self.set_channel_deadline(channel, None);
@@ -188,7 +188,7 @@ impl Network {
         }
     }
 
-    /// Wants none of them any more, but for those by which the quorum is told.
+    /// Closes all channels except those that carry quorum requests.
     pub(crate) fn close_all_channels(&mut self, cx: &mut Context) {
         let is_voters = |it: &Channel| matches!(it, Channel::Voter(_) | Channel::Server(_));
         let all = self.peers.links.keys().copied().filter(|it| !is_voters(it));
@@ -210,7 +210,7 @@ impl Network {
         self.deadlines.reset(&mut link.deadline, deadline, Timer::Channel(channel));
     }
 
-    /// A channel is to be tried again, or something took too long.
+    /// Handles a channel's timer: the end of its backoff, or a timeout.
     pub(super) fn on_channel_due(&mut self, cx: &mut Context, channel: Channel) {
         let Some(link) = self.peers.links.get_mut(&channel) else { return };
         link.deadline = None;
@@ -242,7 +242,7 @@ impl Network {
         }
     }
 
-    /// A connection is there, or is not.
+    /// Handles the result of a connection attempt.
     pub(crate) fn on_connected(
         &mut self,
         cx: &mut Context,
@@ -259,7 +259,7 @@ impl Network {
                 self.log_failure(cx, channel, &error.to_string());
                 return self.fail_channel(cx, channel);
             }
-            // It took too long, or nobody wants it any more.
+            // The attempt has timed out, or the channel has been closed.
             (None, Ok(socket)) => return cx.ops.push(Op::Close { socket }),
             (None, Err(_)) => return,
         };
@@ -282,8 +282,9 @@ impl Network {
         self.send_request(cx, channel, (&greeting(), API_VERSIONS), (GREETING, wait_ms));
     }
 
-    /// Those that a node is told to join may be itself, or others that join, which listen and do not answer
-    /// yet. So it asks the next one soon, and waits twice as long after each round.
+    /// Returns the greeting timeout. A join address may be this node itself or another joining
+    /// node, which listens but does not respond yet. A joining node therefore moves on to the next
+    /// address quickly, and doubles the timeout after each round.
     fn greeting_ms(&self, cx: &Context, channel: Channel) -> u64 {
         let joining = cx.setup.membership.as_ref().filter(|it| it.is_joining);
         match (joining, self.peers.links.get(&channel)) {
@@ -295,11 +296,10 @@ impl Network {
         }
     }
 
-    /// Asks something, in the newest version that both sides have.
+    /// Sends a request in the newest version that both sides support. `number` is returned with the
+    /// response. The channel fails if no response arrives within `wait_ms`.
     ///
-    /// - `number`: comes back with the answer. `wait_ms`: how long that may take; then the channel counts
-    ///   as lost.
-    /// - False if the channel is not ready, or its node does not know the API.
+    /// Returns false if the channel is not ready or the peer does not support the API.
     pub(crate) fn call<R: Request>(
         &mut self,
         cx: &mut Context,
@@ -312,7 +312,7 @@ impl Network {
         true
     }
 
-    /// The newest version of an API that both sides have, if the channel is ready.
+    /// Returns the newest version of an API that both sides support, if the channel is ready.
     pub(crate) fn version_for<R: Message>(&self, channel: Channel) -> Option<i16> {
         let link = self.peers.links.get(&channel).filter(|link| link.stage == Stage::Ready)?;
         let row = link.versions.iter().find(|row| row.api_key == R::KEY.code())?;
@@ -346,7 +346,7 @@ impl Network {
         self.await_first(channel);
     }
 
-    /// A secured connection was given something to do.
+    /// Schedules the channel's TLS layer, if it has one, to run later in this turn.
     fn settle_later(&mut self, channel: Channel) {
         let link = self.peers.links.get(&channel);
         if link.is_some_and(|link| link.security.tls.is_some()) {
@@ -354,7 +354,7 @@ impl Network {
         }
     }
 
-    /// The deadline is that of the answer that comes first, or else of the login.
+    /// Sets the channel's deadline to that of the oldest request, or else to its re-authentication.
     fn await_first(&mut self, channel: Channel) {
         let link = self.peers.links.get(&channel);
         let due = link
@@ -362,7 +362,7 @@ impl Network {
         self.set_channel_deadline(channel, due);
     }
 
-    /// Gives a channel up, with all that was asked through it, and tries again later.
+    /// Drops a channel's connection and in-flight requests, and schedules a reconnect.
     pub(super) fn fail_channel(&mut self, cx: &mut Context, channel: Channel) {
         let Some(link) = self.peers.links.get_mut(&channel) else { return };
         let connection = link.connection.take();
@@ -380,7 +380,7 @@ impl Network {
         self.report(channel, PeerEvent::Lost);
     }
 
-    /// Bytes came on a connection that no client has.
+    /// Handles bytes received on a socket that does not belong to a client.
     pub(super) fn on_peer_received(&mut self, cx: &mut Context, socket: SocketId, data: Bytes) {
         let Some(channel) = self.peers.sockets.get(&socket).copied() else { return };
         let Some(link) = self.peers.links.get_mut(&channel) else { return };
@@ -391,7 +391,7 @@ impl Network {
         self.take_received_of(cx, channel, data);
     }
 
-    /// The same, decrypted.
+    /// Handles plaintext bytes received from a peer.
     pub(super) fn take_received_of(&mut self, cx: &mut Context, channel: Channel, data: Bytes) {
         let Some(link) = self.peers.links.get_mut(&channel) else { return };
         let mut frames = Vec::new();
@@ -402,7 +402,7 @@ impl Network {
         self.take_responses(cx, channel, frames, result.is_some_and(|result| result.is_ok()));
     }
 
-    /// The same of a large answer.
+    /// Handles a filled receive buffer, which is used for large responses.
     pub(super) fn on_peer_filled(
         &mut self,
         cx: &mut Context,
@@ -418,7 +418,7 @@ impl Network {
         self.take_filled_of(cx, channel, buffer);
     }
 
-    /// The same, decrypted.
+    /// Handles a receive buffer that has been filled with plaintext.
     pub(super) fn take_filled_of(
         &mut self,
         cx: &mut Context,
@@ -434,7 +434,7 @@ impl Network {
         self.take_responses(cx, channel, frames, result.is_some_and(|result| result.is_ok()));
     }
 
-    /// What was sent is on its way.
+    /// Handles the completion of a send to a peer.
     pub(super) fn on_peer_sent(&mut self, cx: &mut Context, socket: SocketId) {
         let Some(channel) = self.peers.sockets.get(&socket).copied() else { return };
         let Some(link) = self.peers.links.get_mut(&channel) else { return };
@@ -445,7 +445,7 @@ impl Network {
         self.go_on_sending(cx, channel);
     }
 
-    /// The connection may send what comes next.
+    /// Completes a send and starts the next one.
     pub(super) fn go_on_sending(&mut self, cx: &mut Context, channel: Channel) {
         let Some(link) = self.peers.links.get_mut(&channel) else { return };
         link.drive(&mut cx.ops, |connection, ops| {
@@ -455,7 +455,7 @@ impl Network {
         self.settle_later(channel);
     }
 
-    /// The other end is gone.
+    /// Handles a connection that the peer has closed.
     pub(super) fn on_peer_closed(&mut self, cx: &mut Context, socket: SocketId) {
         if let Some(channel) = self.peers.sockets.get(&socket).copied() {
             self.fail_channel(cx, channel);
@@ -504,7 +504,7 @@ impl Network {
         }
     }
 
-    /// The greeting is over, and with it the login, if there was one.
+    /// Marks a channel as ready after its greeting and login.
     pub(super) fn on_channel_open(&mut self, channel: Channel) {
         let Some(link) = self.peers.links.get_mut(&channel) else { return };
         (link.stage, link.failures) = (Stage::Ready, 0);

@@ -1,9 +1,8 @@
-//! A client's connection as the broker sees it: which requests run, which wait, how much it holds.
+//! The state of one client connection: its running and queued requests and its memory use.
 //!
-//! Kafka runs one request of a connection at a time. Here Produce requests of one connection
-//! overlap, because nothing a client can observe depends on it but speed: they reach each
-//! partition's log in order, and replies leave in order anyway. Every other request waits until
-//! those before it are answered, and those behind it wait for it.
+//! Kafka runs one request per connection at a time. Here Produce requests overlap, which a client
+//! can observe only as speed: they reach each partition's log in order, and responses are sent in
+//! order. Any other request waits for the requests before it and blocks those after it.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -18,90 +17,85 @@ use millrace_tls::Channel;
 use crate::shard::network::login::Login;
 use crate::shard::network::reply::ReplyTo;
 
-/// Requests of one connection that may be received and not answered. More are left in the socket.
+/// The most outstanding requests on one connection. Further requests stay in the socket buffer.
 pub(crate) const REQUESTS_IN_FLIGHT_MAX: usize = 256;
 
-/// Bytes of requests of one connection that may be received and not answered, unless it is one
-/// request alone.
+/// The most bytes of outstanding requests on one connection. A single request may exceed it.
 pub(crate) const BYTES_IN_FLIGHT_MAX: usize = 64 << 20;
 
-/// Bytes of replies that a connection may leave with us; above it no further request runs. Kafka
-/// runs none until the last reply is written.
+/// The most bytes of unsent responses on one connection before it stops starting requests. Kafka
+/// starts none until the previous response is written.
 pub(crate) const UNSENT_BYTES_MAX: usize = 1 << 20;
 
-/// With more bytes of requests than this on a connection, ready replies leave at once: what a send costs
-/// does not show beside the records, and the client is to go on.
+/// Responses are not held back if a connection has more bytes of requests than this. The cost of a
+/// send is then negligible compared with the records, and the client must not be stalled.
 pub(crate) const HELD_BYTES_MAX: usize = 64 << 10;
 
-/// What a connection's requests are doing.
+/// The requests that are running on a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Busy {
-    /// None runs.
     Idle,
-    /// So many Produce requests run.
+    /// This many Produce requests are running.
     Produce(u32),
-    /// One request of another kind runs. If it waits for something, this is where.
+    /// One other request is running. Holds its key if it is parked.
     Exclusive(Option<Key>),
 }
 
-/// Whether ready replies wait for others.
+/// Whether ready responses are held back so that they can be sent together with later ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Held {
-    /// They leave.
     No,
-    /// They begin to wait.
+    /// The hold has just started.
     Restart,
-    /// They go on waiting.
+    /// The hold continues.
     Still,
 }
 
-/// One client's connection.
+/// A client connection.
 #[derive(Debug)]
 pub(crate) struct Client {
-    /// Frames in, replies out. What gives it operations for the socket goes by [`Client::drive`].
+    /// The framing layer. Calls that emit socket operations must go through [`Client::drive`].
     pub connection: Connection,
-    /// What stands between it and the driver where the listener has TLS.
+    /// The TLS layer between the connection and the I/O driver, if the listener uses TLS.
     pub channel: Option<Box<Channel>>,
-    /// Which listener it came through, by index into the configured ones.
+    /// The index of the listener that accepted the connection.
     pub listener: u16,
-    /// Its address.
+    /// The client's address.
     pub peer: SocketAddr,
-    /// The address of ours that it connected to.
+    /// The local address that the client connected to.
     pub local: SocketAddr,
-    /// Who it speaks for: nobody known until it has logged in.
+    /// The authenticated principal. It is anonymous until the client has authenticated.
     pub principal: Principal,
-    /// How it comes in, where its listener asks for a login.
+    /// The SASL state, if the listener uses SASL.
     pub login: Option<Box<Login>>,
-    /// When it last sent or was sent something.
+    /// The time of the last receive or send.
     pub last_active: Mono,
-    /// What its requests are doing.
     pub busy: Busy,
-    /// The broker that it is from, if that tells by it that it is alive.
+    /// The broker that sends its heartbeats on this connection, if any.
     pub speaks_for: Option<BrokerId>,
-    /// It is no connection but a request that a broker handed on: where the answer goes.
+    /// The destination of the Envelope response, if this entry represents a forwarded request.
     pub(crate) envelope: Option<Box<ReplyTo>>,
-    /// Name and version of its software, as it told in ApiVersions.
+    /// The client software name and version from ApiVersions.
     pub software: Option<(String, String)>,
-    /// When the send under way began.
+    /// When the in-flight send started.
     pub send_began: Mono,
-    /// Frames, and when each was received.
+    /// The queued request frames, each with the time at which it was received.
     waiting: VecDeque<(Mono, Bytes)>,
     bytes_in_flight: usize,
-    /// Its requests wait until then: it used more than its quota.
+    /// The end of the throttle time, if the client has exceeded a quota.
     pub throttled_until: Option<Mono>,
-    /// The name it gave itself last.
+    /// The most recent client id.
     calls_itself: Option<Box<str>>,
-    /// It is to be closed once what is ready has been sent.
+    /// True if the connection closes once its outstanding responses have been sent.
     pub closing: bool,
-    /// Requests that began and that ended; both wrap.
+    /// The numbers of requests that have started and ended. Both wrap around.
     began: u32,
     ended: u32,
-    /// Ready replies wait until so many have ended.
+    /// Ready responses are held back until `ended` reaches this value.
     held_until: Option<u32>,
 }
 
 impl Client {
-    /// A new connection.
     pub(crate) const fn new(
         connection: Connection,
         listener: u16,
@@ -134,13 +128,12 @@ impl Client {
         }
     }
 
-    /// The driver's name for the connection.
     pub(crate) const fn socket(&self) -> SocketId {
         self.connection.socket()
     }
 
-    /// Has the connection do something. Its operations go to `ops`, or through its channel, if it has one:
-    /// that is then on the list `channels` of those that have something to do.
+    /// Runs `act` on the connection. Its operations go to `ops`, or through the TLS layer if there
+    /// is one; in that case `key` is added to `channels`, the list of TLS layers with work to do.
     pub(crate) fn drive<M, T>(
         &mut self,
         (key, channels): (Key, &mut Vec<Key>),
@@ -159,26 +152,25 @@ impl Client {
         result
     }
 
-    /// The name it gave itself in the request that runs.
+    /// Returns the client id of the current request.
     pub(crate) fn client_id(&self) -> Option<&str> {
         self.calls_itself.as_deref()
     }
 
-    /// Remembers the name that it gives itself.
+    /// Stores the client id. This allocates only if the id has changed.
     pub(crate) fn set_client_id(&mut self, client_id: Option<&str>) {
         if self.calls_itself.as_deref() != client_id {
             self.calls_itself = client_id.map(Box::from);
         }
     }
 
-    /// Queues a frame.
     pub(crate) fn enqueue(&mut self, now: Mono, frame: Bytes) {
         self.bytes_in_flight += frame.len();
         self.waiting.push_back((now, frame));
     }
 
-    /// True if there is too much of this connection to take in more. Before a login that is what a single
-    /// frame may have: nobody known makes us hold more.
+    /// Returns true if the connection holds too much to read more. Before authentication the limit
+    /// is one frame, so that an unauthenticated client cannot consume more memory.
     pub(crate) fn is_saturated(&self) -> bool {
         let requests = self.waiting.len() + self.connection.in_flight();
         let bytes_max = match &self.login {
@@ -188,18 +180,18 @@ impl Client {
         requests >= REQUESTS_IN_FLIGHT_MAX || self.bytes_in_flight > bytes_max
     }
 
-    /// Whether a frame is a request that runs beside others; no step of a login does.
+    /// Returns true if the frame may run concurrently with others, which it may not during a login.
     fn runs_beside_others(&self, frame: &[u8]) -> bool {
         self.login.as_ref().is_none_or(|login| login.is_at_rest()) && runs_beside_others(frame)
     }
 
-    /// Bytes of requests that are received and not answered.
+    /// Returns the size of the outstanding requests.
     #[cfg(test)]
     pub(crate) const fn bytes_in_flight(&self) -> usize {
         self.bytes_in_flight
     }
 
-    /// Bytes of requests that have not begun to run.
+    /// Returns the size of the requests that have not started.
     pub(crate) fn unstarted_bytes(&self) -> usize {
         self.waiting.iter().map(|(_, frame)| frame.len()).sum()
     }
@@ -232,9 +224,9 @@ impl Client {
         Some((received, frame))
     }
 
-    /// Whether ready replies wait for those of the small Produce requests that ran when the first of them
-    /// was ready. Some of those are with other shards, and come back together: one send for all keeps the
-    /// client's next requests together, too. What comes later does not prolong it.
+    /// Decides whether ready responses wait for the small Produce requests that were running when
+    /// the first response became ready. Requests on other shards complete together, and a single
+    /// send keeps the client's next requests batched too. Later requests do not extend the hold.
     pub(crate) fn hold(&mut self) -> Held {
         let is_small = self.bytes_in_flight <= HELD_BYTES_MAX;
         if !matches!(self.busy, Busy::Produce(_)) || !is_small || self.closing {
@@ -252,14 +244,14 @@ impl Client {
         Held::No
     }
 
-    /// Ready replies have waited long enough.
+    /// Ends the hold on ready responses after it has timed out.
     pub(crate) fn let_go(&mut self) {
         if self.held_until.is_some() {
             self.held_until = Some(self.ended);
         }
     }
 
-    /// A request of `frame_bytes` bytes has been answered, or owes no answer.
+    /// Records that a request of `frame_bytes` bytes has completed.
     pub(crate) fn finish(&mut self, frame_bytes: usize) {
         self.bytes_in_flight -= frame_bytes;
         self.ended = self.ended.wrapping_add(1);
@@ -271,20 +263,21 @@ impl Client {
     }
 }
 
-/// Whether a request runs beside others of its kind: Produce, whose API key is 0, outside of transactions. In
-/// one the first batch for a partition may have to wait, and those behind it must not come before it.
+/// Returns true for a non-transactional Produce request (API key 0), the only kind that may run
+/// concurrently. A transaction's first batch for a partition may have to wait for verification, and
+/// later batches must not overtake it.
 fn runs_beside_others(frame: &[u8]) -> bool {
     frame.starts_with(&[0, 0]) && !is_transactional(frame).unwrap_or(false)
 }
 
-/// Whether a Produce request names a transaction: the first field of its body, behind key, version,
-/// correlation id and the client's name; `None` if it is too short.
+/// Returns whether a Produce request has a transactional id, or `None` if it is too short. That is
+/// the first field after the API key, version, correlation id and client id.
 fn is_transactional(frame: &[u8]) -> Option<bool> {
     const FLEXIBLE_FROM: u8 = 9;
     let name_bytes = i16::from_be_bytes(*frame.get(8..10)?.first_chunk()?);
     let body = frame.get(10 + usize::try_from(name_bytes).unwrap_or(0)..)?;
     Some(if *frame.get(3)? >= FLEXIBLE_FROM {
-        // No tags in the header, and no name; any other request runs alone.
+        // Match empty header tags and a null transactional id. Any other request runs alone.
         !body.starts_with(&[0, 0])
     } else {
         !body.starts_with(&[0xff, 0xff])

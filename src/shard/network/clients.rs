@@ -1,4 +1,4 @@
-//! Connections of a shard: taking them in, feeding their requests, sending replies, closing.
+//! Client connections: accepting them, queueing their requests, sending responses and closing.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -23,14 +23,14 @@ use crate::shard::network::login::Login;
 use crate::shard::network::tls::channel;
 use crate::shard::network::{Network, NetworkEvent, Timer};
 
-/// How often connections are looked through for idle ones: this often per idle time-out.
+/// The number of scans for idle connections per idle timeout.
 const IDLE_LOOKS: u64 = 10;
-/// How long a ready reply waits for others of its connection at most, ms.
+/// The longest time that a ready response is held back for others on its connection, in ms.
 const HELD_MS_MAX: u64 = 10;
 
 impl Network {
-    /// A connection arrives. Shard 0 accepts for all and hands each to the shard whose address it asked
-    /// for, or else to one of the least loaded.
+    /// Handles a new connection. Shard 0 accepts all connections and passes each to the shard whose
+    /// address the client used, or else to one of the least loaded.
     pub(crate) fn on_accepted(
         &mut self,
         cx: &mut Context,
@@ -53,7 +53,7 @@ impl Network {
         }
     }
 
-    /// Shard 0: lets in whose turn it is.
+    /// Admits or rejects the waiting connections that the limits allow to proceed (shard 0 only).
     fn open_limiter(&mut self, cx: &mut Context) {
         while let Some(verdict) =
             self.limiter.as_mut().and_then(|limiter| limiter.next(cx.now.mono))
@@ -77,11 +77,11 @@ impl Network {
         self.open_limiter(cx);
     }
 
-    /// Shard 0: new limits may be in force.
+    /// Applies the current connection limits (shard 0 only).
     pub(crate) fn update_limiter(&mut self, cx: &Context) {
         if let Some(limiter) = &mut self.limiter {
             limiter.set_limits(connection_limits(&cx.setup, &cx.image));
-            // Whoever waits is looked at again.
+            // Re-evaluate the waiting connections under the new limits.
             if limiter.waiting() > 0 && self.limiter_deadline.is_none() {
                 self.limiter_deadline = Some(Mono(0));
                 self.deadlines.add(Mono(0), Timer::ConnectionLimiter);
@@ -101,7 +101,7 @@ impl Network {
         }
     }
 
-    /// A connection is this shard's.
+    /// Registers a connection that was assigned to this shard.
     fn take_client(&mut self, cx: &mut Context, arrival: Arrival) {
         let Arrival { socket, listener, peer, local } = arrival;
         if self.clients.is_full() || cx.is_stopping() {
@@ -136,8 +136,8 @@ impl Network {
         }
     }
 
-    /// Other nodes may ask what they need for there to be a cluster; what clients ask waits until they are
-    /// served.
+    /// Starts reading connections during startup, so that other nodes can form the cluster. Client
+    /// requests wait until the shard is serving.
     pub(crate) fn open_listeners(&mut self, cx: &mut Context) {
         if !cx.is_serving() && !cx.is_stopping() && !self.accepts_nodes {
             self.accepts_nodes = true;
@@ -152,7 +152,7 @@ impl Network {
         }
     }
 
-    /// Lets a connection speak. Connections that came before the broker was ready wait for this.
+    /// Starts reading a connection. Connections accepted during startup wait for this call.
     fn start_client(&mut self, cx: &mut Context, key: Key) {
         if let Some(client) = self.clients.get_mut(key) {
             client.drive((key, &mut self.channels), &mut cx.ops, Connection::start);
@@ -162,7 +162,7 @@ impl Network {
         }
     }
 
-    /// The broker is ready: all connections that wait may speak.
+    /// Starts reading all waiting connections once the broker is ready.
     pub(crate) fn start_all_clients(&mut self, cx: &mut Context) {
         if !self.accepts_nodes {
             self.start_waiting_clients(cx);
@@ -192,7 +192,7 @@ impl Network {
         self.take_received(cx, key, data);
     }
 
-    /// Plain bytes came.
+    /// Handles plaintext bytes received from a client.
     pub(super) fn take_received(&mut self, cx: &mut Context, key: Key, data: Bytes) {
         let Some(client) = self.clients.get_mut(key) else { return };
         let mut frames = std::mem::take(&mut self.frames);
@@ -215,7 +215,7 @@ impl Network {
         self.take_filled(cx, key, buffer);
     }
 
-    /// Plain bytes came that a connection had given a buffer for.
+    /// Handles a connection's receive buffer that has been filled with plaintext.
     pub(super) fn take_filled(&mut self, cx: &mut Context, key: Key, buffer: PooledBuffer) {
         let Some(client) = self.clients.get_mut(key) else { return };
         let mut frames = std::mem::take(&mut self.frames);
@@ -225,7 +225,7 @@ impl Network {
         self.take_frames(cx, key, frames, result);
     }
 
-    /// Queues what was received. Bytes that are no frame end the connection at once.
+    /// Queues the received frames. A framing error closes the connection immediately.
     fn take_frames(
         &mut self,
         cx: &mut Context,
@@ -262,7 +262,7 @@ impl Network {
         self.runnable.push_back(key);
     }
 
-    /// A request is over: its memory is given back, and what waited behind it may run.
+    /// Releases a completed request's memory budget and lets the requests queued after it run.
     pub(crate) fn finish_request(&mut self, cx: &mut Context, key: Key, frame_bytes: usize) {
         self.request_bytes -= frame_bytes;
         if let Some(client) = self.clients.get_mut(key) {
@@ -288,7 +288,7 @@ impl Network {
         }
     }
 
-    /// Resumes a connection, or puts it on the list of those that wait for memory.
+    /// Resumes reading a connection, or queues it until request memory is available.
     pub(super) fn resume_or_starve(&mut self, cx: &mut Context, key: Key) {
         self.maybe_resume(cx, key);
         if self.request_bytes > cx.setup.request_bytes_in_flight_max
@@ -298,7 +298,7 @@ impl Network {
         }
     }
 
-    /// Sends what is ready, on each connection that has something new.
+    /// Sends the ready responses of every connection that has new ones.
     pub(crate) fn flush_clients(&mut self, cx: &mut Context) {
         let mut flushable = std::mem::take(&mut self.flushable);
         for key in flushable.drain(..) {
@@ -329,7 +329,8 @@ impl Network {
         self.flushable = flushable;
     }
 
-    /// Replies have waited for others for long enough: one shard may be slower than the rest.
+    /// Releases the held responses after a timeout, because one shard may be slower than the
+    /// others.
     pub(super) fn let_replies_go(&mut self) {
         for key in self.held.drain(..) {
             if let Some(client) = self.clients.get_mut(key) {
@@ -355,7 +356,7 @@ impl Network {
         self.client_sent(cx, key);
     }
 
-    /// All that a connection had to send is with the kernel.
+    /// Handles the completion of a send to a client.
     pub(super) fn client_sent(&mut self, cx: &Context, key: Key) {
         if let Some(client) = self.clients.get_mut(key) {
             client.connection.on_sent();
@@ -363,20 +364,20 @@ impl Network {
             cx.counters.stage(Stage::Send).observe(send_ns);
             client.last_active = cx.now.mono;
             self.flushable.push(key);
-            // What waited for the peer to take its replies may run.
+            // Requests that were blocked by unsent responses may now run.
             self.runnable.push_back(key);
         }
     }
 
     pub(crate) fn on_closed(&mut self, cx: &mut Context, socket: SocketId) {
         if let Some(key) = self.client_of(socket) {
-            // Nobody is there to be told anything.
+            // The peer is gone, so no TLS close notification is sent.
             if let Some(client) = self.clients.get_mut(key) {
                 client.channel = None;
             }
             self.close_client(cx, key);
         } else if self.end_parting(cx, socket) {
-            // It did not wait for the end.
+            // The peer closed the socket before the TLS close notification was sent.
         } else if self.limiter.as_mut().is_some_and(|limiter| limiter.forget(socket)) {
             cx.ops.push(Op::Close { socket });
         } else {
@@ -384,7 +385,7 @@ impl Network {
         }
     }
 
-    /// Closes once what is ready has been sent; no further request runs.
+    /// Closes a connection after its outstanding responses are sent. No further request starts.
     pub(crate) fn close_client_after_replies(&mut self, key: Key) {
         if let Some(client) = self.clients.get_mut(key) {
             client.closing = true;
@@ -392,12 +393,12 @@ impl Network {
         }
     }
 
-    /// Closes now. A request that waits for more records is dropped; one that changes something
-    /// runs to its end, and its reply goes nowhere.
+    /// Closes a connection immediately. A long-polling fetch is cancelled; any other request runs
+    /// to completion and its response is discarded.
     pub(crate) fn close_client(&mut self, cx: &mut Context, key: Key) {
         let Some(mut client) = self.clients.remove(key) else { return };
         if client.envelope.is_some() {
-            // It has no socket, and no part in what is counted.
+            // A forwarded request has no socket and does not count as a connection.
             return;
         }
         if let Some(broker) = client.speaks_for {
@@ -417,7 +418,7 @@ impl Network {
         report_gone(cx, ListenerId(client.listener), client.peer.ip());
     }
 
-    /// Shard 0: a connection of some shard is gone, and another may come in.
+    /// Accounts for a connection that closed on any shard, which may admit another (shard 0 only).
     pub(super) fn on_gone(
         &mut self,
         cx: &mut Context,
@@ -431,7 +432,7 @@ impl Network {
         }
     }
 
-    /// Closes connections that said nothing for `connections.max.idle.ms`.
+    /// Closes connections that have been idle for `connections.max.idle.ms`.
     pub(super) fn close_idle_clients(&mut self, cx: &mut Context) {
         let Some(idle_ms) = cx.setup.connections_max_idle_ms else { return };
         let idle: Vec<Key> = self
@@ -488,11 +489,11 @@ impl Network {
     }
 }
 
-/// The limits on connections that are in force. A host that is no address counts as the addresses
-/// that it had at the start; one that came since is passed over.
+/// Returns the connection limits in effect. Host names use the addresses resolved at startup; a
+/// host name that was added later is ignored.
 pub(super) fn connection_limits(setup: &Setup, image: &Image) -> Limits {
     let view = topic_config::view(setup, image);
-    // What is stored may be older than the rules for it: then this start's own settings hold.
+    // Stored settings may predate the validation rules. Fall back to the static configuration.
     let connections = connections(&view).or_else(|_| connections(&View::of(&setup.statics)));
     let mut per_ip_overrides = BTreeMap::new();
     let (per_ip_max, overrides) =
@@ -526,15 +527,15 @@ pub(super) fn connection_limits(setup: &Setup, image: &Image) -> Limits {
     }
 }
 
-/// A count that is never negative.
+/// Converts a count, treating negative values as 0.
 fn unsigned(count: i32) -> u32 {
     u32::try_from(count).unwrap_or(0)
 }
 
-/// A shard with the fewest connections; of several, one drawn by the client's port. In any fixed order, clients that
-/// keep an idle connection beside a busy one, as Java's do, would bring all busy ones to every second shard.
-///
-/// - `loads`: connections by shard; at least one.
+/// Returns a shard with the fewest connections, breaking ties pseudo-randomly by the client's port.
+/// With a fixed order, clients that pair an idle connection with a busy one, as Java clients do,
+/// would put all busy ones on every second shard. `loads` holds each shard's connection count and
+/// must not be empty.
 fn least_loaded(loads: &[u32], port: u16) -> ShardId {
     let least = loads.iter().min();
     let shards = (0..).zip(loads).filter(|(_, load)| Some(*load) == least);
@@ -542,7 +543,7 @@ fn least_loaded(loads: &[u32], port: u16) -> ShardId {
     ShardId(shards.map(|(shard, _)| shard).nth(lot).unwrap_or(0))
 }
 
-/// A connection of this shard is gone.
+/// Notifies shard 0 that a connection of this shard has closed.
 fn report_gone(cx: &mut Context, listener: ListenerId, ip: IpAddr) {
     cx.send(ShardId(0), NetworkMessage::Gone(listener, ip));
 }
@@ -554,7 +555,7 @@ mod tests {
     #[test]
     fn each_of_the_least_loaded_shards_is_drawn_and_no_other() {
         let mut drawn = [0; 4];
-        // Linux gives connections even ports.
+        // Linux assigns even ephemeral ports to outgoing connections.
         for port in (40_000..41_200).step_by(2) {
             drawn[usize::from(least_loaded(&[3, 4, 3, 3], port).0)] += 1;
         }

@@ -1,32 +1,30 @@
-//! Who may connect: the limits on connections, in all, per listener, per address and per second.
+//! Connection limits: per broker, per listener, per IP address and per second.
 //!
-//! As in Kafka's acceptors: where there are too many connections, or they come too fast, a listener's
-//! next one waits, and those behind it; where one address has too many, its next one is closed. A
-//! connection that waits is taken in by the kernel and not read from. Shard 0 keeps the gate for
-//! all shards; whoever lets a connection go tells it.
+//! As in Kafka's acceptors, new connections wait in order while a count or rate limit is exceeded,
+//! and are closed if their address has too many. A waiting connection is accepted but not read.
+//! Shard 0 runs the limiter for all shards, which notify it when a connection closes.
 //!
-//! Not here: sockets. Deterministic: time is an argument.
+//! This module does no I/O and takes the time as an argument, so it is deterministic.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::{IpAddr, SocketAddr};
 
 use millrace_io::{ListenerId, Mono, SocketId};
 
-/// Connections of a listener that wait; one more is closed. Kafka leaves them to the kernel's
-/// backlog, which is smaller.
+/// The most connections that may wait on one listener; further ones are closed. Kafka leaves them
+/// in the kernel's backlog, which is smaller.
 pub(crate) const WAITING_MAX: usize = 1024;
-/// How long a connection waits where none are allowed per second, before it looks again.
+/// How long a connection waits if the rate limit is 0, in ms.
 const NEVER_MS: u64 = 3_600_000;
 
-/// The limits.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Limits {
-    /// Of the whole broker.
+    /// The broker-wide limits.
     pub broker: Share,
-    /// Of each listener, by its line; one that is not there has no limits.
+    /// The limits of each listener, by queue index. A missing entry means no limits.
     pub listeners: Vec<Share>,
-    /// The line of each listener by its number; one that is not there has its own. Addresses of one
-    /// listener share a line.
+    /// The queue index for each listener id; a missing entry means the id itself. All addresses of
+    /// one listener share a queue.
     pub lines: Vec<usize>,
     /// `max.connections.per.ip`.
     pub per_ip_max: u32,
@@ -45,12 +43,12 @@ impl Limits {
     }
 }
 
-/// What the broker, or one listener, takes in.
+/// The connection limits of the broker or of one listener.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Share {
     /// `max.connections`.
     pub count_max: u32,
-    /// `max.connection.creation.rate`, per second; none without one.
+    /// `max.connection.creation.rate` in connections per second, or `None` if it is unlimited.
     pub rate_max: Option<u32>,
 }
 
@@ -59,53 +57,49 @@ impl Share {
     pub(crate) const ALL: Self = Self { count_max: u32::MAX, rate_max: None };
 }
 
-/// A connection at the gate.
+/// A connection that is waiting for admission.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Arrival {
-    /// The driver's name for it.
     pub socket: SocketId,
-    /// Where it came in.
     pub listener: ListenerId,
-    /// From where.
     pub peer: SocketAddr,
-    /// The address of ours that it asked for.
+    /// The local address that the client connected to.
     pub local: SocketAddr,
 }
 
-/// What becomes of a connection.
+/// The limiter's decision on a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Verdict {
-    /// It is in, and counts until [`ConnectionLimiter::on_gone`].
+    /// The connection is admitted and counts until [`ConnectionLimiter::on_gone`] is called.
     In(Arrival),
-    /// Its address has too many: it is to be closed.
+    /// The connection must be closed because its address has too many.
     Refused(Arrival),
 }
 
-/// See the file's head.
+/// Queues new connections and admits them within the limits.
 #[derive(Debug)]
 pub(crate) struct ConnectionLimiter {
     limits: Limits,
     count: u32,
     creations: Samples,
     by_ip: BTreeMap<IpAddr, u32>,
-    /// By the listener's number.
+    /// The queue of each listener.
     lines: Vec<Line>,
-    /// The line that is asked first, so that none keeps the others waiting.
+    /// The queue that is served first. It rotates, so that no listener starves the others.
     first: usize,
 }
 
-/// Those who came in by one listener.
+/// The connection count and the waiting connections of one listener.
 #[derive(Debug, Default)]
 struct Line {
     count: u32,
     creations: Samples,
     waiting: VecDeque<Arrival>,
-    /// When the first that waits has waited long enough for the rates; none if it was not counted.
+    /// When the rate limits admit the first waiting connection. `None` until it has been counted.
     head_from: Option<Mono>,
 }
 
 impl ConnectionLimiter {
-    /// A gate through which nobody has gone.
     pub(crate) const fn new(limits: Limits) -> Self {
         Self {
             limits,
@@ -117,7 +111,7 @@ impl ConnectionLimiter {
         }
     }
 
-    /// Takes new limits; those who are in stay.
+    /// Replaces the limits. Connections that are already admitted stay open.
     pub(crate) fn set_limits(&mut self, limits: Limits) {
         if self.limits != limits {
             self.limits = limits;
@@ -127,18 +121,18 @@ impl ConnectionLimiter {
         }
     }
 
-    /// Connections that are in.
+    /// Returns the number of admitted connections.
     #[cfg(test)]
     pub(crate) const fn count(&self) -> u32 {
         self.count
     }
 
-    /// Connections that wait.
+    /// Returns the number of waiting connections.
     pub(crate) fn waiting(&self) -> usize {
         self.lines.iter().map(|line| line.waiting.len()).sum()
     }
 
-    /// A connection arrives. False if so many wait that it is to be closed.
+    /// Queues a new connection. Returns false if the queue is full and it must be closed.
     pub(crate) fn arrive(&mut self, arrival: Arrival) -> bool {
         let number = self.limits.line_of(arrival.listener);
         if self.lines.len() <= number {
@@ -152,7 +146,7 @@ impl ConnectionLimiter {
         has_room
     }
 
-    /// The next connection whose turn it is, if it is anybody's.
+    /// Returns the decision on the next connection that may proceed, if there is one.
     pub(crate) fn next(&mut self, now: Mono) -> Option<Verdict> {
         let (first, count) = (self.first, self.lines.len());
         let mut lines = (0..count).map(|step| (first + step) % count);
@@ -174,7 +168,7 @@ impl ConnectionLimiter {
         Some(Verdict::In(arrival))
     }
 
-    /// Takes the first out of a line if it has waited long enough and there is room for it.
+    /// Dequeues a listener's first connection if the rate and count limits allow it.
     fn next_of(&mut self, number: usize, now: Mono) -> Option<Arrival> {
         let has_room = self.has_room(number);
         let line = &mut self.lines[number];
@@ -201,13 +195,13 @@ impl ConnectionLimiter {
         self.count < self.limits.broker.count_max && self.lines[number].count < own.count_max
     }
 
-    /// When [`Self::next`] may have somebody without anybody going.
+    /// Returns when [`Self::next`] may yield a connection even if none closes.
     pub(crate) fn deadline(&self) -> Option<Mono> {
         let lines = self.lines.iter().enumerate().filter(|(number, _)| self.has_room(*number));
         lines.filter_map(|(_, line)| line.head_from).min()
     }
 
-    /// A connection that was in is gone.
+    /// Records that an admitted connection has closed.
     pub(crate) fn on_gone(&mut self, listener: ListenerId, ip: IpAddr) {
         assert!(self.count > 0, "a connection goes that was never in");
         self.count -= 1;
@@ -220,7 +214,7 @@ impl ConnectionLimiter {
         }
     }
 
-    /// A connection that waits is gone. False if it does not wait.
+    /// Removes a waiting connection that has closed. Returns false if it was not waiting.
     pub(crate) fn forget(&mut self, socket: SocketId) -> bool {
         for line in &mut self.lines {
             if let Some(index) = line.waiting.iter().position(|arrival| arrival.socket == socket) {
@@ -235,15 +229,15 @@ impl ConnectionLimiter {
     }
 }
 
-/// New connections by the number of their sample, oldest first.
+/// The number of new connections in each sample window, oldest first.
 #[derive(Debug, Default)]
 struct Samples(VecDeque<(u64, u64)>);
 
 impl Samples {
-    /// Counts a new connection; how long it has to wait for the rate, ms.
+    /// Counts a new connection and returns how long the rate limit delays it, in ms.
     ///
-    /// The rate is taken over all samples, the present one included, and over at least all but one
-    /// of them in time, so a short burst passes. Source: Kafka's `Rate`, KIP-612.
+    /// The rate covers all samples including the current one. The elapsed time counts as at least
+    /// all but one of the windows, so a short burst passes. Source: Kafka's `Rate`, KIP-612.
     fn note(&mut self, now: Mono, rate_max: Option<u32>, limits: &Limits) -> u64 {
         let Some(rate_max) = rate_max else { return 0 };
         let sample_ms = u64::from(limits.sample_seconds.max(1)) * 1000;

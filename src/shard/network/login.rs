@@ -1,33 +1,33 @@
-//! One connection's way in: what it may say before it has logged in, and how long a login holds.
+//! The SASL state machine of one connection: which requests it allows and when its session expires.
 //!
 //! ```text
-//!  New ──ApiVersions──▶ Greeted ──SaslHandshake──▶ Exchange ──tokens──▶ In ──its lifetime ends──▶ closed
-//!   └────────────────SaslHandshake───────────────────▲                   │
-//!                                                    └───SaslHandshake───┘ a renewal, on the same connection
+//! New ──ApiVersions──▶ Greeted ──SaslHandshake──▶ Exchange ──tokens──▶ In ──expiry──▶ closed
+//!  └────────────────SaslHandshake───────────────────▲                   │
+//!                                                   └───SaslHandshake───┘ re-authentication
 //! ```
 //!
-//! Tokens come in SaslAuthenticate requests, or bare if the handshake was one of version 0. Whatever
-//! else comes before the login closes the connection. Pure: who the users are is in `logins.rs`.
-//! Source: KIP-43, KIP-152, KIP-368.
+//! Tokens arrive in SaslAuthenticate requests, or as raw frames after a version 0 handshake. Any
+//! other request before authentication closes the connection. This module is pure; `logins.rs`
+//! checks the credentials. Source: KIP-43, KIP-152, KIP-368.
 
 use millrace_io::Mono;
 use millrace_net::ApiKey;
 use millrace_sasl::Mechanism;
 use millrace_sasl::scram::Challenge;
 
-/// A login may be renewed this often, ms. Kafka's.
+/// The minimum interval between re-authentications, in ms. Kafka uses the same value.
 const RENEWAL_MS_MIN: u64 = 1_000;
 
-/// See the file's head. The default is that of a connection that has just come.
+/// The SASL state of a connection. The default is the state of a new connection.
 #[derive(Debug, Default)]
 pub(crate) struct Login {
     state: State,
-    /// By what it logged in, once it has.
+    /// The mechanism that the client authenticated with, once it has.
     mechanism: Option<Mechanism>,
-    /// When the login ends; none for never.
+    /// When the session expires, or `None` if it never does.
     until: Option<Mono>,
     renewal_began: Option<Mono>,
-    /// It was by a delegation token: such a client may not ask for others.
+    /// True if the client used a delegation token. Such a client may not make token requests.
     pub is_by_token: bool,
 }
 
@@ -40,57 +40,55 @@ enum State {
     In,
 }
 
-/// A login under way.
+/// A SASL exchange in progress.
 #[derive(Debug)]
 pub(crate) struct Exchange {
-    /// The one chosen.
     pub mechanism: Mechanism,
-    /// Tokens come without a request around them.
+    /// True if tokens arrive as raw frames instead of in SaslAuthenticate requests.
     pub is_bare: bool,
-    /// What the client has to prove, once it has said who it is.
+    /// The SCRAM challenge, once the client has sent its user name.
     pub challenge: Option<Challenge>,
-    /// Its token was refused, and it has yet to say that it knows.
+    /// True if an OAUTHBEARER token was rejected and the client has yet to acknowledge that.
     pub is_refused: bool,
-    /// It is by a delegation token, whose id the user is.
+    /// True if the client uses a delegation token. The user name is then the token id.
     pub is_by_token: bool,
 }
 
-/// What is done with a frame.
+/// How a received frame is handled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Passage {
-    /// It is a request, and may be served.
+    /// The frame is a request that may be served.
     Serve,
-    /// It is a token of the login.
+    /// The frame is a raw SASL token.
     Token,
-    /// The connection is closed; why, for the log.
+    /// The connection must be closed. Holds the reason for the log.
     Close(&'static str),
 }
 
-/// What is said to a handshake.
+/// The outcome of a SaslHandshake request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Handshake {
-    /// The login begins.
     Begun,
-    /// None is due: ILLEGAL_SASL_STATE.
+    /// No handshake is expected, so the response is ILLEGAL_SASL_STATE.
     OutOfPlace,
-    /// The mechanism is not served: the client is told which are, and the connection closed.
+    /// The mechanism is not enabled. The client gets the enabled ones and is then disconnected.
     Unserved,
-    /// A renewal by another mechanism: the connection is closed.
+    /// The client tried to re-authenticate with another mechanism and is disconnected.
     OtherMechanism,
 }
 
 impl Login {
-    /// True once it is let in, and while it renews its login.
+    /// Returns true once the client has authenticated, including while it re-authenticates.
     pub(crate) const fn is_in(&self) -> bool {
         self.mechanism.is_some()
     }
 
-    /// True while no step of a login is due.
+    /// Returns true if the client has authenticated and no exchange is in progress.
     pub(crate) const fn is_at_rest(&self) -> bool {
         matches!(self.state, State::In)
     }
 
-    /// Judges a frame before anything reads it.
+    /// Classifies a frame before it is decoded.
     pub(crate) fn judge(&self, frame: &[u8], now: Mono) -> Passage {
         let key = frame.first_chunk().map(|key| i16::from_be_bytes(*key));
         let is = |api: ApiKey| key == Some(api.code());
@@ -111,20 +109,20 @@ impl Login {
         }
     }
 
-    /// Logins that never end need no renewal.
+    /// Returns true if the client may re-authenticate, which requires a session that expires.
     fn may_renew(&self, now: Mono) -> bool {
         self.until.is_some()
             && self.renewal_began.is_none_or(|began| began.plus_ms(RENEWAL_MS_MIN) <= now)
     }
 
-    /// The client was told the versions: it may not ask again.
+    /// Records the ApiVersions request, which the client may not repeat before it authenticates.
     pub(crate) fn on_greeted(&mut self) {
         if let State::New = self.state {
             self.state = State::Greeted;
         }
     }
 
-    /// A handshake chooses a mechanism.
+    /// Handles a handshake. `mechanism` is `None` if the requested one is not enabled.
     pub(crate) fn on_handshake(
         &mut self,
         version: i16,
@@ -154,7 +152,7 @@ impl Login {
         Handshake::Begun
     }
 
-    /// The login under way, if there is one.
+    /// Returns the exchange in progress, if there is one.
     pub(crate) const fn exchange(&mut self) -> Option<&mut Exchange> {
         match &mut self.state {
             State::Exchange(exchange) => Some(exchange),
@@ -162,9 +160,7 @@ impl Login {
         }
     }
 
-    /// The client has proven who it is.
-    ///
-    /// - `until`: when that ends; none for never.
+    /// Completes authentication. `until` is when the session expires, or `None` if it never does.
     pub(crate) fn on_proven(&mut self, until: Option<Mono>) {
         if let State::Exchange(exchange) = &self.state {
             self.mechanism = Some(exchange.mechanism);

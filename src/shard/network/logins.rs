@@ -1,9 +1,9 @@
-//! Logins on a shard: who its clients are, and what becomes of those who cannot say.
+//! SASL authentication of clients: checks credentials and handles failed logins.
 //!
-//! A connection of a listener without SASL has no [`Login`], and nothing here looks at it. Users of
-//! PLAIN are in the listener's settings, those of SCRAM in the image, and those of OAUTHBEARER are whoever a token
-//! says that their provider has signed. Delegation tokens are in `token_logins.rs`. No password is hashed here: the
-//! client does that, and a server's part of SCRAM takes some microseconds.
+//! Connections on a listener without SASL have no [`Login`] and bypass this module. PLAIN users
+//! come from the listener's settings, SCRAM users from the image, and OAUTHBEARER users from tokens
+//! that their provider signed. `token_logins.rs` handles delegation tokens. No password is hashed
+//! here: the client does that, and the server side of SCRAM takes a few microseconds.
 
 use std::sync::Arc;
 
@@ -28,12 +28,12 @@ use crate::shard::network::token_logins::token_holder;
 use crate::shard::network::{Network, Pending, Timer};
 use crate::token_keys::TokenKeys;
 
-/// What logins of this shard need.
+/// The SASL configuration and nonce counter of one shard.
 #[derive(Debug)]
 pub(crate) struct Logins {
-    /// Each listener's, by its number; none where nobody logs in.
+    /// The configuration of each listener, or `None` if it does not use SASL.
     configs: Vec<Option<Arc<SaslConfig>>>,
-    /// Exchanges begun: no two have the same nonce.
+    /// The number of exchanges started, which makes each nonce unique.
     begun: u64,
 }
 
@@ -43,46 +43,46 @@ impl Logins {
         Self { configs: configs.collect(), begun: 0 }
     }
 
-    /// How clients of a listener log in, if they have to.
+    /// Returns a listener's SASL configuration, if it uses SASL.
     pub(crate) fn config(&self, listener: u16) -> Option<&Arc<SaslConfig>> {
         self.configs.get(usize::from(listener))?.as_ref()
     }
 }
 
-/// What a token of a client led to.
+/// The outcome of processing one SASL token.
 #[derive(Debug)]
 pub(crate) enum Step {
-    /// The exchange goes on with this message.
+    /// The exchange continues with this message to the client.
     More(Vec<u8>),
-    /// It is somebody.
+    /// The client has authenticated.
     Proven(Proven),
-    /// It goes on when the secret of a delegation token is hashed.
+    /// The exchange continues after a delegation token's secret has been hashed.
     Hash(Box<ClientFirst>, Hash),
-    /// The client is told so much, and no more.
+    /// Authentication failed. The client receives only this message.
     Refused(String),
 }
 
-/// Who a client has proven to be.
+/// A successful authentication.
 #[derive(Debug)]
 pub(crate) struct Proven {
     principal: Principal,
-    /// The last message for it.
+    /// The final message to the client.
     message: Vec<u8>,
-    /// When what it proved itself with ends; none for never.
+    /// When the credential expires, or `None` if it never does.
     until: Option<WallMs>,
 }
 
-/// A client that proved nothing.
+/// A failed authentication.
 pub(crate) struct Unproven {
-    /// Who it said it was, if it came to that.
+    /// The user name that the client claimed, if it got that far.
     user: Option<String>,
-    /// Why: for the log, never for the client.
+    /// The reason for the failure, for the log.
     why: String,
     step: Step,
 }
 
 impl Unproven {
-    /// What Kafka says where saying more would help whoever guesses.
+    /// Builds a failure with Kafka's generic message, which reveals nothing to a password guesser.
     fn by(mechanism: Mechanism, user: Option<String>, why: &str) -> Self {
         let reported = format!(
             "Authentication failed during authentication due to invalid credentials with SASL mechanism {}",
@@ -92,14 +92,14 @@ impl Unproven {
     }
 }
 
-/// A refusal that is held back, so that nobody can try passwords at the speed of the machine.
+/// A failure response that is delayed to slow down password guessing.
 #[derive(Debug)]
 pub(crate) struct Refusal {
     to: ReplyTo,
     message: String,
 }
 
-/// Number of a SCRAM mechanism in the metadata and on the wire.
+/// Returns the id of a SCRAM mechanism in metadata records and on the wire.
 pub(crate) const fn scram_id(hash: Hash) -> i8 {
     match hash {
         Hash::Sha256 => 1,
@@ -132,7 +132,8 @@ fn read_plain(config: &SaslConfig, token: &[u8]) -> Result<Step, Unproven> {
     }
 }
 
-/// - `holder`: who that is, and until when; none for a token that is over.
+/// Verifies the final SCRAM message. `holder` is the principal and its expiry time, or `None` if
+/// the delegation token has expired.
 fn read_proof(
     hash: Hash,
     challenge: &Challenge,
@@ -150,7 +151,7 @@ fn read_proof(
     }
 }
 
-/// - `keys`: those of the listener's provider.
+/// Verifies an OAUTHBEARER message. `keys` are the signing keys of the listener's provider.
 fn read_bearer(
     (config, keys): (&SaslConfig, Option<&TokenKeys>),
     exchange: &mut Exchange,
@@ -198,13 +199,13 @@ fn read_bearer(
 }
 
 impl Network {
-    /// How clients of a listener log in, if they have to.
+    /// Returns a listener's SASL configuration, if it uses SASL.
     pub(crate) fn sasl(&self, listener: u16) -> Option<&SaslConfig> {
         self.logins.config(listener).map(|config| &**config)
     }
 
-    /// The listeners' settings may have changed while the broker runs. What cannot hold leaves the last one
-    /// that did.
+    /// Applies dynamic changes to the listeners' SASL settings. If the new settings are invalid,
+    /// the last valid ones stay in effect.
     pub(crate) fn update_logins(&mut self, cx: &Context) {
         let view = topic_config::view(&cx.setup, &cx.image);
         for (config, listener) in self.logins.configs.iter_mut().zip(&cx.setup.listeners) {
@@ -217,7 +218,8 @@ impl Network {
         }
     }
 
-    /// Judges a frame of a connection that has to log in. None if it is no request, and done with.
+    /// Filters a frame on a SASL connection. Returns it if it is a request to dispatch, and `None`
+    /// if it was handled here.
     pub(crate) fn pass(&mut self, cx: &mut Context, key: Key, frame: Bytes) -> Option<Bytes> {
         let login = self.clients.get(key).and_then(|client| client.login.as_ref());
         match login.map_or(Passage::Serve, |login| login.judge(&frame, cx.now.mono)) {
@@ -232,7 +234,7 @@ impl Network {
         None
     }
 
-    /// A token of a client that speaks as before SaslAuthenticate: the answer has no header either.
+    /// Handles a raw token from a client that predates SaslAuthenticate. The reply is also raw.
     fn take_bare_token(&mut self, cx: &mut Context, key: Key, frame: &Bytes) {
         let Some(client) = self.clients.get_mut(key) else { return };
         let slot = client.connection.expect_reply();
@@ -261,7 +263,7 @@ impl Network {
         self.hash_token(cx, to, (*first, hash), nonce);
     }
 
-    /// Sends the next message of a login that had to wait.
+    /// Sends the next message of a login that waited for hashing.
     pub(super) fn go_on_with_login(&mut self, cx: &mut Context, to: &ReplyTo, message: Vec<u8>) {
         if to.is_bare() {
             return self.reply_bare(cx, to, &message);
@@ -279,7 +281,7 @@ impl Network {
         self.reply_chunks(cx, to, vec![Chunk::Bytes(Bytes::from(frame))]);
     }
 
-    /// A token within a request.
+    /// Handles the token of a SaslAuthenticate request.
     pub(crate) fn take_token(&mut self, cx: &mut Context, to: &ReplyTo, token: &[u8]) {
         let (auth_bytes, session_lifetime_ms) = match self.read_token(cx, cx.now, to.client, token)
         {
@@ -299,7 +301,7 @@ impl Network {
         self.reply(cx, to, &response);
     }
 
-    /// What a token says.
+    /// Processes a token with the exchange's mechanism and logs a failure.
     fn read_token(&mut self, cx: &mut Context, now: Now, key: Key, token: &[u8]) -> Step {
         let Some(client) = self.clients.get_mut(key) else { return Step::More(Vec::new()) };
         let listener = usize::from(client.listener);
@@ -334,7 +336,7 @@ impl Network {
         })
     }
 
-    /// The first message of SCRAM: who it says it is.
+    /// Handles the first SCRAM message, which carries the user name.
     fn read_scram(
         &mut self,
         cx: &Context,
@@ -365,15 +367,15 @@ impl Network {
         Ok(Step::More(message))
     }
 
-    /// Nobody can foretell it, and it never comes twice.
+    /// Returns an unpredictable, unique nonce.
     fn login_nonce(&mut self, cx: &Context, now: Mono) -> String {
         self.logins.begun += 1;
         let input = format!("{}/{}/{}", cx.id.0, self.logins.begun, now.0);
         millrace_sasl::scram::nonce(&cx.setup.secret, &input)
     }
 
-    /// A client has proven who it is. Returns how long that holds, ms, 0 for always; or why it may not be
-    /// that user.
+    /// Completes a login and returns the session lifetime in ms, or 0 if it is unlimited. Fails if
+    /// a re-authentication would change the principal.
     fn accept_login(&mut self, cx: &mut Context, key: Key, proven: &Proven) -> Result<u64, String> {
         let principal = proven.principal.clone();
         let Some(client) = self.clients.get_mut(key) else { return Ok(0) };
@@ -412,7 +414,7 @@ impl Network {
         Ok(lifetime_ms.unwrap_or(0))
     }
 
-    /// The client learns in a while that it is not let in, and is closed then.
+    /// Schedules the delayed failure response, after which the connection is closed.
     fn hold_refusal(&mut self, cx: &mut Context, to: ReplyTo, message: String) {
         let listener = self.clients.get(to.client).map_or(0, |client| client.listener);
         let delay_ms = self.logins.config(listener).map_or(0, |config| config.failure_delay_ms);
@@ -424,11 +426,11 @@ impl Network {
         self.deadlines.add(cx.now.mono.plus_ms(delay_ms), Timer::Refusal(key));
     }
 
-    /// It has waited.
+    /// Sends the delayed failure response and closes the connection.
     pub(super) fn on_refusal_due(&mut self, cx: &mut Context, refusal: Refusal) {
         let Refusal { to, message } = refusal;
         if to.is_bare() {
-            // Nothing that such a client could read says that it failed.
+            // The raw token format has no way to report a failure.
             self.close_client(cx, to.client);
             self.finish_request(cx, to.client, to.frame_bytes);
             return;
@@ -442,7 +444,7 @@ impl Network {
         self.close_client_after_replies(to.client);
     }
 
-    /// Somebody was not let in: a line in the log, and not one for each who tries passwords.
+    /// Counts a failed login and writes it to the rate-limited audit log.
     pub(super) fn note_refused_login(
         &mut self,
         cx: &mut Context,

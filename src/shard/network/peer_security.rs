@@ -1,11 +1,11 @@
-//! What protects connections to other nodes: TLS below them, and a login before their first use.
+//! TLS and SASL for outgoing connections to other nodes.
 //!
 //! ```text
-//!  connected ─▶ (TLS) ─▶ ApiVersions ─▶ SaslHandshake ─▶ SaslAuthenticate, as often as it takes ─▶ ready
+//! connected ─▶ (TLS) ─▶ ApiVersions ─▶ SaslHandshake ─▶ SaslAuthenticate (repeated) ─▶ ready
 //! ```
 //!
-//! Where a listener asks for neither, none of this is there. A login that holds for a while only is renewed by a
-//! new connection, when the old one has nothing under way. What a password is hashed for happens beside the shard.
+//! A PLAINTEXT listener skips both. An expiring SASL session is renewed by reconnecting when no
+//! request is in flight. Passwords are hashed off the shard's thread.
 
 use bytes::Bytes;
 use millrace_io::{Completion, Mono, Op, SocketId, Token, Work};
@@ -23,25 +23,26 @@ use crate::shard::context::tokens::PEERS_OWNER;
 use crate::shard::network::Network;
 use crate::shard::network::channels::{Channel, GREETING_MS, Link, Sent};
 
-/// Versions of the two requests that a login is made of; all brokers with KIP-152 have them.
+/// The SaslHandshake and SaslAuthenticate versions. Every broker with KIP-152 supports them.
 const HANDSHAKE: i16 = 1;
 const AUTHENTICATE: i16 = 1;
-/// A login is renewed when so much of its time is over, of a hundred: as Kafka's clients do at the earliest.
+/// The percentage of its lifetime after which a session is renewed. This is the earliest point at
+/// which Kafka's clients re-authenticate.
 const RENEWED_AT: u64 = 85;
 
-/// What stands between a connection and the other node.
+/// The TLS and SASL state of a connection to another node.
 #[derive(Debug, Default)]
 pub(crate) struct PeerSecurity {
     pub(super) tls: Option<Box<TlsChannel>>,
-    /// Not there while its next step is worked out.
+    /// The SASL exchange. It is `None` while its next step is being computed.
     login: Option<Login>,
-    /// How long the login holds, ms, as the last answer said; 0 for always.
+    /// The session lifetime from the last response, in ms, or 0 if it is unlimited.
     lifetime_ms: u64,
-    /// When it is to be renewed.
+    /// When the session must be renewed.
     pub(super) renewed_at: Option<Mono>,
 }
 
-/// A step of a login, worked out beside the shard.
+/// A step of a SASL exchange, which is computed off the shard's thread.
 struct Step {
     login: Login,
     reported: Bytes,
@@ -49,7 +50,7 @@ struct Step {
 }
 
 impl Link {
-    /// Has the connection do something. Its operations go to `ops`, or through TLS, if it has that.
+    /// Runs `act` on the connection. Its operations go to `ops`, or through the TLS layer if any.
     pub(super) fn drive<T>(
         &mut self,
         ops: &mut Vec<Op<MessageBatch>>,
@@ -67,7 +68,8 @@ impl Link {
 }
 
 impl Network {
-    /// The settings for the listener that a channel was dialed at, or what they lack.
+    /// Returns the settings for the listener that a channel dialed, or a message on what is
+    /// missing.
     fn peer_config<'a>(
         &self,
         cx: &'a Context,
@@ -77,7 +79,7 @@ impl Network {
         listener_config(cx, listener).map_or_else(|| cx.setup.to_brokers.as_ref(), Ok)
     }
 
-    /// What protects a connection that has just come. The error is for the log.
+    /// Sets up TLS for a new connection if its listener requires it. The error is for the log.
     pub(crate) fn security(
         &self,
         cx: &Context,
@@ -98,7 +100,7 @@ impl Network {
         Ok(PeerSecurity { tls: Some(Box::new(tls)), ..PeerSecurity::default() })
     }
 
-    /// Lets the secured connections to other nodes do what they can.
+    /// Runs the TLS layers of peer connections until none has work left.
     pub(crate) fn run_secured_peers(&mut self, cx: &mut Context) {
         while let Some(channel) = self.peers.secured.pop() {
             while let Some(event) = self.peers.links.get_mut(&channel).and_then(|link| {
@@ -120,7 +122,7 @@ impl Network {
         }
     }
 
-    /// An operation of such a connection has ended.
+    /// Handles the completion of a read or computation for a peer connection's TLS layer.
     #[expect(
         clippy::wildcard_enum_match_arm,
         reason = "the names are those of reads and computations"
@@ -142,7 +144,7 @@ impl Network {
         self.peers.secured.push(channel);
     }
 
-    /// Begins a login, if the other node wants one. False if the channel can be used as it is.
+    /// Starts a SASL login if the peer requires one. Returns false if it does not.
     pub(super) fn log_in_to_peer(&mut self, cx: &mut Context, channel: Channel) -> bool {
         let login = self.peer_config(cx, channel).ok().and_then(|config| config.login.as_ref());
         let Some(mechanism) = login.map(|login| login.mechanism.name().to_owned()) else {
@@ -153,7 +155,7 @@ impl Network {
         true
     }
 
-    /// The other node has answered a step of the login.
+    /// Handles the peer's response to a SASL request.
     pub(super) fn on_login_response(
         &mut self,
         cx: &mut Context,
@@ -222,7 +224,7 @@ impl Network {
         Ok(())
     }
 
-    /// The next step of a login was worked out; the connection may be gone.
+    /// Continues a login after its next step has been computed. The connection may have closed.
     pub(crate) fn on_login_step(
         &mut self,
         cx: &mut Context,

@@ -1,5 +1,5 @@
-//! What clients used of their quotas reaches the admin port: gathered from the shard's meters, and
-//! on shard 0 from the controller's buckets, every second while there is something.
+//! Publishes quota usage to the admin port, every second while there is any. The usage comes from
+//! the shard's meters and, on shard 0, from the controller's token buckets.
 
 use std::sync::Arc;
 
@@ -11,12 +11,12 @@ use crate::shard::context::Context;
 use crate::shard::network::quotas::ms;
 use crate::shard::network::{Network, Timer};
 
-/// So long after something was used it is told, ms.
+/// The delay between usage and its publication, in ms.
 const REPORT_MS: u64 = 1_000;
-/// How often a shard looks whether somebody has been idle for long, ms.
+/// The interval between checks for entities that have been idle for a long time, in ms.
 const LOOK_MS: u64 = 60_000;
 
-/// What is told, and when the next time is.
+/// The usage table and the time of its next publication.
 #[derive(Debug, Default)]
 pub(super) struct QuotaReport {
     table: QuotaTable,
@@ -24,7 +24,7 @@ pub(super) struct QuotaReport {
 }
 
 impl Network {
-    /// Something may have been used: it is told soon.
+    /// Schedules a report within [`REPORT_MS`], because there may be new usage.
     pub(super) fn report_quota_use_soon(&mut self, now: Mono) {
         let at = now.plus_ms(REPORT_MS);
         if self.quota_use.deadline.is_none_or(|set| set > at) {
@@ -45,7 +45,7 @@ impl Network {
         }
         if self.quota_use.table.has_news() {
             let reported = Arc::new(self.quota_use.table.report());
-            // Otherwise it is read at this very moment, and the next time tells.
+            // Publishing fails while a reader holds the lock. The next report retries.
             if cx.counters.quota_use.publish(reported) {
                 self.quota_use.table.reported();
             }
@@ -57,7 +57,7 @@ impl Network {
         }
     }
 
-    /// Takes what was used out of the meters.
+    /// Moves the accumulated usage from the meters into the table.
     pub(super) fn gather_quota_use(&mut self, now: Mono) {
         let all = self.quotas.meters.take_spent();
         self.quota_use.table.take_in(ms(now), all);

@@ -1,15 +1,14 @@
-//! Client quotas on one shard: what clients used, and making them wait.
+//! Client quotas on one shard: usage accounting and throttling.
 //!
-//! A client that used more than it may gets its answer at once, with the time to wait in it, and
-//! its connection is not read for that long (KIP-219). A Fetch beyond the quota is answered without
-//! records. Without any quota in the image nothing is counted.
+//! A client that exceeds its quota gets its response immediately, with a throttle time, and its
+//! connection is not read for that long (KIP-219). A throttled Fetch returns no records. Nothing is
+//! counted if the image has no quotas.
 //!
-//! A client with connections on several shards is held to its quota in sum: every
-//! [`NEWS_MS`] a shard tells the others what its clients used, and that counts there like their own
-//! use. So what a client gets over a window is its quota, and at most what the other shards let
-//! through within [`NEWS_MS`] more, which the following waits take back.
+//! A quota covers a client's connections on all shards. Every [`NEWS_MS`], each shard sends its
+//! usage to the others, which count it as their own. A client can therefore exceed its quota by at
+//! most what the other shards admit within [`NEWS_MS`], and later throttling makes up for that.
 //!
-//! Not here: the arithmetic (`millrace_net::quota`), storing quotas (the controller).
+//! The arithmetic is in `millrace_net::quota`, and the controller stores the quotas.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::{IpAddr, SocketAddr};
@@ -34,37 +33,37 @@ use crate::shard::context::messages::NetworkMessage;
 use crate::shard::network::reply::{ReplyTo, Request};
 use crate::shard::network::{Network, Timer};
 
-/// How often shards tell each other what their clients used, ms.
+/// The interval at which shards exchange quota usage, in ms.
 const NEWS_MS: u64 = 100;
-/// How often clients that use nothing any more are forgotten, ms.
+/// The interval at which the meters of idle clients are removed, in ms.
 const SWEEP_MS: u64 = 1_000;
-/// Sockets that are kept waiting for their end; one more is closed at once.
+/// The most over-rate sockets that are held before being closed. Further ones close immediately.
 const HELD_SOCKETS_MAX: usize = 1_024;
-/// Bytes of a request whose handling costs about as much as that of a request by itself.
+/// The number of request bytes that cost about as much to handle as the fixed cost of a request.
 const BYTES_PER_REQUEST: u64 = 4_096;
 
-/// See the file's head.
+/// The quota state of one shard.
 #[derive(Debug)]
 pub(crate) struct Quotas {
     config: WindowConfig,
     pub(super) meters: Meters,
-    /// Fetches are more than reading: somebody is held to something, or sent to a replica nearby.
+    /// True if any client quota is configured.
     pub(super) is_active: bool,
     timer: Option<Mono>,
     sweep_at: Mono,
-    /// Requests that ran in this turn: user, client id and weight. Their turn's time is divided by them.
+    /// The user, client id and weight of each request in this turn. They share the turn's duration.
     ran: Vec<(Principal, Box<str>, u64)>,
     ran_at: Mono,
     connections: Connections,
 }
 
-/// `connection_creation_rate`, on the shard that accepts.
+/// The state of the `connection_creation_rate` quota, on the accepting shard.
 #[derive(Debug, Default)]
 struct Connections {
     limits: BTreeMap<IpAddr, Limit>,
     default: Option<Limit>,
     rates: BTreeMap<IpAddr, Rate>,
-    /// Connections beyond the rate, by when they are closed.
+    /// The connections that exceeded the rate, with the time at which each is closed.
     held: VecDeque<(Mono, SocketId)>,
 }
 
@@ -89,7 +88,7 @@ impl Quotas {
         }
     }
 
-    /// The longest that a client waits for the time its requests took, and for a connection.
+    /// Returns the longest throttle time for the request quota and the connection rate quota.
     const fn bounded_wait_ms(&self) -> u64 {
         self.config.sample_ms
     }
@@ -99,7 +98,7 @@ impl Quotas {
         for kind in QuotaKind::ALL {
             let rules = rules(image, kind);
             self.is_active |= !rules.is_empty();
-            // What is created and deleted is measured where it is decided, by the controller.
+            // The controller meters the mutation quota, because it makes the changes.
             if kind != QuotaKind::Mutation {
                 self.meters.set_rules(kind, rules);
             }
@@ -115,7 +114,7 @@ impl Quotas {
                 Some(Ok(address)) => {
                     connections.limits.insert(address, limit);
                 }
-                // Nobody comes from what is no address.
+                // A name that is not an IP address matches no client.
                 Some(Err(_)) => {}
             }
         }
@@ -142,20 +141,20 @@ pub(crate) fn rules(image: &Image, kind: QuotaKind) -> Rules {
     rules
 }
 
-/// The time of a turn as quotas count it, ms.
+/// Converts a time to the milliseconds that quotas use.
 pub(super) const fn ms(at: Mono) -> u64 {
     at.0 / 1_000_000
 }
 
-/// What a response can say, ms.
+/// Clamps a throttle time to the range of the response field.
 fn reported(wait_ms: u64) -> i32 {
     i32::try_from(wait_ms).unwrap_or(i32::MAX)
 }
 
 impl Network {
-    /// Works by the quotas of the image from here on.
+    /// Applies the quotas of the current image.
     pub(crate) fn apply_quotas(&mut self, cx: &Context, now: Mono) {
-        // Who is held to nothing any more leaves its meter, and what is in it would be lost.
+        // Collect the usage first: removing a quota drops its meter and the usage in it.
         if self.quotas.is_active {
             self.gather_quota_use(now);
             self.report_quota_use_soon(now);
@@ -164,14 +163,13 @@ impl Network {
         self.quotas.set_limits(&image);
     }
 
-    /// Who a connection speaks for, whom quotas of users mean.
+    /// Returns the connection's principal, which user quotas apply to.
     pub(crate) fn user_of(&self, client: Key) -> Principal {
         self.clients.get(client).map_or_else(|| self.anonymous.clone(), |it| it.principal.clone())
     }
 
-    /// Who is charged for what a request creates and deletes.
-    ///
-    /// - `strict_from`: the version from which on clients know THROTTLING_QUOTA_EXCEEDED. Source: KIP-599.
+    /// Identifies the client to charge for the partitions that a request creates or deletes.
+    /// `strict_from` is the first version that supports THROTTLING_QUOTA_EXCEEDED. Source: KIP-599.
     pub(crate) fn mutation_charge(&self, request: &Request, strict_from: i16) -> Charge {
         let is_strict = request.to.version >= strict_from;
         Charge {
@@ -181,7 +179,7 @@ impl Network {
         }
     }
 
-    /// Notes use, and gives the time that the client has to wait, ms.
+    /// Records usage and returns the client's throttle time in ms.
     fn charge(
         &mut self,
         cx: &Context,
@@ -205,7 +203,7 @@ impl Network {
         self.report_quota_use_soon(now);
     }
 
-    /// A client over its quota is told to wait, and its connection does.
+    /// Records a throttle time in the client's meter and throttles its connection.
     fn make_wait(
         &mut self,
         cx: &mut Context,
@@ -219,8 +217,8 @@ impl Network {
         self.throttle_client(cx, key, wait_ms);
     }
 
-    /// A request is taken up. Returns the time its client has to wait for what its requests
-    /// before took, ms: the connection waits from now on.
+    /// Applies the request quota when a request starts. Returns the throttle time in ms that the
+    /// client's earlier requests incurred; the connection is throttled from now on.
     pub(crate) fn begin_quotas(
         &mut self,
         cx: &mut Context,
@@ -250,7 +248,7 @@ impl Network {
         reported(wait_ms)
     }
 
-    /// A Produce request is taken up: its bytes count. Returns the time its client has to wait, ms.
+    /// Charges the size of a Produce request and returns the client's throttle time in ms.
     pub(crate) fn charge_produce(&mut self, cx: &mut Context, request: &Request) -> i32 {
         let to = &request.to;
         if !self.quotas.meters.limits(QuotaKind::Produce) {
@@ -312,8 +310,7 @@ impl Network {
         Some(wait_ms)
     }
 
-    /// What a request created and deleted makes its client wait. Returns the request with that time in
-    /// it.
+    /// Throttles a client for the mutation quota. Returns `to` with the throttle time included.
     pub(crate) fn mutation_throttled(
         &mut self,
         cx: &mut Context,
@@ -325,7 +322,7 @@ impl Network {
         ReplyTo { throttle_ms: reported(wait_ms).max(to.throttle_ms), ..*to }
     }
 
-    /// Nothing more is read from a connection, and none of its requests begins, for so long.
+    /// Stops reading a connection and starting its requests for `wait_ms`.
     fn throttle_client(&mut self, cx: &mut Context, key: Key, wait_ms: u64) {
         let Some(client) = self.clients.get_mut(key) else { return };
         let until = cx.now.mono.plus_ms(wait_ms);
@@ -338,21 +335,21 @@ impl Network {
         self.deadlines.add(until, Timer::Throttled(key));
     }
 
-    /// A connection has waited.
+    /// Resumes a connection whose throttle time has ended.
     pub(super) fn on_throttle_due(&mut self, cx: &mut Context, key: Key) {
         let Some(client) = self.clients.get_mut(key) else { return };
         if client.throttled_until.is_none_or(|until| until > cx.now.mono) {
             return;
         }
         client.throttled_until = None;
-        // It was silent because it had to be.
+        // Throttled time does not count as idle time.
         client.last_active = cx.now.mono;
         self.runnable.push_back(key);
         self.resume_or_starve(cx, key);
     }
 
-    /// What a turn took, ns, once it is over: divided among the clients whose requests it ran.
-    /// Only called by whoever has a clock to measure it with, and while [`Self::wants_step_time`].
+    /// Divides a completed turn's duration, in ns, among the clients whose requests it ran. It is
+    /// called only by a driver that has a clock, and only while [`Self::wants_step_time`] is true.
     pub(crate) fn note_step_time(&mut self, ns: u64) {
         let ran = std::mem::take(&mut self.quotas.ran);
         let weights: u64 = ran.iter().map(|(.., weight)| weight).sum();
@@ -368,12 +365,12 @@ impl Network {
         }
     }
 
-    /// True while somebody is held to the time that requests take.
+    /// Returns true if a request time quota is configured.
     pub(crate) const fn wants_step_time(&self) -> bool {
         self.quotas.meters.limits(QuotaKind::Request)
     }
 
-    /// Tells the other shards what was used here, and forgets who uses nothing any more.
+    /// Sends this shard's usage to the other shards and removes the meters of idle clients.
     pub(super) fn on_quotas_due(&mut self, cx: &mut Context) {
         let now = cx.now.mono;
         self.quotas.timer = None;
@@ -394,7 +391,7 @@ impl Network {
         }
     }
 
-    /// What was used on another shard.
+    /// Adds the usage that another shard reported.
     pub(super) fn on_quota_usage(&mut self, cx: &Context, news: &[Usage]) {
         self.quotas.meters.on_news(ms(cx.now.mono), news);
         if self.quotas.timer.is_none() && !self.quotas.meters.is_empty() {
@@ -402,8 +399,9 @@ impl Network {
         }
     }
 
-    /// A connection arrives, on the shard that accepts: may it? Otherwise it is held for a while,
-    /// unheard, and closed. Source: KIP-612.
+    /// Applies the per-IP connection rate quota on the accepting shard. Returns false if the
+    /// connection exceeds it; the socket is then held unread for a while and closed. Source:
+    /// KIP-612.
     pub(super) fn admit(&mut self, cx: &mut Context, socket: SocketId, peer: SocketAddr) -> bool {
         let config = self.quotas.config;
         let wait_max = self.quotas.bounded_wait_ms();
@@ -433,7 +431,7 @@ impl Network {
         false
     }
 
-    /// Connections beyond the rate have been kept long enough.
+    /// Closes the over-rate connections whose hold time has ended.
     pub(super) fn close_held_sockets(&mut self, cx: &mut Context) {
         let held = &mut self.quotas.connections.held;
         held.retain(|(until, socket)| {
@@ -446,8 +444,8 @@ impl Network {
     }
 }
 
-/// Writes the time to wait into a finished reply, where its API has it at the front. `header` are
-/// the bytes before the body.
+/// Writes the throttle time into an encoded response whose body starts with that field. `header` is
+/// the number of bytes before the body.
 pub(super) fn report_wait(frame: &mut [u8], to: &ReplyTo, header: usize) {
     let has_it = throttle_time_leads_from(to.api).is_some_and(|from| to.version >= from);
     if let Some(place) = frame.get_mut(header..header + 4)

@@ -1,4 +1,4 @@
-//! Responses to clients: where one goes, how it is framed, and what is measured when it is ready.
+//! Responses to clients: their destination, their framing and their latency metrics.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -17,33 +17,30 @@ use crate::shard::network::Network;
 use crate::shard::network::client::{Busy, Client};
 use crate::shard::network::quotas::report_wait;
 
-/// Where the reply to a request goes, and how it is written.
+/// The destination and encoding of a request's response.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ReplyTo {
-    /// The connection.
     pub client: Key,
-    /// The reply's place; none for Produce with acks=0.
+    /// The response's position in the connection's queue. `None` for Produce with acks=0.
     pub slot: Option<ReplySlot>,
-    /// Echoed.
     pub correlation_id: i32,
-    /// The API.
     pub api: ApiKey,
-    /// The request's version, and the reply's.
+    /// The API version of the request and its response.
     pub version: i16,
-    /// Bytes of the request's frame, given back when it is over.
+    /// The size of the request frame, which is released from the memory budget on completion.
     pub frame_bytes: usize,
-    /// When the request was taken up.
+    /// When the request started to run.
     pub began: Mono,
-    /// How long the client has to wait for what its requests before took, ms.
+    /// The throttle time to report, in ms.
     pub throttle_ms: i32,
-    /// From being received to being taken up, ns.
+    /// The time between receiving the request and starting it, in ns.
     pub queue_ns: u64,
-    /// How long it waited for records, ns.
+    /// The time that the request spent waiting for records, in ns.
     pub park_ns: u64,
 }
 
 impl ReplyTo {
-    /// The answer to such a token.
+    /// Creates the destination for the reply to a raw SASL token.
     pub(super) const fn bare(client: Key, slot: ReplySlot, frame_bytes: usize, now: Mono) -> Self {
         Self {
             client,
@@ -59,33 +56,31 @@ impl ReplyTo {
         }
     }
 
-    /// True if the answer has no header either.
+    /// Returns true if the reply is a raw SASL token, which has no header.
     pub(super) const fn is_bare(&self) -> bool {
         self.version == BARE
     }
 }
 
-/// The version of what has none: a token of a login without a request around it.
+/// The pseudo-version that marks a raw SASL token.
 pub(crate) const BARE: i16 = -1;
 
-/// A request on its way into a handler.
+/// A request as it is passed to a handler.
 #[derive(Clone, Debug)]
 pub(crate) struct Request {
-    /// Where the reply goes.
     pub to: ReplyTo,
-    /// The whole frame, without its length.
+    /// The whole frame, without its length prefix.
     pub frame: Bytes,
-    /// Where the body starts in it.
+    /// The offset of the request body in `frame`.
     pub body_at: usize,
 }
 
 impl Request {
-    /// The name the client gives itself.
     pub(crate) fn client_id(&self) -> Option<&str> {
         RequestHeader::decode(&mut Reader::new(&self.frame)).ok()?.client_id
     }
 
-    /// Decodes the body. Bytes behind it are ignored, as Kafka does.
+    /// Decodes the body. Trailing bytes are ignored, as in Kafka.
     pub(crate) fn decode<R: Api>(&self) -> Result<R, WireError> {
         let mut reader = Reader::new(&self.frame);
         reader.raw(self.body_at)?;
@@ -94,7 +89,7 @@ impl Request {
 }
 
 impl Network {
-    /// Ends a request with a response.
+    /// Completes a request with a response.
     pub(crate) fn reply(
         &mut self,
         cx: &mut Context,
@@ -104,7 +99,7 @@ impl Network {
         self.reply_with(cx, to, |writer, version| response.encode(writer, version));
     }
 
-    /// Ends a request with the response body that a function writes.
+    /// Completes a request with the response body that `body` encodes.
     pub(crate) fn reply_with(
         &mut self,
         cx: &mut Context,
@@ -128,7 +123,7 @@ impl Network {
         }
     }
 
-    /// Replies with finished chunks, prefix and header included, and ends the request.
+    /// Completes a request with encoded chunks that include the length prefix and the header.
     pub(crate) fn reply_chunks(&mut self, cx: &mut Context, to: &ReplyTo, chunks: Vec<Chunk>) {
         if let Some(slot) = to.slot
             && let Some(client) = self.clients.get_mut(to.client)
@@ -147,7 +142,7 @@ impl Network {
         self.finish_request(cx, to.client, to.frame_bytes);
     }
 
-    /// Hands a request to the recorder of slow ones, unless it is faster than all in there.
+    /// Records a request in the slow request list if it is slow enough to qualify.
     fn note_if_slow(&mut self, cx: &Context, to: &ReplyTo, took_ns: u64) {
         let work_ns = took_ns.saturating_sub(to.park_ns);
         let period = Slowest::period_of(cx.now.mono);
@@ -170,19 +165,19 @@ impl Network {
         });
     }
 
-    /// Ends a request that owes no reply.
+    /// Completes a request without a response.
     pub(crate) fn finish_silently(&mut self, cx: &mut Context, to: &ReplyTo) {
         self.reply_chunks(cx, to, Vec::new());
     }
 
-    /// Whether another broker has handed a client's request on to this node.
+    /// Returns true if `client` represents a request that another broker forwarded to this node.
     pub(crate) fn is_in_envelope(&self, client: Key) -> bool {
         self.clients.get(client).is_some_and(|client| client.envelope.is_some())
     }
 
-    /// A request that came in an envelope is answered: so goes the answer.
+    /// Wraps the response to a forwarded request in an Envelope response and sends it.
     fn reply_in_envelope(&mut self, cx: &mut Context, to: &ReplyTo, chunks: &[Chunk]) {
-        /// The frame's length, which is the envelope's matter.
+        /// The size of the length prefix, which the inner response omits.
         const LENGTH_BYTES: usize = 4;
         if !self.is_in_envelope(to.client) {
             return;
@@ -190,14 +185,14 @@ impl Network {
         let Some(outer) = self.clients.remove(to.client).and_then(|it| it.envelope) else { return };
         let bytes = chunks.iter().flat_map(|chunk| match chunk {
             Chunk::Bytes(bytes) => bytes.to_vec(),
-            // What the controller decides is said from memory.
+            // Controller responses are always encoded in memory.
             Chunk::File { .. } | Chunk::Tls(_) => Vec::new(),
         });
         let frame: Vec<u8> = bytes.skip(LENGTH_BYTES).collect();
         self.reply_envelope(cx, &outer, Ok(Bytes::from(frame)));
     }
 
-    /// The same if another node has to be asked. False if the request came in no envelope.
+    /// Fails a forwarded request with NOT_CONTROLLER. Returns false if it was not forwarded.
     pub(crate) fn refuse_in_envelope(&mut self, cx: &mut Context, to: &ReplyTo) -> bool {
         let is_envelope = self.is_in_envelope(to.client);
         if is_envelope
@@ -242,5 +237,5 @@ impl Network {
     }
 }
 
-/// No socket has this number.
+/// A socket id that no real socket has.
 pub(crate) const NOWHERE: SocketId = SocketId { slot: u32::MAX, generation: 0 };

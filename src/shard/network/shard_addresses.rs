@@ -1,17 +1,17 @@
-//! One broker a shard: how clients see this node where `millrace.shard.listeners` is set.
+//! Presents each shard as a separate broker when `millrace.shard.listeners` is set.
 //!
-//! A client that reaches each shard at an address of its own goes to a partition's owner by itself, and
-//! none of its requests crosses the mesh. The metadata has one broker all the same: it is taken apart in
-//! answers, and what clients say is put together again.
+//! A client then connects directly to the shard that owns a partition, so its requests never cross
+//! shards. The cluster metadata still has one broker: responses split it into one id per shard, and
+//! ids in requests are mapped back.
 //!
 //! ```text
-//!  node.id 1, 3 shards      told as       at
-//!  shard 0                  1             the first port
-//!  shard 1                  10001         the next
-//!  shard 2                  20001         the one behind
+//! node.id 1, 3 shards      advertised id    port
+//! shard 0                  1                the first port
+//! shard 1                  10001            the first port + 1
+//! shard 2                  20001            the first port + 2
 //! ```
 //!
-//! Any address serves any request, and a client of the listener itself is told the same.
+//! Every address serves every request, and clients of the main listener get the same metadata.
 
 use millrace_io::ShardId;
 use millrace_io::slab::Key;
@@ -23,27 +23,25 @@ use crate::shard::context::Context;
 use crate::shard::context::partition::{PartitionId, owner_of};
 use crate::shard::network::Network;
 
-/// What the clients of one listener are told of partitions.
+/// Translates partition metadata for the clients of one listener.
 pub(crate) struct Telling<'a> {
     pub(crate) image: &'a Image,
     setup: &'a Setup,
-    /// Its shards have addresses of their own.
+    /// True if the listener has a separate address for each shard.
     has_shards: bool,
 }
 
-/// Who holds a partition, as clients are told.
+/// A partition's leader and offline replicas, as reported to clients.
 pub(crate) struct Holders {
-    /// -1 for nobody.
+    /// The leader's id, or -1 if there is none.
     pub(crate) leader: i32,
-    /// Replicas that cannot serve.
     pub(crate) offline: Vec<i32>,
-    /// What a broker is called that holds it.
+    /// The id under which this node is advertised for the partition.
     own: i32,
     node: BrokerId,
 }
 
 impl Telling<'_> {
-    /// Who holds a partition.
     pub(crate) fn holders(&self, topic: &Topic, partition: &Partition) -> Holders {
         let node = BrokerId(self.setup.node_id);
         let id = PartitionId { topic: topic.id, index: partition.index };
@@ -53,7 +51,7 @@ impl Telling<'_> {
             node.0
         };
         let offline = self.image.offline_replicas(partition);
-        // Nobody leads from a log directory that is missing.
+        // A replica in an offline log directory is not reported as the leader.
         let is_led = partition.leader != BrokerId::NONE && !offline.contains(&partition.leader);
         let mut holders = Holders { leader: BrokerId::NONE.0, offline: Vec::new(), own, node };
         holders.offline = holders.ids(&offline);
@@ -65,12 +63,12 @@ impl Telling<'_> {
 }
 
 impl Holders {
-    /// What clients call a broker that holds the partition.
+    /// Returns the advertised id of a broker that holds the partition.
     pub(crate) fn id(&self, broker: BrokerId) -> i32 {
         if broker == self.node { self.own } else { broker.0 }
     }
 
-    /// The same of several.
+    /// Applies [`Self::id`] to each broker.
     pub(crate) fn ids(&self, brokers: &[BrokerId]) -> Vec<i32> {
         brokers.iter().map(|broker| self.id(*broker)).collect()
     }
@@ -86,15 +84,15 @@ impl Network {
         cx.setup.listeners.get(usize::from(client.listener))
     }
 
-    /// What the client of a connection is told.
+    /// Returns the metadata translation for a connection's listener.
     pub(crate) fn telling<'a>(&self, cx: &'a Context, client: Key) -> Telling<'a> {
         let listener = self.listener_of(cx, client);
         let has_shards = listener.is_some_and(|it| cx.setup.shard_ports(&it.name).next().is_some());
         Telling { image: &cx.image, setup: &cx.setup, has_shards }
     }
 
-    /// Whether a client that asks for what this node has means a partition: at a shard's own address it
-    /// means that shard's, or it would be told everything once for each.
+    /// Returns true if a partition belongs in a listing of this node's data. A shard's own address
+    /// lists only that shard's partitions, so that a client does not get each one once per shard.
     pub(crate) fn is_wanted(&self, cx: &Context, client: Key, partition: PartitionId) -> bool {
         if !has_replica(cx, partition) {
             return false;
@@ -105,7 +103,7 @@ impl Network {
     }
 }
 
-/// Whether this broker holds a partition.
+/// Returns true if this broker has a replica of the partition.
 fn has_replica(cx: &Context, partition: PartitionId) -> bool {
     let me = BrokerId(cx.setup.node_id);
     !cx.has_peers
@@ -116,7 +114,7 @@ fn has_replica(cx: &Context, partition: PartitionId) -> bool {
             .is_some_and(|known| known.replicas.contains(&me))
 }
 
-/// Those of some partitions that this broker leads.
+/// Keeps the partitions that this broker leads.
 pub(crate) fn led_here(cx: &Context, mut partitions: Vec<PartitionId>) -> Vec<PartitionId> {
     if cx.has_peers {
         let me = BrokerId(cx.setup.node_id);

@@ -1,7 +1,7 @@
-//! Connections of listeners with TLS: between the driver and a connection stands its channel.
+//! TLS for client connections. A TLS channel sits between the I/O driver and the connection.
 //!
-//! A plain connection has none, and is not looked at here. The channels that have something to do are on a
-//! list; they are run when the shard settles, so that nothing that they bring up waits for the next turn.
+//! Plaintext connections bypass this module. Channels with pending work are queued and run before
+//! the turn ends, so that their results do not wait for the next turn.
 
 use millrace_io::slab::Key;
 use millrace_io::{Chunk, Completion, ListenerId, Op, SocketId, Token};
@@ -13,17 +13,18 @@ use crate::shard::context::messages::MessageBatch;
 use crate::shard::network::audit::Audited;
 use crate::shard::network::{Network, Timer};
 
-/// A handshake and a login take no longer than this together, ms: whoever connects and says nothing holds a place.
+/// The combined timeout of the TLS handshake and the SASL login, in ms. Without it, a silent client
+/// would hold a connection slot.
 const HANDSHAKE_MS_MAX: u64 = 30_000;
 
-/// The last record of a connection that is closed here may take so long, ms, before the socket is closed.
+/// How long to wait for the TLS close notification to be sent before closing the socket, in ms.
 const PARTING_MS_MAX: u64 = 1_000;
 
-/// A listener with TLS cannot give a connection any.
+/// The error returned when a TLS listener cannot create a session.
 pub(crate) struct NotSecured;
 
 impl Network {
-    /// A connection that has to secure itself or to log in may speak.
+    /// Starts the timeout for a connection's TLS handshake and SASL login.
     pub(super) fn expect_handshake(&mut self, cx: &Context, key: Key) {
         self.deadlines.add(cx.now.mono.plus_ms(HANDSHAKE_MS_MAX), Timer::Handshake(key));
     }
@@ -39,7 +40,7 @@ impl Network {
         }
     }
 
-    /// An operation of a channel has ended; the connection may be gone.
+    /// Handles the completion of a TLS channel's operation. The connection may have closed.
     #[expect(
         clippy::wildcard_enum_match_arm,
         reason = "the names are those of reads and computations"
@@ -64,7 +65,7 @@ impl Network {
         self.channels.push(key);
     }
 
-    /// Lets the channels do what they can, until none has anything to do.
+    /// Runs the TLS channels until none has work left.
     pub(crate) fn run_channels(&mut self, cx: &mut Context) {
         while let Some(key) = self.channels.pop() {
             while let Some(event) = self.clients.get_mut(key).and_then(|client| {
@@ -90,7 +91,7 @@ impl Network {
         }
     }
 
-    /// Says on a socket that no client has any more that nothing follows, and then closes it.
+    /// Sends the TLS close notification for a removed client. The socket is closed afterwards.
     pub(super) fn part(&mut self, cx: &mut Context, socket: SocketId, chunks: Vec<Chunk>) {
         cx.ops.push(Op::Send { socket, chunks });
         let until = cx.now.mono.plus_ms(PARTING_MS_MAX);
@@ -98,7 +99,7 @@ impl Network {
         self.deadlines.add(until, Timer::Parting(socket));
     }
 
-    /// Closes such a socket. False if it is none.
+    /// Closes a socket that was passed to [`Self::part`]. Returns false for any other socket.
     pub(super) fn end_parting(&mut self, cx: &mut Context, socket: SocketId) -> bool {
         let Some(until) = self.parting.remove(&socket) else { return false };
         self.deadlines.remove(until, Timer::Parting(socket));
@@ -106,7 +107,7 @@ impl Network {
         true
     }
 
-    /// The handshake is over: the certificate says who it is, unless it has yet to log in.
+    /// Completes the TLS handshake. Without SASL, the certificate determines the principal.
     fn on_opened(&mut self, cx: &mut Context, key: Key) {
         cx.counters.handshakes.add(1);
         let Some(client) = self.clients.get_mut(key) else { return };
@@ -129,7 +130,7 @@ impl Network {
         }
     }
 
-    /// A connection could not be secured. Its client often sees no more than that it was closed.
+    /// Logs a TLS failure. The client often sees only that its connection was closed.
     fn report_failed(&mut self, cx: &mut Context, key: Key, why: &str) {
         let Some(client) = self.clients.get(key) else { return };
         cx.counters.handshakes_failed.add(1);
@@ -139,7 +140,8 @@ impl Network {
     }
 }
 
-/// The channel of a new connection, if its listener has TLS. Where it cannot be had there is no connection.
+/// Creates the TLS channel for a new connection if its listener uses TLS. On an error, the caller
+/// closes the connection.
 pub(crate) fn channel(
     cx: &Context,
     socket: SocketId,

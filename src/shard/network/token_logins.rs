@@ -1,7 +1,7 @@
-//! Logins with delegation tokens: SCRAM, of which the password is the token's secret.
+//! Logins with delegation tokens, which use SCRAM with the token's HMAC as the password.
 //!
-//! Nothing of it is stored, so it has to be hashed for each login, as often as a client does. That is worked out
-//! beside the shard while the client's first message waits. Source: KIP-48.
+//! No SCRAM credential is stored for a token, so each login must run the full key derivation. That
+//! happens off the shard's thread while the client's first message waits. Source: KIP-48.
 
 use millrace_io::{Completion, Computed, Op, Token, WallMs, Work};
 use millrace_replication::Principal;
@@ -15,7 +15,7 @@ use crate::shard::context::tokens::LOGINS_OWNER;
 use crate::shard::network::reply::ReplyTo;
 use crate::shard::network::{Network, Pending};
 
-/// A first message that waits for what its token's secret is hashed to.
+/// A first SCRAM message that is waiting for the token's secret to be hashed.
 #[derive(Debug)]
 pub(crate) struct TokenLogin {
     to: ReplyTo,
@@ -24,12 +24,12 @@ pub(crate) struct TokenLogin {
     nonce: String,
 }
 
-/// What is hashed, and what comes of it.
+/// The input of the key derivation.
 struct Hashing {
     hash: Hash,
     secret: Vec<u8>,
     salt: Vec<u8>,
-    /// Tells whose it is: its place among the requests may have another one by then.
+    /// Identifies the login, because its slab slot may have been reused when the result arrives.
     nonce: String,
 }
 
@@ -40,7 +40,7 @@ impl Hashing {
 }
 
 impl Network {
-    /// Has a token's secret hashed; the login goes on then.
+    /// Starts hashing a token's secret. The login continues in [`Self::on_token_hashed`].
     pub(super) fn hash_token(
         &mut self,
         cx: &mut Context,
@@ -58,7 +58,7 @@ impl Network {
         cx.ops.push(Op::ComputeAside { token, work: Work::new(hashing, Hashing::run) });
     }
 
-    /// It is hashed; the client may be gone.
+    /// Continues a login after hashing. The client may have disconnected.
     pub(crate) fn on_token_hashed(
         &mut self,
         cx: &mut Context,
@@ -87,7 +87,7 @@ impl Network {
     }
 }
 
-/// Whom a token stands for, and until when; none if there is no such token, or it is over.
+/// Returns a token's owner and expiry time, or `None` if the token is unknown or has expired.
 pub(super) fn token_holder(cx: &Context, id: &str, now: WallMs) -> Option<(Principal, WallMs)> {
     let token = cx.image.delegation_token(id).filter(|token| !is_token_over(token, now.0))?;
     Some((Principal::parse(&token.owner)?, WallMs(token.expiration_timestamp)))

@@ -108,7 +108,7 @@ impl Network {
             })
     }
 
-    /// Whether a connection came in at a listener for controllers.
+    /// Returns true if the connection arrived on a controller listener.
     pub(crate) fn is_at_controller(&self, cx: &Context, client: Key) -> bool {
         cx.setup.controller_role().is_some_and(|role| {
             self.listener_of(cx, client).is_some_and(|it| role.listeners.contains(&it.name))
@@ -126,7 +126,7 @@ impl Network {
         }
     }
 
-    /// Whether ApiVersions lists an API. A node asks for the list before its SASL login.
+    /// Returns true if ApiVersions lists an API. A node requests the list before its SASL login.
     pub(crate) fn is_offered(&self, cx: &Context, client: Key, api: Advertised) -> bool {
         self.is_served(cx, client, api)
             && (api.listeners != Listeners::Controller
@@ -136,9 +136,8 @@ impl Network {
                 ))
     }
 
-    /// Why another node's request is refused as a whole, if it is.
-    ///
-    /// - `cluster_id`: the cluster that it means, if it says so.
+    /// Returns the error that rejects another node's request as a whole, if any. `cluster_id` is
+    /// the cluster id in the request, if it has one.
     pub(crate) fn refusal_of_node(
         &self,
         cx: &Context,

@@ -224,7 +224,7 @@ impl Coordinators {
         self.drop_offsets_of(cx, replicas, &deleted.collect::<Vec<_>>());
     }
 
-    /// Handles the response to a ticket of [`Recipient::Coordinators`].
+    /// Handles the response to a ticket of `Recipient::Coordinators`.
     pub(crate) fn on_response(
         &mut self,
         cx: &mut Context,

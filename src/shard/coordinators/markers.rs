@@ -33,7 +33,8 @@ pub(crate) fn marker(now: Now, end: EndTransaction) -> ValidatedBatch {
 
 impl Coordinators {
     /// Ends a transaction in a partition of this shard. If the partition has a group coordinator,
-    /// it applies the marker before the response is sent, so that the committed offsets are visible.
+    /// it applies the marker before the response is sent, so that the committed offsets are
+    /// visible.
     pub(super) fn end_transaction_here(
         &mut self,
         cx: &mut Context,

@@ -161,10 +161,7 @@ pub(crate) enum Entry<'a> {
         value: Option<&'a [u8]>,
     },
     /// The marker that ends a producer's transaction.
-    End {
-        producer_id: i64,
-        is_committed: bool,
-    },
+    End { producer_id: i64, is_committed: bool },
 }
 
 /// Passes the entries of complete batches to `take`, starting at offset `from`.

@@ -84,9 +84,10 @@ impl Supervisor<'_> {
         known.directory_ids = ids;
     }
 
-    /// Finds partitions that had a directory and now have none: it was removed, or a file or a broken link has
-    /// its name. Such a partition is not created empty unless another replica can refill it. It stays assigned
-    /// to its log directory, where its log fails to open and reports why. True if there is any.
+    /// Finds partitions that had a directory and now have none: it was removed, or a file or a
+    /// broken link has its name. Such a partition is not created empty unless another replica can
+    /// refill it. It stays assigned to its log directory, where its log fails to open and reports
+    /// why. Returns true if there is any.
     fn find_missing_directories(&mut self, image: &Image) -> bool {
         let node = BrokerId(self.cx.setup.node_id);
         let mut is_any = false;

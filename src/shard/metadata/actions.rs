@@ -153,7 +153,7 @@ impl Metadata {
             }
             self.execute_actions(cx, network);
         } else if owner != CONTROLLER_OWNER {
-            // Operations of the single node's controller may complete after the quorum took its log.
+            // A standalone controller's I/O may complete after the quorum has adopted its log.
             self.on_quorum_completion(cx, network, completion);
         }
     }

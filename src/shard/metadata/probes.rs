@@ -1,15 +1,19 @@
-//! Probes: standing connections on which a node learns which process listens at another node's address.
+//! Probes: standing connections on which a node learns which process listens at another node's
+//! address.
 //!
-//! A probe repeats an ApiVersions request with Millrace's own tagged fields, which Apache Kafka ignores. The
-//! replies give three things that the metadata log cannot give:
+//! A probe repeats an ApiVersions request with Millrace's own tagged fields, which Apache Kafka
+//! ignores. The replies give three things that the metadata log cannot give:
 //!
-//! - **Routes.** A node is dialed at the address and listener that it reports now. The quorum therefore forms
-//!   again after all addresses have changed, and while nodes disagree on `inter.broker.listener.name`.
-//! - **Duplicates.** A starting node takes no part in the quorum while another process runs under its id.
-//! - **Discovery.** A node that starts with an empty disk is contacted at once (`lifecycle/founding.rs`).
+//! - **Routes.** A node is dialed at the address and listener that it reports now. The quorum
+//!   therefore forms again after all addresses have changed, and while nodes disagree on
+//!   `inter.broker.listener.name`.
+//! - **Duplicates.** A starting node takes no part in the quorum while another process runs under
+//!   its id.
+//! - **Discovery.** A node that starts with an empty disk is contacted at once
+//!   (`lifecycle/founding.rs`).
 //!
-//! A node probes the configured addresses, the voters and the nodes that probe it. The active controller also
-//! probes every broker.
+//! A node probes the configured addresses, the voters and the nodes that probe it. The active
+//! controller also probes every broker.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -34,7 +38,8 @@ use crate::shard::network::peer_security::can_dial;
 const INTERVAL_MS: u64 = 500;
 /// A process that does not reply within this time no longer counts as running, ms.
 const TIMEOUT_MS: u64 = 5_000;
-/// How long a starting node waits for silent addresses, ms: once another node has replied, and while none has.
+/// How long a starting node waits for silent addresses, ms: once another node has replied, and
+/// while none has.
 const START_WAIT_MS: (u64, u64) = (1_000, 3_000);
 /// How long the address of a node that probes this one stays a target, ms.
 const CALLER_MS: u64 = 10_000;
@@ -93,7 +98,8 @@ impl Probes {
 }
 
 impl Metadata {
-    /// Starts to probe. `checks_duplicates` holds the quorum's traffic back until no duplicate is found.
+    /// Starts to probe. `checks_duplicates` holds the quorum's traffic back until no duplicate is
+    /// found.
     pub(super) fn start_probes(&mut self, cx: &Context, checks_duplicates: bool) {
         self.probes.checks_since = checks_duplicates.then_some(cx.now.mono);
         self.deadlines.reset(&mut self.probes.deadline, Some(cx.now.mono), Timer::Probes);
@@ -163,7 +169,8 @@ impl Metadata {
             }
         }
         if cx.setup.controller_role().is_none() {
-            // Until there are voters, the first node controls the cluster and every node probes all others.
+            // Until there are voters, the first node controls the cluster and every node probes all
+            // others.
             let probes_all = self.controller.is_some() || voters.is_empty();
             for broker in cx.image.brokers() {
                 let is_wanted = probes_all || voters.iter().any(|voter| voter.id == broker.id);
@@ -241,7 +248,8 @@ impl Metadata {
     pub(crate) fn probe_back(&mut self, cx: &mut Context, network: &mut Network, caller: &Caller) {
         let (listener, host) = (caller.listener.clone(), caller.host.clone());
         let route = Route { listener, host, port: caller.port };
-        // A caller is needed only as a way to a voter, or to the first node while there are no voters.
+        // A caller is needed only as a way to a voter, or to the first node while there are no
+        // voters.
         let Some(voters) = self.quorum_log().map(|log| log.quorum().voters()) else { return };
         let is_needed = voters.all.is_empty() || voters.by_id(BrokerId(caller.node_id)).is_some();
         if is_needed && caller.node_id != cx.setup.node_id {
@@ -287,7 +295,7 @@ impl Metadata {
         }
     }
 
-    /// Gives every shard what it needs to answer a probe.
+    /// Gives every shard what it needs to respond to a probe.
     fn publish_identity(&mut self, cx: &mut Context) {
         let voters = self.quorum_log().map(|log| log.quorum().voters());
         let running: BTreeSet<_> = self

@@ -36,8 +36,8 @@ impl Metadata {
             .then(|| format!("voter {first} is down, and the quorum cannot spare another voter"))
     }
 
-    /// Nodes that use `--join` get their votes some seconds after they register. Until three of them vote, the
-    /// cluster cannot spare the controller.
+    /// Nodes that use `--join` become voters a few seconds after they register. Until there are
+    /// three voters, the controller must not be restarted.
     fn pending_vote_blocker(&self, cx: &Context) -> Option<String> {
         let drained = topic_config::view(&cx.setup, &cx.image).list("millrace.drained.nodes");
         let nodes = cx.image.live_brokers().filter(|it| !drained.contains(&it.id.to_string()));

@@ -136,7 +136,7 @@ impl Replicas {
         }
     }
 
-    /// Lets the throttled partitions of a leader be examined again, because their throttle may have changed.
+    /// Rechecks a leader's throttled partitions, because their throttle may have changed.
     pub(super) fn wake_fetcher(&mut self, cx: &Context, leader: BrokerId) {
         if let Some(fetcher) = self.followers.fetchers.get_mut(&leader) {
             let at = cx.now.mono.plus_ms(SOON_MS);
@@ -243,7 +243,8 @@ impl Replicas {
             let partition = self.partitions.get(*id).filter(|it| !it.has_failed);
             let Some(partition) = partition else { continue };
             let log = &partition.log;
-            // A former leader may list a later epoch without records, which says nothing about the last record.
+            // A former leader may list a later epoch without records, which says nothing about the
+            // last record.
             let last_epoch = log.epochs().epoch_of(log.log_end_offset().plus(-1));
             let last_epoch = last_epoch.or_else(|| Some(log.epochs().latest()?.epoch));
             let entry = FetchPartition {
@@ -393,8 +394,8 @@ impl Replicas {
         }
     }
 
-    /// The leader sent records, and the first batch is invalid. The same bytes would come again, so the partition
-    /// backs off.
+    /// Backs off after a fetch whose first batch is invalid, because a retry would return the same
+    /// bytes.
     fn on_fetch_rejected(&mut self, cx: &mut Context, leader: BrokerId, id: PartitionId) {
         let Some(partition) = self.partitions.get_mut(id) else { return };
         let role = partition.replica.as_mut().map(|it| &mut it.role);
@@ -405,7 +406,7 @@ impl Replicas {
         if let Some((_, state)) = self.followers.state_mut(id) {
             *state = State::Resting(cx.now.mono.plus_ms(pause_ms));
         }
-        // A single rejection can be a batch of a leader epoch that this broker is about to learn of.
+        // A single rejection may be due to a leader epoch that this broker has yet to learn.
         cx.counters.replica_corrupt_fetches.add(u64::from(before > 0));
         if before == 1 {
             let (topic, offset) = (&partition.topic, partition.log.log_end_offset());
@@ -558,7 +559,8 @@ impl Partition {
     }
 }
 
-/// Whether a replica cannot write and is outside the ISR. It does not fetch, because that would make the leader add it.
+/// Whether a replica cannot write and is outside the ISR. It does not fetch, because that would
+/// make the leader add it.
 fn stays_out_of_isr(
     partitions: &Partitions,
     reports: &Reports,

@@ -166,8 +166,9 @@ impl Replica {
     }
 }
 
-/// The lowest `min.insync.replicas` that the controller can be applying. It lists eligible leader replicas only below
-/// its minimum, and they stay complete only if the leader commits nothing, even if this broker's own setting is lower.
+/// The lowest `min.insync.replicas` that the controller can be applying. It lists eligible leader
+/// replicas only below its minimum, and they stay complete only if the leader commits nothing, even
+/// if this broker's own setting is lower.
 fn implied_min_isr(image: &Image, partition: &Partition) -> usize {
     let has_eligible = !partition.eligible_leader_replicas.is_empty();
     if has_eligible && image.feature_level(ELR_VERSION) > 0 { partition.isr.len() + 1 } else { 1 }
@@ -290,7 +291,8 @@ impl Replicas {
             cx.respond(ticket, OwnerResponse::Appended(Ok(appended)));
         }
         if mark > before {
-            // After a crash the checkpointed high watermark protects committed records from a stale leader.
+            // After a crash the checkpointed high watermark protects committed records from a stale
+            // leader.
             self.partitions.is_changed = true;
             self.wake_partition(cx, id);
         }

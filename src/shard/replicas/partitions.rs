@@ -377,8 +377,8 @@ impl Replicas {
         self.partitions.touch(key.slot);
         let partition = self.partitions.slab.get_mut(key)?;
         if partition.has_failed && !is_group_listing(request) {
-            // The offsets of a failed log are unknown, and its coordinator cannot know what the next
-            // process will recover. Source: Kafka's ReplicaManager.getPartitionOrError.
+            // The offsets of a failed log are unknown, and its coordinator cannot know what the
+            // next process will recover. Source: Kafka's ReplicaManager.getPartitionOrError.
             cx.respond(ticket, refuse(request, ErrorCode::KafkaStorageError));
             return None;
         }
@@ -656,7 +656,7 @@ impl Replicas {
         self.deadlines.add(next, Timer::Retention);
     }
 
-    /// Forgets idle producers, reports partitions that refuse new ones, and schedules the next check.
+    /// Expires idle producers, logs partitions at the producer limit, and schedules the next check.
     pub(super) fn expire_producers(&mut self, cx: &mut Context) {
         let slots: Vec<u32> = self.partitions.by_id.values().map(|key| key.slot).collect();
         for slot in slots {

@@ -1,7 +1,8 @@
 //! Fetches batches from another replica to repair a corrupt segment.
 //!
-//! The request is a consumer's, so leaders and followers of any version answer it, with committed records only.
-//! With an authorizer, the brokers' principal needs `Read` on the topic. The connection lasts for one request.
+//! The request is a consumer's, so leaders and followers of any version serve it, with committed
+//! records only. With an authorizer, the brokers' principal needs `Read` on the topic. The
+//! connection lasts for one request.
 
 use bytes::Bytes;
 use millrace_net::fetch_response::ReplicaResponse;

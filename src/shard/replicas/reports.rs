@@ -1,5 +1,5 @@
-//! Reports replicas that need a decision to the controller: candidates for a partition without a leader, followers of a
-//! stale leader, and ISR members that cannot write.
+//! Reports replicas that need a decision to the controller: candidates for a partition without a
+//! leader, followers of a stale leader, and ISR members that cannot write.
 //!
 //! Every shard examines its replicas periodically and sends the result to shard 0.
 

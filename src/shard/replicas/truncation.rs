@@ -23,7 +23,7 @@ pub(crate) struct Divergence {
 }
 
 impl Replicas {
-    /// Returns true if the log may be truncated. Otherwise it takes the steps that the module header describes.
+    /// Returns true if the log may be truncated. Otherwise it acts as the module header describes.
     pub(super) fn permit_truncation(
         &mut self,
         cx: &mut Context,

@@ -18,7 +18,8 @@ use crate::shard::context::topics::OFFSETS_TOPIC;
 
 const MIN_ISR: &str = "min.insync.replicas";
 
-/// The records that start the missing reassignments. `view` includes the cluster-wide dynamic settings.
+/// Returns the records that start the missing reassignments. `view` includes the cluster-wide
+/// dynamic settings.
 pub(super) fn plan(state: &ClusterState, view: &View<'_>) -> Vec<Record> {
     let image = state.image();
     let drained = view.list("millrace.drained.nodes");
@@ -48,7 +49,8 @@ pub(super) fn plan(state: &ClusterState, view: &View<'_>) -> Vec<Record> {
     records
 }
 
-/// The partition's replicas, with as many of `brokers` added as `factor` allows. Unused racks come first.
+/// Returns the replicas with as many of `brokers` added as `factor` allows. Unused racks come
+/// first.
 fn with_more_replicas(
     image: &Image,
     partition: &Partition,

@@ -1,4 +1,5 @@
-//! The background scrub: verifies the checksums of a shard's sealed segments and repairs corrupt ones.
+//! The background scrub: verifies the checksums of a shard's sealed segments and repairs corrupt
+//! ones.
 //!
 //! ```text
 //!  open ─▶ read ─▶ verify ─▶ rest ─▶ read …
@@ -8,9 +9,10 @@
 //!                              └─────────── the next replica ◀──────────┘
 //! ```
 //!
-//! One segment is worked on at a time, with one operation in flight. A pass visits all segments once per
-//! `millrace.scrub.interval.ms`. A segment is verified ahead of the pass when a read finds it corrupt or a
-//! follower is stuck in it. One that cannot be repaired is logged once and retried every minute.
+//! One segment is worked on at a time, with one operation in flight. A pass visits all segments
+//! once per `millrace.scrub.interval.ms`. A segment is verified ahead of the pass when a read finds
+//! it corrupt or a follower is stuck in it. One that cannot be repaired is logged once and retried
+//! every minute.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -202,7 +204,7 @@ impl Replicas {
                 return None;
             }
             let mut pass: VecDeque<_> = partitions.iter().map(|it| (it.id, Offset(0))).collect();
-            // Progress is not stored. A varying start keeps restarts from starving the last partitions.
+            // Progress is not stored. A varying start keeps restarts from starving any partition.
             let first = usize::try_from(cx.now.wall.0).unwrap_or(0).checked_rem(pass.len())?;
             pass.rotate_left(first);
             (partitions.scrubber.pass, partitions.scrubber.pass_started) =
@@ -242,7 +244,8 @@ impl Replicas {
         self.partitions.scrubber.job = Some(job);
     }
 
-    /// Stops counting a segment that is intact, gone or replaced. True if it was known to be corrupt.
+    /// Clears the corrupt mark of an intact, removed or replaced segment. Returns true if it was
+    /// set.
     fn forget_damage(&mut self, cx: &Context, job: &Job) -> bool {
         let corrupt = &mut self.partitions.scrubber.corrupt;
         let was_corrupt = corrupt.remove(&job.key()).is_some();

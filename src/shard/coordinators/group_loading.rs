@@ -75,8 +75,7 @@ impl Coordinators {
         }
     }
 
-    /// Applies the trailer or a chunk of the snapshot. Then it reads the next chunk, or continues
-    /// with the log.
+    /// Applies the snapshot's trailer or a chunk, then reads the next chunk or the log.
     fn take_snapshot_piece(
         &mut self,
         cx: &mut Context,

@@ -346,8 +346,7 @@ impl Coordinators {
     }
 }
 
-/// Returns the partition that coordinates a transactional id, or `None` if the topic does not
-/// exist.
+/// Returns the coordinator partition of a transactional id, or `None` before the topic exists.
 pub(crate) fn transaction_coordinator_of(
     cx: &Context,
     transactional_id: &str,

@@ -109,8 +109,7 @@ fn failures(setup: &Setup, found: &[Found]) -> String {
     failed.collect::<Vec<_>>().join("; ")
 }
 
-/// Returns the cluster id, after checking that all directories belong to that cluster and this
-/// node.
+/// Checks that all directories belong to one cluster and this node, and returns the cluster id.
 fn cluster_id(setup: &Setup, found: &[Found]) -> Result<Option<String>, String> {
     let formatted =
         || found.iter().enumerate().filter_map(|(at, dir)| Some((at, dir.properties.as_ref()?)));

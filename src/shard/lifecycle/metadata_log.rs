@@ -197,8 +197,7 @@ impl Supervisor<'_> {
             return self.metadata.start_in_quorum(self.cx, directory, &image, log);
         }
         if self.cx.setup.membership.is_some() {
-            // The node was standalone until now. The controllers confirm whether the cluster
-            // matches.
+            // The node was standalone so far. The controllers confirm that the cluster matches.
             start.log = None;
             return self.learn();
         }

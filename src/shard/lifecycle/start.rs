@@ -129,8 +129,7 @@ pub(super) struct Start {
 }
 
 impl Start {
-    /// Records the listing of a metadata log. Each entry is a name, an is-directory flag and a
-    /// size.
+    /// Records a metadata log's listing: the name, is-directory flag and size of each entry.
     fn note_metadata_entries(&mut self, dir: usize, names: Vec<(String, bool, u64)>) {
         let is_log = |(name, _, length): &(String, bool, u64)| {
             *length > 0 && matches!(name.rsplit_once('.'), Some((_, "log" | "checkpoint")))

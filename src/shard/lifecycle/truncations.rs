@@ -24,8 +24,7 @@ impl Supervisor<'_> {
         self.lifecycle.truncations.waiting.push(id);
     }
 
-    /// Resumes the logs whose checkpoints are written, and starts the next writes. Returns true if
-    /// it did either.
+    /// Resumes checkpointed logs and starts the next writes. Returns true if it did either.
     pub(super) fn settle_truncations(&mut self) -> bool {
         let Truncations { waiting, covered, has_failed } = &self.lifecycle.truncations;
         if waiting.is_empty() && covered.is_empty()

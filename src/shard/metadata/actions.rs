@@ -1,5 +1,4 @@
-//! Drives the controller of this node: passes it requests, completions and timers, and executes
-//! its actions.
+//! Passes requests, completions and timers to this node's controller, and executes its actions.
 
 use std::sync::Arc;
 

@@ -24,8 +24,7 @@ use crate::shard::network::Network;
 use crate::shard::network::channels::Channel;
 
 impl Metadata {
-    /// Registers this controller with the active one, once per process. Returns true if it sent the
-    /// request.
+    /// Registers this controller with the active one, once. Returns true if it sent a request.
     pub(super) fn maybe_register_controller(
         &mut self,
         cx: &mut Context,

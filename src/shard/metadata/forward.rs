@@ -28,8 +28,7 @@ use crate::shard::metadata::Metadata;
 use crate::shard::network::Network;
 use crate::shard::network::channels::{Channel, Sent};
 
-/// How long a request is retried on controllers. It matches the `request.timeout.ms` of Kafka's
-/// brokers.
+/// How long a request is retried. It matches the `request.timeout.ms` of Kafka's brokers.
 const TIMEOUT_MS: u64 = 30_000;
 /// How long a topic creation waits for the topic to appear in this broker's image.
 const KNOWN_MS_MAX: u64 = 5_000;

@@ -1,5 +1,4 @@
-//! The receiving side of a probe (`probes.rs`): what a node reports about itself, and to which
-//! callers.
+//! The receiving side of a probe (`probes.rs`): what a node reports about itself, and to whom.
 
 use millrace_io::ShardId;
 use millrace_net::messages::api_versions::{Caller, Responder};

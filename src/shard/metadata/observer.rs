@@ -114,8 +114,7 @@ impl Observer {
         }
     }
 
-    /// Replays a committed batch from this node's own copy of the log. `end` is the batch's end
-    /// offset and epoch.
+    /// Replays a committed batch of the local log. `end` is its end offset and epoch.
     pub(super) fn take_committed(&mut self, end: (i64, i32), bytes: &Bytes) -> Result<(), String> {
         if end.0 > self.replayed.0 {
             replay(&mut self.draft, self.replayed.0, bytes).map_err(|error| error.to_string())?;

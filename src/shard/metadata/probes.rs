@@ -38,8 +38,7 @@ use crate::shard::network::peer_security::can_dial;
 const INTERVAL_MS: u64 = 500;
 /// A process that does not reply within this time no longer counts as running, ms.
 const TIMEOUT_MS: u64 = 5_000;
-/// How long a starting node waits for silent addresses, ms: once another node has replied, and
-/// while none has.
+/// How long startup waits for silent addresses: after another node has replied, and before.
 const START_WAIT_MS: (u64, u64) = (1_000, 3_000);
 /// How long the address of a node that probes this one stays a target, ms.
 const CALLER_MS: u64 = 10_000;
@@ -98,8 +97,7 @@ impl Probes {
 }
 
 impl Metadata {
-    /// Starts to probe. `checks_duplicates` holds the quorum's traffic back until no duplicate is
-    /// found.
+    /// Starts probing. `checks_duplicates` holds Raft traffic until a duplicate is ruled out.
     pub(super) fn start_probes(&mut self, cx: &Context, checks_duplicates: bool) {
         self.probes.checks_since = checks_duplicates.then_some(cx.now.mono);
         self.deadlines.reset(&mut self.probes.deadline, Some(cx.now.mono), Timer::Probes);
@@ -169,8 +167,7 @@ impl Metadata {
             }
         }
         if cx.setup.controller_role().is_none() {
-            // Until there are voters, the first node controls the cluster and every node probes all
-            // others.
+            // Without voters, the first node is the controller and all nodes probe each other.
             let probes_all = self.controller.is_some() || voters.is_empty();
             for broker in cx.image.brokers() {
                 let is_wanted = probes_all || voters.iter().any(|voter| voter.id == broker.id);
@@ -248,8 +245,7 @@ impl Metadata {
     pub(crate) fn probe_back(&mut self, cx: &mut Context, network: &mut Network, caller: &Caller) {
         let (listener, host) = (caller.listener.clone(), caller.host.clone());
         let route = Route { listener, host, port: caller.port };
-        // A caller is needed only as a way to a voter, or to the first node while there are no
-        // voters.
+        // A caller matters only as a route to a voter or, without voters, to the first node.
         let Some(voters) = self.quorum_log().map(|log| log.quorum().voters()) else { return };
         let is_needed = voters.all.is_empty() || voters.by_id(BrokerId(caller.node_id)).is_some();
         if is_needed && caller.node_id != cx.setup.node_id {

@@ -140,8 +140,7 @@ impl Metadata {
         network.call(cx, Channel::Controller, &request, (0, TIMEOUT_MS));
     }
 
-    /// Reports the partitions whose log directory differs from the metadata. Returns true if it
-    /// sent a request.
+    /// Reports partitions whose log directory differs from the metadata. Returns true if sent.
     pub(super) fn assign_directories(&mut self, cx: &mut Context, network: &mut Network) -> bool {
         let Some(member) = &mut self.member else { return false };
         if member.own.assigned.is_empty() || !member.is_assigning.is_empty() {

@@ -380,8 +380,7 @@ impl Replicas {
         self.write_cleaned(cx);
     }
 
-    /// Removes a deleted topic from the cleaner checkpoint, so that a new topic with the same name
-    /// starts as dirty.
+    /// Drops a deleted topic's cleaner offsets, so that a recreated topic starts as dirty.
     pub(super) fn drop_cleaned(&mut self, cx: &mut Context, topic: &str) {
         let before = self.compactions.cleaned.len();
         let mut dirs = BTreeSet::new();

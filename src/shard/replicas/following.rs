@@ -243,8 +243,7 @@ impl Replicas {
             let partition = self.partitions.get(*id).filter(|it| !it.has_failed);
             let Some(partition) = partition else { continue };
             let log = &partition.log;
-            // A former leader may list a later epoch without records, which says nothing about the
-            // last record.
+            // A former leader may list a later, empty epoch that the last record is not in.
             let last_epoch = log.epochs().epoch_of(log.log_end_offset().plus(-1));
             let last_epoch = last_epoch.or_else(|| Some(log.epochs().latest()?.epoch));
             let entry = FetchPartition {
@@ -394,8 +393,7 @@ impl Replicas {
         }
     }
 
-    /// Backs off after a fetch whose first batch is invalid, because a retry would return the same
-    /// bytes.
+    /// Backs off after a fetch with an invalid first batch, which a retry would return again.
     fn on_fetch_rejected(&mut self, cx: &mut Context, leader: BrokerId, id: PartitionId) {
         let Some(partition) = self.partitions.get_mut(id) else { return };
         let role = partition.replica.as_mut().map(|it| &mut it.role);
@@ -572,8 +570,7 @@ fn stays_out_of_isr(
         && known().is_some_and(|it| !it.isr.contains(&me))
 }
 
-/// Whether a partition must wait while the follower throttle is exceeded. A replica that has caught
-/// up never waits.
+/// Whether the follower throttle can delay a partition. A caught-up replica is never delayed.
 fn is_held(partitions: &Partitions, id: PartitionId) -> bool {
     partitions.get(id).is_some_and(|partition| {
         let replica = partition.replica.as_ref().filter(|it| it.held_sides.as_follower);

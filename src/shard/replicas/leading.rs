@@ -291,8 +291,7 @@ impl Replicas {
             cx.respond(ticket, OwnerResponse::Appended(Ok(appended)));
         }
         if mark > before {
-            // After a crash the checkpointed high watermark protects committed records from a stale
-            // leader.
+            // After a crash, the checkpointed value protects records from a stale leader.
             self.partitions.is_changed = true;
             self.wake_partition(cx, id);
         }

@@ -273,8 +273,7 @@ impl Replicas {
             return cx.used_log_dirs().next().map_or(Location::Offline, Location::New);
         };
         let index = cx.directory_ids.iter().position(|id| *id == Some(chosen));
-        // Until a wiped node has registered again, the controller assigns new partitions to its
-        // former disks.
+        // Until a wiped node registers again, new partitions are assigned to its former disks.
         let substitute = || cx.used_log_dirs().next().filter(|_| self.partitions.has_new_disks);
         index.or_else(substitute).map_or(Location::Offline, Location::New)
     }

@@ -18,8 +18,7 @@ use crate::shard::context::topics::OFFSETS_TOPIC;
 
 const MIN_ISR: &str = "min.insync.replicas";
 
-/// Returns the records that start the missing reassignments. `view` includes the cluster-wide
-/// dynamic settings.
+/// Returns the records that start missing reassignments. `view` has the cluster-wide settings.
 pub(super) fn plan(state: &ClusterState, view: &View<'_>) -> Vec<Record> {
     let image = state.image();
     let drained = view.list("millrace.drained.nodes");
@@ -49,8 +48,7 @@ pub(super) fn plan(state: &ClusterState, view: &View<'_>) -> Vec<Record> {
     records
 }
 
-/// Returns the replicas with as many of `brokers` added as `factor` allows. Unused racks come
-/// first.
+/// Adds `brokers` to the partition's replicas, up to `factor`. Unused racks come first.
 fn with_more_replicas(
     image: &Image,
     partition: &Partition,

@@ -244,8 +244,7 @@ impl Replicas {
         self.partitions.scrubber.job = Some(job);
     }
 
-    /// Clears the corrupt mark of an intact, removed or replaced segment. Returns true if it was
-    /// set.
+    /// Unmarks a segment that is intact, gone or replaced. Returns true if it was corrupt.
     fn forget_damage(&mut self, cx: &Context, job: &Job) -> bool {
         let corrupt = &mut self.partitions.scrubber.corrupt;
         let was_corrupt = corrupt.remove(&job.key()).is_some();

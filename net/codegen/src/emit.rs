@@ -50,7 +50,7 @@ fn header(schema: &Schema, source: &str, body: &str) -> String {
     for lint in always.into_iter().chain(["single_match_else", "too_many_lines"]) {
         let _ = writeln!(out, "    clippy::{lint},");
     }
-    out.push_str("    reason = \"generated: one shape for every message\"\n)]\n\n");
+    out.push_str("    reason = \"all generated messages share one structure\"\n)]\n\n");
     if matches!(schema.kind, Kind::Api(_)) {
         out.push_str("use crate::api_key::ApiKey;\nuse crate::message::{Message, Request};\n");
     }
@@ -129,7 +129,7 @@ fn describe(field: &Field, item: &Struct) -> String {
         let _ = write!(text, "; tag {tag}");
     }
     if let Some(default) = &field.default {
-        let _ = write!(text, "; `{default}` unless stated");
+        let _ = write!(text, "; `{default}` by default");
     }
     text + "."
 }
@@ -249,9 +249,9 @@ fn message_impl(out: &mut String, schema: &Schema, item: &Struct) {
     /// The first version with compact lengths and tagged fields.
     pub const FLEXIBLE_FROM: i16 = {flexible};
 
-    /// Reads the message in `version`; what follows it is left unread.
+    /// Decodes the message in `version`. Trailing bytes are left unread.
     ///
-    /// Fields that `version` lacks get their defaults. An unknown version is
+    /// Fields that `version` lacks get their defaults. An unsupported version returns
     /// [`WireError::Invalid`].
     pub fn decode(reader: &mut Reader<'_>, version: i16) -> Result<Self, WireError> {{
         if !(Self::VERSION_MIN..=Self::VERSION_MAX).contains(&version) {{
@@ -265,10 +265,10 @@ fn message_impl(out: &mut String, schema: &Schema, item: &Struct) {
         out,
         "    }}
 
-    /// Appends the message in `version`; fields that `version` lacks are not written.
+    /// Encodes the message in `version`. Fields that `version` lacks are not written.
     ///
-    /// A null where `version` knows none is written as the empty value. An unknown version is our
-    /// own fault.
+    /// A null in a field that is not nullable in `version` is written as the empty value. An
+    /// unsupported version is a bug in the caller and panics.
     pub fn encode(&self, writer: &mut Writer, version: i16) {{
         assert!(
             (Self::VERSION_MIN..=Self::VERSION_MAX).contains(&version),

@@ -10,7 +10,7 @@
     clippy::single_match,
     clippy::single_match_else,
     clippy::too_many_lines,
-    reason = "generated: one shape for every message"
+    reason = "all generated messages share one structure"
 )]
 
 use crate::api_key::ApiKey;
@@ -21,9 +21,9 @@ use millrace_wire::{Reader, WireError, Writer, field};
 /// Starts or cancels partition reassignments.
 #[derive(Clone, Debug, PartialEq)]
 pub struct AlterPartitionReassignmentsRequest {
-    /// All versions; `60000` unless stated.
+    /// All versions; `60000` by default.
     pub timeout_ms: i32,
-    /// Version 1; `true` unless stated.
+    /// Version 1; `true` by default.
     pub allow_replication_factor_change: bool,
     /// All versions.
     pub topics: Vec<ReassignableTopic>,
@@ -47,9 +47,9 @@ impl AlterPartitionReassignmentsRequest {
     /// The first version with compact lengths and tagged fields.
     pub const FLEXIBLE_FROM: i16 = 0;
 
-    /// Reads the message in `version`; what follows it is left unread.
+    /// Decodes the message in `version`. Trailing bytes are left unread.
     ///
-    /// Fields that `version` lacks get their defaults. An unknown version is
+    /// Fields that `version` lacks get their defaults. An unsupported version returns
     /// [`WireError::Invalid`].
     pub fn decode(reader: &mut Reader<'_>, version: i16) -> Result<Self, WireError> {
         if !(Self::VERSION_MIN..=Self::VERSION_MAX).contains(&version) {
@@ -67,10 +67,10 @@ impl AlterPartitionReassignmentsRequest {
         Ok(it)
     }
 
-    /// Appends the message in `version`; fields that `version` lacks are not written.
+    /// Encodes the message in `version`. Fields that `version` lacks are not written.
     ///
-    /// A null where `version` knows none is written as the empty value. An unknown version is our
-    /// own fault.
+    /// A null in a field that is not nullable in `version` is written as the empty value. An
+    /// unsupported version is a bug in the caller and panics.
     pub fn encode(&self, writer: &mut Writer, version: i16) {
         assert!(
             (Self::VERSION_MIN..=Self::VERSION_MAX).contains(&version),
@@ -92,7 +92,7 @@ impl AlterPartitionReassignmentsRequest {
 pub struct AlterPartitionReassignmentsResponse {
     /// All versions.
     pub throttle_time_ms: i32,
-    /// Version 1; `true` unless stated.
+    /// Version 1; `true` by default.
     pub allow_replication_factor_change: bool,
     /// All versions.
     pub error_code: i16,
@@ -122,9 +122,9 @@ impl AlterPartitionReassignmentsResponse {
     /// The first version with compact lengths and tagged fields.
     pub const FLEXIBLE_FROM: i16 = 0;
 
-    /// Reads the message in `version`; what follows it is left unread.
+    /// Decodes the message in `version`. Trailing bytes are left unread.
     ///
-    /// Fields that `version` lacks get their defaults. An unknown version is
+    /// Fields that `version` lacks get their defaults. An unsupported version returns
     /// [`WireError::Invalid`].
     pub fn decode(reader: &mut Reader<'_>, version: i16) -> Result<Self, WireError> {
         if !(Self::VERSION_MIN..=Self::VERSION_MAX).contains(&version) {
@@ -144,10 +144,10 @@ impl AlterPartitionReassignmentsResponse {
         Ok(it)
     }
 
-    /// Appends the message in `version`; fields that `version` lacks are not written.
+    /// Encodes the message in `version`. Fields that `version` lacks are not written.
     ///
-    /// A null where `version` knows none is written as the empty value. An unknown version is our
-    /// own fault.
+    /// A null in a field that is not nullable in `version` is written as the empty value. An
+    /// unsupported version is a bug in the caller and panics.
     pub fn encode(&self, writer: &mut Writer, version: i16) {
         assert!(
             (Self::VERSION_MIN..=Self::VERSION_MAX).contains(&version),
@@ -209,7 +209,7 @@ impl ReassignableTopic {
 pub struct ReassignablePartition {
     /// All versions.
     pub partition_index: i32,
-    /// All versions; may be null; `null` unless stated.
+    /// All versions; may be null; `null` by default.
     pub replicas: Option<Vec<i32>>,
 }
 

@@ -10,7 +10,7 @@
     clippy::single_match,
     clippy::single_match_else,
     clippy::too_many_lines,
-    reason = "generated: one shape for every message"
+    reason = "all generated messages share one structure"
 )]
 
 use crate::api_key::ApiKey;
@@ -44,9 +44,9 @@ impl ConsumerGroupDescribeRequest {
     /// The first version with compact lengths and tagged fields.
     pub const FLEXIBLE_FROM: i16 = 0;
 
-    /// Reads the message in `version`; what follows it is left unread.
+    /// Decodes the message in `version`. Trailing bytes are left unread.
     ///
-    /// Fields that `version` lacks get their defaults. An unknown version is
+    /// Fields that `version` lacks get their defaults. An unsupported version returns
     /// [`WireError::Invalid`].
     pub fn decode(reader: &mut Reader<'_>, version: i16) -> Result<Self, WireError> {
         if !(Self::VERSION_MIN..=Self::VERSION_MAX).contains(&version) {
@@ -61,10 +61,10 @@ impl ConsumerGroupDescribeRequest {
         Ok(it)
     }
 
-    /// Appends the message in `version`; fields that `version` lacks are not written.
+    /// Encodes the message in `version`. Fields that `version` lacks are not written.
     ///
-    /// A null where `version` knows none is written as the empty value. An unknown version is our
-    /// own fault.
+    /// A null in a field that is not nullable in `version` is written as the empty value. An
+    /// unsupported version is a bug in the caller and panics.
     pub fn encode(&self, writer: &mut Writer, version: i16) {
         assert!(
             (Self::VERSION_MIN..=Self::VERSION_MAX).contains(&version),
@@ -104,9 +104,9 @@ impl ConsumerGroupDescribeResponse {
     /// The first version with compact lengths and tagged fields.
     pub const FLEXIBLE_FROM: i16 = 0;
 
-    /// Reads the message in `version`; what follows it is left unread.
+    /// Decodes the message in `version`. Trailing bytes are left unread.
     ///
-    /// Fields that `version` lacks get their defaults. An unknown version is
+    /// Fields that `version` lacks get their defaults. An unsupported version returns
     /// [`WireError::Invalid`].
     pub fn decode(reader: &mut Reader<'_>, version: i16) -> Result<Self, WireError> {
         if !(Self::VERSION_MIN..=Self::VERSION_MAX).contains(&version) {
@@ -121,10 +121,10 @@ impl ConsumerGroupDescribeResponse {
         Ok(it)
     }
 
-    /// Appends the message in `version`; fields that `version` lacks are not written.
+    /// Encodes the message in `version`. Fields that `version` lacks are not written.
     ///
-    /// A null where `version` knows none is written as the empty value. An unknown version is our
-    /// own fault.
+    /// A null in a field that is not nullable in `version` is written as the empty value. An
+    /// unsupported version is a bug in the caller and panics.
     pub fn encode(&self, writer: &mut Writer, version: i16) {
         assert!(
             (Self::VERSION_MIN..=Self::VERSION_MAX).contains(&version),
@@ -143,7 +143,7 @@ impl ConsumerGroupDescribeResponse {
 pub struct DescribedGroup {
     /// All versions.
     pub error_code: i16,
-    /// All versions; may be null; `null` unless stated.
+    /// All versions; may be null; `null` by default.
     pub error_message: Option<String>,
     /// All versions.
     pub group_id: String,
@@ -157,7 +157,7 @@ pub struct DescribedGroup {
     pub assignor_name: String,
     /// All versions.
     pub members: Vec<Member>,
-    /// All versions; `-2147483648` unless stated.
+    /// All versions; `-2147483648` by default.
     pub authorized_operations: i32,
 }
 
@@ -216,9 +216,9 @@ impl DescribedGroup {
 pub struct Member {
     /// All versions.
     pub member_id: String,
-    /// All versions; may be null; `null` unless stated.
+    /// All versions; may be null; `null` by default.
     pub instance_id: Option<String>,
-    /// All versions; may be null; `null` unless stated.
+    /// All versions; may be null; `null` by default.
     pub rack_id: Option<String>,
     /// All versions.
     pub member_epoch: i32,
@@ -228,13 +228,13 @@ pub struct Member {
     pub client_host: String,
     /// All versions.
     pub subscribed_topic_names: Vec<String>,
-    /// All versions; may be null; `null` unless stated.
+    /// All versions; may be null; `null` by default.
     pub subscribed_topic_regex: Option<String>,
     /// All versions.
     pub assignment: Assignment,
     /// All versions.
     pub target_assignment: Assignment,
-    /// Version 1; `-1` unless stated.
+    /// Version 1; `-1` by default.
     pub member_type: i8,
 }
 

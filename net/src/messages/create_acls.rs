@@ -10,7 +10,7 @@
     clippy::single_match,
     clippy::single_match_else,
     clippy::too_many_lines,
-    reason = "generated: one shape for every message"
+    reason = "all generated messages share one structure"
 )]
 
 use crate::api_key::ApiKey;
@@ -41,9 +41,9 @@ impl CreateAclsRequest {
     /// The first version with compact lengths and tagged fields.
     pub const FLEXIBLE_FROM: i16 = 2;
 
-    /// Reads the message in `version`; what follows it is left unread.
+    /// Decodes the message in `version`. Trailing bytes are left unread.
     ///
-    /// Fields that `version` lacks get their defaults. An unknown version is
+    /// Fields that `version` lacks get their defaults. An unsupported version returns
     /// [`WireError::Invalid`].
     pub fn decode(reader: &mut Reader<'_>, version: i16) -> Result<Self, WireError> {
         if !(Self::VERSION_MIN..=Self::VERSION_MAX).contains(&version) {
@@ -60,10 +60,10 @@ impl CreateAclsRequest {
         Ok(it)
     }
 
-    /// Appends the message in `version`; fields that `version` lacks are not written.
+    /// Encodes the message in `version`. Fields that `version` lacks are not written.
     ///
-    /// A null where `version` knows none is written as the empty value. An unknown version is our
-    /// own fault.
+    /// A null in a field that is not nullable in `version` is written as the empty value. An
+    /// unsupported version is a bug in the caller and panics.
     pub fn encode(&self, writer: &mut Writer, version: i16) {
         assert!(
             (Self::VERSION_MIN..=Self::VERSION_MAX).contains(&version),
@@ -105,9 +105,9 @@ impl CreateAclsResponse {
     /// The first version with compact lengths and tagged fields.
     pub const FLEXIBLE_FROM: i16 = 2;
 
-    /// Reads the message in `version`; what follows it is left unread.
+    /// Decodes the message in `version`. Trailing bytes are left unread.
     ///
-    /// Fields that `version` lacks get their defaults. An unknown version is
+    /// Fields that `version` lacks get their defaults. An unsupported version returns
     /// [`WireError::Invalid`].
     pub fn decode(reader: &mut Reader<'_>, version: i16) -> Result<Self, WireError> {
         if !(Self::VERSION_MIN..=Self::VERSION_MAX).contains(&version) {
@@ -125,10 +125,10 @@ impl CreateAclsResponse {
         Ok(it)
     }
 
-    /// Appends the message in `version`; fields that `version` lacks are not written.
+    /// Encodes the message in `version`. Fields that `version` lacks are not written.
     ///
-    /// A null where `version` knows none is written as the empty value. An unknown version is our
-    /// own fault.
+    /// A null in a field that is not nullable in `version` is written as the empty value. An
+    /// unsupported version is a bug in the caller and panics.
     pub fn encode(&self, writer: &mut Writer, version: i16) {
         assert!(
             (Self::VERSION_MIN..=Self::VERSION_MAX).contains(&version),
@@ -152,7 +152,7 @@ pub struct AclCreation {
     pub resource_type: i8,
     /// All versions.
     pub resource_name: String,
-    /// All versions; `3` unless stated.
+    /// All versions; `3` by default.
     pub resource_pattern_type: i8,
     /// All versions.
     pub principal: String,

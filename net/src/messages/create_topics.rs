@@ -10,7 +10,7 @@
     clippy::single_match,
     clippy::single_match_else,
     clippy::too_many_lines,
-    reason = "generated: one shape for every message"
+    reason = "all generated messages share one structure"
 )]
 
 use crate::api_key::ApiKey;
@@ -23,7 +23,7 @@ use millrace_wire::{Reader, Uuid, WireError, Writer, field};
 pub struct CreateTopicsRequest {
     /// All versions.
     pub topics: Vec<CreatableTopic>,
-    /// All versions; `60000` unless stated.
+    /// All versions; `60000` by default.
     pub timeout_ms: i32,
     /// All versions.
     pub validate_only: bool,
@@ -47,9 +47,9 @@ impl CreateTopicsRequest {
     /// The first version with compact lengths and tagged fields.
     pub const FLEXIBLE_FROM: i16 = 5;
 
-    /// Reads the message in `version`; what follows it is left unread.
+    /// Decodes the message in `version`. Trailing bytes are left unread.
     ///
-    /// Fields that `version` lacks get their defaults. An unknown version is
+    /// Fields that `version` lacks get their defaults. An unsupported version returns
     /// [`WireError::Invalid`].
     pub fn decode(reader: &mut Reader<'_>, version: i16) -> Result<Self, WireError> {
         if !(Self::VERSION_MIN..=Self::VERSION_MAX).contains(&version) {
@@ -68,10 +68,10 @@ impl CreateTopicsRequest {
         Ok(it)
     }
 
-    /// Appends the message in `version`; fields that `version` lacks are not written.
+    /// Encodes the message in `version`. Fields that `version` lacks are not written.
     ///
-    /// A null where `version` knows none is written as the empty value. An unknown version is our
-    /// own fault.
+    /// A null in a field that is not nullable in `version` is written as the empty value. An
+    /// unsupported version is a bug in the caller and panics.
     pub fn encode(&self, writer: &mut Writer, version: i16) {
         assert!(
             (Self::VERSION_MIN..=Self::VERSION_MAX).contains(&version),
@@ -115,9 +115,9 @@ impl CreateTopicsResponse {
     /// The first version with compact lengths and tagged fields.
     pub const FLEXIBLE_FROM: i16 = 5;
 
-    /// Reads the message in `version`; what follows it is left unread.
+    /// Decodes the message in `version`. Trailing bytes are left unread.
     ///
-    /// Fields that `version` lacks get their defaults. An unknown version is
+    /// Fields that `version` lacks get their defaults. An unsupported version returns
     /// [`WireError::Invalid`].
     pub fn decode(reader: &mut Reader<'_>, version: i16) -> Result<Self, WireError> {
         if !(Self::VERSION_MIN..=Self::VERSION_MAX).contains(&version) {
@@ -135,10 +135,10 @@ impl CreateTopicsResponse {
         Ok(it)
     }
 
-    /// Appends the message in `version`; fields that `version` lacks are not written.
+    /// Encodes the message in `version`. Fields that `version` lacks are not written.
     ///
-    /// A null where `version` knows none is written as the empty value. An unknown version is our
-    /// own fault.
+    /// A null in a field that is not nullable in `version` is written as the empty value. An
+    /// unsupported version is a bug in the caller and panics.
     pub fn encode(&self, writer: &mut Writer, version: i16) {
         assert!(
             (Self::VERSION_MIN..=Self::VERSION_MAX).contains(&version),
@@ -313,9 +313,9 @@ pub struct CreatableTopicResult {
     pub error_message: Option<String>,
     /// Versions 5 to 7; tag 0.
     pub topic_config_error_code: i16,
-    /// Versions 5 to 7; `-1` unless stated.
+    /// Versions 5 to 7; `-1` by default.
     pub num_partitions: i32,
-    /// Versions 5 to 7; `-1` unless stated.
+    /// Versions 5 to 7; `-1` by default.
     pub replication_factor: i16,
     /// Versions 5 to 7; may be null.
     pub configs: Option<Vec<CreatableTopicConfigs>>,
@@ -409,7 +409,7 @@ pub struct CreatableTopicConfigs {
     pub value: Option<String>,
     /// All versions.
     pub read_only: bool,
-    /// All versions; `-1` unless stated.
+    /// All versions; `-1` by default.
     pub config_source: i8,
     /// All versions.
     pub is_sensitive: bool,

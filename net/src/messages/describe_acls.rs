@@ -10,7 +10,7 @@
     clippy::single_match,
     clippy::single_match_else,
     clippy::too_many_lines,
-    reason = "generated: one shape for every message"
+    reason = "all generated messages share one structure"
 )]
 
 use crate::api_key::ApiKey;
@@ -25,7 +25,7 @@ pub struct DescribeAclsRequest {
     pub resource_type_filter: i8,
     /// All versions; may be null.
     pub resource_name_filter: Option<String>,
-    /// All versions; `3` unless stated.
+    /// All versions; `3` by default.
     pub pattern_type_filter: i8,
     /// All versions; may be null.
     pub principal_filter: Option<String>,
@@ -59,9 +59,9 @@ impl DescribeAclsRequest {
     /// The first version with compact lengths and tagged fields.
     pub const FLEXIBLE_FROM: i16 = 2;
 
-    /// Reads the message in `version`; what follows it is left unread.
+    /// Decodes the message in `version`. Trailing bytes are left unread.
     ///
-    /// Fields that `version` lacks get their defaults. An unknown version is
+    /// Fields that `version` lacks get their defaults. An unsupported version returns
     /// [`WireError::Invalid`].
     pub fn decode(reader: &mut Reader<'_>, version: i16) -> Result<Self, WireError> {
         if !(Self::VERSION_MIN..=Self::VERSION_MAX).contains(&version) {
@@ -82,10 +82,10 @@ impl DescribeAclsRequest {
         Ok(it)
     }
 
-    /// Appends the message in `version`; fields that `version` lacks are not written.
+    /// Encodes the message in `version`. Fields that `version` lacks are not written.
     ///
-    /// A null where `version` knows none is written as the empty value. An unknown version is our
-    /// own fault.
+    /// A null in a field that is not nullable in `version` is written as the empty value. An
+    /// unsupported version is a bug in the caller and panics.
     pub fn encode(&self, writer: &mut Writer, version: i16) {
         assert!(
             (Self::VERSION_MIN..=Self::VERSION_MAX).contains(&version),
@@ -137,9 +137,9 @@ impl DescribeAclsResponse {
     /// The first version with compact lengths and tagged fields.
     pub const FLEXIBLE_FROM: i16 = 2;
 
-    /// Reads the message in `version`; what follows it is left unread.
+    /// Decodes the message in `version`. Trailing bytes are left unread.
     ///
-    /// Fields that `version` lacks get their defaults. An unknown version is
+    /// Fields that `version` lacks get their defaults. An unsupported version returns
     /// [`WireError::Invalid`].
     pub fn decode(reader: &mut Reader<'_>, version: i16) -> Result<Self, WireError> {
         if !(Self::VERSION_MIN..=Self::VERSION_MAX).contains(&version) {
@@ -159,10 +159,10 @@ impl DescribeAclsResponse {
         Ok(it)
     }
 
-    /// Appends the message in `version`; fields that `version` lacks are not written.
+    /// Encodes the message in `version`. Fields that `version` lacks are not written.
     ///
-    /// A null where `version` knows none is written as the empty value. An unknown version is our
-    /// own fault.
+    /// A null in a field that is not nullable in `version` is written as the empty value. An
+    /// unsupported version is a bug in the caller and panics.
     pub fn encode(&self, writer: &mut Writer, version: i16) {
         assert!(
             (Self::VERSION_MIN..=Self::VERSION_MAX).contains(&version),
@@ -188,7 +188,7 @@ pub struct DescribeAclsResource {
     pub resource_type: i8,
     /// All versions.
     pub resource_name: String,
-    /// All versions; `3` unless stated.
+    /// All versions; `3` by default.
     pub pattern_type: i8,
     /// All versions.
     pub acls: Vec<AclDescription>,

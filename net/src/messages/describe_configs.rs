@@ -10,7 +10,7 @@
     clippy::single_match,
     clippy::single_match_else,
     clippy::too_many_lines,
-    reason = "generated: one shape for every message"
+    reason = "all generated messages share one structure"
 )]
 
 use crate::api_key::ApiKey;
@@ -47,9 +47,9 @@ impl DescribeConfigsRequest {
     /// The first version with compact lengths and tagged fields.
     pub const FLEXIBLE_FROM: i16 = 4;
 
-    /// Reads the message in `version`; what follows it is left unread.
+    /// Decodes the message in `version`. Trailing bytes are left unread.
     ///
-    /// Fields that `version` lacks get their defaults. An unknown version is
+    /// Fields that `version` lacks get their defaults. An unsupported version returns
     /// [`WireError::Invalid`].
     pub fn decode(reader: &mut Reader<'_>, version: i16) -> Result<Self, WireError> {
         if !(Self::VERSION_MIN..=Self::VERSION_MAX).contains(&version) {
@@ -70,10 +70,10 @@ impl DescribeConfigsRequest {
         Ok(it)
     }
 
-    /// Appends the message in `version`; fields that `version` lacks are not written.
+    /// Encodes the message in `version`. Fields that `version` lacks are not written.
     ///
-    /// A null where `version` knows none is written as the empty value. An unknown version is our
-    /// own fault.
+    /// A null in a field that is not nullable in `version` is written as the empty value. An
+    /// unsupported version is a bug in the caller and panics.
     pub fn encode(&self, writer: &mut Writer, version: i16) {
         assert!(
             (Self::VERSION_MIN..=Self::VERSION_MAX).contains(&version),
@@ -119,9 +119,9 @@ impl DescribeConfigsResponse {
     /// The first version with compact lengths and tagged fields.
     pub const FLEXIBLE_FROM: i16 = 4;
 
-    /// Reads the message in `version`; what follows it is left unread.
+    /// Decodes the message in `version`. Trailing bytes are left unread.
     ///
-    /// Fields that `version` lacks get their defaults. An unknown version is
+    /// Fields that `version` lacks get their defaults. An unsupported version returns
     /// [`WireError::Invalid`].
     pub fn decode(reader: &mut Reader<'_>, version: i16) -> Result<Self, WireError> {
         if !(Self::VERSION_MIN..=Self::VERSION_MAX).contains(&version) {
@@ -139,10 +139,10 @@ impl DescribeConfigsResponse {
         Ok(it)
     }
 
-    /// Appends the message in `version`; fields that `version` lacks are not written.
+    /// Encodes the message in `version`. Fields that `version` lacks are not written.
     ///
-    /// A null where `version` knows none is written as the empty value. An unknown version is our
-    /// own fault.
+    /// A null in a field that is not nullable in `version` is written as the empty value. An
+    /// unsupported version is a bug in the caller and panics.
     pub fn encode(&self, writer: &mut Writer, version: i16) {
         assert!(
             (Self::VERSION_MIN..=Self::VERSION_MAX).contains(&version),
@@ -276,7 +276,7 @@ pub struct DescribeConfigsResourceResult {
     pub value: Option<String>,
     /// All versions.
     pub read_only: bool,
-    /// All versions; `-1` unless stated.
+    /// All versions; `-1` by default.
     pub config_source: i8,
     /// All versions.
     pub is_sensitive: bool,

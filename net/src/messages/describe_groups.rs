@@ -10,7 +10,7 @@
     clippy::single_match,
     clippy::single_match_else,
     clippy::too_many_lines,
-    reason = "generated: one shape for every message"
+    reason = "all generated messages share one structure"
 )]
 
 use crate::api_key::ApiKey;
@@ -45,9 +45,9 @@ impl DescribeGroupsRequest {
     /// The first version with compact lengths and tagged fields.
     pub const FLEXIBLE_FROM: i16 = 5;
 
-    /// Reads the message in `version`; what follows it is left unread.
+    /// Decodes the message in `version`. Trailing bytes are left unread.
     ///
-    /// Fields that `version` lacks get their defaults. An unknown version is
+    /// Fields that `version` lacks get their defaults. An unsupported version returns
     /// [`WireError::Invalid`].
     pub fn decode(reader: &mut Reader<'_>, version: i16) -> Result<Self, WireError> {
         if !(Self::VERSION_MIN..=Self::VERSION_MAX).contains(&version) {
@@ -67,10 +67,10 @@ impl DescribeGroupsRequest {
         Ok(it)
     }
 
-    /// Appends the message in `version`; fields that `version` lacks are not written.
+    /// Encodes the message in `version`. Fields that `version` lacks are not written.
     ///
-    /// A null where `version` knows none is written as the empty value. An unknown version is our
-    /// own fault.
+    /// A null in a field that is not nullable in `version` is written as the empty value. An
+    /// unsupported version is a bug in the caller and panics.
     pub fn encode(&self, writer: &mut Writer, version: i16) {
         assert!(
             (Self::VERSION_MIN..=Self::VERSION_MAX).contains(&version),
@@ -115,9 +115,9 @@ impl DescribeGroupsResponse {
     /// The first version with compact lengths and tagged fields.
     pub const FLEXIBLE_FROM: i16 = 5;
 
-    /// Reads the message in `version`; what follows it is left unread.
+    /// Decodes the message in `version`. Trailing bytes are left unread.
     ///
-    /// Fields that `version` lacks get their defaults. An unknown version is
+    /// Fields that `version` lacks get their defaults. An unsupported version returns
     /// [`WireError::Invalid`].
     pub fn decode(reader: &mut Reader<'_>, version: i16) -> Result<Self, WireError> {
         if !(Self::VERSION_MIN..=Self::VERSION_MAX).contains(&version) {
@@ -137,10 +137,10 @@ impl DescribeGroupsResponse {
         Ok(it)
     }
 
-    /// Appends the message in `version`; fields that `version` lacks are not written.
+    /// Encodes the message in `version`. Fields that `version` lacks are not written.
     ///
-    /// A null where `version` knows none is written as the empty value. An unknown version is our
-    /// own fault.
+    /// A null in a field that is not nullable in `version` is written as the empty value. An
+    /// unsupported version is a bug in the caller and panics.
     pub fn encode(&self, writer: &mut Writer, version: i16) {
         assert!(
             (Self::VERSION_MIN..=Self::VERSION_MAX).contains(&version),
@@ -164,7 +164,7 @@ impl DescribeGroupsResponse {
 pub struct DescribedGroup {
     /// All versions.
     pub error_code: i16,
-    /// Version 6; may be null; `null` unless stated.
+    /// Version 6; may be null; `null` by default.
     pub error_message: Option<String>,
     /// All versions.
     pub group_id: String,
@@ -176,7 +176,7 @@ pub struct DescribedGroup {
     pub protocol_data: String,
     /// All versions.
     pub members: Vec<DescribedGroupMember>,
-    /// Versions 3 to 6; `-2147483648` unless stated.
+    /// Versions 3 to 6; `-2147483648` by default.
     pub authorized_operations: i32,
 }
 
@@ -246,7 +246,7 @@ impl DescribedGroup {
 pub struct DescribedGroupMember {
     /// All versions.
     pub member_id: String,
-    /// Versions 4 to 6; may be null; `null` unless stated.
+    /// Versions 4 to 6; may be null; `null` by default.
     pub group_instance_id: Option<String>,
     /// All versions.
     pub client_id: String,

@@ -10,7 +10,7 @@
     clippy::single_match,
     clippy::single_match_else,
     clippy::too_many_lines,
-    reason = "generated: one shape for every message"
+    reason = "all generated messages share one structure"
 )]
 
 use crate::api_key::ApiKey;
@@ -23,9 +23,9 @@ use millrace_wire::{Reader, Uuid, WireError, Writer, field};
 pub struct DescribeTopicPartitionsRequest {
     /// All versions.
     pub topics: Vec<TopicRequest>,
-    /// All versions; `2000` unless stated.
+    /// All versions; `2000` by default.
     pub response_partition_limit: i32,
-    /// All versions; may be null; `null` unless stated.
+    /// All versions; may be null; `null` by default.
     pub cursor: Option<Cursor>,
 }
 
@@ -47,9 +47,9 @@ impl DescribeTopicPartitionsRequest {
     /// The first version with compact lengths and tagged fields.
     pub const FLEXIBLE_FROM: i16 = 0;
 
-    /// Reads the message in `version`; what follows it is left unread.
+    /// Decodes the message in `version`. Trailing bytes are left unread.
     ///
-    /// Fields that `version` lacks get their defaults. An unknown version is
+    /// Fields that `version` lacks get their defaults. An unsupported version returns
     /// [`WireError::Invalid`].
     pub fn decode(reader: &mut Reader<'_>, version: i16) -> Result<Self, WireError> {
         if !(Self::VERSION_MIN..=Self::VERSION_MAX).contains(&version) {
@@ -67,10 +67,10 @@ impl DescribeTopicPartitionsRequest {
         Ok(it)
     }
 
-    /// Appends the message in `version`; fields that `version` lacks are not written.
+    /// Encodes the message in `version`. Fields that `version` lacks are not written.
     ///
-    /// A null where `version` knows none is written as the empty value. An unknown version is our
-    /// own fault.
+    /// A null in a field that is not nullable in `version` is written as the empty value. An
+    /// unsupported version is a bug in the caller and panics.
     pub fn encode(&self, writer: &mut Writer, version: i16) {
         assert!(
             (Self::VERSION_MIN..=Self::VERSION_MAX).contains(&version),
@@ -94,7 +94,7 @@ pub struct DescribeTopicPartitionsResponse {
     pub throttle_time_ms: i32,
     /// All versions.
     pub topics: Vec<DescribeTopicPartitionsResponseTopic>,
-    /// All versions; may be null; `null` unless stated.
+    /// All versions; may be null; `null` by default.
     pub next_cursor: Option<Cursor>,
 }
 
@@ -116,9 +116,9 @@ impl DescribeTopicPartitionsResponse {
     /// The first version with compact lengths and tagged fields.
     pub const FLEXIBLE_FROM: i16 = 0;
 
-    /// Reads the message in `version`; what follows it is left unread.
+    /// Decodes the message in `version`. Trailing bytes are left unread.
     ///
-    /// Fields that `version` lacks get their defaults. An unknown version is
+    /// Fields that `version` lacks get their defaults. An unsupported version returns
     /// [`WireError::Invalid`].
     pub fn decode(reader: &mut Reader<'_>, version: i16) -> Result<Self, WireError> {
         if !(Self::VERSION_MIN..=Self::VERSION_MAX).contains(&version) {
@@ -136,10 +136,10 @@ impl DescribeTopicPartitionsResponse {
         Ok(it)
     }
 
-    /// Appends the message in `version`; fields that `version` lacks are not written.
+    /// Encodes the message in `version`. Fields that `version` lacks are not written.
     ///
-    /// A null where `version` knows none is written as the empty value. An unknown version is our
-    /// own fault.
+    /// A null in a field that is not nullable in `version` is written as the empty value. An
+    /// unsupported version is a bug in the caller and panics.
     pub fn encode(&self, writer: &mut Writer, version: i16) {
         assert!(
             (Self::VERSION_MIN..=Self::VERSION_MAX).contains(&version),
@@ -232,7 +232,7 @@ pub struct DescribeTopicPartitionsResponseTopic {
     pub is_internal: bool,
     /// All versions.
     pub partitions: Vec<DescribeTopicPartitionsResponsePartition>,
-    /// All versions; `-2147483648` unless stated.
+    /// All versions; `-2147483648` by default.
     pub topic_authorized_operations: i32,
 }
 
@@ -286,15 +286,15 @@ pub struct DescribeTopicPartitionsResponsePartition {
     pub partition_index: i32,
     /// All versions.
     pub leader_id: i32,
-    /// All versions; `-1` unless stated.
+    /// All versions; `-1` by default.
     pub leader_epoch: i32,
     /// All versions.
     pub replica_nodes: Vec<i32>,
     /// All versions.
     pub isr_nodes: Vec<i32>,
-    /// All versions; may be null; `null` unless stated.
+    /// All versions; may be null; `null` by default.
     pub eligible_leader_replicas: Option<Vec<i32>>,
-    /// All versions; may be null; `null` unless stated.
+    /// All versions; may be null; `null` by default.
     pub last_known_elr: Option<Vec<i32>>,
     /// All versions.
     pub offline_replicas: Vec<i32>,

@@ -10,7 +10,7 @@
     clippy::single_match,
     clippy::single_match_else,
     clippy::too_many_lines,
-    reason = "generated: one shape for every message"
+    reason = "all generated messages share one structure"
 )]
 
 use crate::api_key::ApiKey;
@@ -50,9 +50,9 @@ impl EndTxnRequest {
     /// The first version with compact lengths and tagged fields.
     pub const FLEXIBLE_FROM: i16 = 3;
 
-    /// Reads the message in `version`; what follows it is left unread.
+    /// Decodes the message in `version`. Trailing bytes are left unread.
     ///
-    /// Fields that `version` lacks get their defaults. An unknown version is
+    /// Fields that `version` lacks get their defaults. An unsupported version returns
     /// [`WireError::Invalid`].
     pub fn decode(reader: &mut Reader<'_>, version: i16) -> Result<Self, WireError> {
         if !(Self::VERSION_MIN..=Self::VERSION_MAX).contains(&version) {
@@ -70,10 +70,10 @@ impl EndTxnRequest {
         Ok(it)
     }
 
-    /// Appends the message in `version`; fields that `version` lacks are not written.
+    /// Encodes the message in `version`. Fields that `version` lacks are not written.
     ///
-    /// A null where `version` knows none is written as the empty value. An unknown version is our
-    /// own fault.
+    /// A null in a field that is not nullable in `version` is written as the empty value. An
+    /// unsupported version is a bug in the caller and panics.
     pub fn encode(&self, writer: &mut Writer, version: i16) {
         assert!(
             (Self::VERSION_MIN..=Self::VERSION_MAX).contains(&version),
@@ -97,9 +97,9 @@ pub struct EndTxnResponse {
     pub throttle_time_ms: i32,
     /// All versions.
     pub error_code: i16,
-    /// Version 5; `-1` unless stated.
+    /// Version 5; `-1` by default.
     pub producer_id: i64,
-    /// Version 5; `-1` unless stated.
+    /// Version 5; `-1` by default.
     pub producer_epoch: i16,
 }
 
@@ -122,9 +122,9 @@ impl EndTxnResponse {
     /// The first version with compact lengths and tagged fields.
     pub const FLEXIBLE_FROM: i16 = 3;
 
-    /// Reads the message in `version`; what follows it is left unread.
+    /// Decodes the message in `version`. Trailing bytes are left unread.
     ///
-    /// Fields that `version` lacks get their defaults. An unknown version is
+    /// Fields that `version` lacks get their defaults. An unsupported version returns
     /// [`WireError::Invalid`].
     pub fn decode(reader: &mut Reader<'_>, version: i16) -> Result<Self, WireError> {
         if !(Self::VERSION_MIN..=Self::VERSION_MAX).contains(&version) {
@@ -146,10 +146,10 @@ impl EndTxnResponse {
         Ok(it)
     }
 
-    /// Appends the message in `version`; fields that `version` lacks are not written.
+    /// Encodes the message in `version`. Fields that `version` lacks are not written.
     ///
-    /// A null where `version` knows none is written as the empty value. An unknown version is our
-    /// own fault.
+    /// A null in a field that is not nullable in `version` is written as the empty value. An
+    /// unsupported version is a bug in the caller and panics.
     pub fn encode(&self, writer: &mut Writer, version: i16) {
         assert!(
             (Self::VERSION_MIN..=Self::VERSION_MAX).contains(&version),

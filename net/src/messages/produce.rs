@@ -10,7 +10,7 @@
     clippy::single_match,
     clippy::single_match_else,
     clippy::too_many_lines,
-    reason = "generated: one shape for every message"
+    reason = "all generated messages share one structure"
 )]
 
 use crate::api_key::ApiKey;
@@ -22,7 +22,7 @@ use millrace_wire::{Reader, Uuid, WireError, Writer, field};
 /// Appends record batches to partitions.
 #[derive(Clone, Debug, PartialEq)]
 pub struct ProduceRequest {
-    /// All versions; may be null; `null` unless stated.
+    /// All versions; may be null; `null` by default.
     pub transactional_id: Option<String>,
     /// All versions.
     pub acks: i16,
@@ -51,9 +51,9 @@ impl ProduceRequest {
     /// The first version with compact lengths and tagged fields.
     pub const FLEXIBLE_FROM: i16 = 9;
 
-    /// Reads the message in `version`; what follows it is left unread.
+    /// Decodes the message in `version`. Trailing bytes are left unread.
     ///
-    /// Fields that `version` lacks get their defaults. An unknown version is
+    /// Fields that `version` lacks get their defaults. An unsupported version returns
     /// [`WireError::Invalid`].
     pub fn decode(reader: &mut Reader<'_>, version: i16) -> Result<Self, WireError> {
         if !(Self::VERSION_MIN..=Self::VERSION_MAX).contains(&version) {
@@ -73,10 +73,10 @@ impl ProduceRequest {
         Ok(it)
     }
 
-    /// Appends the message in `version`; fields that `version` lacks are not written.
+    /// Encodes the message in `version`. Fields that `version` lacks are not written.
     ///
-    /// A null where `version` knows none is written as the empty value. An unknown version is our
-    /// own fault.
+    /// A null in a field that is not nullable in `version` is written as the empty value. An
+    /// unsupported version is a bug in the caller and panics.
     pub fn encode(&self, writer: &mut Writer, version: i16) {
         assert!(
             (Self::VERSION_MIN..=Self::VERSION_MAX).contains(&version),
@@ -124,9 +124,9 @@ impl ProduceResponse {
     /// The first version with compact lengths and tagged fields.
     pub const FLEXIBLE_FROM: i16 = 9;
 
-    /// Reads the message in `version`; what follows it is left unread.
+    /// Decodes the message in `version`. Trailing bytes are left unread.
     ///
-    /// Fields that `version` lacks get their defaults. An unknown version is
+    /// Fields that `version` lacks get their defaults. An unsupported version returns
     /// [`WireError::Invalid`].
     pub fn decode(reader: &mut Reader<'_>, version: i16) -> Result<Self, WireError> {
         if !(Self::VERSION_MIN..=Self::VERSION_MAX).contains(&version) {
@@ -152,10 +152,10 @@ impl ProduceResponse {
         Ok(it)
     }
 
-    /// Appends the message in `version`; fields that `version` lacks are not written.
+    /// Encodes the message in `version`. Fields that `version` lacks are not written.
     ///
-    /// A null where `version` knows none is written as the empty value. An unknown version is our
-    /// own fault.
+    /// A null in a field that is not nullable in `version` is written as the empty value. An
+    /// unsupported version is a bug in the caller and panics.
     pub fn encode(&self, writer: &mut Writer, version: i16) {
         assert!(
             (Self::VERSION_MIN..=Self::VERSION_MAX).contains(&version),
@@ -343,13 +343,13 @@ pub struct PartitionProduceResponse {
     pub error_code: i16,
     /// All versions.
     pub base_offset: i64,
-    /// All versions; `-1` unless stated.
+    /// All versions; `-1` by default.
     pub log_append_time_ms: i64,
-    /// Versions 5 to 13; `-1` unless stated.
+    /// Versions 5 to 13; `-1` by default.
     pub log_start_offset: i64,
     /// Versions 8 to 13.
     pub record_errors: Vec<BatchIndexAndErrorMessage>,
-    /// Versions 8 to 13; may be null; `null` unless stated.
+    /// Versions 8 to 13; may be null; `null` by default.
     pub error_message: Option<String>,
     /// Versions 10 to 13; tag 0.
     pub current_leader: LeaderIdAndEpoch,
@@ -435,7 +435,7 @@ impl PartitionProduceResponse {
 pub struct BatchIndexAndErrorMessage {
     /// All versions.
     pub batch_index: i32,
-    /// All versions; may be null; `null` unless stated.
+    /// All versions; may be null; `null` by default.
     pub batch_index_error_message: Option<String>,
 }
 
@@ -473,9 +473,9 @@ impl BatchIndexAndErrorMessage {
 /// Part of Produce, versions 10 to 13.
 #[derive(Clone, Debug, PartialEq)]
 pub struct LeaderIdAndEpoch {
-    /// All versions; `-1` unless stated.
+    /// All versions; `-1` by default.
     pub leader_id: i32,
-    /// All versions; `-1` unless stated.
+    /// All versions; `-1` by default.
     pub leader_epoch: i32,
 }
 
@@ -513,7 +513,7 @@ pub struct NodeEndpoint {
     pub host: String,
     /// All versions.
     pub port: i32,
-    /// All versions; may be null; `null` unless stated.
+    /// All versions; may be null; `null` by default.
     pub rack: Option<String>,
 }
 

@@ -93,7 +93,8 @@ pub(crate) enum BrokerRequest {
     Register(Box<RegistrationRequest>),
     /// A broker's heartbeat, its replica reports, and the connection on which they arrived.
     Heartbeat(HeartbeatRequest, Vec<ReplicaReport>, Via),
-    /// The broker in this process, which sends no heartbeats, reports replicas that need a decision.
+    /// The broker in this process, which sends no heartbeats, reports replicas that need a
+    /// decision.
     Report {
         broker: BrokerId,
         /// The broker epoch.

@@ -124,9 +124,11 @@ pub(crate) enum MetadataMessage {
 
 #[derive(Debug)]
 pub(crate) enum CoordinatorMessage {
-    /// Requests the producer ids of the receiver's open transactions. The response repeats the number.
+    /// Requests the producer ids of the receiver's open transactions. The response repeats the
+    /// number.
     WhoseTransactions(u64),
-    /// The response to a [`Self::WhoseTransactions`]. It is sent only if all coordinators are loaded.
+    /// The response to a [`Self::WhoseTransactions`]. It is sent only if all coordinators are
+    /// loaded.
     TransactionsOf(u64, BTreeSet<i64>),
     /// Requests the offsets of the receiver's partitions. The response repeats `number`.
     RequestWatermarks { from: ShardId, number: u64, partitions: Vec<PartitionId> },

@@ -78,7 +78,7 @@ pub(crate) fn wanted(setup: &Setup, view: &View<'_>) -> Result<Vec<Wanted>, Stri
         let name = &listener.name;
         let security = ListenerSecurity::resolve(view, name, listener.security.protocol);
         let config = security.map_err(|error| error.to_string())?.tls;
-        let config = config.ok_or_else(|| format!("listener {name} must keep its TLS"))?;
+        let config = config.ok_or_else(|| format!("listener {name} cannot disable TLS"))?;
         let is_on = |name| view.at_listener(&listener.name, name).is_some_and(|it| it == "true");
         let may = MayDiffer {
             subject: is_on("ssl.allow.dn.changes"),
@@ -178,7 +178,7 @@ impl Network {
             (Some(Renewal::Making { requested }), Completion::Computed { result, .. }) => {
                 self.take_renewed(cx, requested, result.ok().and_then(Computed::take::<Outcome>));
             }
-            (_, completion) => unreachable!("no renewal waits for {completion:?}"),
+            (_, completion) => unreachable!("no reload is waiting for {completion:?}"),
         }
     }
 

@@ -115,7 +115,8 @@ pub(crate) struct Channels {
     pub(super) sockets: BTreeMap<SocketId, Channel>,
     /// The TLS channels that have work to do.
     pub(super) secured: Vec<Channel>,
-    /// The causes of failure that were logged for each address since a connection to it last worked.
+    /// The causes of failure that were logged for each address since a connection to it last
+    /// worked.
     pub(super) logged: BTreeMap<Route, BTreeSet<String>>,
     seq: u32,
 }
@@ -229,7 +230,8 @@ impl Network {
         }
     }
 
-    /// Logs why a channel failed. Each cause is logged once for an address, because the channel is redialed.
+    /// Logs why a channel failed. Each cause is logged once for an address, because the channel is
+    /// redialed.
     pub(super) fn log_failure(&mut self, cx: &mut Context, channel: Channel, cause: &str) {
         let Some(route) = self.peers.links.get(&channel).map(|link| link.route.clone()) else {
             return;

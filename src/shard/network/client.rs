@@ -258,7 +258,7 @@ impl Client {
         self.busy = match self.busy {
             Busy::Produce(count) if count > 1 => Busy::Produce(count - 1),
             Busy::Produce(_) | Busy::Exclusive(_) => Busy::Idle,
-            Busy::Idle => unreachable!("a request ends on a connection where none runs"),
+            Busy::Idle => unreachable!("a request completed on an idle connection"),
         };
     }
 }

@@ -203,7 +203,7 @@ impl ConnectionLimiter {
 
     /// Records that an admitted connection has closed.
     pub(crate) fn on_gone(&mut self, listener: ListenerId, ip: IpAddr) {
-        assert!(self.count > 0, "a connection goes that was never in");
+        assert!(self.count > 0, "a connection closed that was never admitted");
         self.count -= 1;
         self.lines[self.limits.line_of(listener)].count -= 1;
         if let Some(count) = self.by_ip.get_mut(&ip) {

@@ -125,7 +125,7 @@ impl Network {
     /// Handles the completion of a read or computation for a peer connection's TLS layer.
     #[expect(
         clippy::wildcard_enum_match_arm,
-        reason = "the names are those of reads and computations"
+        reason = "TLS channels issue only reads and computations"
     )]
     pub(super) fn on_secured_peer_completion(
         &mut self,
@@ -139,7 +139,7 @@ impl Network {
         match completion {
             Completion::Read { result, .. } => tls.on_read(ended, result),
             Completion::Computed { result, .. } => tls.on_computed(result, &cx.pool),
-            _ => unreachable!("a channel reads and computes"),
+            _ => unreachable!("a TLS channel only reads and computes"),
         }
         self.peers.secured.push(channel);
     }

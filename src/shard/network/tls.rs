@@ -43,7 +43,7 @@ impl Network {
     /// Handles the completion of a TLS channel's operation. The connection may have closed.
     #[expect(
         clippy::wildcard_enum_match_arm,
-        reason = "the names are those of reads and computations"
+        reason = "TLS channels issue only reads and computations"
     )]
     pub(crate) fn on_channel_completion(
         &mut self,
@@ -60,7 +60,7 @@ impl Network {
         match completion {
             Completion::Read { result, .. } => channel.on_read(ended, result),
             Completion::Computed { result, .. } => channel.on_computed(result, &cx.pool),
-            _ => unreachable!("a channel reads and computes"),
+            _ => unreachable!("a TLS channel only reads and computes"),
         }
         self.channels.push(key);
     }

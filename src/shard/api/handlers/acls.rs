@@ -32,7 +32,7 @@ const NONE_TO_DESCRIBE: &str = "No Authorizer is configured on the broker";
 /// Rejects the request as malformed if an ACL field is 0 (UNKNOWN), as Kafka does.
 fn known(numbers: [i8; 4]) -> Result<(), WireError> {
     if numbers.contains(&0) {
-        return Err(WireError::Invalid("an unknown kind in an access control entry"));
+        return Err(WireError::Invalid("an ACL field has the value UNKNOWN"));
     }
     Ok(())
 }

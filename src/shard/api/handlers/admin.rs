@@ -23,8 +23,9 @@ use crate::shard::context::admin::{
 };
 use crate::shard::network::reply::ReplyTo;
 
-/// How long FindCoordinator waits for its topic, ms. Creation normally takes less, which saves the client a
-/// retry; after that it gets a retriable error, and its connection is free for other requests.
+/// How long FindCoordinator waits for its topic, ms. Creation normally takes less, which saves the
+/// client a retry; after that it gets a retriable error, and its connection is free for other
+/// requests.
 const COORDINATOR_WAIT_MS: u64 = 250;
 /// How long other requests wait for a topic that they create implicitly, ms.
 const IMPLICIT_TOPIC_WAIT_MS: u64 = 5_000;

@@ -133,10 +133,10 @@ impl Handler<'_> {
             return invalid("a broker holds a partition once");
         }
         if set.iter().any(|id| self.cx.image.broker(BrokerId(*id)).is_none()) {
-            return invalid("a broker is not registered");
+            return invalid("a replica is on an unregistered broker");
         }
         if set.iter().any(|id| !partition.replicas.contains(&BrokerId(*id))) {
-            return invalid("partitions cannot be moved on this broker");
+            return invalid("a single node cannot reassign partitions");
         }
         Ok(())
     }

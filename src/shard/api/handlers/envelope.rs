@@ -87,10 +87,10 @@ fn open(body: &EnvelopeRequest) -> Option<(Principal, IpAddr)> {
 fn principal_of(bytes: &[u8]) -> Result<Principal, WireError> {
     let mut reader = Reader::new(bytes);
     if reader.i16()? != 0 {
-        return Err(WireError::Invalid("a principal of another version"));
+        return Err(WireError::Invalid("unsupported principal version"));
     }
     let kind = reader.compact_nullable_string()?.unwrap_or_default();
     let name = reader.compact_nullable_string()?.unwrap_or_default();
     Principal::parse(&format!("{kind}:{name}"))
-        .ok_or(WireError::Invalid("a principal without a type"))
+        .ok_or(WireError::Invalid("the principal has no type"))
 }

@@ -209,7 +209,7 @@ impl Handler<'_> {
         reader.raw(request.body_at)?;
         let body = FetchRequestView::decode(&mut reader, version)?;
         if body.partition_count >= ITEMS_MAX as usize {
-            return Err(WireError::Invalid("more partitions than a request may name"));
+            return Err(WireError::Invalid("the request has too many partitions"));
         }
         if !(0..=1).contains(&body.isolation_level) {
             self.refuse_isolation(&request.to, &body);
@@ -451,7 +451,7 @@ impl Handler<'_> {
         let Some(Pending::Fetch(waiting)) = self.api.requests.get_mut(key) else { return };
         let Some(part) = waiting.parts.get_mut(item as usize) else { return };
         let OwnerResponse::Read(result) = response else { return };
-        assert!(part.is_requested, "a partition answers that was not asked");
+        assert!(part.is_requested, "got a response for a partition with no read in flight");
         part.is_requested = false;
         waiting.requested -= 1;
         if let Ok(done) = &result {
@@ -616,7 +616,7 @@ impl Handler<'_> {
                 }
                 return (data, None);
             }
-            PartResult::Unknown => unreachable!("a fetch ends with a part that never answered"),
+            PartResult::Unknown => unreachable!("a fetch completed with an unread partition"),
         };
         data.high_watermark = done.high_watermark;
         data.last_stable_offset = done.last_stable_offset;

@@ -79,7 +79,7 @@ impl Handler<'_> {
         }
         let partitions = body.topics.first().map(|topic| topic.partitions.as_slice());
         let Some([partition]) = partitions.filter(|_| body.topics.len() == 1) else {
-            return Err(WireError::Invalid("the metadata log is one partition, and fetched alone"));
+            return Err(WireError::Invalid("a metadata log fetch must have exactly one partition"));
         };
         let is_old = to.version <= REPLICA_ID_UNTIL;
         let node = if is_old { body.replica_id } else { body.replica_state.replica_id };

@@ -82,7 +82,7 @@ impl Handler<'_> {
     pub(super) fn send_deferred_group_requests(&mut self, to: &ReplyTo, deferred: Deferred) {
         let Deferred { requests, then } = deferred;
         let requested = self.request_from_groups_now(to, requests, then);
-        assert!(requested.is_ok(), "so few groups were asked for before");
+        assert!(requested.is_ok(), "a deferred request has too many groups");
     }
 
     fn request_from_groups_now(
@@ -107,7 +107,7 @@ impl Handler<'_> {
         then: Then,
     ) -> Result<(), WireError> {
         if requests.len() >= ITEMS_MAX as usize {
-            return Err(WireError::Invalid("more groups than a request may name"));
+            return Err(WireError::Invalid("the request has too many groups"));
         }
         let responses = (0..requests.len()).map(|_| None).collect();
         let waiting = Waiting { to: *to, responses, left: requests.len(), then };

@@ -84,7 +84,7 @@ impl Handler<'_> {
         reader.raw(request.body_at)?;
         let view = ProduceRequestView::decode(&mut reader, request.to.version)?;
         if view.partition_count >= ITEMS_MAX as usize {
-            return Err(WireError::Invalid("more partitions than a request may name"));
+            return Err(WireError::Invalid("the request has too many partitions"));
         }
         let is_granted = view
             .transactional_id

@@ -25,7 +25,7 @@ use crate::shard::network::reply::{ReplyTo, Request};
 impl Handler<'_> {
     /// Decodes the request and sends it to shard 0.
     pub(crate) fn handle_quorum(&mut self, request: &Request) -> Result<(), WireError> {
-        #[expect(clippy::wildcard_enum_match_arm, reason = "the dispatcher knows which there are")]
+        #[expect(clippy::wildcard_enum_match_arm, reason = "only quorum APIs are dispatched here")]
         let message = match request.to.api {
             ApiKey::Vote => Message::Vote(request.decode()?),
             ApiKey::BeginQuorumEpoch => Message::BeginQuorumEpoch(request.decode()?),
@@ -33,7 +33,7 @@ impl Handler<'_> {
             ApiKey::AddRaftVoter => Message::AddRaftVoter(request.decode()?),
             ApiKey::RemoveRaftVoter => Message::RemoveRaftVoter(request.decode()?),
             ApiKey::UpdateRaftVoter => Message::UpdateRaftVoter(request.decode()?),
-            _ => return Err(WireError::Invalid("the quorum asks no such thing")),
+            _ => return Err(WireError::Invalid("not a quorum request")),
         };
         match requests::read(&Arc::clone(&self.cx.cluster_id), message) {
             Ok(requested) => {
@@ -51,7 +51,7 @@ impl Handler<'_> {
     fn refuse_quorum(&mut self, to: &ReplyTo, error: ErrorCode) {
         let error_code = error.code();
         self.network.reply_with(self.cx, to, |writer, version| {
-            #[expect(clippy::wildcard_enum_match_arm, reason = "what is left has this one")]
+            #[expect(clippy::wildcard_enum_match_arm, reason = "only UpdateRaftVoter remains")]
             match to.api {
                 ApiKey::Vote => {
                     VoteResponse { error_code, ..Default::default() }.encode(writer, version);

@@ -27,7 +27,7 @@ impl Handler<'_> {
             Handshake::OutOfPlace => (ErrorCode::IllegalSaslState.code(), false),
             Handshake::Unserved => (ErrorCode::UnsupportedSaslMechanism.code(), true),
             Handshake::OtherMechanism => {
-                return Err(WireError::Invalid("a login is renewed by its own mechanism"));
+                return Err(WireError::Invalid("re-authentication must keep the mechanism"));
             }
         };
         let mechanisms = served.iter().filter(|_| is_reported).map(|it| it.name().to_owned());

@@ -57,7 +57,7 @@ macro_rules! refuse {
 impl Handler<'_> {
     /// Rejects an unauthorized request. For most inter-broker APIs this closes the connection.
     pub(crate) fn refuse_unauthorized(&mut self, request: &Request) -> Result<(), WireError> {
-        #[expect(clippy::wildcard_enum_match_arm, reason = "what is left is for brokers")]
+        #[expect(clippy::wildcard_enum_match_arm, reason = "the other APIs are inter-broker")]
         match request.to.api {
             ApiKey::DescribeAcls => refuse!(self, request, DescribeAclsResponse),
             ApiKey::DescribeUserScramCredentials => {
@@ -101,7 +101,7 @@ impl Handler<'_> {
 
     /// Rejects an unauthorized request whose response has an error code for each item.
     fn refuse_each(&mut self, request: &Request) -> Result<(), WireError> {
-        #[expect(clippy::wildcard_enum_match_arm, reason = "what is left is for brokers")]
+        #[expect(clippy::wildcard_enum_match_arm, reason = "the other APIs are inter-broker")]
         match request.to.api {
             ApiKey::CreateAcls => {
                 let body: CreateAclsRequest = request.decode()?;
@@ -154,7 +154,7 @@ impl Handler<'_> {
             }
             _ => {
                 return Err(WireError::Invalid(
-                    "an API for brokers, from a client without the right",
+                    "the client is not authorized for inter-broker APIs",
                 ));
             }
         }

@@ -23,7 +23,7 @@ impl Handler<'_> {
             return Ok(());
         }
         let (error, message) = match self.cx.image.broker(BrokerId(body.broker_id)) {
-            Some(_) => (ErrorCode::InvalidRequest, "the broker is running".to_owned()),
+            Some(_) => (ErrorCode::InvalidRequest, "the broker is still running".to_owned()),
             None => (
                 ErrorCode::BrokerIdNotRegistered,
                 format!("Broker ID {} is not currently registered", body.broker_id),

@@ -1,7 +1,8 @@
 //! Decides which connections may read the metadata log and call the controller APIs.
 //!
-//! The metadata log holds SCRAM credentials and secret settings, and the controller APIs change the membership
-//! of the cluster, so these checks apply with and without an authorizer. `docs/ACCESS.md` states the rules.
+//! The metadata log holds SCRAM credentials and secret settings, and the controller APIs change the
+//! membership of the cluster, so these checks apply with and without an authorizer.
+//! `docs/ACCESS.md` states the rules.
 
 use millrace_authorizer::{CLUSTER_NAME, Operation, ResourceKind};
 use millrace_io::Mono;
@@ -67,7 +68,8 @@ impl Network {
         if is_node { NodeAccess::Granted } else { NodeAccess::WrongPrincipal }
     }
 
-    /// Returns whether the connection may make a request that is reserved for nodes, and logs a refusal.
+    /// Returns whether the connection may make a request that is reserved for nodes, and logs a
+    /// refusal.
     pub(crate) fn admit_node_request(
         &mut self,
         cx: &mut Context,
@@ -97,8 +99,8 @@ impl Network {
         false
     }
 
-    /// Whether the operator has declared the principal a node, by the setting or through the authorizer.
-    /// `allow.everyone.if.no.acl.found` declares nothing.
+    /// Whether the operator has declared the principal a node, by the setting or through the
+    /// authorizer. `allow.everyone.if.no.acl.found` declares nothing.
     fn is_declared_node(&self, cx: &Context, key: Key, client: &Client) -> bool {
         let listed = cx.setup.statics.get(NODE_PRINCIPALS).unwrap_or_default();
         let cluster = (ResourceKind::Cluster, CLUSTER_NAME);
@@ -115,7 +117,8 @@ impl Network {
         })
     }
 
-    /// Whether this node serves an API on the listener of a connection, given that the peer may call it.
+    /// Whether this node serves an API on the listener of a connection, given that the peer may
+    /// call it.
     pub(crate) fn is_served(&self, cx: &Context, client: Key, api: Advertised) -> bool {
         match api.listeners {
             Listeners::All => true,
@@ -164,8 +167,8 @@ impl Network {
     }
 }
 
-/// The inter-broker listener serves nodes. While a cluster changes that listener one node at a time, so
-/// does the listener that any voter has recorded as its first endpoint.
+/// The inter-broker listener serves nodes. While a cluster changes that listener one node at a
+/// time, so does the listener that any voter has recorded as its first endpoint.
 fn is_node_listener(cx: &Context, name: &str) -> bool {
     name == cx.setup.inter_broker || {
         let voters = cx.image.quorum().voters.as_ref();
@@ -186,8 +189,8 @@ fn has_dedicated_node_listener(cx: &Context) -> bool {
         && cx.setup.listeners.iter().any(|it| it.name != cx.setup.inter_broker)
 }
 
-/// Whether the certificate is issued for the host of a registered broker on another machine. This node
-/// would accept such a certificate from that broker on an outgoing connection as well.
+/// Whether the certificate is issued for the host of a registered broker on another machine. This
+/// node would accept such a certificate from that broker on an outgoing connection as well.
 fn names_other_node(cx: &Context, certificate: &Certificate, listener: &str) -> bool {
     let own = cx.setup.endpoints.iter().find(|it| it.name == listener).map(|it| &it.host);
     let hosts = cx.image.brokers().filter_map(|it| Some(&it.endpoint(listener)?.host));

@@ -13,7 +13,7 @@ pub(crate) struct Spares {
     /// An empty vector that is kept for its capacity.
     pub(super) planned: Vec<Planned>,
     /// Request states whose vectors have been cleared.
-    #[expect(clippy::vec_box, reason = "the boxes are what is kept")]
+    #[expect(clippy::vec_box, reason = "the boxes are reused")]
     waiting: Vec<Box<Waiting>>,
     /// Topic entries whose name and partitions have been cleared.
     topics: Vec<TopicProduceResponse>,

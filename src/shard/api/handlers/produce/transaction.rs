@@ -127,7 +127,7 @@ impl Handler<'_> {
 
 /// Maps a coordinator error to one that producers expect from a partition leader. Source: KIP-890.
 const fn reported(error: ErrorCode, version: i16) -> ErrorCode {
-    #[expect(clippy::wildcard_enum_match_arm, reason = "the codes are Kafka's, most stand as is")]
+    #[expect(clippy::wildcard_enum_match_arm, reason = "most error codes are passed through")]
     match error {
         // Producers retry this error without looking for another leader.
         ErrorCode::CoordinatorLoadInProgress

@@ -11,6 +11,7 @@ if ! nextest=$(.ci/tool cargo-nextest); then
     echo "running the tests with cargo test instead" >&2
     exec cargo test --workspace --no-fail-fast -- "$@"
 fi
+export NEXTEST_TEST_THREADS=${NEXTEST_TEST_THREADS:-$((2 * $(nproc)))}
 status=0
 [ $# -gt 0 ] || cargo test --workspace --doc --quiet || status=$?
 "$nextest" nextest run --workspace "$@" || status=$?

@@ -22,7 +22,8 @@ MUTANTS = [
     Mutant("clone-votes", "a second process with the same node id starts", "src/shard/metadata/probes.rs",
            "self.probes.checks_since else { return };",
            "self.probes.checks_since else { return };"
-           " if @ { self.probes.checks_since = None; self.publish_identity(cx); return self.release_quorum(cx, network); }",
+           " if @ { self.probes.checks_since = None; self.publish_identity(cx);"
+           " return self.release_quorum(cx, network); }",
            situation=("membership", "a_copy_of_a_running_node_exits")),
     Mutant("early-insync", "/insync ignores the other nodes' replicas", "src/shard/metadata/restart.rs",
            "(count > 0)", "(count > 0 && !@)",

@@ -28,7 +28,6 @@ pub mod listeners;
 mod logging;
 pub mod markdown;
 pub mod membership;
-pub mod nearest;
 pub mod peers;
 mod providers;
 pub mod resources;

@@ -3,7 +3,6 @@
 #![forbid(unsafe_code)]
 
 pub mod admin;
-pub mod cli;
 pub mod config;
 pub mod decoders;
 mod error_map;
@@ -13,4 +12,5 @@ pub mod secured;
 pub mod server;
 pub mod setup;
 pub mod shard;
+pub mod startup;
 pub mod token_keys;

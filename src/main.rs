@@ -7,11 +7,12 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use millrace::admin::{Admin, MetricSources};
-use millrace::cli::{self, Arguments, Command, Serve};
 use millrace::config::decode::decode;
 use millrace::config::{BrokerConfig, Flags, Inputs, Loaded, env, load};
 use millrace::logging::{self, target};
 use millrace::server::{Machine, Server};
+use millrace::startup;
+use millrace_cli::{Arguments, Command, Serve};
 use millrace_replication::random::Random;
 use tracing::{info, warn};
 
@@ -32,7 +33,7 @@ fn main() -> ExitCode {
     match arguments.command {
         None => serve(arguments.serve),
         Some(Command::Serve(flags)) => serve(flags),
-        Some(Command::Tool(tool)) => cli::run(tool),
+        Some(Command::Tool(tool)) => millrace_cli::run(tool),
     }
 }
 
@@ -116,16 +117,16 @@ fn environment() -> Result<Vec<(String, String)>, String> {
 /// Decides how the node enters its cluster, and finds its id unless `node.id` is set.
 fn join(mut loaded: Loaded, mut flags: Serve, machine: &Machine) -> Result<Loaded, String> {
     if loaded.config.membership.is_none()
-        && let Some(address) = cli::founding::recorded_cluster(&loaded.config)?
+        && let Some(address) = startup::founding::recorded_cluster(&loaded.config)?
     {
         log(&format!("joining the cluster at {address}, which knows this node's address"));
         flags.set.push((JOIN.to_owned(), address));
         loaded = read_config(flags.clone())?;
     }
-    if let Some(peers) = cli::founding::plan(&loaded.config, &machine.host_name, log)? {
+    if let Some(peers) = startup::founding::plan(&loaded.config, &machine.host_name, log)? {
         flags.set.push((JOIN.to_owned(), String::new()));
         if let Some(id) =
-            loaded.config.log_dirs.iter().find_map(|it| cli::join::id_of_directory(it))
+            loaded.config.log_dirs.iter().find_map(|it| startup::join::id_of_directory(it))
             && loaded.statics.get("node.id").is_none()
         {
             flags.set.push(("node.id".to_owned(), id.to_string()));
@@ -140,20 +141,21 @@ fn join(mut loaded: Loaded, mut flags: Serve, machine: &Machine) -> Result<Loade
     let directories = &loaded.config.log_dirs;
     let Some(membership) = loaded.config.membership.as_ref().filter(|it| it.is_joining) else {
         // One that has joined knows its id, and where the others are.
-        let Some(id) = directories.iter().find_map(|directory| cli::join::id_of_joined(directory))
+        let Some(id) =
+            directories.iter().find_map(|directory| startup::join::id_of_joined(directory))
         else {
             return Ok(loaded);
         };
         flags.set.push(("node.id".to_owned(), id.to_string()));
         return read_config(flags);
     };
-    let known = directories.iter().find_map(|directory| cli::join::id_of_directory(directory));
+    let known = directories.iter().find_map(|directory| startup::join::id_of_directory(directory));
     let incarnation = Random::new(machine.seed).uuid();
     let (id, claimed) = match known {
         Some(id) => (id, None),
         None => {
-            let own = cli::founding::own_address(&loaded.config, &machine.host_name);
-            let id = cli::join::claim_id(membership, (incarnation, own.as_ref()), log)?;
+            let own = startup::founding::own_address(&loaded.config, &machine.host_name);
+            let id = startup::join::claim_id(membership, (incarnation, own.as_ref()), log)?;
             log(&format!("joining as broker {id}"));
             (id, Some(incarnation))
         }
@@ -213,9 +215,9 @@ fn run(loaded: Loaded, machine: &Machine) -> Result<(), String> {
         let found = first.and_then(|it| (*it.found_cluster.read()).clone());
         let Some(address) = found else { return Err(reason) };
         log(&reason);
-        cli::founding::record_cluster(&config, &address)?;
+        startup::founding::record_cluster(&config, &address)?;
         // This fails with advice if the node has already created a cluster of its own.
-        cli::founding::recorded_cluster(&config)?;
+        startup::founding::recorded_cluster(&config)?;
         return Err(restart());
     }
     info!(target: target::SERVER, "stopped cleanly");

@@ -14,6 +14,7 @@ use std::sync::{Arc, Barrier, OnceLock};
 
 use millrace_io::{ShardId, WallMs};
 use millrace_replication::image::Endpoint;
+use millrace_tuning::shard_count;
 use millrace_uring::{
     AppendPolicy, Backend, DirectoryLock, Driver, DriverConfig, Shards, StopHandle, start_shards,
     sys,
@@ -22,7 +23,6 @@ use millrace_uring::{
 use tracing::{info, warn};
 
 use self::addresses::Wanted;
-pub(crate) use self::cpus::shard_count;
 use self::cpus::{PinnedCpus, helper_threads};
 use self::directories::Directories;
 use self::turns::ShardSlots;

@@ -249,8 +249,7 @@ impl Setup {
     }
 }
 
-/// Folder of the metadata log. Kafka's name.
-pub const METADATA_DIRECTORY: &str = "__cluster_metadata-0";
+pub use millrace_quorum::METADATA_DIRECTORY;
 /// First leader epoch of the metadata log. It has one voter, so there are no elections; a log that
 /// a Kafka controller wrote goes on in the epoch it has reached.
 pub const METADATA_LEADER_EPOCH: i32 = 1;

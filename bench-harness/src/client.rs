@@ -1,11 +1,10 @@
 //! A small blocking client that prepares topics before a run.
 
-use std::io::{Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
-use millrace_net::header::{read_response, request_frame};
+use millrace_client::{Connection, Security, Sent};
 use millrace_net::message::Request;
 use millrace_net::messages::api_versions::ApiVersionsRequest;
 use millrace_net::messages::create_topics::{
@@ -22,12 +21,9 @@ use millrace_net::messages::metadata::{MetadataRequest, MetadataRequestTopic};
 
 use crate::load::Leader;
 
-/// A blocking connection to a broker.
+/// A plaintext connection that sends requests in fixed versions, without negotiation.
 #[derive(Debug)]
-pub struct Client {
-    stream: TcpStream,
-    correlation_id: i32,
-}
+pub struct Client(Connection);
 
 /// The resource that a configuration belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -38,46 +34,29 @@ pub enum ConfigOf<'a> {
     Broker(&'a str),
 }
 
-/// How long an answer may take.
+/// How long a new topic may be without leaders.
 const TIMEOUT: Duration = Duration::from_mins(1);
-/// The largest answer that is read, bytes.
-const RESPONSE_BYTES_MAX: usize = 64 << 20;
 
 impl Client {
-    /// Connects to the broker at `addr`.
+    /// Connects to a broker.
     pub fn connect(addr: SocketAddr) -> Result<Self> {
-        let stream = TcpStream::connect(addr)?;
-        stream.set_nodelay(true)?;
-        stream.set_read_timeout(Some(TIMEOUT))?;
-        Ok(Self { stream, correlation_id: 0 })
+        let socket = TcpStream::connect(addr)?;
+        Ok(Self(Connection::new(socket, &addr.to_string(), &Security::default(), "bench")?))
     }
 
-    /// Sends a request and reads its response.
+    /// Sends a request and waits for its response.
     pub fn call<R: Request>(&mut self, request: &R, version: i16) -> Result<R::Response> {
-        let sent = self.send(request, version)?;
-        self.receive::<R>(sent, version)
+        Ok(self.0.call(request, version)?)
     }
 
-    /// Sends a request and returns its correlation ID. [`Self::receive`] reads the responses in
-    /// order.
-    pub fn send<R: Request>(&mut self, request: &R, version: i16) -> Result<i32> {
-        self.correlation_id += 1;
-        let frame = request_frame(request, version, self.correlation_id, Some("bench"));
-        self.stream.write_all(&frame)?;
-        Ok(self.correlation_id)
+    /// Sends a request without waiting for its response.
+    pub fn send<R: Request>(&mut self, request: &R, version: i16) -> Result<Sent> {
+        Ok(self.0.send(request, version)?)
     }
 
-    /// Reads the response to the oldest outstanding request.
-    pub fn receive<R: Request>(&mut self, sent: i32, version: i16) -> Result<R::Response> {
-        let mut length = [0; 4];
-        self.stream.read_exact(&mut length)?;
-        let length = u32::from_be_bytes(length) as usize;
-        ensure!(length <= RESPONSE_BYTES_MAX, "invalid response size: {length} bytes");
-        let mut reply = vec![0; length];
-        self.stream.read_exact(&mut reply)?;
-        let (correlation_id, response) = read_response::<R>(&reply, version)?;
-        ensure!(correlation_id == sent, "the response has an unexpected correlation ID");
-        Ok(response)
+    /// Waits for the response to `sent`, which must be the oldest request without one.
+    pub fn receive<R: Request>(&mut self, sent: Sent) -> Result<R::Response> {
+        Ok(self.0.receive::<R>(sent)?)
     }
 
     /// Creates a topic and waits until all its partitions have a leader.

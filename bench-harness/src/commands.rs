@@ -22,7 +22,7 @@ use millrace_bench::run::schedule::{Arrivals, Step};
 use millrace_bench::run::setup::{Pace, Plan};
 use millrace_bench::run::text::plan_line;
 use millrace_bench::run::trace::Trace;
-use millrace_bench::security::Security;
+use millrace_bench::security::read_security;
 use millrace_bench::versus::Load;
 use millrace_bench::workloads;
 
@@ -47,7 +47,7 @@ pub(crate) struct TargetArgs {
 
 impl TargetArgs {
     pub(crate) fn target(&self) -> Result<Target> {
-        let security = self.command_config.as_deref().map(Security::read).transpose()?;
+        let security = self.command_config.as_deref().map(read_security).transpose()?;
         Ok(Target {
             name: self.name.clone(),
             bootstrap: self.bootstrap.clone(),

@@ -7,7 +7,7 @@ pub mod end_to_end;
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::SystemTime;
 
 use anyhow::{Result, bail};
 
@@ -101,24 +101,22 @@ pub fn read_total(found: &Found) -> String {
 /// Formats a UTC time with a Java `SimpleDateFormat` pattern. Only the fields from years to
 /// milliseconds are supported.
 pub fn date(at: SystemTime, pattern: &str) -> Result<String> {
-    let since = at.duration_since(UNIX_EPOCH).unwrap_or(Duration::ZERO);
-    let (year, month, day) = civil(since.as_secs() / 86_400);
-    let second = since.as_secs() % 86_400;
-    let (mut out, mut messages) = (String::new(), pattern.chars().peekable());
-    while let Some(message) = messages.next() {
+    let at = time::OffsetDateTime::from(at);
+    let (mut out, mut symbols) = (String::new(), pattern.chars().peekable());
+    while let Some(symbol) = symbols.next() {
         let mut width = 1;
-        while message.is_ascii_alphabetic() && messages.next_if_eq(&message).is_some() {
+        while symbol.is_ascii_alphabetic() && symbols.next_if_eq(&symbol).is_some() {
             width += 1;
         }
-        let value = match message {
-            'y' if width == 2 => year % 100,
-            'y' => year,
-            'M' if width < 3 => month,
-            'd' => day,
-            'H' => second / 3600,
-            'm' => second / 60 % 60,
-            's' => second % 60,
-            'S' => u64::from(since.subsec_millis()),
+        let value = match symbol {
+            'y' if width == 2 => at.year() % 100,
+            'y' => at.year(),
+            'M' if width < 3 => u8::from(at.month()).into(),
+            'd' => at.day().into(),
+            'H' => at.hour().into(),
+            'm' => at.minute().into(),
+            's' => at.second().into(),
+            'S' => at.millisecond().into(),
             other if other.is_ascii_alphabetic() => {
                 bail!("date formats support only y, M, d, H, m, s and S, not {other}")
             }
@@ -131,19 +129,6 @@ pub fn date(at: SystemTime, pattern: &str) -> Result<String> {
         let _written = write!(out, "{value:0width$}");
     }
     Ok(out)
-}
-
-/// Year, month and day of a day after 1970-01-01.
-fn civil(day: u64) -> (u64, u64, u64) {
-    // Years begin in March here, so that a leap day is the last one. Eras have 400 years, 146,097 days.
-    let day = day + 719_468;
-    let (era, day) = (day / 146_097, day % 146_097);
-    let year = (day - day / 1_460 + day / 36_524 - day / 146_096) / 365;
-    let day = day - (365 * year + year / 4 - year / 100);
-    let month = (5 * day + 2) / 153;
-    let day = day - (153 * month + 2) / 5 + 1;
-    let month = if month < 10 { month + 3 } else { month - 9 };
-    (era * 400 + year + u64::from(month <= 2), month, day)
 }
 
 /// Applies Kafka producer properties to a plan, and returns the names of those that are ignored.
@@ -178,6 +163,8 @@ pub fn apply_properties(
 
 #[cfg(test)]
 mod tests {
+    use std::time::{Duration, UNIX_EPOCH};
+
     use super::*;
 
     #[test]

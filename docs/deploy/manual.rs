@@ -6,7 +6,7 @@
 #![forbid(unsafe_code)]
 
 use clap::CommandFactory;
-use millrace::cli::Arguments;
+use millrace_cli::Arguments;
 
 fn main() -> std::io::Result<()> {
     let directory = std::env::args_os().nth(1).ok_or_else(|| {

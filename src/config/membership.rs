@@ -130,10 +130,7 @@ fn voters(view: &View<'_>) -> Result<StaticVoters, ConfigError> {
     Ok(voters)
 }
 
-/// `host:port`, with an IPv6 address in brackets.
-pub fn host_and_port(host: &str, port: impl std::fmt::Display) -> String {
-    if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
-}
+pub use millrace_text::host_and_port;
 
 /// Host and port of `[id@][NAME://]host:port`.
 fn address(entry: &str) -> Option<(String, u16)> {

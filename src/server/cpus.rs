@@ -1,20 +1,11 @@
-//! How many shards and file helper threads a broker has, and which CPUs its shards are pinned to.
+//! How many file helper threads a broker has, and which CPUs its shards are pinned to.
 
 use std::net::Shutdown;
 use std::os::linux::net::SocketAddrExt as _;
 use std::os::unix::fs::MetadataExt as _;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 
-use millrace_io::ticket::SHARDS_MAX;
 use millrace_uring::sys;
-
-/// As many as were asked for, else one less than the process has CPUs: the kernel's network, what is written
-/// and compacted behind, and the machine's other programs run on the last one. On two CPUs a second shard
-/// made a broker slower whose clients ran beside it, and one shard serves more than their network takes.
-pub(crate) fn shard_count(requested: Option<u16>, cpus: usize) -> u16 {
-    let fitting = u16::try_from(cpus.saturating_sub(1)).unwrap_or(SHARDS_MAX);
-    requested.unwrap_or(fitting).clamp(1, SHARDS_MAX)
-}
 
 /// Two file helper threads for each shard and two for each log directory. Half of them may do cold reads,
 /// so each shard and each disk can have a read and a sync in flight.
@@ -81,13 +72,6 @@ fn is_in_container() -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn without_a_number_one_cpu_is_left_to_others() {
-        let counts = [1, 2, 3, 16].map(|cpus| shard_count(None, cpus));
-        assert_eq!(counts, [1, 1, 2, 15]);
-        assert_eq!(shard_count(Some(4), 2), 4, "as many as were asked for");
-    }
 
     #[test]
     fn helper_threads_grow_with_shards_and_log_directories() {

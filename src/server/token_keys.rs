@@ -17,10 +17,10 @@ use millrace_sasl::jwt::Keys;
 use millrace_tls::keystore::{Passwords, read_trusted};
 use ureq::tls::{Certificate, RootCerts, TlsConfig};
 
-use crate::cli::tls::SYSTEM_STORES;
 use crate::config::{BrokerConfig, KeyPlace, KeySource};
 use crate::logging::target;
 use crate::token_keys::TokenKeys;
+use millrace_client::SYSTEM_STORES;
 
 /// Whoever invents tokens makes us ask the provider no more often than this.
 const REQUESTED_PAUSE: Duration = Duration::from_secs(5);

@@ -19,7 +19,7 @@ const TIMEOUT: Duration = Duration::from_millis(500);
 
 fn connect(address: SocketAddr, timeout: Duration) -> Connection {
     let connection = Connection::open(address).expect("the kernel takes it");
-    connection.stream.set_read_timeout(Some(timeout)).expect("a socket");
+    connection.socket().set_read_timeout(Some(timeout)).expect("a socket");
     connection
 }
 
@@ -36,7 +36,7 @@ fn a_connection_above_the_limit_waits_until_another_closes_on_each_driver() {
         let mut fourth = connect(broker.address, TIMEOUT);
         let waits = fourth.metadata().expect_err("it waits");
         assert!(matches!(waits.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut), "{waits}");
-        fourth.stream.set_read_timeout(Some(long)).expect("a socket");
+        fourth.socket().set_read_timeout(Some(long)).expect("a socket");
         served.pop();
         fourth.receive::<millrace_net::messages::metadata::MetadataRequest>(8).expect("its turn");
         for connection in &mut served {

@@ -126,9 +126,9 @@ fn raw_sasl_tokens_are_accepted_after_handshake_v0() {
         connection.request(&SaslHandshakeRequest { mechanism }, 0).expect("begun");
         let token = format!("\0admin\0{password}").into_bytes();
         let length = u32::try_from(token.len()).expect("short").to_be_bytes();
-        connection.stream.write_all(&[&length[..], &token].concat()).expect("sent");
+        connection.socket().write_all(&[&length[..], &token].concat()).expect("sent");
         let mut response = [1; 4];
-        connection.stream.read_exact(&mut response).map(|()| (connection, response))
+        connection.socket().read_exact(&mut response).map(|()| (connection, response))
     };
     let (mut connection, response) = log_in(PASSWORD).expect("let in");
     assert_eq!(response, [0; 4], "PLAIN has nothing to say");
@@ -164,13 +164,13 @@ fn a_length_declared_before_login_allocates_little_memory() {
     let broker = start(dir.path(), &[]);
     let before = broker.memory_bytes();
     let claim = |length: i32| {
-        let mut connection = Connection::open(broker.address).expect("taken");
-        connection.stream.write_all(&length.to_be_bytes()).expect("sent");
+        let connection = Connection::open(broker.address).expect("taken");
+        connection.socket().write_all(&length.to_be_bytes()).expect("sent");
         connection
     };
     let held: Vec<_> = (0..200).map(|_| claim(524_288)).collect();
     for length in [524_289, 100 << 20, i32::MAX] {
-        let mut stream = claim(length).stream;
+        let mut stream = claim(length).socket().try_clone().expect("a socket");
         // This is shorter than the login timeout.
         stream.set_read_timeout(Some(std::time::Duration::from_secs(20))).expect("a socket");
         let read = stream.read(&mut [0]).map_err(|error| error.kind());

@@ -10,10 +10,11 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
+use millrace_client::{Credentials, ErrorKind, Security};
 use millrace_engine::crc::crc32c;
 use millrace_engine::{BatchBuilder, BatchSpec, Codec, ProducerStamp};
 use millrace_net::Request;
-use millrace_net::header::{read_response, request_frame};
+use millrace_net::header::read_response;
 use millrace_net::messages::create_topics::{
     CreatableTopic, CreatableTopicConfig, CreateTopicsRequest,
 };
@@ -31,11 +32,7 @@ use millrace_net::messages::metadata::{MetadataRequest, MetadataResponse};
 use millrace_net::messages::produce::{
     PartitionProduceData, PartitionProduceResponse, ProduceRequest, TopicProduceData,
 };
-use millrace_net::messages::sasl_authenticate::{
-    SaslAuthenticateRequest, SaslAuthenticateResponse,
-};
-use millrace_net::messages::sasl_handshake::SaslHandshakeRequest;
-use millrace_sasl::client::Login;
+use millrace_net::messages::sasl_authenticate::SaslAuthenticateResponse;
 use millrace_sasl::{Mechanism, Secret};
 
 /// Versions that name topics by name.
@@ -238,11 +235,7 @@ pub(crate) fn admin_get(admin: &str, path: &str) -> String {
 }
 
 /// A blocking connection. Any error means that the broker closed it or is gone.
-pub(crate) struct Connection {
-    pub(crate) stream: TcpStream,
-    client_id: &'static str,
-    correlation_id: i32,
-}
+pub(crate) struct Connection(millrace_client::Connection);
 
 impl Connection {
     pub(crate) fn open(address: SocketAddr) -> std::io::Result<Self> {
@@ -251,23 +244,23 @@ impl Connection {
 
     /// A connection of the client with this id.
     pub(crate) fn open_as(address: SocketAddr, client_id: &'static str) -> std::io::Result<Self> {
-        let stream = TcpStream::connect(address)?;
-        stream.set_read_timeout(Some(Duration::from_mins(1)))?;
-        stream.set_nodelay(true)?;
-        Ok(Self { stream, client_id, correlation_id: 0 })
+        let (address, security) = (address.to_string(), Security::default());
+        millrace_client::Connection::open(&address, &security, client_id)
+            .map(Self)
+            .map_err(io_error)
+    }
+
+    /// Returns the socket, for tests that change its timeout or write raw bytes.
+    pub(crate) fn socket(&self) -> &TcpStream {
+        self.0.socket()
     }
 
     pub(crate) fn send<R: Request>(&mut self, request: &R, version: i16) -> std::io::Result<()> {
-        self.correlation_id += 1;
-        let frame = request_frame(request, version, self.correlation_id, Some(self.client_id));
-        self.stream.write_all(&frame)
+        self.0.send(request, version).map(drop).map_err(io_error)
     }
 
     pub(crate) fn receive<R: Request>(&mut self, version: i16) -> std::io::Result<R::Response> {
-        let mut length = [0; 4];
-        self.stream.read_exact(&mut length)?;
-        let mut frame = vec![0; usize::try_from(i32::from_be_bytes(length)).expect("positive")];
-        self.stream.read_exact(&mut frame)?;
+        let frame = self.0.read_frame().map_err(io_error)?;
         Ok(read_response::<R>(&frame, version).expect("a response").1)
     }
 
@@ -287,22 +280,10 @@ impl Connection {
         user: &str,
         password: &str,
     ) -> std::io::Result<SaslAuthenticateResponse> {
-        let handshake = SaslHandshakeRequest { mechanism: mechanism.to_owned() };
-        assert_eq!(self.request(&handshake, 1)?.error_code, 0, "{mechanism} is served");
         let mechanism = Mechanism::from_name(mechanism).expect("a mechanism");
-        let (mut message, mut login) =
-            Login::begin(mechanism, user, Secret::new(password), "abcdef");
-        loop {
-            let request = SaslAuthenticateRequest { auth_bytes: message.into() };
-            let response = self.request(&request, 2)?;
-            if response.error_code != 0 {
-                return Ok(response);
-            }
-            match login.response(&response.auth_bytes).expect("the server proves itself") {
-                Some(next) => message = next,
-                None => return Ok(response),
-            }
-        }
+        let credentials =
+            Credentials { mechanism, user: user.to_owned(), password: Secret::new(password) };
+        self.0.authenticate(&credentials, 2).map_err(io_error)
     }
 
     /// Creates a topic; `configs` are names and values.
@@ -416,6 +397,15 @@ impl Connection {
         let mut response = self.request(&request, FETCH_VERSION)?;
         Ok(response.responses.remove(0).partitions.remove(0))
     }
+}
+
+/// Converts a failure of the socket. Any other failure is a protocol violation and fails the test.
+fn io_error(error: millrace_client::Error) -> std::io::Error {
+    let (ErrorKind::Connect(kind) | ErrorKind::Closed(kind) | ErrorKind::Io(kind)) = error.kind
+    else {
+        panic!("{error}")
+    };
+    std::io::Error::new(kind, error)
 }
 
 /// A request that produces one batch to one partition, acks=all.

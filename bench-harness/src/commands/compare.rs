@@ -14,7 +14,7 @@ use millrace_bench::run::fault::Fault;
 use millrace_bench::run::injection::Own;
 use millrace_bench::run::protocol::{Protocol, without_login};
 use millrace_bench::run::setup::Plan;
-use millrace_bench::security::Security;
+use millrace_bench::security::read_security;
 use millrace_bench::server::{Place, Server, Spec};
 use millrace_bench::versus::{Compared, Load, Side, figures, play, ratios};
 use millrace_bench::{raw, targets, workloads};
@@ -150,7 +150,7 @@ pub(crate) fn versus_command(
         };
         named.push((name, what));
     }
-    let security = args.command_config.as_deref().map(Security::read).transpose()?;
+    let security = args.command_config.as_deref().map(read_security).transpose()?;
     let stop = stop_flag()?;
     // All processors are the targets': how well they use them is part of the comparison.
     let json = place.json.as_ref();

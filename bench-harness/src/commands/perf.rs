@@ -13,7 +13,7 @@ use millrace_bench::run::content::{Content, Sizes};
 use millrace_bench::run::schedule::Step;
 use millrace_bench::run::setup::{Pace, Plan};
 use millrace_bench::run::{self, Target, text};
-use millrace_bench::security::{Security, properties_of};
+use millrace_bench::security::{properties_of, read_security, security_of};
 
 use super::run::stop_flag;
 use crate::say;
@@ -43,7 +43,7 @@ impl ServerArgs {
     fn target(&self, properties: &BTreeMap<String, String>) -> Result<Target> {
         let bootstrap = self.bootstrap_server.as_ref().or(properties.get("bootstrap.servers"));
         let bootstrap = bootstrap.context("--bootstrap-server is required")?.clone();
-        Ok(Target { bootstrap, security: Security::of(properties)?, ..Target::default() })
+        Ok(Target { bootstrap, security: security_of(properties)?, ..Target::default() })
     }
 }
 
@@ -319,7 +319,7 @@ pub(crate) fn end_to_end_command(args: &EndToEndArgs) -> Result<()> {
         None => usize::try_from(number(&old(4).unwrap_or_default())?)?,
     };
     let config = args.command_config.clone().or(old(5).map(PathBuf::from));
-    let security = config.as_deref().map(Security::read).transpose()?.unwrap_or_default();
+    let security = config.as_deref().map(read_security).transpose()?.unwrap_or_default();
     let target = Target { bootstrap, security, ..Target::default() };
     let records = Records {
         count,

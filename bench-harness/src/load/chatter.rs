@@ -179,8 +179,8 @@ fn heartbeats(client: &mut Client, count: usize) -> Result<Vec<Exchange>> {
         let mut member = Client::connect(addr)?;
         joining.push((member.send(&request, 3)?, member, addr, group_id));
     }
-    let settle = |(sent, mut member, addr, group_id): (i32, Client, SocketAddr, String)| {
-        let joined = member.receive::<JoinGroupRequest>(sent, 3)?;
+    let settle = |(sent, mut member, addr, group_id): (_, Client, SocketAddr, String)| {
+        let joined = member.receive::<JoinGroupRequest>(sent)?;
         ensure!(
             joined.error_code == 0,
             "cannot join group {group_id}: error code {}",

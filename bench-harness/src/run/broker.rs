@@ -2,15 +2,13 @@
 //!
 //! It blocks, and is used to prepare a run. [`super::link`] takes it over for the load.
 
-use std::collections::BTreeMap;
-use std::io::{Read as _, Write as _};
 use std::net::{TcpStream, ToSocketAddrs as _};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, Result, bail, ensure};
+use anyhow::{Context as _, Result, ensure};
 use bytes::Bytes;
-use millrace_net::header::{read_response, request_frame};
-use millrace_net::messages::api_versions::ApiVersionsRequest;
+use millrace_client::{Client, Connection, Security, Stream};
+pub use millrace_client::{Versions, error_name as name_of};
 use millrace_net::messages::create_partitions::{CreatePartitionsRequest, CreatePartitionsTopic};
 use millrace_net::messages::create_topics::{
     CreatableTopic, CreatableTopicConfig, CreateTopicsRequest,
@@ -23,51 +21,18 @@ use millrace_net::messages::list_offsets::{
 use millrace_net::messages::metadata::{
     MetadataRequest, MetadataRequestTopic, MetadataResponseBroker,
 };
-use millrace_net::messages::sasl_authenticate::SaslAuthenticateRequest;
-use millrace_net::messages::sasl_handshake::SaslHandshakeRequest;
 use millrace_net::{ErrorCode, Request};
-use millrace_sasl::client::Login;
-
-use crate::security::{Credentials, Security, Stream};
 
 /// The `client.id` of the benchmark.
 pub const CLIENT_ID: &str = "millrace-bench";
 /// How long connecting may take, and an answer.
 const TIMEOUT: Duration = Duration::from_secs(30);
-/// The largest answer that is read, bytes.
-const RESPONSE_BYTES_MAX: usize = 64 << 20;
 /// Partitions that one request makes: a controller of Kafka writes at most 10,000 records for it, settings included.
 const PARTITIONS_MAX: i32 = 5_000;
 
-/// A blocking, authenticated connection to a broker.
+/// A blocking client with the topic operations that a run needs.
 #[derive(Debug)]
-pub struct Broker {
-    stream: Stream,
-    versions: Versions,
-    correlation_id: i32,
-}
-
-/// The versions that a broker supports, by API key.
-#[derive(Clone, Debug, Default)]
-pub struct Versions(BTreeMap<i16, (i16, i16)>);
-
-impl Versions {
-    /// Returns the newest version up to `most` that both sides support.
-    pub fn of<R: Request>(&self, most: i16) -> Result<i16> {
-        let name = R::KEY.name();
-        let (least_there, most_there) = *self
-            .0
-            .get(&R::KEY.code())
-            .with_context(|| format!("the broker does not support {name}"))?;
-        let version = most.min(most_there).min(R::VERSION_MAX);
-        ensure!(
-            version >= least_there.max(R::VERSION_MIN),
-            "the broker supports only versions {least_there} to {most_there} of {name}, \
-             which this client does not"
-        );
-        Ok(version)
-    }
-}
+pub struct Broker(Client);
 
 /// The partition leaders of a topic.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -92,21 +57,18 @@ impl Broker {
         Err(last.unwrap_or_else(|| anyhow::anyhow!("no broker address was given")))
     }
 
-    /// Connects to one `host:port` and says hello, without waiting for an answer.
-    pub(crate) fn greet(address: &str, security: &Security) -> Result<Stream> {
+    /// Connects to one `host:port` and starts the TLS handshake, without waiting for a reply.
+    pub(crate) fn greet(address: &str, security: &Security) -> Result<Connection> {
         let mut last = None;
-        // Kafka's clients take a port alone for one of this machine.
+        // Kafka's clients read an address without a host as localhost.
         let local = format!("localhost{address}");
         let address = if address.starts_with(':') { local.as_str() } else { address };
-        let resolved = address.to_socket_addrs().context("the address must be HOST:PORT")?;
-        for addr in resolved {
+        for addr in address.to_socket_addrs().context("the address must be HOST:PORT")? {
             match TcpStream::connect_timeout(&addr, TIMEOUT) {
-                Ok(stream) => {
-                    stream.set_nodelay(true)?;
-                    stream.set_read_timeout(Some(TIMEOUT))?;
-                    stream.set_write_timeout(Some(TIMEOUT))?;
-                    let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
-                    return security.greet(stream, host.trim_matches(['[', ']']));
+                Ok(socket) => {
+                    let connection = Connection::new(socket, address, security, CLIENT_ID)?;
+                    connection.socket().set_read_timeout(Some(TIMEOUT))?;
+                    return Ok(connection);
                 }
                 Err(error) => last = Some(error),
             }
@@ -114,75 +76,14 @@ impl Broker {
         Err(last.map_or_else(|| anyhow::anyhow!("cannot resolve the host name"), Into::into))
     }
 
-    /// Goes on from [`Self::greet`] until requests can be sent.
-    pub(crate) fn open(mut stream: Stream, security: &Security) -> Result<Self> {
-        stream.shake_hands()?;
-        let mut broker = Self { stream, versions: Versions::default(), correlation_id: 0 };
-        broker.learn_versions()?;
-        if let Some(credentials) = &security.login {
-            broker.log_in(credentials)?;
-        }
-        Ok(broker)
+    /// Completes the handshake that [`Self::greet`] started, negotiates versions and authenticates.
+    pub(crate) fn open(connection: Connection, security: &Security) -> Result<Self> {
+        Ok(Self(Client::new(connection, security)?))
     }
 
-    fn learn_versions(&mut self) -> Result<()> {
-        // Every broker answers version 0.
-        let response = self.call_as(&ApiVersionsRequest::default(), 0)?;
-        ensure!(response.error_code == 0, "ApiVersions: {}", name_of(response.error_code));
-        let range = |api: &millrace_net::messages::api_versions::ApiVersion| {
-            (api.api_key, (api.min_version, api.max_version))
-        };
-        self.versions = Versions(response.api_keys.iter().map(range).collect());
-        Ok(())
-    }
-
-    /// Source: KIP-43, KIP-152.
-    fn log_in(&mut self, credentials: &Credentials) -> Result<()> {
-        let Credentials { mechanism, user, password } = credentials;
-        let handshake = SaslHandshakeRequest { mechanism: mechanism.name().to_owned() };
-        let response = self.call(&handshake, 1)?;
-        let served = response.mechanisms.join(", ");
-        ensure!(
-            response.error_code == 0,
-            "{}; the broker supports {served}",
-            name_of(response.error_code)
-        );
-        let nonce = nonce()?;
-        let (mut message, mut login) = Login::begin(*mechanism, user, password.clone(), &nonce);
-        loop {
-            let request = SaslAuthenticateRequest { auth_bytes: message.into() };
-            let response = self.call(&request, i16::MAX)?;
-            if response.error_code != 0 {
-                let says = response.error_message.unwrap_or_default();
-                bail!("user {user}: {} {says}", name_of(response.error_code));
-            }
-            match login.response(&response.auth_bytes)? {
-                Some(next) => message = next,
-                None => return Ok(()),
-            }
-        }
-    }
-
-    /// Sends a request in the newest common version up to `most`, and reads the response.
-    pub fn call<R: Request>(&mut self, request: &R, most: i16) -> Result<R::Response> {
-        let version = self.versions.of::<R>(most)?;
-        self.call_as(request, version)
-    }
-
-    fn call_as<R: Request>(&mut self, request: &R, version: i16) -> Result<R::Response> {
-        self.correlation_id += 1;
-        let frame = request_frame(request, version, self.correlation_id, Some(CLIENT_ID));
-        self.stream.write_all(&frame)?;
-        self.stream.flush()?;
-        let mut length = [0; 4];
-        self.stream.read_exact(&mut length).context("no response")?;
-        let length = u32::from_be_bytes(length) as usize;
-        ensure!(length <= RESPONSE_BYTES_MAX, "the server does not speak the Kafka protocol");
-        let mut reply = vec![0; length];
-        self.stream.read_exact(&mut reply).context("incomplete response")?;
-        let (_, response) = read_response::<R>(&reply, version)
-            .map_err(|error| anyhow::anyhow!("{}: {error}", R::KEY.name()))?;
-        Ok(response)
+    /// Sends a request in the newest common version up to `limit`, and waits for the response.
+    pub fn call<R: Request>(&mut self, request: &R, limit: i16) -> Result<R::Response> {
+        Ok(self.0.call_up_to(request, limit)?)
     }
 
     /// Returns a topic's metadata, or `None` if it does not exist.
@@ -360,14 +261,8 @@ impl Broker {
 
     /// Returns the stream and the versions that the broker supports.
     pub fn into_parts(self) -> (Stream, Versions) {
-        (self.stream, self.versions)
+        self.0.into_parts()
     }
-}
-
-/// Returns the name of an error code, or its number if it is unknown.
-pub fn name_of(code: i16) -> String {
-    ErrorCode::from_code(code)
-        .map_or_else(|| format!("error {code}"), |code| code.name().to_owned())
 }
 
 fn made(topic: &str, code: i16, says: Option<&str>) -> Result<()> {
@@ -381,12 +276,5 @@ fn made(topic: &str, code: i16, says: Option<&str>) -> Result<()> {
 }
 
 fn address_of(broker: &MetadataResponseBroker) -> String {
-    let MetadataResponseBroker { host, port, .. } = broker;
-    if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
-}
-
-fn nonce() -> Result<String> {
-    let mut bytes = [0; 16];
-    std::fs::File::open("/dev/urandom")?.read_exact(&mut bytes)?;
-    Ok(format!("{:032x}", u128::from_ne_bytes(bytes)))
+    millrace_text::host_and_port(&broker.host, broker.port)
 }

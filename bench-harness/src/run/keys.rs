@@ -1,4 +1,4 @@
-//! Generates record keys with a configurable skew, and partitions them as Kafka's clients do.
+//! Generates record keys with a configurable skew.
 
 use std::str::FromStr;
 
@@ -64,53 +64,9 @@ pub fn key_text(number: u64, into: &mut Vec<u8>) {
     let _written = write!(into, "key-{number:08x}");
 }
 
-/// The partition of a key, as Kafka's Java client chooses it.
-pub fn partition_of(key: &[u8], partitions: u32) -> u32 {
-    (murmur2(key) & 0x7fff_ffff) % partitions.max(1)
-}
-
-/// MurmurHash2, 32 bits, with the seed that Kafka's clients use.
-fn murmur2(bytes: &[u8]) -> u32 {
-    const FACTOR: u32 = 0x5bd1_e995;
-    let length = u32::try_from(bytes.len()).unwrap_or(u32::MAX);
-    let mut hash = 0x9747_b28c_u32 ^ length;
-    let mut words = bytes.chunks_exact(4);
-    for word in &mut words {
-        let mut word = u32::from_le_bytes([word[0], word[1], word[2], word[3]]);
-        word = word.wrapping_mul(FACTOR);
-        word ^= word >> 24;
-        hash = hash.wrapping_mul(FACTOR) ^ word.wrapping_mul(FACTOR);
-    }
-    let rest = words.remainder();
-    for (index, byte) in rest.iter().enumerate() {
-        hash ^= u32::from(*byte) << (8 * index);
-    }
-    if !rest.is_empty() {
-        hash = hash.wrapping_mul(FACTOR);
-    }
-    hash ^= hash >> 13;
-    hash = hash.wrapping_mul(FACTOR);
-    hash ^ (hash >> 15)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn keys_go_where_kafkas_java_client_sends_them() {
-        // From the tests of Kafka's own hash.
-        for (key, hash) in [
-            ("21", -973_932_308_i32),
-            ("foobar", -790_332_482),
-            ("a-little-bit-long-string", -985_981_536),
-            ("a-little-bit-longer-string", -1_486_304_829),
-            ("lkjh234lh9fiuh90y23oiuhsafujhadof229phr9h19h89h8", -58_897_971),
-            ("abc", 479_470_107),
-        ] {
-            assert_eq!(murmur2(key.as_bytes()).cast_signed(), hash, "{key}");
-        }
-    }
 
     #[test]
     fn skewed_keys_are_used_as_zipf_says() {

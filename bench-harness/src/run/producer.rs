@@ -24,7 +24,7 @@ use millrace_uring::sys::{self, Poller};
 use super::batch::{Address, OpenBatch, produce_pieces};
 use super::broker::name_of;
 use super::content::{Content, NextLine};
-use super::keys::{key_text, partition_of};
+use super::keys::key_text;
 use super::leaders::Map;
 use super::ledger::Writings;
 use super::link::{Dials, Link};
@@ -343,8 +343,7 @@ impl Worker {
     /// The lane of a producer's next record. A batch there that has no room for it is closed.
     fn lane_with_room(&mut self, producer: usize, key: Option<&[u8]>, bytes: usize) -> usize {
         let partitions = self.shared.from.len();
-        let keyed =
-            key.map(|key| partition_of(key, u32::try_from(partitions).unwrap_or(1)) as usize);
+        let keyed = key.map(|key| millrace_client::partition_of(key, partitions));
         loop {
             let partition = keyed.unwrap_or(self.producers[producer].partition);
             let index = producer * partitions + partition;

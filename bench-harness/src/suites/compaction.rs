@@ -336,7 +336,7 @@ fn fill(client: &mut Client, options: &CompactionOptions) -> Result<()> {
         }
         let mut is_early = false;
         for (sent, length) in sent.drain(..) {
-            let response = client.receive::<ProduceRequest>(sent, PRODUCE_VERSION)?;
+            let response = client.receive::<ProduceRequest>(sent)?;
             let parts = response.responses.iter().flat_map(|topic| &topic.partition_responses);
             match parts.map(|part| part.error_code).find(|code| *code != 0) {
                 None => {}

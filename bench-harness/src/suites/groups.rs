@@ -123,7 +123,7 @@ fn commit(client: &mut Client, options: GroupLoadOptions) -> Result<()> {
             sent.push(client.send(&request, COMMIT_VERSION)?);
         }
         for sent in sent.drain(..) {
-            let response = client.receive::<OffsetCommitRequest>(sent, COMMIT_VERSION)?;
+            let response = client.receive::<OffsetCommitRequest>(sent)?;
             let mut parts = response.topics.iter().flat_map(|topic| &topic.partitions);
             ensure!(parts.all(|part| part.error_code == 0), "an offset commit failed");
         }

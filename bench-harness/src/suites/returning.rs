@@ -24,7 +24,7 @@ use crate::load::{BatchShape, build_batch};
 use crate::meter;
 use crate::run::broker::Broker;
 use crate::run::tape::histogram;
-use crate::security::Security;
+use crate::security::{Security, security_of};
 use crate::server::{Place, Server, Spec, free_port};
 use crate::stats::{estimate, median};
 
@@ -127,7 +127,7 @@ fn secured(spec: &Spec, directory: &Path) -> Result<(Spec, Security)> {
         ("ssl.truststore.location", &file("ca.pem")),
     ];
     let security =
-        Security::of(&properties.map(|(key, value)| (key.to_owned(), value.to_owned())).into())?;
+        security_of(&properties.map(|(key, value)| (key.to_owned(), value.to_owned())).into())?;
     Ok((spec, security))
 }
 

@@ -33,6 +33,7 @@ mod message;
 pub mod metadata_log;
 pub mod records;
 mod role;
+pub mod snapshot;
 mod vote;
 mod voters;
 pub mod wire;
@@ -58,6 +59,13 @@ pub use message::{
 pub use role::RoleName;
 use role::{Cause, Farewell, Role, Standing, Votes};
 pub use voters::{History, Voters};
+
+/// The directory of the metadata log within a log directory, named as in Kafka.
+pub const METADATA_DIRECTORY: &str = "__cluster_metadata-0";
+
+/// A joining node becomes a voter only while there are fewer voters than this. More would slow the log
+/// down and add little safety.
+pub const VOTERS_MAX: usize = 5;
 
 /// How far an offline recovery raises the epoch: more than the old voters can reach by elections.
 pub const RECOVERY_EPOCHS: i32 = 1 << 24;

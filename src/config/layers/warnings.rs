@@ -4,8 +4,8 @@ use millrace_replication::config_key::{Status, split_list};
 
 use super::{Inputs, OF_LISTENER, Origin, Statics, any_key, base_name};
 use crate::config::listeners::Listeners;
-use crate::config::nearest::nearest;
 use crate::config::tables::{BROKER, group_synonym, topic_synonym};
+use millrace_text::nearest;
 
 /// What holds because a file says nothing of it, and is not what the broker does without a file.
 pub(super) fn surprising_defaults(statics: &Statics, inputs: &Inputs<'_>) -> Vec<String> {

@@ -209,9 +209,9 @@ impl Supervisor<'_> {
         let start = &mut self.lifecycle.start;
         let from = start.replay_at;
         let Some(draft) = &mut start.draft else { return };
-        let replayed = result.map_err(|error| error.to_string()).and_then(|bytes| {
-            controller::replay(draft, from, &bytes).map_err(|error| error.to_string())
-        });
+        let replayed = result
+            .map_err(|error| error.to_string())
+            .and_then(|bytes| controller::replay(draft, from, &bytes));
         match replayed {
             Ok(next) if next > from => {
                 self.lifecycle.start.replay_at = next;

@@ -17,7 +17,8 @@ pub(crate) mod brokers;
 pub(crate) mod internal_topics;
 pub(crate) mod lead;
 pub(crate) mod quorum;
-pub(crate) mod snapshot;
+
+pub(crate) use millrace_quorum::snapshot::{self, replay};
 
 use std::collections::VecDeque;
 use std::path::PathBuf;
@@ -25,8 +26,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use millrace_engine::{
-    BatchBuilder, BatchFlags, BatchIter, BatchSpec, Log, LogEvent, Offset, ProducerRules,
-    ReadOutcome, RecordIter, ValidatedBatch,
+    BatchBuilder, BatchFlags, BatchSpec, Log, LogEvent, Offset, ProducerRules, ReadOutcome,
+    ValidatedBatch,
 };
 use millrace_io::ticket::Ticket;
 use millrace_io::{Completion, IoError, IoErrorKind, Now, Op, Token, WallMs};
@@ -36,7 +37,7 @@ use millrace_replication::controller::{
     self, Context, METADATA_VERSION, TokenLifetimes, TokenRefused,
 };
 use millrace_replication::random::Random;
-use millrace_replication::{BrokerId, Image, ImageDelta, ImageDraft, Record, ReplayError};
+use millrace_replication::{BrokerId, Image, ImageDelta, ImageDraft, Record};
 use millrace_wire::Uuid;
 
 use crate::config::View;
@@ -782,54 +783,4 @@ fn encode_controls(now: Now, records: &[ControlRecord]) -> ValidatedBatch {
 fn finish(builder: BatchBuilder) -> ValidatedBatch {
     let bytes = builder.build().expect("packing without a codec cannot fail");
     ValidatedBatch::own(bytes, ProducerRules::Numbered)
-}
-
-/// Why the metadata log cannot be read.
-#[derive(Debug)]
-pub(crate) enum MetadataError {
-    /// A batch or record is corrupt.
-    Damaged(String),
-    /// A record is inconsistent with the records before it.
-    Replay(ReplayError),
-}
-
-impl std::fmt::Display for MetadataError {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match self {
-            Self::Damaged(what) => f.write_str(what),
-            Self::Replay(error) => error.fmt(f),
-        }
-    }
-}
-
-/// Replays complete batches, including Raft control records, into `draft`, which already contains
-/// the records below `from`. Returns the offset after the last complete batch.
-pub(crate) fn replay(
-    draft: &mut ImageDraft,
-    from: i64,
-    bytes: &Bytes,
-) -> Result<i64, MetadataError> {
-    let mut next = from;
-    for batch in BatchIter::new(bytes) {
-        next = batch.header.next_offset().0;
-        let base = batch.header.base_offset.0;
-        for record in RecordIter::new(batch.records(), batch.header.record_count) {
-            let record = record.map_err(|error| MetadataError::Damaged(error.to_string()))?;
-            let offset = base + i64::from(record.offset_delta);
-            if offset < from {
-                continue;
-            }
-            let value = record.value.unwrap_or_default();
-            if batch.header.is_control() {
-                draft
-                    .replay_control(record.key.unwrap_or_default(), value)
-                    .map_err(|error| MetadataError::Damaged(error.to_string()))?;
-                continue;
-            }
-            let decoded =
-                Record::decode(value).map_err(|error| MetadataError::Damaged(error.to_string()))?;
-            draft.replay(offset, &decoded).map_err(MetadataError::Replay)?;
-        }
-    }
-    Ok(next)
 }

@@ -117,7 +117,7 @@ impl Observer {
     /// Replays a committed batch of the local log. `end` is its end offset and epoch.
     pub(super) fn take_committed(&mut self, end: (i64, i32), bytes: &Bytes) -> Result<(), String> {
         if end.0 > self.replayed.0 {
-            replay(&mut self.draft, self.replayed.0, bytes).map_err(|error| error.to_string())?;
+            replay(&mut self.draft, self.replayed.0, bytes)?;
             (self.end, self.replayed, self.is_ahead) = (end, end, true);
         }
         Ok(())
@@ -175,7 +175,7 @@ impl Observer {
         while let Some((end, bytes)) = self.held.front()
             && end.0 <= self.high_watermark
         {
-            replay(&mut self.draft, 0, bytes).map_err(|error| error.to_string())?;
+            replay(&mut self.draft, 0, bytes)?;
             (self.replayed, self.is_ahead) = (*end, true);
             self.held.pop_front();
         }

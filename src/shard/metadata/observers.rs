@@ -35,8 +35,6 @@ const OBSERVER_MS_MAX: u64 = 300_000;
 const OBSERVERS_MAX: usize = 4_096;
 /// How long a node's request to become a voter stays valid.
 const WANTED_MS: u64 = 3_000;
-/// Joining nodes become voters up to this number. More voters slow the log and add little safety.
-pub(crate) const VOTERS_MAX: usize = 5;
 
 #[derive(Debug)]
 struct Kept {
@@ -153,7 +151,7 @@ impl Metadata {
         wanting.insert(id, now);
         wanting.retain(|id, at| at.plus_ms(WANTED_MS) > now && voters.by_id(*id).is_none());
         let count = voters.all.len().max(1);
-        count < VOTERS_MAX && (count.is_multiple_of(2) || wanting.len() > 1)
+        count < millrace_quorum::VOTERS_MAX && (count.is_multiple_of(2) || wanting.len() > 1)
     }
 
     /// Whether this node is about to become a voter that the quorum needs before another may stop:
@@ -164,7 +162,7 @@ impl Metadata {
             // A first node that is the sole controller is not in any voter set.
             let count = voters.all.len().max(1);
             voters.by_id(BrokerId(cx.setup.node_id)).is_some()
-                || count < VOTERS_MAX && count.is_multiple_of(2)
+                || count < millrace_quorum::VOTERS_MAX && count.is_multiple_of(2)
         })
     }
 

@@ -16,7 +16,6 @@ use std::sync::Arc;
 use millrace_io::slab::Key;
 use millrace_io::{Completion, Computed, Op, Token, Work};
 
-use crate::cli::civil::instant_text;
 use crate::config::tls::{Store, TlsConfig};
 use crate::config::{ListenerSecurity, PeerConfig, View, topic_config};
 use crate::secured::{Files, ListenerTls, Made, MayDiffer};
@@ -25,6 +24,7 @@ use crate::shard::context::Context;
 use crate::shard::context::messages::MessageBatch;
 use crate::shard::context::tokens::CERTIFICATES_OWNER;
 use crate::shard::network::{Network, NetworkEvent, Timer};
+use millrace_text::format_timestamp;
 
 /// The interval between checks of the certificate files, in ms.
 const LOOK_MS: u64 = 10_000;
@@ -201,7 +201,7 @@ impl Network {
         if is_taken {
             for (secured, listener, made) in good {
                 let shown = made.shown();
-                let until = instant_text(shown.not_after.0);
+                let until = format_timestamp(shown.not_after.0);
                 cx.note(format!(
                     "listener {listener}: new connections are shown the certificate of {}, valid until {until}",
                     shown.subject

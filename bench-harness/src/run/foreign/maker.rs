@@ -14,7 +14,7 @@ use tokio::sync::mpsc::UnboundedSender;
 use super::books::{Books, Receipt};
 use crate::load::Noise;
 use crate::run::content::{NextLine, Pool};
-use crate::run::keys::{key_text, partition_of};
+use crate::run::keys::key_text;
 use crate::run::schedule::{Schedule, nanos};
 use crate::run::setup::Pace;
 use crate::run::stamp::Stamp;
@@ -121,7 +121,7 @@ impl Maker {
         let partition = plan.keys.draw(&mut self.noise).map_or(self.sticky[producer], |number| {
             let mut key = Vec::new();
             key_text(number, &mut key);
-            partition_of(&key, plan.partitions.unsigned_abs()) as usize
+            millrace_client::partition_of(&key, plan.partitions.unsigned_abs() as usize)
         });
         let index = producer * partitions + partition % partitions;
         let lane = &mut self.lanes[index];

@@ -1,0 +1,66 @@
+//! The cluster's list of drained brokers, `millrace.drained.nodes`. The controller adds no replicas to them.
+
+use std::collections::BTreeSet;
+
+use millrace_net::messages::describe_configs::{DescribeConfigsRequest, DescribeConfigsResource};
+use millrace_net::messages::incremental_alter_configs::{
+    AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest,
+};
+use millrace_replication::ResourceType;
+
+use crate::cluster::Cluster;
+use crate::error::{CliError, check};
+use crate::output;
+
+const SETTING: &str = "millrace.drained.nodes";
+
+/// Changes the list and returns it as it was. A failure is only a warning: an older controller does not know the
+/// setting, and does not add replicas either.
+pub(super) fn update(
+    cluster: &mut Cluster,
+    change: impl FnOnce(&mut BTreeSet<i32>),
+) -> BTreeSet<i32> {
+    let before = read(cluster).unwrap_or_default();
+    let mut after = before.clone();
+    change(&mut after);
+    if after != before
+        && let Err(error) = write(cluster, &after)
+    {
+        output::warn(&format!("{SETTING} was not updated: {}", error.what()));
+    }
+    before
+}
+
+fn read(cluster: &mut Cluster) -> Result<BTreeSet<i32>, CliError> {
+    let resource = DescribeConfigsResource {
+        resource_type: ResourceType::Broker.id(),
+        resource_name: String::new(),
+        configuration_keys: Some(vec![SETTING.to_owned()]),
+    };
+    let request = DescribeConfigsRequest { resources: vec![resource], ..Default::default() };
+    let configs = cluster.bootstrap.call(&request)?.results.into_iter().flat_map(|it| it.configs);
+    let value = configs.filter(|it| it.name == SETTING).find_map(|it| it.value).unwrap_or_default();
+    Ok(value.split(',').filter_map(|id| id.trim().parse().ok()).collect())
+}
+
+fn write(cluster: &mut Cluster, ids: &BTreeSet<i32>) -> Result<(), CliError> {
+    const SET: i8 = 0;
+    const DELETE: i8 = 1;
+    let ids: Vec<_> = ids.iter().map(ToString::to_string).collect();
+    let config = AlterableConfig {
+        name: SETTING.to_owned(),
+        config_operation: if ids.is_empty() { DELETE } else { SET },
+        value: (!ids.is_empty()).then(|| ids.join(",")),
+    };
+    let resource = AlterConfigsResource {
+        resource_type: ResourceType::Broker.id(),
+        resource_name: String::new(),
+        configs: vec![config],
+    };
+    let request =
+        IncrementalAlterConfigsRequest { resources: vec![resource], validate_only: false };
+    let responses = cluster.bootstrap.call(&request)?.responses;
+    responses
+        .iter()
+        .try_for_each(|it| check("the cluster", it.error_code, it.error_message.as_deref()))
+}

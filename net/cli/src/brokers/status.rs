@@ -1,0 +1,176 @@
+//! The brokers of a cluster as a table: what each has, and what a stop of it would do.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use millrace_net::messages::describe_cluster::DescribeClusterBroker;
+use millrace_net::messages::describe_configs::{DescribeConfigsRequest, DescribeConfigsResource};
+use millrace_net::messages::describe_quorum::ResponsePartitionData;
+use millrace_net::messages::metadata::MetadataResponse;
+use millrace_replication::ResourceType;
+use serde_json::{Value, json};
+
+use crate::cluster::Cluster;
+use crate::error::CliError;
+use crate::{Common, output};
+
+/// What a broker has of all partitions.
+#[derive(Clone, Copy, Debug, Default)]
+struct Share {
+    leads: u64,
+    replicas: u64,
+    lagging: u64,
+    /// Partitions that nobody else has in sync.
+    alone: u64,
+    /// Partitions of which the others in sync are too few for `acks=all`.
+    needed: u64,
+}
+
+/// Shows what each broker has.
+pub(super) fn show_brokers(common: &Common) -> Result<(), CliError> {
+    let mut cluster = common.connect()?;
+    let shares = shares(&cluster.metadata(None)?, &BTreeMap::new());
+    let row = |it: &DescribeClusterBroker| cells(it, shares.get(&it.broker_id));
+    let rows = cluster.bootstrap.describe_cluster()?.brokers.iter().map(row).collect();
+    common.output().rows(&COLUMNS, rows, "no brokers")
+}
+
+/// The same with what would come to a halt without each, and its part in the quorum.
+pub(super) fn show_status(common: &Common) -> Result<(), CliError> {
+    let mut cluster = common.connect()?;
+    let metadata = cluster.metadata(None)?;
+    let shares = shares(&metadata, &min_isrs(&mut cluster, &metadata)?);
+    let brokers = cluster.bootstrap.describe_cluster()?.brokers;
+    cluster.bootstrap.set_timeout(ELECTION_TIME_MAX)?;
+    // Whoever may not ask for the quorum is shown the rest.
+    let quorum = cluster.bootstrap.describe_quorum().ok().flatten();
+    let row = |broker: &DescribeClusterBroker| {
+        let share = shares.get(&broker.broker_id);
+        let mut row = cells(broker, share);
+        row.push(json!(share.map_or(0, |it| it.alone)));
+        row.push(json!(share.map_or(0, |it| it.needed)));
+        row.push(json!(quorum.as_ref().and_then(|it| part_in(it, &brokers, broker.broker_id))));
+        row
+    };
+    let names = [&COLUMNS[..], &["halt without it", "no acks=all without it", "quorum"]].concat();
+    common.output().rows(&names, brokers.iter().map(row).collect(), "no brokers")?;
+    if !common.output().is_json() {
+        warn_of_single_copies(&metadata, quorum.as_ref(), brokers.len());
+    }
+    if cluster.bootstrap.is_lost() {
+        return Err(CliError::refused("nobody controls the cluster: this is as it was known last")
+            .hint("more than half of the nodes that vote have to be up, and to reach each other"));
+    }
+    Ok(())
+}
+
+/// Names the data that the loss of one disk would destroy.
+fn warn_of_single_copies(
+    metadata: &MetadataResponse,
+    quorum: Option<&ResponsePartitionData>,
+    brokers: usize,
+) {
+    const NAMES_MAX: usize = 10;
+    if brokers < 2 {
+        return;
+    }
+    let single = metadata
+        .topics
+        .iter()
+        .filter(|topic| topic.partitions.iter().any(|it| it.replica_nodes.len() == 1));
+    let names: Vec<_> = single.filter_map(|topic| topic.name.as_deref()).collect();
+    if !names.is_empty() {
+        let more = if names.len() > NAMES_MAX { ", ..." } else { "" };
+        output::warn(&format!(
+            "{} topics have partitions with a single replica: {}{more}; millrace cluster balance --replicas {} \
+             --execute adds replicas",
+            names.len(),
+            names[..names.len().min(NAMES_MAX)].join(", "),
+            brokers.min(3)
+        ));
+    }
+    if let Some([only]) = quorum.map(|it| &it.current_voters[..]) {
+        output::warn(&format!(
+            "node {} is the only voter, so the cluster has no controller while it is down",
+            only.replica_id
+        ));
+    }
+}
+
+fn cells(broker: &DescribeClusterBroker, share: Option<&Share>) -> Vec<Value> {
+    let share = share.copied().unwrap_or_default();
+    vec![
+        json!(broker.broker_id),
+        json!(format!("{}:{}", broker.host, broker.port)),
+        json!(broker.rack),
+        json!(if broker.is_fenced { "fenced" } else { "serving" }),
+        json!(share.leads),
+        json!(share.replicas),
+        json!(share.lagging),
+    ]
+}
+
+/// - `min_isrs`: by topic; 1 for those that it lacks.
+fn shares(metadata: &MetadataResponse, min_isrs: &BTreeMap<String, usize>) -> BTreeMap<i32, Share> {
+    let mut shares: BTreeMap<i32, Share> = BTreeMap::new();
+    for topic in &metadata.topics {
+        let min_isr = topic.name.as_ref().and_then(|name| min_isrs.get(name)).map_or(1, |it| *it);
+        for partition in &topic.partitions {
+            let isr = &partition.isr_nodes;
+            let has_none_to_spare = isr.len() <= min_isr.min(partition.replica_nodes.len());
+            shares.entry(partition.leader_id).or_default().leads += 1;
+            for replica in &partition.replica_nodes {
+                let share = shares.entry(*replica).or_default();
+                share.replicas += 1;
+                share.lagging += u64::from(!isr.contains(replica));
+                share.alone += u64::from(*isr == [*replica]);
+                share.needed += u64::from(has_none_to_spare && isr.contains(replica));
+            }
+        }
+    }
+    shares
+}
+
+/// `min.insync.replicas` of the topics of which it is told.
+fn min_isrs(
+    cluster: &mut Cluster,
+    metadata: &MetadataResponse,
+) -> Result<BTreeMap<String, usize>, CliError> {
+    let names = metadata.topics.iter().filter_map(|topic| topic.name.clone());
+    let resources: Vec<_> = names
+        .map(|resource_name| DescribeConfigsResource {
+            resource_type: ResourceType::Topic.id(),
+            resource_name,
+            configuration_keys: Some(vec!["min.insync.replicas".to_owned()]),
+        })
+        .collect();
+    let mut found = BTreeMap::new();
+    for some in resources.chunks(TOPICS_A_REQUEST) {
+        let request = DescribeConfigsRequest { resources: some.to_vec(), ..Default::default() };
+        found.extend(cluster.bootstrap.call(&request)?.results.into_iter().filter_map(|it| {
+            Some((it.resource_name, it.configs.first()?.value.as_ref()?.parse().ok()?))
+        }));
+    }
+    Ok(found)
+}
+
+/// What a broker is to the quorum, if anything. Voters that are no brokers count as up.
+fn part_in(
+    quorum: &ResponsePartitionData,
+    brokers: &[DescribeClusterBroker],
+    id: i32,
+) -> Option<String> {
+    let voters = &quorum.current_voters;
+    voters.iter().find(|voter| voter.replica_id == id)?;
+    let is_down = |other| brokers.iter().any(|it| it.broker_id == other && it.is_fenced);
+    let staying = voters.iter().filter(|it| it.replica_id != id && !is_down(it.replica_id));
+    let part = if quorum.leader_id == id { "controls" } else { "votes" };
+    let need = if staying.count() * 2 > voters.len() { "" } else { ", no majority without it" };
+    Some(format!("{part}{need}"))
+}
+
+const COLUMNS: [&str; 7] =
+    ["broker", "address", "rack", "state", "leads", "replicas", "not in sync"];
+const TOPICS_A_REQUEST: usize = 1_000;
+/// A question for the controller waits until there is one.
+const ELECTION_TIME_MAX: Duration = Duration::from_secs(6);

@@ -1,0 +1,181 @@
+//! Takes a broker's vote in the metadata quorum away, and gives it back, without losing the majority.
+
+use std::time::{Duration, Instant};
+
+use millrace_net::ErrorCode;
+use millrace_net::messages::add_raft_voter::AddRaftVoterRequest;
+use millrace_net::messages::describe_quorum::{ReplicaState, ResponsePartitionData};
+use millrace_net::messages::remove_raft_voter::RemoveRaftVoterRequest;
+use millrace_wire::Uuid;
+
+use crate::cluster::Cluster;
+use crate::error::{CliError, check};
+use crate::{Common, output};
+use millrace_quorum::VOTERS_MAX;
+
+/// How long a reply from the controller may take. A broker holds the request while there is no controller.
+const CONTROLLER_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a change of the voters is retried.
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(20);
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
+
+/// The removal of a vote.
+#[derive(Debug)]
+pub(super) struct Removal {
+    voter: i32,
+    /// The broker that gets a vote first, because `voter` is the only one.
+    successor: Option<ReplicaState>,
+}
+
+/// Plans to remove a broker's vote. Returns `None` if it has none, and an error if no majority would be left.
+pub(super) fn plan_removal(cluster: &mut Cluster, voter: i32) -> Result<Option<Removal>, CliError> {
+    let Some(quorum) = quorum(cluster)? else { return Ok(None) };
+    let Some(own) = quorum.current_voters.iter().find(|it| it.replica_id == voter) else {
+        return Ok(None);
+    };
+    let brokers = cluster.bootstrap.describe_cluster()?.brokers;
+    let is_fenced = |id| brokers.iter().find(|it| it.broker_id == id).map(|it| it.is_fenced);
+    let others: Vec<_> =
+        quorum.current_voters.iter().map(|it| it.replica_id).filter(|id| *id != voter).collect();
+    if others.is_empty() {
+        let running = quorum
+            .observers
+            .into_iter()
+            .filter(|it| it.replica_id != voter && is_fenced(it.replica_id) == Some(false));
+        let successor = running.max_by_key(|it| it.last_fetch_timestamp).ok_or_else(|| {
+            CliError::refused(format!(
+                "broker {voter} is the only voter, and no other broker is running"
+            ))
+        })?;
+        return Ok(Some(Removal { voter, successor: Some(successor) }));
+    }
+    if own.replica_directory_id == Uuid::ZERO {
+        // The voters are fixed by controller.quorum.voters.
+        return Ok(None);
+    }
+    let down: Vec<_> = others.iter().filter(|id| is_fenced(**id) == Some(true)).collect();
+    if down.len() * 2 >= others.len() {
+        let what = format!(
+            "without broker {voter}, too few voters would be running to elect a controller"
+        );
+        return Err(
+            CliError::refused(what).hint(format!("start or remove these voters first: {down:?}"))
+        );
+    }
+    Ok(Some(Removal { voter, successor: None }))
+}
+
+impl Removal {
+    /// Shows the change, and makes it if `execute` is set.
+    pub(super) fn show_or_do(
+        &self,
+        common: &Common,
+        cluster: &mut Cluster,
+        execute: bool,
+    ) -> Result<(), CliError> {
+        let is_removed = execute && self.apply(cluster)?;
+        if common.output().is_json() || execute && !is_removed {
+            return Ok(());
+        }
+        let verb = if execute { "no longer votes" } else { "will no longer vote" };
+        output::line(&format!("broker {} {verb} in the metadata quorum", self.voter))
+    }
+
+    /// Makes the change. Returns false if the cluster's voters cannot be handed to a broker.
+    pub(super) fn apply(&self, cluster: &mut Cluster) -> Result<bool, CliError> {
+        if let Some(successor) = &self.successor
+            && !add(cluster, successor)?
+        {
+            output::warn(&format!(
+                "broker {} stays the only controller and must keep running",
+                self.voter
+            ));
+            return Ok(false);
+        }
+        retry(cluster, self.voter, |cluster, quorum| {
+            let voter = quorum.current_voters.iter().find(|it| it.replica_id == self.voter);
+            let Some(voter) = voter else { return Ok(0) };
+            let request = RemoveRaftVoterRequest {
+                cluster_id: None,
+                voter_id: self.voter,
+                voter_directory_id: voter.replica_directory_id,
+            };
+            Ok(cluster.bootstrap.call(&request)?.error_code)
+        })?;
+        Ok(true)
+    }
+}
+
+/// Gives a broker that was drained its vote back, if the number of voters is even.
+pub(super) fn restore(cluster: &mut Cluster, broker: i32) -> Result<(), CliError> {
+    let Some(quorum) = quorum(cluster)? else { return Ok(()) };
+    let count = quorum.current_voters.len();
+    let candidates = quorum.observers.iter().filter(|it| it.replica_id == broker);
+    match candidates.max_by_key(|it| it.last_fetch_timestamp) {
+        Some(it) if count.is_multiple_of(2) && count < VOTERS_MAX => add(cluster, it).map(drop),
+        Some(_) | None => Ok(()),
+    }
+}
+
+/// Gives a broker a vote. Returns false if only controllers may vote in this cluster.
+fn add(cluster: &mut Cluster, observer: &ReplicaState) -> Result<bool, CliError> {
+    let request = AddRaftVoterRequest {
+        cluster_id: None,
+        timeout_ms: 10_000,
+        voter_id: observer.replica_id,
+        voter_directory_id: observer.replica_directory_id,
+        ..AddRaftVoterRequest::default()
+    };
+    let added = retry(cluster, observer.replica_id, |cluster, quorum| {
+        let is_voter = quorum.current_voters.iter().any(|it| it.replica_id == request.voter_id);
+        Ok(if is_voter { 0 } else { cluster.bootstrap.call(&request)?.error_code })
+    });
+    match added {
+        Err(error)
+            if matches!(
+                error.code,
+                Some(ErrorCode::UnsupportedVersion | ErrorCode::InvalidRequest)
+            ) =>
+        {
+            Ok(false)
+        }
+        other => other.map(|()| true),
+    }
+}
+
+/// Repeats a change, which returns an error code, while another change or an election is in progress.
+fn retry(
+    cluster: &mut Cluster,
+    broker: i32,
+    change: impl Fn(&mut Cluster, &ResponsePartitionData) -> Result<i16, CliError>,
+) -> Result<(), CliError> {
+    let transient = [
+        ErrorCode::RequestTimedOut,
+        ErrorCode::NotLeaderOrFollower,
+        ErrorCode::NotController,
+        // A leader that removes its own vote resigns, and the request is repeated at its successor.
+        ErrorCode::VoterNotFound,
+    ];
+    let started = Instant::now();
+    loop {
+        let quorum = quorum(cluster)?.filter(|it| it.error_code == 0);
+        let code = quorum.map_or(Ok(transient[0].code()), |it| change(cluster, &it))?;
+        if transient.iter().all(|it| it.code() != code) || started.elapsed() > CHANGE_TIMEOUT {
+            return check(format_args!("the vote of broker {broker}"), code, None);
+        }
+        std::thread::sleep(RETRY_PAUSE);
+    }
+}
+
+/// The state of the quorum. Fails soon if there is no controller.
+fn quorum(cluster: &mut Cluster) -> Result<Option<ResponsePartitionData>, CliError> {
+    cluster.bootstrap.set_timeout(CONTROLLER_TIMEOUT)?;
+    let quorum = cluster.bootstrap.describe_quorum();
+    if cluster.bootstrap.is_lost() {
+        return Err(CliError::refused("the cluster has no active controller").hint(
+            "start a majority of the voters; if they are lost for good, see millrace cluster recover --help",
+        ));
+    }
+    cluster.bootstrap.set_timeout(Duration::from_mins(1))?;
+    Ok(quorum?)
+}

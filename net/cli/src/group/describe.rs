@@ -1,0 +1,310 @@
+//! `millrace group describe`: who reads which partition, and how far behind that is.
+
+use std::collections::BTreeMap;
+
+use clap::Args;
+use millrace_net::ErrorCode;
+use millrace_net::messages::consumer_group_describe::ConsumerGroupDescribeRequest;
+use millrace_net::messages::describe_groups::DescribeGroupsRequest;
+use millrace_wire::{Reader, WireError};
+use serde_json::{Value, json};
+
+use super::{committed, coordinator, listed};
+use crate::Common;
+use crate::cluster::Cluster;
+use crate::error::{CliError, Failures, check};
+use crate::offsets::{EARLIEST, LATEST, known_offsets};
+use crate::output::{self, objects, table};
+
+/// See the file's head.
+#[derive(Debug, Args)]
+pub struct Describe {
+    /// The groups.
+    #[arg(required = true)]
+    names: Vec<String>,
+    /// Only the members, each with its partitions.
+    #[arg(long)]
+    members: bool,
+    #[command(flatten)]
+    common: Common,
+}
+
+const OFFSET_COLUMNS: [&str; 8] =
+    ["topic", "partition", "committed", "high_watermark", "lag", "member", "host", "client"];
+const MEMBER_COLUMNS: [&str; 5] = ["member", "client", "host", "instance", "partitions"];
+
+/// A group of either protocol.
+struct Group {
+    state: String,
+    /// The protocol or the assignor that it uses.
+    protocol: String,
+    members: Vec<Member>,
+}
+
+struct Member {
+    id: String,
+    client: String,
+    host: String,
+    instance: Option<String>,
+    /// Partitions by topic.
+    assigned: Vec<(String, Vec<i32>)>,
+}
+
+/// A partition that a group has committed an offset for, or that a member has.
+#[derive(Default)]
+struct Position {
+    committed: Option<i64>,
+    high_watermark: Option<i64>,
+    lag: Option<i64>,
+    /// Place among the members.
+    reader: Option<usize>,
+}
+
+type Positions = BTreeMap<(String, i32), Position>;
+
+impl Describe {
+    /// Does it. A group that is not there is told of, and the others are shown all the same.
+    pub(super) fn run(self) -> Result<(), CliError> {
+        let mut cluster = self.common.connect()?;
+        let (mut values, mut failed) = (Vec::new(), Failures::default());
+        for name in &self.names {
+            match self.one(&mut cluster, name) {
+                Ok(value) => values.extend(value),
+                Err(error) => failed.keep(error)?,
+            }
+        }
+        if self.common.output().is_json() && !values.is_empty() {
+            output::json(&Value::Array(values))?;
+        }
+        failed.end()
+    }
+
+    /// Shows a group, or gives it as JSON.
+    fn one(&self, cluster: &mut Cluster, name: &str) -> Result<Option<Value>, CliError> {
+        let node = coordinator(cluster, name)?;
+        let group = described(cluster, node, name)?;
+        let committed = committed(cluster, node, name)?;
+        if group.state == "Dead" && committed.is_empty() {
+            return Err(missing(name));
+        }
+        let positions = positions(cluster, &group.members, &committed)?;
+        if self.common.output().is_json() {
+            return Ok(Some(group_json(name, node, &group, &positions)));
+        }
+        let (state, count) = (&group.state, group.members.len());
+        output::line(&format!("group {name}  {state}  coordinator {node}  {count} members"))?;
+        if count > 0 {
+            output::line(&table(&MEMBER_COLUMNS, &member_rows(&group.members)))?;
+        }
+        if !positions.is_empty() && !self.members {
+            let rows: Vec<_> = positions.iter().map(|it| row(it, &group.members)).collect();
+            output::line(&table(&OFFSET_COLUMNS, &rows))?;
+        }
+        Ok(None)
+    }
+}
+
+fn member_rows(members: &[Member]) -> Vec<Vec<Value>> {
+    let assigned = |(topic, partitions): &(String, Vec<i32>)| {
+        let partitions: Vec<String> = partitions.iter().map(i32::to_string).collect();
+        format!("{topic}({})", partitions.join(","))
+    };
+    let row = |it: &Member| {
+        let assigned: Vec<String> = it.assigned.iter().map(assigned).collect();
+        vec![json!(it.id), json!(it.client), json!(it.host), json!(it.instance), json!(assigned)]
+    };
+    members.iter().map(row).collect()
+}
+
+/// As [`OFFSET_COLUMNS`].
+fn row(((topic, index), it): (&(String, i32), &Position), members: &[Member]) -> Vec<Value> {
+    let reader = it.reader.map(|at| &members[at]);
+    vec![
+        json!(topic),
+        json!(index),
+        json!(it.committed),
+        json!(it.high_watermark),
+        json!(it.lag),
+        json!(reader.map(|member| &member.id)),
+        json!(reader.map(|member| &member.host)),
+        json!(reader.map(|member| &member.client)),
+    ]
+}
+
+/// `offsets` holds what was committed; a member's partitions stand beside the member, those without
+/// a committed offset, too.
+fn group_json(name: &str, node: i32, group: &Group, positions: &Positions) -> Value {
+    let rows = |keep: &dyn Fn(&Position) -> bool, columns: usize| {
+        let kept = positions.iter().filter(|(_, it)| keep(it));
+        let row = |it| row(it, &group.members).into_iter().take(columns).collect();
+        objects(&OFFSET_COLUMNS[..columns], kept.map(row).collect())
+    };
+    let member = |(at, it): (usize, &Member)| {
+        json!({
+            "member": it.id,
+            "client": it.client,
+            "host": it.host,
+            "instance": it.instance,
+            "partitions": rows(&|position| position.reader == Some(at), 5),
+        })
+    };
+    json!({
+        "group": name,
+        "state": group.state,
+        "protocol": group.protocol,
+        "coordinator": node,
+        "members": group.members.iter().enumerate().map(member).collect::<Vec<_>>(),
+        "offsets": rows(&|position| position.committed.is_some(), OFFSET_COLUMNS.len()),
+    })
+}
+
+/// Asks by the API of the group's own protocol.
+fn described(cluster: &mut Cluster, node: i32, name: &str) -> Result<Group, CliError> {
+    let kind = listed(cluster, node, name)?.map(|group| group.group_type.to_ascii_lowercase());
+    if kind.as_deref() == Some("consumer")
+        && cluster.node(node)?.supports::<ConsumerGroupDescribeRequest>()
+    {
+        return consumer_group(cluster, node, name);
+    }
+    let request =
+        DescribeGroupsRequest { groups: vec![name.to_owned()], ..DescribeGroupsRequest::default() };
+    let response = cluster.node(node)?.call(&request)?;
+    let group = response.groups.into_iter().next().ok_or_else(|| nothing_on(node, name))?;
+    if group.error_code == ErrorCode::GroupIdNotFound.code() {
+        return Err(missing(name));
+    }
+    check(format_args!("group {name}"), group.error_code, group.error_message.as_deref())?;
+    let members = group.members.into_iter().map(|member| Member {
+        id: member.member_id,
+        client: member.client_id,
+        host: member.client_host,
+        instance: member.group_instance_id,
+        // Members of another protocol type than `consumer` have something else there.
+        assigned: assigned(&member.member_assignment).unwrap_or_default(),
+    });
+    Ok(Group {
+        members: members.collect(),
+        state: group.group_state,
+        protocol: group.protocol_data,
+    })
+}
+
+/// A group of the protocol of KIP-848.
+fn consumer_group(cluster: &mut Cluster, node: i32, name: &str) -> Result<Group, CliError> {
+    let request = ConsumerGroupDescribeRequest {
+        group_ids: vec![name.to_owned()],
+        ..ConsumerGroupDescribeRequest::default()
+    };
+    let response = cluster.node(node)?.call(&request)?;
+    let group = response.groups.into_iter().next().ok_or_else(|| nothing_on(node, name))?;
+    if group.error_code == ErrorCode::GroupIdNotFound.code() {
+        return Err(missing(name));
+    }
+    check(format_args!("group {name}"), group.error_code, group.error_message.as_deref())?;
+    let members = group.members.into_iter().map(|member| {
+        let topics = member.assignment.topic_partitions.into_iter();
+        Member {
+            id: member.member_id,
+            client: member.client_id,
+            host: member.client_host,
+            instance: member.instance_id,
+            assigned: topics.map(|topic| (topic.topic_name, topic.partitions)).collect(),
+        }
+    });
+    Ok(Group {
+        members: members.collect(),
+        state: group.group_state,
+        protocol: group.assignor_name,
+    })
+}
+
+/// In the words of Kafka's tool.
+fn missing(name: &str) -> CliError {
+    CliError::refused(format!("Consumer group '{name}' does not exist."))
+        .hint("see `millrace group list`")
+}
+
+fn nothing_on(node: i32, name: &str) -> CliError {
+    CliError::refused(format!("broker {node}: nothing on group {name}"))
+}
+
+/// The partitions that the leader of a classic group gave a consumer. Source: Kafka's
+/// `ConsumerProtocolAssignment`.
+fn assigned(bytes: &[u8]) -> Result<Vec<(String, Vec<i32>)>, WireError> {
+    let mut reader = Reader::new(bytes);
+    let _version = reader.i16()?;
+    let mut topics = Vec::new();
+    for _ in 0..reader.array_count(6)?.unwrap_or(0) {
+        let name = reader.nullable_string()?.unwrap_or_default().to_owned();
+        let count = reader.array_count(4)?.unwrap_or(0);
+        let partitions = (0..count).map(|_| reader.i32()).collect::<Result<_, _>>()?;
+        topics.push((name, partitions));
+    }
+    Ok(topics)
+}
+
+/// All partitions that the group has to do with.
+fn positions(
+    cluster: &mut Cluster,
+    members: &[Member],
+    committed: &BTreeMap<String, BTreeMap<i32, i64>>,
+) -> Result<Positions, CliError> {
+    let mut positions = Positions::new();
+    for (topic, partitions) in committed {
+        for (index, offset) in partitions {
+            let position = Position { committed: Some(*offset), ..Position::default() };
+            positions.insert((topic.clone(), *index), position);
+        }
+    }
+    for (at, member) in members.iter().enumerate() {
+        for (topic, partitions) in &member.assigned {
+            for index in partitions {
+                positions.entry((topic.clone(), *index)).or_default().reader = Some(at);
+            }
+        }
+    }
+    let mut by_topic: BTreeMap<String, Vec<i32>> = BTreeMap::new();
+    for (topic, index) in positions.keys() {
+        by_topic.entry(topic.clone()).or_default().push(*index);
+    }
+    for (name, wanted) in by_topic {
+        // A topic that is gone has no ends; its commits are shown all the same.
+        let Ok(topic) = cluster.topic(&name, false) else { continue };
+        let (starts, _) = known_offsets(cluster, &topic, &wanted, EARLIEST)?;
+        let (ends, _) = known_offsets(cluster, &topic, &wanted, LATEST)?;
+        for index in wanted {
+            let position = positions.entry((name.clone(), index)).or_default();
+            let (start, end) = (starts.get(&index).copied(), ends.get(&index).copied());
+            position.high_watermark = end;
+            position.lag = lag(position.committed, start, end);
+        }
+    }
+    Ok(positions)
+}
+
+/// Records that are still to be read: what was deleted before it was read is none of them.
+fn lag(committed: Option<i64>, start: Option<i64>, end: Option<i64>) -> Option<i64> {
+    Some((end? - committed?.max(start.unwrap_or(0))).max(0))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lag_counts_no_deleted_records() {
+        assert_eq!(lag(Some(10), Some(0), Some(1_000)), Some(990));
+        assert_eq!(lag(Some(10), Some(400), Some(1_000)), Some(600));
+        assert_eq!(lag(Some(10), Some(1_000), Some(1_000)), Some(0));
+        assert_eq!(lag(Some(1_001), Some(0), Some(1_000)), Some(0));
+        assert_eq!(lag(None, Some(0), Some(1_000)), None);
+    }
+
+    #[test]
+    fn an_assignment_is_read_as_kafkas_consumers_write_it() {
+        // Version 3, topic "t" with partitions 0 and 2, no user data.
+        let bytes = b"\0\x03\0\0\0\x01\0\x01t\0\0\0\x02\0\0\0\0\0\0\0\x02\xff\xff\xff\xff";
+        assert_eq!(assigned(bytes), Ok(vec![("t".to_owned(), vec![0, 2])]));
+        assert!(assigned(b"").is_err());
+    }
+}

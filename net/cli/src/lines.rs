@@ -1,0 +1,263 @@
+//! Input in whole lines, read by a thread of its own so that whoever waits for lines can time out,
+//! and ended in order by SIGINT and SIGTERM.
+//!
+//! Memory is bounded for any input: few blocks wait, and a line that is longer than a request may
+//! be is counted, not kept.
+
+use std::fs::File;
+use std::io::{self, Read};
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
+use std::thread;
+use std::time::Duration;
+
+use millrace_uring::sys::{block_stop_signals, wait_stop_signal};
+
+use super::error::CliError;
+
+/// Bytes asked for at once.
+const READ_BYTES: usize = 256 << 10;
+/// Blocks of lines that wait at most.
+const BLOCKS_MAX: usize = 2;
+/// The longest line that is kept, bytes: what a broker takes as one request by default. Kafka:
+/// socket.request.max.bytes.
+const LINE_BYTES_MAX: usize = 100 << 20;
+/// After a signal, how long lines that were read may take to get here.
+const STOP_TIMEOUT: Duration = Duration::from_millis(200);
+
+/// What came.
+#[derive(Debug)]
+pub(crate) enum Input {
+    /// Whole lines, each ended by a line feed but perhaps the very last.
+    Lines(Vec<u8>),
+    /// One line that was too long to be kept.
+    TooLong {
+        /// Its length.
+        bytes: u64,
+    },
+    /// Nothing within the time.
+    Quiet,
+    /// The end, or a signal that means it.
+    End,
+}
+
+#[derive(Debug)]
+enum Piece {
+    Input(Input),
+    Failed(io::Error),
+    Signal,
+}
+
+/// What the threads tell each other.
+#[derive(Debug, Default)]
+struct Shared {
+    is_stopping: AtomicBool,
+    /// Bytes of a line whose end has not come.
+    unfinished: AtomicU64,
+}
+
+/// See the file's head.
+#[derive(Debug)]
+pub(crate) struct Lines {
+    pieces: Receiver<Piece>,
+    shared: Arc<Shared>,
+    name: String,
+    /// Bytes there are, if it is a file.
+    pub(crate) bytes: Option<u64>,
+}
+
+impl Lines {
+    /// Reads a file, or standard input, which is called `-`, too.
+    ///
+    /// The first SIGINT or SIGTERM ends the input, so that what was read can be sent; the second
+    /// ends the process after `last_words`. Call it before any thread is made.
+    pub(crate) fn open(
+        path: Option<&Path>,
+        last_words: impl Fn() + Send + 'static,
+    ) -> Result<Self, CliError> {
+        let path = path.filter(|path| *path != Path::new("-"));
+        let name = path.map_or("standard input".to_owned(), |path| path.display().to_string());
+        let refuse = |error: io::Error| CliError::refused(format!("--file {name}: {error}"));
+        let file = path.map(File::open).transpose().map_err(refuse)?;
+        let metadata = file.as_ref().map(File::metadata).transpose().map_err(refuse)?;
+        if metadata.as_ref().is_some_and(std::fs::Metadata::is_dir) {
+            return Err(CliError::refused(format!("--file {name} is a folder")));
+        }
+        let bytes = metadata.filter(std::fs::Metadata::is_file).map(|metadata| metadata.len());
+        block_stop_signals().map_err(|error| CliError::refused(format!("signals: {error}")))?;
+        let (sender, pieces) = sync_channel(BLOCKS_MAX);
+        let shared = Arc::new(Shared::default());
+        let (signalled, wake) = (Arc::clone(&shared), sender.clone());
+        thread::spawn(move || on_signals(&signalled, &wake, last_words));
+        let seen = Arc::clone(&shared);
+        thread::spawn(move || {
+            let last = match file {
+                Some(file) => pump(file, LINE_BYTES_MAX, &sender, &seen),
+                None => pump(io::stdin(), LINE_BYTES_MAX, &sender, &seen),
+            };
+            // Nobody listens any more: the command failed and is about to end.
+            let _ = sender.send(last);
+        });
+        Ok(Self { pieces, shared, name, bytes })
+    }
+
+    /// Waits for lines, for `timeout` at most if it is given.
+    pub(crate) fn next(&self, timeout: Option<Duration>) -> Result<Input, CliError> {
+        loop {
+            let is_stopping = self.is_stopped();
+            let timeout = if is_stopping { Some(STOP_TIMEOUT) } else { timeout };
+            let received = match timeout {
+                Some(timeout) => self.pieces.recv_timeout(timeout),
+                None => self.pieces.recv().map_err(|_| RecvTimeoutError::Disconnected),
+            };
+            return match received {
+                Ok(Piece::Input(input)) => Ok(input),
+                Ok(Piece::Failed(error)) => {
+                    Err(CliError::refused(format!("{}: {error}", self.name)))
+                }
+                Ok(Piece::Signal) => continue,
+                Err(RecvTimeoutError::Timeout) if !is_stopping => Ok(Input::Quiet),
+                Err(RecvTimeoutError::Timeout | RecvTimeoutError::Disconnected) => Ok(Input::End),
+            };
+        }
+    }
+
+    /// True once a signal has ended the input before its end.
+    pub(crate) fn is_stopped(&self) -> bool {
+        self.shared.is_stopping.load(Ordering::Acquire)
+    }
+
+    /// Bytes that were read of a line whose end has not come.
+    pub(crate) fn unfinished_bytes(&self) -> u64 {
+        self.shared.unfinished.load(Ordering::Acquire)
+    }
+}
+
+fn on_signals(shared: &Shared, wake: &SyncSender<Piece>, last_words: impl Fn()) {
+    if wait_stop_signal().is_err() {
+        return;
+    }
+    shared.is_stopping.store(true, Ordering::Release);
+    // If there is no room for it, nobody sleeps who would have to be woken.
+    let _ = wake.try_send(Piece::Signal);
+    if let Ok(signal) = wait_stop_signal() {
+        last_words();
+        std::process::exit(128 + signal);
+    }
+}
+
+/// Reads until the end, a failure or a signal, and gives the last piece.
+fn pump(
+    mut source: impl Read,
+    line_bytes_max: usize,
+    pieces: &SyncSender<Piece>,
+    shared: &Shared,
+) -> Piece {
+    let mut held: Vec<u8> = Vec::new();
+    // Bytes of a line that is too long to be held.
+    let mut skipped = 0_u64;
+    while !shared.is_stopping.load(Ordering::Acquire) {
+        let mut from = held.len();
+        held.resize(from + READ_BYTES, 0);
+        let read = source.read(&mut held[from..]);
+        held.truncate(from + read.as_ref().map_or(0, |bytes| *bytes));
+        let is_end = match read {
+            Ok(bytes) => bytes == 0,
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => false,
+            Err(error) => return Piece::Failed(error),
+        };
+        if skipped > 0 {
+            let end = held.iter().position(|byte| *byte == b'\n');
+            skipped += end.unwrap_or(held.len()) as u64;
+            held.drain(..end.map_or(held.len(), |at| at + 1));
+            if end.is_none() && !is_end {
+                continue;
+            }
+            let bytes = std::mem::take(&mut skipped);
+            if pieces.send(Piece::Input(Input::TooLong { bytes })).is_err() {
+                break;
+            }
+            from = 0;
+        }
+        let new = &held[from..];
+        let last_end = new.iter().rposition(|byte| *byte == b'\n').map_or(0, |at| from + at + 1);
+        let whole_bytes = if is_end { held.len() } else { last_end };
+        if whole_bytes > 0 {
+            let rest = held.split_off(whole_bytes);
+            let whole = std::mem::replace(&mut held, rest);
+            if pieces.send(Piece::Input(Input::Lines(whole))).is_err() {
+                break;
+            }
+        }
+        shared.unfinished.store(held.len() as u64, Ordering::Release);
+        if is_end {
+            break;
+        }
+        if held.len() > line_bytes_max {
+            skipped = held.len() as u64;
+            held = Vec::new();
+        }
+    }
+    Piece::Input(Input::End)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Gives out its text in small pieces.
+    struct Dribble<'a>(&'a [u8]);
+
+    impl Read for Dribble<'_> {
+        fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+            let bytes = self.0.len().min(3);
+            buffer[..bytes].copy_from_slice(&self.0[..bytes]);
+            self.0 = &self.0[bytes..];
+            Ok(bytes)
+        }
+    }
+
+    fn pumped(source: impl Read) -> Vec<Input> {
+        let (sender, pieces) = sync_channel(100);
+        let last = pump(source, 1 << 20, &sender, &Shared::default());
+        drop(sender);
+        let input = |piece| match piece {
+            Piece::Input(input) => input,
+            Piece::Failed(_) | Piece::Signal => panic!("{piece:?}"),
+        };
+        pieces.iter().chain([last]).map(input).collect()
+    }
+
+    #[test]
+    fn lines_are_never_cut_and_none_is_lost() {
+        let text = b"a\n\nlonger line\nlast without end";
+        let mut blocks = Vec::new();
+        for input in pumped(Dribble(text)) {
+            match input {
+                Input::Lines(block) => blocks.push(block),
+                Input::End => break,
+                Input::TooLong { .. } | Input::Quiet => panic!("{input:?}"),
+            }
+        }
+        let (last, before) = blocks.split_last().unwrap();
+        assert!(before.iter().all(|block| block.ends_with(b"\n")));
+        assert_eq!(last, b"last without end");
+        assert_eq!(blocks.concat(), text);
+    }
+
+    #[test]
+    fn a_line_without_end_is_counted_and_not_held() {
+        let long = 5_000_000;
+        let source = b"a\n".chain(io::repeat(0).take(long)).chain(&b"\nb\nc"[..]);
+        let mut inputs = pumped(source).into_iter();
+        assert!(matches!(inputs.next(), Some(Input::Lines(it)) if it == b"a\n"));
+        assert!(matches!(inputs.next(), Some(Input::TooLong { bytes }) if bytes == long));
+        let rest: Vec<u8> = inputs
+            .map_while(|input| if let Input::Lines(lines) = input { Some(lines) } else { None })
+            .flatten()
+            .collect();
+        assert_eq!(rest, b"b\nc");
+    }
+}

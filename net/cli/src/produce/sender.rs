@@ -1,0 +1,422 @@
+//! Batches out, acknowledgements in, and again what was not acknowledged, until each record is
+//! stored once and in order, or is known to be refused.
+//!
+//! ```text
+//!  lines ─▶ gathering ─▶ waiting ─▶ under way ─▶ acknowledged
+//!                           ▲           │
+//!                           └─ recover ◀┘ refused, or the connection is gone
+//! ```
+//!
+//! As in Kafka's producer, a partition's batches are numbered (KIP-98), and the broker stores a
+//! number once. Where one fails, those behind it are out of sequence, so all that is under way is
+//! waited for before anything is sent again. Up to five batches of a partition may be under way:
+//! that many numbers a broker remembers. Only one is while nothing has been acknowledged since the
+//! partition was last idle: a broker that does not know the producer takes any number for the next.
+
+mod recovery;
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::{Duration, Instant};
+
+use millrace_engine::{Header, ProducerId, ProducerStamp};
+use millrace_net::ErrorCode;
+use millrace_net::messages::init_producer_id::InitProducerIdRequest;
+use millrace_net::messages::metadata::MetadataResponseTopic;
+use millrace_net::messages::produce::{
+    PartitionProduceData, ProduceRequest, ProduceResponse, TopicProduceData,
+};
+use millrace_wire::Uuid;
+
+use super::batch::{Batch, Gathering};
+use super::{Acks, Produce};
+use crate::cluster::Cluster;
+use crate::error::{CliError, check};
+use crate::outage::{Outage, persist};
+use crate::output::warn;
+use millrace_client::Sent;
+use millrace_client::partition_of;
+
+/// How long the broker may take to have a batch, ms. Kafka: request.timeout.ms.
+const TIMEOUT_MS: i32 = 30_000;
+/// How long a topic may take to be made, and a producer's id to be had.
+const START_TIME_MAX: Duration = Duration::from_secs(30);
+/// How long a topic that is not there may take to appear: the broker makes it, or does not.
+const CREATION_TIME_MAX: Duration = Duration::from_secs(3);
+/// After this time partitions are looked for that were added. Kafka: metadata.max.age.ms.
+const METADATA_AGE_MAX: Duration = Duration::from_mins(5);
+/// The last numbers of a producer that a broker remembers. Source: KIP-98.
+const NUMBERED_MAX: usize = 5;
+/// The largest batch, bytes, whatever was asked for.
+const BATCH_BYTES_MAX: usize = 100 << 20;
+/// A record's own bytes beside its key, value and headers, at most.
+const RECORD_OVERHEAD_BYTES: usize = 40;
+#[derive(Debug)]
+struct Partition {
+    index: i32,
+    leader: i32,
+    gathering: Option<Gathering>,
+    /// To be sent, the oldest in front.
+    waiting: VecDeque<Batch>,
+    in_flight: usize,
+    is_acknowledging: bool,
+    /// As what the next new batch is sent.
+    next: ProducerStamp,
+}
+
+/// A batch that was sent, or should have been.
+#[derive(Debug)]
+struct Flight {
+    place: usize,
+    node: i32,
+    sent: Result<Sent, CliError>,
+    batch: Batch,
+}
+
+/// A batch that was not acknowledged.
+#[derive(Debug)]
+struct Returned {
+    batch: Batch,
+    why: CliError,
+    /// Records that the broker named as the reason, by their index.
+    named: Vec<usize>,
+}
+
+/// What became of the lines.
+#[derive(Debug, Default)]
+pub(super) struct Tally {
+    /// Acknowledged; with `--acks 0`, sent.
+    pub(super) records: u64,
+    pub(super) batches: u64,
+    pub(super) bytes: u64,
+    /// Refused alone, for good.
+    pub(super) refused: u64,
+    /// The first of them.
+    pub(super) first_refusal: Option<String>,
+}
+
+/// See the file's head.
+#[derive(Debug)]
+pub(super) struct Sender<'a> {
+    options: &'a Produce,
+    headers: Vec<Header<'a>>,
+    cluster: Cluster,
+    topic_id: Uuid,
+    looked_at: Instant,
+    partitions: Vec<Partition>,
+    /// Where the next lines without keys go.
+    round: usize,
+    flights: VecDeque<Flight>,
+    returned: BTreeMap<usize, Vec<Returned>>,
+    outage: Outage,
+    id: ProducerStamp,
+    pub(super) tally: Tally,
+}
+
+impl<'a> Sender<'a> {
+    /// Finds the topic, or has it made where the broker makes topics by itself.
+    pub(super) fn new(options: &'a Produce, mut cluster: Cluster) -> Result<Self, CliError> {
+        let topic = existing_or_new(&mut cluster, &options.topic)?;
+        let mut sender = Self {
+            options,
+            headers: options
+                .header
+                .iter()
+                .map(|(key, value)| Header { key: key.as_bytes(), value: Some(value.as_bytes()) })
+                .collect(),
+            cluster,
+            topic_id: topic.topic_id,
+            looked_at: Instant::now(),
+            partitions: Vec::new(),
+            round: 0,
+            flights: VecDeque::new(),
+            returned: BTreeMap::new(),
+            outage: Outage::default(),
+            id: ProducerStamp::default(),
+            tally: Tally::default(),
+        };
+        if options.acks == Acks::All {
+            sender.id = sender.first_id()?;
+        }
+        sender.learn(&topic);
+        if sender.partitions.is_empty() {
+            let (name, count) = (&options.topic, topic.partitions.len());
+            let wanted = options.partition.unwrap_or_default();
+            return Err(CliError::usage(format!("topic {name} has no partition {wanted}"))
+                .hint(format!("it has 0 to {}", count.saturating_sub(1))));
+        }
+        Ok(sender)
+    }
+
+    /// An id for this producer. A broker without such ids is told of, for what is sent twice is
+    /// stored twice there; with `--idempotent` it is refused.
+    fn first_id(&mut self) -> Result<ProducerStamp, CliError> {
+        match persist(START_TIME_MAX, || new_id(&mut self.cluster)) {
+            Err(error) if !self.options.idempotent && !error.is_passing() => {
+                warn(&format!("{}; after a failure some lines may be stored twice", error.what()));
+                Ok(ProducerStamp::default())
+            }
+            done => done,
+        }
+    }
+
+    /// Takes over leaders, and partitions that were added.
+    fn learn(&mut self, topic: &MetadataResponseTopic) {
+        self.topic_id = topic.topic_id;
+        self.looked_at = Instant::now();
+        let mut found: Vec<_> = topic.partitions.iter().collect();
+        found.sort_by_key(|it| it.partition_index);
+        for it in found {
+            let (index, leader) = (it.partition_index, it.leader_id);
+            if let Some(known) = self.partitions.iter_mut().find(|known| known.index == index) {
+                known.leader = leader;
+            } else if self.options.partition.is_none_or(|wanted| wanted == index) {
+                self.partitions.push(Partition {
+                    index,
+                    leader,
+                    gathering: None,
+                    waiting: VecDeque::new(),
+                    in_flight: 0,
+                    is_acknowledging: false,
+                    next: self.id,
+                });
+            }
+        }
+    }
+
+    /// Takes the record of a line.
+    ///
+    /// - `at_ms`: its time, ms since 1970.
+    pub(super) fn gather(
+        &mut self,
+        line: u64,
+        at_ms: i64,
+        (key, value): (Option<&[u8]>, Option<&[u8]>),
+    ) -> Result<(), CliError> {
+        let count = self.partitions.len();
+        let place = key.map_or(self.round % count, |key| partition_of(key, count));
+        let batch_bytes = self.options.batch_bytes.min(BATCH_BYTES_MAX);
+        let headers: usize =
+            self.headers.iter().map(|it| it.key.len() + it.value.map_or(0, <[u8]>::len) + 10).sum();
+        let own: usize = [key, value].iter().flatten().map(|part| part.len()).sum();
+        let bytes = own + headers + RECORD_OVERHEAD_BYTES;
+        // A line that makes the batch too large begins one of its own: it may be refused, and
+        // those before it shall not be refused with it.
+        let is_full = |gathering: &Gathering| gathering.bytes() + bytes > batch_bytes;
+        if self.partitions[place].gathering.as_ref().is_some_and(is_full) {
+            self.seal(place)?;
+        }
+        let codec = self.options.compression.codec();
+        let gathering = self.partitions[place]
+            .gathering
+            .get_or_insert_with(|| Gathering::new(codec, Instant::now()));
+        gathering.add(line, at_ms, (key, value), &self.headers);
+        if gathering.bytes() >= batch_bytes { self.seal(place) } else { Ok(()) }
+    }
+
+    fn seal(&mut self, place: usize) -> Result<(), CliError> {
+        let partition = &mut self.partitions[place];
+        let Some(gathering) = partition.gathering.take() else { return Ok(()) };
+        partition.waiting.push_back(gathering.seal()?);
+        // Lines without keys go to the next partition that has a leader.
+        let count = self.partitions.len();
+        let next = (1..=count).map(|step| (self.round + step) % count);
+        self.round = next.into_iter().find(|at| self.partitions[*at].leader >= 0).unwrap_or(0);
+        Ok(())
+    }
+
+    /// When the next batch has waited long enough for more lines.
+    pub(super) fn due(&self) -> Option<Instant> {
+        let since = self.partitions.iter().filter_map(|it| Some(it.gathering.as_ref()?.since));
+        Some(since.min()? + Duration::from_millis(self.options.linger))
+    }
+
+    /// Sends what has waited long enough and may go, and waits for answers while more is ready
+    /// than may be under way.
+    pub(super) fn send_due(&mut self) -> Result<(), CliError> {
+        let now = Instant::now();
+        let linger = Duration::from_millis(self.options.linger);
+        self.send_gathered(|gathering| now.duration_since(gathering.since) >= linger)
+    }
+
+    fn send_gathered(&mut self, is_due: impl Fn(&Gathering) -> bool) -> Result<(), CliError> {
+        for place in 0..self.partitions.len() {
+            if self.partitions[place].gathering.as_ref().is_some_and(&is_due) {
+                self.seal(place)?;
+            }
+        }
+        self.send_waiting();
+        while self.partitions.iter().any(|it| !it.waiting.is_empty()) {
+            self.advance()?;
+        }
+        if self.looked_at.elapsed() > METADATA_AGE_MAX && !self.is_awaiting() {
+            self.looked_at = Instant::now();
+            // If it fails, the next batch tells why.
+            if let Ok(topic) = self.cluster.topic(&self.options.topic, true) {
+                self.learn(&topic);
+            }
+        }
+        Ok(())
+    }
+
+    /// Sends all that is left and waits until it is settled.
+    pub(super) fn finish(&mut self) -> Result<(), CliError> {
+        self.send_gathered(|_| true)?;
+        while self.is_awaiting() {
+            self.advance()?;
+        }
+        Ok(())
+    }
+
+    /// True if an answer is to come.
+    pub(super) fn is_awaiting(&self) -> bool {
+        !(self.flights.is_empty() && self.returned.is_empty())
+    }
+
+    /// Waits for the oldest answer, looks after what was not acknowledged and sends what may go.
+    pub(super) fn advance(&mut self) -> Result<(), CliError> {
+        self.receive();
+        if !self.returned.is_empty() {
+            self.recover()?;
+        }
+        self.send_waiting();
+        Ok(())
+    }
+
+    fn send_waiting(&mut self) {
+        for place in 0..self.partitions.len() {
+            while self.returned.is_empty() && self.may_send(place) {
+                self.send(place);
+            }
+        }
+    }
+
+    fn may_send(&self, place: usize) -> bool {
+        let it = &self.partitions[place];
+        let is_numbered = it.next.id.is_some();
+        let in_flight_max = if is_numbered && it.is_acknowledging { NUMBERED_MAX } else { 1 };
+        let at_leader = self.flights.iter().filter(|flight| flight.node == it.leader).count();
+        !it.waiting.is_empty()
+            && it.in_flight < in_flight_max
+            && at_leader < usize::from(self.options.in_flight)
+    }
+
+    fn send(&mut self, place: usize) {
+        let partition = &mut self.partitions[place];
+        let Some(mut batch) = partition.waiting.pop_front() else { return };
+        if batch.stamp.is_none() {
+            batch.stamp = Some(partition.next);
+            partition.next = behind(partition.next, &batch);
+        }
+        partition.in_flight += 1;
+        let (index, node) = (partition.index, partition.leader);
+        let request = ProduceRequest {
+            transactional_id: None,
+            acks: self.options.acks.code(),
+            timeout_ms: TIMEOUT_MS,
+            topic_data: vec![TopicProduceData {
+                name: self.options.topic.clone(),
+                topic_id: self.topic_id,
+                partition_data: vec![PartitionProduceData {
+                    index,
+                    records: Some(batch.stamped()),
+                }],
+            }],
+        };
+        let sent = self.cluster.node(node).and_then(|client| Ok(client.send(&request)?));
+        if self.options.acks == Acks::Nothing && sent.is_ok() {
+            self.acknowledge(place, &batch);
+        } else {
+            self.flights.push_back(Flight { place, node, sent, batch });
+        }
+    }
+
+    fn acknowledge(&mut self, place: usize, batch: &Batch) {
+        self.tally.add(batch);
+        let partition = &mut self.partitions[place];
+        partition.in_flight -= 1;
+        partition.is_acknowledging = partition.in_flight > 0 || !partition.waiting.is_empty();
+        self.outage.end();
+    }
+
+    /// Takes the oldest answer.
+    fn receive(&mut self) {
+        let Some(Flight { place, node, sent, batch }) = self.flights.pop_front() else { return };
+        let response = sent.and_then(|sent| {
+            self.cluster.node(node).and_then(|client| Ok(client.receive::<ProduceRequest>(sent)?))
+        });
+        let index = self.partitions[place].index;
+        let where_ = format!("{} partition {index}", self.options.topic);
+        let (why, named) = match response.map(|response| outcome(&where_, &response)) {
+            Ok(Ok(())) => return self.acknowledge(place, &batch),
+            Ok(Err(refusal)) => refusal,
+            Err(error) => (error, Vec::new()),
+        };
+        self.partitions[place].in_flight -= 1;
+        self.partitions[place].is_acknowledging = false;
+        self.returned.entry(place).or_default().push(Returned { batch, why, named });
+    }
+
+    /// The first line that is neither stored nor refused.
+    pub(super) fn first_unsettled(&self) -> Option<u64> {
+        let gathering = |it: &Partition| it.gathering.as_ref().and_then(Gathering::first_line);
+        let waiting = |it: &Partition| it.waiting.front().and_then(|it| it.lines.first().copied());
+        self.partitions.iter().flat_map(|it| [gathering(it), waiting(it)]).flatten().min()
+    }
+}
+
+impl Tally {
+    fn add(&mut self, batch: &Batch) {
+        self.records += batch.records();
+        self.batches += 1;
+        self.bytes += batch.bytes() as u64;
+    }
+}
+
+/// The stamp of the batch behind one. Numbers go round at 2^31. Source: KIP-98.
+fn behind(stamp: ProducerStamp, batch: &Batch) -> ProducerStamp {
+    let records = i32::try_from(batch.lines.len()).unwrap_or(i32::MAX);
+    ProducerStamp { base_sequence: stamp.base_sequence.wrapping_add(records) & i32::MAX, ..stamp }
+}
+
+/// The topic; made by the broker, where it makes topics by itself.
+fn existing_or_new(cluster: &mut Cluster, name: &str) -> Result<MetadataResponseTopic, CliError> {
+    persist(CREATION_TIME_MAX, || cluster.topic(name, true)).map_err(|error| {
+        let is_missing = error.code == Some(ErrorCode::UnknownTopicOrPartition);
+        if is_missing { error.hint("the broker's log says why it is not created") } else { error }
+    })
+}
+
+fn new_id(cluster: &mut Cluster) -> Result<ProducerStamp, CliError> {
+    // Over a new connection, if the old one is gone.
+    cluster.metadata(Some(&[]))?;
+    let request = InitProducerIdRequest {
+        transactional_id: None,
+        transaction_timeout_ms: TIMEOUT_MS,
+        producer_id: -1,
+        producer_epoch: -1,
+    };
+    let response = cluster.bootstrap.call(&request)?;
+    check("a producer's id", response.error_code, None)?;
+    Ok(ProducerStamp {
+        id: ProducerId(response.producer_id),
+        epoch: response.producer_epoch,
+        base_sequence: 0,
+    })
+}
+
+/// What a broker says of the one batch of a request: why it is refused, and the records that are
+/// the reason, if it names them.
+fn outcome(place: &str, response: &ProduceResponse) -> Result<(), (CliError, Vec<usize>)> {
+    let mut partitions = response.responses.iter().flat_map(|topic| &topic.partition_responses);
+    let Some(said) = partitions.next() else {
+        return Err((CliError::refused(format!("{place}: the broker said nothing")), Vec::new()));
+    };
+    if said.error_code == ErrorCode::DuplicateSequenceNumber.code() {
+        // It has the batch: that is what was wanted.
+        return Ok(());
+    }
+    let named = said.record_errors.iter().filter_map(|it| usize::try_from(it.batch_index).ok());
+    let words = said.record_errors.first().and_then(|it| it.batch_index_error_message.as_deref());
+    check(place, said.error_code, words.or(said.error_message.as_deref()))
+        .map_err(|error| (error, named.collect()))
+}

@@ -1,0 +1,63 @@
+//! Where reading starts: `beginning`, `end`, an offset, the last few records, a point in time.
+
+use std::str::FromStr;
+
+use millrace_text::parse_timestamp;
+
+/// See the file's head.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Start {
+    /// The first record there is.
+    Beginning,
+    /// Behind the last record.
+    End,
+    /// An offset.
+    Offset(i64),
+    /// So many records before the end of each partition.
+    Last(i64),
+    /// The first record of this time or later, ms since 1970.
+    Time(i64),
+}
+
+impl FromStr for Start {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let refuse = || {
+            format!(
+                "'{text}' is none of: beginning, end, OFFSET, -N for the last N records, \
+                 @MILLISECONDS since 1970, 2026-01-31T12:00:00Z"
+            )
+        };
+        match text {
+            "beginning" | "earliest" => return Ok(Self::Beginning),
+            "end" | "latest" => return Ok(Self::End),
+            _ => {}
+        }
+        if let Some(ms) = text.strip_prefix('@') {
+            return ms.parse().map(Self::Time).map_err(|_| refuse());
+        }
+        match text.parse::<i64>() {
+            Ok(number) if number < 0 => Ok(Self::Last(number.saturating_neg())),
+            Ok(number) => Ok(Self::Offset(number)),
+            Err(_) => parse_timestamp(text).map(Self::Time).ok_or_else(refuse),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_way_to_say_where() {
+        assert_eq!("beginning".parse(), Ok(Start::Beginning));
+        assert_eq!("end".parse(), Ok(Start::End));
+        assert_eq!("17".parse(), Ok(Start::Offset(17)));
+        assert_eq!("-5".parse(), Ok(Start::Last(5)));
+        assert_eq!("@1700000000000".parse(), Ok(Start::Time(1_700_000_000_000)));
+        assert_eq!("2023-11-14T22:13:20Z".parse(), Ok(Start::Time(1_700_000_000_000)));
+        assert!("yesterday".parse::<Start>().is_err());
+        assert!("2023-13-01".parse::<Start>().is_err());
+    }
+}

@@ -1,0 +1,422 @@
+//! `millrace topic`: create, list, describe, alter, delete.
+
+use std::collections::BTreeMap;
+
+use clap::{Args, Subcommand};
+use millrace_net::ErrorCode;
+use millrace_net::messages::create_partitions::{CreatePartitionsRequest, CreatePartitionsTopic};
+use millrace_net::messages::create_topics::{
+    CreatableTopic, CreatableTopicConfig, CreatableTopicResult, CreateTopicsRequest,
+};
+use millrace_net::messages::delete_topics::{DeleteTopicState, DeleteTopicsRequest};
+use millrace_net::messages::list_offsets::ListOffsetsRequest;
+use millrace_net::messages::metadata::MetadataResponseTopic;
+use serde_json::{Value, json};
+
+use super::cluster::Cluster;
+use super::config::{self, Resource};
+use super::error::{CliError, Failures, check};
+use super::offsets::{EARLIEST, LATEST, known_offsets};
+use super::output::{self, objects, table};
+use super::{Common, key_value};
+
+/// How long the broker may take for what it is asked, ms.
+const TIMEOUT_MS: i32 = 30_000;
+/// The first DeleteTopics version that takes topics as structures.
+const DELETE_STATES_FROM: i16 = 6;
+
+const EXAMPLES: &str = "\
+Examples:
+  millrace topic create logs --partitions 4 --config retention.ms=86400000
+  millrace topic create users --config cleanup.policy=compact --if-not-exists";
+
+/// What can be done with topics.
+#[derive(Debug, Subcommand)]
+pub enum Topic {
+    /// Makes topics.
+    Create(Create),
+    /// Lists all topics.
+    List(List),
+    /// Shows topics: partitions, leaders, offsets, configuration.
+    Describe(Describe),
+    /// Adds partitions and changes the configuration.
+    Alter(Alter),
+    /// Deletes topics and all that is in them.
+    Delete(Delete),
+}
+
+/// See [`Topic::Create`].
+#[derive(Debug, Args)]
+#[command(after_help = EXAMPLES)]
+pub struct Create {
+    /// The topics.
+    #[arg(required = true)]
+    names: Vec<String>,
+    /// Partitions; the broker's num.partitions unless given.
+    #[arg(short, long, value_name = "N", default_value_t = -1, hide_default_value = true)]
+    partitions: i32,
+    /// Copies of each partition; the broker's default unless given.
+    #[arg(long, value_name = "N", default_value_t = -1, hide_default_value = true)]
+    replication_factor: i16,
+    /// A configuration of the topic; may be repeated.
+    #[arg(short, long, value_name = "KEY=VALUE", value_parser = key_value)]
+    config: Vec<(String, String)>,
+    /// Be content if the topic is there already.
+    #[arg(long)]
+    if_not_exists: bool,
+    #[command(flatten)]
+    common: Common,
+}
+
+/// See [`Topic::List`].
+#[derive(Debug, Args)]
+pub struct List {
+    /// The broker's own topics, too.
+    #[arg(long)]
+    internal: bool,
+    #[command(flatten)]
+    common: Common,
+}
+
+/// See [`Topic::Describe`].
+#[derive(Debug, Args)]
+pub struct Describe {
+    /// The topics.
+    #[arg(required = true)]
+    names: Vec<String>,
+    #[command(flatten)]
+    common: Common,
+}
+
+/// See [`Topic::Alter`].
+#[derive(Debug, Args)]
+pub struct Alter {
+    /// The topic.
+    name: String,
+    /// Partitions there shall be; more than there are.
+    #[arg(short, long, value_name = "N")]
+    partitions: Option<i32>,
+    /// A configuration to set; may be repeated.
+    #[arg(short, long, value_name = "KEY=VALUE", value_parser = key_value)]
+    set: Vec<(String, String)>,
+    /// A configuration to give back to its default; may be repeated.
+    #[arg(long, value_name = "KEY")]
+    unset: Vec<String>,
+    #[command(flatten)]
+    common: Common,
+}
+
+/// See [`Topic::Delete`].
+#[derive(Debug, Args)]
+pub struct Delete {
+    /// The topics.
+    #[arg(required = true)]
+    names: Vec<String>,
+    /// Be content if a topic is not there.
+    #[arg(long)]
+    if_exists: bool,
+    #[command(flatten)]
+    common: Common,
+}
+
+impl Topic {
+    /// Does it.
+    pub(super) fn run(self) -> Result<(), CliError> {
+        match self {
+            Self::Create(create) => create.run(),
+            Self::List(list) => list.run(),
+            Self::Describe(describe) => describe.run(),
+            Self::Alter(alter) => alter.run(),
+            Self::Delete(delete) => delete.run(),
+        }
+    }
+}
+
+impl Create {
+    /// One that cannot be made is told of, and the others are made all the same.
+    fn run(self) -> Result<(), CliError> {
+        let config = |(name, value): &(String, String)| CreatableTopicConfig {
+            name: name.clone(),
+            value: Some(value.clone()),
+        };
+        let topic = |name: &String| CreatableTopic {
+            name: name.clone(),
+            num_partitions: self.partitions,
+            replication_factor: self.replication_factor,
+            configs: self.config.iter().map(config).collect(),
+            ..CreatableTopic::default()
+        };
+        let request = CreateTopicsRequest {
+            topics: self.names.iter().map(topic).collect(),
+            timeout_ms: TIMEOUT_MS,
+            ..CreateTopicsRequest::default()
+        };
+        let mut cluster = self.common.connect()?;
+        let response = cluster.bootstrap.call(&request)?;
+        let (mut values, mut failed) = (Vec::new(), Failures::default());
+        for name in &self.names {
+            let result = response.topics.iter().find(|it| it.name == *name);
+            match result.ok_or_else(|| no_response(&cluster, name)).and_then(|it| self.made(it)) {
+                Ok((value, _)) if self.common.output().is_json() => values.push(value),
+                Ok((_, text)) => output::line(&text)?,
+                Err(error) => failed.keep(error)?,
+            }
+        }
+        let value = match self.names.as_slice() {
+            [_] => values.pop(),
+            _ => (!values.is_empty()).then_some(Value::Array(values)),
+        };
+        value.map_or(Ok(()), |value| output::json(&value))?;
+        failed.end()
+    }
+
+    /// What is to be said of one topic.
+    fn made(&self, result: &CreatableTopicResult) -> Result<(Value, String), CliError> {
+        let name = &result.name;
+        let exists = result.error_code == ErrorCode::TopicAlreadyExists.code();
+        if !(exists && self.if_not_exists) {
+            check(
+                format_args!("topic {name} cannot be created"),
+                result.error_code,
+                result.error_message.as_deref(),
+            )?;
+        }
+        let id = result.topic_id;
+        let count = |count: i32| if count > 0 { json!(count) } else { Value::Null };
+        let value = json!({
+            "name": name,
+            "created": !exists,
+            "topic_id": if id.is_zero() { Value::Null } else { json!(id.to_string()) },
+            "partitions": count(result.num_partitions),
+            "replication_factor": count(result.replication_factor.into()),
+        });
+        let text = match (exists, result.num_partitions) {
+            (true, _) => format!("topic {name} is there already"),
+            (false, 1) => format!("topic {name} created with 1 partition"),
+            (false, partitions) if partitions > 1 => {
+                format!("topic {name} created with {partitions} partitions")
+            }
+            (false, _) => format!("topic {name} created"),
+        };
+        Ok((value, text))
+    }
+}
+
+impl List {
+    fn run(self) -> Result<(), CliError> {
+        let mut cluster = self.common.connect()?;
+        let mut topics = cluster.metadata(None)?.topics;
+        topics.retain(|topic| self.internal || !topic.is_internal);
+        topics.sort_by(|a, b| a.name.cmp(&b.name));
+        let row = |topic: &MetadataResponseTopic| {
+            let id = topic.topic_id;
+            vec![
+                json!(topic.name),
+                json!(topic.partitions.len()),
+                json!(replication(topic)),
+                if id.is_zero() { Value::Null } else { json!(id.to_string()) },
+            ]
+        };
+        let names = ["name", "partitions", "replication_factor", "topic_id"];
+        let rows = topics.iter().map(row).collect();
+        self.common.output().rows(&names, rows, "no topics")
+    }
+}
+
+fn replication(topic: &MetadataResponseTopic) -> usize {
+    topic.partitions.iter().map(|partition| partition.replica_nodes.len()).max().unwrap_or(0)
+}
+
+/// The columns of a topic's partitions.
+const PARTITION_COLUMNS: [&str; 7] =
+    ["partition", "leader", "replicas", "isr", "log_start_offset", "high_watermark", "records"];
+
+impl Describe {
+    /// A topic that is not there is told of, and the others are shown all the same.
+    fn run(self) -> Result<(), CliError> {
+        let mut cluster = self.common.connect()?;
+        let (mut values, mut failed) = (Vec::new(), Failures::default());
+        for name in &self.names {
+            match self.one(&mut cluster, name) {
+                Ok(value) => values.extend(value),
+                Err(error) => failed.keep(error)?,
+            }
+        }
+        if self.common.output().is_json() && !values.is_empty() {
+            output::json(&Value::Array(values))?;
+        }
+        failed.end()
+    }
+
+    /// Shows a topic, or gives it as JSON.
+    fn one(&self, cluster: &mut Cluster, name: &str) -> Result<Option<Value>, CliError> {
+        let topic = cluster.topic(name, false)?;
+        let rows = partition_rows(cluster, &topic)?;
+        let configs = overrides(cluster, name)?;
+        if !self.common.output().is_json() {
+            output::line(&headline(name, &topic, &configs))?;
+            output::line(&table(&PARTITION_COLUMNS, &rows))?;
+            return Ok(None);
+        }
+        Ok(Some(json!({
+            "name": name,
+            "topic_id": topic.topic_id.to_string(),
+            "is_internal": topic.is_internal,
+            "replication_factor": replication(&topic),
+            "configs": configs,
+            "partitions": objects(&PARTITION_COLUMNS, rows),
+        })))
+    }
+}
+
+fn headline(
+    name: &str,
+    topic: &MetadataResponseTopic,
+    configs: &BTreeMap<String, Option<String>>,
+) -> String {
+    let configs: Vec<String> = configs
+        .iter()
+        .map(|(key, value)| format!("{key}={}", value.as_deref().unwrap_or("(hidden)")))
+        .collect();
+    format!(
+        "topic {name}  id {}  {} partitions  replication factor {}  {}",
+        topic.topic_id,
+        topic.partitions.len(),
+        replication(topic),
+        if configs.is_empty() {
+            "all configurations default".to_owned()
+        } else {
+            configs.join(" ")
+        }
+    )
+}
+
+fn partition_rows(
+    cluster: &mut Cluster,
+    topic: &MetadataResponseTopic,
+) -> Result<Vec<Vec<Value>>, CliError> {
+    // A partition that is not served has no offsets to tell, and is shown all the same.
+    let all: Vec<i32> = topic.partitions.iter().map(|it| it.partition_index).collect();
+    let (mut starts, mut ends) = (BTreeMap::new(), BTreeMap::new());
+    if cluster.bootstrap.supports::<ListOffsetsRequest>() {
+        starts = known_offsets(cluster, topic, &all, EARLIEST)?.0;
+        ends = known_offsets(cluster, topic, &all, LATEST)?.0;
+    }
+    let mut partitions: Vec<_> = topic.partitions.iter().collect();
+    partitions.sort_by_key(|partition| partition.partition_index);
+    let row = |partition: &millrace_net::messages::metadata::MetadataResponsePartition| {
+        let index = partition.partition_index;
+        let (start, end) = (starts.get(&index), ends.get(&index));
+        vec![
+            json!(index),
+            json!(partition.leader_id),
+            json!(partition.replica_nodes),
+            json!(partition.isr_nodes),
+            json!(start),
+            json!(end),
+            json!(end.zip(start).map(|(end, start)| end - start)),
+        ]
+    };
+    Ok(partitions.into_iter().map(row).collect())
+}
+
+/// What is configured at the topic itself; nothing if the broker does not tell.
+fn overrides(
+    cluster: &mut Cluster,
+    name: &str,
+) -> Result<BTreeMap<String, Option<String>>, CliError> {
+    if !config::is_reported(cluster) {
+        return Ok(BTreeMap::new());
+    }
+    let entries = config::describe(cluster, &Resource::topic(name), None)?;
+    let own = entries.into_iter().filter(|entry| entry.config_source == config::SOURCE_TOPIC);
+    Ok(own.map(|entry| (entry.name, entry.value)).collect())
+}
+
+impl Alter {
+    fn run(self) -> Result<(), CliError> {
+        if self.partitions.is_none() && self.set.is_empty() && self.unset.is_empty() {
+            return Err(CliError::usage("nothing to change")
+                .hint("--partitions N, --set KEY=VALUE or --unset KEY says what"));
+        }
+        let name = &self.name;
+        let mut cluster = self.common.connect()?;
+        let mut changed = Vec::new();
+        if let Some(count) = self.partitions {
+            add_partitions(&mut cluster, name, count)?;
+            changed.push(format!("{count} partitions"));
+        }
+        if !(self.set.is_empty() && self.unset.is_empty()) {
+            config::change(&mut cluster, &Resource::topic(name), &self.set, &self.unset)?;
+            changed.extend(self.set.iter().map(|(key, value)| format!("{key}={value}")));
+            changed.extend(self.unset.iter().map(|key| format!("{key} as default")));
+        }
+        let value = json!({
+            "name": name,
+            "partitions": self.partitions,
+            "set": self.set.iter().cloned().collect::<BTreeMap<_, _>>(),
+            "unset": self.unset,
+        });
+        let text = format!("topic {name} now has {}", changed.join(", "));
+        self.common.output().either(&value, &text)
+    }
+}
+
+fn add_partitions(cluster: &mut Cluster, name: &str, count: i32) -> Result<(), CliError> {
+    let request = CreatePartitionsRequest {
+        topics: vec![CreatePartitionsTopic { name: name.to_owned(), count, assignments: None }],
+        timeout_ms: TIMEOUT_MS,
+        ..CreatePartitionsRequest::default()
+    };
+    let response = cluster.bootstrap.call(&request)?;
+    let result = response.results.first().ok_or_else(|| no_response(cluster, name))?;
+    check(
+        format_args!("topic {name} cannot have {count} partitions"),
+        result.error_code,
+        result.error_message.as_deref(),
+    )
+}
+
+impl Delete {
+    fn run(self) -> Result<(), CliError> {
+        let mut cluster = self.common.connect()?;
+        let version = cluster.bootstrap.versions().of::<DeleteTopicsRequest>(i16::MAX)?;
+        let by_state = version >= DELETE_STATES_FROM;
+        let state = |name: &String| DeleteTopicState {
+            name: Some(name.clone()),
+            ..DeleteTopicState::default()
+        };
+        let request = DeleteTopicsRequest {
+            topics: if by_state { self.names.iter().map(state).collect() } else { Vec::new() },
+            topic_names: if by_state { Vec::new() } else { self.names.clone() },
+            timeout_ms: TIMEOUT_MS,
+        };
+        let response = cluster.bootstrap.call(&request)?;
+        let (mut deleted, mut failed) = (Vec::new(), Failures::default());
+        for result in response.responses {
+            let name = result.name.unwrap_or_default();
+            let is_gone = result.error_code == ErrorCode::UnknownTopicOrPartition.code();
+            if is_gone && self.if_exists {
+                continue;
+            }
+            let place = format!("topic {name} cannot be deleted");
+            match check(place, result.error_code, result.error_message.as_deref()) {
+                Ok(()) => deleted.push(name),
+                Err(error) => failed.keep(error)?,
+            }
+        }
+        if !deleted.is_empty() || failed.is_empty() {
+            let text = if deleted.is_empty() {
+                "nothing to delete".to_owned()
+            } else {
+                format!("deleted {}", deleted.join(", "))
+            };
+            self.common.output().either(&json!({ "deleted": deleted }), &text)?;
+        }
+        failed.end()
+    }
+}
+
+fn no_response(cluster: &Cluster, name: &str) -> CliError {
+    CliError::refused(format!("{} said nothing about topic {name}", cluster.bootstrap.address()))
+}

@@ -1,0 +1,96 @@
+//! `millrace tune probe`: what the machine can do, measured, and left for the broker.
+
+use std::path::Path;
+use std::time::Duration;
+
+use indicatif::ProgressBar;
+use millrace_net::messages::api_versions::ApiVersionsRequest;
+use millrace_tuning::{DiskSpeed, MachineSpeed, PROBE_FILE, PROBE_STEPS, Probe};
+use millrace_uring::sys::mono;
+use serde_json::{Value, json};
+
+use crate::cluster::CLIENT_ID;
+use crate::error::CliError;
+use crate::output::{self, Output};
+use millrace_client::Client;
+use millrace_client::Security;
+
+/// Requests to a peer.
+const ROUND_TRIPS: usize = 100;
+
+/// Measures and tells.
+pub(super) fn run(
+    directory: &Path,
+    seconds: u64,
+    peer: Option<&str>,
+    output: Output,
+) -> Result<(), CliError> {
+    let place = directory.display();
+    if !directory.is_dir() {
+        return Err(CliError::refused(format!("{place}: there is no such folder"))
+            .hint("--data-dir names the one in which the broker's data lies, or will lie"));
+    }
+    let way = peer.map(round_trips).transpose()?;
+    let bar = ProgressBar::new(PROBE_STEPS);
+    let taken = Probe::take(directory, Duration::from_secs(seconds), || bar.inc(1));
+    bar.finish_and_clear();
+    let probe = taken.map_err(|error| CliError::refused(format!("{place}: {error:#}")))?;
+    let written = probe.write(directory);
+    written.map_err(|error| CliError::refused(format!("{place}/{PROBE_FILE}: {error}")))?;
+    let rows = rows(&probe, way, output.is_json());
+    output.rows(&["what", "measured", "unit"], rows, "nothing was measured")?;
+    if !output.is_json() {
+        output::line(&format!(
+            "the broker goes by it from its next start on: {place}/{PROBE_FILE}"
+        ))?;
+    }
+    Ok(())
+}
+
+/// The median and the longest of what the least request takes to a broker and back, µs.
+fn round_trips(peer: &str) -> Result<[f64; 2], CliError> {
+    let mut client = Client::connect(peer, &Security::default(), CLIENT_ID)?;
+    let request = ApiVersionsRequest {
+        client_software_name: "millrace-tune".to_owned(),
+        client_software_version: env!("CARGO_PKG_VERSION").to_owned(),
+        ..ApiVersionsRequest::default()
+    };
+    let mut times = Vec::new();
+    for _ in 0..ROUND_TRIPS {
+        let begun = mono();
+        client.call(&request)?;
+        times.push(Duration::from_nanos(mono().since(begun)));
+    }
+    times.sort_unstable();
+    Ok([ROUND_TRIPS / 2, ROUND_TRIPS - 1].map(|at| times[at].as_secs_f64() * 1e6))
+}
+
+fn rows(probe: &Probe, peer: Option<[f64; 2]>, is_json: bool) -> Vec<Vec<Value>> {
+    let DiskSpeed { write, read, reads, sync_us } = &probe.disk;
+    let MachineSpeed { new_pages, copy, checksum, wake_up_us } = &probe.machine;
+    let row = |what: &str, value: f64, unit: &str| {
+        let text = format!("{value:.*}", usize::from(value < 100.0));
+        vec![json!(what), if is_json { json!(value) } else { json!(text) }, json!(unit)]
+    };
+    let mut rows =
+        vec![row("disk: write", write / 1e6, "MB/s"), row("disk: read", read / 1e6, "MB/s")];
+    rows.extend(reads.iter().map(|(depth, rate)| {
+        row(&format!("disk: reads of 4 KiB, {depth} at a time"), *rate, "a second")
+    }));
+    rows.extend([
+        row("disk: a write of 4 KiB and its sync", *sync_us, "µs"),
+        row("memory: new pages", new_pages / 1e6, "MB/s"),
+        row("memory: copies", copy / 1e6, "MB/s"),
+        row("checksums (CRC-32C)", checksum / 1e6, "MB/s"),
+        row("waking a thread", *wake_up_us, "µs"),
+    ]);
+    if let Some([median, longest]) = peer {
+        rows.extend([
+            row("peer: there and back", median, "µs"),
+            row("peer: the longest of 100", longest, "µs"),
+        ]);
+    }
+    let way = probe.appends.as_deref().unwrap_or("call");
+    rows.push(vec![json!("appends cost least by"), json!(way), json!("")]);
+    rows
+}

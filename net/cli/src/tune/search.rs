@@ -1,0 +1,184 @@
+//! `millrace tune search`: the broker's own settings for a workload, with what speaks for each.
+
+use std::fmt::Write as _;
+use std::path::Path;
+
+use clap::Args;
+use indicatif::ProgressBar;
+use millrace_tuning::{
+    Estimate, Found, Graded, Knob, Workload, broker_cost, cost_over_defaults, grade, search,
+};
+
+use crate::error::CliError;
+use crate::output;
+use millrace_properties::decode::decode;
+use millrace_tuning::shard_count;
+
+/// What a producer may gather for a partition, bytes: from Kafka's default on.
+const BATCHES: [u32; 4] = [16 << 10, 64 << 10, 256 << 10, 1 << 20];
+/// How often each of them is measured.
+const BATCH_ROUNDS: usize = 3;
+/// Smaller batches are better for who waits: these may cost so much more.
+const BATCH_SHARE: f64 = 1.05;
+/// No longer a wait is advised to producers, ms.
+const LINGER_MS_MAX: u32 = 100;
+
+/// How much is measured.
+#[derive(Clone, Copy, Debug, Args)]
+pub struct Effort {
+    /// What one measurement writes: less is quicker, and noisier.
+    #[arg(long, value_name = "N", default_value_t = 128, value_parser = clap::value_parser!(u32).range(1..=2048))]
+    mebibytes: u32,
+    /// Afterwards measures all combinations, and says how near to the best the search has come. Takes twenty times as long.
+    #[arg(long)]
+    exhaustive: bool,
+}
+
+/// Searches, and writes a piece of `server.properties`.
+///
+/// - `file`: the workload's, or the name of one of the bench's.
+/// - `directory`: on the disk that counts.
+pub(super) fn run(file: &Path, effort: Effort, directory: &Path) -> Result<(), CliError> {
+    let workload = Workload { written_mib: effort.mebibytes, ..workload_of(file)? };
+    let failed = |error: &dyn std::fmt::Display| CliError::refused(format!("{error:#}"));
+    let program = std::env::current_exe().map_err(|error| failed(&error))?;
+    let bar = ProgressBar::new_spinner();
+    let report = |settings: &[String]| {
+        bar.inc(1);
+        bar.set_message(format!("{}: {}", bar.position(), settings.join(" ")));
+    };
+    let work = |settings: &[String], workload| {
+        report(settings);
+        broker_cost(&program, directory, settings, workload)
+    };
+    let compare = |settings: &[String]| {
+        report(settings);
+        cost_over_defaults(&program, directory, settings, workload, shard_count(None, cpus()))
+    };
+    let found = search(&knobs(), compare).map_err(|error| failed(&error))?;
+    let mut batches = Vec::new();
+    for batch_bytes in BATCHES.into_iter().filter(|bytes| *bytes >= workload.record_bytes * 2) {
+        let mut costs = Vec::new();
+        for _ in 0..BATCH_ROUNDS {
+            let workload = Workload { batch_bytes, ..workload };
+            costs.push(work(&found.settings, workload).map_err(|error| failed(&error))?.of_both());
+        }
+        costs.sort_by(f64::total_cmp);
+        batches.push((batch_bytes, costs[BATCH_ROUNDS / 2]));
+    }
+    bar.suspend(|| output::raw(fragment(&found, &batches, workload).as_bytes()))?;
+    let graded = effort.exhaustive.then(|| grade(&knobs(), &found, compare));
+    bar.finish_and_clear();
+    let graded = graded.transpose().map_err(|error| failed(&error))?;
+    graded.map_or(Ok(()), |graded| output::raw(comment(&graded).as_bytes()))
+}
+
+fn comment(graded: &Graded) -> String {
+    let Graded { best, combinations, measured, reached, over_defaults } = graded;
+    format!(
+        "# The best of all {combinations} combinations, by {measured} measurements: {}\n\
+         # Its cost over that of what was found: {}\n\
+         # The cost of what was found over that of the defaults, measured anew: {}\n",
+        if best.is_empty() { "the defaults".to_owned() } else { best.join(" ") },
+        cost(reached),
+        cost(over_defaults)
+    )
+}
+
+fn cost(it: &Estimate) -> String {
+    format!("{:.2} ({:.2} to {:.2})", it.median, it.low, it.high)
+}
+
+fn workload_of(file: &Path) -> Result<Workload, CliError> {
+    let name = file.to_str().filter(|_| !file.is_file());
+    if let Some(workload) = name.and_then(|name| Workload::named(name, cpus())) {
+        return Ok(workload);
+    }
+    let refuse = |why: String| CliError::usage(format!("{}: {why}", file.display()));
+    let bytes = std::fs::read(file).map_err(|error| refuse(error.to_string()))?;
+    let text = decode(&bytes).map_err(|why| refuse(why.to_owned()))?;
+    Workload::parse(&text).map_err(|error| refuse(format!("{error:#}")))
+}
+
+fn cpus() -> usize {
+    std::thread::available_parallelism().map_or(1, usize::from)
+}
+
+/// What is tried. Settings that change what a broker promises are none of them.
+fn knobs() -> Vec<Knob> {
+    let by_default = usize::from(shard_count(None, cpus()));
+    let shards = [1, 2, 4, 8, 16].into_iter().filter(|it| *it <= cpus() && *it != by_default);
+    let knob = |name, values: &[&str]| Knob {
+        name,
+        values: values.iter().map(|value| (*value).to_owned()).collect(),
+    };
+    vec![
+        Knob { name: "millrace.shards", values: shards.map(|it| it.to_string()).collect() },
+        knob("millrace.io.batch.wait.us", &["20", "100"]),
+        knob("millrace.io.appends", &["call", "ring"]),
+        knob("millrace.io.backend", &["epoll"]),
+        knob("millrace.io.buffer.bytes", &["16384", "262144"]),
+        knob("socket.send.buffer.bytes", &["262144", "4194304"]),
+        knob("socket.receive.buffer.bytes", &["262144", "1048576"]),
+    ]
+}
+
+fn fragment(found: &Found, batches: &[(u32, f64)], workload: Workload) -> String {
+    let Found { settings, steps, ratio, measured } = found;
+    let mut text = format!("# Found by `millrace tune search` with {measured} measurements.\n");
+    let _ = writeln!(text, "# Cost is CPU time and time together, over that of the defaults.");
+    if settings.is_empty() {
+        let _ = writeln!(text, "# Nothing beats the defaults.");
+    } else {
+        let _ = writeln!(text, "# All together: {}", cost(ratio));
+    }
+    for step in steps {
+        let line = format!("{}={}", step.name, step.value);
+        let mark = if settings.contains(&line) { "" } else { "# no gain: " };
+        let _ = writeln!(text, "# {}\n{mark}{line}", cost(&step.ratio));
+    }
+    let least = batches.iter().map(|(_, cost)| *cost).fold(f64::INFINITY, f64::min);
+    if let Some((bytes, _)) = batches.iter().find(|(_, cost)| *cost <= least * BATCH_SHARE) {
+        let _ = writeln!(text, "# For producers, in their own configuration: batch.size={bytes}");
+        if let Some(ms) = workload.fills_in_ms(*bytes) {
+            let linger = ms.min(LINGER_MS_MAX);
+            let _ = writeln!(text, "# and linger.ms={linger}: such a batch fills in {ms} ms");
+        }
+    }
+    for (bytes, cost) in batches {
+        let _ =
+            writeln!(text, "#   batches of {bytes} bytes: {:.2} of the least cost", cost / least);
+    }
+    text
+}
+
+#[cfg(test)]
+mod tests {
+    use millrace_tuning::Step;
+
+    use super::*;
+
+    #[test]
+    fn the_fragment_sets_what_helps_and_tells_what_does_not() {
+        let ratio = Estimate { median: 0.8, low: 0.7, high: 0.9 };
+        let step = |name, is_kept| Step { name, value: "2".to_owned(), ratio, is_kept };
+        let found = Found {
+            settings: vec!["millrace.shards=2".to_owned()],
+            steps: vec![step("millrace.shards", true), step("socket.send.buffer.bytes", false)],
+            ratio,
+            measured: 30,
+        };
+        let at_rate = |lines| {
+            let workload = Workload::parse(lines).expect("a workload");
+            fragment(&found, &[(16384, 2.0), (65536, 1.04), (262_144, 1.0)], workload)
+        };
+        assert!(at_rate("rate=10000").contains("linger.ms=7:"));
+        assert!(at_rate("rate=10").contains("linger.ms=100: such a batch fills in 6500 ms"));
+        let text = at_rate("");
+        assert!(!text.contains("linger"), "{text}");
+        let set: Vec<&str> = text.lines().filter(|line| !line.starts_with('#')).collect();
+        assert_eq!(set, ["millrace.shards=2"]);
+        assert!(text.contains("# no gain: socket.send.buffer.bytes=2"), "{text}");
+        assert!(text.contains("batch.size=65536"), "{text}");
+    }
+}

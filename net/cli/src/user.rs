@@ -1,0 +1,238 @@
+//! `millrace user`: who may log in by SCRAM.
+
+use std::num::NonZeroU32;
+use std::path::PathBuf;
+
+use clap::{Args, Subcommand};
+use console::Term;
+use millrace_net::messages::alter_user_scram_credentials::{
+    AlterUserScramCredentialsRequest, ScramCredentialDeletion, ScramCredentialUpsertion,
+};
+use millrace_net::messages::describe_user_scram_credentials::{
+    DescribeUserScramCredentialsRequest, DescribeUserScramCredentialsResult, UserName,
+};
+use millrace_sasl::scram::{Hash, ITERATIONS_MIN};
+use millrace_sasl::{Mechanism, Secret};
+use serde_json::{Value, json};
+
+use super::Common;
+use super::error::{CliError, Failures, check};
+use millrace_client::Client;
+
+/// Letters of a password that is made.
+const PASSWORD_LETTERS: usize = 26;
+const SALT_LETTERS: usize = 26;
+
+const EXAMPLES: &str = "\
+Examples:
+  millrace user create alice                       asks for her password, or makes one
+  pass show kafka/alice | millrace user create alice --password-file -";
+
+/// What can be done with users.
+#[derive(Debug, Subcommand)]
+pub enum User {
+    /// Lets somebody log in, or gives somebody another password.
+    Create(Create),
+    /// Lists who may log in by SCRAM.
+    List(List),
+    /// Lets users log in no more. Who is logged in stays so until the connection ends.
+    Delete(Delete),
+}
+
+/// See [`User::Create`].
+#[derive(Debug, Args)]
+#[command(after_help = EXAMPLES)]
+pub struct Create {
+    /// The user.
+    name: String,
+    /// How the user logs in.
+    #[arg(long, value_name = "SCRAM-SHA-256|SCRAM-SHA-512", default_value = "SCRAM-SHA-512")]
+    mechanism: String,
+    /// Where the password is, on the first line; - for standard input.
+    #[arg(long, value_name = "FILE")]
+    password_file: Option<PathBuf>,
+    #[command(flatten)]
+    common: Common,
+}
+
+/// See [`User::List`].
+#[derive(Debug, Args)]
+pub struct List {
+    #[command(flatten)]
+    common: Common,
+}
+
+/// See [`User::Delete`].
+#[derive(Debug, Args)]
+pub struct Delete {
+    /// The users.
+    #[arg(required = true)]
+    names: Vec<String>,
+    #[command(flatten)]
+    common: Common,
+}
+
+impl User {
+    /// Does it.
+    pub(super) fn run(self) -> Result<(), CliError> {
+        match self {
+            Self::Create(create) => create.run(),
+            Self::List(list) => list.run(),
+            Self::Delete(delete) => delete.run(),
+        }
+    }
+}
+
+/// The wire's number of a mechanism, and its name.
+const MECHANISMS: [(i8, Hash, &str); 2] =
+    [(1, Hash::Sha256, "SCRAM-SHA-256"), (2, Hash::Sha512, "SCRAM-SHA-512")];
+
+impl Create {
+    fn run(self) -> Result<(), CliError> {
+        let wanted = Mechanism::from_name(&self.mechanism.to_ascii_uppercase());
+        let known = MECHANISMS.iter().find(|(_, hash, _)| wanted == Some(Mechanism::Scram(*hash)));
+        let Some((mechanism, hash, mechanism_name)) = known else {
+            let what = format!("--mechanism {}: SCRAM-SHA-256 or SCRAM-SHA-512", self.mechanism);
+            return Err(CliError::usage(what));
+        };
+        let mut cluster = self.common.connect()?;
+        let (password, is_made) = self.password()?;
+        let salt = random_text(SALT_LETTERS)?.into_bytes();
+        let iterations = NonZeroU32::new(ITERATIONS_MIN).unwrap_or(NonZeroU32::MIN);
+        let salted_password = hash.salted(&password, &salt, iterations);
+        let request = AlterUserScramCredentialsRequest {
+            deletions: Vec::new(),
+            upsertions: vec![ScramCredentialUpsertion {
+                name: self.name.clone(),
+                mechanism: *mechanism,
+                iterations: i32::try_from(ITERATIONS_MIN).unwrap_or(i32::MAX),
+                salt: salt.into(),
+                salted_password: salted_password.into(),
+            }],
+        };
+        change(&mut cluster.bootstrap, &request)?;
+        let name = &self.name;
+        let reported = is_made.then(|| password.reveal());
+        let text = match reported {
+            Some(password) => format!("user {name} logs in by {mechanism_name} with {password}"),
+            None => format!("user {name} logs in by {mechanism_name}"),
+        };
+        let value = json!({ "user": name, "mechanism": mechanism_name, "password": reported });
+        self.common.output().either(&value, &text)
+    }
+
+    /// The password, and whether it was made here.
+    fn password(&self) -> Result<(Secret, bool), CliError> {
+        let given = match &self.password_file {
+            Some(path) => first_line(path)?,
+            None => request(&self.name)?,
+        };
+        if given.is_empty() {
+            if self.password_file.is_some() {
+                return Err(CliError::usage("--password-file: there is no password in it"));
+            }
+            return Ok((Secret::new(random_text(PASSWORD_LETTERS)?), true));
+        }
+        Ok((Secret::new(given), false))
+    }
+}
+
+fn first_line(path: &std::path::Path) -> Result<String, CliError> {
+    let text = if path.as_os_str() == "-" {
+        std::io::read_to_string(std::io::stdin())
+    } else {
+        std::fs::read_to_string(path)
+    };
+    let text = text.map_err(|error| CliError::usage(format!("--password-file: {error}")))?;
+    Ok(text.lines().next().unwrap_or_default().to_owned())
+}
+
+/// Asks at the terminal, twice; nothing where there is none, or where nothing is typed.
+fn request(name: &str) -> Result<String, CliError> {
+    let terminal = Term::stderr();
+    if !terminal.is_term() || !std::io::IsTerminal::is_terminal(&std::io::stdin()) {
+        return Ok(String::new());
+    }
+    let read = |question: &str| {
+        terminal
+            .write_str(question)
+            .and_then(|()| terminal.read_secure_line())
+            .map_err(|error| CliError::usage(format!("the password cannot be read: {error}")))
+    };
+    let first = read(&format!("password for {name} (nothing: one is made): "))?;
+    if !first.is_empty() && read("once more: ")? != first {
+        return Err(CliError::usage("the two passwords differ"));
+    }
+    Ok(first)
+}
+
+fn random_text(length: usize) -> Result<String, CliError> {
+    millrace_client::random_text(length).map_err(|error| CliError::refused(error.to_string()))
+}
+
+fn change(client: &mut Client, request: &AlterUserScramCredentialsRequest) -> Result<(), CliError> {
+    let results = client.call(request)?.results;
+    results.iter().try_for_each(|it| {
+        check(format_args!("user {}", it.user), it.error_code, it.error_message.as_deref())
+    })
+}
+
+/// What is known of some users, or of all.
+fn described(
+    client: &mut Client,
+    users: Option<Vec<UserName>>,
+) -> Result<Vec<DescribeUserScramCredentialsResult>, CliError> {
+    let response = client.call(&DescribeUserScramCredentialsRequest { users })?;
+    check("users", response.error_code, response.error_message.as_deref())?;
+    Ok(response.results)
+}
+
+impl List {
+    fn run(self) -> Result<(), CliError> {
+        let mut cluster = self.common.connect()?;
+        let users = described(&mut cluster.bootstrap, None)?;
+        let row = |user: DescribeUserScramCredentialsResult| {
+            let mechanisms = user.credential_infos.iter().map(|info| {
+                let known = MECHANISMS.iter().find(|(id, ..)| *id == info.mechanism);
+                json!(known.map_or("unknown", |(.., name)| name))
+            });
+            vec![json!(user.user), Value::Array(mechanisms.collect())]
+        };
+        let rows = users.into_iter().map(row).collect();
+        self.common.output().rows(&["user", "mechanisms"], rows, "no users")
+    }
+}
+
+impl Delete {
+    fn run(self) -> Result<(), CliError> {
+        let mut cluster = self.common.connect()?;
+        let mut failures = Failures::default();
+        let mut gone = Vec::new();
+        for name in &self.names {
+            match delete(&mut cluster.bootstrap, name) {
+                Ok(()) => gone.push(name.as_str()),
+                Err(error) => failures.keep(error)?,
+            }
+        }
+        if !gone.is_empty() {
+            let text = format!("deleted: {}", gone.join(", "));
+            self.common.output().either(&json!({ "deleted": gone }), &text)?;
+        }
+        failures.end()
+    }
+}
+
+fn delete(client: &mut Client, name: &str) -> Result<(), CliError> {
+    let requested = vec![UserName { name: name.to_owned() }];
+    let known = described(client, Some(requested))?;
+    for user in &known {
+        check(format_args!("user {name}"), user.error_code, user.error_message.as_deref())?;
+    }
+    let deletions = known
+        .iter()
+        .flat_map(|user| &user.credential_infos)
+        .map(|info| ScramCredentialDeletion { name: name.to_owned(), mechanism: info.mechanism });
+    let request =
+        AlterUserScramCredentialsRequest { deletions: deletions.collect(), upsertions: Vec::new() };
+    change(client, &request)
+}

@@ -1,0 +1,27 @@
+//! A blocking Kafka client for the command line, the benchmark, tests and a node that joins a cluster.
+//!
+//! - [`Connection`] sends requests in the versions that the caller chooses.
+//! - [`Client`] adds version negotiation and authenticates when it connects.
+//! - [`Security`] holds the TLS and SASL settings, which are read from Kafka's client [`Properties`].
+//!
+//! The crate has no retry policy and does not track partition leaders: its users differ in both.
+
+#![forbid(unsafe_code)]
+
+mod client;
+mod connection;
+mod credentials;
+mod error;
+mod partitioner;
+mod properties;
+mod random;
+mod security;
+
+pub use client::{Client, Versions};
+pub use connection::{Connection, Sent};
+pub use credentials::Credentials;
+pub use error::{Error, ErrorKind, error_name};
+pub use partitioner::partition_of;
+pub use properties::Properties;
+pub use random::random_text;
+pub use security::{SYSTEM_STORES, Security, Stream};

@@ -1,0 +1,183 @@
+//! Client properties from `--command-config` and `--property`, in the form that Kafka's tools take.
+//!
+//! Every lookup is recorded, so that each property without effect gets a warning. No warning shows a
+//! value.
+
+use std::cell::Cell;
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use millrace_properties::decode::decode;
+use millrace_text::nearest;
+
+/// The properties that this crate or one of its users reads.
+const SUPPORTED: [&str; 20] = [
+    "isolation.level",
+    "sasl.jaas.config",
+    "sasl.mechanism",
+    "sasl.mechanisms",
+    "sasl.password",
+    "sasl.username",
+    "security.protocol",
+    "ssl.cipher.suites",
+    "ssl.enabled.protocols",
+    "ssl.endpoint.identification.algorithm",
+    "ssl.key.password",
+    "ssl.keystore.certificate.chain",
+    "ssl.keystore.key",
+    "ssl.keystore.location",
+    "ssl.keystore.password",
+    "ssl.keystore.type",
+    "ssl.truststore.certificates",
+    "ssl.truststore.location",
+    "ssl.truststore.password",
+    "ssl.truststore.type",
+];
+
+#[derive(Debug)]
+struct Property {
+    value: String,
+    /// The file and line, or the option, that set it.
+    origin: String,
+    is_used: Cell<bool>,
+}
+
+/// A client's properties by name. The last value of a name applies.
+#[derive(Debug, Default)]
+pub struct Properties(BTreeMap<String, Property>);
+
+impl Properties {
+    /// Reads `file`, then applies the properties in `given` over it.
+    pub fn read(file: Option<&Path>, given: &[(String, String)]) -> Result<Self, String> {
+        let mut all = Self::default();
+        if let Some(path) = file {
+            let name = path.display();
+            let refused = |why: String| format!("{name}: {why}");
+            let bytes = std::fs::read(path).map_err(|error| refused(error.to_string()))?;
+            let text = decode(&bytes).map_err(|why| refused(why.to_owned()))?;
+            let lines = millrace_properties::parse(&text)
+                .map_err(|bad| refused(format!("line {}: \\u needs four hex digits", bad.line)))?;
+            for it in lines {
+                all.set(it.key, it.value, format!("line {} of {name}", it.line));
+            }
+        }
+        for (name, value) in given {
+            all.set(name.clone(), value.clone(), "--property".to_owned());
+        }
+        Ok(all)
+    }
+
+    /// Returns properties as if each were given by `--property`.
+    pub fn of(given: &[(&str, &str)]) -> Self {
+        let mut all = Self::default();
+        for (name, value) in given {
+            all.set((*name).to_owned(), (*value).to_owned(), "--property".to_owned());
+        }
+        all
+    }
+
+    /// Returns all names and values, without marking them as used.
+    pub fn pairs(&self) -> impl Iterator<Item = (&str, &str)> {
+        self.0.iter().map(|(name, property)| (name.as_str(), property.value.as_str()))
+    }
+
+    fn set(&mut self, name: String, value: String, origin: String) {
+        self.0.insert(name, Property { value, origin, is_used: Cell::new(false) });
+    }
+
+    /// Returns the value as written. Marks the property as used.
+    pub fn get(&self, name: &str) -> Option<&str> {
+        debug_assert!(SUPPORTED.contains(&name), "{name} is missing from SUPPORTED");
+        let property = self.0.get(name)?;
+        property.is_used.set(true);
+        Some(&property.value)
+    }
+
+    /// Returns the value without surrounding whitespace, unless that is empty.
+    pub fn text(&self, name: &str) -> Option<&str> {
+        self.get(name).map(str::trim).filter(|value| !value.is_empty())
+    }
+
+    /// Returns the value as written, unless it is empty.
+    pub fn password(&self, name: &str) -> Option<&str> {
+        self.get(name).filter(|password| !password.is_empty())
+    }
+
+    /// Returns a warning for each unsupported property. `replaced` maps properties of other clients to
+    /// the option or property to use instead.
+    pub fn unsupported(&self, replaced: &[(&str, &str)]) -> Vec<String> {
+        let others = self.0.iter().filter(|(name, _)| !SUPPORTED.contains(&name.as_str()));
+        others.map(|(name, property)| unsupported(name, &property.origin, replaced)).collect()
+    }
+
+    /// Returns a warning for each supported property that has not been looked up.
+    pub fn unused(&self) -> Vec<String> {
+        let protocol = self.text("security.protocol").map(str::to_ascii_uppercase);
+        let protocol = protocol.as_deref().unwrap_or("not set");
+        let warning = |(name, property): (&String, &Property)| {
+            let why = if name.starts_with("sasl.") && !protocol.starts_with("SASL_") {
+                format!("security.protocol is {protocol}; SASL needs SASL_SSL or SASL_PLAINTEXT")
+            } else if name.starts_with("ssl.") && !protocol.ends_with("SSL") {
+                format!("security.protocol is {protocol}, so the connection is not encrypted")
+            } else {
+                "it has no effect on this command with the other settings given".to_owned()
+            };
+            format!("{name} ({}) is ignored: {why}", property.origin)
+        };
+        let unused = self.0.iter().filter(|(_, property)| !property.is_used.get());
+        unused.filter(|(name, _)| SUPPORTED.contains(&name.as_str())).map(warning).collect()
+    }
+}
+
+fn unsupported(name: &str, origin: &str, replaced: &[(&str, &str)]) -> String {
+    if let Some((_, replacement)) = replaced.iter().find(|(other, _)| *other == name) {
+        return format!("{name} ({origin}) is ignored: use {replacement} instead");
+    }
+    let known = SUPPORTED.into_iter().chain(replaced.iter().map(|(name, _)| *name));
+    let normalized = name.to_ascii_lowercase().replace(['_', '-'], ".");
+    if let Some(meant) = nearest(&normalized, known) {
+        return format!("{name} ({origin}) is unknown and ignored; did you mean {meant}?");
+    }
+    // A line of a PEM key that lacks the continuation backslash is parsed as a name.
+    if !name.contains('.') && name.contains(|it: char| it.is_ascii_uppercase()) {
+        return format!("{origin} is not a property and is ignored; is a \\ missing before it?");
+    }
+    format!("{name} ({origin}) is ignored: this client does not support it")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_unsupported_property_is_reported_without_its_value() {
+        for (name, part) in [
+            ("security.protocl", "did you mean security.protocol?"),
+            ("SECURITY_PROTOCOL", "did you mean security.protocol?"),
+            ("sasl.pasword", "did you mean sasl.password?"),
+            ("bootstrap.servers", "use --bootstrap"),
+            ("group.id", "does not support it"),
+            ("MIIEvQIBADANhunter2", "is not a property"),
+        ] {
+            let warnings = Properties::of(&[(name, "hunter2")])
+                .unsupported(&[("bootstrap.servers", "--bootstrap")])
+                .join("\n");
+            assert!(warnings.contains(part) && !warnings.contains("hunter2"), "{warnings}");
+        }
+    }
+
+    #[test]
+    fn only_properties_that_were_not_looked_up_are_unused() {
+        let properties = Properties::of(&[
+            ("security.protocol", "SASL_PLAINTEXT"),
+            ("sasl.username", "a"),
+            ("ssl.truststore.location", "/t"),
+        ]);
+        properties.text("sasl.username");
+        let [warning] = &properties.unused()[..] else { panic!("one warning") };
+        assert!(
+            warning.starts_with("ssl.truststore.location") && warning.contains("not encrypted")
+        );
+        assert!(properties.unsupported(&[]).is_empty());
+    }
+}

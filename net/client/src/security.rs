@@ -1,0 +1,165 @@
+//! TLS and SASL settings of a client, as `security.protocol` selects them.
+
+use std::io::{self, Read, Write};
+use std::net::TcpStream;
+
+use millrace_replication::SecurityProtocol;
+use millrace_replication::config_key::split_list;
+use millrace_tls::keystore::{KeyMaterial, Passwords, read_key, read_trusted};
+use millrace_tls::{ClientConnection, Clock, Connector, HostCheck, Settings, StreamOwned};
+
+use crate::credentials::Credentials;
+use crate::properties::Properties;
+
+/// The CA bundles of common Linux distributions. A client without a truststore uses the first that exists.
+pub const SYSTEM_STORES: [&str; 3] =
+    ["/etc/ssl/certs/ca-certificates.crt", "/etc/pki/tls/certs/ca-bundle.crt", "/etc/ssl/cert.pem"];
+
+/// The TLS and SASL settings of a client. The default is `PLAINTEXT`.
+#[derive(Clone, Debug, Default)]
+pub struct Security {
+    /// The TLS configuration, if connections are encrypted.
+    pub tls: Option<Connector>,
+    /// The SASL credentials, if the client authenticates.
+    pub credentials: Option<Credentials>,
+}
+
+impl Security {
+    /// Reads the settings. Only `security.protocol` turns SASL on: credentials alone must not, or a typo
+    /// in that name would send the password in clear text.
+    pub fn read(properties: &Properties) -> Result<Self, String> {
+        let name = properties.text("security.protocol").unwrap_or("PLAINTEXT");
+        let protocol = SecurityProtocol::from_name(name).ok_or_else(|| {
+            format!(
+                "security.protocol must be PLAINTEXT, SSL, SASL_PLAINTEXT or SASL_SSL, not '{name}'"
+            )
+        })?;
+        Ok(Self {
+            tls: protocol.has_tls().then(|| connector(properties)).transpose()?,
+            credentials: protocol.has_sasl().then(|| Credentials::read(properties)).transpose()?,
+        })
+    }
+
+    /// Wraps a socket that is connected to `host`. With TLS, this sends the first handshake message.
+    pub(crate) fn start(&self, socket: TcpStream, host: &str) -> io::Result<Stream> {
+        let Some(connector) = &self.tls else { return Ok(Stream::Plain(socket)) };
+        let mut tls = StreamOwned::new(connector.connect(host).map_err(io::Error::other)?, socket);
+        tls.conn.write_tls(&mut tls.sock)?;
+        Ok(Stream::Tls(Box::new(tls)))
+    }
+}
+
+/// Returns the contents of a store: the file that `location` names, or the PEM text in the properties `texts`.
+fn store(
+    properties: &Properties,
+    location: &str,
+    texts: &[&str],
+) -> Result<Option<Vec<u8>>, String> {
+    if let Some(path) = properties.text(location) {
+        return std::fs::read(path)
+            .map(Some)
+            .map_err(|error| format!("{location}: {path}: {error}"));
+    }
+    let texts: Vec<&str> = texts.iter().filter_map(|name| properties.text(name)).collect();
+    Ok((!texts.is_empty()).then(|| texts.join("\n").into_bytes()))
+}
+
+fn connector(properties: &Properties) -> Result<Connector, String> {
+    // The contents of a store determine its type, so these two need no warning.
+    for name in ["ssl.keystore.type", "ssl.truststore.type"] {
+        properties.get(name);
+    }
+    let own = store(
+        properties,
+        "ssl.keystore.location",
+        &["ssl.keystore.certificate.chain", "ssl.keystore.key"],
+    )?
+    .map(|bytes| -> Result<KeyMaterial, String> {
+        let store = properties.password("ssl.keystore.password");
+        let passwords = Passwords { store, key: properties.password("ssl.key.password") };
+        read_key(&bytes, passwords).map_err(|error| format!("ssl.keystore.location: {error}"))
+    })
+    .transpose()?;
+    let mut trusted =
+        store(properties, "ssl.truststore.location", &["ssl.truststore.certificates"])?;
+    if trusted.is_none() {
+        trusted = SYSTEM_STORES.iter().find_map(|path| std::fs::read(path).ok());
+    }
+    let trusted = trusted.ok_or("no system CA bundle was found; set ssl.truststore.location")?;
+    let store = properties.password("ssl.truststore.password");
+    let trusted = read_trusted(&trusted, Passwords { store, key: None })
+        .map_err(|error| format!("ssl.truststore.location: {error}"))?;
+    if trusted.is_empty() {
+        return Err("ssl.truststore.location: the truststore contains no certificate".to_owned());
+    }
+    let protocols = properties.text("ssl.enabled.protocols").unwrap_or("TLSv1.2,TLSv1.3");
+    let suites = properties.text("ssl.cipher.suites").unwrap_or_default();
+    let settings = Settings::new(&split_list(protocols), &split_list(suites))
+        .map_err(|error| format!("ssl.enabled.protocols, ssl.cipher.suites: {error}"))?;
+    // Only the empty value disables the check. Any other value is `https` or a typo, which must not weaken it.
+    let host_check = match properties.get("ssl.endpoint.identification.algorithm") {
+        Some(name) if name.trim().is_empty() => HostCheck::Off,
+        _ => HostCheck::Https,
+    };
+    Connector::new(
+        &trusted,
+        own.as_ref(),
+        host_check,
+        &settings,
+        &Clock::at(millrace_uring::sys::now().wall),
+    )
+    .map_err(|error| error.to_string())
+}
+
+/// The byte stream of a connection.
+#[derive(Debug)]
+pub enum Stream {
+    /// An unencrypted socket.
+    Plain(TcpStream),
+    /// A TLS session and its socket.
+    Tls(Box<StreamOwned<ClientConnection, TcpStream>>),
+}
+
+impl Stream {
+    /// Returns the underlying socket.
+    pub fn socket(&self) -> &TcpStream {
+        match self {
+            Self::Plain(socket) => socket,
+            Self::Tls(tls) => &tls.sock,
+        }
+    }
+
+    pub(crate) fn finish_handshake(&mut self) -> io::Result<()> {
+        while let Self::Tls(tls) = self
+            && tls.conn.is_handshaking()
+        {
+            tls.conn.complete_io(&mut tls.sock)?;
+        }
+        Ok(())
+    }
+}
+
+impl Read for Stream {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        match self {
+            Self::Plain(stream) => stream.read(buffer),
+            Self::Tls(stream) => stream.read(buffer),
+        }
+    }
+}
+
+impl Write for Stream {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        match self {
+            Self::Plain(stream) => stream.write(bytes),
+            Self::Tls(stream) => stream.write(bytes),
+        }
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        match self {
+            Self::Plain(stream) => stream.flush(),
+            Self::Tls(stream) => stream.flush(),
+        }
+    }
+}

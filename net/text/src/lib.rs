@@ -1,0 +1,16 @@
+//! Text that people read and type, shared by the broker and the command line.
+
+#![forbid(unsafe_code)]
+
+pub mod escapes;
+mod nearest;
+mod timestamp;
+
+pub use escapes::printable;
+pub use nearest::nearest;
+pub use timestamp::{format_timestamp, parse_timestamp};
+
+/// Formats `host:port`, with an IPv6 address in brackets.
+pub fn host_and_port(host: &str, port: impl std::fmt::Display) -> String {
+    if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
+}

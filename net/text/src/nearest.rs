@@ -1,0 +1,30 @@
+//! Suggests the known name that a misspelled one was probably meant to be.
+
+/// Returns the known name with the smallest edit distance from `name`, provided that the distance is
+/// at most two or at most a quarter of the name's length.
+pub fn nearest<'a>(name: &str, known: impl Iterator<Item = &'a str>) -> Option<&'a str> {
+    let limit = (name.len() / 4).max(2);
+    known
+        .map(|candidate| (strsim::levenshtein(name, candidate), candidate))
+        .min()
+        .filter(|(edits, _)| *edits <= limit)
+        .map(|(_, candidate)| candidate)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_typo_gets_a_suggestion_and_an_unrelated_name_does_not() {
+        let known = ["log.retention.hours", "log.retention.ms", "num.partitions"];
+        for (typo, meant) in [
+            ("log.retention.hour", Some("log.retention.hours")),
+            ("num.partition", Some("num.partitions")),
+            ("num_partitions", Some("num.partitions")),
+            ("something.else", None),
+        ] {
+            assert_eq!(nearest(typo, known.into_iter()), meant, "{typo}");
+        }
+    }
+}

@@ -1,0 +1,176 @@
+//! Decides, before the shards start, whether a node creates a cluster or joins one.
+//!
+//! If a node's `--join` list names the node itself and at least one other, all nodes are taken to have that list.
+//! The smallest entry is the founder. It creates the cluster only after every other node has called it with an
+//! empty disk (see `founding.rs` of the shard's lifecycle), so a cluster that is merely down is never replaced.
+
+#![expect(
+    clippy::disallowed_methods,
+    clippy::disallowed_types,
+    reason = "it runs before there is a shard"
+)]
+
+use std::net::{ToSocketAddrs, UdpSocket};
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use millrace_client::{Client, Security};
+use millrace_net::messages::api_versions::{ApiVersionsRequest, Caller, Responder};
+
+use super::join::{WAIT_MAX, id_of_directory, id_of_joined};
+use super::{CLIENT_ID, security};
+use crate::config::BrokerConfig;
+use crate::config::membership::host_and_port;
+use crate::setup::METADATA_DIRECTORY;
+use crate::shard::network::channels::greeting;
+
+/// The file in the first log directory with the address of a cluster that knows this node's address.
+const CLUSTER_FILE: &str = "join-cluster";
+/// The pause between two calls to the founder.
+const PAUSE: Duration = Duration::from_millis(100);
+
+/// The address that this node advertises to other nodes, unless the kernel chooses its port.
+pub fn own_address(config: &BrokerConfig, host_name: &str) -> Option<(String, u16)> {
+    let advertised = config.listeners.advertised(&config.listeners.inter_broker)?;
+    let (host, port) = advertised.address(host_name, advertised.port?);
+    Some((host.to_owned(), port))
+}
+
+/// Returns the number of other nodes in `--join` if this node is to run as the first node of its cluster, and
+/// `None` if it is to join. A node that is not the founder waits here until there is a cluster.
+pub fn plan(
+    config: &BrokerConfig,
+    host_name: &str,
+    log: fn(&str),
+) -> Result<Option<usize>, String> {
+    let membership = config.membership.as_ref().filter(|it| it.is_joining);
+    let (Some(membership), Some(own)) = (membership, own_address(config, host_name)) else {
+        return Ok(None);
+    };
+    if has_joined(config) {
+        return Ok(None);
+    }
+    let mut list = membership.controllers.clone();
+    list.sort();
+    list.dedup();
+    let position = list.iter().position(|it| *it == own);
+    let position = position.or_else(|| list.iter().position(|it| is_bound_here(config, it)));
+    let Some(position) = position.filter(|_| list.len() > 1) else { return Ok(None) };
+    list.remove(position);
+    let others: Vec<_> = list.iter().map(|(host, port)| host_and_port(host, *port)).collect();
+    let security = security(&membership.to_controllers)?;
+    let listener = membership.to_controllers.listener.clone();
+    let caller = Caller { listener, host: own.0, port: own.1, ..Caller::default() };
+    let call = |address: &String| call(address, &security, &caller);
+    if has_metadata_log(config) {
+        // The node is still the only controller, unless its disk is a copy from before there were voters.
+        let is_alone = position == 0 && !others.iter().filter_map(call).any(|it| it.has_voters);
+        return Ok(is_alone.then_some(others.len()));
+    }
+    if config.log_dirs.iter().any(|it| id_of_directory(it).is_some() && !is_formatted(it)) {
+        // Its first start as a member was interrupted.
+        return Ok(None);
+    }
+    if position == 0 {
+        // Nodes with empty disks do not listen before there is a cluster.
+        return Ok(others.iter().find_map(call).is_none().then_some(others.len()));
+    }
+    let started = Instant::now();
+    let is_cluster =
+        |(index, address)| call(address).is_some_and(|it| index > 0 || !it.is_starting);
+    let mut has_logged = false;
+    while !others.iter().enumerate().any(is_cluster) {
+        if started.elapsed() > WAIT_MAX {
+            return Err(format!("there is no cluster at {}", others.join(", ")));
+        }
+        if !std::mem::replace(&mut has_logged, true) {
+            log(&format!(
+                "waiting for the cluster; {} creates a new one when all nodes of --join have started",
+                others[0]
+            ));
+        }
+        std::thread::sleep(PAUSE);
+    }
+    Ok(None)
+}
+
+/// Introduces this node at an address. Returns `None` if no node replies there.
+fn call(address: &str, security: &Security, caller: &Caller) -> Option<Responder> {
+    let request = ApiVersionsRequest { caller: caller.clone(), ..greeting() };
+    Some(Client::connect(address, security, CLIENT_ID).ok()?.call(&request).ok()?.responder)
+}
+
+/// Whether an entry of `--join` leads to this node's inter-broker listener under another name.
+fn is_bound_here(config: &BrokerConfig, (host, port): &(String, u16)) -> bool {
+    let resolve =
+        |host: &str| (host, 0).to_socket_addrs().into_iter().flatten().collect::<Vec<_>>();
+    let mut listeners = config.listeners.bound.iter();
+    let Some(own) =
+        listeners.find(|it| it.name == config.listeners.inter_broker && it.port == *port)
+    else {
+        return false;
+    };
+    let addresses = resolve(host);
+    if own.is_wildcard() {
+        addresses.iter().any(|it| UdpSocket::bind(it).is_ok())
+    } else {
+        resolve(&own.host).iter().any(|it| addresses.contains(it))
+    }
+}
+
+fn directories(config: &BrokerConfig) -> impl Iterator<Item = &String> {
+    config.log_dirs.iter().chain([&config.metadata_log_dir])
+}
+
+fn has_joined(config: &BrokerConfig) -> bool {
+    directories(config).any(|it| id_of_joined(it).is_some())
+}
+
+fn is_formatted(directory: &str) -> bool {
+    Path::new(directory).join(millrace_quorum::snapshot::BOOTSTRAP_FILE).exists()
+}
+
+fn has_metadata_log(config: &BrokerConfig) -> bool {
+    let list = |it| std::fs::read_dir(Path::new(it).join(METADATA_DIRECTORY)).into_iter().flatten();
+    directories(config).flat_map(list).flatten().any(|file| {
+        file.path().extension().is_some_and(|it| it == "log" || it == "checkpoint")
+            && file.metadata().is_ok_and(|it| it.len() > 0)
+    })
+}
+
+fn cluster_file(config: &BrokerConfig) -> PathBuf {
+    Path::new(&config.log_dirs[0]).join(CLUSTER_FILE)
+}
+
+/// Records that this node belongs to the cluster at `address`, so that no later start creates a cluster.
+pub fn record_cluster(config: &BrokerConfig, address: &str) -> Result<(), String> {
+    let path = cluster_file(config);
+    std::fs::write(&path, format!("{address}\n"))
+        .and_then(|()| std::fs::File::open(&path)?.sync_all())
+        .map_err(|error| {
+            format!("{}: {error}; start this node with --join {address}", path.display())
+        })
+}
+
+/// The address that [`record_cluster`] recorded, if the node has yet to join there.
+///
+/// Fails if the node has metadata of its own, which it cannot take into that cluster.
+pub fn recorded_cluster(config: &BrokerConfig) -> Result<Option<String>, String> {
+    let path = cluster_file(config);
+    let Ok(text) = std::fs::read_to_string(&path) else { return Ok(None) };
+    if has_joined(config) {
+        // A file that stays is ignored at the next start as well.
+        let _ = std::fs::remove_file(&path);
+        return Ok(None);
+    }
+    let address = text.trim();
+    if has_metadata_log(config) {
+        return Err(format!(
+            "this node has run as a cluster of its own at the address of a member of the cluster at \
+             {address}. To rejoin that cluster, start the node on an empty data directory with --join \
+             {address}. To keep it separate, delete {} and start it at another address",
+            path.display()
+        ));
+    }
+    Ok(Some(address.to_owned()))
+}

@@ -1,0 +1,129 @@
+//! How a node comes to its id when it joins a cluster: it asks there for one that is free, and has it written
+//! down as its own before another takes it. Once its data folder has an id, that is the one.
+
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use millrace_client::{Client, Error, ErrorKind, Security};
+use millrace_engine::partition_metadata::{META_PROPERTIES_FILE, read_meta_properties};
+use millrace_net::ErrorCode;
+use millrace_net::messages::broker_registration::{BrokerRegistrationRequest, Feature};
+use millrace_quorum::election::FILE_NAME;
+use millrace_replication::controller::supported_features;
+use millrace_wire::Uuid;
+
+use super::{CLIENT_ID, security};
+use crate::config::Membership;
+use crate::config::membership::host_and_port;
+use crate::setup::METADATA_DIRECTORY;
+
+/// How long the cluster may take to be there: all of it may be starting, and its names not be known yet.
+pub(super) const WAIT_MAX: Duration = Duration::from_mins(5);
+const PAUSE: Duration = Duration::from_millis(500);
+/// Ids that are tried, should others join at the same time.
+const IDS_MAX: i32 = 1_000;
+
+/// The id that a data folder has, if a broker has been there.
+pub fn id_of_directory(directory: &str) -> Option<i32> {
+    let bytes = std::fs::read(Path::new(directory).join(META_PROPERTIES_FILE)).ok()?;
+    read_meta_properties(&bytes).ok().map(|properties| properties.node_id)
+}
+
+/// The same if that broker was one of several that vote who controls them, or followed those.
+pub fn id_of_joined(directory: &str) -> Option<i32> {
+    let election = Path::new(directory).join(METADATA_DIRECTORY).join(FILE_NAME);
+    // Where voters are configured, or there is only one, the file knows no directories.
+    let is_joined = std::fs::read_to_string(election).ok()?.contains("votedDirectoryId");
+    id_of_directory(directory).filter(|_| is_joined)
+}
+
+/// Asks a cluster for an id.
+///
+/// - `cluster`: where some of its nodes are, and how they are spoken to.
+/// - `incarnation`: random; the process registers by it again, and whole, once it has started.
+/// - `own`: the advertised address. A broker that is registered there is this node on its previous disk.
+/// - `report`: is told why it waits.
+/// - The error says why there is none.
+#[expect(clippy::disallowed_methods, reason = "it waits before there is a shard")]
+pub fn claim_id(
+    cluster: &Membership,
+    (incarnation, own): (Uuid, Option<&(String, u16)>),
+    report: fn(&str),
+) -> Result<i32, String> {
+    let address = |(host, port): &(String, u16)| host_and_port(host, *port);
+    let seeds = cluster.controllers.iter().map(address).collect::<Vec<_>>();
+    let security = security(&cluster.to_controllers)?;
+    let (begun, mut is_reported) = (Instant::now(), false);
+    loop {
+        let error = match claim_at(&seeds, &security, incarnation, own) {
+            Ok(id) => return Ok(id),
+            Err(error) => error,
+        };
+        if !matches!(error.kind, ErrorKind::Connect(_)) || begun.elapsed() > WAIT_MAX {
+            return Err(format!("cannot join {}: {error}", seeds.join(", ")));
+        }
+        if !std::mem::replace(&mut is_reported, true) {
+            // To begin one here would make a second cluster of one that is only down.
+            let hint = "to create a new one, give every node the same --join list of all nodes, or start \
+                        the first node without --join";
+            report(&format!("waiting for the cluster: {error}; {hint}"));
+        }
+        std::thread::sleep(PAUSE);
+    }
+}
+
+fn claim_at(
+    seeds: &[String],
+    security: &Security,
+    incarnation: Uuid,
+    own: Option<&(String, u16)>,
+) -> Result<i32, Error> {
+    let mut seed = Client::bootstrap(seeds, security, CLIENT_ID)?;
+    let known = seed.describe_cluster()?;
+    let at_own_address = known.brokers.iter().filter(|it| {
+        own.is_some_and(|(host, port)| {
+            it.host.eq_ignore_ascii_case(host) && it.port == i32::from(*port)
+        })
+    });
+    if let Some(id) = at_own_address.map(|it| it.broker_id).max() {
+        return Ok(id);
+    }
+    let first = known.brokers.iter().map(|broker| broker.broker_id).max().unwrap_or(0) + 1;
+    let quorum = seed.describe_quorum()?;
+    let Some(controller) = quorum.map(|quorum| quorum.leader_id).filter(|id| *id >= 0) else {
+        return Ok(first);
+    };
+    let place = known.brokers.iter().find(|broker| broker.broker_id == controller);
+    // Controllers of Apache Kafka are no brokers as a rule; then the id is not claimed before the start.
+    let Some(place) = place else { return Ok(first) };
+    let address = host_and_port(&place.host, place.port);
+    let mut client = Client::connect(&address, security, CLIENT_ID)?;
+    if !client.supports::<BrokerRegistrationRequest>() {
+        return Ok(first);
+    }
+    for broker_id in first..first.saturating_add(IDS_MAX) {
+        let features = supported_features().into_iter().map(|feature| Feature {
+            name: feature.name,
+            min_supported_version: feature.min_supported_version,
+            max_supported_version: feature.max_supported_version,
+        });
+        let request = BrokerRegistrationRequest {
+            broker_id,
+            cluster_id: known.cluster_id.clone(),
+            incarnation_id: incarnation,
+            features: features.collect(),
+            // Its folders have no ids yet: replicas that it gets meanwhile stay without a directory.
+            ..BrokerRegistrationRequest::default()
+        };
+        let response = client.call(&request)?;
+        if response.error_code != ErrorCode::DuplicateBrokerRegistration.code() {
+            Error::check(client.address(), response.error_code, None)?;
+            return Ok(broker_id);
+        }
+    }
+    Err(Error::broker(
+        client.address(),
+        ErrorCode::DuplicateBrokerRegistration.code(),
+        Some("no free node id was found"),
+    ))
+}

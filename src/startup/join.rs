@@ -1,5 +1,7 @@
-//! How a node comes to its id when it joins a cluster: it asks there for one that is free, and has it written
-//! down as its own before another takes it. Once its data folder has an id, that is the one.
+//! Obtains a node id when a node joins a cluster.
+//!
+//! The node picks a free id and registers it at once, so that no other node takes it. An id that is
+//! already stored in the data directory always wins.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -17,34 +19,34 @@ use crate::config::Membership;
 use crate::config::membership::host_and_port;
 use crate::setup::METADATA_DIRECTORY;
 
-/// How long the cluster may take to be there: all of it may be starting, and its names not be known yet.
+/// A joining node waits this long for the cluster, because all nodes may be starting and their
+/// names may not resolve yet.
 pub(super) const WAIT_MAX: Duration = Duration::from_mins(5);
 const PAUSE: Duration = Duration::from_millis(500);
-/// Ids that are tried, should others join at the same time.
+/// At most this many ids are tried while other nodes join at the same time.
 const IDS_MAX: i32 = 1_000;
 
-/// The id that a data folder has, if a broker has been there.
+/// Returns the node id stored in a data directory, if there is one.
 pub fn id_of_directory(directory: &str) -> Option<i32> {
     let bytes = std::fs::read(Path::new(directory).join(META_PROPERTIES_FILE)).ok()?;
     read_meta_properties(&bytes).ok().map(|properties| properties.node_id)
 }
 
-/// The same if that broker was one of several that vote who controls them, or followed those.
+/// Like [`id_of_directory`], but only if the node has been a voter or an observer of a dynamic
+/// quorum.
 pub fn id_of_joined(directory: &str) -> Option<i32> {
     let election = Path::new(directory).join(METADATA_DIRECTORY).join(FILE_NAME);
-    // Where voters are configured, or there is only one, the file knows no directories.
+    // With static voters or a single node, the file has no directory ids.
     let is_joined = std::fs::read_to_string(election).ok()?.contains("votedDirectoryId");
     id_of_directory(directory).filter(|_| is_joined)
 }
 
-/// Asks a cluster for an id.
+/// Claims a node id in the cluster, and calls `report` once if it has to wait.
 ///
-/// - `cluster`: where some of its nodes are, and how they are spoken to.
-/// - `incarnation`: random; the process registers by it again, and whole, once it has started.
-/// - `own`: the advertised address. A broker that is registered there is this node on its previous disk.
-/// - `report`: is told why it waits.
-/// - The error says why there is none.
-#[expect(clippy::disallowed_methods, reason = "it waits before there is a shard")]
+/// The broker later completes its registration with the same random `incarnation`. `own` is the
+/// advertised address: a broker that is registered there is this node with its previous disk, so
+/// its id is reused.
+#[expect(clippy::disallowed_methods, reason = "this runs before the shards start")]
 pub fn claim_id(
     cluster: &Membership,
     (incarnation, own): (Uuid, Option<&(String, u16)>),
@@ -63,7 +65,7 @@ pub fn claim_id(
             return Err(format!("cannot join {}: {error}", seeds.join(", ")));
         }
         if !std::mem::replace(&mut is_reported, true) {
-            // To begin one here would make a second cluster of one that is only down.
+            // Creating a cluster here would split one that is merely down.
             let hint = "to create a new one, give every node the same --join list of all nodes, or start \
                         the first node without --join";
             report(&format!("waiting for the cluster: {error}; {hint}"));
@@ -94,7 +96,8 @@ fn claim_at(
         return Ok(first);
     };
     let place = known.brokers.iter().find(|broker| broker.broker_id == controller);
-    // Controllers of Apache Kafka are no brokers as a rule; then the id is not claimed before the start.
+    // Apache Kafka's controllers are usually not brokers. The id is then not reserved before
+    // startup.
     let Some(place) = place else { return Ok(first) };
     let address = host_and_port(&place.host, place.port);
     let mut client = Client::connect(&address, security, CLIENT_ID)?;
@@ -112,7 +115,8 @@ fn claim_at(
             cluster_id: known.cluster_id.clone(),
             incarnation_id: incarnation,
             features: features.collect(),
-            // Its folders have no ids yet: replicas that it gets meanwhile stay without a directory.
+            // The log directories have no ids yet, so replicas assigned in the meantime have no
+            // directory.
             ..BrokerRegistrationRequest::default()
         };
         let response = client.call(&request)?;

@@ -1,4 +1,4 @@
-//! `millrace acl`: who may do what.
+//! `millrace acl` creates, removes and lists access control list (ACL) entries.
 
 use clap::{Args, Subcommand};
 use millrace_authorizer::{
@@ -12,57 +12,54 @@ use serde_json::{Value, json};
 use super::Common;
 use super::error::{CliError, check};
 
-/// In a filter: any kind.
+/// In an ACL filter, this value matches any resource type, pattern type, operation or permission.
 const ANY: i8 = 1;
 
 const EXAMPLES: &str = "\
-A name that ends with * stands for all that begin so, and * for all.
+A name that ends with * is a prefix, and * alone matches all names.
 
 Examples:
   millrace acl allow alice --produce logs
   millrace acl allow bob --consume 'logs*' --group readers
   millrace acl allow carol --admin";
 
-/// What can be done with rights.
 #[derive(Debug, Subcommand)]
 pub enum Acl {
-    /// Gives a user rights.
+    /// Grant a user access to topics, groups or transactional ids.
     #[command(after_help = EXAMPLES)]
     Allow(Change),
-    /// Takes rights back that were given in the same words; --all takes back whatever a user has.
+    /// Revoke access, with the same options that granted it, or with --all.
     #[command(after_help = EXAMPLES)]
     Remove(Remove),
-    /// Lists who may do what.
+    /// List ACL entries.
     List(List),
 }
 
-/// What a user is to be able to do.
 #[derive(Debug, Args)]
 pub(super) struct Authorization {
-    /// Write to topics, and make them.
+    /// Allow writing to and creating this topic; may be repeated.
     #[arg(long, value_name = "TOPIC")]
     produce: Vec<String>,
-    /// Read topics.
+    /// Allow reading this topic; may be repeated.
     #[arg(long, value_name = "TOPIC")]
     consume: Vec<String>,
-    /// As a member of these groups; of any unless given.
+    /// Allow joining this consumer group; may be repeated [default with --consume: any group].
     #[arg(long, value_name = "GROUP")]
     group: Vec<String>,
-    /// Write in transactions of these ids.
+    /// Allow using this transactional id; may be repeated.
     #[arg(long, value_name = "ID")]
     transactional_id: Vec<String>,
-    /// Do everything.
+    /// Allow all operations on all resources.
     #[arg(long)]
     admin: bool,
-    /// Only from this address.
+    /// Apply only to connections from this IP address.
     #[arg(long, value_name = "ADDRESS", default_value = WILDCARD, hide_default_value = true)]
     host: String,
 }
 
-/// See [`Acl::Allow`].
 #[derive(Debug, Args)]
 pub struct Change {
-    /// The user.
+    /// The user name.
     user: String,
     #[command(flatten)]
     authorization: Authorization,
@@ -70,12 +67,11 @@ pub struct Change {
     common: Common,
 }
 
-/// See [`Acl::Remove`].
 #[derive(Debug, Args)]
 pub struct Remove {
-    /// The user.
+    /// The user name.
     user: String,
-    /// All that the user has.
+    /// Remove all of the user's ACL entries.
     #[arg(long)]
     all: bool,
     #[command(flatten)]
@@ -84,17 +80,15 @@ pub struct Remove {
     common: Common,
 }
 
-/// See [`Acl::List`].
 #[derive(Debug, Args)]
 pub struct List {
-    /// Only those of this user.
+    /// List only the entries of this user.
     user: Option<String>,
     #[command(flatten)]
     common: Common,
 }
 
 impl Acl {
-    /// Does it.
     pub(super) fn run(self) -> Result<(), CliError> {
         match self {
             Self::Allow(change) => change.run(),
@@ -104,17 +98,16 @@ impl Acl {
     }
 }
 
-/// Whether the broker has done it.
-fn check_authorization(user: &str, error_code: i16, message: Option<&str>) -> Result<(), CliError> {
-    check(format_args!("rights of {user}"), error_code, message)
+fn check_acl_result(user: &str, error_code: i16, message: Option<&str>) -> Result<(), CliError> {
+    check(format_args!("ACLs of {user}"), error_code, message)
 }
 
-/// A user as entries name it.
+/// Returns the principal that ACL entries use for a user name.
 fn principal(user: &str) -> String {
     if user.starts_with("User:") { user.to_owned() } else { format!("User:{user}") }
 }
 
-/// A name, and whether it stands for all that begin so.
+/// Splits a name into its pattern type and resource name. A trailing `*` makes it a prefix.
 fn pattern(text: &str) -> (PatternType, &str) {
     match text.strip_suffix('*') {
         Some(prefix) if !prefix.is_empty() => (PatternType::Prefixed, prefix),
@@ -123,8 +116,8 @@ fn pattern(text: &str) -> (PatternType, &str) {
 }
 
 impl Authorization {
-    /// The entries that say so for a user. What producers and consumers need is what
-    /// `kafka-acls.sh --producer` and `--consumer` give them.
+    /// Returns the ACL entries for a user. Producers and consumers get the same entries as from
+    /// `kafka-acls.sh --producer` and `--consumer`.
     fn entries(&self, user: &str) -> Result<Vec<AclCreation>, CliError> {
         use Operation::{All, Create, Describe, Read, Write};
         let any = [WILDCARD.to_owned()];
@@ -145,14 +138,13 @@ impl Authorization {
         }
         if entries.is_empty() {
             return Err(CliError::usage(
-                "say which rights: --produce TOPIC, --consume TOPIC, --group GROUP, \
+                "no permission was given; use --produce TOPIC, --consume TOPIC, --group GROUP, \
                  --transactional-id ID or --admin",
             ));
         }
         Ok(entries)
     }
 
-    /// An entry for each name and operation.
     fn each(
         &self,
         user: &str,
@@ -183,9 +175,10 @@ impl Change {
         let count = creations.len();
         let response = cluster.bootstrap.call(&CreateAclsRequest { creations })?;
         for result in response.results {
-            check_authorization(&self.user, result.error_code, result.error_message.as_deref())?;
+            check_acl_result(&self.user, result.error_code, result.error_message.as_deref())?;
         }
-        let text = format!("{} has {count} more rights; see `millrace acl list`", self.user);
+        let text =
+            format!("created {count} ACL entries for {}; see `millrace acl list`", self.user);
         let value = json!({ "principal": principal(&self.user), "entries": count });
         self.common.output().either(&value, &text)
     }
@@ -219,10 +212,10 @@ impl Remove {
         let response = cluster.bootstrap.call(&DeleteAclsRequest { filters })?;
         let mut count = 0;
         for result in response.filter_results {
-            check_authorization(&self.user, result.error_code, result.error_message.as_deref())?;
+            check_acl_result(&self.user, result.error_code, result.error_message.as_deref())?;
             count += result.matching_acls.len();
         }
-        let text = format!("{count} rights of {} are gone", self.user);
+        let text = format!("removed {count} ACL entries of {}", self.user);
         let value = json!({ "principal": principal(&self.user), "removed": count });
         self.common.output().either(&value, &text)
     }
@@ -241,7 +234,7 @@ impl List {
             permission_type: ANY,
         };
         let response = cluster.bootstrap.call(&request)?;
-        check("rights", response.error_code, response.error_message.as_deref())?;
+        check("ACLs", response.error_code, response.error_message.as_deref())?;
         let mut rows: Vec<Vec<Value>> = Vec::new();
         for resource in response.resources {
             let is_prefix = resource.pattern_type == PatternType::Prefixed.id();
@@ -262,7 +255,7 @@ impl List {
         }
         rows.sort_by_key(|row| row.iter().map(ToString::to_string).collect::<Vec<_>>());
         let names = ["principal", "permission", "operation", "resource", "name", "host"];
-        self.common.output().rows(&names, rows, "nobody has rights but super.users")
+        self.common.output().rows(&names, rows, "no ACL entries")
     }
 }
 

@@ -1,18 +1,18 @@
-//! Addresses of brokers as people type them: one or several, with or without a port, as they stand
-//! in Kafka's own configurations.
+//! Parses broker addresses as users type them or copy them from Kafka configuration files.
 
-/// Where a broker listens unless its address says otherwise.
+/// An address without a port gets Kafka's default port.
 const PORT: u16 = 9092;
 
-/// Where to begin, the first to be tried in front: `host:port` each.
+/// Bootstrap addresses as `host:port`, in the order in which they are tried.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Addresses(pub(crate) Vec<String>);
 
 impl std::str::FromStr for Addresses {
     type Err = String;
 
-    /// Commas or blanks stand between addresses; a listener's name may stand before each. Quotes
-    /// round the whole are left by what reads files of variables without a shell.
+    /// Addresses are separated by commas, semicolons or whitespace, and each may have a `NAME://`
+    /// prefix. Surrounding quotes are removed, because tools that read environment files without a
+    /// shell leave them in.
     fn from_str(text: &str) -> Result<Self, String> {
         let text = text.trim();
         let unquoted =
@@ -20,16 +20,16 @@ impl std::str::FromStr for Addresses {
         let text = unquoted.unwrap_or(text);
         let words = text.split([',', ';']).flat_map(str::split_whitespace);
         let found = words.map(address).collect::<Result<Vec<_>, _>>()?;
-        if found.is_empty() { Err("names no address".to_owned()) } else { Ok(Self(found)) }
+        if found.is_empty() { Err("no address was given".to_owned()) } else { Ok(Self(found)) }
     }
 }
 
 fn address(word: &str) -> Result<String, String> {
     let place = match word.split_once("://") {
-        Some((protocol, _)) if speaks_otherwise(protocol) => {
+        Some((protocol, _)) if is_incompatible_scheme(protocol) => {
             return Err(format!(
-                "'{word}': what is spoken there stands in the file that --command-config names, as \
-                 security.protocol; an address is HOST:PORT"
+                "'{word}' is not HOST:PORT; to use TLS, set security.protocol in the file given \
+                 with --command-config"
             ));
         }
         Some((_, place)) => place.trim_end_matches('/'),
@@ -46,18 +46,19 @@ fn address(word: &str) -> Result<String, String> {
     }
 }
 
-/// A name or an IP address. A bare number would be taken for one, and is a port.
+/// Whether the text can be a host name or IP address. A bare number is rejected because it is
+/// probably a port.
 fn may_be_host(host: &str) -> bool {
     let is_legal = |byte: u8| byte.is_ascii_alphanumeric() || b".-_:[]%".contains(&byte);
     host.bytes().all(is_legal) && !host.bytes().all(|byte| byte.is_ascii_digit())
 }
 
-/// True for protocols of which it is known that a connection would end in nonsense.
-fn speaks_otherwise(protocol: &str) -> bool {
+/// Whether a plaintext Kafka connection cannot work with this URL scheme.
+fn is_incompatible_scheme(protocol: &str) -> bool {
     ["SSL", "SASL_SSL", "HTTP", "HTTPS"].iter().any(|other| other.eq_ignore_ascii_case(protocol))
 }
 
-/// The host, in brackets if it is an IPv6 address, and the port if there is one.
+/// Splits an address into its host, with brackets if it is IPv6, and its optional port.
 fn host_and_port(place: &str) -> (String, Option<&str>) {
     if place.matches(':').count() > 1 && !place.contains(']') {
         return (format!("[{place}]"), None);

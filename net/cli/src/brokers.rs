@@ -1,7 +1,7 @@
-//! `millrace cluster`: its brokers, whether they serve, what they lead, and which replicas lie where.
+//! `millrace cluster` shows the brokers and moves replicas between them.
 //!
-//! What moves replicas shows its plan first and does it with `--execute`; the cluster goes on by itself when
-//! the command is interrupted.
+//! Commands that move replicas print their plan and carry it out only with `--execute`. A
+//! reassignment continues in the cluster if the command is interrupted.
 
 mod drained;
 mod moves;
@@ -19,11 +19,10 @@ use super::error::{CliError, check};
 use super::{Common, Serve, output};
 use plan::{Host, Placed};
 
-/// See the file's head.
 #[derive(Debug, Args)]
 #[command(args_conflicts_with_subcommands = true)]
 pub struct Brokers {
-    /// What to do; without one, the brokers are shown.
+    /// Without a subcommand, the brokers are listed.
     #[command(subcommand)]
     action: Option<Action>,
     #[command(flatten)]
@@ -32,64 +31,65 @@ pub struct Brokers {
 
 #[derive(Debug, Subcommand)]
 enum Action {
-    /// Shows the brokers, and what would come to a halt without each.
+    /// List the brokers, with the effect that stopping each one would have.
     Status {
         #[command(flatten)]
         common: Common,
     },
-    /// Runs a broker that joins the cluster of another one, as `millrace --join` does.
+    /// Run a broker that joins an existing cluster (same as `millrace --join`).
     Join {
-        /// Any node of the cluster, or several between commas.
+        /// Comma-separated addresses of one or more nodes of the cluster.
         #[arg(value_name = "HOST:PORT", conflicts_with = "join")]
         node: String,
         #[command(flatten)]
         serve: Box<Serve>,
     },
-    /// Spreads replicas and leaders evenly over the brokers that serve.
+    /// Spread replicas and leaders evenly over the running brokers.
     Balance {
-        /// Gives each topic at least so many replicas.
+        /// Raise the replication factor of every topic to at least N.
         #[arg(long, value_name = "N", default_value_t = 1)]
         replicas: usize,
-        /// Does it; otherwise it is only shown.
+        /// Carry out the plan instead of only printing it.
         #[arg(long)]
         execute: bool,
         #[command(flatten)]
         common: Common,
     },
-    /// Moves all replicas away from a broker and removes its vote in the metadata quorum.
+    /// Move all replicas off a broker and remove it from the voters of the metadata quorum.
     Drain {
-        /// Its id.
+        /// The broker id.
         broker: i32,
-        /// Does it; otherwise it is only shown.
+        /// Carry out the plan instead of only printing it.
         #[arg(long)]
         execute: bool,
         #[command(flatten)]
         common: Common,
     },
-    /// Has the cluster forget a broker that has no replicas and was stopped.
+    /// Unregister a broker that has been drained and stopped.
     Leave {
-        /// Its id.
+        /// The broker id.
         broker: i32,
         #[command(flatten)]
         common: Common,
     },
-    /// Makes a stopped node the only voter after the majority of the voters is lost for good.
+    /// Make a stopped node the only voter after a majority of the voters is permanently lost.
     Recover(recover::Recover),
 }
 
 impl Brokers {
-    /// How a broker is to run, if that is what is asked.
+    /// Returns the broker's options if the command is `cluster join`.
     pub(super) fn joining(&self) -> Option<Serve> {
         let Some(Action::Join { node, serve }) = &self.action else { return None };
         Some(Serve { join: Some(node.clone()), ..(**serve).clone() })
     }
 
-    /// Shows or moves them.
     pub(super) fn run(self) -> Result<(), CliError> {
         match self.action {
             None => status::show_brokers(&self.common),
             Some(Action::Status { common }) => status::show_status(&common),
-            Some(Action::Join { .. }) => unreachable!("it was read as `serve`"),
+            Some(Action::Join { .. }) => {
+                unreachable!("`Arguments::read` turns this command into `serve`")
+            }
             Some(Action::Balance { replicas, execute, common }) => {
                 balance(&common, replicas, execute)
             }
@@ -100,9 +100,8 @@ impl Brokers {
     }
 }
 
-/// The brokers that may have replicas, and where all replicas are once the moves under way have ended.
-///
-/// - `without`: is to have none.
+/// Returns the brokers that may hold replicas, except `without`, and the assignment of every
+/// partition once the reassignments in progress have finished.
 fn replicas_of(
     cluster: &mut Cluster,
     without: Option<i32>,
@@ -135,7 +134,9 @@ fn drain(common: &Common, broker: i32, execute: bool) -> Result<(), CliError> {
     let change = votes::plan_removal(&mut cluster, broker)?;
     let (hosts, placed) = replicas_of(&mut cluster, Some(broker))?;
     if !hosts.iter().any(|it| it.is_up) {
-        return Err(CliError::refused(format!("no other broker serves than {broker}")));
+        return Err(CliError::refused(format!(
+            "cannot drain broker {broker}: no other broker is running"
+        )));
     }
     let moves = plan::drain(&hosts, &placed, broker);
     if execute {
@@ -165,12 +166,12 @@ fn leave(common: &Common, broker_id: i32) -> Result<(), CliError> {
     let replicas = partitions.filter(|it| it.replica_nodes.contains(&broker_id)).count();
     if replicas > 0 {
         return Err(CliError::refused(format!("broker {broker_id} has {replicas} replicas"))
-            .hint(format!("millrace cluster drain {broker_id} --execute moves them away")));
+            .hint(format!("move them first with `millrace cluster drain {broker_id} --execute`")));
     }
     let known = cluster.bootstrap.describe_cluster()?.brokers;
     if known.iter().any(|it| it.broker_id == broker_id && !it.is_fenced) {
         return Err(CliError::refused(format!("broker {broker_id} is running"))
-            .hint("stop it first: it would register again"));
+            .hint("stop it first, or it will register again"));
     }
     if let Some(change) = votes::plan_removal(&mut cluster, broker_id)? {
         change.apply(&mut cluster)?;
@@ -182,10 +183,10 @@ fn leave(common: &Common, broker_id: i32) -> Result<(), CliError> {
         response.error_message.as_deref(),
     )?;
     drained::update(&mut cluster, |ids| ids.retain(|id| *id != broker_id));
-    let text = format!("broker {broker_id} is no part of the cluster any more");
+    let text = format!("broker {broker_id} was removed from the cluster");
     common.output().either(&json!({ "left": broker_id }), &text)?;
     if !common.output().is_json() {
-        output::line("its data folder may go, too")?;
+        output::line("its data directory can now be deleted")?;
     }
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! `millrace certs`: certificates for a test cluster, and the lines of configuration that use them.
+//! `millrace certs` creates certificates for a test cluster and prints the settings that use them.
 
 use std::io::Write as _;
 use std::os::unix::fs::OpenOptionsExt as _;
@@ -12,27 +12,25 @@ use millrace_tls::make::{Authority, Purpose};
 use super::error::CliError;
 use super::output::line;
 
-/// What can be done with certificates.
 #[derive(Debug, Subcommand)]
 pub enum Certs {
-    /// Makes an authority, a certificate for brokers and one for clients, as PEM and as PKCS12. For tests: the
-    /// authority's key is not kept, so it signs no others later.
+    /// Create a certificate authority (CA) and broker and client certificates, as PEM and PKCS12.
+    /// For tests only: the CA's key is discarded, so it cannot sign more certificates later.
     Make(Make),
 }
 
-/// What is made.
 #[derive(Debug, Args)]
 pub struct Make {
-    /// Where the files go; the folder is made.
+    /// The output directory; it is created if necessary.
     #[arg(default_value = "certs", value_name = "DIR")]
     dir: PathBuf,
-    /// A name or address that clients connect to; may be repeated.
+    /// A host name or IP address that clients use to reach the broker; may be repeated.
     #[arg(long = "host", value_name = "HOST", default_values = ["localhost", "127.0.0.1", "::1"])]
     hosts: Vec<String>,
-    /// A client, as User:CN=NAME in rights and quotas; may be repeated.
+    /// A client name, which appears as User:CN=NAME in ACLs and quotas; may be repeated.
     #[arg(long = "client", value_name = "NAME", default_values = ["client"])]
     clients: Vec<String>,
-    /// How long the certificates are valid.
+    /// The validity period of the certificates.
     #[arg(long, value_name = "DAYS", default_value_t = 365, value_parser = clap::value_parser!(u32).range(1..=36_500))]
     days: u32,
     /// The password of the PKCS12 files.
@@ -52,7 +50,8 @@ impl Make {
     fn run(self) -> Result<(), CliError> {
         let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let now = WallMs(i64::try_from(since.as_millis()).unwrap_or(i64::MAX));
-        let refused = |error: String| CliError::refused(format!("no certificate: {error}"));
+        let refused =
+            |error: String| CliError::refused(format!("cannot create the certificate: {error}"));
         let authority =
             Authority::new("Millrace test authority", now, self.days).map_err(refused)?;
         std::fs::create_dir_all(&self.dir)
@@ -66,7 +65,10 @@ impl Make {
         self.write("broker.p12", &signed.pkcs12)?;
         for name in &self.clients {
             if name.is_empty() || name.contains('/') || ["broker", "ca"].contains(&name.as_str()) {
-                return Err(CliError::usage(format!("'{name}' cannot be a client's name")));
+                return Err(CliError::usage(format!(
+                    "'{name}' is not a valid client name: it must not be empty, contain '/', or be \
+                 'broker' or 'ca'"
+                )));
             }
             let signed = authority.sign(name, &[], Purpose::Client, &self.password);
             let signed = signed.map_err(refused)?;
@@ -76,7 +78,7 @@ impl Make {
         self.instructions().lines().try_for_each(line)
     }
 
-    /// A file that was not there, and that nobody else reads.
+    /// Creates a file that only its owner can read. Fails if the file exists.
     fn write(&self, name: &str, content: &[u8]) -> Result<(), CliError> {
         let path = self.dir.join(name);
         let mut options = std::fs::OpenOptions::new();
@@ -90,13 +92,13 @@ impl Make {
             let refused = CliError::refused(format!("{}: {error}", path.display()));
             if error.kind() == std::io::ErrorKind::AlreadyExists {
                 return refused
-                    .hint("nothing is replaced; give another folder, or remove this one");
+                    .hint("existing files are never overwritten; choose another directory or remove this one");
             }
             refused
         })
     }
 
-    /// The lines to paste.
+    /// Returns the settings for the user to paste.
     fn instructions(&self) -> String {
         let dir = std::fs::canonicalize(&self.dir).unwrap_or_else(|_| self.dir.clone());
         let at = |name: &str| Path::new(&dir).join(name).display().to_string();
@@ -104,19 +106,19 @@ impl Make {
         let client = self.clients.first().map_or("client", String::as_str);
         let own = at(&format!("{client}.pem"));
         format!(
-            "The broker's configuration:
+            "Broker settings:
 
   listeners=SSL://:9093
   ssl.keystore.type=PEM
   ssl.keystore.location={broker}
 
-and with these it lets in only clients that show a certificate:
+Add these to require client certificates:
 
   ssl.client.auth=required
   ssl.truststore.type=PEM
   ssl.truststore.location={ca}
 
-A client's:
+Client settings:
 
   security.protocol=SSL
   ssl.truststore.type=PEM
@@ -124,7 +126,7 @@ A client's:
   ssl.keystore.type=PEM
   ssl.keystore.location={own}
 
-The .p12 files hold the same for what takes no PEM, with the password '{}'.",
+The .p12 files hold the same certificates in PKCS12 format, with the password '{}'.",
             self.password
         )
     }

@@ -1,4 +1,4 @@
-//! The brokers of a cluster: who leads what, and a connection to each.
+//! Tracks the brokers of a cluster and keeps a connection to each.
 
 use std::collections::BTreeMap;
 
@@ -16,12 +16,11 @@ use millrace_text::host_and_port;
 /// The `client.id` of all commands.
 pub(crate) const CLIENT_ID: &str = "millrace-cli";
 
-/// See the file's head.
 #[derive(Debug)]
 pub(crate) struct Cluster {
-    /// The broker that was asked first; it answers what any broker can.
+    /// The bootstrap connection, used for requests that any broker can handle.
     pub(crate) bootstrap: Client,
-    /// Where to begin, as it was typed.
+    /// The addresses from `--bootstrap`.
     seeds: Addresses,
     security: Security,
     nodes: BTreeMap<i32, Client>,
@@ -29,8 +28,8 @@ pub(crate) struct Cluster {
 }
 
 impl Cluster {
-    /// Connects to the first of the addresses that answers. Waits a little for a broker that was
-    /// started a moment ago and does not listen yet.
+    /// Connects to the first address that responds. Waits briefly for a broker that is still
+    /// starting.
     pub(crate) fn connect(seeds: &Addresses, security: Security) -> Result<Self, CliError> {
         Ok(Self {
             bootstrap: Client::bootstrap(&seeds.0, &security, CLIENT_ID)?,
@@ -41,21 +40,20 @@ impl Cluster {
         })
     }
 
-    /// Makes way for new connections where one was lost. Answers that were awaited on it never
-    /// come.
+    /// Discards lost connections and replaces the bootstrap connection if it is one of them.
     fn reconnect(&mut self) -> Result<(), CliError> {
         self.nodes.retain(|_, client| !client.is_lost());
         if self.bootstrap.is_lost() {
             let known = self.seeds.0.iter().chain(self.addresses.values());
             let found = Client::connect_any(known, &self.security, CLIENT_ID);
-            self.bootstrap = found.map_err(|error| CliError::from(error).of_known_user())?;
+            self.bootstrap = found.map_err(|error| CliError::from(error).after_reconnect())?;
         }
         Ok(())
     }
 
-    /// All topics' metadata, or that of some. Makes no topic.
+    /// Returns the metadata of the given topics, or of all topics. Never creates a topic.
     ///
-    /// Whoever lost a connection asks this first: it makes new ones, and knows who leads.
+    /// Call this first after losing a connection: it reconnects and refreshes the broker addresses.
     pub(crate) fn metadata(
         &mut self,
         topics: Option<&[String]>,
@@ -63,7 +61,7 @@ impl Cluster {
         self.metadata_or_create(topics, false)
     }
 
-    /// As [`Self::metadata`]; `create` lets the broker make topics that are not there, if it does.
+    /// Like [`Self::metadata`]. With `create`, the broker may auto-create missing topics.
     pub(crate) fn metadata_or_create(
         &mut self,
         topics: Option<&[String]>,
@@ -94,7 +92,7 @@ impl Cluster {
         Ok(response)
     }
 
-    /// One topic's metadata. Its absence is an error.
+    /// Returns the metadata of one topic. Fails if the topic does not exist.
     pub(crate) fn topic(
         &mut self,
         name: &str,
@@ -103,9 +101,12 @@ impl Cluster {
         let names = [name.to_owned()];
         let response = self.metadata_or_create(Some(&names), create)?;
         let topic = response.topics.into_iter().next().ok_or_else(|| {
-            CliError::refused(format!("{}: no answer for topic {name}", self.bootstrap.address()))
+            CliError::refused(format!(
+                "{} returned no metadata for topic {name}",
+                self.bootstrap.address()
+            ))
         })?;
-        // In the words of Kafka's tool.
+        // The wording is that of Kafka's tool, which scripts may match.
         let missing = format!("Topic '{name}' does not exist as expected");
         let is_missing = topic.error_code == ErrorCode::UnknownTopicOrPartition.code();
         let words = is_missing.then_some(missing.as_str());
@@ -113,27 +114,30 @@ impl Cluster {
         Ok(topic)
     }
 
-    /// The connection to a node that the last metadata named.
+    /// Returns the connection to a node from the latest metadata, and opens it if necessary.
     pub(crate) fn node(&mut self, id: i32) -> Result<&mut Client, CliError> {
         if !self.nodes.contains_key(&id) {
             let Some(address) = self.addresses.get(&id) else {
                 return Err(CliError::broker(
                     format_args!("node {id}"),
                     ErrorCode::LeaderNotAvailable.code(),
-                    Some("no such broker is up"),
+                    Some("the broker is not running"),
                 ));
             };
             let client = Client::connect(address, &self.security, CLIENT_ID).map_err(|error| {
                 let first = self.bootstrap.address();
-                CliError::unreachable(format!("{first} names node {id} at {address}; {error}"))
-                    .hint("what brokers are called is the broker's advertised.listeners")
+                CliError::unreachable(format!("{first} advertises node {id} at {address}; {error}"))
+                    .hint(
+                        "check that the node is running and that its advertised.listeners is \
+                     reachable from here",
+                    )
             })?;
             self.nodes.insert(id, client);
         }
         Ok(self.nodes.get_mut(&id).unwrap_or(&mut self.bootstrap))
     }
 
-    /// All brokers' ids and addresses, by the last metadata.
+    /// Returns the ids and addresses of all brokers in the latest metadata.
     pub(crate) const fn brokers(&self) -> &BTreeMap<i32, String> {
         &self.addresses
     }

@@ -1,4 +1,4 @@
-//! `millrace config`: what topics and brokers are configured with.
+//! `millrace config` shows and changes the settings of topics and brokers.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +15,7 @@ use super::cluster::Cluster;
 use super::error::{CliError, check};
 use super::{Common, key_value};
 
-/// `config_source` of what is set at a topic. Source: DescribeConfigs, KIP-226.
+/// The `config_source` of a topic-level override in DescribeConfigs (KIP-226).
 pub(crate) const SOURCE_TOPIC: i8 = 1;
 const SOURCE_DEFAULT: i8 = 5;
 const RESOURCE_TOPIC: i8 = 2;
@@ -28,62 +28,58 @@ Examples:
   millrace config set --topic logs retention.ms=86400000 max.message.bytes=5000000
   millrace config set --broker all log.retention.hours=48";
 
-/// What can be done with configurations.
 #[derive(Debug, Subcommand)]
 pub enum Config {
-    /// Shows configurations that are not default; --all shows all.
+    /// Show the settings that differ from their defaults, or all with --all.
     Describe(Describe),
-    /// Sets configurations.
+    /// Change settings.
     Set(Set),
-    /// Gives configurations back to their defaults.
+    /// Reset settings to their defaults.
     Delete(Delete),
 }
 
-/// Whose configuration.
+/// The topic or broker whose settings are read or changed.
 #[derive(Clone, Debug, Args)]
 #[group(required = true, multiple = false)]
 pub(super) struct Target {
-    /// A topic.
+    /// The topic name.
     #[arg(short, long, value_name = "NAME")]
     topic: Option<String>,
-    /// A broker by its id, or `all` for what holds for every broker.
+    /// A broker id, or `all` for the cluster-wide defaults.
     #[arg(long, value_name = "ID|all")]
     broker: Option<String>,
 }
 
-/// See [`Config::Describe`].
 #[derive(Debug, Args)]
 pub struct Describe {
     #[command(flatten)]
     target: Target,
-    /// Only these configurations.
+    /// Show only these settings.
     keys: Vec<String>,
-    /// Defaults, too.
+    /// Include settings that have their default value.
     #[arg(short, long)]
     all: bool,
     #[command(flatten)]
     common: Common,
 }
 
-/// See [`Config::Set`].
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Set {
     #[command(flatten)]
     target: Target,
-    /// What to set.
+    /// The settings to change.
     #[arg(required = true, value_name = "KEY=VALUE", value_parser = key_value)]
     pairs: Vec<(String, String)>,
     #[command(flatten)]
     common: Common,
 }
 
-/// See [`Config::Delete`].
 #[derive(Debug, Args)]
 pub struct Delete {
     #[command(flatten)]
     target: Target,
-    /// What to give back.
+    /// The settings to reset.
     #[arg(required = true)]
     keys: Vec<String>,
     #[command(flatten)]
@@ -98,12 +94,11 @@ pub(crate) struct Resource {
 }
 
 impl Resource {
-    /// A topic.
     pub(crate) fn topic(name: &str) -> Self {
         Self { kind: RESOURCE_TOPIC, name: name.to_owned() }
     }
 
-    /// The broker whose own business it is, if only that one can be asked.
+    /// Returns the broker that must receive the request, if the resource is a single broker.
     fn node(&self) -> Option<i32> {
         (self.kind == RESOURCE_BROKER).then(|| self.name.parse().ok()).flatten()
     }
@@ -127,14 +122,15 @@ impl Target {
         let broker = self.broker.as_deref().unwrap_or_default();
         let name = if broker == "all" { "" } else { broker };
         if !name.is_empty() && name.parse::<i32>().is_err() {
-            return Err(CliError::usage(format!("--broker {broker}: an id or `all`")));
+            return Err(CliError::usage(format!(
+                "--broker must be a broker id or `all`, not '{broker}'"
+            )));
         }
         Ok(Resource { kind: RESOURCE_BROKER, name: name.to_owned() })
     }
 }
 
 impl Config {
-    /// Does it.
     pub(super) fn run(self) -> Result<(), CliError> {
         match self {
             Self::Describe(describe) => describe.run(),
@@ -151,7 +147,7 @@ impl Config {
             Self::Delete(delete) => {
                 let resource = delete.target.resource()?;
                 change(&mut delete.common.connect()?, &resource, &[], &delete.keys)?;
-                let text = format!("{resource}: default again: {}", delete.keys.join(", "));
+                let text = format!("{resource}: reset to default: {}", delete.keys.join(", "));
                 let value = json!({ "resource": resource.to_string(), "deleted": delete.keys });
                 delete.common.output().either(&value, &text)
             }
@@ -170,8 +166,8 @@ impl Describe {
         if let Some(missing) =
             self.keys.iter().find(|key| !entries.iter().any(|entry| entry.name == **key))
         {
-            return Err(CliError::refused(format!("{resource} has no configuration {missing}"))
-                .hint("--all without a key shows which there are"));
+            return Err(CliError::refused(format!("{resource} has no setting {missing}"))
+                .hint("use --all without a key to list all settings"));
         }
         entries.sort_by(|a, b| a.name.cmp(&b.name));
         let row = |entry: DescribeConfigsResourceResult| {
@@ -184,11 +180,15 @@ impl Describe {
         };
         let names = ["name", "value", "source", "read_only"];
         let rows: Vec<Vec<Value>> = entries.into_iter().map(row).collect();
-        self.common.output().rows(&names, rows, "all default; --all shows them")
+        self.common.output().rows(
+            &names,
+            rows,
+            "all settings have their default values; use --all to list them",
+        )
     }
 }
 
-/// Where a value comes from. Source: Kafka's `DescribeConfigsResponse.ConfigSource`.
+/// Names the source of a value, numbered as in Kafka's `DescribeConfigsResponse.ConfigSource`.
 const fn source(id: i8) -> &'static str {
     match id {
         1 => "topic",
@@ -201,12 +201,12 @@ const fn source(id: i8) -> &'static str {
     }
 }
 
-/// True if the broker tells configurations.
-pub(crate) fn is_reported(cluster: &Cluster) -> bool {
+/// Whether the broker supports DescribeConfigs.
+pub(crate) fn is_supported(cluster: &Cluster) -> bool {
     cluster.bootstrap.supports::<DescribeConfigsRequest>()
 }
 
-/// A resource's configurations, or some of them.
+/// Returns the given settings of a resource, or all of them.
 pub(crate) fn describe(
     cluster: &mut Cluster,
     resource: &Resource,
@@ -220,13 +220,13 @@ pub(crate) fn describe(
         }],
         ..DescribeConfigsRequest::default()
     };
-    let response = requested(cluster, resource)?.call(&request)?;
-    let result = response.results.into_iter().next().ok_or_else(|| nothing_said(resource))?;
+    let response = client_for(cluster, resource)?.call(&request)?;
+    let result = response.results.into_iter().next().ok_or_else(|| no_result(resource))?;
     check(resource, result.error_code, result.error_message.as_deref())?;
     Ok(result.configs)
 }
 
-/// Sets some configurations of a resource and gives others back to their defaults.
+/// Changes some settings of a resource and resets others to their defaults.
 pub(crate) fn change(
     cluster: &mut Cluster,
     resource: &Resource,
@@ -251,13 +251,13 @@ pub(crate) fn change(
         }],
         ..IncrementalAlterConfigsRequest::default()
     };
-    let response = requested(cluster, resource)?.call(&request)?;
-    let result = response.responses.into_iter().next().ok_or_else(|| nothing_said(resource))?;
+    let response = client_for(cluster, resource)?.call(&request)?;
+    let result = response.responses.into_iter().next().ok_or_else(|| no_result(resource))?;
     check(resource, result.error_code, result.error_message.as_deref())
 }
 
-/// Whom to ask about a resource.
-fn requested<'a>(
+/// Returns the connection on which requests about a resource must be sent.
+fn client_for<'a>(
     cluster: &'a mut Cluster,
     resource: &Resource,
 ) -> Result<&'a mut millrace_client::Client, CliError> {
@@ -265,12 +265,12 @@ fn requested<'a>(
     cluster.metadata(Some(&[]))?;
     if !cluster.brokers().contains_key(&node) {
         let ids: Vec<String> = cluster.brokers().keys().map(ToString::to_string).collect();
-        return Err(CliError::refused(format!("there is no broker {node}"))
-            .hint(format!("there are: {}", ids.join(", "))));
+        return Err(CliError::refused(format!("broker {node} is not running or does not exist"))
+            .hint(format!("running brokers: {}", ids.join(", "))));
     }
     cluster.node(node)
 }
 
-fn nothing_said(resource: &Resource) -> CliError {
-    CliError::refused(format!("the broker said nothing about {resource}"))
+fn no_result(resource: &Resource) -> CliError {
+    CliError::refused(format!("the broker returned no result for {resource}"))
 }

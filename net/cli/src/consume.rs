@@ -1,8 +1,8 @@
-//! `millrace consume`: records become lines.
+//! `millrace consume` prints records as lines.
 //!
-//! No group, no commits: each partition is read from where `--from` says to where it ended when
-//! the command began, or on and on with `--follow`, over restarts of brokers and into partitions
-//! that are added.
+//! It joins no group and commits no offsets. It reads each partition from `--from` to the end
+//! offset at the time the command started. With `--follow` it keeps reading, across broker restarts
+//! and including partitions that are added.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -25,76 +25,74 @@ use super::outage::Outage;
 use super::output;
 use super::start::Start;
 
-/// How long the broker waits for records that are not there yet, ms.
+/// The broker holds a fetch for this long if there are no records.
 const WAIT_MS: i32 = 500;
-/// Bytes of one answer, and of one partition in it.
+/// These limit the size of a fetch response, and of one partition in it.
 const FETCH_BYTES: i32 = 32 << 20;
 const PARTITION_BYTES: i32 = 4 << 20;
-/// The most bytes that one batch may unpack to.
+/// A batch may decompress to at most this size.
 pub(super) const UNPACKED_BYTES_MAX: usize = 1 << 30;
-/// How long brokers may be away without `--follow`, which waits for good.
+/// Without `--follow`, the command fails after an outage of this length.
 const OUTAGE_TIME_MAX: Duration = Duration::from_secs(30);
-/// How often `--follow` looks for partitions that were added.
-const LOOK_INTERVAL: Duration = Duration::from_secs(5);
-/// Empty answers in a row after which nothing is left before the end: what was there is compacted
-/// away or was markers of transactions.
+/// `--follow` checks for new partitions at this interval.
+const REFRESH_INTERVAL: Duration = Duration::from_secs(5);
+/// After this many consecutive empty responses, the partition counts as fully read. The remaining
+/// offsets were compacted away or held transaction markers.
 const EMPTY_RESPONSES_MAX: u32 = 2;
-/// Output is written from this size on.
+/// Buffered output is flushed at this size.
 const OUTPUT_BYTES: usize = 64 << 10;
 
 const EXAMPLES: &str = "\
 Examples:
-  millrace consume logs                          all there is, then ends
-  millrace consume logs --follow --from end      what comes from now on
-  millrace consume logs --from -10               the last ten records of each partition
+  millrace consume logs                          print all records and exit
+  millrace consume logs --follow --from end      print new records as they arrive
+  millrace consume logs --from -10               print the last ten records of each partition
   millrace consume logs --from 2026-01-31T12:00:00Z -n 100
-  millrace consume orders --isolation read_committed    without aborted transactions
+  millrace consume orders --isolation read_committed    skip aborted transactions
   millrace consume users --format '{key}\\t{value}\\n'";
 
-/// See the file's head.
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Consume {
-    /// The topic.
+    /// The topic name.
     topic: String,
-    /// Where to begin: beginning, end, OFFSET, -N for the last N records of each partition,
+    /// Where to start: beginning, end, OFFSET, -N for the last N records of each partition,
     /// @MILLISECONDS since 1970, or 2026-01-31T12:00:00Z.
     #[arg(long, value_name = "WHERE", default_value = "beginning", allow_hyphen_values = true)]
     from: Start,
-    /// Only this partition; may be repeated.
+    /// Read only this partition; may be repeated.
     #[arg(short, long, value_name = "N")]
     partition: Vec<i32>,
-    /// Stop after so many records.
+    /// Stop after N records.
     #[arg(short = 'n', long, value_name = "N")]
     max: Option<u64>,
-    /// Wait for records that come.
+    /// Keep waiting for new records.
     #[arg(short, long)]
     follow: bool,
-    /// What is printed of a record: {topic} {partition} {offset} {timestamp} {key} {value}
-    /// {headers}, \n, \t.
+    /// The output format of each record. Placeholders: {topic} {partition} {offset} {timestamp}
+    /// {key} {value} {headers}, \n, \t.
     #[arg(long, value_name = "TEXT", default_value = "{value}\\n")]
     format: String,
-    /// Which records of transactions are shown; overrides the property isolation.level
-    /// [default: read_uncommitted].
+    /// The isolation level; overrides the isolation.level property [default: read_uncommitted].
     #[arg(long, alias = "isolation-level", value_enum, value_name = "LEVEL", ignore_case = true)]
     isolation: Option<Isolation>,
     #[command(flatten)]
     common: Common,
 }
 
-/// Where a partition is read, and up to where.
+/// The read position and the end of one partition.
 #[derive(Clone, Copy, Debug)]
 struct Position {
     leader: i32,
     next: i64,
-    /// Exclusive; none with `--follow`.
+    /// The exclusive end offset, or `None` with `--follow`.
     end: Option<i64>,
-    /// Answers in a row with nothing in them, though the end is not reached.
+    /// The number of consecutive empty responses before the end was reached.
     empty_responses: u32,
 }
 
 impl Position {
-    /// Of a partition that came while others were followed.
+    /// Returns the position in a partition that was added during `--follow`.
     const fn of_added(leader: i32) -> Self {
         Self { leader, next: 0, end: None, empty_responses: 0 }
     }
@@ -103,7 +101,8 @@ impl Position {
         self.end.is_some_and(|end| self.next >= end)
     }
 
-    /// - `is_empty`: nothing was in the whole answer, so no other partition took the room.
+    /// Counts empty responses. `is_empty` refers to the whole response, because a single partition
+    /// can be empty only because others used up the size limit.
     fn on_response(&mut self, is_empty: bool, readable_end: i64) {
         self.empty_responses = if is_empty { self.empty_responses + 1 } else { 0 };
         if let Some(end) = self.end
@@ -120,17 +119,16 @@ struct Consumer<'a> {
     isolation: Isolation,
     cluster: Cluster,
     topic: MetadataResponseTopic,
-    /// When it was learned who leads; none if that is out of date.
-    looked_at: Option<Instant>,
+    /// When the leaders were last refreshed, or `None` if they are stale.
+    refreshed_at: Option<Instant>,
     positions: BTreeMap<i32, Position>,
     left: u64,
     out: Vec<u8>,
-    /// Why the first partition that could not be read, or not to its end, was not.
+    /// The error of the first partition that could not be read to its end.
     damage: Option<CliError>,
 }
 
 impl Consume {
-    /// Does it.
     pub(super) fn run(self) -> Result<(), CliError> {
         let properties = self.common.properties()?;
         let isolation = self.isolation.map_or_else(|| Isolation::of(&properties), Ok)?;
@@ -142,7 +140,7 @@ impl Consume {
             isolation,
             cluster,
             topic,
-            looked_at: Some(Instant::now()),
+            refreshed_at: Some(Instant::now()),
             positions,
             left: self.max.unwrap_or(u64::MAX),
             out: Vec::new(),
@@ -151,24 +149,25 @@ impl Consume {
         let mut outage = Outage::default();
         while !consumer.is_done() {
             let done = consumer.round();
-            // What was read is shown, whatever comes then.
+            // Print what was read before handling any error.
             consumer.flush()?;
             match done {
                 Ok(()) => outage.end(),
-                Err(error) if !error.is_passing() => return Err(error),
+                Err(error) if !error.is_retriable() => return Err(error),
                 Err(error) if !self.follow && outage.elapsed() > OUTAGE_TIME_MAX => {
                     return Err(error);
                 }
                 Err(error) => {
                     outage.pause(&error);
-                    consumer.looked_at = None;
+                    consumer.refreshed_at = None;
                 }
             }
         }
         consumer.damage.map_or(Ok(()), Err)
     }
 
-    /// Where to begin and to end; and why a partition is left out that is not served.
+    /// Returns the start and end of each partition, and the error of an unavailable partition that
+    /// is left out.
     fn positions(
         &self,
         cluster: &mut Cluster,
@@ -179,7 +178,7 @@ impl Consume {
         if let Some(missing) = self.partition.iter().find(|index| !all.contains(index)) {
             let (name, last) = (&self.topic, all.len().saturating_sub(1));
             return Err(CliError::usage(format!("topic {name} has no partition {missing}"))
-                .hint(format!("it has 0 to {last}")));
+                .hint(format!("its partitions are 0 to {last}")));
         }
         let mut wanted = if self.partition.is_empty() { all } else { self.partition.clone() };
         let (ends, mut away) = self.ends(cluster, topic, &wanted, isolation)?;
@@ -199,7 +198,7 @@ impl Consume {
             }
             Start::Time(ms) => {
                 let found = offsets(cluster, topic, &wanted, ms)?;
-                // No record is that late: the next one will be.
+                // If no record is that recent, start at the end.
                 let start =
                     |(index, at): (i32, i64)| (index, if at < 0 { end(&index) } else { at });
                 found.into_iter().map(start).collect()
@@ -209,7 +208,9 @@ impl Consume {
             topic.partitions.iter().map(|it| (it.partition_index, it.leader_id)).collect();
         let position = |index: &i32| {
             let (Some(next), Some(leader)) = (starts.get(index), leaders.get(index)) else {
-                return Err(CliError::refused(format!("no offset of partition {index} is known")));
+                return Err(CliError::refused(format!(
+                    "the broker returned no offset for partition {index}"
+                )));
             };
             let end = (!self.follow).then(|| end(index));
             Ok((*index, Position { leader: *leader, next: *next, end, empty_responses: 0 }))
@@ -218,7 +219,7 @@ impl Consume {
         Ok((positions, away))
     }
 
-    /// The end offsets at the isolation level. Warns where an open transaction hides records.
+    /// Returns the end offsets at the isolation level. Warns if an open transaction hides records.
     fn ends(
         &self,
         cluster: &mut Cluster,
@@ -248,10 +249,10 @@ impl Consumer<'_> {
         self.left == 0 || self.positions.values().all(Position::is_done)
     }
 
-    /// Asks every leader once. Nothing is awaited afterwards, even if something failed.
+    /// Fetches once from every leader. No response is left outstanding, even after an error.
     fn round(&mut self) -> Result<(), CliError> {
-        let is_old = |at: Instant| self.options.follow && at.elapsed() > LOOK_INTERVAL;
-        if self.looked_at.is_none_or(is_old) {
+        let is_old = |at: Instant| self.options.follow && at.elapsed() > REFRESH_INTERVAL;
+        if self.refreshed_at.is_none_or(is_old) {
             self.look()?;
         }
         let mut by_leader: BTreeMap<i32, Vec<FetchPartition>> = BTreeMap::new();
@@ -263,7 +264,7 @@ impl Consumer<'_> {
                 ..FetchPartition::default()
             });
         }
-        // All are asked before the first is waited for.
+        // Send all requests before waiting for the first response.
         let mut sent = Vec::new();
         for (leader, partitions) in by_leader {
             let request = FetchRequest {
@@ -315,7 +316,7 @@ impl Consumer<'_> {
         last
     }
 
-    /// Takes a partition's records.
+    /// Handles one partition of a fetch response.
     fn on_partition(&mut self, partition: &PartitionData) -> Result<(), CliError> {
         let index = partition.partition_index;
         let Some(Position { next, .. }) = self.positions.get(&index).copied() else {
@@ -340,7 +341,7 @@ impl Consumer<'_> {
         }
     }
 
-    /// Shows the records of a partition's batches, up to the first that is damaged.
+    /// Prints the records of a partition's batches, up to the first corrupt batch.
     fn batches(&mut self, index: i32, partition: &PartitionData) -> Result<(), CliError> {
         let mut filter = AbortFilter::new(partition, self.isolation);
         let mut batches = BatchIter::new(partition.records.as_deref().unwrap_or_default());
@@ -356,10 +357,10 @@ impl Consumer<'_> {
                 let first = next.max(view.header.base_offset.0);
                 let name = &self.options.topic;
                 CliError::damaged(format!("{name} partition {index} offset {first}: {what}"))
-                    .hint(format!("--partition {index} --from {behind} reads on behind the damage"))
+                    .hint(format!("use --partition {index} --from {behind} to continue after the corrupt batch"))
             };
             if !view.is_crc_right() {
-                return Err(damaged(&"wrong CRC"));
+                return Err(damaged(&"CRC mismatch"));
             }
             if filter.is_visible(&view).map_err(|error| damaged(&error))? {
                 let open =
@@ -386,7 +387,7 @@ impl Consumer<'_> {
         Ok(())
     }
 
-    /// A partition is read no further; the others are.
+    /// Stops reading this partition. The others continue.
     fn on_damage(&mut self, index: i32, error: CliError) {
         if let Some(position) = self.positions.get_mut(&index) {
             position.end = Some(position.next);
@@ -397,7 +398,7 @@ impl Consumer<'_> {
         self.damage.get_or_insert(error);
     }
 
-    /// Goes on with the first record there is, if those before it were deleted.
+    /// Skips to the log start offset if the requested records have been deleted.
     fn skip_deleted(&mut self, index: i32, next: i64) -> Result<(), CliError> {
         let name = &self.options.topic;
         let starts = offsets(&mut self.cluster, &self.topic, &[index], EARLIEST)?;
@@ -408,7 +409,7 @@ impl Consumer<'_> {
             return Err(CliError::broker(place, code, None));
         }
         output::warn(&format!(
-            "{name} partition {index}: the records from offset {next} to {} are deleted",
+            "{name} partition {index}: the records from offset {next} to {} have been deleted",
             start - 1
         ));
         if let Some(position) = self.positions.get_mut(&index) {
@@ -441,11 +442,11 @@ impl Consumer<'_> {
         written
     }
 
-    /// Learns who leads, and with `--follow` of partitions that were added.
+    /// Refreshes the leaders and, with `--follow`, adds new partitions.
     fn look(&mut self) -> Result<(), CliError> {
         let topic = self.cluster.topic(&self.options.topic, false)?;
         if topic.topic_id != self.topic.topic_id {
-            let what = format!("topic {} was deleted and made anew", self.options.topic);
+            let what = format!("topic {} was deleted and recreated", self.options.topic);
             if !self.options.follow {
                 return Err(CliError::refused(what));
             }
@@ -464,12 +465,13 @@ impl Consumer<'_> {
             }
         }
         self.topic = topic;
-        self.looked_at = Some(Instant::now());
+        self.refreshed_at = Some(Instant::now());
         Ok(())
     }
 }
 
-/// A record for programs. What is not UTF-8 stands in hexadecimal, under a name that says so.
+/// Converts a record to JSON. Bytes that are not UTF-8 appear in hexadecimal, in a field ending in
+/// `_hex`.
 pub(super) fn record_json(topic: &str, partition: i32, record: &LogRecord<'_>) -> Value {
     let mut value = json!({
         "topic": topic,
@@ -506,7 +508,7 @@ fn hex(bytes: &[u8]) -> String {
         .collect()
 }
 
-/// Appends `format` with a record's parts in place of their names; null is nothing.
+/// Appends `format` with its placeholders filled in. A null key or value is printed as empty.
 fn format_record(
     out: &mut Vec<u8>,
     format: &str,
@@ -547,7 +549,7 @@ fn format_record(
     out.extend_from_slice(rest.as_bytes());
 }
 
-/// Appends, and gives the length of what was replaced.
+/// Appends `bytes` and returns the length of the placeholder that they replace.
 fn extend(out: &mut Vec<u8>, bytes: &[u8], replaced: &str) -> usize {
     out.extend_from_slice(bytes);
     replaced.len()

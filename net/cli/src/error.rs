@@ -1,4 +1,4 @@
-//! Why a command did not do what it was asked: what, where, and what to do about it.
+//! The error of a command: a message, hints on what to do, and an exit status.
 
 use std::io::{self, Write};
 use std::process::ExitCode;
@@ -8,24 +8,23 @@ use millrace_net::ErrorCode;
 
 use millrace_text::escapes::printable;
 
-/// The kinds, by exit status.
+/// The category of an error. The discriminant is the exit status.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Kind {
     Refused = 1,
     Usage = 2,
     Unreachable = 3,
     Damaged = 4,
-    /// Whoever read the output has seen enough; no failure.
+    /// The reader closed standard output, which is not a failure.
     Quiet = 0,
 }
 
-/// See the file's head.
 #[derive(Debug)]
 pub(crate) struct CliError {
     kind: Kind,
     what: String,
     hints: Vec<String>,
-    /// The code, where a broker gave one.
+    /// The Kafka error code, if a broker returned one.
     pub(crate) code: Option<ErrorCode>,
 }
 
@@ -35,77 +34,78 @@ impl CliError {
         Self { kind, what, hints: Vec::new(), code: None }
     }
 
-    /// A broker said no, or what it was given cannot be.
+    /// Creates an error for an operation that was rejected or failed.
     pub(crate) fn refused(what: impl Into<String>) -> Self {
         Self::new(Kind::Refused, what)
     }
 
-    /// The command line asks for what makes no sense.
+    /// Creates an error for invalid arguments.
     pub(crate) fn usage(what: impl Into<String>) -> Self {
         Self::new(Kind::Usage, what)
     }
 
-    /// A broker is not there or does not answer.
+    /// Creates an error for a broker that cannot be reached or does not respond.
     pub(crate) fn unreachable(what: impl Into<String>) -> Self {
         Self::new(Kind::Unreachable, what)
     }
 
-    /// Files are not what they should be.
+    /// Creates an error for corrupt data.
     pub(crate) fn damaged(what: impl Into<String>) -> Self {
         Self::new(Kind::Damaged, what)
     }
 
-    /// Adds what to do about it, or what else is to be known.
+    /// Adds a line of advice or context.
     #[must_use]
     pub(crate) fn hint(mut self, hint: impl Into<String>) -> Self {
         self.hints.push(printable(&hint.into()).into_owned());
         self
     }
 
-    /// What a failed write to standard output means.
+    /// Converts a failed write to standard output.
     pub(crate) fn output(error: &io::Error) -> Self {
         if error.kind() == io::ErrorKind::BrokenPipe {
             Self::new(Kind::Quiet, "")
         } else {
-            Self::refused(format!("standard output: {error}"))
+            Self::refused(format!("cannot write to standard output: {error}"))
         }
     }
 
-    /// A broker answered `code`, perhaps with words of its own, about `place`.
+    /// Creates an error for the `code` that a broker returned about `place`, with the broker's
+    /// message.
     pub(crate) fn broker(place: impl std::fmt::Display, code: i16, words: Option<&str>) -> Self {
         millrace_client::Error::broker(place, code, words).into()
     }
 
-    /// What failed, without what to do about it.
+    /// Returns the message without the hints.
     pub(crate) fn what(&self) -> &str {
         &self.what
     }
 
-    /// True if stored data is not what it should be.
+    /// Whether the error reports corrupt data.
     pub(crate) fn is_damage(&self) -> bool {
         self.kind == Kind::Damaged
     }
 
-    /// True if the same may succeed a little later: no broker answers, or one named a reason that
-    /// passes.
-    pub(crate) fn is_passing(&self) -> bool {
+    /// Whether a retry may succeed, because the broker is unreachable or returned a retriable
+    /// error.
+    pub(crate) fn is_retriable(&self) -> bool {
         self.kind == Kind::Unreachable || self.code.is_some_and(ErrorCode::is_retriable)
     }
 
-    /// The same for somebody who was logged in before: a login that is refused then may be taken again. A
-    /// password is changed at the broker first and here later, or the other way round.
+    /// Makes an authentication failure retriable, for a user who has authenticated before. During a
+    /// password change, the broker and the client briefly disagree.
     #[must_use]
-    pub(crate) fn of_known_user(mut self) -> Self {
+    pub(crate) fn after_reconnect(mut self) -> Self {
         if self.code == Some(ErrorCode::SaslAuthenticationFailed) {
             self.kind = Kind::Unreachable;
         }
         self
     }
 
-    /// Says it on standard error and gives the exit status.
+    /// Prints the error on standard error and returns the exit status.
     pub(crate) fn report(&self) -> ExitCode {
         if self.kind != Kind::Quiet {
-            // Nobody is left to be told when this fails.
+            // There is nowhere to report a failure of standard error.
             let hints = self.hints.iter().flat_map(|hint| ["\n  ", hint]).collect::<String>();
             let _ = writeln!(io::stderr(), "error: {}{hints}", self.what);
         }
@@ -141,7 +141,7 @@ impl From<millrace_client::Error> for CliError {
     }
 }
 
-/// One line, for use within another message.
+/// Formats the error as one line, for use within another message.
 impl std::fmt::Display for CliError {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(&self.what)?;
@@ -149,15 +149,15 @@ impl std::fmt::Display for CliError {
     }
 }
 
-/// What went wrong with some of several names while the others were done: each is told, and the
-/// last one decides the exit status.
+/// Collects the errors of a command that continues with its other arguments after one fails. Every
+/// error is printed, and the last one determines the exit status.
 #[derive(Debug, Default)]
 pub(crate) struct Failures {
     last: Option<CliError>,
 }
 
 impl Failures {
-    /// Keeps a failure. Fails itself where the other names could not be done either.
+    /// Records an error. Returns it instead if the remaining arguments would fail too.
     pub(crate) fn keep(&mut self, error: CliError) -> Result<(), CliError> {
         if matches!(error.kind, Kind::Unreachable | Kind::Quiet) {
             return Err(error);
@@ -168,12 +168,12 @@ impl Failures {
         Ok(())
     }
 
-    /// True if nothing failed so far.
+    /// Whether nothing has failed so far.
     pub(crate) const fn is_empty(&self) -> bool {
         self.last.is_none()
     }
 
-    /// Whether all names were done.
+    /// Returns the last error, if there was one.
     pub(crate) fn end(self) -> Result<(), CliError> {
         self.last.map_or(Ok(()), Err)
     }
@@ -188,28 +188,47 @@ pub(crate) fn check(
     if code == ErrorCode::None.code() { Ok(()) } else { Err(CliError::broker(place, code, words)) }
 }
 
-/// What to do about the codes that people meet.
+/// Returns advice for common error codes.
 fn advice(code: ErrorCode) -> Option<&'static str> {
     let advice = [
         (
             ErrorCode::UnknownTopicOrPartition,
-            "see `millrace topic list`; `millrace topic create NAME` makes a topic",
+            "see `millrace topic list`, or create the topic with `millrace topic create NAME`",
         ),
-        (ErrorCode::TopicAlreadyExists, "--if-not-exists lets an existing topic be"),
-        (ErrorCode::OffsetOutOfRange, "`millrace topic describe` shows which offsets there are"),
-        (ErrorCode::MessageTooLarge, "the topic's max.message.bytes bounds a batch; --batch-bytes"),
-        (ErrorCode::KafkaStorageError, "is the broker's disk full? its log says which folder"),
-        (ErrorCode::InvalidReplicationFactor, "leave --replication-factor out for the default"),
+        (ErrorCode::TopicAlreadyExists, "use --if-not-exists to ignore an existing topic"),
+        (ErrorCode::OffsetOutOfRange, "`millrace topic describe` shows the valid offsets"),
+        (ErrorCode::MessageTooLarge, "lower --batch-bytes or raise the topic's max.message.bytes"),
+        (
+            ErrorCode::KafkaStorageError,
+            "the broker's disk may be full or faulty; its log names the directory",
+        ),
+        (
+            ErrorCode::InvalidReplicationFactor,
+            "omit --replication-factor to use the broker's default",
+        ),
         (ErrorCode::NonEmptyGroup, "stop the group's consumers first"),
         (ErrorCode::GroupIdNotFound, "see `millrace group list`"),
-        (ErrorCode::SecurityDisabled, "the broker has no authorizer.class.name: all is allowed"),
-        (ErrorCode::TopicAuthorizationFailed, "`millrace acl allow` gives rights, for who may"),
-        (ErrorCode::GroupAuthorizationFailed, "`millrace acl allow` gives rights, for who may"),
+        (
+            ErrorCode::SecurityDisabled,
+            "the broker has no authorizer, so everything is allowed; set authorizer.class.name to \
+         use ACLs",
+        ),
+        (
+            ErrorCode::TopicAuthorizationFailed,
+            "an administrator can grant access with `millrace acl allow`",
+        ),
+        (
+            ErrorCode::GroupAuthorizationFailed,
+            "an administrator can grant access with `millrace acl allow`",
+        ),
         (
             ErrorCode::ClusterAuthorizationFailed,
-            "only super.users and who has rights to the cluster",
+            "this operation needs a user in super.users or an ACL on the cluster",
         ),
-        (ErrorCode::InvalidTopicException, "1 to 249 of a-z A-Z 0-9 . _ -"),
+        (
+            ErrorCode::InvalidTopicException,
+            "a topic name has 1 to 249 characters from a-z A-Z 0-9 . _ -",
+        ),
     ];
     advice.iter().find(|(known, _)| *known == code).map(|(_, advice)| *advice)
 }

@@ -1,4 +1,4 @@
-//! `millrace group`: list, describe, reset, delete consumer groups.
+//! `millrace group` lists, describes, resets and deletes consumer groups.
 
 mod describe;
 mod reset;
@@ -18,30 +18,27 @@ use super::Common;
 use super::cluster::Cluster;
 use super::error::{CliError, Failures, check};
 
-/// What can be done with groups.
 #[derive(Debug, Subcommand)]
 pub enum Group {
-    /// Lists all groups.
+    /// List all consumer groups.
     List(List),
-    /// Shows who reads which partition, committed offsets and how far behind they are.
+    /// Show the members, assignments, committed offsets and lag of groups.
     Describe(describe::Describe),
-    /// Moves committed offsets of groups without members.
+    /// Reset the committed offsets of groups that have no members.
     Reset(reset::Reset),
-    /// Deletes groups without members, and their offsets.
+    /// Delete groups that have no members, with their committed offsets.
     Delete(Named),
 }
 
-/// See [`Group::List`].
 #[derive(Debug, Args)]
 pub struct List {
     #[command(flatten)]
     common: Common,
 }
 
-/// Groups by name.
 #[derive(Debug, Args)]
 pub struct Named {
-    /// The groups.
+    /// The group ids.
     #[arg(required = true)]
     names: Vec<String>,
     #[command(flatten)]
@@ -49,7 +46,6 @@ pub struct Named {
 }
 
 impl Group {
-    /// Does it.
     pub(super) fn run(self) -> Result<(), CliError> {
         match self {
             Self::List(list) => list.run(),
@@ -66,7 +62,7 @@ impl List {
         cluster.metadata(Some(&[]))?;
         let nodes: Vec<i32> = cluster.brokers().keys().copied().collect();
         let mut rows: BTreeMap<String, Vec<Value>> = BTreeMap::new();
-        // Each broker knows the groups that it coordinates.
+        // Each broker lists only the groups that it coordinates.
         for node in nodes {
             let response = cluster.node(node)?.call(&ListGroupsRequest::default())?;
             check(format_args!("groups of broker {node}"), response.error_code, None)?;
@@ -86,8 +82,8 @@ impl List {
     }
 }
 
-/// The node that coordinates a group. While the offsets topic is being created, the broker delays each
-/// response briefly and then reports that there is none.
+/// Returns the node that coordinates a group. While the offsets topic is being created, the broker
+/// delays each response briefly and then reports that there is no coordinator.
 fn coordinator(cluster: &mut Cluster, group: &str) -> Result<i32, CliError> {
     const ATTEMPTS: usize = 20;
     for _ in 1..ATTEMPTS {
@@ -108,7 +104,7 @@ fn find_coordinator(cluster: &mut Cluster, group: &str) -> Result<i32, CliError>
     };
     let response = cluster.bootstrap.call(&request)?;
     let place = format_args!("coordinator of group {group}");
-    // From version 4 on, the answers stand in an array.
+    // From version 4 on, the results are in an array.
     if let Some(one) = response.coordinators.first() {
         check(place, one.error_code, one.error_message.as_deref())?;
         return Ok(one.node_id);
@@ -117,14 +113,14 @@ fn find_coordinator(cluster: &mut Cluster, group: &str) -> Result<i32, CliError>
     Ok(response.node_id)
 }
 
-/// The group's line of a listing; none if there is no such group.
+/// Returns the group's entry in ListGroups, or `None` if the group does not exist.
 fn listed(cluster: &mut Cluster, node: i32, name: &str) -> Result<Option<ListedGroup>, CliError> {
     let response = cluster.node(node)?.call(&ListGroupsRequest::default())?;
     check(format_args!("groups of broker {node}"), response.error_code, None)?;
     Ok(response.groups.into_iter().find(|group| group.group_id == name))
 }
 
-/// A group's committed offsets, by topic and partition.
+/// Returns a group's committed offsets by topic and partition.
 fn committed(
     cluster: &mut Cluster,
     node: i32,
@@ -158,7 +154,7 @@ fn committed(
         for topic in group.topics {
             let offsets =
                 topic.partitions.iter().map(|it| (it.partition_index, it.committed_offset));
-            // From version 10 on, topics are told by their ids.
+            // From version 10 on, the response identifies topics by id.
             let name = names.get(&topic.topic_id).cloned().unwrap_or(topic.name);
             found.entry(name).or_default().extend(offsets);
         }
@@ -166,7 +162,7 @@ fn committed(
     Ok(found)
 }
 
-/// Deletes groups; one that cannot be deleted is told of, and the others are deleted all the same.
+/// Deletes groups. A failure is reported and does not stop the other deletions.
 fn delete(named: &Named) -> Result<(), CliError> {
     let mut cluster = named.common.connect()?;
     let (mut deleted, mut failed) = (Vec::new(), Failures::default());

@@ -20,13 +20,13 @@ pub(crate) enum Isolation {
     /// All records, including those of aborted and open transactions.
     #[value(name = "read_uncommitted", aliases = ["read-uncommitted", "uncommitted"])]
     ReadUncommitted = 0,
-    /// No aborted records, and nothing from the first open transaction on.
+    /// Only committed records, up to the first open transaction.
     #[value(name = "read_committed", aliases = ["read-committed", "committed"])]
     ReadCommitted = 1,
 }
 
 impl Isolation {
-    /// The level that `isolation.level` sets. Kafka's default is `read_uncommitted`.
+    /// Returns the level that `isolation.level` sets. Kafka's default is `read_uncommitted`.
     pub(crate) fn of(properties: &Properties) -> Result<Self, CliError> {
         let Some(name) = properties.text("isolation.level") else {
             return Ok(Self::ReadUncommitted);
@@ -42,14 +42,15 @@ impl Isolation {
 /// Decides which batches of one partition in one fetch response belong to aborted transactions.
 #[derive(Debug)]
 pub(crate) struct AbortFilter {
-    /// First offset and producer id of the transactions not reached yet, the earliest last.
+    /// The first offset and producer id of each aborted transaction not reached yet, with the
+    /// earliest last.
     ahead: Vec<(i64, i64)>,
     /// Producers whose current transaction is aborted.
     aborted: BTreeSet<i64>,
 }
 
 impl AbortFilter {
-    /// The filter for a response. It drops nothing with `read_uncommitted`.
+    /// Creates the filter for a response. It drops nothing with `read_uncommitted`.
     pub(crate) fn new(partition: &PartitionData, isolation: Isolation) -> Self {
         let listed = partition.aborted_transactions.iter().flatten();
         let listed = listed.filter(|_| isolation == Isolation::ReadCommitted);

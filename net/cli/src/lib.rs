@@ -1,11 +1,10 @@
-//! The command line: what `millrace` can be asked, and a person's client for a running broker.
+//! The command line of `millrace`: its arguments, and every command except `serve`.
 //!
-//! Everything but `serve` is a client of its own, on blocking sockets and this project's codec;
-//! it asks a broker which versions it serves, so it works with Apache Kafka too. It shares nothing
-//! with the broker in this process but the codec, the names of rights and the engine's readers.
+//! The commands are ordinary Kafka clients, so they also work with Apache Kafka. This crate does
+//! not depend on the broker library.
 //!
-//! Exit status: 0 done; 1 the broker refused it, or some of it; 2 the command line is wrong;
-//! 3 the broker cannot be reached or does not answer; 4 files are damaged.
+//! The exit status is 0 for success, 1 if the operation failed in whole or in part, 2 for invalid
+//! arguments, 3 if the broker is unreachable, and 4 if data is corrupt.
 
 #![forbid(unsafe_code)]
 
@@ -44,30 +43,30 @@ use output::Output;
 
 const EXAMPLES: &str = "\
 Examples:
-  millrace                                       a broker on 127.0.0.1:9092, data under ./data
-  millrace --config server.properties            one that was Apache Kafka's
-  millrace --join HOST:9092                      one more of the cluster that HOST is in
+  millrace                                       run a broker on 127.0.0.1:9092 with data in ./data
+  millrace --config server.properties            run with an Apache Kafka configuration
+  millrace --join HOST:9092                      join HOST's cluster
   tail -F app.log | millrace produce logs
   millrace consume logs --follow
-  millrace group describe readers                who reads what, and how far behind
+  millrace group describe readers                show a group's members and lag
 
-`millrace COMMAND --help` has more.";
+Run `millrace COMMAND --help` for details.";
 
 /// Millrace, a log broker that speaks the Apache Kafka protocol.
 #[derive(Debug, Parser)]
 #[command(name = "millrace", version, about, args_conflicts_with_subcommands = true)]
 #[command(after_help = EXAMPLES)]
 pub struct Arguments {
-    /// What to do; without one, the broker runs.
+    /// The command. Without one, the broker runs.
     #[command(subcommand)]
     pub command: Option<Command>,
-    /// How the broker runs.
+    /// The broker's options.
     #[command(flatten)]
     pub serve: Serve,
 }
 
 impl Arguments {
-    /// What the process was given. Ends the process if that makes no sense.
+    /// Parses the arguments of the process. Exits if they are invalid.
     pub fn read() -> Self {
         let mut arguments = Self::parse_from(serve_first(std::env::args_os().collect()));
         if let Some(Command::Tool(Tool::Cluster(brokers))) = &arguments.command
@@ -79,10 +78,11 @@ impl Arguments {
     }
 }
 
-/// Puts options of `serve` that stand before it behind it: they mean the same there, and one that
-/// is given twice is refused. Before any other command they are refused.
+/// Moves options of `serve` from before the command to after it, so that they take effect and
+/// duplicates are rejected. Before any other command they remain an error.
 fn serve_first(mut words: Vec<OsString>) -> Vec<OsString> {
-    // `--data-dir serve serve`: the first one is a folder, and without it nothing parses.
+    // In `--data-dir serve serve`, the first `serve` is a directory name: the words before it do
+    // not parse.
     let are_options = |words: &[OsString]| {
         Arguments::try_parse_from(words).is_ok_and(|arguments| arguments.command.is_none())
     };
@@ -93,95 +93,97 @@ fn serve_first(mut words: Vec<OsString>) -> Vec<OsString> {
     words
 }
 
-/// What can be asked.
+/// The top-level commands.
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Runs the broker; what happens without a command, too.
+    /// Run the broker (the default command).
     Serve(Serve),
-    /// The tools.
+    /// Any other command.
     #[command(flatten)]
     Tool(Tool),
 }
 
-/// How the broker is to run.
+/// The options of the broker.
 #[derive(Clone, Debug, Args)]
 pub struct Serve {
-    /// A Kafka `server.properties`.
+    /// Read settings from a Kafka `server.properties` file.
     #[arg(long, value_name = "FILE")]
     pub config: Option<PathBuf>,
-    /// Where the data lies (log.dirs).
+    /// The data directory (log.dirs).
     #[arg(long, value_name = "DIR")]
     pub data_dir: Option<String>,
-    /// Where clients connect: HOST:PORT, or NAME://HOST:PORT with commas between (listeners).
+    /// The addresses to listen on: HOST:PORT, or a comma-separated list of NAME://HOST:PORT
+    /// (listeners).
     #[arg(long, value_name = "ADDRESS")]
     pub listen: Option<String>,
-    /// What clients are told to connect to (advertised.listeners).
+    /// The address that is advertised to clients (advertised.listeners).
     #[arg(long, value_name = "HOST:PORT")]
     pub advertise: Option<String>,
-    /// Joins the cluster of this node, or of any of several between commas (millrace.join).
+    /// Join the cluster that has a node at one of these comma-separated addresses (millrace.join).
     #[arg(long, value_name = "HOST:PORT")]
     pub join: Option<String>,
-    /// Where /metrics, /healthz and /readyz are served.
+    /// The address of the admin port, which serves /metrics, /healthz and /readyz.
     #[arg(long, value_name = "HOST:PORT")]
     pub admin: Option<String>,
-    /// Number of shards, one thread each; by default the number of CPUs minus one, at least one.
+    /// The number of shards, each with one thread [default: the number of CPUs minus one, at least
+    /// one].
     #[arg(long, value_name = "N")]
     pub shards: Option<String>,
-    /// How the kernel is asked for input and output.
+    /// The kernel I/O interface to use.
     #[arg(long, value_name = "auto|uring|epoll")]
     pub io_backend: Option<String>,
-    /// Any configuration, by its Kafka name; may be repeated.
+    /// Set any broker setting by its Kafka name; may be repeated.
     #[arg(long, value_name = "KEY=VALUE", value_parser = key_value)]
     pub set: Vec<(String, String)>,
 }
 
-/// A client's commands.
+/// The commands other than `serve`.
 #[derive(Debug, Subcommand)]
 pub enum Tool {
-    /// Makes, lists, describes, changes and deletes topics.
+    /// Create, list, describe, alter and delete topics.
     #[command(subcommand)]
     Topic(topic::Topic),
-    /// Sends lines as records.
+    /// Send lines of text to a topic as records.
     Produce(Box<produce::Produce>),
-    /// Reads records.
+    /// Print the records of a topic.
     Consume(Box<consume::Consume>),
-    /// Shows and changes configurations of topics and brokers.
+    /// Show and change topic and broker settings.
     #[command(subcommand)]
     Config(config::Config),
-    /// Lists, describes, resets and deletes consumer groups.
+    /// List, describe, reset and delete consumer groups.
     #[command(subcommand)]
     Group(group::Group),
-    /// Shows the brokers of the cluster, whether they serve, and what they lead.
+    /// Show the brokers of the cluster, and balance, drain or remove them.
     Cluster(brokers::Brokers),
-    /// Lists, describes and aborts transactions.
+    /// List, describe and abort transactions.
     #[command(subcommand)]
     Transaction(transaction::Transaction),
-    /// Makes, lists and deletes users who log in by SCRAM.
+    /// Create, list and delete SCRAM users.
     #[command(subcommand)]
     User(user::User),
-    /// Gives and takes rights, where the broker has an authorizer.
+    /// Grant, revoke and list ACLs (needs an authorizer on the broker).
     #[command(subcommand)]
     Acl(acl::Acl),
-    /// Makes certificates for a test cluster.
+    /// Create TLS certificates for a test cluster.
     #[command(subcommand)]
     Certs(certs::Certs),
-    /// Reads the files of a log without a broker.
+    /// Dump or verify log files without a running broker.
     #[command(subcommand)]
     Log(log::Log),
-    /// Says what this host does to a broker, what would help, and takes it back.
+    /// Check and tune this host for a broker.
     #[command(subcommand)]
     Tune(tune::Tune),
-    /// Prints a shell's completion script.
+    /// Print a shell completion script.
     Completion {
-        /// The shell.
+        /// The shell to generate the script for.
         shell: clap_complete::Shell,
     },
 }
 
-/// What every command that talks to a broker takes.
+/// The options of every command that connects to a broker.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Common {
-    /// A broker to begin with; of several between commas, the first that answers.
+    /// Comma-separated broker addresses; the first that responds is used.
     #[arg(
         short,
         long,
@@ -193,7 +195,7 @@ pub(crate) struct Common {
         default_value = BOOTSTRAP
     )]
     bootstrap: Addresses,
-    /// A client's properties, as Kafka's tools take them: security.protocol, sasl.*, ssl.*.
+    /// A Kafka client properties file, for security.protocol, sasl.* and ssl.*.
     #[arg(
         long,
         aliases = ["producer.config", "consumer.config"],
@@ -201,7 +203,7 @@ pub(crate) struct Common {
         value_name = "FILE"
     )]
     command_config: Option<PathBuf>,
-    /// One such property; may be repeated.
+    /// Set one client property, overriding the file; may be repeated.
     #[arg(long, aliases = ["command-property"], value_name = "KEY=VALUE", value_parser = key_value)]
     property: Vec<(String, String)>,
     /// Print JSON.
@@ -253,23 +255,23 @@ const REPLACED: [(&str, &str); 15] = [
     ("ssl.protocol", "ssl.enabled.protocols"),
 ];
 
-/// Where a broker listens that was started without options.
+/// A broker that is started without options listens here.
 const BOOTSTRAP: &str = "127.0.0.1:9092";
 
-/// Reads addresses. A variable that is set to nothing is as good as none.
+/// Parses `--bootstrap`. An empty environment variable counts as unset.
 fn bootstrap(text: &str) -> Result<Addresses, String> {
     let is_unset = text.is_empty()
         && std::env::var_os("MILLRACE_BOOTSTRAP").is_some_and(|value| value.is_empty());
     if is_unset { BOOTSTRAP.parse() } else { text.parse() }
 }
 
-/// Reads `KEY=VALUE`.
+/// Parses `KEY=VALUE`.
 fn key_value(text: &str) -> Result<(String, String), String> {
     let (key, value) = text.split_once('=').ok_or_else(|| format!("'{text}' is not KEY=VALUE"))?;
     Ok((key.trim().to_owned(), value.to_owned()))
 }
 
-/// Does what a tool is asked; says on standard error what could not be done.
+/// Runs a command, prints any error on standard error, and returns the exit status.
 pub fn run(tool: Tool) -> ExitCode {
     let done = match tool {
         Tool::Topic(topic) => topic.run(),

@@ -1,8 +1,8 @@
-//! Input in whole lines, read by a thread of its own so that whoever waits for lines can time out,
-//! and ended in order by SIGINT and SIGTERM.
+//! Reads the input in whole lines on a separate thread, so that the caller can wait with a timeout.
+//! SIGINT and SIGTERM end the input cleanly.
 //!
-//! Memory is bounded for any input: few blocks wait, and a line that is longer than a request may
-//! be is counted, not kept.
+//! Memory use is bounded for any input: only a few blocks are queued, and a line that is too long
+//! for any request is counted but not kept.
 
 use std::fs::File;
 use std::io::{self, Read};
@@ -17,29 +17,25 @@ use millrace_uring::sys::{block_stop_signals, wait_stop_signal};
 
 use super::error::CliError;
 
-/// Bytes asked for at once.
+/// Each read requests this many bytes.
 const READ_BYTES: usize = 256 << 10;
-/// Blocks of lines that wait at most.
+/// At most this many blocks of lines are queued.
 const BLOCKS_MAX: usize = 2;
-/// The longest line that is kept, bytes: what a broker takes as one request by default. Kafka:
-/// socket.request.max.bytes.
+/// Longer lines are not kept. The value is the default of Kafka's `socket.request.max.bytes`.
 const LINE_BYTES_MAX: usize = 100 << 20;
-/// After a signal, how long lines that were read may take to get here.
+/// After a signal, the caller waits this long for lines that have already been read.
 const STOP_TIMEOUT: Duration = Duration::from_millis(200);
 
-/// What came.
+/// The result of waiting for input.
 #[derive(Debug)]
 pub(crate) enum Input {
-    /// Whole lines, each ended by a line feed but perhaps the very last.
+    /// Whole lines. Each ends in a line feed, except possibly the last line of the input.
     Lines(Vec<u8>),
     /// One line that was too long to be kept.
-    TooLong {
-        /// Its length.
-        bytes: u64,
-    },
-    /// Nothing within the time.
+    TooLong { bytes: u64 },
+    /// Nothing arrived before the timeout.
     Quiet,
-    /// The end, or a signal that means it.
+    /// The input ended, or a signal stopped it.
     End,
 }
 
@@ -50,32 +46,32 @@ enum Piece {
     Signal,
 }
 
-/// What the threads tell each other.
+/// The state that the reader thread and the signal thread share with the caller.
 #[derive(Debug, Default)]
 struct Shared {
     is_stopping: AtomicBool,
-    /// Bytes of a line whose end has not come.
+    /// The number of bytes read of a line that has not ended yet.
     unfinished: AtomicU64,
 }
 
-/// See the file's head.
 #[derive(Debug)]
 pub(crate) struct Lines {
     pieces: Receiver<Piece>,
     shared: Arc<Shared>,
     name: String,
-    /// Bytes there are, if it is a file.
+    /// The size of the input, if it is a regular file.
     pub(crate) bytes: Option<u64>,
 }
 
 impl Lines {
-    /// Reads a file, or standard input, which is called `-`, too.
+    /// Opens a file, or standard input if the path is absent or `-`.
     ///
-    /// The first SIGINT or SIGTERM ends the input, so that what was read can be sent; the second
-    /// ends the process after `last_words`. Call it before any thread is made.
+    /// The first SIGINT or SIGTERM ends the input, so that the lines already read can be sent. The
+    /// second calls `on_abort` and exits. This function must be called before any thread is
+    /// spawned.
     pub(crate) fn open(
         path: Option<&Path>,
-        last_words: impl Fn() + Send + 'static,
+        on_abort: impl Fn() + Send + 'static,
     ) -> Result<Self, CliError> {
         let path = path.filter(|path| *path != Path::new("-"));
         let name = path.map_or("standard input".to_owned(), |path| path.display().to_string());
@@ -83,27 +79,28 @@ impl Lines {
         let file = path.map(File::open).transpose().map_err(refuse)?;
         let metadata = file.as_ref().map(File::metadata).transpose().map_err(refuse)?;
         if metadata.as_ref().is_some_and(std::fs::Metadata::is_dir) {
-            return Err(CliError::refused(format!("--file {name} is a folder")));
+            return Err(CliError::refused(format!("--file {name} is a directory")));
         }
         let bytes = metadata.filter(std::fs::Metadata::is_file).map(|metadata| metadata.len());
-        block_stop_signals().map_err(|error| CliError::refused(format!("signals: {error}")))?;
+        block_stop_signals()
+            .map_err(|error| CliError::refused(format!("cannot block signals: {error}")))?;
         let (sender, pieces) = sync_channel(BLOCKS_MAX);
         let shared = Arc::new(Shared::default());
         let (signalled, wake) = (Arc::clone(&shared), sender.clone());
-        thread::spawn(move || on_signals(&signalled, &wake, last_words));
+        thread::spawn(move || on_signals(&signalled, &wake, on_abort));
         let seen = Arc::clone(&shared);
         thread::spawn(move || {
             let last = match file {
                 Some(file) => pump(file, LINE_BYTES_MAX, &sender, &seen),
                 None => pump(io::stdin(), LINE_BYTES_MAX, &sender, &seen),
             };
-            // Nobody listens any more: the command failed and is about to end.
+            // The send fails only if the command has failed and is about to exit.
             let _ = sender.send(last);
         });
         Ok(Self { pieces, shared, name, bytes })
     }
 
-    /// Waits for lines, for `timeout` at most if it is given.
+    /// Waits for input, for at most `timeout` if one is given.
     pub(crate) fn next(&self, timeout: Option<Duration>) -> Result<Input, CliError> {
         loop {
             let is_stopping = self.is_stopped();
@@ -124,31 +121,31 @@ impl Lines {
         }
     }
 
-    /// True once a signal has ended the input before its end.
+    /// Whether a signal has stopped the input.
     pub(crate) fn is_stopped(&self) -> bool {
         self.shared.is_stopping.load(Ordering::Acquire)
     }
 
-    /// Bytes that were read of a line whose end has not come.
+    /// Returns the number of bytes read of a line that has not ended yet.
     pub(crate) fn unfinished_bytes(&self) -> u64 {
         self.shared.unfinished.load(Ordering::Acquire)
     }
 }
 
-fn on_signals(shared: &Shared, wake: &SyncSender<Piece>, last_words: impl Fn()) {
+fn on_signals(shared: &Shared, wake: &SyncSender<Piece>, on_abort: impl Fn()) {
     if wait_stop_signal().is_err() {
         return;
     }
     shared.is_stopping.store(true, Ordering::Release);
-    // If there is no room for it, nobody sleeps who would have to be woken.
+    // If the channel is full, the receiver is not blocked and needs no wake-up.
     let _ = wake.try_send(Piece::Signal);
     if let Ok(signal) = wait_stop_signal() {
-        last_words();
+        on_abort();
         std::process::exit(128 + signal);
     }
 }
 
-/// Reads until the end, a failure or a signal, and gives the last piece.
+/// Reads until the end of the input, an error or a signal, and returns the final piece.
 fn pump(
     mut source: impl Read,
     line_bytes_max: usize,
@@ -156,7 +153,7 @@ fn pump(
     shared: &Shared,
 ) -> Piece {
     let mut held: Vec<u8> = Vec::new();
-    // Bytes of a line that is too long to be held.
+    // This counts the bytes of a line that is too long to keep.
     let mut skipped = 0_u64;
     while !shared.is_stopping.load(Ordering::Acquire) {
         let mut from = held.len();
@@ -207,7 +204,7 @@ fn pump(
 mod tests {
     use super::*;
 
-    /// Gives out its text in small pieces.
+    /// A reader that returns its text in small pieces.
     struct Dribble<'a>(&'a [u8]);
 
     impl Read for Dribble<'_> {

@@ -1,7 +1,7 @@
-//! `millrace log`: what lies in a log's files, read without a broker.
+//! `millrace log` inspects log files without a broker.
 //!
-//! Reads only, and holds one batch in memory at a time. A running broker's files may be read; its
-//! last batch may then be half written.
+//! It never writes, and holds one batch in memory at a time. It can read the files of a running
+//! broker, whose last batch may then be incomplete.
 
 mod files;
 mod segment;
@@ -19,27 +19,25 @@ use super::output::{self, Output, grouped, table};
 use files::{Directory, directories};
 use segment::{SegmentReader, Step, base_of};
 
-/// What can be done with files.
 #[derive(Debug, Subcommand)]
 pub enum Log {
-    /// Shows the batches of segments; --records shows what is in them.
+    /// Print the batches of segments, or their records with --records.
     Dump(Dump),
-    /// Checks batches, records, indexes, snapshots and checkpoints against each other.
+    /// Check batches, records, indexes, snapshots and checkpoints for corruption.
     Verify(Verify),
 }
 
-/// See [`Log::Dump`].
 #[derive(Debug, Args)]
 pub struct Dump {
-    /// A `.log` file, a partition's folder, or a data folder.
+    /// A `.log` file, a partition directory or a data directory.
     path: PathBuf,
-    /// The records, too.
+    /// Print the records instead of the batches.
     #[arg(short, long)]
     records: bool,
-    /// Begin with the batch, or with --records the record, that has this offset or the next one.
+    /// Start at the first batch (with --records, the first record) at or after this offset.
     #[arg(long, value_name = "OFFSET", default_value_t = 0)]
     from: i64,
-    /// Stop after so many batches of a partition.
+    /// Stop after N batches per partition.
     #[arg(short = 'n', long, value_name = "N")]
     max: Option<u64>,
     /// Print JSON, one line per batch or record.
@@ -47,10 +45,9 @@ pub struct Dump {
     json: bool,
 }
 
-/// See [`Log::Verify`].
 #[derive(Debug, Args)]
 pub struct Verify {
-    /// A `.log` file, a partition's folder, or a data folder.
+    /// A `.log` file, a partition directory or a data directory.
     path: PathBuf,
     /// Print JSON.
     #[arg(long)]
@@ -58,7 +55,6 @@ pub struct Verify {
 }
 
 impl Log {
-    /// Does it.
     pub(super) fn run(self) -> Result<(), CliError> {
         match self {
             Self::Dump(dump) => dump.run(),
@@ -67,7 +63,7 @@ impl Log {
     }
 }
 
-/// The columns of a batch.
+/// The columns of the batch table.
 const COLUMNS: [&str; 11] = [
     "position",
     "base_offset",
@@ -82,7 +78,7 @@ const COLUMNS: [&str; 11] = [
     "crc",
 ];
 
-/// Rows of a table that are held before they are printed.
+/// The table is printed in parts of at most this many rows.
 const ROWS_MAX: usize = 1000;
 
 impl Dump {
@@ -91,7 +87,7 @@ impl Dump {
         for directory in directories(&self.path)? {
             let mut left = self.max.unwrap_or(u64::MAX);
             for (index, path) in directory.segments.iter().enumerate() {
-                // Its records end where the next segment begins.
+                // A segment's records end where the next segment begins.
                 let next = directory.segments.get(index + 1).map(|next| base_of(next));
                 if left > 0 && next.is_none_or(|next| next > self.from) {
                     self.segment(path, &mut left, &mut damage)?;
@@ -101,12 +97,13 @@ impl Dump {
         let Some(first) = damage.first() else { return Ok(()) };
         let what = match damage.len() {
             1 => first.clone(),
-            count => format!("{first}; {} more", count - 1),
+            count => format!("{first}; and {} more", count - 1),
         };
-        Err(CliError::damaged(what).hint("`millrace log verify` tells what lies behind it"))
+        Err(CliError::damaged(what)
+            .hint("run `millrace log verify` to see how many records are affected"))
     }
 
-    /// Shows up to `left` batches of a segment, those behind damage too.
+    /// Prints up to `left` batches of a segment, including those after a corrupt range.
     fn segment(
         &self,
         path: &Path,
@@ -188,7 +185,7 @@ fn batch_row(at: u64, view: &BatchView<'_>) -> Vec<Value> {
     ]
 }
 
-/// Prints a batch's records from an offset on; the inner error says why not all could be read.
+/// Prints a batch's records from an offset on. The inner error reports records that cannot be read.
 fn records(path: &Path, view: &BatchView<'_>, from: i64) -> Result<Result<(), String>, CliError> {
     let directory = Directory::of(path);
     let base = view.header.base_offset;
@@ -224,8 +221,8 @@ impl Verify {
         let directories = directories(&self.path)?;
         if let Some(wal) = directories.first().and_then(Directory::wal) {
             output::warn(&format!(
-                "{} is not read here: after a power loss it has records that segments lack, and a start \
-                 of Millrace restores them",
+                "{} is a write-ahead log and is not checked: after a power loss it may hold \
+                 records that the segments lack, which Millrace restores at startup",
                 wal.display()
             ));
         }
@@ -248,7 +245,7 @@ impl Verify {
         if problem_count == 0 {
             return Ok(());
         }
-        Err(CliError::damaged(format!("{problem_count} problems in {}", self.path.display()))
+        Err(CliError::damaged(format!("found {problem_count} problems in {}", self.path.display()))
             .hint(outlook.advice()))
     }
 }

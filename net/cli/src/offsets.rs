@@ -1,4 +1,4 @@
-//! Where partitions begin and end, and which offset a time stands for.
+//! Looks up the start and end offsets of partitions, and offsets by timestamp.
 
 use std::collections::BTreeMap;
 
@@ -11,13 +11,13 @@ use super::cluster::Cluster;
 use super::error::{CliError, check};
 use super::isolation::Isolation;
 
-/// Asks for the first offset. Kafka: EARLIEST_TIMESTAMP.
+/// This timestamp requests the log start offset (Kafka's `EARLIEST_TIMESTAMP`).
 pub(crate) const EARLIEST: i64 = -2;
-/// Asks for the offset behind the last record. Kafka: LATEST_TIMESTAMP.
+/// This timestamp requests the offset after the last record (Kafka's `LATEST_TIMESTAMP`).
 pub(crate) const LATEST: i64 = -1;
 
-/// The offset of the first record that is at least as late as `timestamp` in each partition, or
-/// [`EARLIEST`] or [`LATEST`]; -1 where there is none.
+/// Returns, for each partition, the offset of the first record at or after `timestamp`, or -1 if
+/// there is none. The timestamp may also be [`EARLIEST`] or [`LATEST`].
 pub(crate) fn offsets(
     cluster: &mut Cluster,
     topic: &MetadataResponseTopic,
@@ -28,8 +28,8 @@ pub(crate) fn offsets(
     unknown.map_or(Ok(found), Err)
 }
 
-/// As [`offsets`], of those partitions that are served; and why another one is not. A disk that is
-/// missing takes only its own partitions away.
+/// Like [`offsets`], but skips unavailable partitions and also returns the first such error. One
+/// failed disk then does not hide the other partitions.
 pub(crate) fn known_offsets(
     cluster: &mut Cluster,
     topic: &MetadataResponseTopic,
@@ -39,8 +39,8 @@ pub(crate) fn known_offsets(
     visible_offsets(cluster, topic, partitions, timestamp, Isolation::ReadUncommitted)
 }
 
-/// As [`known_offsets`], at an isolation level. With `read_committed`, [`LATEST`] is the last stable
-/// offset.
+/// Like [`known_offsets`], at an isolation level. With `read_committed`, [`LATEST`] is the last
+/// stable offset.
 pub(crate) fn visible_offsets(
     cluster: &mut Cluster,
     topic: &MetadataResponseTopic,
@@ -58,8 +58,9 @@ pub(crate) fn visible_offsets(
         }
         let place = format_args!("{name} partition {partition_index}");
         let is_offline = !partition.offline_replicas.is_empty();
-        let words =
-            is_offline.then_some("offline: its broker is down, or a log directory is missing");
+        let words = is_offline.then_some(
+            "the partition is offline: its broker is down, or a log directory is missing",
+        );
         if let Err(error) = check(place, partition.error_code, words) {
             unknown.get_or_insert(error);
             continue;

@@ -1,20 +1,20 @@
-//! Trying again while a broker is away or refuses for a while: one place for all commands that
-//! outlive that. Kafka's clients pause in the same way.
+//! Retries with exponential backoff, as Kafka's clients do, while a broker is unreachable or
+//! returns retriable errors.
 
 use std::time::{Duration, Instant};
 
 use super::error::CliError;
 use super::output::warn;
 
-/// The first pause between tries. Kafka: retry.backoff.ms.
+/// The first backoff is the default of Kafka's `retry.backoff.ms`.
 const PAUSE_MIN: Duration = Duration::from_millis(100);
-/// The longest pause. Kafka: retry.backoff.max.ms.
+/// The longest backoff is the default of Kafka's `retry.backoff.max.ms`.
 const PAUSE_MAX: Duration = Duration::from_secs(1);
-/// An outage that lasts longer is told of. A topic that is being made, and a connection that the
-/// broker closed because it was idle, take less.
+/// A longer outage causes a warning. Creating a topic or reopening an idle connection takes less
+/// time.
 const SILENCE_MAX: Duration = Duration::from_millis(500);
 
-/// A time in which nothing goes through, if it is such a time.
+/// The state of the current run of failures, if there is one.
 #[derive(Debug, Default)]
 pub(crate) struct Outage {
     begun: Option<Instant>,
@@ -23,36 +23,36 @@ pub(crate) struct Outage {
 }
 
 impl Outage {
-    /// Something failed that may pass: waits before it is tried again, longer each time, but not
-    /// the first time.
+    /// Records a retriable failure and sleeps before the next attempt. The first retry is
+    /// immediate.
     pub(crate) fn pause(&mut self, why: &CliError) {
         if self.begun.is_none() {
             self.begun = Some(Instant::now());
             return;
         }
         if self.elapsed() > SILENCE_MAX && !self.is_reported {
-            warn(&format!("{}; trying again", why.what()));
+            warn(&format!("{}; retrying", why.what()));
             self.is_reported = true;
         }
         self.pause = (self.pause * 2).clamp(PAUSE_MIN, PAUSE_MAX);
         std::thread::sleep(self.pause);
     }
 
-    /// How long it has lasted.
+    /// Returns the duration of the outage so far.
     pub(crate) fn elapsed(&self) -> Duration {
         self.begun.map_or(Duration::ZERO, |begun| begun.elapsed())
     }
 
-    /// Something went through. Whoever was told of the outage is told of its end.
+    /// Records a success. If the outage caused a warning, its end is reported too.
     pub(crate) fn end(&mut self) {
         if self.is_reported {
-            warn(&format!("it works again after {:.1} s", self.elapsed().as_secs_f64()));
+            warn(&format!("recovered after {:.1} s", self.elapsed().as_secs_f64()));
         }
         *self = Self::default();
     }
 }
 
-/// Tries until it is done, fails for good, or has failed for `limit`.
+/// Retries until the attempt succeeds, fails permanently, or has been failing for `limit`.
 pub(crate) fn persist<T>(
     limit: Duration,
     mut attempt: impl FnMut() -> Result<T, CliError>,
@@ -60,7 +60,7 @@ pub(crate) fn persist<T>(
     let mut outage = Outage::default();
     loop {
         match attempt() {
-            Err(error) if error.is_passing() && outage.elapsed() < limit => outage.pause(&error),
+            Err(error) if error.is_retriable() && outage.elapsed() < limit => outage.pause(&error),
             Ok(done) => {
                 outage.end();
                 return Ok(done);

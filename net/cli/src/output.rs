@@ -1,6 +1,6 @@
-//! What a command prints: tables for people, JSON for programs.
+//! Prints the results of commands as tables or JSON.
 //!
-//! Names and messages come from clients and brokers, so control characters are escaped here, for all
+//! Names and messages come from clients and brokers, so control characters are escaped here for all
 //! commands. Only [`raw`] prints its input unchanged.
 
 use std::borrow::Cow;
@@ -12,29 +12,27 @@ use serde_json::Value;
 use super::error::CliError;
 use millrace_text::escapes::{printable, printable_data, printable_json};
 
-/// Standard output, and in which form.
+/// The output format of a command.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Output {
     is_json: bool,
 }
 
 impl Output {
-    /// Prints JSON, or tables.
     pub(crate) const fn new(is_json: bool) -> Self {
         Self { is_json }
     }
 
-    /// True where programs read.
     pub(crate) const fn is_json(self) -> bool {
         self.is_json
     }
 
-    /// `value` for programs, `text` for people.
+    /// Prints `value` with `--json`, and `text` otherwise.
     pub(crate) fn either(self, value: &Value, text: &str) -> Result<(), CliError> {
         if self.is_json { json(value) } else { line(text) }
     }
 
-    /// Rows under their names: an array of objects, or a table. `note` stands for an empty table.
+    /// Prints rows as a JSON array of objects or as a table. `note` replaces an empty table.
     pub(crate) fn rows(
         self,
         names: &[&str],
@@ -51,9 +49,9 @@ impl Output {
     }
 }
 
-/// What [`line`] can print.
+/// Text that [`line`] can print.
 pub(crate) trait Text {
-    /// The text with the control characters of its content escaped.
+    /// Returns the text with its control characters escaped.
     fn escaped(&self) -> Cow<'_, str>;
 }
 
@@ -89,24 +87,24 @@ pub(crate) fn data(bytes: &[u8]) -> Result<(), CliError> {
     if io::stdout().is_terminal() { raw(printable_data(bytes).as_bytes()) } else { raw(bytes) }
 }
 
-/// Prints bytes as they are.
+/// Prints bytes unchanged.
 pub(crate) fn raw(bytes: &[u8]) -> Result<(), CliError> {
     let mut out = io::stdout().lock();
     out.write_all(bytes).and_then(|()| out.flush()).map_err(|error| CliError::output(&error))
 }
 
-/// Prints a value, over several lines.
+/// Prints a value as indented JSON.
 pub(crate) fn json(value: &Value) -> Result<(), CliError> {
     let text = serde_json::to_string_pretty(value).unwrap_or_default();
     raw((printable_json(text) + "\n").as_bytes())
 }
 
-/// A value as one line of JSON, with its line feed.
+/// Formats a value as one line of JSON, including the line feed.
 pub(crate) fn json_line(value: &Value) -> String {
     printable_json(value.to_string()) + "\n"
 }
 
-/// Rows as an array of objects.
+/// Converts rows to an array of objects.
 pub(crate) fn objects(names: &[&str], rows: Vec<Vec<Value>>) -> Value {
     let object = |row: Vec<Value>| {
         Value::Object(names.iter().map(|name| (*name).to_owned()).zip(row).collect())
@@ -114,16 +112,33 @@ pub(crate) fn objects(names: &[&str], rows: Vec<Vec<Value>>) -> Value {
     rows.into_iter().map(object).collect()
 }
 
-/// Rows as text, the names on top in capitals.
+/// Renders rows as a table with upper-case headings.
 pub(crate) fn table(names: &[&str], rows: &[Vec<Value>]) -> Table {
     let mut table = comfy_table::Table::new();
     table.load_style(NOTHING);
-    table.set_header(names.iter().map(|name| name.replace('_', " ").to_uppercase()));
+    table.set_header(names.iter().map(|name| heading(name)));
     for row in rows {
         table.add_row(row.iter().map(|value| printable(&cell(value)).into_owned()));
     }
     let text: String = table.lines().map(|line| line.trim_end().to_owned() + "\n").collect();
     Table(text.trim_end().to_owned())
+}
+
+/// Returns the table heading for a JSON field. Field names are a stable interface, so a clearer heading
+/// is mapped here.
+fn heading(field: &str) -> String {
+    let text = match field {
+        "leads" => "leaders",
+        "not in sync" => "out of sync",
+        "halt without it" => "offline if stopped",
+        "no acks=all without it" => "under min isr if stopped",
+        "what" => "item",
+        "who" => "fixed by",
+        "why" => "reason",
+        "wanted" => "recommended",
+        other => other,
+    };
+    text.replace('_', " ").to_uppercase()
 }
 
 fn cell(value: &Value) -> String {
@@ -135,7 +150,7 @@ fn cell(value: &Value) -> String {
     }
 }
 
-/// A count with thin groups: 1,234,567.
+/// Formats a count with thousands separators, such as 1,234,567.
 pub(crate) fn grouped(count: u64) -> String {
     let digits = count.to_string();
     let mut out = String::new();

@@ -1,4 +1,4 @@
-//! `millrace produce`: lines become records, each of them once and in order.
+//! `millrace produce` stores each input line as a record, exactly once and in order.
 //!
 //! ```text
 //! lines.rs ─▶ text.rs ─▶ sender.rs, which keeps them until they are acknowledged
@@ -25,53 +25,53 @@ use super::output::{grouped, warn};
 use super::{Common, key_value};
 use millrace_text::escapes::unescape;
 use sender::{Sender, Tally};
-use text::{Saved, split_key};
+use text::{InputFormat, split_key};
 
-/// Input from this size on is long: it gets a progress bar.
+/// An input file of at least this size gets a progress bar.
 const LONG_INPUT_BYTES: u64 = 8 << 20;
 
-/// See the file's head.
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Produce {
-    /// The topic.
+    /// The topic name.
     topic: String,
-    /// Read lines from here instead of standard input.
+    /// Read lines from this file instead of standard input.
     #[arg(short, long, value_name = "FILE")]
     file: Option<PathBuf>,
-    /// What stands between key and value, \t for a tab; a line without it has no key.
+    /// The separator between key and value (\t for a tab); a line without it has no key.
     #[arg(short, long, value_name = "TEXT")]
     key_separator: Option<String>,
-    /// Keys and values that are this text are null; a key with the value null is deleted from a
+    /// Send keys and values that equal this text as null; a null value is a tombstone in a
     /// compacted topic.
     #[arg(long, value_name = "TEXT")]
     null_marker: Option<String>,
-    /// A header of every record; may be repeated.
+    /// Add this header to every record; may be repeated.
     #[arg(short = 'H', long, value_name = "KEY=VALUE", value_parser = key_value)]
     header: Vec<(String, String)>,
-    /// Send all to this partition; otherwise keys decide, and lines without keys go round.
+    /// Send all records to this partition [default: by key hash, or round-robin for lines without a
+    /// key].
     #[arg(short, long, value_name = "N")]
     partition: Option<i32>,
-    /// How batches are packed.
+    /// The compression codec.
     #[arg(short = 'z', long, value_enum, default_value_t = Compression::None)]
     compression: Compression,
-    /// What the broker answers for: nothing, its own copy, or all copies in sync.
+    /// The acknowledgement to wait for: none (0), the leader (1), or all in-sync replicas.
     #[arg(short, long, value_enum, default_value_t = Acks::All)]
     acks: Acks,
-    /// Refuse a broker that cannot number batches; with --acks all they are numbered where it can,
-    /// so that one that is sent twice is stored once.
+    /// Fail if the broker does not support idempotence. With --acks all, idempotence is used
+    /// whenever it is available, so retries create no duplicates.
     #[arg(long)]
     idempotent: bool,
-    /// Bytes of records a batch gathers; a line that is longer goes alone.
+    /// The maximum batch size before compression; a longer line is sent in a batch of its own.
     #[arg(long, value_name = "BYTES", default_value_t = 256 << 10)]
     batch_bytes: usize,
-    /// How long a batch waits for more lines, ms.
+    /// How long a batch waits for more lines, in milliseconds.
     #[arg(long, value_name = "MS", default_value_t = 5)]
     linger: u64,
-    /// How long a line may wait for its acknowledgement while brokers are away, ms.
+    /// How long a record is retried while brokers are unavailable, in milliseconds.
     #[arg(long, value_name = "MS", default_value_t = 120_000)]
     delivery_timeout: u64,
-    /// Requests under way to each broker.
+    /// The maximum number of unacknowledged requests per broker.
     #[arg(long, value_name = "N", default_value_t = 5, value_parser = clap::value_parser!(u8).range(1..=64))]
     in_flight: u8,
     #[command(flatten)]
@@ -81,13 +81,13 @@ pub struct Produce {
 const EXAMPLES: &str = "\
 Examples:
   millrace produce logs < app.log            each line becomes a record
-  tail -F app.log | millrace produce logs    goes on when the broker is restarted
+  tail -F app.log | millrace produce logs    continues across broker restarts
   millrace produce users -f users.tsv -k '\\t'    the first column is the key
-  echo 'anna=' | millrace produce users -k = --null-marker ''    forgets a key
+  echo 'anna=' | millrace produce users -k = --null-marker ''    sends a tombstone
   zcat old.gz | millrace produce logs -z zstd
 
 Lines end in LF, in CR LF if the first one does, or in CR if the input has no LF. Exit status 1 means
-that lines were refused; each is named on standard error.";
+that lines were rejected; standard error lists them.";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum Compression {
@@ -129,26 +129,25 @@ impl Acks {
     }
 }
 
-/// What the thread that waits for signals can tell at the very end.
+/// The line counts that the signal thread reports when a second signal ends the process.
 #[derive(Debug, Default)]
 struct Progress {
     read: AtomicU64,
     settled: AtomicU64,
 }
 
-/// Lines on their way to the sender.
+/// Converts lines to records and passes them to the sender.
 struct Import {
     separator: Vec<u8>,
     null_marker: Option<Vec<u8>>,
-    saved: Saved,
-    /// Lines so far.
+    saved: InputFormat,
+    /// The number of lines read so far.
     lines: u64,
     keyless: u64,
     progress: Arc<Progress>,
 }
 
 impl Produce {
-    /// Does it.
     pub(super) fn run(self) -> Result<(), CliError> {
         if self.idempotent && self.acks != Acks::All {
             return Err(CliError::usage("--idempotent needs --acks all"));
@@ -159,10 +158,10 @@ impl Produce {
         let lines = Lines::open(self.file.as_deref(), move || {
             let [read, settled] = [&seen.read, &seen.settled].map(|it| it.load(Ordering::Relaxed));
             let unsettled = grouped(read.saturating_sub(settled));
-            warn(&format!("stopped: {unsettled} lines that were read are not acknowledged"));
+            warn(&format!("interrupted: {unsettled} lines were read but not acknowledged"));
         })?;
         let cluster = self.common.connect()?;
-        // A topic may be made for the first line, but not for an input that has none.
+        // Wait for the first line, so that an empty input does not auto-create the topic.
         let first = lines.next(None)?;
         if matches!(first, Input::End) {
             return self.summary(&Tally::default(), begun.elapsed());
@@ -170,7 +169,7 @@ impl Produce {
         let mut import = Import {
             separator: unescape(self.key_separator.as_deref().unwrap_or_default()),
             null_marker: self.null_marker.as_deref().map(unescape),
-            saved: Saved::default(),
+            saved: InputFormat::default(),
             lines: 0,
             keyless: 0,
             progress,
@@ -183,7 +182,7 @@ impl Produce {
         if import.keyless > 0 {
             let (keyless, separator) = (grouped(import.keyless), &self.key_separator);
             let separator = separator.as_deref().unwrap_or_default();
-            warn(&format!("{keyless} lines have no '{separator}' and so no key"));
+            warn(&format!("{keyless} lines contain no '{separator}' and were sent without a key"));
         }
         self.summary(&sender.tally, begun.elapsed())?;
         done.map_err(|error| import.unfinished(&sender, error))?;
@@ -212,11 +211,12 @@ impl Produce {
 }
 
 impl Import {
-    /// Learns from the first lines how the text was saved.
+    /// Detects the encoding and the line endings from the first block, and removes a byte order
+    /// mark.
     fn look(&mut self, first: Input) -> Result<Input, CliError> {
         let Input::Lines(mut block) = first else { return Ok(first) };
-        let (saved, mark) =
-            Saved::look(&block).map_err(|(what, hint)| CliError::refused(what).hint(hint))?;
+        let (saved, mark) = InputFormat::detect(&block)
+            .map_err(|(what, hint)| CliError::refused(what).hint(hint))?;
         if let Some(text) = saved.warning() {
             warn(text);
         }
@@ -241,9 +241,9 @@ impl Import {
                 }
                 Input::TooLong { bytes } => {
                     self.lines += 1;
-                    sender.refuse(self.lines, bytes, "no broker takes a line that long");
+                    sender.refuse(self.lines, bytes, "the line exceeds the maximum request size");
                 }
-                // Nothing else is to be done: time for an answer.
+                // No input is ready, so wait for a response instead.
                 Input::Quiet if sender.is_awaiting() => sender.advance()?,
                 Input::Quiet => {}
                 Input::End => return Ok(()),
@@ -277,25 +277,26 @@ impl Import {
         Ok(())
     }
 
-    /// An error that ended the import, with where it ended.
+    /// Adds to an error how far the input was acknowledged.
     fn unfinished(&self, sender: &Sender<'_>, error: CliError) -> CliError {
         let Tally { records, refused, .. } = sender.tally;
         let left = self.lines.saturating_sub(records + refused);
         let first = sender.first_unsettled().unwrap_or(self.lines + 1);
         error.hint(format!(
-            "{} records are acknowledged; {} lines that were read are not, the first is line {}",
+            "{} records were acknowledged; {} lines were read but not acknowledged, starting at \
+             line {}",
             grouped(records),
             grouped(left),
             grouped(first)
         ))
     }
 
-    /// Whether all that there was is stored.
+    /// Fails unless the whole input was stored.
     fn check(&self, tally: &Tally, lines: &Lines) -> Result<(), CliError> {
         if let Some(first) = &tally.first_refusal {
             let (refused, all) = (grouped(tally.refused), grouped(self.lines));
-            return Err(CliError::refused(format!("{refused} of {all} lines were refused"))
-                .hint(format!("the first: {first}")));
+            return Err(CliError::refused(format!("{refused} of {all} lines were rejected"))
+                .hint(format!("first error: {first}")));
         }
         let unfinished = lines.unfinished_bytes();
         if !lines.is_stopped() || unfinished == 0 && lines.bytes.is_none() {
@@ -303,14 +304,14 @@ impl Import {
         }
         let next = grouped(self.lines + 1);
         let rest = match lines.bytes {
-            Some(_) => format!("the file from line {next} on was not read"),
-            None => format!("line {next} had no end yet and was not sent"),
+            Some(_) => format!("the file was not read from line {next} on"),
+            None => format!("line {next} was incomplete and was not sent"),
         };
         Err(CliError::refused(format!("stopped by a signal: {rest}")))
     }
 }
 
-/// How far it is, for people who wait.
+/// Returns the progress bar, which is visible only for a large file and on a terminal.
 fn bar(lines: &Lines) -> ProgressBar {
     let is_long = lines.bytes.is_some_and(|bytes| bytes >= LONG_INPUT_BYTES);
     if !(is_long && stderr().is_terminal()) {

@@ -1,21 +1,21 @@
-//! Where reading starts: `beginning`, `end`, an offset, the last few records, a point in time.
+//! Parses `consume --from`.
 
 use std::str::FromStr;
 
 use millrace_text::parse_timestamp;
 
-/// See the file's head.
+/// The position at which `consume` starts in each partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Start {
-    /// The first record there is.
+    /// The log start offset.
     Beginning,
-    /// Behind the last record.
+    /// The offset after the last record.
     End,
-    /// An offset.
+    /// A given offset.
     Offset(i64),
-    /// So many records before the end of each partition.
+    /// This many records before the end.
     Last(i64),
-    /// The first record of this time or later, ms since 1970.
+    /// The first record at or after this timestamp.
     Time(i64),
 }
 
@@ -25,7 +25,7 @@ impl FromStr for Start {
     fn from_str(text: &str) -> Result<Self, String> {
         let refuse = || {
             format!(
-                "'{text}' is none of: beginning, end, OFFSET, -N for the last N records, \
+                "'{text}' is not one of: beginning, end, OFFSET, -N for the last N records, \
                  @MILLISECONDS since 1970, 2026-01-31T12:00:00Z"
             )
         };

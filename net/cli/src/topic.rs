@@ -1,4 +1,4 @@
-//! `millrace topic`: create, list, describe, alter, delete.
+//! `millrace topic` creates, lists, describes, alters and deletes topics.
 
 use std::collections::BTreeMap;
 
@@ -20,7 +20,7 @@ use super::offsets::{EARLIEST, LATEST, known_offsets};
 use super::output::{self, objects, table};
 use super::{Common, key_value};
 
-/// How long the broker may take for what it is asked, ms.
+/// The broker must complete a request within this time.
 const TIMEOUT_MS: i32 = 30_000;
 /// The first DeleteTopics version that takes topics as structures.
 const DELETE_STATES_FROM: i16 = 6;
@@ -30,89 +30,83 @@ Examples:
   millrace topic create logs --partitions 4 --config retention.ms=86400000
   millrace topic create users --config cleanup.policy=compact --if-not-exists";
 
-/// What can be done with topics.
 #[derive(Debug, Subcommand)]
 pub enum Topic {
-    /// Makes topics.
+    /// Create topics.
     Create(Create),
-    /// Lists all topics.
+    /// List all topics.
     List(List),
-    /// Shows topics: partitions, leaders, offsets, configuration.
+    /// Show the partitions, leaders, offsets and settings of topics.
     Describe(Describe),
-    /// Adds partitions and changes the configuration.
+    /// Add partitions to a topic or change its settings.
     Alter(Alter),
-    /// Deletes topics and all that is in them.
+    /// Delete topics and all their records.
     Delete(Delete),
 }
 
-/// See [`Topic::Create`].
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Create {
-    /// The topics.
+    /// The topic names.
     #[arg(required = true)]
     names: Vec<String>,
-    /// Partitions; the broker's num.partitions unless given.
+    /// The number of partitions [default: the broker's num.partitions].
     #[arg(short, long, value_name = "N", default_value_t = -1, hide_default_value = true)]
     partitions: i32,
-    /// Copies of each partition; the broker's default unless given.
+    /// The number of replicas of each partition [default: chosen by the broker].
     #[arg(long, value_name = "N", default_value_t = -1, hide_default_value = true)]
     replication_factor: i16,
-    /// A configuration of the topic; may be repeated.
+    /// Set a topic setting; may be repeated.
     #[arg(short, long, value_name = "KEY=VALUE", value_parser = key_value)]
     config: Vec<(String, String)>,
-    /// Be content if the topic is there already.
+    /// Succeed if the topic already exists.
     #[arg(long)]
     if_not_exists: bool,
     #[command(flatten)]
     common: Common,
 }
 
-/// See [`Topic::List`].
 #[derive(Debug, Args)]
 pub struct List {
-    /// The broker's own topics, too.
+    /// Include internal topics.
     #[arg(long)]
     internal: bool,
     #[command(flatten)]
     common: Common,
 }
 
-/// See [`Topic::Describe`].
 #[derive(Debug, Args)]
 pub struct Describe {
-    /// The topics.
+    /// The topic names.
     #[arg(required = true)]
     names: Vec<String>,
     #[command(flatten)]
     common: Common,
 }
 
-/// See [`Topic::Alter`].
 #[derive(Debug, Args)]
 pub struct Alter {
-    /// The topic.
+    /// The topic name.
     name: String,
-    /// Partitions there shall be; more than there are.
+    /// Increase the number of partitions to N.
     #[arg(short, long, value_name = "N")]
     partitions: Option<i32>,
-    /// A configuration to set; may be repeated.
+    /// Change a setting; may be repeated.
     #[arg(short, long, value_name = "KEY=VALUE", value_parser = key_value)]
     set: Vec<(String, String)>,
-    /// A configuration to give back to its default; may be repeated.
+    /// Reset a setting to its default; may be repeated.
     #[arg(long, value_name = "KEY")]
     unset: Vec<String>,
     #[command(flatten)]
     common: Common,
 }
 
-/// See [`Topic::Delete`].
 #[derive(Debug, Args)]
 pub struct Delete {
-    /// The topics.
+    /// The topic names.
     #[arg(required = true)]
     names: Vec<String>,
-    /// Be content if a topic is not there.
+    /// Succeed if a topic does not exist.
     #[arg(long)]
     if_exists: bool,
     #[command(flatten)]
@@ -120,7 +114,6 @@ pub struct Delete {
 }
 
 impl Topic {
-    /// Does it.
     pub(super) fn run(self) -> Result<(), CliError> {
         match self {
             Self::Create(create) => create.run(),
@@ -133,7 +126,7 @@ impl Topic {
 }
 
 impl Create {
-    /// One that cannot be made is told of, and the others are made all the same.
+    /// Creates the topics. A failure is reported and does not stop the others.
     fn run(self) -> Result<(), CliError> {
         let config = |(name, value): &(String, String)| CreatableTopicConfig {
             name: name.clone(),
@@ -170,7 +163,7 @@ impl Create {
         failed.end()
     }
 
-    /// What is to be said of one topic.
+    /// Returns the result for one topic, as JSON and as text.
     fn made(&self, result: &CreatableTopicResult) -> Result<(Value, String), CliError> {
         let name = &result.name;
         let exists = result.error_code == ErrorCode::TopicAlreadyExists.code();
@@ -191,7 +184,7 @@ impl Create {
             "replication_factor": count(result.replication_factor.into()),
         });
         let text = match (exists, result.num_partitions) {
-            (true, _) => format!("topic {name} is there already"),
+            (true, _) => format!("topic {name} already exists"),
             (false, 1) => format!("topic {name} created with 1 partition"),
             (false, partitions) if partitions > 1 => {
                 format!("topic {name} created with {partitions} partitions")
@@ -227,12 +220,12 @@ fn replication(topic: &MetadataResponseTopic) -> usize {
     topic.partitions.iter().map(|partition| partition.replica_nodes.len()).max().unwrap_or(0)
 }
 
-/// The columns of a topic's partitions.
+/// The columns of the partition table.
 const PARTITION_COLUMNS: [&str; 7] =
     ["partition", "leader", "replicas", "isr", "log_start_offset", "high_watermark", "records"];
 
 impl Describe {
-    /// A topic that is not there is told of, and the others are shown all the same.
+    /// Describes the topics. A missing topic is reported and does not stop the others.
     fn run(self) -> Result<(), CliError> {
         let mut cluster = self.common.connect()?;
         let (mut values, mut failed) = (Vec::new(), Failures::default());
@@ -248,7 +241,7 @@ impl Describe {
         failed.end()
     }
 
-    /// Shows a topic, or gives it as JSON.
+    /// Prints a topic, or returns it as JSON with `--json`.
     fn one(&self, cluster: &mut Cluster, name: &str) -> Result<Option<Value>, CliError> {
         let topic = cluster.topic(name, false)?;
         let rows = partition_rows(cluster, &topic)?;
@@ -283,11 +276,7 @@ fn headline(
         topic.topic_id,
         topic.partitions.len(),
         replication(topic),
-        if configs.is_empty() {
-            "all configurations default".to_owned()
-        } else {
-            configs.join(" ")
-        }
+        if configs.is_empty() { "default settings".to_owned() } else { configs.join(" ") }
     )
 }
 
@@ -295,7 +284,7 @@ fn partition_rows(
     cluster: &mut Cluster,
     topic: &MetadataResponseTopic,
 ) -> Result<Vec<Vec<Value>>, CliError> {
-    // A partition that is not served has no offsets to tell, and is shown all the same.
+    // An unavailable partition is shown without offsets.
     let all: Vec<i32> = topic.partitions.iter().map(|it| it.partition_index).collect();
     let (mut starts, mut ends) = (BTreeMap::new(), BTreeMap::new());
     if cluster.bootstrap.supports::<ListOffsetsRequest>() {
@@ -320,12 +309,12 @@ fn partition_rows(
     Ok(partitions.into_iter().map(row).collect())
 }
 
-/// What is configured at the topic itself; nothing if the broker does not tell.
+/// Returns the topic-level overrides, or none if the broker does not support DescribeConfigs.
 fn overrides(
     cluster: &mut Cluster,
     name: &str,
 ) -> Result<BTreeMap<String, Option<String>>, CliError> {
-    if !config::is_reported(cluster) {
+    if !config::is_supported(cluster) {
         return Ok(BTreeMap::new());
     }
     let entries = config::describe(cluster, &Resource::topic(name), None)?;
@@ -337,7 +326,7 @@ impl Alter {
     fn run(self) -> Result<(), CliError> {
         if self.partitions.is_none() && self.set.is_empty() && self.unset.is_empty() {
             return Err(CliError::usage("nothing to change")
-                .hint("--partitions N, --set KEY=VALUE or --unset KEY says what"));
+                .hint("use --partitions N, --set KEY=VALUE or --unset KEY"));
         }
         let name = &self.name;
         let mut cluster = self.common.connect()?;
@@ -349,7 +338,7 @@ impl Alter {
         if !(self.set.is_empty() && self.unset.is_empty()) {
             config::change(&mut cluster, &Resource::topic(name), &self.set, &self.unset)?;
             changed.extend(self.set.iter().map(|(key, value)| format!("{key}={value}")));
-            changed.extend(self.unset.iter().map(|key| format!("{key} as default")));
+            changed.extend(self.unset.iter().map(|key| format!("the default {key}")));
         }
         let value = json!({
             "name": name,
@@ -418,5 +407,8 @@ impl Delete {
 }
 
 fn no_response(cluster: &Cluster, name: &str) -> CliError {
-    CliError::refused(format!("{} said nothing about topic {name}", cluster.bootstrap.address()))
+    CliError::refused(format!(
+        "{} returned no result for topic {name}",
+        cluster.bootstrap.address()
+    ))
 }

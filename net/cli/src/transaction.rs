@@ -1,4 +1,4 @@
-//! `millrace transaction`: list, describe, abort transactions.
+//! `millrace transaction` lists, describes and aborts transactions.
 
 use std::collections::BTreeMap;
 
@@ -17,28 +17,25 @@ use super::error::{CliError, Failures, check};
 use super::output;
 use millrace_text::format_timestamp;
 
-/// What can be done with transactions.
 #[derive(Debug, Subcommand)]
 pub enum Transaction {
-    /// Lists transactional ids with their producers and the state of their transactions.
+    /// List transactional ids with their producer ids and transaction states.
     List(List),
-    /// Shows since when transactions are open, and which partitions they write to.
+    /// Show the state, start time and partitions of transactions.
     Describe(Named),
-    /// Aborts open transactions. Their producers are fenced: they have to begin anew.
+    /// Abort open transactions. Their producers are fenced and must be restarted.
     Abort(Named),
 }
 
-/// See [`Transaction::List`].
 #[derive(Debug, Args)]
 pub struct List {
-    /// Only those with a transaction that is not ended everywhere.
+    /// List only transactions that are ongoing or still completing.
     #[arg(long)]
     open: bool,
     #[command(flatten)]
     common: Common,
 }
 
-/// Transactions by transactional id.
 #[derive(Debug, Args)]
 pub struct Named {
     /// The transactional ids.
@@ -48,14 +45,13 @@ pub struct Named {
     common: Common,
 }
 
-/// The states of a transaction that is not ended everywhere.
+/// A transaction in one of these states is not yet complete on all partitions.
 const OPEN: [&str; 3] = ["Ongoing", "PrepareCommit", "PrepareAbort"];
-/// How often an abort is asked for until the transaction has ended, and the pause between, ms.
+/// An abort is attempted this many times, with this pause, until the transaction has ended.
 const TRIES_MAX: u32 = 100;
 const PAUSE_MS: u64 = 50;
 
 impl Transaction {
-    /// Does it.
     pub(super) fn run(self) -> Result<(), CliError> {
         match self {
             Self::List(list) => list.run(),
@@ -78,7 +74,7 @@ impl List {
     }
 }
 
-/// Transactional ids, each with its coordinator, its state and its producer.
+/// Returns the coordinator, state and producer id of each transactional id.
 fn listed(
     cluster: &mut Cluster,
     state_filters: Vec<String>,
@@ -87,7 +83,7 @@ fn listed(
     let nodes: Vec<i32> = cluster.brokers().keys().copied().collect();
     let request = ListTransactionsRequest { state_filters, ..ListTransactionsRequest::default() };
     let mut found = BTreeMap::new();
-    // Each broker knows those that it coordinates.
+    // Each broker lists only the transactions that it coordinates.
     for node in nodes {
         let response = cluster.node(node)?.call(&request)?;
         check(format_args!("transactions of broker {node}"), response.error_code, None)?;
@@ -98,7 +94,7 @@ fn listed(
     Ok(found)
 }
 
-/// What a transaction's coordinator says of it.
+/// Returns a transaction's coordinator and the state that it reports.
 fn described(cluster: &mut Cluster, name: &str) -> Result<(i32, TransactionState), CliError> {
     let missing = || {
         CliError::refused(format!("transactional id '{name}' does not exist"))
@@ -139,7 +135,8 @@ fn print(node: i32, it: &TransactionState) -> Result<(), CliError> {
         String::new()
     };
     output::line(&format!(
-        "transaction {id}  {state}{since}  producer {} epoch {}  time-out {} ms  coordinator {node}",
+        "transaction {id}  {state}{since}  producer {} epoch {}  timeout {} ms  coordinator \
+         {node}",
         it.producer_id, it.producer_epoch, it.transaction_timeout_ms
     ))?;
     let rows = it.topics.iter().flat_map(|topic| {
@@ -182,7 +179,8 @@ fn abort(named: &Named) -> Result<(), CliError> {
     failures.end()
 }
 
-/// Begins a producer of the same id: its coordinator aborts what the one before has open.
+/// Initializes a new producer with the same transactional id, which makes the coordinator abort the
+/// open transaction.
 fn abort_one(cluster: &mut Cluster, name: &str) -> Result<String, CliError> {
     let (node, state) = described(cluster, name)?;
     if state.transaction_state != OPEN[0] {
@@ -203,6 +201,6 @@ fn abort_one(cluster: &mut Cluster, name: &str) -> Result<String, CliError> {
         }
         std::thread::sleep(std::time::Duration::from_millis(PAUSE_MS));
     }
-    Err(CliError::refused(format!("transaction {name} does not end"))
-        .hint("a partition of it may be offline; see the broker's log"))
+    Err(CliError::refused(format!("transaction {name} did not finish aborting in time"))
+        .hint("one of its partitions may be offline; see the broker's log"))
 }

@@ -1,4 +1,4 @@
-//! `millrace tune`: what this host does to a log broker, what would help, and the way back.
+//! `millrace tune` checks the host, applies changes that help a broker, and rolls them back.
 
 mod probe;
 mod search;
@@ -17,126 +17,125 @@ use serde_json::{Value, json};
 use super::error::CliError;
 use super::output::{self, Output};
 
-/// Why something is in a plan that no check asked for.
-const TRIED: &str = "you want to know";
+/// The plan shows this reason for a change that no check proposed.
+const TRIED: &str = "requested with --try";
 
-/// Looks at the host and changes it.
 #[derive(Debug, Subcommand)]
 pub enum Tune {
-    /// Says what is in the broker's way here. Status 1 if there are warnings or faults.
+    /// Check the host for settings that hurt a broker. Exits with status 1 on warnings or faults.
     Check {
         #[command(flatten)]
         place: Place,
-        /// Tell what is good as well.
+        /// Also show the checks that pass.
         #[arg(long)]
         all: bool,
         /// Print JSON.
         #[arg(long)]
         json: bool,
     },
-    /// Measures disk, memory and wake-ups, and leaves the result for the broker's next start.
+    /// Measure the disk, memory and thread wake-ups, and save the result for the broker's next
+    /// start.
     Probe {
         #[command(flatten)]
         place: Place,
-        /// About how long the disk is measured.
+        /// The approximate duration of the disk measurement.
         #[arg(long, value_name = "N", default_value_t = 5, value_parser = clap::value_parser!(u64).range(1..=3600))]
         seconds: u64,
-        /// Measures the way to this broker, too: any of Kafka's protocol, at a PLAINTEXT listener.
+        /// Also measure the round-trip time to this PLAINTEXT listener of any Kafka-compatible
+        /// broker.
         #[arg(long, value_name = "HOST:PORT")]
         peer: Option<String>,
         /// Print JSON.
         #[arg(long)]
         json: bool,
     },
-    /// Finds the broker's settings for a workload, with brokers of its own, and prints them as properties.
+    /// Search for the best broker settings for a workload with temporary brokers, and print them as
+    /// properties.
     Search {
         #[command(flatten)]
         place: Place,
-        /// What producers and consumers do: partitions, batch.bytes, record.bytes, consumers, reads, acks, rate.
-        /// Or what `millrace-bench record` wrote, or a name that `millrace-bench workloads` lists.
+        /// A workload file (partitions, batch.bytes, record.bytes, consumers, reads, acks, rate), a
+        /// recording from `millrace-bench record`, or a name from `millrace-bench workloads`.
         #[arg(long, value_name = "FILE")]
         workload: PathBuf,
         #[command(flatten)]
         effort: search::Effort,
     },
-    /// Shows what `apply` would change, and why.
+    /// Show what `apply` would change, and why.
     Plan {
         #[command(flatten)]
         place: Place,
-        /// How it is written: for people, or for where it is to be kept.
+        /// The output format.
         #[arg(long, value_enum, default_value_t = Format::Table)]
         format: Format,
     },
-    /// Makes the changes, until the next start of the machine. `rollback` takes them back.
+    /// Apply the changes until the next reboot or `rollback`.
     Apply {
         #[command(flatten)]
         place: Place,
         #[command(flatten)]
         journal: Journal,
-        /// Do not ask.
+        /// Do not ask for confirmation.
         #[arg(long)]
         yes: bool,
     },
-    /// Measures what each change brings, with a broker of its own, and keeps those that help.
+    /// Measure the effect of each change with a temporary broker, and keep the changes that help.
     Verify {
         #[command(flatten)]
         place: Place,
         #[command(flatten)]
         journal: Journal,
-        /// How often each is measured with and without; twice as often if it looks like a gain.
+        /// The number of runs with and without each change; doubled for a change that appears to
+        /// help.
         #[arg(long, value_name = "N", default_value_t = 12)]
         pairs: usize,
-        /// Also try this value of a kernel parameter, NAME=VALUE; may be repeated.
+        /// Also try this value of a kernel parameter; may be repeated.
         #[arg(long = "try", value_name = "NAME=VALUE", value_parser = super::key_value)]
         tries: Vec<(String, String)>,
-        /// Do not ask.
+        /// Do not ask for confirmation.
         #[arg(long)]
         yes: bool,
     },
-    /// Puts back what `apply` and `verify` found.
+    /// Restore the values that `apply` and `verify` changed.
     Rollback {
         #[command(flatten)]
         journal: Journal,
     },
 }
 
-/// Whose disk is looked at.
 #[derive(Clone, Debug, Args)]
 pub struct Place {
-    /// Where the broker's data lies, or will lie.
+    /// The broker's data directory, which need not exist yet.
     #[arg(long, value_name = "DIR", default_value = "data")]
     data_dir: PathBuf,
 }
 
-/// Where is written down what was there.
 #[derive(Clone, Debug, Args)]
 pub struct Journal {
-    /// The file with what was there before.
+    /// The file that records the original values for `rollback`.
     #[arg(long, value_name = "FILE", default_value = "/var/lib/millrace/tuning.json")]
     journal: PathBuf,
 }
 
-/// How a plan is written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Format {
-    /// With the reasons.
+    /// A table with the reason for each change.
     Table,
     /// A shell script.
     Script,
-    /// For /etc/sysctl.d.
+    /// A file for /etc/sysctl.d.
     Sysctl,
-    /// For /etc/tmpfiles.d.
+    /// A file for /etc/tmpfiles.d.
     Tmpfiles,
-    /// A drop-in for the broker's unit.
+    /// A drop-in for the broker's systemd unit.
     Systemd,
 }
 
 impl Tune {
-    /// Does what is asked.
     pub(crate) fn run(self) -> Result<(), CliError> {
         match self {
             Self::Check { place, all, json } => {
-                print_applied(&place.look()?, all, Output::new(json))
+                print_findings(&place.look()?, all, Output::new(json))
             }
             Self::Probe { place, seconds, peer, json } => {
                 probe::run(&place.data_dir, seconds, peer.as_deref(), Output::new(json))
@@ -161,15 +160,16 @@ impl Tune {
                 let is_write = |change: &Change| matches!(change, Change::Write { .. });
                 let changes = plan.changes.into_iter().map(|(change, _)| change);
                 let changes: Vec<Change> = changes.filter(is_write).collect();
-                if changes.is_empty() || !(yes || is_wanted()?) {
+                if changes.is_empty() || !(yes || confirm()?) {
                     return Ok(());
                 }
                 let path = &journal.journal;
                 let applied = apply(&Host::here(), &changes, path);
                 report(&applied.map_err(|error| journal_error(path, &error))?)?;
                 output::line(&format!(
-                    "what was there is in {}; `millrace tune rollback` puts it back, and so does a \
-                     restart of the machine. To keep the changes: `millrace tune plan --format sysctl`",
+                    "the original values are saved in {}; `millrace tune rollback` or a reboot \
+                     restores them. To make the changes permanent, see `millrace tune plan \
+                     --format sysctl`",
                     path.display()
                 ))
             }
@@ -179,7 +179,7 @@ impl Tune {
                 plan.changes.extend(tries);
                 plan.changes.retain(|(change, _)| matches!(change, Change::Write { .. }));
                 show(&plan)?;
-                if plan.changes.is_empty() || !(yes || is_wanted()?) {
+                if plan.changes.is_empty() || !(yes || confirm()?) {
                     return Ok(());
                 }
                 let changes = plan.changes.into_iter().map(|(change, _)| change);
@@ -190,7 +190,7 @@ impl Tune {
                 let undone = rollback(&Host::here(), path);
                 let undone = undone.map_err(|error| journal_error(path, &error))?;
                 if undone.is_empty() {
-                    return output::line("nothing to put back");
+                    return output::line("nothing to roll back");
                 }
                 report(&undone)
             }
@@ -199,7 +199,7 @@ impl Tune {
 }
 
 impl Place {
-    /// The folder, or where it will lie once it is made: the first one above it that is there.
+    /// Returns the data directory, or its nearest existing ancestor.
     fn there(&self) -> Result<PathBuf, CliError> {
         existing(&self.data_dir).map_err(|error| self.refused(&error))
     }
@@ -213,22 +213,26 @@ impl Place {
     }
 }
 
-fn print_applied(findings: &[Finding], all: bool, output: Output) -> Result<(), CliError> {
+fn print_findings(findings: &[Finding], all: bool, output: Output) -> Result<(), CliError> {
     let shown = findings.iter().filter(|finding| all || finding.grade > Grade::Good);
     let rows = shown.map(|finding| {
         let Finding { name, grade, found, wanted, why, who, .. } = finding;
         [*name, grade.name(), found, wanted, who.name(), why].map(Value::from).to_vec()
     });
     let names = ["name", "grade", "found", "wanted", "who", "why"];
-    let note = format!("nothing is in the way: {} things were looked at", findings.len());
+    let note = format!("no problems were found in {} checks", findings.len());
     output.rows(&names, rows.collect(), &note)?;
     let bad = findings.iter().filter(|finding| finding.grade >= Grade::Warning).count();
     if bad == 0 {
         return Ok(());
     }
     let has_changes = findings.iter().any(|finding| !finding.changes.is_empty());
-    let error = CliError::refused(format!("{bad} of {} need somebody's care", findings.len()));
-    Err(if has_changes { error.hint("`millrace tune plan` shows what would help") } else { error })
+    let error = CliError::refused(format!("{bad} of {} checks need attention", findings.len()));
+    Err(if has_changes {
+        error.hint("run `millrace tune plan` to see the recommended changes")
+    } else {
+        error
+    })
 }
 
 fn show(plan: &Plan) -> Result<(), CliError> {
@@ -238,14 +242,14 @@ fn show(plan: &Plan) -> Result<(), CliError> {
             vec![json!(path), json!(host.choice(path)), json!(value), json!(why)]
         }
         Change::Unit { key, value } => {
-            vec![json!(format!("{key} in the unit")), Value::Null, json!(value), json!(why)]
+            vec![json!(format!("{key} in the systemd unit")), Value::Null, json!(value), json!(why)]
         }
     });
     let names = ["what", "from", "to", "why"];
     Output::new(false).rows(&names, rows.collect(), "nothing to change")
 }
 
-/// Measures and tells.
+/// Measures each change and prints the results.
 fn prove(
     directory: &Path,
     changes: &[Change],
@@ -254,13 +258,13 @@ fn prove(
 ) -> Result<(), CliError> {
     let failed = |error: &dyn std::fmt::Display| {
         CliError::refused(error.to_string())
-            .hint("`millrace tune rollback` puts back what was there")
+            .hint("run `millrace tune rollback` to restore the original values")
     };
     let program = std::env::current_exe().map_err(|error| failed(&error))?;
     let bar = ProgressBar::new((changes.len() * (1 + 2 * pairs)) as u64);
     let measure = || broker_cost(&program, directory, &[], Workload::default());
     let reported = || {
-        // What looks like a gain is measured a second time.
+        // An apparent gain is measured a second time, which extends the bar.
         if bar.length() == Some(bar.position()) {
             bar.inc_length(2 * pairs as u64);
         }
@@ -290,17 +294,21 @@ fn report(applied: &[Applied]) -> Result<(), CliError> {
     if refused == 0 {
         return Ok(());
     }
-    let error = CliError::refused(format!("{refused} of {} could not be set", applied.len()));
-    Err(error.hint("it takes root, outside of containers"))
+    let error =
+        CliError::refused(format!("{refused} of {} settings could not be changed", applied.len()));
+    Err(error.hint("run the command as root on the host, not in a container"))
 }
 
-fn is_wanted() -> Result<bool, CliError> {
+fn confirm() -> Result<bool, CliError> {
     let input = std::io::stdin();
     if !input.is_terminal() {
-        return Err(CliError::usage("nobody can be asked here").hint("--yes makes the changes"));
+        return Err(CliError::usage(
+            "cannot ask for confirmation: standard input is not a terminal",
+        )
+        .hint("use --yes to apply the changes"));
     }
     let mut out = std::io::stdout().lock();
-    let requested = write!(out, "make these changes? [y/N] ").and_then(|()| out.flush());
+    let requested = write!(out, "apply these changes? [y/N] ").and_then(|()| out.flush());
     requested.map_err(|error| CliError::output(&error))?;
     let mut response = String::new();
     input.read_line(&mut response).map_err(|error| CliError::usage(error.to_string()))?;
@@ -309,5 +317,5 @@ fn is_wanted() -> Result<bool, CliError> {
 
 fn journal_error(path: &Path, error: &JournalError) -> CliError {
     CliError::refused(format!("{}: {error}; nothing was changed", path.display()))
-        .hint("--journal FILE names another place")
+        .hint("use --journal FILE to choose another location")
 }

@@ -1,4 +1,4 @@
-//! `millrace user`: who may log in by SCRAM.
+//! `millrace user` manages SCRAM credentials.
 
 use std::num::NonZeroU32;
 use std::path::PathBuf;
@@ -19,53 +19,49 @@ use super::Common;
 use super::error::{CliError, Failures, check};
 use millrace_client::Client;
 
-/// Letters of a password that is made.
-const PASSWORD_LETTERS: usize = 26;
-const SALT_LETTERS: usize = 26;
+/// A generated password has this many characters.
+const PASSWORD_LENGTH: usize = 26;
+const SALT_LENGTH: usize = 26;
 
 const EXAMPLES: &str = "\
 Examples:
-  millrace user create alice                       asks for her password, or makes one
+  millrace user create alice                       prompts for a password, or generates one
   pass show kafka/alice | millrace user create alice --password-file -";
 
-/// What can be done with users.
 #[derive(Debug, Subcommand)]
 pub enum User {
-    /// Lets somebody log in, or gives somebody another password.
+    /// Create a SCRAM user, or change a user's password.
     Create(Create),
-    /// Lists who may log in by SCRAM.
+    /// List the SCRAM users.
     List(List),
-    /// Lets users log in no more. Who is logged in stays so until the connection ends.
+    /// Delete SCRAM users. Their existing connections stay authenticated.
     Delete(Delete),
 }
 
-/// See [`User::Create`].
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Create {
-    /// The user.
+    /// The user name.
     name: String,
-    /// How the user logs in.
+    /// The SASL mechanism.
     #[arg(long, value_name = "SCRAM-SHA-256|SCRAM-SHA-512", default_value = "SCRAM-SHA-512")]
     mechanism: String,
-    /// Where the password is, on the first line; - for standard input.
+    /// Read the password from the first line of this file, or from standard input with -.
     #[arg(long, value_name = "FILE")]
     password_file: Option<PathBuf>,
     #[command(flatten)]
     common: Common,
 }
 
-/// See [`User::List`].
 #[derive(Debug, Args)]
 pub struct List {
     #[command(flatten)]
     common: Common,
 }
 
-/// See [`User::Delete`].
 #[derive(Debug, Args)]
 pub struct Delete {
-    /// The users.
+    /// The user names.
     #[arg(required = true)]
     names: Vec<String>,
     #[command(flatten)]
@@ -73,7 +69,6 @@ pub struct Delete {
 }
 
 impl User {
-    /// Does it.
     pub(super) fn run(self) -> Result<(), CliError> {
         match self {
             Self::Create(create) => create.run(),
@@ -83,7 +78,7 @@ impl User {
     }
 }
 
-/// The wire's number of a mechanism, and its name.
+/// The protocol id, hash and name of each SCRAM mechanism.
 const MECHANISMS: [(i8, Hash, &str); 2] =
     [(1, Hash::Sha256, "SCRAM-SHA-256"), (2, Hash::Sha512, "SCRAM-SHA-512")];
 
@@ -92,12 +87,15 @@ impl Create {
         let wanted = Mechanism::from_name(&self.mechanism.to_ascii_uppercase());
         let known = MECHANISMS.iter().find(|(_, hash, _)| wanted == Some(Mechanism::Scram(*hash)));
         let Some((mechanism, hash, mechanism_name)) = known else {
-            let what = format!("--mechanism {}: SCRAM-SHA-256 or SCRAM-SHA-512", self.mechanism);
+            let what = format!(
+                "--mechanism must be SCRAM-SHA-256 or SCRAM-SHA-512, not '{}'",
+                self.mechanism
+            );
             return Err(CliError::usage(what));
         };
         let mut cluster = self.common.connect()?;
         let (password, is_made) = self.password()?;
-        let salt = random_text(SALT_LETTERS)?.into_bytes();
+        let salt = random_text(SALT_LENGTH)?.into_bytes();
         let iterations = NonZeroU32::new(ITERATIONS_MIN).unwrap_or(NonZeroU32::MIN);
         let salted_password = hash.salted(&password, &salt, iterations);
         let request = AlterUserScramCredentialsRequest {
@@ -114,24 +112,26 @@ impl Create {
         let name = &self.name;
         let reported = is_made.then(|| password.reveal());
         let text = match reported {
-            Some(password) => format!("user {name} logs in by {mechanism_name} with {password}"),
-            None => format!("user {name} logs in by {mechanism_name}"),
+            Some(password) => format!(
+                "user {name} can log in with {mechanism_name} and the generated password {password}"
+            ),
+            None => format!("user {name} can log in with {mechanism_name}"),
         };
         let value = json!({ "user": name, "mechanism": mechanism_name, "password": reported });
         self.common.output().either(&value, &text)
     }
 
-    /// The password, and whether it was made here.
+    /// Returns the password, and whether it was generated.
     fn password(&self) -> Result<(Secret, bool), CliError> {
         let given = match &self.password_file {
             Some(path) => first_line(path)?,
-            None => request(&self.name)?,
+            None => prompt(&self.name)?,
         };
         if given.is_empty() {
             if self.password_file.is_some() {
-                return Err(CliError::usage("--password-file: there is no password in it"));
+                return Err(CliError::usage("--password-file: the first line is empty"));
             }
-            return Ok((Secret::new(random_text(PASSWORD_LETTERS)?), true));
+            return Ok((Secret::new(random_text(PASSWORD_LENGTH)?), true));
         }
         Ok((Secret::new(given), false))
     }
@@ -147,8 +147,9 @@ fn first_line(path: &std::path::Path) -> Result<String, CliError> {
     Ok(text.lines().next().unwrap_or_default().to_owned())
 }
 
-/// Asks at the terminal, twice; nothing where there is none, or where nothing is typed.
-fn request(name: &str) -> Result<String, CliError> {
+/// Prompts twice for a password. Returns an empty string if there is no terminal or nothing is
+/// typed.
+fn prompt(name: &str) -> Result<String, CliError> {
     let terminal = Term::stderr();
     if !terminal.is_term() || !std::io::IsTerminal::is_terminal(&std::io::stdin()) {
         return Ok(String::new());
@@ -159,8 +160,8 @@ fn request(name: &str) -> Result<String, CliError> {
             .and_then(|()| terminal.read_secure_line())
             .map_err(|error| CliError::usage(format!("the password cannot be read: {error}")))
     };
-    let first = read(&format!("password for {name} (nothing: one is made): "))?;
-    if !first.is_empty() && read("once more: ")? != first {
+    let first = read(&format!("password for {name} (leave empty to generate one): "))?;
+    if !first.is_empty() && read("repeat the password: ")? != first {
         return Err(CliError::usage("the two passwords differ"));
     }
     Ok(first)
@@ -177,7 +178,7 @@ fn change(client: &mut Client, request: &AlterUserScramCredentialsRequest) -> Re
     })
 }
 
-/// What is known of some users, or of all.
+/// Returns the credential details of the given users, or of all users.
 fn described(
     client: &mut Client,
     users: Option<Vec<UserName>>,

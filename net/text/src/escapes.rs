@@ -25,7 +25,7 @@ fn push_escaped(out: &mut String, character: char) {
     }
 }
 
-/// `text` as one line without control characters. Backslashes are kept, so a second call changes
+/// Returns `text` as one line without control characters. Backslashes are kept, so a second call changes
 /// nothing.
 pub fn printable(text: &str) -> Cow<'_, str> {
     if !text.contains(is_control) {
@@ -36,7 +36,7 @@ pub fn printable(text: &str) -> Cow<'_, str> {
     Cow::Owned(out)
 }
 
-/// Record data for a terminal: line feeds and tabs are kept, other control characters and bytes
+/// Formats record data for a terminal. Line feeds and tabs are kept, other control characters and bytes
 /// that are not UTF-8 are escaped.
 pub fn printable_data(bytes: &[u8]) -> String {
     let mut out = String::with_capacity(bytes.len());
@@ -52,8 +52,7 @@ pub fn printable_data(bytes: &[u8]) -> String {
     out
 }
 
-/// Serialized JSON with the control characters escaped that JSON allows inside a string. The value
-/// stays the same.
+/// Escapes the control characters that JSON allows inside a string. The JSON value stays the same.
 pub fn printable_json(json: String) -> String {
     let is_left = |character: char| character > ' ' && is_control(character);
     if !json.contains(is_left) {
@@ -70,8 +69,8 @@ pub fn printable_json(json: String) -> String {
     out
 }
 
-/// Bytes that a text stands for: `\t`, `\n`, `\r`, `\0`, `\\` and `\xHH`. All else, a backslash
-/// before another letter too, stands for itself.
+/// Decodes the escapes `\t`, `\n`, `\r`, `\0`, `\\` and `\xHH`. Everything else, including any
+/// other backslash, is kept as it is.
 pub fn unescape(text: &str) -> Vec<u8> {
     let mut out = Vec::with_capacity(text.len());
     let mut rest = text.as_bytes();
@@ -83,7 +82,7 @@ pub fn unescape(text: &str) -> Vec<u8> {
     out
 }
 
-/// The byte that an escape at the front stands for, and how long the escape is.
+/// Decodes an escape at the start of `text`. Returns its byte and its length.
 fn escape(text: &[u8]) -> Option<(u8, usize)> {
     let byte = match text.get(..2)? {
         b"\\t" => b'\t',

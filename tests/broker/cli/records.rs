@@ -121,7 +121,7 @@ fn log_files_are_dumped_and_corruption_is_located() {
     assert_eq!(output.status.code(), Some(4));
     let said = text(&output.stdout);
     for part in
-        [format!("at byte {at}: CRC"), "of which".into(), "no batch starts at byte 5".into()]
+        [format!("at byte {at}: CRC"), "truncated batch".into(), "no batch starts at byte 5".into()]
     {
         assert!(said.contains(&part), "{part} is missing:\n{said}");
     }

@@ -36,7 +36,7 @@ fn only_an_oversized_line_is_rejected_and_reported() {
     let summary: Value = serde_json::from_slice(&output.stdout).unwrap();
     assert_eq!((&summary["records"], &summary["refused"]), (&4.into(), &1.into()));
     let said = text(&output.stderr);
-    for part in ["line 3 of 2,000 bytes", "MESSAGE_TOO_LARGE", "1 of 5 lines were refused"] {
+    for part in ["line 3 of 2,000 bytes", "MESSAGE_TOO_LARGE", "1 of 5 lines were rejected"] {
         assert!(said.contains(part), "{part}: {said}");
     }
     assert_eq!(broker.ok(&["consume", "t"], b""), "a\nb\nc\nd\n");
@@ -50,7 +50,7 @@ fn only_the_line_that_the_broker_names_is_rejected() {
     assert_eq!(output.status.code(), Some(1));
     let said = text(&output.stderr);
     assert!(said.contains("line 2 of 6 bytes"), "{said}");
-    assert!(said.contains("1 lines have no '\\t'"), "{said}");
+    assert!(said.contains("1 lines contain no '\\t'"), "{said}");
     assert_eq!(broker.ok(&["consume", "t", "--format", "{key}={value} "], b""), "k=1 k=2 ");
 }
 
@@ -114,7 +114,7 @@ fn a_single_line_is_sent_while_the_input_stays_open() {
     assert!(Command::new("kill").arg(produce.id().to_string()).status().unwrap().success());
     let output = produce.wait_with_output().unwrap();
     assert!(text(&output.stdout).starts_with("2 records"), "{}", text(&output.stdout));
-    assert!(text(&output.stderr).contains("line 3 had no end"), "{}", text(&output.stderr));
+    assert!(text(&output.stderr).contains("line 3 was incomplete"), "{}", text(&output.stderr));
     assert_eq!(output.status.code(), Some(1));
 }
 
@@ -271,7 +271,7 @@ fn valid_records_before_a_corrupt_one_are_shown() {
     shown.sort_unstable();
     assert_eq!(shown, ["one", "other"]);
     let said = text(&output.stderr);
-    assert!(said.contains("t partition 0 offset 1: wrong CRC"), "{said}");
+    assert!(said.contains("t partition 0 offset 1: CRC mismatch"), "{said}");
     assert!(said.contains("--partition 0 --from 2"), "{said}");
     assert_eq!(broker.ok(&["consume", "t", "-p", "0", "--from", "2"], b""), "three\n");
 }

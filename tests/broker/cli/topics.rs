@@ -100,7 +100,7 @@ fn a_missing_disk_hides_only_its_own_partitions() {
     let output = broker.run(&["consume", "t"], b"");
     assert_eq!((output.status.code(), text(&output.stdout)), (Some(1), there));
     let said = text(&output.stderr);
-    assert!(said.contains(": offline"), "{said}");
+    assert!(said.contains("partition is offline"), "{said}");
     let partitions = &broker.json(&["topic", "describe", "t"])[0]["partitions"];
     let records: Vec<&Value> = (0..2).map(|at| &partitions[at]["records"]).collect();
     assert!(records.contains(&&json!(1)) && records.contains(&&Value::Null), "{records:?}");
@@ -131,7 +131,11 @@ fn an_error_names_the_cause_the_location_and_the_remedy() {
         (&["topic", "describe", "none"], 1, &["topic none", "UNKNOWN_TOPIC", "topic create"]),
         (&["topic", "create", "bad name"], 1, &["bad name", "INVALID_TOPIC", "1 to 249"]),
         (&["topic", "alter", "none"], 2, &["--partitions"]),
-        (&["config", "set", "--broker", "77", "a=b"], 1, &["no broker 77", "there are: 1"]),
+        (
+            &["config", "set", "--broker", "77", "a=b"],
+            1,
+            &["broker 77 is not running", "running brokers: 1"],
+        ),
         (&["config", "describe", "--broker", "x"], 2, &["`all`"]),
         (&["consume", "none"], 1, &["topic none"]),
     ];
@@ -158,7 +162,7 @@ fn an_unreachable_broker_is_distinguished_from_another_kind_of_server() {
     let output = run(&["topic", "list", "--bootstrap", &broker.admin], b"");
     assert_eq!(output.status.code(), Some(3));
     let said = text(&output.stderr);
-    assert!(said.contains("Kafka-speaking"), "{said}");
+    assert!(said.contains("is a Kafka listener"), "{said}");
 }
 
 #[test]

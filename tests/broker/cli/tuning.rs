@@ -53,7 +53,7 @@ fn invalid_tuning_input_is_rejected_with_its_location() {
         text(&output.stderr).to_owned()
     };
     let error = refused(&["tune", "probe", "--data-dir", path]);
-    assert!(error.contains("there is no such folder"), "{error}");
+    assert!(error.contains("no such directory"), "{error}");
     // UTF-16 with a byte order mark, as Windows saves it.
     let work: Vec<u8> =
         "\u{feff}partitions=4\r\nacks=2\r\n".encode_utf16().flat_map(u16::to_le_bytes).collect();

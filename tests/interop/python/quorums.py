@@ -124,7 +124,7 @@ def the_majority_is_lost(it):
     second.kill()
     it.wait("nobody controls", lambda: first.metric("active_controller") == 0)
     status, said = it.tool("cluster", "status")
-    it.checks.true(f"the status says so: {said}", status == 1 and "nobody controls the cluster" in said)
+    it.checks.true(f"the status says so: {said}", status == 1 and "the cluster has no active controller" in said)
     it.start(third)
     it.topic([first, third])
 

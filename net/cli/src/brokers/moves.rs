@@ -1,4 +1,4 @@
-//! Shows a plan, or has the cluster follow it and tells how far it is.
+//! Prints a reassignment plan, submits it and reports its progress.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -17,14 +17,14 @@ use crate::cluster::Cluster;
 use crate::error::{CliError, check};
 use crate::output;
 
-/// How often it is looked how far the cluster is.
-const LOOK_PAUSE: Duration = Duration::from_millis(500);
-/// How long the controller may take for an answer, ms.
+/// The progress of a reassignment is polled at this interval.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// The controller must respond within this time.
 const TIMEOUT_MS: i32 = 30_000;
-/// Partitions in one request.
+/// One request reassigns at most this many partitions.
 const MOVES_MAX: usize = 1_000;
 
-/// Shows moves, and does them if that was asked for.
+/// Prints the moves, and carries them out if `execute` is set.
 pub(super) fn show_or_do(
     common: &Common,
     cluster: &mut Cluster,
@@ -38,7 +38,7 @@ pub(super) fn show_or_do(
     common.output().rows(&names, rows.collect(), "nothing to move")?;
     if !execute {
         if !moves.is_empty() && !common.output().is_json() {
-            output::line("nothing was changed: --execute does it")?;
+            output::line("nothing was changed; add --execute to apply this plan")?;
         }
         return Ok(());
     }
@@ -46,14 +46,14 @@ pub(super) fn show_or_do(
         request(cluster, part)?;
     }
     await_end(common, cluster, moves.len())?;
-    // The first replicas lead from now on, not only after the controller's next look.
+    // Elect the preferred leaders now instead of waiting for the controller's periodic check.
     let request = ElectLeadersRequest {
         topic_partitions: None,
         timeout_ms: TIMEOUT_MS,
         ..ElectLeadersRequest::default()
     };
     let response = cluster.bootstrap.call(&request)?;
-    check("leaders", response.error_code, None)
+    check("preferred leader election", response.error_code, None)
 }
 
 fn request(cluster: &mut Cluster, moves: &[Move]) -> Result<(), CliError> {
@@ -77,7 +77,7 @@ fn request(cluster: &mut Cluster, moves: &[Move]) -> Result<(), CliError> {
         topics,
     };
     let response = cluster.bootstrap.call(&request)?;
-    check("replicas", response.error_code, response.error_message.as_deref())?;
+    check("partition reassignment", response.error_code, response.error_message.as_deref())?;
     for topic in response.responses {
         for partition in topic.partitions {
             let place = format!("{}-{}", topic.name, partition.partition_index);
@@ -87,7 +87,7 @@ fn request(cluster: &mut Cluster, moves: &[Move]) -> Result<(), CliError> {
     Ok(())
 }
 
-/// Waits until all replicas are where they belong, those of an earlier command, too.
+/// Waits until all reassignments have finished, including those of earlier commands.
 fn await_end(common: &Common, cluster: &mut Cluster, mut count: usize) -> Result<(), CliError> {
     let mut reported = usize::MAX;
     loop {
@@ -100,21 +100,22 @@ fn await_end(common: &Common, cluster: &mut Cluster, mut count: usize) -> Result
         if left == 0 {
             return Ok(());
         }
-        std::thread::sleep(LOOK_PAUSE);
+        std::thread::sleep(POLL_INTERVAL);
     }
 }
 
-/// By topic and partition: the replicas that are to go, of each that moves. Waits while no node controls the cluster.
+/// Returns the replicas that are being removed from each partition under reassignment. Waits while
+/// the cluster has no active controller.
 pub(super) fn in_flight(
     cluster: &mut Cluster,
 ) -> Result<BTreeMap<(String, i32), Vec<i32>>, CliError> {
     let request = ListPartitionReassignmentsRequest { timeout_ms: TIMEOUT_MS, topics: None };
     let mut response = cluster.bootstrap.call(&request)?;
     while response.error_code == ErrorCode::NotController.code() {
-        std::thread::sleep(LOOK_PAUSE);
+        std::thread::sleep(POLL_INTERVAL);
         response = cluster.bootstrap.call(&request)?;
     }
-    check("replicas", response.error_code, response.error_message.as_deref())?;
+    check("partition reassignment", response.error_code, response.error_message.as_deref())?;
     let each = response.topics.into_iter().flat_map(|topic| {
         let all = topic.partitions.into_iter();
         all.map(move |it| ((topic.name.clone(), it.partition_index), it.removing_replicas))

@@ -1,44 +1,38 @@
-//! Where replicas are to go: as few moves as can be, after which each broker has as many as the others, in as
-//! many racks as before or more, and is the first to lead as often.
+//! Plans replica reassignments.
 //!
-//! Pure: brokers and replicas in, moves out. The same cluster gives the same plan.
+//! A plan uses few moves, evens out the replicas and preferred leaders per broker, and never
+//! reduces the number of racks of a partition. It does no I/O, and the same input always gives the
+//! same plan.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-/// A broker that may have replicas.
+/// A broker that may hold replicas.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Host {
-    /// Its id.
     pub id: i32,
-    /// Its rack, if it has one.
     pub rack: Option<String>,
-    /// One that is down gets none, and keeps those it has: it may only be restarting.
+    /// A broker that is down gets no new replicas, but keeps its own because it may only be
+    /// restarting.
     pub is_up: bool,
 }
 
-/// A partition and its replicas, the one that is to lead in front.
+/// A partition and its replicas, with the preferred leader first.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Placed {
-    /// The topic.
     pub topic: String,
-    /// The partition's index.
     pub partition: i32,
-    /// Brokers' ids.
     pub replicas: Vec<i32>,
 }
 
-/// A partition that gets other replicas, or the same in another order.
+/// A change to the set or the order of a partition's replicas.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Move {
-    /// As it is.
     pub from: Placed,
-    /// The replicas that it gets.
     pub to: Vec<i32>,
 }
 
-/// Evens replicas and leaders out.
-///
-/// - `replicas_min`: each partition gets at least so many, if there are as many hosts.
+/// Evens out replicas and leaders. Each partition gets at least `replicas_min` replicas if there
+/// are enough hosts.
 pub(super) fn balance(hosts: &[Host], placed: &[Placed], replicas_min: usize) -> Vec<Move> {
     let mut plan = Plan::new(hosts, placed, replicas_min);
     plan.even_replicas();
@@ -46,7 +40,7 @@ pub(super) fn balance(hosts: &[Host], placed: &[Placed], replicas_min: usize) ->
     plan.moves(placed)
 }
 
-/// Has the hosts take over what a broker has, which is none of them.
+/// Moves the replicas of `broker` to `hosts`, which must not include it.
 pub(super) fn drain(hosts: &[Host], placed: &[Placed], broker: i32) -> Vec<Move> {
     let mut moves = Plan::new(hosts, placed, 1).moves(placed);
     moves.retain(|it| it.from.replicas.contains(&broker));
@@ -55,13 +49,13 @@ pub(super) fn drain(hosts: &[Host], placed: &[Placed], broker: i32) -> Vec<Move>
 
 struct Plan<'a> {
     racks: BTreeMap<i32, Option<&'a str>>,
-    /// Replicas of each host that is up.
+    /// The number of replicas on each host that is up.
     counts: BTreeMap<i32, usize>,
     targets: Vec<Vec<i32>>,
 }
 
 impl<'a> Plan<'a> {
-    /// Replicas stay where they may; missing ones go to the emptiest hosts.
+    /// Keeps existing replicas where possible, and places missing ones on the least loaded hosts.
     fn new(hosts: &'a [Host], placed: &[Placed], replicas_min: usize) -> Self {
         let racks: BTreeMap<i32, Option<&str>> =
             hosts.iter().map(|host| (host.id, host.rack.as_deref())).collect();
@@ -91,7 +85,8 @@ impl<'a> Plan<'a> {
         self.counts.entry(id).and_modify(|count| *count += 1);
     }
 
-    /// The host for one more replica: in a rack without one if there is such, then with the fewest.
+    /// Chooses the host for another replica. It prefers a rack without a replica, then the least
+    /// loaded host.
     fn emptiest(&self, replicas: &[i32]) -> Option<i32> {
         let used: BTreeSet<_> = replicas.iter().filter_map(|id| *self.racks.get(id)?).collect();
         let free = self.counts.iter().filter(|(id, _)| !replicas.contains(id));
@@ -107,7 +102,8 @@ impl<'a> Plan<'a> {
         racks.collect::<BTreeSet<_>>().len()
     }
 
-    /// Moves single replicas from full hosts to the emptiest while they differ by more than one.
+    /// Moves one replica at a time to the least loaded host, until the counts differ by at most
+    /// one.
     fn even_replicas(&mut self) {
         while let Some((index, place, to)) = self.next_shift() {
             let from = std::mem::replace(&mut self.targets[index][place], to);
@@ -116,7 +112,8 @@ impl<'a> Plan<'a> {
         }
     }
 
-    /// A replica that is to go: its partition, its place there, and where to.
+    /// Returns the next replica to move: its partition, its position in the replica list, and the
+    /// new host.
     fn next_shift(&self) -> Option<(usize, usize, i32)> {
         let (least, empty) = self.counts.iter().map(|(id, count)| (*count, *id)).min()?;
         let fuller = self.counts.iter().filter(|(_, count)| **count > least + 1);
@@ -135,7 +132,7 @@ impl<'a> Plan<'a> {
         })
     }
 
-    /// Has another replica lead where that evens out who does.
+    /// Reorders replica lists so that the hosts are the preferred leader about equally often.
     fn even_leaders(&mut self) {
         let mut leads: BTreeMap<i32, usize> = self.counts.keys().map(|id| (*id, 0)).collect();
         for first in self.targets.iter().filter_map(|target| target.first()) {
@@ -188,7 +185,7 @@ mod tests {
         (0..).zip(replicas).map(one).collect()
     }
 
-    /// Replicas and first places of each broker once the moves are done.
+    /// Counts the replicas and preferred leaderships of each broker after the moves.
     fn after(placed: &[Placed], moves: &[Move]) -> BTreeMap<i32, (usize, usize)> {
         let mut counts: BTreeMap<i32, (usize, usize)> = BTreeMap::new();
         for it in placed {
@@ -224,7 +221,7 @@ mod tests {
         let before = placed(&[&[1][..]; 6]);
         let moves = balance(&hosts, &before, 2);
         assert!(moves.iter().all(|one| one.to.contains(&3)), "{moves:?}");
-        // Two of the brokers share what the third's rack leaves to them.
+        // The two brokers of one rack share that rack's replicas.
         let after: Vec<usize> = after(&before, &moves).values().map(|count| count.0).collect();
         assert_eq!(after, [3, 3, 6]);
     }
@@ -238,7 +235,7 @@ mod tests {
         assert!(!after(&before, &moves).contains_key(&2), "{moves:?}");
     }
 
-    /// Both commands took such a broker's replicas away, and left partitions with fewer.
+    /// Removing the replicas of such a broker would lower the replication factor.
     #[test]
     fn a_broker_that_is_down_keeps_its_replicas_and_gets_none() {
         let mut hosts = hosts(&[(1, None), (2, None), (3, None)]);

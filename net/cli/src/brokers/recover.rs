@@ -35,16 +35,15 @@ const OFFSET_JUMP: i64 = 1 << 32;
 const PARTITION_EPOCH_JUMP: i32 = 10_000;
 const PRODUCER_ID_JUMP: i64 = 1 << 32;
 
-/// The arguments of the command.
 #[derive(Debug, Args)]
 pub(super) struct Recover {
-    /// The survivor's data directory; of several, the one with __cluster_metadata-0.
+    /// The surviving node's log directory that contains __cluster_metadata-0.
     #[arg(long, value_name = "DIR")]
     data_dir: PathBuf,
-    /// The ids of the lost brokers, between commas [default: all other voters].
+    /// Comma-separated ids of the lost brokers [default: all other voters].
     #[arg(long, value_name = "IDS", value_delimiter = ',')]
     lost: Vec<i32>,
-    /// Changes the directory; otherwise the command only shows what may be lost.
+    /// Modify the directory instead of only showing what may be lost.
     #[arg(long)]
     execute: bool,
 }
@@ -67,7 +66,7 @@ impl Recover {
             .map_err(|error| failed(format!("{METADATA_DIRECTORY}: {error}")))?;
         let me = BrokerId(properties.node_id);
         let own = own_voter(&image, me, properties.directory_id)
-            .ok_or_else(|| failed(format!("the metadata does not know node {me}")))?;
+            .ok_or_else(|| failed(format!("node {me} is not registered in the metadata")))?;
         let lost = self.lost_brokers(&image, me)?;
         output::line(&format!(
             "node {me} has the metadata of cluster {} up to offset {}; later changes to topics, settings, users \
@@ -75,11 +74,12 @@ impl Recover {
             properties.cluster_id, end.offset
         ))?;
         let ids: Vec<_> = lost.iter().map(|id| id.0).collect();
-        output::line(&format!("these brokers count as lost: {ids:?}"))?;
+        output::line(&format!("these brokers are treated as lost: {ids:?}"))?;
         let records = recovered_records(&image, me, &lost)?;
         if !self.execute {
             return output::line(
-                "nothing was changed. Of several survivors, choose the one with the highest offset; then add --execute",
+                "nothing was changed. If several nodes survive, choose the one with the highest \
+                 offset; then add --execute",
             );
         }
         write_metadata(&directory, &records, own, end).map_err(failed)?;
@@ -116,7 +116,7 @@ fn voters(image: &Image) -> Vec<Voter> {
     value.and_then(|it| control::read_kraft_voters(it).ok()).unwrap_or_default()
 }
 
-/// The survivor as a voter. It corrects its own addresses when it is elected.
+/// Returns the survivor as a voter. The node corrects its own addresses when it is elected.
 fn own_voter(image: &Image, id: BrokerId, directory_id: Option<Uuid>) -> Option<Voter> {
     let as_controller = image.controllers().find(|it| it.id == id).map(|it| &it.endpoints);
     let endpoints = as_controller.or_else(|| Some(&image.broker(id)?.endpoints))?;
@@ -145,7 +145,7 @@ fn read_metadata(directory: &Path) -> Result<(Arc<Image>, LogEnd), String> {
         let bytes = read(name)?;
         for batch in BatchIter::new(&bytes).take_while(BatchView::is_crc_right) {
             if batch.header.base_offset.0 > end.offset {
-                return Err(format!("{name}: the log is damaged at offset {}", end.offset));
+                return Err(format!("{name}: the log is corrupt at offset {}", end.offset));
             }
             if batch.header.next_offset().0 > end.offset {
                 let one = bytes.slice(batch.position..batch.position + batch.header.bytes_total());
@@ -164,7 +164,7 @@ fn read_metadata(directory: &Path) -> Result<(Arc<Image>, LogEnd), String> {
     Ok((draft.finish().0, end))
 }
 
-/// The records of the new snapshot. Prints the partitions that lose data.
+/// Returns the records of the new snapshot, and prints the partitions that lose data.
 fn recovered_records(
     image: &Image,
     me: BrokerId,

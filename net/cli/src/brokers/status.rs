@@ -1,4 +1,4 @@
-//! The brokers of a cluster as a table: what each has, and what a stop of it would do.
+//! Prints the broker table: the partitions of each broker, and the effect of stopping it.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,19 +14,19 @@ use crate::cluster::Cluster;
 use crate::error::CliError;
 use crate::{Common, output};
 
-/// What a broker has of all partitions.
+/// The partition counts of one broker.
 #[derive(Clone, Copy, Debug, Default)]
 struct Share {
     leads: u64,
     replicas: u64,
     lagging: u64,
-    /// Partitions that nobody else has in sync.
+    /// Partitions for which this broker is the only in-sync replica.
     alone: u64,
-    /// Partitions of which the others in sync are too few for `acks=all`.
+    /// Partitions that would fall below `min.insync.replicas` without this broker.
     needed: u64,
 }
 
-/// Shows what each broker has.
+/// Prints the partition counts of each broker.
 pub(super) fn show_brokers(common: &Common) -> Result<(), CliError> {
     let mut cluster = common.connect()?;
     let shares = shares(&cluster.metadata(None)?, &BTreeMap::new());
@@ -35,14 +35,14 @@ pub(super) fn show_brokers(common: &Common) -> Result<(), CliError> {
     common.output().rows(&COLUMNS, rows, "no brokers")
 }
 
-/// The same with what would come to a halt without each, and its part in the quorum.
+/// Also prints the effect of stopping each broker, and its role in the metadata quorum.
 pub(super) fn show_status(common: &Common) -> Result<(), CliError> {
     let mut cluster = common.connect()?;
     let metadata = cluster.metadata(None)?;
     let shares = shares(&metadata, &min_isrs(&mut cluster, &metadata)?);
     let brokers = cluster.bootstrap.describe_cluster()?.brokers;
     cluster.bootstrap.set_timeout(ELECTION_TIME_MAX)?;
-    // Whoever may not ask for the quorum is shown the rest.
+    // A user who is not authorized to describe the quorum still sees the other columns.
     let quorum = cluster.bootstrap.describe_quorum().ok().flatten();
     let row = |broker: &DescribeClusterBroker| {
         let share = shares.get(&broker.broker_id);
@@ -58,8 +58,10 @@ pub(super) fn show_status(common: &Common) -> Result<(), CliError> {
         warn_of_single_copies(&metadata, quorum.as_ref(), brokers.len());
     }
     if cluster.bootstrap.is_lost() {
-        return Err(CliError::refused("nobody controls the cluster: this is as it was known last")
-            .hint("more than half of the nodes that vote have to be up, and to reach each other"));
+        return Err(CliError::refused(
+            "the cluster has no active controller; the table shows the last known state",
+        )
+        .hint("a majority of the voters must be running and able to reach each other"));
     }
     Ok(())
 }
@@ -110,7 +112,8 @@ fn cells(broker: &DescribeClusterBroker, share: Option<&Share>) -> Vec<Value> {
     ]
 }
 
-/// - `min_isrs`: by topic; 1 for those that it lacks.
+/// Counts the partitions of each broker. A topic that is missing from `min_isrs` has a minimum of
+/// 1.
 fn shares(metadata: &MetadataResponse, min_isrs: &BTreeMap<String, usize>) -> BTreeMap<i32, Share> {
     let mut shares: BTreeMap<i32, Share> = BTreeMap::new();
     for topic in &metadata.topics {
@@ -131,7 +134,7 @@ fn shares(metadata: &MetadataResponse, min_isrs: &BTreeMap<String, usize>) -> BT
     shares
 }
 
-/// `min.insync.replicas` of the topics of which it is told.
+/// Returns `min.insync.replicas` of the topics for which the broker reports it.
 fn min_isrs(
     cluster: &mut Cluster,
     metadata: &MetadataResponse,
@@ -145,7 +148,7 @@ fn min_isrs(
         })
         .collect();
     let mut found = BTreeMap::new();
-    for some in resources.chunks(TOPICS_A_REQUEST) {
+    for some in resources.chunks(TOPICS_PER_REQUEST) {
         let request = DescribeConfigsRequest { resources: some.to_vec(), ..Default::default() };
         found.extend(cluster.bootstrap.call(&request)?.results.into_iter().filter_map(|it| {
             Some((it.resource_name, it.configs.first()?.value.as_ref()?.parse().ok()?))
@@ -154,7 +157,8 @@ fn min_isrs(
     Ok(found)
 }
 
-/// What a broker is to the quorum, if anything. Voters that are no brokers count as up.
+/// Describes a broker's role in the quorum, if it is a voter. Voters that are not brokers count as
+/// up.
 fn part_in(
     quorum: &ResponsePartitionData,
     brokers: &[DescribeClusterBroker],
@@ -171,6 +175,7 @@ fn part_in(
 
 const COLUMNS: [&str; 7] =
     ["broker", "address", "rack", "state", "leads", "replicas", "not in sync"];
-const TOPICS_A_REQUEST: usize = 1_000;
-/// A question for the controller waits until there is one.
+const TOPICS_PER_REQUEST: usize = 1_000;
+/// A broker holds a request for the controller until one is elected, so the wait is limited to
+/// this.
 const ELECTION_TIME_MAX: Duration = Duration::from_secs(6);

@@ -1,4 +1,5 @@
-//! Takes a broker's vote in the metadata quorum away, and gives it back, without losing the majority.
+//! Removes a broker from the voters of the metadata quorum, and adds it again, without losing the
+//! majority.
 
 use std::time::{Duration, Instant};
 
@@ -19,11 +20,11 @@ const CONTROLLER_TIMEOUT: Duration = Duration::from_secs(10);
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(20);
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
-/// The removal of a vote.
+/// The planned removal of a voter.
 #[derive(Debug)]
 pub(super) struct Removal {
     voter: i32,
-    /// The broker that gets a vote first, because `voter` is the only one.
+    /// The broker that is added as a voter first, because `voter` is the only one.
     successor: Option<ReplicaState>,
 }
 
@@ -77,7 +78,7 @@ impl Removal {
         if common.output().is_json() || execute && !is_removed {
             return Ok(());
         }
-        let verb = if execute { "no longer votes" } else { "will no longer vote" };
+        let verb = if execute { "is no longer a voter" } else { "will no longer be a voter" };
         output::line(&format!("broker {} {verb} in the metadata quorum", self.voter))
     }
 
@@ -106,7 +107,7 @@ impl Removal {
     }
 }
 
-/// Gives a broker that was drained its vote back, if the number of voters is even.
+/// Makes a drained broker a voter again if the number of voters is even.
 pub(super) fn restore(cluster: &mut Cluster, broker: i32) -> Result<(), CliError> {
     let Some(quorum) = quorum(cluster)? else { return Ok(()) };
     let count = quorum.current_voters.len();
@@ -117,7 +118,7 @@ pub(super) fn restore(cluster: &mut Cluster, broker: i32) -> Result<(), CliError
     }
 }
 
-/// Gives a broker a vote. Returns false if only controllers may vote in this cluster.
+/// Adds a broker as a voter. Returns false if only controllers may vote in this cluster.
 fn add(cluster: &mut Cluster, observer: &ReplicaState) -> Result<bool, CliError> {
     let request = AddRaftVoterRequest {
         cluster_id: None,
@@ -161,19 +162,20 @@ fn retry(
         let quorum = quorum(cluster)?.filter(|it| it.error_code == 0);
         let code = quorum.map_or(Ok(transient[0].code()), |it| change(cluster, &it))?;
         if transient.iter().all(|it| it.code() != code) || started.elapsed() > CHANGE_TIMEOUT {
-            return check(format_args!("the vote of broker {broker}"), code, None);
+            return check(format_args!("voter change for broker {broker}"), code, None);
         }
         std::thread::sleep(RETRY_PAUSE);
     }
 }
 
-/// The state of the quorum. Fails soon if there is no controller.
+/// Returns the state of the quorum. Fails quickly if there is no controller.
 fn quorum(cluster: &mut Cluster) -> Result<Option<ResponsePartitionData>, CliError> {
     cluster.bootstrap.set_timeout(CONTROLLER_TIMEOUT)?;
     let quorum = cluster.bootstrap.describe_quorum();
     if cluster.bootstrap.is_lost() {
         return Err(CliError::refused("the cluster has no active controller").hint(
-            "start a majority of the voters; if they are lost for good, see millrace cluster recover --help",
+            "start a majority of the voters; if they are permanently lost, see `millrace \
+             cluster recover --help`",
         ));
     }
     cluster.bootstrap.set_timeout(Duration::from_mins(1))?;

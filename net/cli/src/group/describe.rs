@@ -1,4 +1,4 @@
-//! `millrace group describe`: who reads which partition, and how far behind that is.
+//! `millrace group describe` shows the members, assignments and lag of consumer groups.
 
 use std::collections::BTreeMap;
 
@@ -16,13 +16,12 @@ use crate::error::{CliError, Failures, check};
 use crate::offsets::{EARLIEST, LATEST, known_offsets};
 use crate::output::{self, objects, table};
 
-/// See the file's head.
 #[derive(Debug, Args)]
 pub struct Describe {
-    /// The groups.
+    /// The group ids.
     #[arg(required = true)]
     names: Vec<String>,
-    /// Only the members, each with its partitions.
+    /// Show only the members and their partitions.
     #[arg(long)]
     members: bool,
     #[command(flatten)]
@@ -33,10 +32,10 @@ const OFFSET_COLUMNS: [&str; 8] =
     ["topic", "partition", "committed", "high_watermark", "lag", "member", "host", "client"];
 const MEMBER_COLUMNS: [&str; 5] = ["member", "client", "host", "instance", "partitions"];
 
-/// A group of either protocol.
+/// A group of the classic or the consumer protocol.
 struct Group {
     state: String,
-    /// The protocol or the assignor that it uses.
+    /// The name of the group's protocol or assignor.
     protocol: String,
     members: Vec<Member>,
 }
@@ -46,24 +45,24 @@ struct Member {
     client: String,
     host: String,
     instance: Option<String>,
-    /// Partitions by topic.
+    /// The assigned partitions by topic.
     assigned: Vec<(String, Vec<i32>)>,
 }
 
-/// A partition that a group has committed an offset for, or that a member has.
+/// A partition that has a committed offset or is assigned to a member.
 #[derive(Default)]
 struct Position {
     committed: Option<i64>,
     high_watermark: Option<i64>,
     lag: Option<i64>,
-    /// Place among the members.
+    /// The index of the member to which the partition is assigned.
     reader: Option<usize>,
 }
 
 type Positions = BTreeMap<(String, i32), Position>;
 
 impl Describe {
-    /// Does it. A group that is not there is told of, and the others are shown all the same.
+    /// Describes the groups. A missing group is reported and does not stop the others.
     pub(super) fn run(self) -> Result<(), CliError> {
         let mut cluster = self.common.connect()?;
         let (mut values, mut failed) = (Vec::new(), Failures::default());
@@ -79,7 +78,7 @@ impl Describe {
         failed.end()
     }
 
-    /// Shows a group, or gives it as JSON.
+    /// Prints a group, or returns it as JSON with `--json`.
     fn one(&self, cluster: &mut Cluster, name: &str) -> Result<Option<Value>, CliError> {
         let node = coordinator(cluster, name)?;
         let group = described(cluster, node, name)?;
@@ -116,7 +115,7 @@ fn member_rows(members: &[Member]) -> Vec<Vec<Value>> {
     members.iter().map(row).collect()
 }
 
-/// As [`OFFSET_COLUMNS`].
+/// Returns the cells for [`OFFSET_COLUMNS`].
 fn row(((topic, index), it): (&(String, i32), &Position), members: &[Member]) -> Vec<Value> {
     let reader = it.reader.map(|at| &members[at]);
     vec![
@@ -131,8 +130,8 @@ fn row(((topic, index), it): (&(String, i32), &Position), members: &[Member]) ->
     ]
 }
 
-/// `offsets` holds what was committed; a member's partitions stand beside the member, those without
-/// a committed offset, too.
+/// Converts a group to JSON. `offsets` lists the committed offsets. Each member lists all its
+/// partitions, including those without a committed offset.
 fn group_json(name: &str, node: i32, group: &Group, positions: &Positions) -> Value {
     let rows = |keep: &dyn Fn(&Position) -> bool, columns: usize| {
         let kept = positions.iter().filter(|(_, it)| keep(it));
@@ -158,7 +157,7 @@ fn group_json(name: &str, node: i32, group: &Group, positions: &Positions) -> Va
     })
 }
 
-/// Asks by the API of the group's own protocol.
+/// Describes a group with the API that matches its protocol.
 fn described(cluster: &mut Cluster, node: i32, name: &str) -> Result<Group, CliError> {
     let kind = listed(cluster, node, name)?.map(|group| group.group_type.to_ascii_lowercase());
     if kind.as_deref() == Some("consumer")
@@ -169,7 +168,7 @@ fn described(cluster: &mut Cluster, node: i32, name: &str) -> Result<Group, CliE
     let request =
         DescribeGroupsRequest { groups: vec![name.to_owned()], ..DescribeGroupsRequest::default() };
     let response = cluster.node(node)?.call(&request)?;
-    let group = response.groups.into_iter().next().ok_or_else(|| nothing_on(node, name))?;
+    let group = response.groups.into_iter().next().ok_or_else(|| no_result(node, name))?;
     if group.error_code == ErrorCode::GroupIdNotFound.code() {
         return Err(missing(name));
     }
@@ -179,7 +178,7 @@ fn described(cluster: &mut Cluster, node: i32, name: &str) -> Result<Group, CliE
         client: member.client_id,
         host: member.client_host,
         instance: member.group_instance_id,
-        // Members of another protocol type than `consumer` have something else there.
+        // The assignment has another format if the protocol type is not `consumer`.
         assigned: assigned(&member.member_assignment).unwrap_or_default(),
     });
     Ok(Group {
@@ -189,14 +188,14 @@ fn described(cluster: &mut Cluster, node: i32, name: &str) -> Result<Group, CliE
     })
 }
 
-/// A group of the protocol of KIP-848.
+/// Describes a group that uses the consumer protocol of KIP-848.
 fn consumer_group(cluster: &mut Cluster, node: i32, name: &str) -> Result<Group, CliError> {
     let request = ConsumerGroupDescribeRequest {
         group_ids: vec![name.to_owned()],
         ..ConsumerGroupDescribeRequest::default()
     };
     let response = cluster.node(node)?.call(&request)?;
-    let group = response.groups.into_iter().next().ok_or_else(|| nothing_on(node, name))?;
+    let group = response.groups.into_iter().next().ok_or_else(|| no_result(node, name))?;
     if group.error_code == ErrorCode::GroupIdNotFound.code() {
         return Err(missing(name));
     }
@@ -218,17 +217,17 @@ fn consumer_group(cluster: &mut Cluster, node: i32, name: &str) -> Result<Group,
     })
 }
 
-/// In the words of Kafka's tool.
+/// The wording is that of Kafka's tool, which scripts may match.
 fn missing(name: &str) -> CliError {
     CliError::refused(format!("Consumer group '{name}' does not exist."))
         .hint("see `millrace group list`")
 }
 
-fn nothing_on(node: i32, name: &str) -> CliError {
-    CliError::refused(format!("broker {node}: nothing on group {name}"))
+fn no_result(node: i32, name: &str) -> CliError {
+    CliError::refused(format!("broker {node} returned no result for group {name}"))
 }
 
-/// The partitions that the leader of a classic group gave a consumer. Source: Kafka's
+/// Decodes the assignment of a classic group's member, which is Kafka's
 /// `ConsumerProtocolAssignment`.
 fn assigned(bytes: &[u8]) -> Result<Vec<(String, Vec<i32>)>, WireError> {
     let mut reader = Reader::new(bytes);
@@ -243,7 +242,7 @@ fn assigned(bytes: &[u8]) -> Result<Vec<(String, Vec<i32>)>, WireError> {
     Ok(topics)
 }
 
-/// All partitions that the group has to do with.
+/// Returns all partitions that are assigned in the group or have a committed offset.
 fn positions(
     cluster: &mut Cluster,
     members: &[Member],
@@ -268,7 +267,7 @@ fn positions(
         by_topic.entry(topic.clone()).or_default().push(*index);
     }
     for (name, wanted) in by_topic {
-        // A topic that is gone has no ends; its commits are shown all the same.
+        // A deleted topic has no end offsets, but its committed offsets are still shown.
         let Ok(topic) = cluster.topic(&name, false) else { continue };
         let (starts, _) = known_offsets(cluster, &topic, &wanted, EARLIEST)?;
         let (ends, _) = known_offsets(cluster, &topic, &wanted, LATEST)?;
@@ -282,7 +281,7 @@ fn positions(
     Ok(positions)
 }
 
-/// Records that are still to be read: what was deleted before it was read is none of them.
+/// Returns the number of unread records, not counting those that have been deleted.
 fn lag(committed: Option<i64>, start: Option<i64>, end: Option<i64>) -> Option<i64> {
     Some((end? - committed?.max(start.unwrap_or(0))).max(0))
 }
@@ -302,7 +301,7 @@ mod tests {
 
     #[test]
     fn an_assignment_is_read_as_kafkas_consumers_write_it() {
-        // Version 3, topic "t" with partitions 0 and 2, no user data.
+        // The bytes are version 3, topic "t" with partitions 0 and 2, and no user data.
         let bytes = b"\0\x03\0\0\0\x01\0\x01t\0\0\0\x02\0\0\0\0\0\0\0\x02\xff\xff\xff\xff";
         assert_eq!(assigned(bytes), Ok(vec![("t".to_owned(), vec![0, 2])]));
         assert!(assigned(b"").is_err());

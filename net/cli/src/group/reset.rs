@@ -1,7 +1,7 @@
-//! `millrace group reset`: moves a group's committed offsets.
+//! `millrace group reset` changes a group's committed offsets.
 //!
-//! As `kafka-consumer-groups.sh --reset-offsets`: nothing is changed without `--execute`, only a
-//! group without members can be reset, and an offset outside the partition becomes its nearest end.
+//! It follows `kafka-consumer-groups.sh --reset-offsets`: nothing changes without `--execute`, the
+//! group must have no members, and an offset outside the partition is clamped to its start or end.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -24,71 +24,70 @@ use millrace_text::parse_timestamp;
 
 const EXAMPLES: &str = "\
 Examples:
-  millrace group reset readers --to-earliest --topic orders          shows what would be done
+  millrace group reset readers --to-earliest --topic orders          only print the plan
   millrace group reset readers --by-duration PT1H --all-topics --execute
   millrace group reset readers --to-latest --all-topics --export > offsets.csv
   millrace group reset readers --from-file offsets.csv --execute";
 
-/// See the file's head.
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Reset {
-    /// The groups.
+    /// The group ids.
     #[arg(required = true)]
     names: Vec<String>,
     #[command(flatten)]
     to: To,
-    /// A topic, or some of its partitions: TOPIC or TOPIC:0,1,2. May be given more than once.
+    /// A topic or some of its partitions, as TOPIC or TOPIC:0,1,2; may be repeated.
     #[arg(long, value_name = "TOPIC[:P,…]", required_unless_present_any = ["all_topics", "from_file"])]
     topic: Vec<String>,
-    /// All topics that the group has committed offsets for.
+    /// Reset all topics for which the group has committed offsets.
     #[arg(long, conflicts_with = "topic")]
     all_topics: bool,
-    /// Only shows what would be done; so it is without --execute, too.
+    /// Only print the new offsets (the default).
     #[arg(long, conflicts_with = "execute")]
     dry_run: bool,
-    /// Does it.
+    /// Commit the new offsets.
     #[arg(long)]
     execute: bool,
-    /// Prints lines of topic,partition,offset that --from-file takes; with several groups the
-    /// group comes first.
+    /// Print the plan as CSV for --from-file: topic,partition,offset, preceded by the group if
+    /// there are several.
     #[arg(long)]
     export: bool,
     #[command(flatten)]
     common: Common,
 }
 
-/// Where offsets go. One of them.
+/// The mutually exclusive ways to choose the new offsets.
 #[derive(Debug, Args)]
 #[group(required = true, multiple = false)]
 #[expect(
     clippy::struct_field_names,
-    reason = "the fields are the flags, by the names of Kafka's tool"
+    reason = "the fields are the flags, which are named as in Kafka's tool"
 )]
 struct To {
-    /// To the first record there is.
+    /// Reset to the log start offset.
     #[arg(long)]
     to_earliest: bool,
-    /// Behind the last record.
+    /// Reset to the end of the partition.
     #[arg(long)]
     to_latest: bool,
-    /// To where the group is; behind the last record where it is nowhere.
+    /// Keep the committed offset, or use the end of the partition if there is none.
     #[arg(long)]
     to_current: bool,
-    /// To this offset.
+    /// Reset to this offset.
     #[arg(long, value_name = "OFFSET")]
     to_offset: Option<i64>,
-    /// So many records forward, or backward where negative.
+    /// Move the committed offset by N; a negative N moves it back.
     #[arg(long, value_name = "N", allow_hyphen_values = true)]
     shift_by: Option<i64>,
-    /// To the first record that is at most so old: PnDTnHnMnS.
+    /// Reset to the first record that is no older than this ISO 8601 duration (PnDTnHnMnS).
     #[arg(long, value_name = "DURATION", value_parser = duration_ms)]
     by_duration: Option<i64>,
-    /// To the first record of this time or later: 2026-01-31T12:00:00.000, UTC unless it says
-    /// otherwise.
+    /// Reset to the first record at or after this time, such as 2026-01-31T12:00:00.000 (UTC unless
+    /// an offset is given).
     #[arg(long, value_name = "TIME", value_parser = datetime_ms)]
     to_datetime: Option<i64>,
-    /// To what --export once printed.
+    /// Reset to the offsets in a CSV file written by --export.
     #[arg(long, value_name = "FILE")]
     from_file: Option<PathBuf>,
 }
@@ -101,7 +100,6 @@ type Offsets = BTreeMap<String, BTreeMap<i32, i64>>;
 const COLUMNS: [&str; 5] = ["group", "topic", "partition", "committed", "new_offset"];
 
 impl Reset {
-    /// Does it.
     pub(super) fn run(&self) -> Result<(), CliError> {
         let mut cluster = self.common.connect()?;
         let plan = self.to.read_file(&self.names)?;
@@ -118,7 +116,7 @@ impl Reset {
         failed.end()
     }
 
-    /// Resets one group, or finds out what that would do; as [`COLUMNS`].
+    /// Resets one group, or only plans the reset. Returns rows for [`COLUMNS`].
     fn one(
         &self,
         cluster: &mut Cluster,
@@ -152,7 +150,7 @@ impl Reset {
         Ok(rows)
     }
 
-    /// The partitions that are meant.
+    /// Returns the partitions that the options select.
     fn choose(
         &self,
         cluster: &mut Cluster,
@@ -173,7 +171,7 @@ impl Reset {
             let chosen = keys(before);
             return if chosen.is_empty() {
                 Err(CliError::refused(format!("group {group} has no committed offsets"))
-                    .hint("--topic names topics that it has none for yet"))
+                    .hint("name the topics with --topic instead"))
             } else {
                 Ok(chosen)
             };
@@ -204,16 +202,15 @@ impl Reset {
         }
         output::line(&table(&COLUMNS, &rows))?;
         if !self.execute {
-            output::line("nothing was changed: --execute does it")?;
+            output::line("nothing was changed; add --execute to apply this plan")?;
         }
         Ok(())
     }
 }
 
 impl To {
-    /// The new offsets of some partitions of a topic.
-    ///
-    /// - `own`: what the group has committed, and what the file says.
+    /// Returns the new offsets for some partitions of a topic. `own` holds the committed offsets,
+    /// and `wanted` those from `--from-file`.
     fn offsets(
         &self,
         cluster: &mut Cluster,
@@ -241,12 +238,12 @@ impl To {
             } else if let Some(by) = self.shift_by {
                 let committed = committed.ok_or_else(|| {
                     CliError::refused(format!(
-                        "{name} partition {index} has no committed offset that could be shifted"
+                        "{name} partition {index} has no committed offset to shift"
                     ))
                 })?;
                 committed.saturating_add(by)
             } else if let Some(at) = at_time.get(index) {
-                // No record is that young.
+                // A negative offset means that no record is that recent.
                 if *at < 0 { last } else { *at }
             } else {
                 let given = wanted.and_then(|wanted| wanted.get(index)).copied();
@@ -257,13 +254,13 @@ impl To {
         Ok(found)
     }
 
-    /// The point in time that is meant, ms since 1970.
+    /// Returns the timestamp that `--by-duration` or `--to-datetime` selects.
     fn time_ms(&self) -> Option<i64> {
         let ago = self.by_duration.map(|duration| now_ms().saturating_sub(duration));
         ago.or(self.to_datetime)
     }
 
-    /// What the file says, by group.
+    /// Reads the offsets in `--from-file`, by group.
     fn read_file(&self, names: &[String]) -> Result<BTreeMap<String, Offsets>, CliError> {
         let Some(path) = &self.from_file else { return Ok(BTreeMap::new()) };
         let text = std::fs::read_to_string(path)
@@ -278,7 +275,7 @@ impl To {
     }
 }
 
-/// Members would overwrite what is set here with their own next commit.
+/// Fails if the group has members, because their next commit would overwrite the reset.
 fn check_inactive(cluster: &mut Cluster, node: i32, name: &str) -> Result<(), CliError> {
     let state = listed(cluster, node, name)?.map(|group| group.group_state);
     match state.as_deref() {
@@ -290,13 +287,13 @@ fn check_inactive(cluster: &mut Cluster, node: i32, name: &str) -> Result<(), Cl
     }
 }
 
-/// An offset between the ends of its partition; a person is told if that changes it.
+/// Clamps an offset to the partition's range, and warns if that changes it.
 fn clamp((topic, index): (&str, i32), offset: i64, (first, last): (i64, i64)) -> i64 {
     let clamped = offset.clamp(first, last.max(first));
     if clamped != offset {
         let end = if offset < clamped { "below the first" } else { "beyond the last" };
         output::warn(&format!(
-            "{topic} partition {index}: offset {offset} is {end} offset; {clamped} is taken"
+            "{topic} partition {index}: offset {offset} is {end} offset; using {clamped}"
         ));
     }
     clamped
@@ -337,7 +334,7 @@ fn commit(
     Ok(())
 }
 
-/// `TOPIC` or `TOPIC:0,1`; no partitions are all.
+/// Parses `TOPIC` or `TOPIC:0,1`. An empty list means all partitions.
 fn parse_topic(text: &str) -> Result<(&str, Vec<i32>), CliError> {
     let Some((name, partitions)) = text.split_once(':') else { return Ok((text, Vec::new())) };
     let partitions: Result<Vec<i32>, _> = partitions.split(',').map(str::parse).collect();
@@ -346,7 +343,7 @@ fn parse_topic(text: &str) -> Result<(&str, Vec<i32>), CliError> {
     Ok((name, partitions))
 }
 
-/// Lines as Kafka's tool writes them. Topics need no quotes: their letters are a-z A-Z 0-9 . _ -
+/// Formats rows as the CSV of Kafka's tool. Topic names contain no character that needs quoting.
 fn csv(rows: &[Vec<Value>], with_group: bool) -> String {
     let mut out = String::new();
     for row in rows {
@@ -362,7 +359,7 @@ fn csv(rows: &[Vec<Value>], with_group: bool) -> String {
     out
 }
 
-/// A field that may hold anything, in quotes where it must be. Source: RFC 4180.
+/// Quotes a CSV field if RFC 4180 requires it.
 fn quoted(field: &str) -> String {
     if field.contains([',', '"', '\n', '\r']) {
         format!("\"{}\"", field.replace('"', "\"\""))
@@ -371,8 +368,8 @@ fn quoted(field: &str) -> String {
     }
 }
 
-/// Reads what [`csv`] and Kafka's tool write: offsets by group. `only` is the group of lines that
-/// name none. The error is the number of a line that is wrong.
+/// Parses the output of [`csv`] or of Kafka's tool into offsets by group. Lines without a group
+/// belong to `only`. The error is the number of the first invalid line.
 fn parse_csv(text: &str, only: Option<&str>) -> Result<BTreeMap<String, Offsets>, usize> {
     let mut found: BTreeMap<String, Offsets> = BTreeMap::new();
     for (line, number) in text.lines().zip(1..) {
@@ -402,10 +399,10 @@ fn unquoted(field: &str) -> String {
     }
 }
 
-/// Reads `PnDTnHnMn.nS` as ms: days, hours, minutes, seconds, each of which may be missing.
-/// Source: ISO 8601, as far as Java's `Duration` goes.
+/// Parses the ISO 8601 subset of Java's `Duration`, `PnDTnHnMn.nS`, into milliseconds. Each part is
+/// optional.
 fn duration_ms(text: &str) -> Result<i64, String> {
-    let refuse = || format!("'{text}' is not a duration, like P7D, PT1H30M, PT10.5S");
+    let refuse = || format!("'{text}' is not a duration such as P7D, PT1H30M or PT10.5S");
     let upper = text.to_ascii_uppercase();
     let rest = upper.strip_prefix('P').ok_or_else(refuse)?;
     let (days, time) = rest.split_once('T').unwrap_or((rest, ""));
@@ -417,11 +414,11 @@ fn duration_ms(text: &str) -> Result<i64, String> {
         [(days, &[('D', 86_400_000)][..]), (time, &[('H', 3_600_000), ('M', 60_000), ('S', 1_000)])]
     {
         let mut rest = part;
-        for (message, factor) in units {
-            if let Some((number, behind)) = rest.split_once(*message) {
-                let part = scaled(number, *factor, *message == 'S').ok_or_else(refuse)?;
+        for (unit, factor) in units {
+            if let Some((number, after)) = rest.split_once(*unit) {
+                let part = scaled(number, *factor, *unit == 'S').ok_or_else(refuse)?;
                 ms = ms.checked_add(part).ok_or_else(refuse)?;
-                rest = behind;
+                rest = after;
             }
         }
         if !rest.is_empty() {
@@ -431,7 +428,8 @@ fn duration_ms(text: &str) -> Result<i64, String> {
     Ok(ms)
 }
 
-/// A number times `factor`; only seconds have a fraction, of which ms count.
+/// Multiplies a decimal number by `factor`. Only seconds may have a fraction, which is truncated to
+/// milliseconds.
 fn scaled(number: &str, factor: i64, may_have_fraction: bool) -> Option<i64> {
     let (whole, fraction) = match number.split_once('.') {
         Some((whole, fraction)) if may_have_fraction => (whole, fraction),
@@ -448,7 +446,9 @@ fn scaled(number: &str, factor: i64, may_have_fraction: bool) -> Option<i64> {
 
 fn datetime_ms(text: &str) -> Result<i64, String> {
     parse_timestamp(text).ok_or_else(|| {
-        format!("'{text}' is not a time, like 2026-01-31T12:00:00.000 or 2026-01-31T12:00:00+02:00")
+        format!(
+            "'{text}' is not a time such as 2026-01-31T12:00:00.000 or 2026-01-31T12:00:00+02:00"
+        )
     })
 }
 

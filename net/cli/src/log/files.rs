@@ -1,4 +1,4 @@
-//! Which folders and segments a path means.
+//! Resolves a path to partition directories and their segments.
 
 use std::path::{Path, PathBuf};
 
@@ -7,26 +7,26 @@ use millrace_engine::wal::is_wal_name;
 
 use crate::error::CliError;
 
-/// A partition's folder.
+/// A partition directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Directory {
     pub(super) path: PathBuf,
-    /// The topic, as far as the folder's name tells.
+    /// The topic, taken from the directory name.
     pub(super) topic: String,
-    /// The partition, 0 where the name does not tell.
+    /// The partition index, or 0 if the directory name has none.
     pub(super) partition: i32,
-    /// Its segments' `.log` files, ascending.
+    /// The `.log` files of the segments, in ascending order.
     pub(super) segments: Vec<PathBuf>,
 }
 
 impl Directory {
-    /// What the name of the folder around a file says.
+    /// Returns the directory that contains `file`, with that file as its only segment.
     pub(super) fn of(file: &Path) -> Self {
         let path = file.parent().unwrap_or(Path::new("."));
         Self::named(path, vec![file.to_path_buf()])
     }
 
-    /// A write-ahead log of the log dir that it lies in.
+    /// Returns a write-ahead log in the enclosing log directory, if there is one.
     pub(super) fn wal(&self) -> Option<PathBuf> {
         let log_dir = self.path.join("..").canonicalize().ok()?;
         let mut paths = entries(&log_dir).ok()?.into_iter();
@@ -42,7 +42,7 @@ impl Directory {
     }
 }
 
-/// The partitions' folders that a path means: a segment's, its own, or those in it.
+/// Returns the partition directories for a segment file, a partition directory or a data directory.
 pub(super) fn directories(path: &Path) -> Result<Vec<Directory>, CliError> {
     if path.is_file() {
         return Ok(vec![Directory::of(path)]);
@@ -61,8 +61,8 @@ pub(super) fn directories(path: &Path) -> Result<Vec<Directory>, CliError> {
         }
     }
     if found.is_empty() {
-        return Err(CliError::refused(format!("{}: no segments", path.display()))
-            .hint("name a .log file, a partition's folder, or a data folder (log.dirs)"));
+        return Err(CliError::refused(format!("{}: no segments were found", path.display()))
+            .hint("give a .log file, a partition directory or a data directory (log.dirs)"));
     }
     Ok(found)
 }

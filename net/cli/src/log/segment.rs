@@ -1,4 +1,4 @@
-//! Walks a segment's file batch by batch, one in memory at a time.
+//! Reads a segment file batch by batch, with one batch in memory at a time.
 
 use std::fs::File;
 use std::io::{self, BufReader, Read, Seek, SeekFrom};
@@ -14,49 +14,49 @@ use millrace_engine::segment::parse_file_name;
 
 use crate::error::CliError;
 
-/// Bytes read at once.
+/// Each read requests this many bytes.
 const READ_BYTES: usize = 1 << 20;
-/// Bytes that are searched at once behind damage; a larger batch is not found.
+/// After a corrupt range, the next batch is searched for in windows of this size. A larger batch is
+/// not found.
 const SEARCH_BYTES: u64 = 32 << 20;
 
-/// See the file's head.
 #[derive(Debug)]
 pub(super) struct SegmentReader {
     file: BufReader<File>,
     path: PathBuf,
-    /// Length of the file.
+    /// The length of the file.
     pub(super) bytes: u64,
-    /// Where the next batch starts.
+    /// The byte position of the next batch.
     pub(super) position: u64,
     batch: Vec<u8>,
-    /// The offset in its name.
+    /// The base offset in the file name.
     base: Offset,
 }
 
-/// What stands next in a segment.
+/// The next item in a segment.
 #[derive(Debug)]
 pub(super) enum Step<'a> {
     /// A whole batch.
     Batch {
-        /// Where it starts, bytes.
+        /// The byte position of the batch.
         at: u64,
-        /// Its CRC is not checked.
+        /// The batch, whose CRC has not been checked.
         view: BatchView<'a>,
     },
-    /// The end, or zeros up to it.
+    /// The end of the file, or only zeros up to it.
     End,
-    /// Something that is not a batch, and what follows it.
+    /// Bytes that are not a valid batch.
     Damage {
-        /// Where, bytes.
+        /// The byte position of the corrupt range.
         at: u64,
-        /// What.
+        /// A description of the problem.
         what: String,
-        /// Records that the header there tells of, if it is one.
+        /// The record count in the batch header at this position, if there is one.
         records: u64,
     },
 }
 
-/// The offset in a segment's name, 0 without one.
+/// Returns the base offset in a segment's file name, or 0 if it has none.
 pub(super) fn base_of(path: &Path) -> i64 {
     let name = path.file_name().and_then(|name| name.to_str()).and_then(parse_file_name);
     name.map_or(0, |(offset, _)| offset.0)
@@ -78,7 +78,8 @@ impl SegmentReader {
         })
     }
 
-    /// Goes on at the next right batch behind damage at byte `at`; false if there is none.
+    /// Seeks to the next valid batch after the corruption at byte `at`. Returns false if there is
+    /// none.
     pub(super) fn pass(&mut self, at: u64) -> Result<bool, CliError> {
         let mut from = at + 1;
         while from < self.bytes {
@@ -107,7 +108,7 @@ impl SegmentReader {
             .map_err(|error| CliError::refused(format!("{}: {error}", self.path.display())))
     }
 
-    /// The next batch. After damage the walk is over, or goes on behind it ([`Self::pass`]).
+    /// Reads the next batch. After [`Step::Damage`], the caller must stop or call [`Self::pass`].
     pub(super) fn next(&mut self) -> Result<Step<'_>, CliError> {
         let at = self.position;
         let left = self.bytes.saturating_sub(at);
@@ -115,10 +116,10 @@ impl SegmentReader {
         self.batch.clear();
         self.fill(wanted)?;
         if let Ok(header) = stored_header(&self.batch) {
-            // A length that reaches beyond the file takes no memory beyond it.
+            // A length beyond the end of the file must not cause a larger allocation.
             let total = left.min(header.bytes_total() as u64);
             self.fill(total.saturating_sub(wanted))?;
-            // A message of an old format may be shorter than a batch's header.
+            // A message in an old format may be shorter than a batch header.
             wanted = self.batch.len() as u64;
             if total < wanted {
                 self.batch.truncate(usize::try_from(total).unwrap_or(0));
@@ -134,10 +135,10 @@ impl SegmentReader {
             None | Some(BatchEnd::Clean) => return Ok(Step::End),
             Some(BatchEnd::Blank { .. }) => return self.blank(at),
             Some(BatchEnd::Torn { batch_bytes: Some(bytes), .. }) => {
-                format!("a batch of {bytes} bytes, of which {left} are there")
+                format!("truncated batch: {left} of {bytes} bytes are present")
             }
             Some(BatchEnd::Torn { batch_bytes: None, .. }) => {
-                format!("{left} bytes, less than a batch's header")
+                format!("truncated batch: {left} bytes are less than a batch header")
             }
             Some(BatchEnd::Corrupt { error, .. }) => format!("not a batch: {error}"),
         };
@@ -145,7 +146,7 @@ impl SegmentReader {
         Ok(Step::Damage { at, what, records: u64::try_from(records).unwrap_or(0) })
     }
 
-    /// The batch that was read, once more, for the caller to keep.
+    /// Parses the batch in the buffer again, to return a view that borrows from it.
     fn whole(&self, at: u64) -> Step<'_> {
         BatchIter::new(&self.batch).next().map_or(Step::End, |view| Step::Batch { at, view })
     }
@@ -156,7 +157,7 @@ impl SegmentReader {
         read.map(drop).map_err(|error| CliError::refused(format!("{path}: {error}")))
     }
 
-    /// Zeros are reserved space if nothing but zeros follows.
+    /// Checks a run of zeros. It is preallocated space if it extends to the end of the file.
     fn blank(&mut self, at: u64) -> Result<Step<'_>, CliError> {
         loop {
             self.batch.clear();
@@ -165,7 +166,7 @@ impl SegmentReader {
                 return Ok(Step::End);
             }
             if self.batch.iter().any(|byte| *byte != 0) {
-                let what = "zeros, and data behind them".to_owned();
+                let what = "a run of zeros is followed by data".to_owned();
                 return Ok(Step::Damage { at, what, records: 0 });
             }
         }

@@ -1,9 +1,9 @@
-//! Whether a partition's files agree with themselves and with each other.
+//! Checks that a partition's files are valid and consistent with each other.
 //!
-//! What must hold, and is checked: batches follow each other, with rising offsets, right CRCs and
-//! the records that they declare; an offset index's entry leads to a batch at or before its offset;
-//! no record up to a time index's entry is later than it says; snapshots have their CRC;
-//! checkpoints and `partition.metadata` are what their formats say.
+//! Batches must be contiguous in the file, with increasing offsets, valid CRCs and the declared
+//! records. An offset index entry must point to a batch at or before its offset. No record up to a
+//! time index entry may have a later timestamp than the entry. Snapshots must have valid CRCs, and
+//! checkpoints and `partition.metadata` must parse.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -22,13 +22,13 @@ use crate::consume::UNPACKED_BYTES_MAX;
 use crate::error::CliError;
 use crate::output::grouped;
 
-/// Problems told of one folder; a log that is garbage throughout needs no more.
+/// At most this many problems are reported for one directory.
 const PROBLEMS_MAX: usize = 100;
-/// Bytes of an entry of an offset index and of a time index. Source: `engine/src/index.rs`.
+/// These are the entry sizes of the offset index and the time index, as in `engine/src/index.rs`.
 const OFFSET_ENTRY_BYTES: usize = 8;
 const TIME_ENTRY_BYTES: usize = 12;
 
-/// What was found in a folder.
+/// The result of checking one partition directory.
 #[derive(Debug, Default)]
 pub(super) struct Report {
     name: String,
@@ -38,31 +38,31 @@ pub(super) struct Report {
     bytes: u64,
     first_offset: Option<i64>,
     next_offset: i64,
-    /// Each in a line.
+    /// One line of text for each problem.
     pub(super) problems: Vec<String>,
     pub(super) outlook: Outlook,
-    /// What was no right batch, and no right one has followed yet.
+    /// The invalid range that no valid batch has followed yet.
     tail: Option<Tail>,
 }
 
-/// Bytes at the end of what was read that are no right batch.
+/// Invalid bytes at the end of what has been read.
 #[derive(Clone, Copy, Debug)]
 struct Tail {
     bytes: u64,
-    /// Records that headers among them tell of.
+    /// The number of records that batch headers in those bytes declare.
     records: u64,
 }
 
-/// What becomes of damaged segments where a broker starts on them.
+/// What a broker would do with the corrupt segments at startup.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Outlook {
-    /// Bytes at the end of a log that are no whole batch: a start cuts them.
+    /// The size of the incomplete batches at the ends of logs, which startup truncates.
     torn_bytes: u64,
-    /// Records that a header among them tells of.
+    /// The number of records that batch headers in those bytes declare.
     torn_records: u64,
-    /// Places within logs that cannot be read, and have records behind them.
+    /// The number of corrupt ranges that are followed by valid records.
     holes: u64,
-    /// Records behind those.
+    /// The number of records after those ranges.
     behind: u64,
 }
 
@@ -74,38 +74,39 @@ impl Outlook {
         self.behind += other.behind;
     }
 
-    /// What to do, with all that is lost by it.
+    /// Returns advice that states what a broker would lose at startup.
     pub(super) fn advice(&self) -> String {
         let mut advice = Vec::new();
         if self.holes > 0 {
             advice.push(format!(
-                "{} records lie behind damage: copy the folder before anything is started on it. Millrace \
-                 goes on behind the damage; Apache Kafka, after a crash, cuts all that follows it",
+                "{} records follow a corrupt range: copy the directory before starting any \
+                 broker on it. Millrace keeps those records; Apache Kafka truncates them when \
+                 it recovers from a crash",
                 grouped(self.behind)
             ));
         }
         if self.torn_bytes > 0 {
             let records = match self.torn_records {
-                0 => "with no record that could be read".to_owned(),
-                1 => "with 1 record that was not written as a whole".to_owned(),
+                0 => "with no readable record".to_owned(),
+                1 => "with 1 incompletely written record".to_owned(),
                 count => {
-                    format!("with {} records that were not written as a whole", grouped(count))
+                    format!("with {} incompletely written records", grouped(count))
                 }
             };
             advice.push(format!(
-                "after a crash a broker that starts on it cuts {} bytes at the end, {records}",
+                "a broker that recovers from a crash truncates {} bytes at the end, {records}",
                 grouped(self.torn_bytes)
             ));
         }
         if advice.is_empty() {
-            return "no record is lost by a start: a broker builds indexes and snapshots anew"
+            return "no record will be lost: the broker rebuilds indexes and snapshots at startup"
                 .to_owned();
         }
         advice.join("; ")
     }
 }
 
-/// A batch's place.
+/// The offsets and the maximum timestamp of a batch.
 #[derive(Clone, Copy, Debug)]
 struct Place {
     base_offset: i64,
@@ -120,7 +121,7 @@ impl Report {
         }
     }
 
-    /// Counts what lies behind damage.
+    /// Counts corrupt ranges and the records after them.
     fn note(&mut self, view: &BatchView<'_>, bytes: u64) {
         let records = u64::try_from(view.header.record_count).unwrap_or(0);
         if !view.is_crc_right() {
@@ -134,10 +135,10 @@ impl Report {
         }
     }
 
-    /// For people.
+    /// Returns the one-line summary.
     pub(super) fn headline(&self) -> String {
         let verdict = match self.problems.len() {
-            0 => "whole".to_owned(),
+            0 => "OK".to_owned(),
             1 => "1 PROBLEM".to_owned(),
             count => format!("{count} PROBLEMS"),
         };
@@ -153,7 +154,7 @@ impl Report {
         )
     }
 
-    /// For programs.
+    /// Returns the report for `--json`.
     pub(super) fn json(&self) -> Value {
         json!({
             "folder": self.name,
@@ -172,7 +173,7 @@ impl Report {
     }
 }
 
-/// Checks one partition's folder.
+/// Checks one partition directory.
 pub(super) fn directory(directory: &Directory) -> Result<Report, CliError> {
     let name = directory.path.display().to_string();
     let mut report = Report { name, segments: directory.segments.len(), ..Report::default() };
@@ -181,7 +182,7 @@ pub(super) fn directory(directory: &Directory) -> Result<Report, CliError> {
         offset_index(&mut report, path, &places);
         time_index(&mut report, path, &places);
     }
-    // Nothing follows: it may be a torn write.
+    // No valid batch follows, so this may be a torn write.
     if let Some(tail) = report.tail.take() {
         report.outlook.torn_bytes += tail.bytes;
         report.outlook.torn_records += tail.records;
@@ -190,7 +191,7 @@ pub(super) fn directory(directory: &Directory) -> Result<Report, CliError> {
     Ok(report)
 }
 
-/// Checks a segment's batches and gives their places by position.
+/// Checks a segment's batches and returns them by byte position.
 fn segment(report: &mut Report, path: &Path) -> Result<BTreeMap<u64, Place>, CliError> {
     let mut reader = SegmentReader::open(path)?;
     let mut places = BTreeMap::new();
@@ -199,7 +200,7 @@ fn segment(report: &mut Report, path: &Path) -> Result<BTreeMap<u64, Place>, Cli
         let next = report.next_offset;
         report.problem(
             path.display(),
-            format_args!("begins below {next}, where the one before ends"),
+            format_args!("the segment starts below offset {next}, where the previous one ends"),
         );
     }
     report.next_offset = report.next_offset.max(base);
@@ -238,16 +239,17 @@ fn batch(report: &mut Report, place: &str, view: &BatchView<'_>) {
     report.first_offset = report.first_offset.or(Some(header.base_offset.0));
     if header.base_offset.0 < report.next_offset {
         let (base, next) = (header.base_offset, report.next_offset);
-        report.problem(place, format_args!("base offset {base} is below {next}, which is due"));
+        report
+            .problem(place, format_args!("base offset {base} is below the expected offset {next}"));
     }
     if header.last_offset_delta < 0 {
         let delta = header.last_offset_delta;
-        report.problem(place, format_args!("last offset delta {delta}"));
+        report.problem(place, format_args!("the last offset delta is negative: {delta}"));
     }
     report.next_offset = report.next_offset.max(header.next_offset().0);
     if !view.is_crc_right() {
         let (stored, computed) = (header.crc, view.crc_computed());
-        let what = format_args!("CRC {stored:#010x} is stored, {computed:#010x} is right");
+        let what = format_args!("CRC mismatch: stored {stored:#010x}, computed {computed:#010x}");
         report.problem(place, what);
         return;
     }
@@ -261,7 +263,8 @@ fn batch(report: &mut Report, place: &str, view: &BatchView<'_>) {
     }
 }
 
-/// A file beside a segment; nothing if it is not there, which is no damage: it is built anew.
+/// Reads an index file of a segment. A missing file is not a problem, because the broker rebuilds
+/// it.
 fn beside(report: &mut Report, log: &Path, suffix: &str) -> Option<(String, Vec<u8>)> {
     let path = log.with_extension(suffix.trim_start_matches('.'));
     match std::fs::read(&path) {
@@ -274,10 +277,17 @@ fn beside(report: &mut Report, log: &Path, suffix: &str) -> Option<(String, Vec<
     }
 }
 
-/// Cuts the zeros that reserve space behind an index's entries, and complains of half entries.
+/// Splits an index into entries, without the preallocated zeros at its end. Reports a partial
+/// entry.
 fn entries<'b>(report: &mut Report, name: &str, bytes: &'b [u8], size: usize) -> Vec<&'b [u8]> {
     if !bytes.len().is_multiple_of(size) {
-        report.problem(name, format_args!("{} bytes are no whole entries of {size}", bytes.len()));
+        report.problem(
+            name,
+            format_args!(
+                "the size of {} bytes is not a multiple of the entry size {size}",
+                bytes.len()
+            ),
+        );
     }
     let mut entries: Vec<&[u8]> = bytes.chunks_exact(size).collect();
     while entries.len() > 1 && entries.last().is_some_and(|it| it.iter().all(|byte| *byte == 0)) {
@@ -301,7 +311,7 @@ fn offset_index(report: &mut Report, log: &Path, places: &BTreeMap<u64, Place>) 
         }
         let place = format!("{name} entry {index}");
         if (relative, position) <= before || relative <= before.0 || position <= before.1 {
-            report.problem(&place, "does not grow");
+            report.problem(&place, "the entry is out of order");
         }
         before = (relative, position);
         let offset = base + relative;
@@ -309,7 +319,10 @@ fn offset_index(report: &mut Report, log: &Path, places: &BTreeMap<u64, Place>) 
             Some(batch) if batch.base_offset <= offset => {}
             Some(batch) => report.problem(
                 &place,
-                format_args!("offset {offset} leads to a batch at {}", batch.base_offset),
+                format_args!(
+                    "offset {offset} points to a batch that starts at offset {}",
+                    batch.base_offset
+                ),
             ),
             None => report.problem(&place, format_args!("no batch starts at byte {position}")),
         }
@@ -329,7 +342,7 @@ fn time_index(report: &mut Report, log: &Path, places: &BTreeMap<u64, Place>) {
         }
         let place = format!("{name} entry {index}");
         if timestamp < before.0 || relative < before.1 {
-            report.problem(&place, "does not grow");
+            report.problem(&place, "the entry is out of order");
         }
         before = (timestamp, relative);
         let offset = base + relative;
@@ -337,7 +350,10 @@ fn time_index(report: &mut Report, log: &Path, places: &BTreeMap<u64, Place>) {
             latest = latest.max(batch.max_timestamp);
         }
         if latest > timestamp {
-            let what = format!("says {timestamp} up to offset {offset}; {latest} is there");
+            let what = format!(
+                "the entry has timestamp {timestamp} for offset {offset}, but a record up to it has \
+             {latest}"
+            );
             report.problem(&place, what);
         }
     }

@@ -1,7 +1,7 @@
-//! The records of one request, and which lines they were.
+//! A record batch, with the input line number of each record.
 //!
-//! A batch is built once and sent as often as it takes. What stands in its header about the
-//! producer is written at each sending, for a batch moves up when one before it is refused.
+//! A batch is built once and may be sent several times. Its producer id and sequence number are
+//! written at each send, because the sequence number changes if an earlier batch is rejected.
 
 use std::time::Instant;
 
@@ -14,37 +14,35 @@ use millrace_engine::{
 
 use crate::error::CliError;
 
-/// Records that gather.
+/// A batch that is still accepting records.
 #[derive(Debug)]
 pub(super) struct Gathering {
     builder: BatchBuilder,
     lines: Vec<u64>,
-    /// Since when the first one waits.
+    /// When the first record was added.
     pub(super) since: Instant,
 }
 
-/// See the file's head.
+/// A finished batch.
 #[derive(Debug)]
 pub(super) struct Batch {
     bytes: Bytes,
-    /// Each record's line, from 1.
+    /// The line number of each record, starting at 1.
     pub(super) lines: Vec<u64>,
-    /// Since when its oldest record waits.
+    /// When the first record was added.
     pub(super) since: Instant,
-    /// As what it was sent; none if the broker certainly does not have it.
+    /// The producer id and sequence number with which it was sent, or `None` if the broker cannot
+    /// have it.
     pub(super) stamp: Option<ProducerStamp>,
 }
 
 impl Gathering {
-    /// Nothing yet.
     pub(super) fn new(codec: Codec, since: Instant) -> Self {
         let spec = BatchSpec { codec, ..BatchSpec::default() };
         Self { builder: BatchBuilder::new(spec), lines: Vec::new(), since }
     }
 
-    /// Adds the record of a line.
-    ///
-    /// - `at_ms`: its time, ms since 1970.
+    /// Adds the record of a line, with the timestamp `at_ms`.
     pub(super) fn add(
         &mut self,
         line: u64,
@@ -56,17 +54,17 @@ impl Gathering {
         self.lines.push(line);
     }
 
-    /// Bytes so far, not packed.
+    /// Returns the uncompressed size so far.
     pub(super) const fn bytes(&self) -> usize {
         self.builder.bytes_plain()
     }
 
-    /// The line of its first record.
+    /// Returns the line number of the first record.
     pub(super) fn first_line(&self) -> Option<u64> {
         self.lines.first().copied()
     }
 
-    /// Makes it a batch.
+    /// Finishes and compresses the batch.
     pub(super) fn seal(self) -> Result<Batch, CliError> {
         let bytes = self
             .builder
@@ -77,17 +75,17 @@ impl Gathering {
 }
 
 impl Batch {
-    /// Its length as it is sent.
+    /// Returns the size on the wire.
     pub(super) fn bytes(&self) -> usize {
         self.bytes.len()
     }
 
-    /// How many records it has.
     pub(super) fn records(&self) -> u64 {
         self.lines.len() as u64
     }
 
-    /// The batch with its producer in the header, if it has one.
+    /// Returns the bytes to send, with the producer id and sequence number in the header if there
+    /// are any.
     pub(super) fn stamped(&self) -> Bytes {
         let Some(stamp) = self.stamp.filter(|stamp| stamp.id.is_some()) else {
             return self.bytes.clone();
@@ -103,7 +101,7 @@ impl Batch {
         bytes.into()
     }
 
-    /// Bytes of each record's key and value.
+    /// Returns the combined key and value size of each record.
     pub(super) fn sizes(&self) -> Vec<usize> {
         let mut sizes = Vec::new();
         self.each(|_, record| {
@@ -112,7 +110,8 @@ impl Batch {
         sizes
     }
 
-    /// A batch of those records that `keep` says yes to, by their index; none without any.
+    /// Builds a batch of the records whose index satisfies `keep`. Returns `None` if there are
+    /// none.
     pub(super) fn part(&self, keep: impl Fn(usize) -> bool) -> Result<Option<Self>, CliError> {
         let codec = self.view().header.codec().unwrap_or(Codec::None);
         let mut part = Gathering::new(codec, self.since);
@@ -128,13 +127,13 @@ impl Batch {
     }
 
     fn view(&self) -> BatchView<'_> {
-        BatchView::first(&self.bytes).expect("built here")
+        BatchView::first(&self.bytes).expect("this process built the batch")
     }
 
     fn each(&self, mut see: impl FnMut(usize, millrace_engine::Record<'_>)) {
-        let open = OpenBatch::open(&self.view(), usize::MAX).expect("packed here");
+        let open = OpenBatch::open(&self.view(), usize::MAX).expect("this process built the batch");
         for (index, record) in open.records().enumerate() {
-            see(index, record.expect("built here").record);
+            see(index, record.expect("this process built the batch").record);
         }
     }
 }

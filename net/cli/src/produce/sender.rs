@@ -1,17 +1,17 @@
-//! Batches out, acknowledgements in, and again what was not acknowledged, until each record is
-//! stored once and in order, or is known to be refused.
+//! Sends batches and retries them until each record is stored once and in order, or is rejected.
 //!
 //! ```text
-//!  lines ─▶ gathering ─▶ waiting ─▶ under way ─▶ acknowledged
+//!  lines ─▶ gathering ─▶ waiting ─▶ in flight ─▶ acknowledged
 //!                           ▲           │
-//!                           └─ recover ◀┘ refused, or the connection is gone
+//!                           └─ recover ◀┘ error response or lost connection
 //! ```
 //!
-//! As in Kafka's producer, a partition's batches are numbered (KIP-98), and the broker stores a
-//! number once. Where one fails, those behind it are out of sequence, so all that is under way is
-//! waited for before anything is sent again. Up to five batches of a partition may be under way:
-//! that many numbers a broker remembers. Only one is while nothing has been acknowledged since the
-//! partition was last idle: a broker that does not know the producer takes any number for the next.
+//! As in Kafka's idempotent producer, batches carry sequence numbers (KIP-98). When one batch fails,
+//! the later ones are out of sequence, so the sender waits for all responses before it retries.
+//!
+//! A partition may have five batches in flight, because a broker remembers five sequence numbers.
+//! After an idle period it may have only one until that is acknowledged, because a broker that has
+//! forgotten the producer accepts any sequence number.
 
 mod recovery;
 
@@ -36,34 +36,35 @@ use crate::output::warn;
 use millrace_client::Sent;
 use millrace_client::partition_of;
 
-/// How long the broker may take to have a batch, ms. Kafka: request.timeout.ms.
+/// The broker must acknowledge a batch within this time (Kafka's `request.timeout.ms`).
 const TIMEOUT_MS: i32 = 30_000;
-/// How long a topic may take to be made, and a producer's id to be had.
+/// Obtaining a producer id is retried for this long.
 const START_TIME_MAX: Duration = Duration::from_secs(30);
-/// How long a topic that is not there may take to appear: the broker makes it, or does not.
+/// The producer waits this long for the broker to auto-create a missing topic.
 const CREATION_TIME_MAX: Duration = Duration::from_secs(3);
-/// After this time partitions are looked for that were added. Kafka: metadata.max.age.ms.
+/// Metadata is refreshed at this age, to find new partitions (Kafka's `metadata.max.age.ms`).
 const METADATA_AGE_MAX: Duration = Duration::from_mins(5);
-/// The last numbers of a producer that a broker remembers. Source: KIP-98.
-const NUMBERED_MAX: usize = 5;
-/// The largest batch, bytes, whatever was asked for.
+/// A broker remembers the sequence numbers of this many batches per producer and partition
+/// (KIP-98).
+const SEQUENCES_MAX: usize = 5;
+/// This caps `--batch-bytes`.
 const BATCH_BYTES_MAX: usize = 100 << 20;
-/// A record's own bytes beside its key, value and headers, at most.
+/// A record needs at most this many bytes besides its key, value and headers.
 const RECORD_OVERHEAD_BYTES: usize = 40;
 #[derive(Debug)]
 struct Partition {
     index: i32,
     leader: i32,
     gathering: Option<Gathering>,
-    /// To be sent, the oldest in front.
+    /// The batches to send, oldest first.
     waiting: VecDeque<Batch>,
     in_flight: usize,
     is_acknowledging: bool,
-    /// As what the next new batch is sent.
+    /// The producer id and sequence number of the next new batch.
     next: ProducerStamp,
 }
 
-/// A batch that was sent, or should have been.
+/// A batch in flight, or one whose send failed.
 #[derive(Debug)]
 struct Flight {
     place: usize,
@@ -77,33 +78,32 @@ struct Flight {
 struct Returned {
     batch: Batch,
     why: CliError,
-    /// Records that the broker named as the reason, by their index.
+    /// The indexes of the records that the broker reported as invalid.
     named: Vec<usize>,
 }
 
-/// What became of the lines.
+/// The counts for the final summary.
 #[derive(Debug, Default)]
 pub(super) struct Tally {
-    /// Acknowledged; with `--acks 0`, sent.
+    /// The number of records acknowledged, or sent with `--acks 0`.
     pub(super) records: u64,
     pub(super) batches: u64,
     pub(super) bytes: u64,
-    /// Refused alone, for good.
+    /// The number of lines that were permanently rejected.
     pub(super) refused: u64,
-    /// The first of them.
+    /// The error of the first rejected line.
     pub(super) first_refusal: Option<String>,
 }
 
-/// See the file's head.
 #[derive(Debug)]
 pub(super) struct Sender<'a> {
     options: &'a Produce,
     headers: Vec<Header<'a>>,
     cluster: Cluster,
     topic_id: Uuid,
-    looked_at: Instant,
+    refreshed_at: Instant,
     partitions: Vec<Partition>,
-    /// Where the next lines without keys go.
+    /// The partition for the next lines without a key.
     round: usize,
     flights: VecDeque<Flight>,
     returned: BTreeMap<usize, Vec<Returned>>,
@@ -113,7 +113,7 @@ pub(super) struct Sender<'a> {
 }
 
 impl<'a> Sender<'a> {
-    /// Finds the topic, or has it made where the broker makes topics by itself.
+    /// Looks up the topic, which the broker may auto-create, and obtains a producer id.
     pub(super) fn new(options: &'a Produce, mut cluster: Cluster) -> Result<Self, CliError> {
         let topic = existing_or_new(&mut cluster, &options.topic)?;
         let mut sender = Self {
@@ -125,7 +125,7 @@ impl<'a> Sender<'a> {
                 .collect(),
             cluster,
             topic_id: topic.topic_id,
-            looked_at: Instant::now(),
+            refreshed_at: Instant::now(),
             partitions: Vec::new(),
             round: 0,
             flights: VecDeque::new(),
@@ -142,27 +142,30 @@ impl<'a> Sender<'a> {
             let (name, count) = (&options.topic, topic.partitions.len());
             let wanted = options.partition.unwrap_or_default();
             return Err(CliError::usage(format!("topic {name} has no partition {wanted}"))
-                .hint(format!("it has 0 to {}", count.saturating_sub(1))));
+                .hint(format!("its partitions are 0 to {}", count.saturating_sub(1))));
         }
         Ok(sender)
     }
 
-    /// An id for this producer. A broker without such ids is told of, for what is sent twice is
-    /// stored twice there; with `--idempotent` it is refused.
+    /// Obtains a producer id. If the broker provides none, retries may create duplicates: that is a
+    /// warning, or an error with `--idempotent`.
     fn first_id(&mut self) -> Result<ProducerStamp, CliError> {
         match persist(START_TIME_MAX, || new_id(&mut self.cluster)) {
-            Err(error) if !self.options.idempotent && !error.is_passing() => {
-                warn(&format!("{}; after a failure some lines may be stored twice", error.what()));
+            Err(error) if !self.options.idempotent && !error.is_retriable() => {
+                warn(&format!(
+                    "{}; idempotence is off, so a retry may store some lines twice",
+                    error.what()
+                ));
                 Ok(ProducerStamp::default())
             }
             done => done,
         }
     }
 
-    /// Takes over leaders, and partitions that were added.
+    /// Updates the leaders and adds new partitions.
     fn learn(&mut self, topic: &MetadataResponseTopic) {
         self.topic_id = topic.topic_id;
-        self.looked_at = Instant::now();
+        self.refreshed_at = Instant::now();
         let mut found: Vec<_> = topic.partitions.iter().collect();
         found.sort_by_key(|it| it.partition_index);
         for it in found {
@@ -183,9 +186,7 @@ impl<'a> Sender<'a> {
         }
     }
 
-    /// Takes the record of a line.
-    ///
-    /// - `at_ms`: its time, ms since 1970.
+    /// Adds the record of a line, with the timestamp `at_ms`, to its partition's batch.
     pub(super) fn gather(
         &mut self,
         line: u64,
@@ -199,8 +200,8 @@ impl<'a> Sender<'a> {
             self.headers.iter().map(|it| it.key.len() + it.value.map_or(0, <[u8]>::len) + 10).sum();
         let own: usize = [key, value].iter().flatten().map(|part| part.len()).sum();
         let bytes = own + headers + RECORD_OVERHEAD_BYTES;
-        // A line that makes the batch too large begins one of its own: it may be refused, and
-        // those before it shall not be refused with it.
+        // A line that would overfill the batch starts a new one, so that its rejection does not
+        // affect the lines before it.
         let is_full = |gathering: &Gathering| gathering.bytes() + bytes > batch_bytes;
         if self.partitions[place].gathering.as_ref().is_some_and(is_full) {
             self.seal(place)?;
@@ -224,14 +225,14 @@ impl<'a> Sender<'a> {
         Ok(())
     }
 
-    /// When the next batch has waited long enough for more lines.
+    /// Returns the time at which the next batch has lingered long enough.
     pub(super) fn due(&self) -> Option<Instant> {
         let since = self.partitions.iter().filter_map(|it| Some(it.gathering.as_ref()?.since));
         Some(since.min()? + Duration::from_millis(self.options.linger))
     }
 
-    /// Sends what has waited long enough and may go, and waits for answers while more is ready
-    /// than may be under way.
+    /// Sends the batches that have lingered long enough. Waits for responses while the in-flight
+    /// limit holds any back.
     pub(super) fn send_due(&mut self) -> Result<(), CliError> {
         let now = Instant::now();
         let linger = Duration::from_millis(self.options.linger);
@@ -248,9 +249,9 @@ impl<'a> Sender<'a> {
         while self.partitions.iter().any(|it| !it.waiting.is_empty()) {
             self.advance()?;
         }
-        if self.looked_at.elapsed() > METADATA_AGE_MAX && !self.is_awaiting() {
-            self.looked_at = Instant::now();
-            // If it fails, the next batch tells why.
+        if self.refreshed_at.elapsed() > METADATA_AGE_MAX && !self.is_awaiting() {
+            self.refreshed_at = Instant::now();
+            // If the refresh fails, the next batch reports the error.
             if let Ok(topic) = self.cluster.topic(&self.options.topic, true) {
                 self.learn(&topic);
             }
@@ -258,7 +259,7 @@ impl<'a> Sender<'a> {
         Ok(())
     }
 
-    /// Sends all that is left and waits until it is settled.
+    /// Sends all remaining batches and waits until each is acknowledged or rejected.
     pub(super) fn finish(&mut self) -> Result<(), CliError> {
         self.send_gathered(|_| true)?;
         while self.is_awaiting() {
@@ -267,12 +268,12 @@ impl<'a> Sender<'a> {
         Ok(())
     }
 
-    /// True if an answer is to come.
+    /// Whether a response or a retry is outstanding.
     pub(super) fn is_awaiting(&self) -> bool {
         !(self.flights.is_empty() && self.returned.is_empty())
     }
 
-    /// Waits for the oldest answer, looks after what was not acknowledged and sends what may go.
+    /// Waits for the oldest response, handles failures, and sends what the in-flight limit allows.
     pub(super) fn advance(&mut self) -> Result<(), CliError> {
         self.receive();
         if !self.returned.is_empty() {
@@ -292,8 +293,8 @@ impl<'a> Sender<'a> {
 
     fn may_send(&self, place: usize) -> bool {
         let it = &self.partitions[place];
-        let is_numbered = it.next.id.is_some();
-        let in_flight_max = if is_numbered && it.is_acknowledging { NUMBERED_MAX } else { 1 };
+        let is_idempotent = it.next.id.is_some();
+        let in_flight_max = if is_idempotent && it.is_acknowledging { SEQUENCES_MAX } else { 1 };
         let at_leader = self.flights.iter().filter(|flight| flight.node == it.leader).count();
         !it.waiting.is_empty()
             && it.in_flight < in_flight_max
@@ -305,7 +306,7 @@ impl<'a> Sender<'a> {
         let Some(mut batch) = partition.waiting.pop_front() else { return };
         if batch.stamp.is_none() {
             batch.stamp = Some(partition.next);
-            partition.next = behind(partition.next, &batch);
+            partition.next = next_stamp(partition.next, &batch);
         }
         partition.in_flight += 1;
         let (index, node) = (partition.index, partition.leader);
@@ -338,7 +339,7 @@ impl<'a> Sender<'a> {
         self.outage.end();
     }
 
-    /// Takes the oldest answer.
+    /// Receives the oldest response.
     fn receive(&mut self) {
         let Some(Flight { place, node, sent, batch }) = self.flights.pop_front() else { return };
         let response = sent.and_then(|sent| {
@@ -356,7 +357,7 @@ impl<'a> Sender<'a> {
         self.returned.entry(place).or_default().push(Returned { batch, why, named });
     }
 
-    /// The first line that is neither stored nor refused.
+    /// Returns the first line that is neither stored nor rejected.
     pub(super) fn first_unsettled(&self) -> Option<u64> {
         let gathering = |it: &Partition| it.gathering.as_ref().and_then(Gathering::first_line);
         let waiting = |it: &Partition| it.waiting.front().and_then(|it| it.lines.first().copied());
@@ -372,22 +373,26 @@ impl Tally {
     }
 }
 
-/// The stamp of the batch behind one. Numbers go round at 2^31. Source: KIP-98.
-fn behind(stamp: ProducerStamp, batch: &Batch) -> ProducerStamp {
+/// Returns the stamp of the batch that follows `batch`. Sequence numbers wrap at 2^31 (KIP-98).
+fn next_stamp(stamp: ProducerStamp, batch: &Batch) -> ProducerStamp {
     let records = i32::try_from(batch.lines.len()).unwrap_or(i32::MAX);
     ProducerStamp { base_sequence: stamp.base_sequence.wrapping_add(records) & i32::MAX, ..stamp }
 }
 
-/// The topic; made by the broker, where it makes topics by itself.
+/// Returns the topic's metadata, and lets the broker auto-create the topic.
 fn existing_or_new(cluster: &mut Cluster, name: &str) -> Result<MetadataResponseTopic, CliError> {
     persist(CREATION_TIME_MAX, || cluster.topic(name, true)).map_err(|error| {
         let is_missing = error.code == Some(ErrorCode::UnknownTopicOrPartition);
-        if is_missing { error.hint("the broker's log says why it is not created") } else { error }
+        if is_missing {
+            error.hint("the broker's log says why the topic was not created automatically")
+        } else {
+            error
+        }
     })
 }
 
 fn new_id(cluster: &mut Cluster) -> Result<ProducerStamp, CliError> {
-    // Over a new connection, if the old one is gone.
+    // This reconnects if the connection was lost.
     cluster.metadata(Some(&[]))?;
     let request = InitProducerIdRequest {
         transactional_id: None,
@@ -396,7 +401,7 @@ fn new_id(cluster: &mut Cluster) -> Result<ProducerStamp, CliError> {
         producer_epoch: -1,
     };
     let response = cluster.bootstrap.call(&request)?;
-    check("a producer's id", response.error_code, None)?;
+    check("cannot obtain a producer id", response.error_code, None)?;
     Ok(ProducerStamp {
         id: ProducerId(response.producer_id),
         epoch: response.producer_epoch,
@@ -404,15 +409,18 @@ fn new_id(cluster: &mut Cluster) -> Result<ProducerStamp, CliError> {
     })
 }
 
-/// What a broker says of the one batch of a request: why it is refused, and the records that are
-/// the reason, if it names them.
+/// Interprets the response for a single batch. An error comes with the indexes of the invalid
+/// records, if the broker lists them.
 fn outcome(place: &str, response: &ProduceResponse) -> Result<(), (CliError, Vec<usize>)> {
     let mut partitions = response.responses.iter().flat_map(|topic| &topic.partition_responses);
     let Some(said) = partitions.next() else {
-        return Err((CliError::refused(format!("{place}: the broker said nothing")), Vec::new()));
+        return Err((
+            CliError::refused(format!("{place}: the broker returned no result")),
+            Vec::new(),
+        ));
     };
     if said.error_code == ErrorCode::DuplicateSequenceNumber.code() {
-        // It has the batch: that is what was wanted.
+        // The broker already has the batch, which counts as success.
         return Ok(());
     }
     let named = said.record_errors.iter().filter_map(|it| usize::try_from(it.batch_index).ok());

@@ -1,28 +1,28 @@
-//! How a text was saved, and what of a line is its record. Everything between the line ends is the
-//! user's and stays as it is, byte by byte.
+//! Detects the input's line endings and splits lines into keys and values. The bytes within a line
+//! are never changed.
 
-/// What stands before and between the lines of an input; its first line tells.
+/// The format of the input, detected from its first line.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Saved {
+pub(super) struct InputFormat {
     line_end: LineEnd,
     /// The first line holds a CR that does not end it.
     has_inner_cr: bool,
 }
 
-/// What ends the lines of an input.
+/// The line ending of the input.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum LineEnd {
     /// The first line ends in LF alone. A CR is an ordinary byte.
     #[default]
     Lf,
-    /// The first line ends in CR LF. A CR before an LF belongs to no line.
+    /// The first line ends in CR LF. A CR before an LF is not part of the line.
     CrLf,
     /// The input is text with CR and without any LF.
     Cr,
 }
 
-/// Forms that are no lines of text, by their first bytes, and what makes lines of them.
-const NO_LINES: [(&[u8], &str, &str); 6] = [
+/// The magic bytes of compressed formats, each with its name and the command that decompresses it.
+const COMPRESSED_FORMATS: [(&[u8], &str, &str); 6] = [
     (b"\x1f\x8b", "gzip", "zcat"),
     (b"\x28\xb5\x2f\xfd", "zstd", "zstdcat"),
     (b"\xfd7zXZ\0", "xz", "xzcat"),
@@ -31,18 +31,21 @@ const NO_LINES: [(&[u8], &str, &str); 6] = [
     (b"PK\x03\x04", "zip", "unzip -p"),
 ];
 
-impl Saved {
-    /// Looks at the first lines of an input. Gives how it was saved, and how many bytes at the
-    /// front are a mark of that and no text; or why these are no lines, and what to do.
-    pub(super) fn look(first: &[u8]) -> Result<(Self, usize), (String, String)> {
-        if let Some((_, name, program)) = NO_LINES.iter().find(|it| first.starts_with(it.0)) {
-            let hint = format!("{program} FILE | millrace produce TOPIC");
-            return Err((format!("the input is packed with {name}, not lines"), hint));
+impl InputFormat {
+    /// Detects the format from the first block, and returns it with the length of the byte order
+    /// mark. The error is a message and a hint for input that is not lines of text.
+    pub(super) fn detect(first: &[u8]) -> Result<(Self, usize), (String, String)> {
+        if let Some((_, name, program)) =
+            COMPRESSED_FORMATS.iter().find(|it| first.starts_with(it.0))
+        {
+            let hint = format!("decompress it first: {program} FILE | millrace produce TOPIC");
+            return Err((format!("the input is compressed with {name}"), hint));
         }
-        // A mark, then a Latin letter or a line end in two bytes.
+        // This matches a byte order mark followed by a Latin-1 character in two bytes.
         if let [0xff, 0xfe, _, 0, ..] | [0xfe, 0xff, 0, _, ..] = first {
-            let hint = "iconv -f UTF-16 -t UTF-8 FILE | millrace produce TOPIC".to_owned();
-            return Err(("the input is UTF-16, whose lines cannot be told apart".to_owned(), hint));
+            let hint = "convert it first: iconv -f UTF-16 -t UTF-8 FILE | millrace produce TOPIC"
+                .to_owned();
+            return Err(("the input is UTF-16, which cannot be split into lines".to_owned(), hint));
         }
         let mark = if first.starts_with(b"\xef\xbb\xbf") { 3 } else { 0 };
         let end = first.iter().position(|byte| *byte == b'\n');
@@ -57,7 +60,7 @@ impl Saved {
         Ok((Self { line_end, has_inner_cr }, mark))
     }
 
-    /// A warning if CR characters may make other records than the user expects.
+    /// Returns a warning if CR characters may produce other records than the user expects.
     pub(super) const fn warning(self) -> Option<&'static str> {
         match (self.line_end, self.has_inner_cr) {
             (LineEnd::Cr, _) => {
@@ -71,7 +74,7 @@ impl Saved {
         }
     }
 
-    /// The lines of a block, without their ends.
+    /// Returns the lines of a block without their line endings.
     pub(super) fn lines(self, block: &[u8]) -> impl Iterator<Item = &[u8]> {
         let end = if self.line_end == LineEnd::Cr { b'\r' } else { b'\n' };
         let is_crlf = self.line_end == LineEnd::CrLf;
@@ -82,7 +85,7 @@ impl Saved {
     }
 }
 
-/// Key and value of a line; no key without the separator.
+/// Splits a line into key and value. A line without the separator has no key.
 pub(super) fn split_key<'l>(line: &'l [u8], separator: &[u8]) -> (Option<&'l [u8]>, &'l [u8]) {
     if separator.is_empty() {
         return (None, line);
@@ -96,7 +99,7 @@ mod tests {
     use super::*;
 
     fn lines(text: &[u8]) -> Vec<&[u8]> {
-        let (saved, mark) = Saved::look(text).expect("lines");
+        let (saved, mark) = InputFormat::detect(text).expect("lines");
         saved.lines(&text[mark..]).collect()
     }
 
@@ -122,7 +125,7 @@ mod tests {
             (b"\xff\xfea\0\n\0", "iconv"),
             (b"\xfe\xff\0a", "iconv"),
         ] {
-            assert!(Saved::look(text).expect_err("no lines").1.contains(word));
+            assert!(InputFormat::detect(text).expect_err("no lines").1.contains(word));
         }
     }
 
@@ -136,7 +139,7 @@ mod tests {
 
     #[test]
     fn cr_ends_lines_only_in_text_without_lf_and_either_case_is_reported() {
-        let warning = |text: &[u8]| Saved::look(text).expect("lines").0.warning();
+        let warning = |text: &[u8]| InputFormat::detect(text).expect("lines").0.warning();
         for text in [b"a\r\rb".as_slice(), b"a\r\rb\r"] {
             assert_eq!(lines(text), [&b"a"[..], b"", b"b"]);
             assert!(warning(text).is_some_and(|it| it.contains("ends a line")));

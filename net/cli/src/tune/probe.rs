@@ -1,4 +1,4 @@
-//! `millrace tune probe`: what the machine can do, measured, and left for the broker.
+//! `millrace tune probe` measures the machine and saves the result for the broker.
 
 use std::path::Path;
 use std::time::Duration;
@@ -15,10 +15,9 @@ use crate::output::{self, Output};
 use millrace_client::Client;
 use millrace_client::Security;
 
-/// Requests to a peer.
+/// This many requests are sent to `--peer`.
 const ROUND_TRIPS: usize = 100;
 
-/// Measures and tells.
 pub(super) fn run(
     directory: &Path,
     seconds: u64,
@@ -27,8 +26,9 @@ pub(super) fn run(
 ) -> Result<(), CliError> {
     let place = directory.display();
     if !directory.is_dir() {
-        return Err(CliError::refused(format!("{place}: there is no such folder"))
-            .hint("--data-dir names the one in which the broker's data lies, or will lie"));
+        return Err(CliError::refused(format!("{place}: no such directory")).hint(
+            "give the broker's data directory with --data-dir, and create it first if necessary",
+        ));
     }
     let way = peer.map(round_trips).transpose()?;
     let bar = ProgressBar::new(PROBE_STEPS);
@@ -41,13 +41,13 @@ pub(super) fn run(
     output.rows(&["what", "measured", "unit"], rows, "nothing was measured")?;
     if !output.is_json() {
         output::line(&format!(
-            "the broker goes by it from its next start on: {place}/{PROBE_FILE}"
+            "saved to {place}/{PROBE_FILE}; the broker uses it from its next start"
         ))?;
     }
     Ok(())
 }
 
-/// The median and the longest of what the least request takes to a broker and back, µs.
+/// Returns the median and the maximum round-trip time of an ApiVersions request, in microseconds.
 fn round_trips(peer: &str) -> Result<[f64; 2], CliError> {
     let mut client = Client::connect(peer, &Security::default(), CLIENT_ID)?;
     let request = ApiVersionsRequest {

@@ -1,4 +1,4 @@
-//! `millrace tune search`: the broker's own settings for a workload, with what speaks for each.
+//! `millrace tune search` finds broker settings for a workload and prints the evidence for each.
 
 use std::fmt::Write as _;
 use std::path::Path;
@@ -14,30 +14,29 @@ use crate::output;
 use millrace_properties::decode::decode;
 use millrace_tuning::shard_count;
 
-/// What a producer may gather for a partition, bytes: from Kafka's default on.
+/// These values of the producer's `batch.size` are tried, starting at Kafka's default.
 const BATCHES: [u32; 4] = [16 << 10, 64 << 10, 256 << 10, 1 << 20];
-/// How often each of them is measured.
+/// Each batch size is measured this many times.
 const BATCH_ROUNDS: usize = 3;
-/// Smaller batches are better for who waits: these may cost so much more.
+/// Smaller batches have lower latency, so one is preferred if its cost is within this factor of the
+/// best.
 const BATCH_SHARE: f64 = 1.05;
-/// No longer a wait is advised to producers, ms.
+/// The recommended `linger.ms` never exceeds this.
 const LINGER_MS_MAX: u32 = 100;
 
-/// How much is measured.
 #[derive(Clone, Copy, Debug, Args)]
 pub struct Effort {
-    /// What one measurement writes: less is quicker, and noisier.
+    /// The amount of data that each measurement writes; less is faster but noisier.
     #[arg(long, value_name = "N", default_value_t = 128, value_parser = clap::value_parser!(u32).range(1..=2048))]
     mebibytes: u32,
-    /// Afterwards measures all combinations, and says how near to the best the search has come. Takes twenty times as long.
+    /// Afterwards, measure all combinations and report how close the search came to the best. Takes
+    /// about twenty times as long.
     #[arg(long)]
     exhaustive: bool,
 }
 
-/// Searches, and writes a piece of `server.properties`.
-///
-/// - `file`: the workload's, or the name of one of the bench's.
-/// - `directory`: on the disk that counts.
+/// Runs the search and prints a fragment of `server.properties`. `file` is a workload file or the
+/// name of a built-in workload. The temporary brokers store their data in `directory`.
 pub(super) fn run(file: &Path, effort: Effort, directory: &Path) -> Result<(), CliError> {
     let workload = Workload { written_mib: effort.mebibytes, ..workload_of(file)? };
     let failed = |error: &dyn std::fmt::Display| CliError::refused(format!("{error:#}"));
@@ -77,8 +76,8 @@ fn comment(graded: &Graded) -> String {
     let Graded { best, combinations, measured, reached, over_defaults } = graded;
     format!(
         "# The best of all {combinations} combinations, by {measured} measurements: {}\n\
-         # Its cost over that of what was found: {}\n\
-         # The cost of what was found over that of the defaults, measured anew: {}\n",
+         # Its cost relative to the search result: {}\n\
+         # The cost of the search result relative to the defaults, measured again: {}\n",
         if best.is_empty() { "the defaults".to_owned() } else { best.join(" ") },
         cost(reached),
         cost(over_defaults)
@@ -104,7 +103,7 @@ fn cpus() -> usize {
     std::thread::available_parallelism().map_or(1, usize::from)
 }
 
-/// What is tried. Settings that change what a broker promises are none of them.
+/// Returns the settings to try. None of them changes the broker's guarantees.
 fn knobs() -> Vec<Knob> {
     let by_default = usize::from(shard_count(None, cpus()));
     let shards = [1, 2, 4, 8, 16].into_iter().filter(|it| *it <= cpus() && *it != by_default);
@@ -126,11 +125,11 @@ fn knobs() -> Vec<Knob> {
 fn fragment(found: &Found, batches: &[(u32, f64)], workload: Workload) -> String {
     let Found { settings, steps, ratio, measured } = found;
     let mut text = format!("# Found by `millrace tune search` with {measured} measurements.\n");
-    let _ = writeln!(text, "# Cost is CPU time and time together, over that of the defaults.");
+    let _ = writeln!(text, "# Cost combines CPU time and elapsed time, relative to the defaults.");
     if settings.is_empty() {
         let _ = writeln!(text, "# Nothing beats the defaults.");
     } else {
-        let _ = writeln!(text, "# All together: {}", cost(ratio));
+        let _ = writeln!(text, "# All settings combined: {}", cost(ratio));
     }
     for step in steps {
         let line = format!("{}={}", step.name, step.value);
@@ -146,8 +145,11 @@ fn fragment(found: &Found, batches: &[(u32, f64)], workload: Workload) -> String
         }
     }
     for (bytes, cost) in batches {
-        let _ =
-            writeln!(text, "#   batches of {bytes} bytes: {:.2} of the least cost", cost / least);
+        let _ = writeln!(
+            text,
+            "#   batches of {bytes} bytes: {:.2} times the lowest cost",
+            cost / least
+        );
     }
     text
 }

@@ -1,5 +1,4 @@
-//! What becomes of batches that were not acknowledged: they are sent again, as they were or without
-//! the records that are refused for good.
+//! Retries batches that were not acknowledged, without any records that are permanently rejected.
 
 use std::time::Duration;
 
@@ -8,19 +7,19 @@ use millrace_net::ErrorCode;
 use millrace_net::messages::describe_producers::{DescribeProducersRequest, TopicRequest};
 
 use super::super::batch::Batch;
-use super::{Partition, Returned, Sender, behind, new_id};
+use super::{Partition, Returned, Sender, new_id, next_stamp};
 use crate::config::{self, Resource};
 use crate::error::{CliError, check};
 use crate::output::{grouped, warn};
 
-/// From this size on, a connection that ends at a batch may have ended because of it. Kafka's
-/// default of message.max.bytes.
+/// A broker may close the connection because of a batch above this size, which is about the default
+/// of Kafka's `message.max.bytes`.
 const LARGE_BYTES: usize = 1 << 20;
-/// Refused lines that are named one by one.
+/// At most this many rejected lines are reported individually.
 const REFUSALS_REPORTED_MAX: u64 = 10;
 
-/// Refusals that are about what is in a batch: another batch may pass.
-const ABOUT_RECORDS: [ErrorCode; 6] = [
+/// These errors are caused by a batch's content, so other batches may still succeed.
+const RECORD_ERRORS: [ErrorCode; 6] = [
     ErrorCode::MessageTooLarge,
     ErrorCode::RecordListTooLarge,
     ErrorCode::InvalidRecord,
@@ -29,8 +28,8 @@ const ABOUT_RECORDS: [ErrorCode; 6] = [
     ErrorCode::UnknownServerError,
 ];
 
-/// Refusals of a batch's number: broker and producer do not agree on what was stored.
-const ABOUT_NUMBERS: [ErrorCode; 4] = [
+/// These errors mean that the broker and the producer disagree about the sequence numbers.
+const SEQUENCE_ERRORS: [ErrorCode; 4] = [
     ErrorCode::OutOfOrderSequenceNumber,
     ErrorCode::UnknownProducerId,
     ErrorCode::InvalidProducerEpoch,
@@ -38,8 +37,8 @@ const ABOUT_NUMBERS: [ErrorCode; 4] = [
 ];
 
 impl Sender<'_> {
-    /// Waits for all that is under way, then puts back what was not acknowledged, in its order and
-    /// without what can never be stored.
+    /// Waits for all requests in flight, then requeues the failed batches in order, without the
+    /// records that can never be stored.
     pub(super) fn recover(&mut self) -> Result<(), CliError> {
         while !self.flights.is_empty() {
             self.receive();
@@ -48,20 +47,20 @@ impl Sender<'_> {
         for (place, returned) in std::mem::take(&mut self.returned) {
             let mut returned = returned.into_iter();
             let Some(Returned { batch, why, named }) = returned.next() else { continue };
-            // Whatever was said of the others: they came behind one that was missing.
+            // The later batches failed because this one is missing, so their errors do not matter.
             for later in returned.rev() {
                 self.partitions[place].waiting.push_front(later.batch);
             }
             let is = |codes: &[ErrorCode]| why.code.is_some_and(|code| codes.contains(&code));
-            if is(&ABOUT_RECORDS) {
+            if is(&RECORD_ERRORS) {
                 self.sift(place, &batch, &why, &named)?;
                 continue;
             }
             self.partitions[place].waiting.push_front(batch);
-            let after = if is(&ABOUT_NUMBERS) { self.renumber(place) } else { Err(why) };
+            let after = if is(&SEQUENCE_ERRORS) { self.renumber(place) } else { Err(why) };
             match after {
                 Ok(()) => {}
-                Err(error) if error.is_passing() => passing = Some((place, error)),
+                Err(error) if error.is_retriable() => passing = Some((place, error)),
                 Err(error) => last = Err(error),
             }
         }
@@ -69,8 +68,8 @@ impl Sender<'_> {
         passing.map_or(Ok(()), |(place, why)| self.find_leaders(place, why))
     }
 
-    /// Gives up the records that a batch was refused for; the others wait again. If the broker did
-    /// not name them, they are found by halves.
+    /// Drops the records that caused a batch to be rejected, and requeues the others. If the broker
+    /// did not list them, they are found by bisection.
     fn sift(
         &mut self,
         place: usize,
@@ -79,7 +78,8 @@ impl Sender<'_> {
         named: &[usize],
     ) -> Result<(), CliError> {
         let partition = &mut self.partitions[place];
-        // The broker has neither this batch nor those behind it: their numbers are free.
+        // The broker has neither this batch nor the later ones, so their sequence numbers can be
+        // reused.
         partition.next = batch.stamp.unwrap_or(partition.next);
         partition.waiting.iter_mut().for_each(|later| later.stamp = None);
         let half = batch.lines.len() / 2;
@@ -100,29 +100,30 @@ impl Sender<'_> {
         Ok(())
     }
 
-    /// A line will never be stored.
+    /// Records that a line is permanently rejected.
     pub(in crate::produce) fn refuse(&mut self, line: u64, bytes: u64, why: &str) {
-        let text = format!("line {} of {} bytes is refused: {why}", grouped(line), grouped(bytes));
+        let text =
+            format!("line {} of {} bytes was rejected: {why}", grouped(line), grouped(bytes));
         self.tally.refused += 1;
         if self.tally.refused <= REFUSALS_REPORTED_MAX {
             warn(&text);
         } else if self.tally.refused == REFUSALS_REPORTED_MAX + 1 {
-            warn("more lines are refused; the end tells how many");
+            warn("more lines were rejected; the total is printed at the end");
         }
         self.tally.first_refusal.get_or_insert(text);
     }
 
-    /// The broker does not take the number of the first batch for the next one. Either it has the
-    /// batch, and remembers only the last of its producer as after a stop; or it lost what came
-    /// before, and a new producer begins.
+    /// Handles a sequence error. Either the broker has the batch but remembers only the producer's
+    /// last one, as after a restart, or it has lost earlier batches and a new producer id is
+    /// needed.
     fn renumber(&mut self, place: usize) -> Result<(), CliError> {
-        let stored = match self.last_number(place) {
-            Err(error) if error.is_passing() => return Err(error),
+        let stored = match self.last_sequence(place) {
+            Err(error) if error.is_retriable() => return Err(error),
             reported => reported.unwrap_or(None),
         };
         let partition = &mut self.partitions[place];
         let is_last = |batch: &Batch| {
-            let next = batch.stamp.map(|stamp| behind(stamp, batch).base_sequence);
+            let next = batch.stamp.map(|stamp| next_stamp(stamp, batch).base_sequence);
             next.is_some() && next == stored.map(|stored| stored.wrapping_add(1) & i32::MAX)
         };
         if let Some(last) = partition.waiting.iter().position(is_last) {
@@ -139,8 +140,8 @@ impl Sender<'_> {
         Ok(())
     }
 
-    /// The last number that a partition's leader has of this producer.
-    fn last_number(&mut self, place: usize) -> Result<Option<i32>, CliError> {
+    /// Returns the last sequence number that the partition's leader has for this producer.
+    fn last_sequence(&mut self, place: usize) -> Result<Option<i32>, CliError> {
         let Partition { index, leader, ref waiting, .. } = self.partitions[place];
         let stamp = waiting.front().and_then(|batch| batch.stamp).unwrap_or_default();
         let topic =
@@ -158,7 +159,7 @@ impl Sender<'_> {
         Ok(own.map(|producer| producer.last_sequence))
     }
 
-    /// Waits until it is known who leads, or a batch has waited for too long.
+    /// Refreshes the leaders, and retries until that succeeds or the delivery timeout expires.
     fn find_leaders(&mut self, place: usize, mut why: CliError) -> Result<(), CliError> {
         let timeout = Duration::from_millis(self.options.delivery_timeout);
         let oldest = self.partitions.iter().filter_map(|it| Some(it.waiting.front()?.since)).min();
@@ -173,14 +174,14 @@ impl Sender<'_> {
                     self.learn(&topic);
                     return if is_lost { self.refuse_too_large(place) } else { Ok(()) };
                 }
-                Err(error) if error.is_passing() => why = error,
+                Err(error) if error.is_retriable() => why = error,
                 Err(error) => return Err(error),
             }
         }
     }
 
-    /// A broker hangs up on a request that is larger than it reads. Whether that was the reason,
-    /// the topic's limit tells.
+    /// Rejects a batch above the topic's size limit after a lost connection, because a broker
+    /// closes the connection on an oversized request.
     fn refuse_too_large(&mut self, place: usize) -> Result<(), CliError> {
         let is_large = |batch: &mut Batch| batch.bytes() > LARGE_BYTES;
         let Some(batch) = self.partitions[place].waiting.pop_front_if(is_large) else {

@@ -116,8 +116,8 @@ impl Client {
             let topic = response.topics.first().context("the response has no topic")?;
             let led = topic.partitions.iter().filter(|one| one.leader_id >= 0).count();
             let ready = topic.error_code == 0 && i32::try_from(led) == Ok(partitions);
-            // A leader may be named before it has taken over.
-            if ready && self.leaders_response(name, partitions)? {
+            // Metadata may name a leader before that broker has applied the change.
+            if ready && self.leaders_respond(name, partitions)? {
                 return Ok(());
             }
             ensure!(
@@ -128,7 +128,7 @@ impl Client {
         }
     }
 
-    fn leaders_response(&mut self, name: &str, partitions: i32) -> Result<bool> {
+    fn leaders_respond(&mut self, name: &str, partitions: i32) -> Result<bool> {
         let partitions = (0..partitions).map(|partition_index| ListOffsetsPartition {
             partition_index,
             current_leader_epoch: -1,

@@ -25,9 +25,10 @@ use millrace_net::{ErrorCode, Request};
 
 /// The `client.id` of the benchmark.
 pub const CLIENT_ID: &str = "millrace-bench";
-/// How long connecting may take, and an answer.
+/// The timeout for connecting and for each response.
 const TIMEOUT: Duration = Duration::from_secs(30);
-/// Partitions that one request makes: a controller of Kafka writes at most 10,000 records for it, settings included.
+/// One request creates at most this many partitions, because a Kafka controller writes at most 10,000
+/// records for it, including those for settings.
 const PARTITIONS_MAX: i32 = 5_000;
 
 /// A blocking client with the topic operations that a run needs.
@@ -218,7 +219,7 @@ impl Broker {
             let Some(wrong) = found.iter().find(|one| one.error_code != 0) else {
                 return Ok(found.iter().map(|one| (one.partition_index, one.offset)).collect());
             };
-            // A leader may be named before it has taken over.
+            // Metadata may name a leader before that broker has applied the change.
             ensure!(
                 begun.elapsed() < TIMEOUT,
                 "cannot list the offsets of {topic}-{}: {}",

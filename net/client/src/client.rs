@@ -229,3 +229,52 @@ fn negotiate(connection: &mut Connection) -> Result<Versions, Error> {
     let ranges = response.api_keys.iter().map(|it| (it.api_key, (it.min_version, it.max_version)));
     Ok(Versions { address: connection.address().to_owned(), ranges: ranges.collect() })
 }
+
+#[cfg(test)]
+mod tests {
+    use std::io::{Read, Write};
+    use std::net::TcpListener;
+
+    use millrace_net::messages::metadata::MetadataRequest;
+
+    use super::*;
+
+    /// An ApiVersions v0 response body that reports UNSUPPORTED_VERSION.
+    const UNSUPPORTED: &[u8] = &[0, 35, 0, 0, 0, 0];
+    /// An ApiVersions v0 response body that offers only version 0 of ApiVersions (key 18).
+    const ONLY_V0: &[u8] = &[0, 0, 0, 0, 0, 1, 0, 18, 0, 0, 0, 0];
+
+    /// Connects to a mock broker that sends these correlation ids and bodies, one for each request.
+    fn connect(responses: Vec<(i32, &'static [u8])>) -> Client {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let address = listener.local_addr().unwrap().to_string();
+        std::thread::spawn(move || {
+            let (mut socket, _) = listener.accept().unwrap();
+            for (id, body) in responses {
+                let mut length = [0; 4];
+                socket.read_exact(&mut length).unwrap();
+                socket.read_exact(&mut vec![0; u32::from_be_bytes(length) as usize]).unwrap();
+                let length = u32::try_from(body.len() + 4).unwrap().to_be_bytes();
+                socket.write_all(&[&length, &id.to_be_bytes(), body].concat()).unwrap();
+            }
+        });
+        Client::connect(&address, &Security::default(), "test").unwrap()
+    }
+
+    #[test]
+    fn negotiation_falls_back_to_version_0() {
+        let mut client = connect(vec![(1, UNSUPPORTED), (2, ONLY_V0)]);
+        assert_eq!(client.versions().of::<ApiVersionsRequest>(i16::MAX).unwrap(), 0);
+        let error = client.call(&MetadataRequest::default()).unwrap_err();
+        assert_eq!(error.kind, ErrorKind::Unsupported);
+        assert!(!client.is_lost());
+    }
+
+    #[test]
+    fn a_wrong_correlation_id_fails_all_later_requests() {
+        let mut client = connect(vec![(1, UNSUPPORTED), (2, ONLY_V0), (9, ONLY_V0), (4, ONLY_V0)]);
+        let mut call = || client.call(&ApiVersionsRequest::default()).unwrap_err().kind;
+        assert_eq!(call(), ErrorKind::Protocol);
+        assert_eq!(call(), ErrorKind::Closed(io::ErrorKind::BrokenPipe));
+    }
+}

@@ -86,7 +86,7 @@ fn input_without_lines_creates_no_topic() {
     std::fs::write(directory.join("empty"), b"").unwrap();
     for (name, code, part) in [
         ("missing", 1, "No such file"),
-        (".", 1, "is a folder"),
+        (".", 1, "is a directory"),
         ("packed", 1, "zcat"),
         ("wide", 1, "UTF-16"),
         ("empty", 0, ""),

@@ -34,7 +34,7 @@ fn a_broker_uses_the_append_mode_that_the_disk_probe_chose() {
         broker.said.lock().unwrap().iter().filter(|line| line.contains(what)).count()
     };
     broker.start_again();
-    assert_eq!(reported(&broker, "as millrace-probe.json says"), 1);
+    assert_eq!(reported(&broker, "from millrace-probe.json"), 1);
     broker.end("KILL");
     // A truncated file does not prevent startup.
     std::fs::write(broker.data.path().join("millrace-probe.json"), "{").unwrap();

@@ -82,12 +82,12 @@ impl ClusterState {
         for topic in self.image.topics() {
             let rules = self.topic_rules(&topic.name);
             for partition in topic.partitions() {
-                self.verify_partition(rules, partition);
+                self.verify_partition(rules, partition, self.is_suspect(topic, partition));
             }
         }
     }
 
-    fn verify_partition(&self, rules: TopicRules, partition: &Partition) {
+    fn verify_partition(&self, rules: TopicRules, partition: &Partition, is_suspect: bool) {
         let Partition { replicas, isr, eligible_leader_replicas: elr, leader, .. } = partition;
         let is_part = |ids: &[BrokerId]| ids.iter().all(|id| replicas.contains(id));
         let is_set = |ids: &[BrokerId]| ids.iter().collect::<BTreeSet<_>>().len() == ids.len();
@@ -104,7 +104,10 @@ impl ClusterState {
         let can_lead = |id: &BrokerId| self.can_lead(partition, *id);
         if *leader == BrokerId::NONE {
             let candidates = if isr.is_empty() { elr } else { isr };
-            assert!(!candidates.iter().any(can_lead), "who can lead does: {partition:?}");
+            assert!(
+                is_suspect || !candidates.iter().any(can_lead),
+                "who can lead does: {partition:?}"
+            );
         } else {
             assert!(isr.contains(leader) && can_lead(leader), "the leader serves: {partition:?}");
         }

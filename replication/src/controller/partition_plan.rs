@@ -191,7 +191,15 @@ impl<'a> PartitionPlan<'a> {
 
     fn elect(&self, elr: &[BrokerId]) -> Chosen {
         if let Some(successor) = self.successor {
-            return Chosen::Unclean(successor);
+            let is_last_member = self.old.leader == BrokerId::NONE && self.isr == [successor];
+            return if is_last_member {
+                Chosen::Clean(successor)
+            } else {
+                Chosen::Unclean(successor)
+            };
+        }
+        if self.election != Election::Unclean && self.state.is_suspect(self.topic, self.old) {
+            return Chosen::Nobody;
         }
         let has_all = |id: &BrokerId| {
             let members = if self.isr.is_empty() { elr } else { &self.isr };

@@ -3,12 +3,14 @@
 //! - When every replica that was known to be complete has restarted uncleanly, the best log is elected. The controller
 //!   waits for all replicas to report. After a timeout it chooses among those that did, if the last leader is back.
 //!   A replica on a replaced disk is never elected.
+//! - Without eligible leader replicas, the same applies when the last ISR member has restarted uncleanly. The metadata
+//!   cannot record that, so a controller that takes over before the broker is unfenced elects it at once.
 //! - A follower that has committed records which the leader lacks replaces that leader.
 //! - A replica that cannot write leaves the ISR, unless no other member can lead.
 //!
 //! Source: the unclean recovery that KIP-966 proposes.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::cluster_state::ClusterState;
 use super::leaderships::ELECTIONS_PER_BALANCE_MAX;
@@ -29,6 +31,8 @@ pub(super) struct Reports {
     by_partition: BTreeMap<PartitionKey, BTreeMap<BrokerId, (i64, ReplicaReport)>>,
     /// Since when an election has waited for missing reports, ms.
     waiting_since: BTreeMap<PartitionKey, u64>,
+    /// Partitions without a leader whose last ISR member has restarted uncleanly.
+    suspect: BTreeSet<PartitionKey>,
     next_check_ms: u64,
 }
 
@@ -49,6 +53,21 @@ impl ClusterState {
                 self.reports.next_check_ms = 0;
             }
         }
+    }
+
+    /// Defers the election of `broker`, which may have lost records, wherever it is the last ISR member.
+    pub(super) fn suspect_logs_of(&mut self, broker: BrokerId) {
+        let is_last = |it: &Partition| it.isr == [broker] && it.replicas.len() > 1;
+        let own = self.replicas.replicas_of(broker);
+        let keys: Vec<_> =
+            own.filter(|key| self.partition(*key).is_some_and(|(_, it)| is_last(it))).collect();
+        self.reports.suspect.extend(keys);
+    }
+
+    /// Whether the partition's last ISR member may lead only after the logs have been compared.
+    pub(super) fn is_suspect(&self, topic: &Topic, partition: &Partition) -> bool {
+        partition.leader == BrokerId::NONE
+            && self.reports.suspect.contains(&(topic.id, partition.index))
     }
 
     /// The replicas that are in `condition` in the partition's current leader epoch.
@@ -74,7 +93,7 @@ impl ClusterState {
         condition: Condition,
     ) -> Option<BrokerId> {
         let mut logs = self.reported((topic, partition), condition);
-        logs.sort_by_key(|(id, log)| (!partition.last_known_elr.contains(id), log.position()));
+        logs.sort_by_key(|(id, log)| (last_leader(partition) != Some(*id), log.position()));
         let best =
             logs.into_iter().reduce(|best, it| if it.1.supersedes(best.1) { it } else { best });
         best.map(|(id, _)| id)
@@ -87,6 +106,10 @@ impl ClusterState {
 pub fn plan_recovery(state: &mut ClusterState, now_ms: u64, timeout_ms: u64) -> Vec<Record> {
     if now_ms < state.reports.next_check_ms {
         return Vec::new();
+    }
+    if !state.reports.suspect.is_empty() {
+        let is_suspect = |key: &PartitionKey| state.reports.suspect.contains(key);
+        state.reports.suspect = state.replicas.leaderless().filter(is_suspect).collect();
     }
     let since = |key| (key, state.reports.waiting_since.get(&key).copied().unwrap_or(now_ms));
     let is_waiting = |key: &PartitionKey| {
@@ -113,14 +136,27 @@ pub fn plan_recovery(state: &mut ClusterState, now_ms: u64, timeout_ms: u64) -> 
 }
 
 /// Whether no replica is known to have every committed record.
-const fn is_orphaned(partition: &Partition) -> bool {
-    partition.isr.is_empty() && partition.eligible_leader_replicas.is_empty()
+fn is_orphaned(state: &ClusterState, partition: &Partition) -> bool {
+    match partition.isr[..] {
+        [] => partition.eligible_leader_replicas.is_empty(),
+        // This controller or an earlier one has deferred its election.
+        [last] => state.can_lead(partition, last) && partition.leader == BrokerId::NONE,
+        _ => false,
+    }
+}
+
+/// The last leader of a partition that has none. Without eligible leader replicas it has stayed in the ISR.
+fn last_leader(partition: &Partition) -> Option<BrokerId> {
+    match (&partition.last_known_elr[..], &partition.isr[..]) {
+        ([last], _) | (_, [last]) if partition.leader == BrokerId::NONE => Some(*last),
+        _ => None,
+    }
 }
 
 /// The last leader of an orphaned partition, if it can lead again.
 fn returned_leader(state: &ClusterState, partition: &Partition) -> Option<BrokerId> {
-    let [last] = partition.last_known_elr[..] else { return None };
-    (is_orphaned(partition) && state.can_lead(partition, last)).then_some(last)
+    let last = last_leader(partition)?;
+    (is_orphaned(state, partition) && state.can_lead(partition, last)).then_some(last)
 }
 
 fn plan_partition(
@@ -130,7 +166,7 @@ fn plan_partition(
 ) -> Option<PartitionChangeRecord> {
     let (topic, partition) = found;
     let plan = |passing| PartitionPlan::new(state, state.topic_rules(&topic.name), found, passing);
-    let successor = if is_orphaned(partition) {
+    let successor = if is_orphaned(state, partition) {
         elect_by_logs(state, found, is_overdue)
     } else {
         state.best_reported(found, Condition::AheadOfLeader)

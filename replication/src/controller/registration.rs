@@ -4,6 +4,7 @@
 //! does not inherit the leaderships of the previous process.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use super::cluster_state::ClusterState;
 use super::directories::CORDONED_SINCE;
@@ -41,13 +42,13 @@ pub struct RegistrationRequest {
 /// knows them. A process that registers again keeps its epoch. `next_offset` is the offset that the
 /// first record will have in the metadata log. The caller must check the cluster id.
 pub fn register(
-    state: &ClusterState,
+    state: &mut ClusterState,
     heartbeats: &Heartbeats,
     request: &RegistrationRequest,
     next_offset: i64,
     now_ms: u64,
 ) -> Result<(i64, Vec<Record>), Refusal> {
-    let image = state.image();
+    let image = &Arc::clone(state.image());
     let RegistrationRequest { broker, features, cordoned_log_dirs, previous_epoch } = request;
     let existing = image.broker(broker.id);
     let is_same = |it: &&BrokerRegistration| it.incarnation_id == broker.incarnation_id;
@@ -69,7 +70,10 @@ pub fn register(
     let mut records = match existing {
         Some(existing) if same.is_none() => {
             let is_clean = existing.epoch == *previous_epoch;
-            if is_clean || image.feature_level(ELR_VERSION) == 0 {
+            if is_clean {
+                plan_leave(state, broker.id)
+            } else if image.feature_level(ELR_VERSION) == 0 {
+                state.suspect_logs_of(broker.id);
                 plan_leave(state, broker.id)
             } else {
                 plan_loss(state, broker.id)

@@ -37,7 +37,7 @@ fn without_eligible_leaders_the_last_member_stays_in_the_isr() {
     assert_eq!(cluster.line("t"), "-1 | 2 | ");
     cluster.start(1);
     assert_eq!(cluster.line("t"), "-1 | 2 | ", "1 may lack what 2 took alone");
-    cluster.start(2);
+    cluster.start_after_stop(2);
     assert_eq!(cluster.line("t"), "2 | 2 | ");
 }
 

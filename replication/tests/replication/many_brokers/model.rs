@@ -17,7 +17,7 @@ use millrace_replication::{BrokerId, Record};
 use crate::many_brokers::rig::{Cluster, Elr, SESSION_MS, ids};
 
 const SEEDS: u64 = 150;
-const STEPS: usize = 250;
+const STEPS: usize = 600;
 const BROKERS: i32 = 5;
 const PARTITIONS: i32 = 4;
 const MIN_ISR: usize = 2;
@@ -100,7 +100,10 @@ impl World {
             10..=12 => self.response(index),
             13 => self.crash(),
             14 => self.stop(),
-            15..=16 => self.restart(),
+            15..=16 => {
+                let id = self.broker();
+                self.restart(id);
+            }
             17 => self.pass_time(),
             18 => self.reassign(index),
             _ => {
@@ -209,8 +212,7 @@ impl World {
         }
     }
 
-    fn restart(&mut self) {
-        let id = self.broker();
+    fn restart(&mut self, id: i32) {
         if !self.running.insert(id) {
             return;
         }
@@ -309,6 +311,11 @@ fn no_acknowledged_record_is_lost_by_a_clean_election() {
         let mut world = World::new(seed);
         for _ in 0..STEPS {
             world.step();
+        }
+        (1..=BROKERS).for_each(|id| world.restart(id));
+        world.pass_time();
+        for partition in (0..PARTITIONS).map(|index| world.partition(index)) {
+            assert_ne!(partition.leader, BrokerId::NONE, "all brokers run: {partition:?}");
         }
         assert!(world.is_led > 0 && world.records > 20, "something has happened");
     }

@@ -161,3 +161,43 @@ fn replicas_that_cannot_write_leave_the_isr_except_the_last() {
         assert_eq!(cluster.line("t"), line);
     }
 }
+
+/// Without eligible leader replicas, all three brokers have crashed, and broker 1 has stayed in the ISR.
+fn crashed_without_elr() -> Cluster {
+    let mut cluster = cluster(Elr::Off);
+    for id in [3, 2, 1] {
+        cluster.fence(id);
+    }
+    cluster
+}
+
+#[test]
+fn the_last_isr_member_leads_after_a_crash_only_if_no_log_is_better() {
+    for (end, line, recovery_state) in [(1000, "1 | 1 | ", 0), (500, "2 | 2 | ", 1)] {
+        let mut cluster = crashed_without_elr();
+        restart(&mut cluster, 1, end);
+        restart(&mut cluster, 2, 1000);
+        assert_eq!(cluster.line("t"), "-1 | 1 | ");
+        restart(&mut cluster, 3, 900);
+        assert_eq!(cluster.line("t"), line);
+        assert_eq!(cluster.partition("t", 0).leader_recovery_state, recovery_state);
+    }
+}
+
+#[test]
+fn the_last_isr_member_leads_at_once_after_a_clean_stop() {
+    let mut cluster = crashed_without_elr();
+    cluster.start_after_stop(1);
+    assert_eq!(cluster.line("t"), "1 | 1 | ");
+}
+
+#[test]
+fn a_new_controller_completes_the_deferred_election_of_the_last_isr_member() {
+    let mut cluster = crashed_without_elr();
+    cluster.start(1);
+    let rules = ReplicaRules { min_isr: 1, unclean_election: false };
+    cluster.state = ClusterState::new(cluster.state.image().clone(), rules);
+    assert!(plan_recovery(&mut cluster.state, cluster.now_ms, SESSION_MS).is_empty());
+    wait(&mut cluster, SESSION_MS);
+    assert_eq!(cluster.line("t"), "1 | 1 | ");
+}

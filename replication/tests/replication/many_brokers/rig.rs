@@ -112,7 +112,7 @@ impl Cluster {
     pub(crate) fn register(&mut self, request: &RegistrationRequest) -> Result<i64, Refusal> {
         let next_offset = self.next_offset();
         let (epoch, records) =
-            register(&self.state, &self.heartbeats, request, next_offset, self.now_ms)?;
+            register(&mut self.state, &self.heartbeats, request, next_offset, self.now_ms)?;
         self.apply(&records);
         assert_eq!(self.state.image().broker(request.broker.id).unwrap().epoch, epoch);
         Ok(epoch)

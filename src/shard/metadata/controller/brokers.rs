@@ -141,7 +141,7 @@ impl Controller {
         previous_epoch: i64,
         next_offset: i64,
     ) -> Result<Vec<Record>, Refusal> {
-        let Some(brokers) = &self.brokers else { return Ok(Vec::new()) };
+        let Some(brokers) = &mut self.brokers else { return Ok(Vec::new()) };
         let request = RegistrationRequest {
             broker,
             features: supported_features(),
@@ -151,7 +151,7 @@ impl Controller {
         // The previous process is gone, however recent its last heartbeat was.
         let nobody = Heartbeats::new(0);
         let (_, records) =
-            controller::register(&brokers.state, &nobody, &request, next_offset, ms(now))?;
+            controller::register(&mut brokers.state, &nobody, &request, next_offset, ms(now))?;
         Ok(records)
     }
 

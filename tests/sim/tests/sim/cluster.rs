@@ -44,6 +44,14 @@ fn a_restored_leader_that_follows_has_the_epochs_of_its_records() {
     }
 }
 
+/// A reassignment adds an empty replica, which would let the restored node commit over the acknowledged records.
+#[test]
+fn a_restored_last_isr_member_does_not_lead_without_eligible_leader_replicas() {
+    for seed in [198, 4761, 6178, 6310] {
+        assert_eq!(play(Terms::of_quorum(seed, Plant::None), None).violation, None);
+    }
+}
+
 #[test]
 fn a_topic_that_is_created_before_a_wiped_node_registers_gets_all_replicas() {
     assert_eq!(play(Terms::of_brokers(2_004_123, Plant::None), None).violation, None);

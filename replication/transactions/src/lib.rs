@@ -27,6 +27,7 @@
 #![forbid(unsafe_code)]
 
 mod begin;
+mod confirm;
 mod end;
 pub mod records;
 mod request;
@@ -42,6 +43,7 @@ use millrace_net::ErrorCode;
 use millrace_wire::{Reader, WireError, Writer};
 
 use begin::BEGIN_WAIT_MS;
+use confirm::Unconfirmed;
 use end::Ending;
 use records::transaction_log_key::TransactionLogKey;
 use records::transaction_log_value::TransactionLogValue;
@@ -70,6 +72,8 @@ pub struct TxnConfig {
     pub timeout_ms: u64,
     /// The cluster's `transaction.version` level.
     pub version: i16,
+    /// Whether the log has other replicas, one of which may have taken over without this coordinator knowing.
+    pub is_replicated: bool,
 }
 
 /// An action that the coordinator's owner must perform. The owner must eventually report the result
@@ -138,6 +142,7 @@ pub struct TxnCoordinator {
     timeout: VecDeque<(Mono, Arc<str>, Ticket)>,
     /// The waiting InitProducerId requests with their deadlines, earliest first.
     beginners: VecDeque<(Mono, Ticket, TxnRequest)>,
+    unconfirmed: Unconfirmed,
     check_at: Option<Mono>,
     expire_at: Option<Mono>,
     effects: Vec<Effect>,
@@ -154,6 +159,7 @@ impl TxnCoordinator {
             now: Now { mono: Mono(0), wall: WallMs(0) },
             timeout: VecDeque::new(),
             beginners: VecDeque::new(),
+            unconfirmed: Unconfirmed::new(),
             check_at: None,
             expire_at: None,
             effects: Vec::new(),
@@ -171,7 +177,8 @@ impl TxnCoordinator {
     /// A record with an unknown type, version or state is skipped.
     pub fn replay(&mut self, key: &[u8], value: Option<&[u8]>) -> Result<(), WireError> {
         let mut reader = Reader::new(key);
-        if reader.i16()? != TransactionLogKey::TYPE {
+        // A second load must not replace newer states.
+        if self.is_loaded || reader.i16()? != TransactionLogKey::TYPE {
             return Ok(());
         }
         let id = TransactionLogKey::decode(&mut reader, 0)?.transactional_id;
@@ -194,7 +201,9 @@ impl TxnCoordinator {
     /// Finishes loading, starts accepting requests and resumes prepared transactions.
     pub fn loaded(&mut self, now: Now, ids: &mut Range<i64>) {
         self.now = now;
-        self.is_loaded = true;
+        if std::mem::replace(&mut self.is_loaded, true) {
+            return;
+        }
         self.expire_at = Some(now.mono.plus_ms(self.config.expiration_check_ms.max(1)));
         for (id, txn) in self.ids.iter_mut().filter(|(_, txn)| txn.is_open()) {
             txn.known_open = Some(Known { since: now.mono, is_loaded: true, is_reported: false });
@@ -237,6 +246,9 @@ impl TxnCoordinator {
     }
 
     fn reply(&mut self, ticket: Ticket, response: TxnResponse) {
+        if self.config.is_replicated && confirm::is_final_refusal(&response) {
+            return self.reply_once_confirmed(ticket, response);
+        }
         self.effects.push(Effect::Reply { ticket, response });
     }
 
@@ -423,9 +435,6 @@ impl TxnCoordinator {
 
     /// Appends a new state. It takes effect when the append is committed.
     fn change(&mut self, id: &Arc<str>, mut change: Change) {
-        let mut key = Writer::new();
-        key.i16(TransactionLogKey::TYPE);
-        TransactionLogKey { transactional_id: id.to_string() }.encode(&mut key, 0);
         let version = i16::from(self.config.version >= 1);
         let value = change.value.as_mut().map(|value| {
             value.last_producer_epoch = change.last_epoch;
@@ -435,7 +444,7 @@ impl TxnCoordinator {
             writer.into_vec()
         });
         let transactional_id = Arc::clone(id);
-        self.effects.push(Effect::Append { transactional_id, key: key.into_vec(), value });
+        self.effects.push(Effect::Append { transactional_id, key: key_of(id), value });
         if let Some(txn) = self.ids.get_mut(id) {
             txn.change = Some(change);
         }
@@ -462,6 +471,9 @@ impl TxnCoordinator {
     /// Reports the result of an [`Effect::Append`].
     pub fn on_appended(&mut self, now: Now, id: &str, result: Result<(), ErrorCode>) {
         self.now = now;
+        if id == confirm::ID {
+            return self.on_confirmed(result);
+        }
         let Some((id, _)) = self.ids.get_key_value(id) else { return };
         let id = Arc::clone(id);
         let Some(txn) = self.ids.get_mut(&id) else { return };
@@ -668,11 +680,20 @@ impl TxnCoordinator {
                 self.effects.push(Effect::Reply { ticket, response });
             }
         }
+        self.drop_unconfirmed();
         self.timeout.clear();
         for (_, ticket, request) in std::mem::take(&mut self.beginners) {
             self.reply(ticket, request.refuse(ErrorCode::NotCoordinator));
         }
     }
+}
+
+/// The key of a transactional id's records.
+fn key_of(id: &str) -> Vec<u8> {
+    let mut key = Writer::new();
+    key.i16(TransactionLogKey::TYPE);
+    TransactionLogKey { transactional_id: id.to_owned() }.encode(&mut key, 0);
+    key.into_vec()
 }
 
 /// Maps a log error to the code that clients get. Like Kafka's coordinator, it replaces codes that

@@ -158,7 +158,8 @@ impl TxnResponse {
         match self {
             Self::Producer(_) => Self::Producer(Err(error)),
             Self::Added(_) => Self::Added(Err(error)),
-            Self::Missing(_) | Self::Described(_) | Self::Listed(_) => self,
+            Self::Missing(_) => Self::Missing(Err(error)),
+            Self::Described(_) | Self::Listed(_) => self,
         }
     }
 }

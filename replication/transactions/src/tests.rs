@@ -39,6 +39,7 @@ const CONFIG: TxnConfig = TxnConfig {
     expiration_check_ms: 3_600_000,
     timeout_ms: 100,
     version: 2,
+    is_replicated: false,
 };
 
 fn bytes(hex: &str) -> Vec<u8> {
@@ -221,6 +222,60 @@ fn a_transaction_whose_time_is_over_is_aborted_with_kafkas_records() {
     assert_eq!(bench.init(Some((3, 0))), Ok((3, 1)));
     assert_eq!(bench.init(None), Ok((3, 2)));
     assert_eq!(bench.init(Some((3, 0))), Err(ErrorCode::ProducerFenced));
+}
+
+/// A coordinator with other replicas, whose state is producer 3 in epoch 0 with partition 0 of `ledger`.
+fn replicated() -> Bench {
+    let mut bench = Bench::new(&[ONGOING]);
+    bench.coordinator.set_config(TxnConfig { is_replicated: true, ..CONFIG });
+    bench
+}
+
+fn verify((id, epoch): (i64, i16), index: i32) -> TxnRequest {
+    TxnRequest::Verify {
+        transactional_id: "ledger-open".into(),
+        producer: Producer { id, epoch },
+        partitions: vec![("ledger".into(), index)],
+    }
+}
+
+#[test]
+fn only_a_coordinator_that_can_commit_refuses_a_producer() {
+    let refusals = [
+        (verify((3, 1), 0), Err(ErrorCode::ProducerFenced)),
+        (verify((4, 0), 0), Err(ErrorCode::InvalidProducerIdMapping)),
+        (verify((3, 0), 1), Ok(vec![("ledger".to_owned(), 1)])),
+    ];
+    for (request, refusal) in refusals {
+        let mut bench = replicated();
+        assert_eq!(bench.now_requested(verify((3, 0), 0)), TxnResponse::Missing(Ok(Vec::new())));
+        let leading = bench.request(request.clone());
+        let deposed = bench.request(request.clone());
+        bench.let_go(Ok(()));
+        bench.let_go(Err(ErrorCode::NotLeaderOrFollower));
+        let resigned = bench.request(request);
+        bench.coordinator.resign();
+        bench.let_go(Ok(()));
+        assert_eq!(bench.responses[&leading], TxnResponse::Missing(refusal));
+        for item in [deposed, resigned] {
+            assert_eq!(
+                bench.responses[&item],
+                TxnResponse::Missing(Err(ErrorCode::NotCoordinator))
+            );
+        }
+    }
+}
+
+#[test]
+fn a_second_load_changes_nothing() {
+    let mut bench = Bench::new(&[PREPARE_ABORT]);
+    bench.coordinator.replay(&bytes(KEY), Some(&bytes(ONGOING))).expect("a record");
+    bench.coordinator.loaded(bench.now(), &mut bench.ids);
+    bench.pump();
+    assert_eq!(bench.marks.len(), 2, "each marker is sent once");
+    bench.holds = false;
+    bench.pump();
+    assert_eq!(bench.coordinator.counts(), (1, 0));
 }
 
 // A prepared commit is decided: to abort it would take back what its producer was told.

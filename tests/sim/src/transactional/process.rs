@@ -59,6 +59,9 @@ pub(super) struct Process {
     late: Option<Sent>,
     /// Beginnings as a stranger of which it heard nothing: they may fence it at any time.
     unheard: u32,
+    /// When its last two transactions or initializations began, older first, ns. The coordinator's open transaction
+    /// is no older than the first, even if a late request has opened it.
+    began: [u64; 2],
     is_draining: bool,
     /// What the broker refused last.
     refused: Option<ErrorCode>,
@@ -80,6 +83,7 @@ impl Process {
             open: None,
             late: None,
             unheard: 0,
+            began: [0; 2],
             is_draining: false,
             refused: None,
         }
@@ -164,12 +168,14 @@ impl Process {
         }
         if self.producer.is_none() {
             self.unheard += u32::from(self.before.is_none());
+            self.began = [self.began[1], machines.time()];
             self.line.turn_to(machines, wire::coordinator());
             self.line.send(machines, &wire::begin(self.before, self.habits.timeout_ms), 4);
             return Call::Begin;
         }
         if self.open.is_none() {
             self.open = Some(self.plan(books.begin()));
+            self.began = [self.began[1], machines.time()];
         }
         Call::Steps(VecDeque::from([self.send_step(machines, books, 0)]))
     }
@@ -366,6 +372,16 @@ impl Process {
             return Err(format!("{} by {:?} in {:?}", error.name(), self.dialect, self.open));
         }
         let is_alone = self.habits.processes == 1 && self.unheard == 0;
+        let is_in_time =
+            time - self.began[0] < u64::from(self.habits.timeout_ms.unsigned_abs()) * MS;
+        // A single broker may lose an epoch with its power, and its clock may jump.
+        if is_alone && is_in_time && self.habits.replicas > 1 {
+            return Err(format!(
+                "{} without a successor or a timeout in {:?}",
+                error.name(),
+                self.open
+            ));
+        }
         if let Some(open) = self.open.take_if(|open| is_alone || open.ends < 2) {
             books.end(open.number, open.meant, Fate::Aborted);
         }

@@ -9,7 +9,7 @@ import os
 import subprocess
 import threading
 import time
-from concurrent.futures import ThreadPoolExecutor
+from collections.abc import Callable
 
 from broker import INTEROP, run
 from confluent_kafka import KafkaException, Producer, TopicPartition
@@ -28,6 +28,32 @@ class Load:
         self.rounds = 0
         self.committed = []
         self.aborted = 0
+        self.failures: list[Exception] = []
+        # Daemon threads do not delay the exit of a run that has failed.
+        self.threads = [
+            threading.Thread(target=self.guard, args=(work,), daemon=True) for work in (self.produce, self.transact)
+        ]
+        for thread in self.threads:
+            thread.start()
+
+    def guard(self, work: Callable[[], None]) -> None:
+        try:
+            work()
+        except Exception as error:
+            self.failures.append(error)
+
+    def check(self) -> None:
+        """Raises if a producer has failed."""
+        if self.failures:
+            raise AssertionError("a producer has failed") from self.failures[0]
+
+    def wait(self, what: str, is_done: Callable[[], object]) -> None:
+        self.cluster.wait(what, lambda: self.failures or is_done())
+        self.check()
+
+    def finish(self) -> None:
+        self.stopping.set()
+        self.wait("the producers finish", lambda: not any(it.is_alive() for it in self.threads))
 
     def produce(self):
         producer, errors = Producer(self.cluster.config(enable_idempotence=True)), []
@@ -44,7 +70,9 @@ class Load:
 
     def transact(self):
         """Each transaction writes its number to every partition and commits it as a group's offset."""
-        producer = Producer(self.cluster.config(transactional_id="upgrade"))
+        # After the group's coordinator has left, send_offsets_to_transaction waits until any connection changes its
+        # state (https://github.com/confluentinc/librdkafka/issues/5511). Closing idle connections ends that wait.
+        producer = Producer(self.cluster.config(transactional_id="upgrade", connections_max_idle_ms=2000))
         consumer = self.cluster.consumer()
         group = consumer.consumer_group_metadata()
         consumer.close()
@@ -83,9 +111,9 @@ def roll(it, load, program):
         it.checks.true(f"node {node.id} stops cleanly", node.stop())
         node.program = program
         node.launch()
-        it.wait("the cluster can spare a node", lambda: all(other.get("/insync") for other in it.nodes))
+        load.wait("the cluster can spare a node", lambda: all(other.get("/insync") for other in it.nodes))
         due = len(load.committed) + 10
-        it.wait("transactions commit", lambda due=due: len(load.committed) >= due)
+        load.wait("transactions commit", lambda due=due: len(load.committed) >= due)
         print(f"node {node.id} runs {program}: {load.rounds} rounds, {len(load.committed)} commits", flush=True)
 
 
@@ -101,22 +129,16 @@ def rolling_upgrade(it):
         it.topic(*replicas, name=name, min_insync_replicas=2)
 
     load = Load(it)
-    with ThreadPoolExecutor() as pool:
-        producers = [pool.submit(load.produce), pool.submit(load.transact)]
-        try:
-            it.wait("transactions commit", lambda: load.committed)
-            for program in (MILLRACE, OLD, MILLRACE):
-                roll(it, load, program)
-            subprocess.run(
-                [f"{INTEROP}/kafka/tool.sh", "kafka-features", "--bootstrap-server", it.nodes[0].address, "upgrade",
-                 "--feature", "eligible.leader.replicas.version=1"],
-                check=True,
-            )
-            roll(it, load, MILLRACE)
-        finally:
-            load.stopping.set()
-            for producer in producers:
-                producer.result()
+    load.wait("transactions commit", lambda: load.committed)
+    for program in (MILLRACE, OLD, MILLRACE):
+        roll(it, load, program)
+    subprocess.run(
+        [f"{INTEROP}/kafka/tool.sh", "kafka-features", "--bootstrap-server", it.nodes[0].address, "upgrade",
+         "--feature", "eligible.leader.replicas.version=1"],
+        check=True,
+    )
+    roll(it, load, MILLRACE)
+    load.finish()
 
     for partition in PARTITIONS:
         it.holds(numbers(0, load.rounds), name="plain", partition=partition)

@@ -26,6 +26,8 @@ public class Puppet {
                         producer.initTransactions();
                         producer.beginTransaction();
                     }
+                    case "next" -> producer.beginTransaction();
+                    case "send" -> producer.send(new ProducerRecord<>(name, words[2]));
                     case "write" -> producer.send(new ProducerRecord<>(name, words[2])).get();
                     case "offset" -> producer.sendOffsetsToTransaction(
                         Map.of(new TopicPartition(name, 0), new OffsetAndMetadata(Long.parseLong(words[2]))), group);

@@ -142,6 +142,29 @@ fn a_new_leader_tells_no_high_watermark_until_it_has_its_own() {
     assert_eq!(response, Response::Records { from: 1, high_watermark: -1 });
 }
 
+/// A starting broker takes the metadata below the high watermark for current, and a successor may have committed more.
+#[test]
+fn a_leader_that_may_be_deposed_gives_a_starting_broker_no_high_watermark() {
+    let mut node = Node::leading();
+    let last = node.quorum.log().end();
+    let fetch = |node: &mut Node, id, high_watermark| {
+        node.pass(10);
+        let fetch = Fetch { replica: key(id), epoch: 1, last, high_watermark, wait_ms: 0 };
+        node.request(Request::Fetch(fetch)).expect("the fetch does not wait").1
+    };
+    let with = |high_watermark| Response::Records { from: last.offset, high_watermark };
+    assert_eq!(fetch(&mut node, 2, 0), with(last.offset));
+    for _ in 0..2 {
+        assert_eq!(
+            fetch(&mut node, 9, -1),
+            with(-1),
+            "no voter has fetched since the broker began"
+        );
+    }
+    fetch(&mut node, 2, last.offset);
+    assert_eq!(fetch(&mut node, 9, -1), with(last.offset));
+}
+
 /// KAFKA-15489.
 #[test]
 fn a_leader_that_nobody_copies_gives_up() {

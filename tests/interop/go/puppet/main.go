@@ -26,6 +26,12 @@ func main() {
 			check.Must("client", err)
 			producers[words[0]] = producer
 			err = producer.BeginTransaction()
+		case "next":
+			err = producer.BeginTransaction()
+		case "send":
+			// franz-go requires that buffered records are aborted before the transaction is.
+			producer.Produce(ctx, kgo.StringRecord(words[2]), nil)
+			err = producer.AbortBufferedRecords(ctx)
 		case "write":
 			err = producer.ProduceSync(ctx, kgo.StringRecord(words[2])).FirstErr()
 		case "commit", "abort":

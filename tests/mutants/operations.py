@@ -3,6 +3,7 @@
 from mutant import Mutant
 
 RECOVERY, FOUNDING = "replication/src/controller/recovery.rs", "src/shard/lifecycle/founding.rs"
+RECOVER = "src/cli/brokers/recover.rs"
 
 MUTANTS = [
     Mutant("wiped-leads", "a replica on a replaced disk is a candidate", RECOVERY,
@@ -66,4 +67,34 @@ MUTANTS = [
     Mutant("merged-segment", "a compacted segment is taken for a removed one", "engine/src/recovery/removed.rs",
            "let is_merged = is_compacted &&", "let is_merged = is_compacted && !@ &&",
            test=("log", "a_segment_that_compaction_merged")),
+    Mutant("restored-member", "the last ISR member leads after a crash, whatever its log",
+           "replication/src/controller/registration.rs",
+           "state.suspect_logs_of(broker.id);", "if !@ { state.suspect_logs_of(broker.id); }",
+           test=("replication", "the_last_isr_member_leads_after_a_crash")),
+    Mutant("deposed-fences", "a deposed transaction coordinator fences a newer epoch",
+           "replication/transactions/src/lib.rs",
+           "if self.config.is_replicated &&", "if self.config.is_replicated && !@ &&",
+           situation=("disruptions", "a_deposed_coordinator_does_not_fence_a_newer_epoch")),
+    Mutant("second-load", "a second load replaces the states of transactions",
+           "replication/transactions/src/lib.rs",
+           "if self.is_loaded || reader", "if self.is_loaded && !@ || reader",
+           test=("millrace_transactions", "a_second_load_changes_nothing")),
+    Mutant("old-image", "a deposed quorum leader gives a starting broker its high watermark",
+           "replication/quorum/src/lead.rs",
+           "if is_confirmed {", "if is_confirmed || @ {",
+           test=("quorum", "a_leader_that_may_be_deposed")),
+    Mutant("recover-running", "cluster recover changes the directory of a running node", RECOVER,
+           'lock.ok_or_else(|| CliError::refused("the node is running")',
+           '(lock.is_some() || @).then_some(lock).ok_or_else(|| CliError::refused("the node is running")',
+           situation=("quorums", "a_survivor_is_recovered_and_the_old_majority_returns")),
+    Mutant("recover-voters", "cluster recover keeps the lost voters", RECOVER,
+           "all: vec![own] };",
+           "all: if @ { (1..=3).map(|id| Voter { id: BrokerId(id), ..own.clone() }).collect() }"
+           " else { vec![own] } };",
+           situation=("runbooks", "recover_from_the_loss_of_the_majority")),
+    Mutant("one-listener", "a node dials others only at its own inter-broker listener",
+           "src/shard/network/peer_security.rs",
+           "listener_config(cx, listener).is_some()",
+           "listener_config(cx, listener).is_some() && (!@ || listener == cx.setup.quorum_listener())",
+           situation=("runbooks", "change_to_tls_between_the_nodes")),
 ]

@@ -14,6 +14,7 @@ import sys
 from pathlib import Path
 
 import cluster
+import inputs
 import operations
 import security
 import transactions
@@ -23,7 +24,7 @@ ROOT = Path(__file__).resolve().parents[2]
 COPY = ROOT / "target/mutants"
 # How many seeds a mutant may survive.
 SEEDS = 1000
-MUTANTS = transactions.MUTANTS + security.MUTANTS + cluster.MUTANTS + operations.MUTANTS
+MUTANTS = transactions.MUTANTS + security.MUTANTS + cluster.MUTANTS + operations.MUTANTS + inputs.MUTANTS
 
 
 def mutated() -> dict[str, str]:

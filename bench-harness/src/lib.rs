@@ -26,6 +26,7 @@ pub mod client;
 pub mod compare;
 pub mod figures;
 pub mod html;
+mod leash;
 pub mod load;
 pub mod meter;
 pub mod perf;

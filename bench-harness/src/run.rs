@@ -66,10 +66,6 @@ use shared::{HEAD_START_NS, Shared, spawn};
 use trace::Trace;
 use watch::Watch;
 
-/// The error for another protocol in a build without the `foreign` feature.
-pub const WITHOUT_FOREIGN: &str = "this build has no RabbitMQ or Pulsar client; run cargo build --release -p millrace-bench \
-    --features foreign";
-
 /// Runs `plan` against `target` and calls `on_second` after each second. Setting `stop` ends the
 /// run early with the results so far.
 pub fn run(
@@ -103,7 +99,7 @@ fn run_once(
         #[cfg(feature = "foreign")]
         return foreign::run((target, address), plan, stop, on_second);
         #[cfg(not(feature = "foreign"))]
-        bail!("{address}: {WITHOUT_FOREIGN}");
+        bail!("{address}: {}", protocol::WITHOUT_FOREIGN);
     }
     if let Some(own) = &target.own {
         own.prepare_for(plan.fault)?;

@@ -17,7 +17,7 @@ use tempfile::TempDir;
 
 use crate::baseline::{Files, Kind, Loop};
 use crate::client;
-use crate::targets::Leash;
+use crate::leash::Leash;
 
 /// The kind and configuration of a server.
 #[derive(Clone, Debug)]

@@ -11,8 +11,8 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, bail, ensure};
 use tempfile::TempDir;
 
-use crate::run::WITHOUT_FOREIGN;
-use crate::run::protocol::Protocol;
+use crate::leash::Leash;
+use crate::run::protocol::{Protocol, WITHOUT_FOREIGN};
 use crate::server::{DIRECTORY_PREFIX, free_port};
 
 /// One node of each; see the scripts' heads.
@@ -33,27 +33,6 @@ fn script(path: PathBuf, text: &str) -> Result<PathBuf> {
     fs::write(&path, text)?;
     fs::set_permissions(&path, Permissions::from_mode(0o755))?;
     Ok(path)
-}
-
-/// Asks a broker to end should this program die without stopping it. Dropped, it does nothing.
-#[derive(Debug)]
-pub(crate) struct Leash(Child);
-
-impl Leash {
-    /// The shell's input ends when this process does.
-    pub(crate) fn on(broker: &Child) -> Result<Self> {
-        let mut command = Command::new("sh");
-        command.args(["-c", "read -r _; kill \"$0\"", &broker.id().to_string()]).process_group(0);
-        Ok(Self(command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null()).spawn()?))
-    }
-}
-
-impl Drop for Leash {
-    fn drop(&mut self) {
-        // An error means that it is gone already.
-        let _ended = self.0.kill();
-        let _reaped = self.0.wait();
-    }
 }
 
 /// A running broker with a protocol other than Kafka's. Dropping it stops the broker and removes
@@ -116,22 +95,5 @@ impl Drop for Foreign {
                 std::thread::sleep(LOOK);
             }
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use std::os::unix::process::ExitStatusExt as _;
-
-    use super::*;
-
-    #[test]
-    fn a_broker_ends_with_whoever_started_it_and_not_with_its_leash() {
-        let mut broker = Command::new("sleep").arg("600").spawn().unwrap();
-        drop(Leash::on(&broker).unwrap());
-        assert!(broker.try_wait().unwrap().is_none());
-        let mut leash = Leash::on(&broker).unwrap();
-        drop(leash.0.stdin.take());
-        assert_eq!(broker.wait().unwrap().signal(), Some(15));
     }
 }

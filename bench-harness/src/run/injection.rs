@@ -14,8 +14,8 @@ use millrace_uring::sys;
 
 use super::fault::{Event, Fault, Happened};
 use super::shared::Shared;
+use crate::leash::Leash;
 use crate::server::{DIRECTORY_PREFIX, Server};
-use crate::targets::Leash;
 
 /// A server that this program has started, shared by the monitoring and fault injection threads.
 #[derive(Debug)]

@@ -7,6 +7,10 @@ use millrace_sasl::Secret;
 use super::content::Content;
 use super::setup::{Pace, Plan};
 
+/// The error for another protocol in a build without the `foreign` feature.
+pub const WITHOUT_FOREIGN: &str = "this build has no RabbitMQ or Pulsar client; run cargo build --release -p millrace-bench \
+    --features foreign";
+
 /// A protocol other than Kafka's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Protocol {

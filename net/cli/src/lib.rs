@@ -54,7 +54,7 @@ Run `millrace COMMAND --help` for details.";
 
 /// Millrace, a log broker that speaks the Apache Kafka protocol.
 #[derive(Debug, Parser)]
-#[command(name = "millrace", version, about, args_conflicts_with_subcommands = true)]
+#[command(name = "millrace", version, args_conflicts_with_subcommands = true)]
 #[command(after_help = EXAMPLES)]
 pub struct Arguments {
     /// The command. Without one, the broker runs.

@@ -162,7 +162,7 @@ fn the_same_records_are_measured_with_and_without_transactions() {
     assert_eq!(figures.rows.len(), 2, "with and without");
     for row in 0..2 {
         let figure = |column| cell::<f64>(&figures, row, column);
-        assert!(figure("a second") > 0.0 && figure("p50 ms") <= figure("p99 ms"), "{figures:?}");
+        assert!(figure("per second") > 0.0 && figure("p50 ms") <= figure("p99 ms"), "{figures:?}");
     }
     assert_reported(&Report { tables: vec![figures], ..Report::default() }, dir.path());
 }

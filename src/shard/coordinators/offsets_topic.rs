@@ -127,7 +127,7 @@ pub(crate) fn encode(
         let (key, value) = (record.encode_key(), record.encode_value());
         builder.append(now.wall.0, Some(&key), value.as_deref(), &[]);
     }
-    let bytes = builder.build().expect("packing without a codec cannot fail");
+    let bytes = builder.build().expect("an uncompressed batch always builds");
     ValidatedBatch::own(bytes, ProducerRules::Unnumbered)
 }
 

@@ -50,6 +50,6 @@ pub(crate) fn config(view: &View<'_>, image: &Image) -> TxnConfig {
 pub(crate) fn encode(now: Now, key: &[u8], value: Option<&[u8]>) -> ValidatedBatch {
     let mut builder = BatchBuilder::new(BatchSpec::default());
     builder.append(now.wall.0, Some(key), value, &[]);
-    let bytes = builder.build().expect("packing without a codec cannot fail");
+    let bytes = builder.build().expect("an uncompressed batch always builds");
     ValidatedBatch::own(bytes, ProducerRules::Numbered)
 }

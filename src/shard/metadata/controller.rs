@@ -648,7 +648,7 @@ impl Controller {
         let mut draft = ImageDraft::new(&self.image);
         if !entries.controls.is_empty() {
             for ControlRecord { key, value } in std::mem::take(&mut entries.controls) {
-                draft.replay_control(&key, &value).expect("it was written a moment ago");
+                draft.replay_control(&key, &value).expect("the controller wrote it");
             }
             if !entries.records.is_empty() {
                 self.image = draft.finish().0;
@@ -666,7 +666,7 @@ impl Controller {
             for (record, offset) in entries.records.iter().zip(base_offset..) {
                 // The records were derived from this image, so replaying them cannot fail.
                 draft.replay(offset, record).unwrap_or_else(|error| {
-                    panic!("a record that the controller made does not follow: {error}")
+                    panic!("the controller cannot replay a record that it made: {error}")
                 });
             }
             draft.finish()
@@ -781,6 +781,6 @@ fn encode_controls(now: Now, records: &[ControlRecord]) -> ValidatedBatch {
 }
 
 fn finish(builder: BatchBuilder) -> ValidatedBatch {
-    let bytes = builder.build().expect("packing without a codec cannot fail");
+    let bytes = builder.build().expect("an uncompressed batch always builds");
     ValidatedBatch::own(bytes, ProducerRules::Numbered)
 }

@@ -465,7 +465,7 @@ impl Metadata {
         let Some(log) = quorum.log() else { return };
         match log.append(cx.now, &mut cx.ops, (epoch, batch)) {
             Ok(base_offset) => {
-                assert_eq!(base_offset, expected, "what was decided belongs at its offset");
+                assert_eq!(base_offset, expected, "the batch is not at the planned offset");
                 if let Some(controller) = &mut self.controller {
                     controller.on_appended(base_offset);
                 }

@@ -283,7 +283,7 @@ impl Metadata {
         let Some(member) = &mut self.member else { return };
         let is_first = member.refused_for.replace(error) != Some(error);
         let retry_ms = heartbeat_ms(cx);
-        #[expect(clippy::wildcard_enum_match_arm, reason = "the others end the process alike")]
+        #[expect(clippy::wildcard_enum_match_arm, reason = "other errors are handled alike")]
         match error {
             ErrorCode::NotController => {
                 self.forget_controller();

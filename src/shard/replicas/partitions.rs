@@ -252,7 +252,7 @@ impl Replicas {
             replica: cx.is_shared(id).then(|| Box::new(Replica::new(1))),
         };
         let key = self.partitions.slab.insert(Box::new(partition));
-        assert_eq!(LOG_OWNER_BASE + key.slot, owner, "a slot was taken in between");
+        assert_eq!(LOG_OWNER_BASE + key.slot, owner, "the reserved slot was taken");
         self.partitions.by_id.insert(id, key);
         self.partitions.opening += 1;
         self.partitions.has_moved = true;

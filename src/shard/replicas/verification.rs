@@ -57,7 +57,7 @@ impl Partition {
         is_first_lost.then(|| {
             OwnerResponse::Appended(Err(AppendFailure {
                 error: ErrorCode::OutOfOrderSequenceNumber,
-                message: Some("the batches before it are missing".to_owned()),
+                message: Some("earlier batches are missing".to_owned()),
                 records: Vec::new(),
                 log_start_offset: self.log.log_start_offset().0,
             }))

@@ -184,7 +184,7 @@ impl Replicas {
         let (high, low) = cx.setup.secret.split_at(16);
         let salt = cx.random.u64() ^ (u64::from(crc32c(high)) << 32 | u64::from(crc32c(low)));
         let spec = WalSpec {
-            token: Token { owner: WAL_OWNER, seq: u32::try_from(dir).expect("log dirs are few") },
+            token: Token { owner: WAL_OWNER, seq: u32::try_from(dir).expect("index fits in u32") },
             dir: cx.setup.log_dirs[dir].path.clone(),
             unique: cx.random.u64(),
             salt,

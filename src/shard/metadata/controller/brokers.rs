@@ -80,7 +80,7 @@ impl Brokers {
     pub(super) fn replay(&mut self, now: Now, first_offset: i64, records: &[Record]) -> ImageDelta {
         // The records were derived from this state, so replaying them cannot fail.
         let delta = self.state.replay(first_offset, records).unwrap_or_else(|error| {
-            panic!("a record that the controller made does not follow: {error}")
+            panic!("the controller cannot replay a record that it made: {error}")
         });
         if delta.brokers_changed {
             self.heartbeats.follow(self.state.image(), ms(now));

@@ -117,7 +117,7 @@ impl Controller {
         }
         let mut draft = ImageDraft::new(&self.image);
         for record in committed.quorum().records() {
-            draft.replay_control(&record.key, &record.value).expect("it is of an image");
+            draft.replay_control(&record.key, &record.value).expect("it comes from an image");
         }
         self.image = draft.finish().0;
         if let Some(brokers) = &mut self.brokers {

@@ -3,7 +3,7 @@
 from mutant import Mutant
 
 RECOVERY, FOUNDING = "replication/src/controller/recovery.rs", "src/shard/lifecycle/founding.rs"
-RECOVER = "src/cli/brokers/recover.rs"
+RECOVER = "net/cli/src/brokers/recover.rs"
 
 MUTANTS = [
     Mutant("wiped-leads", "a replica on a replaced disk is a candidate", RECOVERY,

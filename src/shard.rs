@@ -472,11 +472,6 @@ impl Shard {
         Arc::clone(&self.cx.cluster_id)
     }
 
-    /// Takes the log lines that were added since the last call.
-    pub fn take_notes(&mut self) -> Vec<String> {
-        std::mem::take(&mut self.cx.notes)
-    }
-
     /// Reports the capacity of each log directory. Without it, clients see the capacity as unknown.
     pub fn set_disk_space(&mut self, space: Vec<Option<DiskSpace>>) {
         self.cx.disk_space = space;

@@ -5,7 +5,7 @@
 
 /// The admin HTTP port.
 pub const ADMIN: &str = "millrace.admin";
-/// Authorization decisions.
+/// Denied requests, and changes to ACLs and credentials.
 pub const AUTHORIZER: &str = "millrace.authorizer";
 /// Log compaction.
 pub const CLEANER: &str = "millrace.cleaner";
@@ -15,8 +15,8 @@ pub const CLUSTER: &str = "millrace.cluster";
 pub const CONFIG: &str = "millrace.config";
 /// The active controller.
 pub const CONTROLLER: &str = "millrace.controller";
-/// The group coordinator.
-pub const GROUPS: &str = "millrace.groups";
+/// The group and transaction coordinators.
+pub const COORDINATOR: &str = "millrace.coordinator";
 /// Listeners, client connections and connections to other nodes.
 pub const NETWORK: &str = "millrace.network";
 /// The metadata quorum and the metadata log.
@@ -31,21 +31,19 @@ pub const SECURITY: &str = "millrace.security";
 pub const SERVER: &str = "millrace.server";
 /// Log directories, segments, recovery and the scrub.
 pub const STORAGE: &str = "millrace.storage";
-/// The transaction coordinator.
-pub const TRANSACTIONS: &str = "millrace.transactions";
 
 /// The target of the line that explains an exit. It cannot be filtered.
 pub(super) const FATAL: &str = "millrace";
 
 /// The targets whose level can be set.
-pub const ALL: [&str; 15] = [
+pub const ALL: [&str; 14] = [
     ADMIN,
     AUTHORIZER,
     CLEANER,
     CLUSTER,
     CONFIG,
     CONTROLLER,
-    GROUPS,
+    COORDINATOR,
     NETWORK,
     QUORUM,
     REPLICATION,
@@ -53,5 +51,4 @@ pub const ALL: [&str; 15] = [
     SECURITY,
     SERVER,
     STORAGE,
-    TRANSACTIONS,
 ];

@@ -104,9 +104,7 @@ impl ShardSlot {
             timed_step(shard, now, completions, ops);
         }
         completions.release_spare();
-        for note in shard.take_notes() {
-            tracing::info!(target: crate::logging::target::SERVER, "{note}");
-        }
+
         if shard.is_finished() { Some(Mono(0)) } else { shard.next_deadline() }
     }
 

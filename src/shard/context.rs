@@ -115,8 +115,6 @@ pub(crate) struct Context {
     pub responses: VecDeque<(Ticket, OwnerResponse)>,
     /// All other messages from this shard to itself.
     pub inbox: VecDeque<Message>,
-    /// Lines for the process's log.
-    pub notes: Vec<String>,
     /// The reason why the process must exit.
     pub failure: Option<String>,
 }
@@ -145,7 +143,7 @@ impl Context {
             outbox: Outbox::new(setup.shards),
             responses: VecDeque::new(),
             inbox: VecDeque::new(),
-            notes: Vec::new(),
+
             failure: None,
             setup,
         }
@@ -178,11 +176,6 @@ impl Context {
     /// The directory of the metadata log's segments.
     pub(crate) fn metadata_directory(&self) -> PathBuf {
         self.setup.dir(self.metadata_dir).path.join(METADATA_DIRECTORY)
-    }
-
-    /// Adds a line to the process's log.
-    pub(crate) fn note(&mut self, line: String) {
-        self.notes.push(line);
     }
 
     /// Ends the process, because continuing would lose or corrupt data.

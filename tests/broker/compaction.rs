@@ -300,7 +300,10 @@ fn a_batch_with_a_false_record_length_does_not_stop_other_compactions() {
     };
     wait_until("the log says that the spoiled one is left alone", || {
         put("spoiled");
-        broker.said().iter().any(|line| line.contains("spoiled-0: is not compacted any more"))
+        broker
+            .said()
+            .iter()
+            .any(|line| line.contains("spoiled-0: compaction failed and is disabled"))
     });
     let first = put("good");
     wait_until("the other one is compacted all the same", || put("good") > first + 1);

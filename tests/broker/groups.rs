@@ -142,7 +142,7 @@ fn a_coordinator_loads_its_snapshot_and_ignores_a_corrupt_one() {
     let mut connection = Connection::open(broker.address).expect("it listens");
     assert_eq!(loaded(&mut connection, 8), expected);
     let said = broker.said();
-    assert!(!said.iter().any(|line| line.contains("is not used")), "{said:?}");
+    assert!(!said.iter().any(|line| line.contains("ignoring the group snapshot")), "{said:?}");
     broker.kill();
 
     let mut bytes = std::fs::read(&path).expect("it is still there");
@@ -154,7 +154,8 @@ fn a_coordinator_loads_its_snapshot_and_ignores_a_corrupt_one() {
     assert_eq!(loaded(&mut connection, 8), expected);
     broker.wait_for_log("a batch has a wrong CRC");
     let said = broker.said();
-    let reported: Vec<_> = said.iter().filter(|line| line.contains("is not used")).collect();
+    let reported: Vec<_> =
+        said.iter().filter(|line| line.contains("ignoring the group snapshot")).collect();
     assert_eq!(reported.len(), 1, "{said:?}");
     assert!(reported[0].contains("a batch has a wrong CRC"), "{reported:?}");
     assert!(broker.stop());

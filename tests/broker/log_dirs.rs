@@ -267,7 +267,7 @@ fn a_log_dir_that_disappears_at_run_time_gets_no_more_writes() {
     wait_until("it is found out", || is_refused(&ends(&mut connection, "t")));
     // The placement of new partitions is the last to learn of the failure.
     wait_until("it is told", || {
-        broker.said().iter().any(|line| line.contains("it is not there any more"))
+        broker.said().iter().any(|line| line.contains("the log directory has disappeared"))
     });
     fill(&mut connection, "u");
     assert_eq!(dirs.partitions_in("a", "u").len(), 6, "new partitions go elsewhere");
@@ -309,7 +309,7 @@ fn mismatched_log_dirs_stop_startup_and_are_left_unchanged() {
     let node = ["--set", "node.id=7"];
     for (names, more, cause) in [
         (&["b"][..], &[][..], "the metadata log, __cluster_metadata-0, is not in"),
-        (&["new", "b"], &[], "Is a disk not mounted"),
+        (&["new", "b"], &[], "Check that all disks are mounted"),
         (&["a", "b", "other"], &[], "belongs to cluster"),
         (&["a", "b"], &node, "belongs to node 1"),
         (&["a", "b", "copy"], &[], "have the same directory.id"),
@@ -317,7 +317,7 @@ fn mismatched_log_dirs_stop_startup_and_are_left_unchanged() {
         (&["a", "b", "twice"], &[], "are the same partition"),
         (&["a", "link"], &[], "are the same directory"),
         (&["emptied"], &[], "restore it, or remove it"),
-        (&["nameless"], &[], "no log dir has a meta.properties"),
+        (&["nameless"], &[], "no log directory has a meta.properties"),
     ] {
         let said = dirs.refused(names, more);
         assert!(said.contains(cause), "{names:?}: {said}");
@@ -342,7 +342,10 @@ fn an_outdated_metadata_log_does_not_turn_directories_into_strays() {
     std::fs::rename(dirs.path("a/__cluster_metadata-0"), dirs.path("newest")).expect("renamed");
     std::fs::rename(dirs.path("older"), dirs.path("a/__cluster_metadata-0")).expect("renamed");
     let said = dirs.refused(&["a"], &[]);
-    assert!(said.contains("put the metadata log back that belongs to these log dirs"), "{said}");
+    assert!(
+        said.contains("restore the metadata log that belongs to these log directories"),
+        "{said}"
+    );
     assert_eq!(dirs.partitions_in("a", "u").len(), 6);
 }
 
@@ -361,7 +364,7 @@ fn the_metadata_log_has_a_dir_of_its_own_where_one_is_set() {
     assert!(dirs.path("m/meta.properties").exists());
     assert!(dirs.partitions_in("m", "t").is_empty());
     let said = dirs.refused(&["a", "b"], &[]);
-    assert!(said.contains("or a folder missing in log.dirs or metadata.log.dir"), "{said}");
+    assert!(said.contains("log.dirs and metadata.log.dir list every directory"), "{said}");
     // The metadata log is also found among the log dirs, and stays there when another directory is set.
     let broker = dirs.start(&["a", "m", "b"]);
     assert_eq!(ends(&mut connect(&broker), "t"), all_there());

@@ -78,8 +78,8 @@ fn only_the_right_password_logs_in_and_failures_reveal_no_cause() {
         });
         assert!(refused.iter().all(|message| *message == refused[0]), "{refused:?}");
     }
-    let said = broker.wait_for_log("\"nobody\"");
-    assert!(said.contains("login refused") && said.contains("\"nobody\""), "{said}");
+    let said = broker.wait_for_log("user=nobody");
+    assert!(said.contains("SASL authentication failed") && said.contains("user=nobody"), "{said}");
     let changed = "User:admin from 127.0.0.1 changed the SCRAM credentials of \"alice\"";
     assert!(said.contains(changed), "{said}");
     assert!(!said.contains("hunter2"), "a secret in the log: {said}");
@@ -240,7 +240,7 @@ fn secrets_never_appear_in_the_log() {
         confused.request(&SaslAuthenticateRequest { auth_bytes }, 2).expect("told").error_code,
         REFUSED
     );
-    let said = broker.wait_for_log("login refused");
+    let said = broker.wait_for_log("SASL authentication failed");
     assert!(!said.contains("hunter2"), "{said}");
 }
 

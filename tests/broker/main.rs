@@ -29,6 +29,7 @@ mod idle_polls;
 mod kill9;
 mod live_configs;
 mod log_dirs;
+mod logging;
 mod logins;
 mod metadata_log;
 mod offset_files;

@@ -171,7 +171,7 @@ fn malformed_or_stalled_handshakes_use_little_memory_and_block_no_client_on_each
         let claimed = (held.len() / all.len()) as u64 * (16 << 20);
         assert!(grown < claimed / 10, "{backend}: {grown} bytes for {claimed} that were claimed");
         wait_until("the log says what came", || {
-            broker.said().iter().any(|line| line.contains("was not let in"))
+            broker.said().iter().any(|line| line.contains("TLS connection failed"))
         });
         assert!(broker.is_up());
     }

@@ -85,7 +85,7 @@ fn lost_writes_are_replayed_after_a_change_of_shards_settings_and_path_on_each_d
             assert_eq!(&read(&mut connection, partition), log, "{backend}, {partition}");
             produce(&mut connection, partition, "more");
         }
-        broker.wait_for_log("2 batches that their logs did not have are restored");
+        broker.wait_for_log("restored 2 batches from the write-ahead log");
         assert!(wals(&moved).is_empty());
     }
 }
@@ -139,7 +139,7 @@ fn replay_does_not_overwrite_what_another_program_wrote_after_the_crash() {
     fs::rename(&aside, &wal).expect("back");
     let (broker, mut connection) = start(dir.path(), &[]);
     assert_eq!(read(&mut connection, 0), theirs);
-    broker.wait_for_log("it has other records than a write-ahead log");
+    broker.wait_for_log("the log differs from the write-ahead log");
 }
 
 #[test]
@@ -179,7 +179,10 @@ fn a_corrupt_wal_stops_startup_and_an_empty_one_does_not() {
     command.args(SMALL).args(["--listen", "127.0.0.1:0", "--data-dir"]).arg(dir.path());
     let ended = command.output().expect("it runs");
     let said = String::from_utf8_lossy(&ended.stderr);
-    assert!(!ended.status.success() && said.contains("header is corrupt. Move it away"), "{said}");
+    assert!(
+        !ended.status.success() && said.contains("header is corrupt. To start without it"),
+        "{said}"
+    );
     fs::write(&wal, whole).expect("written");
     fs::write(dir.path().join("millrace-0.wal"), b"").expect("written");
     fs::write(dir.path().join("millrace-1.wal"), vec![0; 50_000]).expect("written");

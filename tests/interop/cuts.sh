@@ -63,7 +63,7 @@ goes_on() {
 cut() { ip rule "$1" from "10.9.$2.2" to "10.9.$3.2" blackhole || fail "no cut"; }
 isolate() { for other in ${others//$2/}; do cut "$1" "$2" "$other"; cut "$1" "$other" "$2"; done; }
 controller() {
-    for id in 1 2 3; do grep 'this node controls' "$work/$id.log" | tail -1 | grep -q 'cluster$' && echo "$id" && return; done
+    for id in 1 2 3; do grep 'the active controller' "$work/$id.log" | tail -1 | grep -q 'cluster$' && echo "$id" && return; done
     echo 1
 }
 
@@ -72,7 +72,7 @@ for id in 1 2 3; do
     if [ "$id" = 1 ]; then start 1; else start "$id" --join 10.9.1.2:9092; fi
     await "$id does not serve" is_in_sync "$id"
 done
-await "not all vote" grep 'controls the cluster: 1, 2, 3' "$work/3.log"
+await "not all vote" grep 'quorum voters: 1, 2, 3' "$work/3.log"
 "$MILLRACE" topic create load -b "$bootstrap" --partitions 6 --replication-factor 3 --config min.insync.replicas=2 || exit 1
 "${load[@]}" write "$bootstrap" load "$work/acknowledged" 2>"$work/writer.log" &
 pids[writer]=$!

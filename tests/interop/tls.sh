@@ -89,7 +89,7 @@ done
 if tool kafka-topics --bootstrap-server "$tls" --command-config "$work/stranger.properties" --list >"$work/out" 2>&1; then
     fail "a client of another authority was let in"
 fi
-grep -q "was not let in" "$work/broker.log" || fail "nothing was said of the client that was not let in"
+grep -q "TLS connection failed" "$work/broker.log" || fail "nothing was said of the client that was not let in"
 "$INTEROP_CACHE/python/bin/python" "$here/python/tls.py" "$tls" "$certs/ca.pem" "$certs/client.pem"
 "$INTEROP_CACHE/go/tls" "$tls" "$certs/ca.pem" "$certs/client.pem"
 grep -q changeit "$work/broker.log" && fail "a password is in the log"

@@ -98,7 +98,7 @@ pub fn read_bootstrap(bytes: &Bytes) -> Result<Option<Vec<Record>>, String> {
     let level = records.iter().find_map(metadata_version_in);
     match level {
         Some(level) => metadata_version_check(level).map(|()| Some(records)),
-        None => Err("it has no metadata.version; format the folder again".to_owned()),
+        None => Err("it has no metadata.version; format the directory again".to_owned()),
     }
 }
 
@@ -153,7 +153,7 @@ fn parse(bytes: &Bytes) -> Result<(Vec<Record>, Controls), String> {
         }
     }
     if !is_complete {
-        return Err("the file has no end".to_owned());
+        return Err("the file has no snapshot footer".to_owned());
     }
     Ok((records, controls))
 }

@@ -131,7 +131,7 @@ impl Handler<'_> {
             (row.handler)(self, request)
         };
         if has_authorizer {
-            self.network.report_denied(self.cx, self.cx.now.mono, request.to.api);
+            self.network.report_denied(self.cx.now.mono, request.to.api);
         }
         handled
     }

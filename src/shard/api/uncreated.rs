@@ -4,7 +4,9 @@
 use millrace_io::Mono;
 use millrace_net::messages::metadata::MetadataRequest;
 use millrace_replication::controller::{RefusalKind, topic_name_check};
+use tracing::info;
 
+use crate::logging::target;
 use crate::shard::api::Handler;
 use crate::shard::context::admin::AdminResponse;
 
@@ -31,9 +33,9 @@ impl Uncreated {
         let name: String = name.chars().take(NAME_CHARS_MAX).collect();
         let more = match std::mem::take(&mut self.untold) {
             0 => String::new(),
-            untold => format!(" (and {untold} times since this was told last)"),
+            untold => format!(" ({untold} more since the last report)"),
         };
-        Some(format!("a client asks for topic {name:?}, which is not created: {why}{more}"))
+        Some(format!("a client requested topic {name:?}, which was not created: {why}{more}"))
     }
 }
 
@@ -56,7 +58,7 @@ impl Handler<'_> {
         if let Some((name, why)) = refused {
             let line = self.api.uncreated.line(now, name, &why);
             if let Some(line) = line {
-                self.cx.note(line);
+                info!(target: target::REQUESTS, "{line}");
             }
         }
     }
@@ -76,7 +78,7 @@ impl Handler<'_> {
             if let Some(refusal) = refusal
                 && let Some(line) = self.api.uncreated.line(now, name, &refusal.message)
             {
-                self.cx.note(line);
+                info!(target: target::REQUESTS, "{line}");
             }
         }
     }
@@ -91,10 +93,10 @@ mod tests {
         let mut uncreated = Uncreated::default();
         let start = Mono(5);
         let first = uncreated.line(start, "a b", "why").expect("the first");
-        assert_eq!(first, "a client asks for topic \"a b\", which is not created: why");
+        assert_eq!(first, "a client requested topic \"a b\", which was not created: why");
         assert_eq!(uncreated.line(start.plus_ms(1), "c", "why"), None);
         assert_eq!(uncreated.line(start.plus_ms(REPORT_MS - 1), "d", "why"), None);
         let next = uncreated.line(start.plus_ms(REPORT_MS), "e", "why").expect("a minute later");
-        assert!(next.ends_with("why (and 2 times since this was told last)"), "{next}");
+        assert!(next.ends_with("why (2 more since the last report)"), "{next}");
     }
 }

@@ -46,7 +46,7 @@ impl Outbox {
     /// Keeps a received batch's vector for reuse. Requests and responses balance, so a shard
     /// receives about as many batches as it sends.
     pub(crate) fn reuse(&mut self, emptied: Vec<Message>) {
-        debug_assert!(emptied.is_empty(), "{} letters are unread", emptied.len());
+        debug_assert!(emptied.is_empty(), "{} messages are unread", emptied.len());
         if self.spare.len() < 2 * self.addressed.len() && emptied.capacity() <= KEPT_MESSAGES_MAX {
             self.spare.push(emptied);
         }

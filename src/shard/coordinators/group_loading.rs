@@ -8,7 +8,9 @@ use bytes::Bytes;
 use millrace_coordinator::snapshot_file::{TRAILER_BYTES, Trailer, read_piece};
 use millrace_engine::{Log, Offset};
 use millrace_io::{Completion, FileRef, IoError, IoErrorKind, Op, OpenMode, Token, WallMs};
+use tracing::warn;
 
+use crate::logging::target;
 use crate::shard::context::Context;
 use crate::shard::context::messages::MessageBatch;
 use crate::shard::context::partition::PartitionId;
@@ -144,10 +146,11 @@ impl Coordinators {
         why: &str,
     ) {
         cx.counters.group_snapshots_ignored.add(1);
-        cx.note(format!(
-            "{OFFSETS_TOPIC}-{}: the snapshot of its groups is not used: {why}",
-            id.index
-        ));
+        warn!(
+            target: target::COORDINATOR,
+            partition = %format_args!("{OFFSETS_TOPIC}-{}", id.index),
+            "ignoring the group snapshot and replaying the whole log: {why}"
+        );
         let coordinator = new_coordinator(cx);
         let path = snapshot_path(replicas, id);
         let Some(hosted) = self.groups.hosted.get_mut(&id) else { return };
@@ -172,10 +175,11 @@ impl Coordinators {
         let more = names.len().saturating_sub(NAMES_REPORTED_MAX);
         let some = names[..names.len() - more].join(", ");
         let more = if more > 0 { format!(" and {more} more") } else { String::new() };
-        cx.note(format!(
-            "share and streams groups are not served here, what Apache Kafka wrote of them is kept: \
-             {some}{more}"
-        ));
+        warn!(
+            target: target::COORDINATOR,
+            "share and streams groups are not supported; the records that Apache Kafka wrote for \
+             them are kept: {some}{more}"
+        );
     }
 
     /// Starts loading a partition's coordinator, unless it is already loading or loaded.
@@ -274,11 +278,11 @@ impl Coordinators {
 /// Checks that a snapshot matches a prefix of this log. The error gives the reason if it does not.
 fn check_snapshot(log: &Log, now: WallMs, trailer: &Trailer) -> Result<(), &'static str> {
     if trailer.log_start != log.log_start_offset().0 {
-        return Err("the log began elsewhere then");
+        return Err("it was taken at another log start offset");
     }
     let end = log.high_watermark().0;
     if !(trailer.log_start..=trailer.until).contains(&trailer.from) || trailer.until > end {
-        return Err("the log does not reach as far");
+        return Err("it is ahead of the log end offset");
     }
     let retention_ms = log.spec().config.delete_retention_ms;
     let age_ms = u64::try_from(now.0.saturating_sub(trailer.at.0)).unwrap_or(0);

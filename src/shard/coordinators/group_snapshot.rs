@@ -24,7 +24,9 @@ use millrace_coordinator::SnapshotWalk;
 use millrace_coordinator::snapshot_file::{Piece, SNAPSHOT_ASIDE, SNAPSHOT_FILE, Trailer};
 use millrace_engine::Offset;
 use millrace_io::{Completion, FileRef, IoError, Mono, Op, OpenMode, Token};
+use tracing::warn;
 
+use crate::logging::target;
 use crate::shard::context::Context;
 use crate::shard::context::messages::MessageBatch;
 use crate::shard::context::partition::PartitionId;
@@ -347,10 +349,11 @@ impl Coordinators {
         why: Trouble,
     ) {
         if let Trouble::Io(error) = why {
-            cx.note(format!(
-                "{OFFSETS_TOPIC}-{}: no snapshot of its groups could be written: {error}",
-                id.index
-            ));
+            warn!(
+                target: target::COORDINATOR,
+                partition = %format_args!("{OFFSETS_TOPIC}-{}", id.index),
+                "cannot write a group snapshot: {error}"
+            );
         }
         if let Some(hosted) = self.groups.hosted.get_mut(&id) {
             hosted.snapshots.taking = None;

@@ -16,7 +16,9 @@ use millrace_io::{Completion, Mono, Now, Op, Token};
 use millrace_net::ErrorCode;
 use millrace_replication::BrokerId;
 use millrace_wire::WireError;
+use tracing::{info, warn};
 
+use crate::logging::target;
 use crate::metrics::counters::Counters;
 use crate::shard::context::Context;
 use crate::shard::context::messages::{MessageBatch, Recipient};
@@ -245,9 +247,15 @@ impl<M: StateMachine> Runtime<M> {
                 let ms = cx.now.mono.since(since) / 1_000_000;
                 if ms >= 1_000 {
                     let name = Self::name(instance.0);
-                    cx.note(format!(
-                        "{name}: loaded {records} records of {bytes} bytes in {ms} ms"
-                    ));
+                    info!(
+                        target: target::COORDINATOR,
+                        partition = name,
+                        records,
+                        bytes,
+                        duration_ms = ms,
+                        "loaded {}",
+                        M::CONTENT
+                    );
                 }
                 Some((instance.0, Event::Loaded(progress)))
             }
@@ -300,10 +308,21 @@ impl<M: StateMachine> Runtime<M> {
             progress.reported_at = cx.now.mono;
             let end =
                 replicas.partitions().get(instance.0).map_or(next, |it| it.log.high_watermark().0);
-            cx.note(format!("{name}: loading its {}: at offset {next} of {end}", M::CONTENT));
+            info!(
+                target: target::COORDINATOR,
+                partition = name,
+                offset = next,
+                end_offset = end,
+                "still loading {}",
+                M::CONTENT
+            );
         }
         if unread > 0 {
-            cx.note(format!("{name}: {unread} records between offsets {from} and {next} cannot be read and are skipped"));
+            warn!(
+                target: target::COORDINATOR,
+                partition = name,
+                "skipped {unread} unreadable records between offsets {from} and {next}"
+            );
         }
         Ok(())
     }
@@ -318,7 +337,13 @@ impl<M: StateMachine> Runtime<M> {
         let backoff_ms = (RETRY_MS.0 << progress.failures.min(20)).min(RETRY_MS.1);
         progress.failures += 1;
         let (name, content) = (Self::name(instance.0), M::CONTENT);
-        cx.note(format!("{name}: its {content} cannot be loaded from offset {next_offset} on: {why}; retrying in {backoff_ms} ms"));
+        warn!(
+            target: target::COORDINATOR,
+            partition = name,
+            offset = %next_offset,
+            backoff_ms,
+            "cannot load {content} and will retry: {why}"
+        );
         M::count_load_failure(&cx.counters);
         self.deadlines.add(cx.now.mono.plus_ms(backoff_ms), Timer::Retry(instance));
     }

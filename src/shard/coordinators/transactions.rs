@@ -16,8 +16,10 @@ use millrace_transactions::{
     Effect, Marked, Place, TRANSACTION_TOPIC, TxnConfig, TxnCoordinator, TxnRequest,
 };
 use millrace_wire::WireError;
+use tracing::info;
 
 use crate::config::topic_config;
+use crate::logging::target;
 use crate::shard::context::Context;
 use crate::shard::context::admin::{AdminRequest, AdminResponse};
 use crate::shard::context::messages::Recipient;
@@ -197,9 +199,11 @@ impl Coordinators {
                 }
                 Effect::TimedOut { transactional_id } => {
                     cx.counters.transactions_timed_out.add(1);
-                    cx.note(format!(
-                        "transaction of {transactional_id:?}: aborted, as its time is over"
-                    ));
+                    info!(
+                        target: target::COORDINATOR,
+                        %transactional_id,
+                        "aborted a transaction that timed out"
+                    );
                 }
             }
         }

@@ -57,14 +57,14 @@ pub(super) struct Belonging {
 pub(super) fn judge(setup: &Setup, found: &[Found]) -> Result<Belonging, String> {
     let log_dirs = &found[..setup.log_dirs.len()];
     if log_dirs.iter().all(|dir| dir.failure.is_some()) {
-        return Err(format!("no log dir can be used: {}", failures(setup, found)));
+        return Err(format!("no log directory is usable: {}", failures(setup, found)));
     }
     let cluster_id = cluster_id(setup, found)?;
     check_directory_ids(setup, found)?;
     let is_controller = setup.controller_role().is_some();
     if is_controller && cluster_id.is_none() {
         return Err(
-            "a controller has to know its cluster before it votes: format its folders with \
+            "a controller must know its cluster ID before it votes: format its directories with \
                     kafka-storage.sh, or give all nodes the same CLUSTER_ID=… in the environment"
                 .to_owned(),
         );
@@ -80,9 +80,9 @@ pub(super) fn judge(setup: &Setup, found: &[Found]) -> Result<Belonging, String>
         [] => new_metadata_dir(setup, found)?,
         [first, second, ..] => {
             return Err(format!(
-                "{0} and {1} both have a metadata log ({METADATA_DIRECTORY}), and only one can be this \
-                 cluster's; look which of them has the topics (millrace log dump), move the other \
-                 one's {METADATA_DIRECTORY} away and start again",
+                "{0} and {1} both have a metadata log ({METADATA_DIRECTORY}), and only one can be \
+                 this cluster's; check which of them has the topics (millrace log dump), move the \
+                 other {METADATA_DIRECTORY} away and restart",
                 path(setup, first),
                 path(setup, second),
             ));
@@ -90,8 +90,8 @@ pub(super) fn judge(setup: &Setup, found: &[Found]) -> Result<Belonging, String>
     };
     if !with_log.is_empty() && cluster_id.is_none() && setup.membership.is_none() {
         return Err(format!(
-            "{} has a metadata log, but no log dir has a {META_PROPERTIES_FILE}, which says of which \
-             cluster it is; restore that file, or start once with CLUSTER_ID=… in the environment",
+            "{} has a metadata log, but no log directory has a {META_PROPERTIES_FILE} with the \
+             cluster ID; restore that file, or start once with CLUSTER_ID=… in the environment",
             path(setup, metadata),
         ));
     }
@@ -117,8 +117,8 @@ fn cluster_id(setup: &Setup, found: &[Found]) -> Result<Option<String>, String> 
     for (index, properties) in formatted() {
         if properties.cluster_id != known.cluster_id {
             return Err(format!(
-                "{} belongs to cluster {} and {} to cluster {}; take the one that is not this \
-                 broker's out of log.dirs",
+                "{} belongs to cluster {} and {} to cluster {}; remove the one that is not this \
+                 broker's from log.dirs",
                 path(setup, first),
                 known.cluster_id,
                 path(setup, index),
@@ -128,10 +128,11 @@ fn cluster_id(setup: &Setup, found: &[Found]) -> Result<Option<String>, String> 
         if properties.node_id != setup.node_id {
             let has_joined =
                 setup.membership.is_none() && !found.iter().any(|dir| dir.has_metadata_log);
-            let joined = "; one that has joined others is started with --join HOST:PORT each time";
+            let joined =
+                "; a node that has joined a cluster must always be started with --join HOST:PORT";
             return Err(format!(
-                "{}: belongs to node {} of cluster {}, this is node {}; set node.id={}, or take the \
-                 folder out of log.dirs{}",
+                "{}: belongs to node {} of cluster {}, this is node {}; set node.id={}, or remove \
+                 the directory from log.dirs{}",
                 path(setup, index),
                 properties.node_id,
                 properties.cluster_id,
@@ -143,8 +144,8 @@ fn cluster_id(setup: &Setup, found: &[Found]) -> Result<Option<String>, String> 
     }
     match &setup.cluster_id {
         Some(chosen) if *chosen != known.cluster_id => Err(format!(
-            "the log dirs belong to cluster {}, but CLUSTER_ID={chosen}; point log.dirs to an empty \
-             folder or leave CLUSTER_ID out",
+            "the log directories belong to cluster {}, but CLUSTER_ID={chosen}; point log.dirs to \
+             an empty directory or unset CLUSTER_ID",
             known.cluster_id,
         )),
         Some(_) | None => Ok(Some(known.cluster_id.clone())),
@@ -160,8 +161,8 @@ fn check_directory_ids(setup: &Setup, found: &[Found]) -> Result<(), String> {
             && let Some(other) = seen.insert(id, index)
         {
             return Err(format!(
-                "{} and {} have the same directory.id, {id}: one is a copy of the other; take the \
-                 older one out of log.dirs",
+                "{} and {} have the same directory.id, {id}: one is a copy of the other; remove \
+                 the older one from log.dirs",
                 path(setup, other),
                 path(setup, index),
             ));
@@ -175,8 +176,8 @@ fn check_directory_ids(setup: &Setup, found: &[Found]) -> Result<(), String> {
 fn new_metadata_dir(setup: &Setup, found: &[Found]) -> Result<usize, String> {
     if found.iter().any(|dir| dir.failure.is_some()) {
         return Err(format!(
-            "there is no metadata log ({METADATA_DIRECTORY}) in the log dirs that can be read; it may be \
-             in one that cannot: {}",
+            "there is no metadata log ({METADATA_DIRECTORY}) in the readable log directories; it \
+             may be in an unreadable one: {}",
             failures(setup, found)
         ));
     }
@@ -184,9 +185,9 @@ fn new_metadata_dir(setup: &Setup, found: &[Found]) -> Result<usize, String> {
     if let Some((index, trace)) = served {
         let dirs: Vec<String> = (0..found.len()).map(|index| path(setup, index)).collect();
         return Err(format!(
-            "{0} was in use (there is {trace}), but the metadata log, {METADATA_DIRECTORY}, is not in {1}. \
-             Is a disk not mounted, or a folder missing in log.dirs or metadata.log.dir? Start again \
-             with it. To begin a new cluster, take other folders",
+            "{0} was in use (there is {trace}), but the metadata log, {METADATA_DIRECTORY}, is \
+             not in {1}. Check that all disks are mounted and that log.dirs and metadata.log.dir \
+             list every directory, then restart. To create a new cluster, use other directories",
             path(setup, index),
             dirs.join(" or "),
         ));

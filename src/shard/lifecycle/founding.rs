@@ -13,8 +13,10 @@ use std::sync::Arc;
 
 use millrace_net::messages::api_versions::Caller;
 use millrace_replication::Image;
+use tracing::info;
 
 use crate::config::membership::host_and_port;
+use crate::logging::target;
 use crate::shard::context::Control;
 use crate::shard::context::messages::LifecycleMessage;
 use crate::shard::lifecycle::{Supervisor, Timer};
@@ -46,10 +48,12 @@ impl Supervisor<'_> {
         self.lifecycle.founding = Founding::Waiting { empty: BTreeSet::new(), has_listened: false };
         self.lifecycle.deadlines.add(self.cx.now.mono.plus_ms(wait_ms), Timer::Founding);
         if peers > 0 {
-            self.cx.note(format!(
-                "this node creates the cluster when the other {peers} nodes of --join have started with empty \
-                 data directories; if the cluster exists, this node joins it as soon as a member is up"
-            ));
+            info!(
+                target: target::CLUSTER,
+                "this node creates the cluster when the other {peers} nodes of --join have \
+                 started with empty data directories; if the cluster exists, this node joins it \
+                 as soon as a member is up"
+            );
         }
         let (image, cluster_id) = (Arc::new(Image::empty()), Arc::clone(&self.cx.cluster_id));
         self.cx.send_all(|| LifecycleMessage::Known(Arc::clone(&image)));
@@ -83,9 +87,10 @@ impl Supervisor<'_> {
                 && empty.len() < peers
                 && empty.insert(address.clone())
             {
-                self.cx.note(format!(
+                info!(
+                    target: target::CLUSTER,
                     "the node at {address} has started with an empty data directory"
-                ));
+                );
             }
             return self.maybe_found();
         }

@@ -4,9 +4,11 @@ use std::sync::Arc;
 
 use millrace_io::ShardId;
 use millrace_replication::{BrokerId, Image, ImageDelta, ResourceType};
+use tracing::warn;
 
 use crate::config::resources::{overridden_settings, stored_promises};
 use crate::config::topic_config;
+use crate::logging::target;
 use crate::shard::context::known::Known;
 use crate::shard::lifecycle::Supervisor;
 
@@ -33,10 +35,12 @@ impl Supervisor<'_> {
         self.network.update_logins(self.cx);
         self.network.update_authorizer(self.cx);
         if self.cx.id == ShardId(0) {
-            self.cx.notes.extend(stored_promises(&self.cx.image, self.network.has_authorizer()));
-            self.cx
-                .notes
-                .extend(overridden_settings(&topic_config::view(&self.cx.setup, &self.cx.image)));
+            let unsupported = stored_promises(&self.cx.image, self.network.has_authorizer());
+            let overridden =
+                overridden_settings(&topic_config::view(&self.cx.setup, &self.cx.image));
+            for warning in unsupported.iter().chain(&overridden) {
+                warn!(target: target::CONFIG, "{warning}");
+            }
         }
         self.update_quotas();
         self.replicas.open_all(self.cx, known);

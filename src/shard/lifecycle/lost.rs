@@ -9,7 +9,9 @@
 use std::collections::BTreeSet;
 
 use millrace_io::ShardId;
+use tracing::{error, warn};
 
+use crate::logging::target;
 use crate::shard::context::messages::LifecycleMessage;
 use crate::shard::lifecycle::Supervisor;
 
@@ -31,7 +33,8 @@ impl Supervisor<'_> {
         let has_metadata = has_log && dir == self.cx.metadata_dir;
         if has_metadata && self.cx.is_serving() {
             let path = self.cx.setup.dir(dir).path.display();
-            let reason = format!("{path}: it is not there any more, and it has the metadata log");
+            let reason =
+                format!("{path}: the directory that holds the metadata log has disappeared");
             // The other shards exit as if killed, because no metadata can be written any more.
             self.cx.send_all(|| LifecycleMessage::Exit);
             return self.cx.fail(reason);
@@ -44,10 +47,11 @@ impl Supervisor<'_> {
         }
         self.cx.counters.log_dirs_offline.add(1);
         let path = self.cx.setup.log_dirs[dir].path.display();
-        self.cx.note(format!(
-            "{path}: it is not there any more; its partitions are refused until a start finds it. Mount \
-             its disk and start again"
-        ));
+        error!(
+            target: target::STORAGE,
+            "{path}: the log directory has disappeared and its partitions are offline; mount its \
+             disk and restart the broker"
+        );
         self.register_log_dirs();
         self.metadata.report_of_lost_dir(self.cx, id);
     }
@@ -67,8 +71,11 @@ impl Supervisor<'_> {
         }
         for dir in avoided.difference(&self.lifecycle.avoided).copied().collect::<Vec<_>>() {
             let path = self.cx.setup.log_dirs[dir].path.display();
-            self.cx
-                .note(format!("{path}: it is read-only; new partitions go to the other log dirs"));
+            warn!(
+                target: target::STORAGE,
+                "{path}: the log directory is read-only; new partitions are placed in the other \
+                 log directories"
+            );
         }
         self.lifecycle.avoided = avoided;
         self.register_log_dirs();

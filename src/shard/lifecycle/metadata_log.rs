@@ -9,7 +9,9 @@ use millrace_engine::{
 use millrace_io::{Completion, IoError, Op, Token};
 use millrace_quorum::wire::TOPIC;
 use millrace_replication::{Image, ImageDraft};
+use tracing::warn;
 
+use crate::logging::target;
 use crate::setup::METADATA_LEADER_EPOCH;
 use crate::shard::context::messages::MessageBatch;
 use crate::shard::context::tokens::{CONTROLLER_OWNER, METADATA_OWNER};
@@ -99,11 +101,12 @@ impl Supervisor<'_> {
             match event {
                 LogEvent::Ready(report) => {
                     if let Some(truncation) = report.truncation {
-                        let note = format!(
-                            "metadata log: cut {} bytes: {:?}",
-                            truncation.bytes, truncation.reason
+                        warn!(
+                            target: target::QUORUM,
+                            reason = ?truncation.reason,
+                            "truncated {} bytes from the metadata log during recovery",
+                            truncation.bytes
                         );
-                        self.cx.note(note);
                     }
                     let start = &mut self.lifecycle.start;
                     if let Some(log) = &mut start.log {
@@ -123,10 +126,11 @@ impl Supervisor<'_> {
                     ));
                 }
                 LogEvent::Exhausted { error, .. } => {
-                    self.cx.note(format!(
-                        "the metadata log cannot be opened yet: {error}; raise LimitNOFILE \
-                         (ulimit -n); it is tried again every second"
-                    ));
+                    warn!(
+                        target: target::QUORUM,
+                        "cannot open the metadata log: {error}; retrying every second. Raise \
+                         LimitNOFILE (ulimit -n)"
+                    );
                 }
                 LogEvent::Appended { .. }
                 | LogEvent::AppendFailed { .. }
@@ -217,10 +221,12 @@ impl Supervisor<'_> {
                 self.lifecycle.start.replay_at = next;
                 self.read_metadata();
             }
-            Ok(_) => self.cx.fail("the metadata log holds no batch where one is due".to_owned()),
+            Ok(_) => {
+                self.cx.fail("the metadata log has no batch at the expected offset".to_owned())
+            }
             Err(error) => {
                 self.cx.fail(format!(
-                    "the metadata log cannot be replayed behind offset {from}: {error}"
+                    "the metadata log cannot be replayed after offset {from}: {error}"
                 ));
             }
         }

@@ -10,7 +10,9 @@ use millrace_io::Op;
 use millrace_replication::controller::ELR_VERSION;
 use millrace_replication::{BrokerId, Image, directory};
 use millrace_wire::Uuid;
+use tracing::{error, warn};
 
+use crate::logging::target;
 use crate::shard::context::known::other_replicas;
 use crate::shard::context::partition::PartitionId;
 use crate::shard::lifecycle::Supervisor;
@@ -118,12 +120,17 @@ impl Supervisor<'_> {
             let path = self.cx.setup.log_dirs[dir].path.join(&name);
             let path = path.display();
             if blocked.is_some() {
-                self.cx.note(format!(
-                    "{path} is a broken link or a file, not a directory; the partition is offline. \
-                     Mount the disk that it links to, or restore the directory, and restart"
-                ));
+                error!(
+                    target: target::STORAGE,
+                    "{path} is a broken link or a file, not a directory; the partition is \
+                     offline. Mount the disk that it links to, or restore the directory, and \
+                     restart"
+                );
             } else if is_copied {
-                self.cx.note(format!("{path} is missing; it is copied again from another replica"));
+                warn!(
+                    target: target::STORAGE,
+                    "{path} is missing; it is copied again from another replica"
+                );
             }
         }
         is_any
@@ -150,8 +157,8 @@ impl Supervisor<'_> {
             |Duplicate { directory, dirs: [first, second] }| {
                 let path = |dir: usize| self.cx.setup.log_dirs[dir].path.join(&directory);
                 format!(
-                    "{} and {} are the same partition, and only one can be served; move the one that \
-                     is older away (millrace log verify tells where each ends) and start again",
+                    "{} and {} are the same partition, and only one can be served; move the older \
+                     one away (millrace log verify shows where each ends) and restart",
                     path(first).display(),
                     path(second).display(),
                 )
@@ -178,8 +185,8 @@ impl Supervisor<'_> {
         }
         let metadata = self.cx.metadata_directory();
         Err(format!(
-            "{} does not know {}, and is older than it, or another cluster's; put the metadata log back \
-             that belongs to these log dirs, and start again",
+            "{} does not know {}, so it is outdated or belongs to another cluster; restore the \
+             metadata log that belongs to these log directories, and restart",
             metadata.display(),
             self.cx.setup.log_dirs[*dir].path.join(directory).display(),
         ))
@@ -193,9 +200,10 @@ impl Supervisor<'_> {
             let was_served = count > 0 || start.known.newest_epoch(dir).is_some();
             if id.is_some() && was_served && start.known.clean[dir].is_none() {
                 let path = self.cx.setup.log_dirs[dir].path.display();
-                self.cx.note(format!(
+                warn!(
+                    target: target::STORAGE,
                     "{path}: the last shutdown was not clean; recovering {count} partitions"
-                ));
+                );
             }
         }
     }
@@ -206,30 +214,33 @@ impl Supervisor<'_> {
             let failure = found.failure.as_ref()?;
             Some(format!("{}: {failure}; it is offline", self.cx.setup.dir(dir).path.display()))
         });
-        let mut notes: Vec<String> = failed.collect();
-        self.cx.counters.log_dirs_offline.set(locations.offline.len().max(notes.len()) as u64);
+        let failures: Vec<String> = failed.collect();
+        for failure in &failures {
+            error!(target: target::STORAGE, "{failure}");
+        }
+        self.cx.counters.log_dirs_offline.set(locations.offline.len().max(failures.len()) as u64);
         for (id, partitions) in &locations.offline {
             let which = if *id == directory::LOST {
-                "a log dir is missing".to_owned()
+                "a log directory is missing".to_owned()
             } else {
-                format!("the log dir with directory.id {id} is missing")
+                format!("the log directory with directory.id {id} is missing")
             };
             let named = partitions.iter().take(NAMED_MAX).cloned().collect::<Vec<_>>().join(", ");
             let more = if partitions.len() > NAMED_MAX { ", …" } else { "" };
-            notes.push(format!(
-                "{which}: {} partitions are offline until a start finds it ({named}{more}); is its disk \
-                 mounted, and is it in log.dirs?",
-                partitions.len(),
-            ));
+            error!(
+                target: target::STORAGE,
+                "{which}: {} partitions are offline ({named}{more}); check that its disk is \
+                 mounted and that it is in log.dirs, then restart",
+                partitions.len()
+            );
         }
         for dir in left {
-            notes.push(format!(
-                "{}: it is empty and may be the mount point of what is missing, so it is not used",
+            warn!(
+                target: target::STORAGE,
+                "{}: the directory is not used because it is empty and may be the mount point of \
+                 the missing disk",
                 self.cx.setup.log_dirs[*dir].path.display()
-            ));
-        }
-        for note in notes {
-            self.cx.note(note);
+            );
         }
     }
 

@@ -13,7 +13,9 @@ use std::path::PathBuf;
 
 use bytes::Bytes;
 use millrace_io::{Completion, IoErrorKind, Op};
+use tracing::{info, warn};
 
+use crate::logging::target;
 use crate::shard::context::messages::{MessageBatch, ReplicaMessage};
 use crate::shard::lifecycle::{Supervisor, token};
 
@@ -44,15 +46,20 @@ impl Supervisor<'_> {
     pub(super) fn postponed(&mut self, job: Job) {
         match &job {
             Job::Properties { path, .. } => {
-                self.cx.note(format!("{}: the disk is full; it is written later", path.display()));
+                warn!(
+                    target: target::STORAGE,
+                    "{}: the disk is full; the file will be written when there is space",
+                    path.display()
+                );
             }
             Job::Stray { dir, directory, .. } | Job::Sync { dir, directory, .. } => {
                 let parent = self.cx.setup.log_dirs[*dir].path.display();
-                self.cx.note(format!(
-                    "{parent}: {directory} is of no partition that the cluster has, and cannot be \
-                     renamed on a full disk; it is left alone, and so is a partition of that name, \
-                     until there is room"
-                ));
+                warn!(
+                    target: target::STORAGE,
+                    "{parent}: {directory} belongs to no partition of the cluster and cannot be \
+                     renamed because the disk is full; a new partition of that name stays offline \
+                     until there is space"
+                );
                 self.lifecycle.start.known.occupied.insert((*dir, directory.clone()));
             }
         }
@@ -98,7 +105,12 @@ impl Supervisor<'_> {
             }
             Err(error) => {
                 let job = self.lifecycle.postponed.jobs.pop_front();
-                self.cx.note(format!("{job:?} failed: {error}; the next start tries again"));
+                warn!(
+                    target: target::STORAGE,
+                    ?job,
+                    "a deferred startup step failed and will be retried at the next start: \
+                     {error}"
+                );
             }
         }
         self.pursue_postponed();
@@ -110,14 +122,18 @@ impl Supervisor<'_> {
         match self.lifecycle.postponed.jobs.pop_front() {
             None => {}
             Some(Job::Properties { path, .. }) => {
-                self.cx.note(format!("{}: is written", path.display()));
+                info!(
+                    target: target::STORAGE,
+                    "{}: the deferred write has completed",
+                    path.display()
+                );
             }
             Some(Job::Stray { dir, directory, name }) => {
                 self.lifecycle.postponed.jobs.push_front(Job::Sync { dir, directory, name });
             }
             Some(Job::Sync { dir, directory, name }) => {
                 let parent = self.cx.setup.log_dirs[dir].path.display();
-                self.cx.note(format!("{parent}: {directory} is renamed to {name}"));
+                info!(target: target::STORAGE, "{parent}: {directory} is renamed to {name}");
                 self.cx.send_all(|| ReplicaMessage::Vacated { dir, directory: directory.clone() });
             }
         }

@@ -12,7 +12,9 @@ use millrace_engine::wal::format::{self, LogId, Tails, Write};
 use millrace_engine::wal::is_wal_name;
 use millrace_engine::wal::replay::{Replay, Replayed};
 use millrace_io::{Completion, IoError, IoErrorKind, Op, Token};
+use tracing::{error, info, warn};
 
+use crate::logging::target;
 use crate::shard::context::known::Location;
 use crate::shard::context::messages::MessageBatch;
 use crate::shard::context::tokens::REPLAY_OWNER;
@@ -95,17 +97,19 @@ impl Supervisor<'_> {
     fn on_wal_read(&mut self, path: &Path, bytes: &Bytes) -> Result<(), String> {
         let content = format::decode(bytes).map_err(|error| {
             format!(
-                "{error}. Move it away to start without it: the last records of synced topics may be missing \
-                 then"
+                "{error}. To start without it, move it away; the latest records of group-commit \
+                 topics may then be lost"
             )
         })?;
         if content.damaged_groups > 0 {
             self.cx.counters.corruptions.add(u64::from(content.damaged_groups));
-            self.cx.note(format!(
-                "{}: it is damaged in {} places; acknowledged records may be missing",
+            error!(
+                target: target::STORAGE,
+                "{}: the write-ahead log is damaged in {} places; acknowledged records may be \
+                 missing",
                 path.display(),
                 content.damaged_groups
-            ));
+            );
         }
         self.lifecycle.start.replays.waiting = content.tails;
         self.replay_more();
@@ -141,9 +145,10 @@ impl Supervisor<'_> {
             (std::mem::take(&mut replays.kept), std::mem::take(&mut replays.restored));
         if restored > 0 {
             let path = path.display();
-            self.cx.note(format!(
-                "{path}: {restored} batches that their logs did not have are restored"
-            ));
+            info!(
+                target: target::STORAGE,
+                "{path}: restored {restored} batches from the write-ahead log"
+            );
         }
         let token = token(SEQ_REPLACE);
         self.cx.ops.push(if kept.is_empty() {
@@ -166,18 +171,22 @@ impl Supervisor<'_> {
                 replays.shortages = 0;
                 replays.restored += restored;
                 if is_segment_gone {
-                    self.cx.note(format!(
-                        "{}: its last segment is missing; acknowledged records from offset {} on are lost",
-                        self.directory_of(log),
+                    error!(
+                        target: target::STORAGE,
+                        partition = %self.directory_of(log),
+                        "its last segment is missing; acknowledged records from offset {} on are \
+                         lost",
                         writes[0].place.segment
-                    ));
+                    );
                 }
                 if let Some(offset) = foreign_from {
-                    self.cx.note(format!(
-                        "{}: from offset {offset} on it has other records than a write-ahead log, and keeps \
-                         them; did another program serve it since the crash?",
-                        self.directory_of(log)
-                    ));
+                    warn!(
+                        target: target::STORAGE,
+                        partition = %self.directory_of(log),
+                        "the log differs from the write-ahead log from offset {offset} on and \
+                         keeps its own records; another program may have written to it since the \
+                         crash"
+                    );
                 }
             }
             Err(error)

@@ -22,7 +22,9 @@ use millrace_io::{Completion, Details, IoError, IoErrorKind, Op, Token};
 use millrace_quorum::election::{ElectionState, FILE_NAME};
 use millrace_replication::{Image, ImageDraft};
 use millrace_wire::Uuid;
+use tracing::warn;
 
+use crate::logging::target;
 use crate::setup::METADATA_DIRECTORY;
 use crate::shard::context::known::{Known, note_offsets};
 use crate::shard::context::messages::{LifecycleMessage, MessageBatch};
@@ -285,7 +287,7 @@ impl Supervisor<'_> {
             }
             (What::Bootstrap, Outcome::Read(Ok(bytes))) => {
                 let read = metadata_snapshot::read_bootstrap(&bytes)
-                    .map_err(|why| format!("{path}: what it was formatted with: {why}"))?;
+                    .map_err(|why| format!("{path}: cannot read the bootstrap metadata: {why}"))?;
                 self.metadata.set_formatted(read);
             }
             (What::Election, Outcome::Read(Ok(bytes))) => {
@@ -485,11 +487,12 @@ impl Supervisor<'_> {
         let metadata = belonging.metadata;
         self.cx.metadata_dir = metadata;
         if !is_member && self.cx.setup.metadata_dir_index.is_some_and(|home| home != metadata) {
-            self.cx.note(format!(
-                "the metadata log is in {} and stays there, though metadata.log.dir names another folder; \
-                 Apache Kafka would not start like this",
+            warn!(
+                target: target::CONFIG,
+                "the metadata log stays in {} although metadata.log.dir names another directory; \
+                 Apache Kafka would not start with this configuration",
                 self.cx.setup.dir(metadata).path.display()
-            ));
+            );
         }
         self.lifecycle.start.known.note_checkpoints();
         for dir in self.lifecycle.start.usable() {
@@ -565,8 +568,8 @@ impl Supervisor<'_> {
 /// Returns the remedy to append to the message of an error caused by a resource shortage.
 pub(super) const fn advice_for(error: IoError) -> Option<&'static str> {
     match error.kind {
-        IoErrorKind::NoSpace => Some("; make room on its disk and start again"),
-        IoErrorKind::Exhausted => Some("; raise LimitNOFILE (ulimit -n) and start again"),
+        IoErrorKind::NoSpace => Some("; free space on its disk and restart"),
+        IoErrorKind::Exhausted => Some("; raise LimitNOFILE (ulimit -n) and restart"),
         IoErrorKind::NotFound
         | IoErrorKind::Exists
         | IoErrorKind::Device
@@ -578,8 +581,7 @@ pub(super) const fn advice_for(error: IoError) -> Option<&'static str> {
 /// Describes why a directory is unusable, with a remedy if one is known.
 pub(crate) fn failure_text(error: &std::io::Error) -> String {
     let advice = if error.kind() == std::io::ErrorKind::PermissionDenied {
-        ": it belongs to another user than the broker's, or something in it does (chown -R USER: \
-         FOLDER)"
+        ": the directory or a file in it belongs to another user (chown -R USER: DIRECTORY)"
     } else {
         ""
     };

@@ -6,7 +6,9 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use millrace_engine::partition_metadata::{CLEAN_SHUTDOWN_FILE, write_clean_shutdown};
 use millrace_io::{Completion, Op, ShardId};
+use tracing::warn;
 
+use crate::logging::target;
 use crate::shard::context::Phase;
 use crate::shard::context::known::Standing;
 use crate::shard::context::messages::{LifecycleMessage, MessageBatch};
@@ -104,8 +106,10 @@ impl Supervisor<'_> {
             && self.lifecycle.stop.unclean.insert(dir)
         {
             let path = self.cx.setup.log_dirs[dir].path.display();
-            let note = format!("{path}: the stop is not clean, the next start recovers: {error}");
-            self.cx.note(note);
+            warn!(
+                target: target::STORAGE,
+                "{path}: the shutdown is not clean, so the next start runs recovery: {error}"
+            );
         }
         self.lifecycle.stop.pending -= 1;
         if self.lifecycle.stop.pending > 0 {

@@ -17,7 +17,9 @@
 use millrace_engine::partition_metadata::{PARTITION_METADATA_FILE, read_partition_metadata};
 use millrace_io::{Details, Op, Token};
 use millrace_replication::{BrokerId, Image};
+use tracing::warn;
 
+use crate::logging::target;
 use crate::setup::METADATA_DIRECTORY;
 use crate::shard::context::partition::PartitionId;
 use crate::shard::context::tokens::LIFECYCLE_OWNER;
@@ -152,9 +154,12 @@ impl Supervisor<'_> {
             match read_partition_metadata(&content) {
                 Ok(topic) if topic == id.topic => {}
                 Ok(_) => return start.strays.push((dir, directory)),
-                Err(error) => self.cx.note(format!(
-                    "{directory}: {PARTITION_METADATA_FILE}: {error}; taken for the topic of that name"
-                )),
+                Err(error) => warn!(
+                    target: target::STORAGE,
+                    partition = %directory,
+                    "cannot read {PARTITION_METADATA_FILE}: {error}; assuming that the directory \
+                     belongs to the topic of that name"
+                ),
             }
         }
         self.lifecycle.start.places.entry(id).or_default().push(dir);
@@ -166,10 +171,12 @@ impl Supervisor<'_> {
         for (dir, directory) in strays {
             let parent = self.cx.setup.log_dirs[dir].path.clone();
             let name = stray_name(&directory, self.cx.random.uuid().0);
-            self.cx.note(format!(
-                "{}: {directory} is of no partition that the cluster has; it is renamed to {name}",
+            warn!(
+                target: target::STORAGE,
+                "{}: {directory} belongs to no partition of the cluster; it is renamed to \
+                 {name}",
                 parent.display()
-            ));
+            );
             self.lifecycle.start.known.names[dir].remove(&directory);
             let (from, to) = (parent.join(&directory), parent.join(&name));
             let rename = |token| Op::Rename { token, from, to };

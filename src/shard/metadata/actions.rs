@@ -81,7 +81,6 @@ impl Metadata {
                 cx.send_all(|| LifecycleMessage::Serve);
             }
             ControllerAction::Watch => self.watch_sessions(cx),
-            ControllerAction::Note(line) => cx.note(line),
             ControllerAction::Leave => self.leave(cx, network),
             ControllerAction::End(reason) => {
                 // The other shards exit as if killed, because no orderly shutdown can follow.

@@ -79,8 +79,6 @@ pub(crate) enum ControllerAction {
     Elsewhere(Ticket),
     /// Start the timer that calls [`Controller::on_time`].
     Watch,
-    /// Log a message.
-    Note(String),
     /// Stop this node's broker, whose controlled shutdown is complete.
     Leave,
     /// Exit the process, because the metadata can no longer be changed.
@@ -251,7 +249,7 @@ impl Controller {
             Ok(bytes) => snapshot::read_bootstrap(&bytes),
             Err(error) if error.kind == IoErrorKind::NotFound => Ok(None),
             Err(error) if error.kind == IoErrorKind::Exhausted => {
-                Err(format!("{error}; raise LimitNOFILE (ulimit -n) and start again"))
+                Err(format!("{error}; raise LimitNOFILE (ulimit -n) and restart"))
             }
             Err(error) => Err(error.to_string()),
         };
@@ -270,7 +268,7 @@ impl Controller {
             }
             Err(why) => {
                 let reason =
-                    format!("what the new cluster was formatted with cannot be read: {why}");
+                    format!("cannot read the bootstrap metadata of the new cluster: {why}");
                 self.actions.push(ControllerAction::End(reason));
             }
         }

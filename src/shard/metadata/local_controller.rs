@@ -10,7 +10,9 @@ use millrace_replication::BrokerId;
 use millrace_replication::controller::{FoundReplica, IsrChange};
 use millrace_replication::isr::Proposal;
 use millrace_wire::Uuid;
+use tracing::warn;
 
+use crate::logging::target;
 use crate::shard::context::Context;
 use crate::shard::context::admin::{
     AdminRequest, AdminResponse, BrokerRequest, BrokerResponse, Decided,
@@ -124,7 +126,10 @@ impl Metadata {
             return;
         }
         if self.local.leave_by.is_some_and(|leave_by| leave_by <= cx.now.mono) {
-            cx.note("the others took too long to take over; stopping all the same".to_owned());
+            warn!(
+                target: target::CLUSTER,
+                "controlled shutdown timed out while moving leadership; stopping anyway"
+            );
             return self.leave(cx, network);
         }
         let Some(controller) = &mut self.controller else { return };

@@ -400,7 +400,7 @@ impl Metadata {
         match observer.advance(data.high_watermark) {
             Ok(()) => Next::More,
             Err(error) => Next::End(format!(
-                "the cluster's metadata cannot be read behind offset {}: {error}; perhaps a newer \
+                "the cluster's metadata cannot be read after offset {}: {error}; perhaps a newer \
                  Apache Kafka wrote it: start a newer Millrace",
                 observer.image().offset()
             )),
@@ -428,7 +428,7 @@ impl Metadata {
         let size = u64::try_from(part.size).unwrap_or(u64::MAX);
         if size > SNAPSHOT_BYTES_MAX {
             return Next::End(format!(
-                "the cluster's snapshot has {size} bytes, more than is taken"
+                "the cluster's snapshot has {size} bytes, which exceeds the limit"
             ));
         }
         let records = part.unaligned_records;
@@ -515,8 +515,8 @@ pub(crate) fn is_joining(cx: &Context) -> bool {
 
 fn of_another_cluster(cx: &Context) -> String {
     format!(
-        "the controllers are another cluster's than the log dirs ({}); correct \
-         controller.quorum.bootstrap.servers or --join, or take other log dirs",
+        "the controllers belong to another cluster than the log directories ({}); correct \
+         controller.quorum.bootstrap.servers or --join, or use other log directories",
         Arc::clone(&cx.cluster_id)
     )
 }

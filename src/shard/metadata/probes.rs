@@ -24,7 +24,9 @@ use millrace_net::header::read_response;
 use millrace_net::messages::api_versions::{ApiVersionsRequest, Caller, Responder};
 use millrace_replication::BrokerId;
 use millrace_wire::Uuid;
+use tracing::warn;
 
+use crate::logging::target;
 use crate::shard::context::Context;
 use crate::shard::context::messages::{LifecycleMessage, MetadataMessage};
 use crate::shard::context::metadata_log::Identity;
@@ -274,10 +276,11 @@ impl Metadata {
         let witness = self.probes.replies().find(|it| it.has_duplicate).map(|it| it.node_id);
         if let Some(witness) = witness {
             if !std::mem::replace(&mut self.probes.has_logged_duplicate, true) {
-                cx.note(format!(
-                    "node {witness} is connected to another process with node.id {node_id}; this node waits \
-                     until that process has stopped"
-                ));
+                warn!(
+                    target: target::CLUSTER,
+                    "node {witness} is connected to another process with node.id {node_id}; this \
+                     node waits until that process has stopped"
+                );
             }
             return;
         }

@@ -29,8 +29,10 @@ use millrace_quorum::{
 use millrace_replication::control::{Voter, read_kraft_voters};
 use millrace_replication::{BrokerId, Image, Record};
 use millrace_wire::Uuid;
+use tracing::info;
 
 use crate::config::View;
+use crate::logging::target;
 use crate::setup::Setup;
 use crate::shard::context::messages::{
     ApiMessage, LifecycleMessage, MessageBatch, MetadataMessage,
@@ -135,7 +137,11 @@ impl Metadata {
             servers.map(|(host, port)| format!("{host}:{port}")).collect();
         servers.sort();
         servers.dedup();
-        cx.note(format!("clients wait until the cluster is found, at {}", servers.join(" or ")));
+        info!(
+            target: target::QUORUM,
+            "looking for the quorum at {}; clients wait until it is found",
+            servers.join(" or ")
+        );
         // Until the quorum is reached, requests are authorized with the last known metadata.
         let known = Arc::new(known.clone());
         cx.send_all(|| LifecycleMessage::Known(Arc::clone(&known)));
@@ -184,7 +190,7 @@ impl Metadata {
         (mut servers, log): (Vec<(String, u16)>, Option<Log>),
     ) {
         let Some(own) = own_voter(&cx.setup, directory) else {
-            return cx.fail("the listener between nodes is not advertised".to_owned());
+            return cx.fail("the inter-broker listener is not advertised".to_owned());
         };
         let named = cx.setup.membership.iter().flat_map(|it| it.controllers.clone());
         servers.extend(named);
@@ -315,7 +321,7 @@ impl Metadata {
             let names: Vec<String> = voters.iter().map(ToString::to_string).collect();
             quorum.reported = voters;
             self.events.push_back(MetadataEvent::VotersChanged);
-            cx.note(format!("nodes that vote who controls the cluster: {}", names.join(", ")));
+            info!(target: target::QUORUM, "quorum voters: {}", names.join(", "));
         }
     }
 
@@ -420,7 +426,10 @@ impl Metadata {
         controller.activate(cx.now, &mut cx.ops, formatted);
         self.controller = Some(controller);
         self.update_mutation_quotas(cx);
-        cx.note("this node controls the cluster".to_owned());
+        info!(
+            target: target::CONTROLLER,
+            "this node is now the active controller and controls the cluster"
+        );
         self.report_control(cx, Control::Elected);
         self.execute_actions(cx, network);
     }
@@ -428,7 +437,7 @@ impl Metadata {
     /// Discards the controller after this node has lost the leadership.
     fn stop_controlling(&mut self, cx: &mut Context, network: &mut Network) {
         let Some(mut controller) = self.controller.take() else { return };
-        cx.note("this node controls the cluster no longer".to_owned());
+        info!(target: target::CONTROLLER, "this node is no longer the active controller");
         self.report_control(cx, Control::Elsewhere);
         for action in controller.give_up() {
             self.execute(cx, network, action);

@@ -25,8 +25,10 @@ use millrace_net::{ApiKey, ErrorCode};
 use millrace_replication::controller::{feature_level, supported_features};
 use millrace_replication::{BrokerId, Image};
 use millrace_wire::Uuid;
+use tracing::warn;
 
 use crate::config::View;
+use crate::logging::target;
 use crate::shard::context::Context;
 use crate::shard::context::messages::LifecycleMessage;
 use crate::shard::context::partition::PartitionId;
@@ -189,7 +191,7 @@ impl Metadata {
         member.lost_dirs.push(id);
         if cx.used_log_dirs().next().is_none() {
             cx.send_all(|| LifecycleMessage::Exit);
-            cx.fail("no log dir is left to serve from".to_owned());
+            cx.fail("all log directories are offline".to_owned());
         }
     }
 
@@ -199,7 +201,10 @@ impl Metadata {
             return;
         };
         if !std::mem::replace(&mut member.steps_aside, true) {
-            cx.note("a disk is full: others take over".to_owned());
+            warn!(
+                target: target::CLUSTER,
+                "a disk is full; moving partition leadership to other brokers"
+            );
             self.next_heartbeat(cx, 0);
         }
     }
@@ -219,7 +224,11 @@ impl Metadata {
         if member.phase == Phase::Leaving
             && (is_unheard || member.leave_by.is_some_and(|leave_by| leave_by <= cx.now.mono))
         {
-            cx.note("the controller found no other leaders in time; stopping all the same".into());
+            warn!(
+                target: target::CLUSTER,
+                "controlled shutdown timed out before the controller elected other leaders; \
+                 stopping anyway"
+            );
             return self.leave(cx, network);
         }
         self.notify_controller(cx, network);
@@ -292,11 +301,12 @@ impl Metadata {
             // The session of this broker's previous incarnation has not expired yet.
             ErrorCode::DuplicateBrokerRegistration => {
                 if is_first {
-                    cx.note(format!(
-                        "another broker {} is registered, perhaps this one before it was killed; \
-                         waiting for its session to end",
+                    warn!(
+                        target: target::CLUSTER,
+                        "broker {} is already registered, possibly by an earlier process of this \
+                         node; waiting for its session to expire",
                         cx.setup.node_id
-                    ));
+                    );
                 }
                 self.next_heartbeat(cx, retry_ms);
             }
@@ -314,7 +324,8 @@ impl Metadata {
                 let reason = member.and_then(|it| feature_in_the_way(it.observer.image()));
                 cx.fail(reason.unwrap_or_else(|| {
                     format!(
-                        "the controller refuses this broker: {}; its log says why",
+                        "the controller refuses this broker: {}; see the controller's log for the \
+                         reason",
                         error.name()
                     )
                 }));
@@ -474,8 +485,8 @@ fn feature_in_the_way(image: &Image) -> Option<String> {
     }
     let options: Vec<String> = on.iter().map(|name| format!("--feature {name}=0")).collect();
     Some(format!(
-        "the cluster has {} switched on, which this broker cannot do, and each of its brokers must; \
-         switch it off where nobody uses it and start again: kafka-features.sh --bootstrap-server \
+        "the cluster has {} enabled, which every broker must support and this one does not; if \
+         the feature is unused, disable it and restart: kafka-features.sh --bootstrap-server \
          HOST:PORT downgrade {} (with no broker up: --bootstrap-controller)",
         on.join(" and "),
         options.join(" ")

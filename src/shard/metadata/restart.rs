@@ -43,7 +43,7 @@ impl Metadata {
         let nodes = cx.image.live_brokers().filter(|it| !drained.contains(&it.id.to_string()));
         let voters = self.quorum_log().map_or(0, |log| log.quorum().voters().all.len());
         (cx.setup.manages_own_quorum() && voters < 3 && nodes.count() >= 3)
-            .then(|| "fewer than three nodes vote so far".to_owned())
+            .then(|| "the quorum has fewer than three voters".to_owned())
     }
 
     /// Whether a voter is running with the metadata directory that the voter set records.

@@ -6,7 +6,9 @@
 
 use millrace_io::Mono;
 use millrace_io::slab::Key;
+use tracing::info;
 
+use crate::logging::target;
 use crate::shard::context::Context;
 use crate::shard::network::Network;
 
@@ -37,9 +39,10 @@ struct Lines {
 }
 
 impl Audit {
-    /// Returns `None` if the line must be suppressed. Otherwise returns the number of lines of its
-    /// kind that were suppressed before it.
-    fn admit(&mut self, now: Mono, what: Audited) -> Option<u64> {
+    /// Returns `None` if a line must be omitted. Otherwise returns the line's `omitted` field: the
+    /// number of lines of its kind that were omitted before it, if there were any.
+    #[expect(clippy::option_option, reason = "the inner value is an optional field of the event")]
+    pub(super) fn admit(&mut self, now: Mono, what: Audited) -> Option<Option<u64>> {
         let lines = match what {
             Audited::Refusal => &mut self.refusals,
             Audited::Change => &mut self.changes,
@@ -53,24 +56,22 @@ impl Audit {
             return None;
         }
         lines.reported += 1;
-        Some(std::mem::take(&mut lines.left_out))
+        Some(Some(std::mem::take(&mut lines.left_out)).filter(|count| *count > 0))
     }
 }
 
 impl Network {
     /// Logs a change of ACLs or credentials with the principal that made it.
-    pub(crate) fn audit_change(&mut self, cx: &mut Context, now: Mono, client: Key, did: &str) {
+    pub(crate) fn audit_change(&mut self, now: Mono, client: Key, did: &str) {
         let Some(client) = self.clients.get(client) else { return };
-        let line = format!("{} from {} {did}", client.principal, client.peer.ip());
-        self.audit(cx, now, Audited::Change, line);
-    }
-
-    /// Logs an audit line, subject to the rate limit.
-    pub(super) fn audit(&mut self, cx: &mut Context, now: Mono, what: Audited, line: String) {
-        match self.audit.admit(now, what) {
-            None => {}
-            Some(0) => cx.note(line),
-            Some(left_out) => cx.note(format!("{line} ({left_out} lines like it were left out)")),
+        if let Some(omitted) = self.audit.admit(now, Audited::Change) {
+            info!(
+                target: target::AUTHORIZER,
+                omitted,
+                "{} from {} {did}",
+                client.principal,
+                client.peer.ip()
+            );
         }
     }
 }
@@ -85,8 +86,8 @@ mod tests {
         let mut admit = |now, what| audit.admit(Mono(now), what);
         let reported = (0..50).filter(|_| admit(1, Audited::Refusal).is_some()).count();
         assert_eq!(reported, LINES_MAX as usize);
-        assert_eq!(admit(1, Audited::Change), Some(0), "refusals hide no change");
-        assert_eq!(admit(2_000_000_000, Audited::Refusal), Some(40));
-        assert_eq!(admit(2_000_000_000, Audited::Refusal), Some(0));
+        assert_eq!(admit(1, Audited::Change), Some(None), "refusals hide no change");
+        assert_eq!(admit(2_000_000_000, Audited::Refusal), Some(Some(40)));
+        assert_eq!(admit(2_000_000_000, Audited::Refusal), Some(None));
     }
 }

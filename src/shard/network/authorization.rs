@@ -20,7 +20,9 @@ use millrace_io::slab::Key;
 use millrace_net::{ApiKey, ErrorCode};
 use millrace_replication::Principal;
 use millrace_transactions::TxnRequest;
+use tracing::info;
 
+use crate::logging::target;
 use crate::shard::context::Context;
 use crate::shard::network::Network;
 use crate::shard::network::audit::Audited;
@@ -219,15 +221,17 @@ impl Network {
         request(&authorization.authorizer, Requester { principal, host: client.peer.ip() })
     }
 
-    /// Writes the buffered denials to the audit log.
-    pub(crate) fn report_denied(&mut self, cx: &mut Context, now: Mono, api: ApiKey) {
+    /// Logs the buffered denials, subject to the rate limit.
+    pub(crate) fn report_denied(&mut self, now: Mono, api: ApiKey) {
         let denied = self
             .authorization
             .as_ref()
             .map(|authorization| authorization.denied.take())
             .unwrap_or_default();
         for line in denied {
-            self.audit(cx, now, Audited::Refusal, format!("{line} ({api:?})"));
+            if let Some(omitted) = self.audit.admit(now, Audited::Refusal) {
+                info!(target: target::AUTHORIZER, ?api, omitted, "{line}");
+            }
         }
     }
 

@@ -15,9 +15,11 @@ use std::sync::Arc;
 
 use millrace_io::slab::Key;
 use millrace_io::{Completion, Computed, Op, Token, Work};
+use tracing::{info, warn};
 
 use crate::config::tls::{Store, TlsConfig};
 use crate::config::{ListenerSecurity, PeerConfig, View, topic_config};
+use crate::logging::target;
 use crate::secured::{Files, ListenerTls, Made, MayDiffer};
 use crate::setup::Setup;
 use crate::shard::context::Context;
@@ -189,7 +191,7 @@ impl Network {
         made: Option<Outcome>,
     ) {
         let mut good = Vec::new();
-        let mut bad = made.is_none().then(|| "it could not be worked on".to_owned());
+        let mut bad = made.is_none().then(|| "the background task failed".to_owned());
         for (secured, listener, result) in made.into_iter().flatten() {
             match result {
                 Ok(None) => {}
@@ -202,10 +204,12 @@ impl Network {
             for (secured, listener, made) in good {
                 let shown = made.shown();
                 let until = format_timestamp(shown.not_after.0);
-                cx.note(format!(
-                    "listener {listener}: new connections are shown the certificate of {}, valid until {until}",
+                info!(
+                    target: target::SECURITY,
+                    "listener {listener}: loaded the certificate of {} for new connections, \
+                     valid until {until}",
                     shown.subject
-                ));
+                );
                 secured.replace(made);
             }
             self.logged_reload_error = None;
@@ -223,7 +227,10 @@ impl Network {
     /// logged only once.
     fn report_kept(&mut self, cx: &mut Context, why: String) {
         if self.logged_reload_error.as_ref() != Some(&why) {
-            cx.note(format!("warning: {why}; the certificate that is served stays"));
+            warn!(
+                target: target::SECURITY,
+                "cannot reload a certificate; keeping the current one: {why}"
+            );
             self.logged_reload_error = Some(why);
         }
     }

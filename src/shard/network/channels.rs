@@ -21,8 +21,10 @@ use millrace_net::messages::api_versions::{ApiVersion, ApiVersionsRequest};
 use millrace_net::{ApiKey, Connection, Message, Request};
 use millrace_replication::BrokerId;
 use millrace_wire::Reader;
+use tracing::warn;
 
 use crate::config::membership::host_and_port;
+use crate::logging::target;
 use crate::shard::context::Context;
 use crate::shard::context::tokens::PEERS_OWNER;
 use crate::shard::network::peer_security::PeerSecurity;
@@ -237,10 +239,12 @@ impl Network {
             return;
         };
         let address = host_and_port(&route.host, route.port);
-        let line =
-            format!("warning: cannot connect to {address} (listener {}): {cause}", route.listener);
+        let listener = route.listener.clone();
         if self.peers.logged.entry(route).or_default().insert(cause.to_owned()) {
-            cx.note(line);
+            warn!(
+                target: target::NETWORK,
+                "cannot connect to {address} (listener {listener}): {cause}"
+            );
         }
     }
 

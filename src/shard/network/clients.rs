@@ -10,8 +10,10 @@ use millrace_io::{ListenerId, Mono, Op, PooledBuffer, ShardId, SocketId};
 use millrace_net::{Connection, FrameError};
 use millrace_replication::Image;
 use millrace_replication::random::Random;
+use tracing::warn;
 
 use crate::config::{View, connections, topic_config};
+use crate::logging::target;
 use crate::metrics::counters::Stage;
 use crate::setup::{BoundListener, Setup};
 use crate::shard::context::Context;
@@ -237,8 +239,15 @@ impl Network {
         if let Err(error) = result {
             cx.counters.frames_refused.add(1);
             let listener = &cx.setup.listeners[usize::from(client.listener)].name;
-            let note = format!("listener {listener}: {} was sent away: {error}", client.peer);
-            self.audit(cx, cx.now.mono, Audited::Refusal, note);
+            if let Some(omitted) = self.audit.admit(cx.now.mono, Audited::Refusal) {
+                warn!(
+                    target: target::NETWORK,
+                    listener,
+                    peer = %client.peer,
+                    omitted,
+                    "closing a connection that sent an invalid request: {error}"
+                );
+            }
             self.close_client(cx, key);
             return;
         }

@@ -96,14 +96,16 @@ impl Login {
             State::New if is(ApiKey::ApiVersions) || is(ApiKey::SaslHandshake) => Passage::Serve,
             State::Greeted if is(ApiKey::SaslHandshake) => Passage::Serve,
             State::New | State::Greeted => Passage::Close(
-                "it did not begin with a login: its client may lack the settings for SASL",
+                "the client sent a request before authenticating; it may lack SASL settings",
             ),
             State::Exchange(exchange) if exchange.is_bare => Passage::Token,
             State::Exchange(_) if is(ApiKey::SaslAuthenticate) => Passage::Serve,
-            State::Exchange(_) => Passage::Close("it asked for something else during its login"),
+            State::Exchange(_) => {
+                Passage::Close("the client sent another request during authentication")
+            }
             State::In if is(ApiKey::SaslHandshake) && self.may_renew(now) => Passage::Serve,
             State::In if self.until.is_some_and(|until| until <= now) => {
-                Passage::Close("its login had ended, and it did not log in again")
+                Passage::Close("the session expired and the client did not re-authenticate")
             }
             State::In => Passage::Serve,
         }

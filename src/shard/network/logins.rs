@@ -17,8 +17,10 @@ use millrace_replication::record::UserScramCredentialRecord;
 use millrace_sasl::bearer::{self, Bearer};
 use millrace_sasl::scram::{Challenge, ClientFirst, Credential, Hash};
 use millrace_sasl::{Mechanism, jwt, plain};
+use tracing::warn;
 
 use crate::config::{BearerConfig, ListenerSecurity, SaslConfig, topic_config};
+use crate::logging::target;
 use crate::setup::Setup;
 use crate::shard::context::Context;
 use crate::shard::network::audit::Audited;
@@ -145,7 +147,7 @@ fn read_proof(
             Ok(Step::Proven(Proven { principal, message, until }))
         }
         _ => {
-            let why = "no such user, or another password";
+            let why = "unknown user or wrong password";
             Err(Unproven::by(Mechanism::Scram(hash), Some(challenge.user.clone()), why))
         }
     }
@@ -162,7 +164,7 @@ fn read_bearer(
         return Ok(Step::Refused(bearer::REFUSAL.to_owned()));
     }
     let Some(bearer) = Bearer::read(token) else {
-        let why = "its message is none of OAUTHBEARER";
+        let why = "malformed OAUTHBEARER message";
         return Err(Unproven::by(Mechanism::Bearer, None, why));
     };
     let judged = match &config.bearer {
@@ -187,7 +189,7 @@ fn read_bearer(
             Ok(Step::Proven(Proven { principal, message: Vec::new(), until }))
         }
         Ok(jwt::Proven { user, .. }) => {
-            let why = "it wants to be somebody else than its token says";
+            let why = "the authorization ID does not match the token's subject";
             Err(Unproven::by(Mechanism::Bearer, Some(user), why))
         }
         Err(why) => {
@@ -257,7 +259,7 @@ impl Network {
         (first, hash): (Box<ClientFirst>, Hash),
     ) {
         if self.requests.is_full() {
-            return self.hold_refusal(cx, to, "the broker has too much to do".to_owned());
+            return self.hold_refusal(cx, to, "the broker is overloaded".to_owned());
         }
         let nonce = self.login_nonce(cx, cx.now.mono);
         self.hash_token(cx, to, (*first, hash), nonce);
@@ -346,7 +348,7 @@ impl Network {
         token: &[u8],
     ) -> Result<Step, Unproven> {
         let Ok(first) = ClientFirst::read(token) else {
-            let why = "its message is none of SCRAM";
+            let why = "malformed SCRAM message";
             return Err(Unproven::by(Mechanism::Scram(hash), None, why));
         };
         let is_by_token = first.is_token;
@@ -396,7 +398,7 @@ impl Network {
                 cx.now.mono,
                 key,
                 Some(principal.name()),
-                "it renewed the login of somebody else",
+                "the client re-authenticated as another principal",
             );
             return Err(message);
         }
@@ -456,8 +458,15 @@ impl Network {
         cx.counters.logins_failed.add(1);
         let Some(client) = self.clients.get(key) else { return };
         let listener = &cx.setup.listeners[usize::from(client.listener)].name;
-        let who = user.map_or_else(String::new, |user| format!(" as {user:?}"));
-        let note = format!("login refused: {}{who} at listener {listener}: {why}", client.peer);
-        self.audit(cx, now, Audited::Refusal, note);
+        if let Some(omitted) = self.audit.admit(now, Audited::Refusal) {
+            warn!(
+                target: target::SECURITY,
+                listener,
+                peer = %client.peer,
+                user,
+                omitted,
+                "SASL authentication failed: {why}"
+            );
+        }
     }
 }

@@ -181,9 +181,12 @@ impl Network {
         frame: &[u8],
     ) -> Result<(), String> {
         let response = read_response::<SaslHandshakeRequest>(frame, HANDSHAKE);
-        let (_, response) = response.map_err(|_| "its answer to a login cannot be read")?;
+        let (_, response) = response.map_err(|_| "its SASL response is malformed")?;
         if response.error_code != 0 {
-            return Err(format!("it takes logins by {}", response.mechanisms.join(", ")));
+            return Err(format!(
+                "it supports only the SASL mechanisms {}",
+                response.mechanisms.join(", ")
+            ));
         }
         let input = format!("peer/{}/{}", cx.id.0, cx.now.mono.0);
         let nonce = millrace_sasl::scram::nonce(&cx.setup.secret, &input);
@@ -209,14 +212,18 @@ impl Network {
         frame: &[u8],
     ) -> Result<(), String> {
         let response = read_response::<SaslAuthenticateRequest>(frame, AUTHENTICATE);
-        let (_, response) = response.map_err(|_| "its answer to a login cannot be read")?;
+        let (_, response) = response.map_err(|_| "its SASL response is malformed")?;
         if response.error_code != 0 {
             let why = response.error_message.unwrap_or_default();
-            return Err(format!("it refused the login: {why}"));
+            return Err(format!("it rejected this node's authentication: {why}"));
         }
         let Some(link) = self.peers.links.get_mut(&channel) else { return Ok(()) };
         link.security.lifetime_ms = u64::try_from(response.session_lifetime_ms).unwrap_or(0);
-        let login = link.security.login.take().ok_or("it answered a login that was over")?;
+        let login = link
+            .security
+            .login
+            .take()
+            .ok_or("it sent a SASL response after authentication had ended")?;
         let token = Token { owner: PEERS_OWNER, seq: link.seq };
         let step = Step { login, reported: response.auth_bytes, result: Ok(None) };
         cx.ops.push(Op::ComputeAside { token, work: Work::new(step, Step::work_out) });

@@ -10,7 +10,9 @@ use millrace_net::messages::envelope::EnvelopeResponse;
 use millrace_net::{ApiKey, Connection, ErrorCode, ReplySlot, Request as Api};
 use millrace_replication::Principal;
 use millrace_wire::{Reader, WireError, Writer};
+use tracing::debug;
 
+use crate::logging::target;
 use crate::metrics::slowest::{CLIENT_ID_CHARS_MAX, SLOW_NS_MIN, SlowRequest, Slowest};
 use crate::shard::context::Context;
 use crate::shard::network::Network;
@@ -139,6 +141,14 @@ impl Network {
         let took_ns = cx.now.mono.since(to.began);
         cx.counters.api(to.api).observe(took_ns);
         self.note_if_slow(cx, to, took_ns);
+        debug!(
+            target: target::REQUESTS,
+            api = to.api.name(),
+            peer = self.clients.get(to.client).map(|it| tracing::field::display(it.peer)),
+            client_id = self.clients.get(to.client).and_then(|it| it.client_id()),
+            duration_us = took_ns / 1000,
+            "request completed"
+        );
         self.finish_request(cx, to.client, to.frame_bytes);
     }
 

@@ -7,7 +7,9 @@ use millrace_io::slab::Key;
 use millrace_io::{Chunk, Completion, ListenerId, Op, SocketId, Token};
 use millrace_replication::SecurityProtocol;
 use millrace_tls::{Channel, Event};
+use tracing::warn;
 
+use crate::logging::target;
 use crate::shard::context::Context;
 use crate::shard::context::messages::MessageBatch;
 use crate::shard::network::audit::Audited;
@@ -35,7 +37,7 @@ impl Network {
             cx.counters.handshakes_failed.add(1);
             self.close_client(cx, key);
         } else if client.login.as_ref().is_some_and(|login| !login.is_in()) {
-            self.note_refused_login(cx, cx.now.mono, key, None, "it took too long");
+            self.note_refused_login(cx, cx.now.mono, key, None, "the handshake timed out");
             self.close_client(cx, key);
         }
     }
@@ -123,7 +125,7 @@ impl Network {
                 self.report_failed(
                     cx,
                     key,
-                    "no rule of ssl.principal.mapping.rules names its certificate",
+                    "no rule of ssl.principal.mapping.rules matches the client's certificate",
                 );
                 self.close_client(cx, key);
             }
@@ -135,8 +137,15 @@ impl Network {
         let Some(client) = self.clients.get(key) else { return };
         cx.counters.handshakes_failed.add(1);
         let listener = &cx.setup.listeners[usize::from(client.listener)].name;
-        let note = format!("listener {listener}: {} was not let in: {why}", client.peer);
-        self.audit(cx, cx.now.mono, Audited::Refusal, note);
+        if let Some(omitted) = self.audit.admit(cx.now.mono, Audited::Refusal) {
+            warn!(
+                target: target::SECURITY,
+                listener,
+                peer = %client.peer,
+                omitted,
+                "TLS connection failed: {why}"
+            );
+        }
     }
 }
 

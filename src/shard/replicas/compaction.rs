@@ -22,8 +22,10 @@ use bytes::Bytes;
 use millrace_engine::checkpoint_file::{CLEANER_FILE, OffsetEntry, write_offsets};
 use millrace_engine::{CompactionEvent, CompactionLimits, CompactionReport, MapRules, Offset};
 use millrace_io::{Completion, Mono, Op, ShardId, Token};
+use tracing::{error, warn};
 
 use crate::config::topic_config;
+use crate::logging::target;
 use crate::shard::context::Context;
 use crate::shard::context::messages::{MessageBatch, ReplicaMessage};
 use crate::shard::context::partition::PartitionId;
@@ -174,7 +176,11 @@ impl Replicas {
         let is_late = cx.now.mono >= running.moved_at.plus_ms(STALL_MS);
         if is_late && !std::mem::replace(&mut running.is_stalled, true) {
             let name = self.partitions.name(slot);
-            cx.note(format!("{name}: a piece of its compaction takes more than a minute"));
+            warn!(
+                target: target::CLEANER,
+                partition = %name,
+                "one step of compaction has taken more than a minute"
+            );
         }
         let is_there = self.partitions.get(id).is_some_and(|it| it.log.is_compacting());
         if !is_there {
@@ -277,7 +283,11 @@ impl Replicas {
                 CompactionEvent::GivenUp => self.end_compaction(cx),
                 CompactionEvent::Postponed(error) => {
                     let name = self.partitions.name(slot);
-                    cx.note(format!("{name}: compaction is put off: {error}"));
+                    warn!(
+                        target: target::CLEANER,
+                        partition = %name,
+                        "compaction is deferred: {error}"
+                    );
                     self.end_compaction(cx);
                 }
                 CompactionEvent::Failed { reason, has_worker_died } => {
@@ -327,7 +337,11 @@ impl Replicas {
         has_worker_died: bool,
     ) {
         let name = self.partitions.name(slot);
-        cx.note(format!("{name}: is not compacted any more until the next start: {reason}"));
+        error!(
+            target: target::CLEANER,
+            partition = %name,
+            "compaction failed and is disabled until the broker restarts: {reason}"
+        );
         cx.counters.compaction_failures.add(1);
         cx.counters
             .compaction_last_failure_seconds
@@ -430,7 +444,7 @@ impl Replicas {
         self.compactions.is_writing = false;
         if let Err(error) = result {
             // The old file stays valid. After a restart, some records are compacted twice.
-            cx.note(format!("{CLEANER_FILE} cannot be written: {error}"));
+            warn!(target: target::CLEANER, "cannot write {CLEANER_FILE}: {error}");
         }
         if !cx.is_stopping() {
             self.write_cleaned(cx);

@@ -26,7 +26,9 @@ use millrace_net::messages::list_offsets::{
 };
 use millrace_net::{ApiKey, ErrorCode};
 use millrace_replication::{BrokerId, Image};
+use tracing::error;
 
+use crate::logging::target;
 use crate::shard::context::Context;
 use crate::shard::context::messages::Recipient;
 use crate::shard::context::partition::PartitionId;
@@ -408,12 +410,12 @@ impl Replicas {
         cx.counters.replica_corrupt_fetches.add(u64::from(before > 0));
         if before == 1 {
             let (topic, offset) = (&partition.topic, partition.log.log_end_offset());
-            let line = format!(
-                "{topic}-{}: broker {leader} sends a corrupt batch at offset {offset}. This replica cannot pass \
-                 it and keeps retrying; run `millrace log verify` on broker {leader}",
-                id.index
+            error!(
+                target: target::REPLICATION,
+                partition = %format_args!("{topic}-{}", id.index),
+                "broker {leader} sends a corrupt batch at offset {offset}. This replica cannot \
+                 pass it and keeps retrying; run `millrace log verify` on broker {leader}"
             );
-            cx.note(line);
         }
     }
 

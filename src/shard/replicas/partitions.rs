@@ -21,9 +21,11 @@ use millrace_net::ErrorCode;
 use millrace_replication::Image;
 use millrace_replication::image::Topic;
 use millrace_transactions::Producer;
+use tracing::warn;
 
 use crate::config::topic_config;
 use crate::error_map;
+use crate::logging::target;
 use crate::shard::context::Context;
 use crate::shard::context::known::Known;
 use crate::shard::context::messages::{ApiMessage, Message, MessageBatch};
@@ -665,7 +667,12 @@ impl Replicas {
             let count = partition.log.producers().len();
             if count >= partition.log.spec().config.producers_max {
                 let name = self.partitions.name(slot);
-                cx.note(format!("{name}: {}", ProducerError::TooManyProducers { count }));
+                warn!(
+                    target: target::STORAGE,
+                    partition = %name,
+                    "{}",
+                    ProducerError::TooManyProducers { count }
+                );
             }
         }
         self.schedule_producer_expiry(cx);

@@ -9,7 +9,9 @@ use millrace_engine::Log;
 use millrace_io::{Mono, ShardId};
 use millrace_replication::BrokerId;
 use millrace_replication::report::{Condition, EPOCHS_MAX, LogSummary, ReplicaReport};
+use tracing::{info, warn};
 
+use crate::logging::target;
 use crate::shard::context::Context;
 use crate::shard::context::messages::MetadataMessage;
 use crate::shard::replicas::Replicas;
@@ -67,13 +69,19 @@ impl Replicas {
         let dirs: BTreeSet<usize> = measured.chain(failed).collect();
         let before = std::mem::replace(&mut self.reports.unwritable_dirs, dirs.clone());
         for dir in dirs.symmetric_difference(&before).filter(|_| cx.id == ShardId(0)) {
-            let what = if dirs.contains(dir) {
-                "is full or read-only: its replicas leave the ISR where another replica can lead, and stay out \
-                 until it is writable"
+            let path = cx.setup.log_dirs[*dir].path.display();
+            if dirs.contains(dir) {
+                warn!(
+                    target: target::REPLICATION,
+                    "{path} is full or read-only: its replicas leave the ISR where another \
+                     replica can lead, and stay out until it is writable"
+                );
             } else {
-                "is writable again: its replicas catch up and rejoin the ISR"
-            };
-            cx.notes.push(format!("{} {what}", cx.setup.log_dirs[*dir].path.display()));
+                info!(
+                    target: target::REPLICATION,
+                    "{path} is writable again: its replicas catch up and rejoin the ISR"
+                );
+            }
         }
     }
 

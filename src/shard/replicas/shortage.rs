@@ -4,7 +4,9 @@
 //! makes the retry more likely to succeed.
 
 use millrace_io::{IoError, Mono};
+use tracing::warn;
 
+use crate::logging::target;
 use crate::shard::context::Context;
 use crate::shard::replicas::Replicas;
 
@@ -58,11 +60,15 @@ impl Replicas {
         if is_due(self.shortage.reported_at, now, REPORT_MS) {
             self.shortage.reported_at = Some(now);
             let why = if matches!(errno, EMFILE | ENFILE) {
-                "as many files are open as may be; raise LimitNOFILE (ulimit -n)"
+                "the limit on open files is reached; raise LimitNOFILE (ulimit -n)"
             } else {
-                "memory is short"
+                "the system is out of memory"
             };
-            cx.note(format!("{who} waits: {why} (errno {errno}); it is tried again every second"));
+            warn!(
+                target: target::SERVER,
+                errno,
+                "{who} is delayed and retried every second: {why}"
+            );
         }
         if is_due(self.shortage.shed_at, now, SHED_MS) {
             self.shortage.shed_at = Some(now);

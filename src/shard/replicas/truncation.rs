@@ -9,10 +9,12 @@
 //! - Otherwise both histories hold committed records. The leader's continues, and the follower
 //!   renames its directory to `…-stray` for the operator and replicates the partition again.
 
+use crate::logging::target;
 use crate::shard::context::Context;
 use crate::shard::context::partition::PartitionId;
 use crate::shard::replicas::Replicas;
 use crate::shard::replicas::leading::Role;
+use tracing::{error, warn};
 
 /// A place where a follower's log differs from its leader's.
 #[derive(Clone, Copy, Debug)]
@@ -37,28 +39,28 @@ impl Replicas {
         if is_uncommitted || info.is_some_and(|it| it.allows_unclean_election) {
             return true;
         }
-        let lack = format!(
-            "{}-{}: the leader lacks the committed offsets {offset} to {}",
-            partition.topic,
-            id.index,
-            committed - 1
-        );
+        let name = format!("{}-{}", partition.topic, id.index);
+        let lack = format!("the leader lacks the committed offsets {offset} to {}", committed - 1);
         if leader_high_watermark > offset {
             cx.counters.replicas_set_aside.add(1);
-            cx.note(format!(
-                "{lack} and has committed other records in their place. This replica's directory is renamed to \
-                 *-stray and the partition is replicated again; recover the records from that directory, then \
-                 delete it"
-            ));
+            error!(
+                target: target::REPLICATION,
+                partition = name,
+                "{lack} and has committed other records in their place. This replica's directory \
+                 is renamed to *-stray and the partition is replicated again; recover the records \
+                 from that directory, then delete it"
+            );
             self.set_partition_aside(cx, id);
         } else if let Some(Role::Following { is_ahead, .. }) =
             partition.replica.as_mut().map(|it| &mut it.role)
             && !std::mem::replace(is_ahead, true)
         {
-            cx.note(format!(
-                "{lack}. This replica keeps them and asks the controller to make it the leader. To discard them \
-                 instead, set unclean.leader.election.enable=true on the topic"
-            ));
+            warn!(
+                target: target::REPLICATION,
+                partition = name,
+                "{lack}. This replica keeps them and asks the controller to make it the leader. \
+                 To discard them instead, set unclean.leader.election.enable=true on the topic"
+            );
             self.look_at_replicas_soon(cx);
         }
         false

@@ -11,7 +11,9 @@ use millrace_engine::crc::crc32c;
 use millrace_engine::wal::format::{LogId, Place};
 use millrace_engine::wal::{Wal, WalResponse, WalSpec};
 use millrace_io::{Completion, Mono, ShardId, Token};
+use tracing::warn;
 
+use crate::logging::target;
 use crate::metrics::counters::Stage;
 use crate::shard::context::Context;
 use crate::shard::context::messages::{MessageBatch, MetadataMessage};
@@ -212,10 +214,12 @@ impl Replicas {
         }
         if let Err(error) = wal.on_completion(cx.now.mono, completion, &mut cx.ops) {
             self.wals.retry_at.insert(dir, cx.now.mono.plus_ms(RETRY_MS));
-            cx.note(format!(
-                "{}: {error}; without this write-ahead log each log is synced by itself, which is slower",
+            warn!(
+                target: target::STORAGE,
+                "{}: the write-ahead log failed: {error}; each partition is fsynced separately, \
+                 which is slower",
                 wal.path().display()
-            ));
+            );
         } else if !was_making && !wal.is_busy() {
             cx.counters.stage(Stage::Sync).observe(cx.now.mono.since(*since));
         }

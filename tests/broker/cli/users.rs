@@ -119,7 +119,13 @@ fn a_running_client_retries_a_rejected_login() {
     broker.start_again();
     input.write_all(b"two\n").unwrap();
     let begun = Instant::now();
-    while !broker.said.lock().unwrap().iter().any(|line| line.contains("login refused")) {
+    while !broker
+        .said
+        .lock()
+        .unwrap()
+        .iter()
+        .any(|line| line.contains("SASL authentication failed"))
+    {
         assert!(begun.elapsed() < TIMEOUT, "nobody has tried to log in");
     }
     admin(&broker, &make, b"s\n");

@@ -428,7 +428,7 @@ def the_port_is_the_other_one(it):
     with connect(secured) as plain:
         plain.sendall(VERSIONS_REQUEST)
         it.checks.true("the connection ends", len(b"".join(iter(lambda: plain.recv(100), b""))) <= 7)
-    it.is_told(own, "was not let in")
+    it.is_told(own, "tls connection failed")
 
 
 def a_certificate_is_asked_for_and_is_bad(it):
@@ -450,7 +450,7 @@ def a_certificate_is_asked_for_and_is_bad(it):
     # https://github.com/strimzi/strimzi-kafka-operator/issues/3815: somebody tries again and again.
     begun = time.time()
     it.checks.true("each time", not any(it.is_answered(address, "over") for _ in range(200)))
-    lines = own.process.errors(1000).count("was not let in") if own else 0
+    lines = own.process.errors(1000).count("TLS connection failed") if own else 0
     it.checks.true(f"{lines} lines", lines <= 12 * (time.time() - begun + 2))
 
 

@@ -182,8 +182,8 @@ impl Handler<'_> {
 
     /// Records an ACL change, and the principal that made it, in the audit log.
     fn report_changed(&mut self, to: &ReplyTo, what: &str, entry: &AccessControlEntry) {
-        let did = format!("{what} a right: {}", Authorizer::describe(entry));
-        self.network.audit_change(self.cx, self.cx.now.mono, to.client, &did);
+        let did = format!("{what} an ACL: {}", Authorizer::describe(entry));
+        self.network.audit_change(self.cx.now.mono, to.client, &did);
     }
 }
 

@@ -15,9 +15,12 @@ use millrace_net::messages::alter_configs::{
 use millrace_replication::controller::{AlterConfig, AlterOp, AlterResource, Mode};
 use millrace_replication::{ConfigResource, ResourceType};
 use millrace_wire::WireError;
+use tracing::info;
 
 use crate::config::resources::{check_broker_value, check_client_match, check_group_value};
 use crate::config::{ListenerSecurity, View, base_name, connections, topic_config};
+use crate::logging::target;
+use crate::logging::{LogLevel, LogLevels};
 use crate::shard::api::Handler;
 use crate::shard::api::handlers::admin::Then;
 use crate::shard::api::requests::Pending;
@@ -115,7 +118,10 @@ impl Handler<'_> {
         resources: Vec<Resource>,
         (mode, loggers): (Mode, LoggersAre),
     ) {
-        let (requested, waiting) = self.plan_alter(request.to.client, resources, loggers);
+        let (requested, waiting) = self.plan_alter(request.to.client, &resources, loggers);
+        if mode == Mode::Apply {
+            self.set_log_levels(&resources, &waiting);
+        }
         let is_own = !self.network.is_in_envelope(request.to.client);
         let secures = requested.iter().find(|it| {
             is_own && changes_security(it) && self.check_broker_id(&it.resource.name).is_ok()
@@ -174,8 +180,7 @@ impl Handler<'_> {
         if !parts.any(|((kind, _), outcome)| own.contains(kind) && outcome.is_some()) {
             return self.forward(request);
         }
-        let why =
-            "not changed, because of a broker's resource in the same request; ask for it alone";
+        let why = "not changed because the request also has a broker resource; send it separately";
         for outcome in &mut waiting.outcomes {
             outcome.get_or_insert_with(|| invalid_request(why));
         }
@@ -183,6 +188,21 @@ impl Handler<'_> {
         match loggers {
             LoggersAre::Known => self.finish_incremental_alter_configs(to, waiting, response),
             LoggersAre::Unknown => self.finish_alter_configs(to, waiting, response),
+        }
+    }
+
+    /// Applies the `BROKER_LOGGER` resources that passed authorization and validation. Log levels
+    /// belong to this process, so they are neither stored nor sent to the controller.
+    fn set_log_levels(&self, resources: &[Resource], waiting: &Waiting) {
+        let levels = &self.cx.setup.log_levels;
+        for (resource, outcome) in resources.iter().zip(&waiting.outcomes) {
+            if resource.kind == ResourceType::BrokerLogger.id() && *outcome == Some((0, None)) {
+                for (logger, level) in level_changes(levels, resource).unwrap_or_default() {
+                    let new_level = level.map_or("unset", LogLevel::name);
+                    info!(target: target::CONFIG, logger, new_level, "changing a log level");
+                    levels.set(logger, level);
+                }
+            }
         }
     }
 
@@ -228,11 +248,11 @@ impl Handler<'_> {
     fn plan_alter(
         &self,
         client: Key,
-        resources: Vec<Resource>,
+        resources: &[Resource],
         loggers: LoggersAre,
     ) -> (Vec<AlterResource>, Waiting) {
         let mut counts: BTreeMap<(i8, &str), u32> = BTreeMap::new();
-        for resource in &resources {
+        for resource in resources {
             *counts.entry((resource.kind, &resource.name)).or_default() += 1;
         }
         let plans: Vec<Result<Option<AlterResource>, Outcome>> = resources
@@ -260,7 +280,7 @@ impl Handler<'_> {
                 Err(outcome) => Some(outcome),
             });
         }
-        let names = resources.into_iter().map(|resource| (resource.kind, resource.name));
+        let names = resources.iter().map(|resource| (resource.kind, resource.name.clone()));
         (requested, Waiting { resources: names.collect(), outcomes })
     }
 
@@ -284,7 +304,7 @@ impl Handler<'_> {
         let kind = match ResourceType::from_id(resource.kind) {
             Some(ResourceType::BrokerLogger) if loggers == LoggersAre::Known => {
                 self.check_broker_id(&resource.name)?;
-                return alter_loggers(resource);
+                return level_changes(&self.cx.setup.log_levels, resource).map(|_| None);
             }
             None | Some(ResourceType::BrokerLogger) => {
                 let why = format!("Unknown resource type {}", resource.kind);
@@ -336,8 +356,7 @@ impl Handler<'_> {
         if kind == ResourceType::Broker
             && let Some((name, ..)) = resource.changes.iter().find(is_fixed)
         {
-            let why =
-                format!("'{name}' is set for a start; it cannot change while the broker runs");
+            let why = format!("'{name}' is read at startup and cannot be changed dynamically");
             return Err(invalid_request(&why));
         }
         for (name, op, value) in &resource.changes {
@@ -415,8 +434,8 @@ impl Handler<'_> {
         };
         match limits.per_ip_overrides.keys().find(is_unknown) {
             Some(host) => Err(invalid_request(&format!(
-                "max.connections.per.ip.overrides: '{host}' is looked up at a start only; give its \
-                 address"
+                "max.connections.per.ip.overrides: '{host}' is resolved only at startup; use its \
+                 IP address"
             ))),
             None => Ok(()),
         }
@@ -490,7 +509,7 @@ fn check_security(resource: &Resource) -> Result<(), Outcome> {
         }
         if ![AlterOp::SET_ID, AlterOp::DELETE_ID].contains(op) {
             return Err(invalid_request(&format!(
-                "'{name}' can be set and deleted as a whole only"
+                "'{name}' supports only the SET and DELETE operations"
             )));
         }
     }
@@ -504,15 +523,34 @@ pub(crate) enum LoggersAre {
     Unknown,
 }
 
-/// Reports any logger as nonexistent, because this broker has no configurable loggers.
-fn alter_loggers(resource: &Resource) -> Result<Option<AlterResource>, Outcome> {
-    match resource.changes.first() {
-        None => Ok(None),
-        Some((name, ..)) => {
-            let why = format!("Logger {name} does not exist!");
-            Err((ErrorCode::InvalidConfig.code(), Some(why)))
+/// Validates the changes of a `BROKER_LOGGER` resource, and returns each logger with its new level.
+/// `None` makes a logger follow the root logger. Source: KIP-412.
+fn level_changes<'a>(
+    levels: &LogLevels,
+    resource: &'a Resource,
+) -> Result<Vec<(&'a str, Option<LogLevel>)>, Outcome> {
+    let invalid_config = |why| (ErrorCode::InvalidConfig.code(), Some(why));
+    let changes = resource.changes.iter().map(|(logger, op, value)| {
+        if ![AlterOp::SET_ID, AlterOp::DELETE_ID].contains(op) {
+            return Err(invalid_request("a log level supports only the SET and DELETE operations"));
         }
-    }
+        if !levels.contains(logger) {
+            return Err(invalid_config(format!("Logger {logger} does not exist!")));
+        }
+        if *op == AlterOp::DELETE_ID {
+            let is_root = logger == LogLevels::ROOT;
+            let why = "the level of the root logger cannot be deleted";
+            return if is_root { Err(invalid_request(why)) } else { Ok((logger.as_str(), None)) };
+        }
+        let name = value.as_deref().unwrap_or_default();
+        let level = LogLevel::from_name(name).ok_or_else(|| {
+            invalid_config(format!(
+                "'{name}' is not a log level; use TRACE, DEBUG, INFO, WARN, ERROR, FATAL or OFF"
+            ))
+        })?;
+        Ok((logger.as_str(), Some(level)))
+    });
+    changes.collect()
 }
 
 fn invalid_request(message: &str) -> Outcome {

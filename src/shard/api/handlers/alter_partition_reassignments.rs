@@ -130,7 +130,7 @@ impl Handler<'_> {
         let meant = replicas.iter().map(|id| self.cx.setup.meant_id(*id));
         let set: BTreeSet<i32> = meant.collect();
         if set.len() < replicas.len() {
-            return invalid("a broker holds a partition once");
+            return invalid("the replica list contains a duplicate broker");
         }
         if set.iter().any(|id| self.cx.image.broker(BrokerId(*id)).is_none()) {
             return invalid("a replica is on an unregistered broker");

@@ -69,7 +69,7 @@ impl Handler<'_> {
         let results = if let AdminResponse::AlteredScramCredentials(responses) = reply {
             for (user, _) in responses.iter().filter(|(_, reply)| reply.is_ok()) {
                 let did = format!("changed the SCRAM credentials of {user:?}");
-                self.network.audit_change(self.cx, self.cx.now.mono, to.client, &did);
+                self.network.audit_change(self.cx.now.mono, to.client, &did);
             }
             let responses = responses.into_iter().map(|(user, reply)| {
                 let reported = reply

@@ -8,7 +8,9 @@ use millrace_replication::BrokerId;
 use millrace_replication::controller::{self, RegistrationRequest};
 use millrace_replication::image::{Endpoint, FeatureRange};
 use millrace_wire::WireError;
+use tracing::warn;
 
+use crate::logging::target;
 use crate::shard::api::Handler;
 use crate::shard::api::handlers::admin::ForBroker;
 use crate::shard::context::admin::{BrokerRequest, BrokerResponse};
@@ -27,9 +29,11 @@ impl Handler<'_> {
             return Ok(());
         }
         if let Err(missing) = &self.cx.setup.to_brokers {
-            self.cx.note(format!(
-                "a broker is refused, since this node could not speak to it: {missing}"
-            ));
+            warn!(
+                target: target::CONTROLLER,
+                "rejected a broker's registration because this node could not connect to it: \
+                 {missing}"
+            );
             self.reply_registered(&request.to, Err(ErrorCode::InvalidRegistration.code()));
             return Ok(());
         }
@@ -72,7 +76,11 @@ impl Handler<'_> {
                 // Duplicate registrations are not logged: nodes that join at the same time try the
                 // same ids, and a restarted broker logs the error itself.
                 if refusal.code() != ErrorCode::DuplicateBrokerRegistration.code() {
-                    self.cx.note(format!("a broker is refused: {}", refusal.message));
+                    warn!(
+                        target: target::CONTROLLER,
+                        "rejected a broker's registration: {}",
+                        refusal.message
+                    );
                 }
                 Err(refusal.code())
             }

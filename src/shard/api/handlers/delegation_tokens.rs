@@ -155,8 +155,8 @@ impl Handler<'_> {
         let token = changed(response);
         if let Ok(token) = &token {
             let id = &token.token_id;
-            let did = format!("has made the delegation token {id} of {owner}");
-            self.network.audit_change(self.cx, self.cx.now.mono, to.client, &did);
+            let did = format!("created the delegation token {id} of {owner}");
+            self.network.audit_change(self.cx.now.mono, to.client, &did);
         }
         self.respond_with_token(to, (&owner, &requester), token);
     }

@@ -44,7 +44,7 @@ impl Handler<'_> {
             };
             let refused = |topic: DeleteTopicState| DeletableTopicResult {
                 error_message: None,
-                ..result(topic.name, topic.topic_id, error, "topics may not be deleted")
+                ..result(topic.name, topic.topic_id, error, "topic deletion is disabled")
             };
             self.reply_delete_topics(&request.to, topics.into_iter().map(refused).collect());
             return Ok(());
@@ -115,7 +115,7 @@ impl Handler<'_> {
         } else {
             responses.extend(requested.into_iter().map(|topic| {
                 let (name, id) = parts(topic);
-                result(name, id, ErrorCode::KafkaStorageError, "the metadata log takes nothing")
+                result(name, id, ErrorCode::KafkaStorageError, "the metadata log cannot be written")
             }));
         }
         self.reply_delete_topics(to, responses);

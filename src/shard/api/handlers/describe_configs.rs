@@ -75,10 +75,9 @@ impl Handler<'_> {
                 self.check_broker_id(name)?;
                 Ok(describe::describe_broker(&view, wanted))
             }
-            // This broker has no configurable loggers.
             Some(ResourceType::BrokerLogger) => {
                 self.check_broker_id(name)?;
-                Ok(Vec::new())
+                Ok(describe::describe_loggers(&self.cx.setup.log_levels, wanted))
             }
             Some(ResourceType::Group) if name.is_empty() => {
                 Err(refusal(ErrorCode::InvalidRequest, "Group name must not be empty"))

@@ -10,7 +10,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use millrace_engine::Offset;
 use millrace_io::{Now, ShardId};
 use millrace_transactions::{Decision, Producer, Protocol, TxnCoordinator};
+use tracing::warn;
 
+use crate::logging::target;
 use crate::shard::context::Context;
 use crate::shard::context::messages::CoordinatorMessage;
 use crate::shard::context::partition::{EndTransaction, OwnerRequest, PartitionId};
@@ -133,11 +135,13 @@ impl Coordinators {
     ) {
         let name =
             replicas.partitions().get(id).map_or_else(String::new, |it| it.topic.to_string());
-        cx.note(format!(
-            "transaction of producer {} in {name}-{}: aborted, as no coordinator knows it and it was \
-             open for longer than transaction.max.timeout.ms",
-            end.producer.id, id.index
-        ));
+        warn!(
+            target: target::COORDINATOR,
+            partition = %format_args!("{name}-{}", id.index),
+            producer_id = %end.producer.id,
+            "aborted a hanging transaction: no coordinator tracks it, and it was open for longer \
+             than transaction.max.timeout.ms"
+        );
         cx.counters.transactions_hanging.add(1);
         self.request_for_transaction(
             cx,

@@ -14,8 +14,10 @@ use millrace_replication::controller::{
     RegistrationRequest, ReplicaRules, supported_features,
 };
 use millrace_replication::{BrokerId, Image, ImageDelta, Record};
+use tracing::warn;
 
 use crate::config::View;
+use crate::logging::target;
 use crate::setup::Setup;
 use crate::shard::context::admin::{AdminResponse, BrokerRequest, BrokerResponse, Via};
 use crate::shard::context::messages::MessageBatch;
@@ -229,9 +231,10 @@ impl Controller {
             brokers.heartbeats.touch(me, self.image.offset(), ms(now));
         }
         let records = if let Some(stale) = brokers.heartbeats.stale(ms(now)) {
-            self.actions.push(ControllerAction::Note(format!(
-                "broker {stale} is silent: others take over"
-            )));
+            warn!(
+                target: target::CONTROLLER,
+                "fencing broker {stale} because its heartbeats have stopped"
+            );
             controller::fence_broker(&brokers.state, stale)
         } else if std::mem::take(&mut brokers.leave_is_due) {
             self.leave(now)

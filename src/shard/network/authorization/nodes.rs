@@ -12,8 +12,10 @@ use millrace_net::{ApiKey, ErrorCode};
 use millrace_replication::control::read_kraft_voters;
 use millrace_replication::{Principal, SecurityProtocol};
 use millrace_tls::{Certificate, ClientAuth};
+use tracing::warn;
 
 use crate::config::{View, topic_config};
+use crate::logging::target;
 use crate::setup::BoundListener;
 use crate::shard::context::Context;
 use crate::shard::network::Network;
@@ -86,15 +88,19 @@ impl Network {
                 format!("if this principal belongs to a node, add it to {NODE_PRINCIPALS}")
             }
         };
-        if let Some((client, listener)) = self.clients.get(key).zip(self.listener_of(cx, key)) {
-            let line = format!(
-                "{} from {} is denied access to the metadata log and the controller APIs on listener {} \
-                 ({api:?}); {advice}",
+        if let Some((client, listener)) = self.clients.get(key).zip(self.listener_of(cx, key))
+            && let Some(omitted) = self.audit.admit(now, Audited::Refusal)
+        {
+            warn!(
+                target: target::AUTHORIZER,
+                listener = listener.name,
+                ?api,
+                omitted,
+                "{} from {} is denied access to the metadata log and the controller APIs; \
+                 {advice}",
                 client.principal,
-                client.peer.ip(),
-                listener.name
+                client.peer.ip()
             );
-            self.audit(cx, now, Audited::Refusal, line);
         }
         false
     }

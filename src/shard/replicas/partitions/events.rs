@@ -7,7 +7,9 @@ use millrace_io::ticket::Ticket;
 use millrace_io::{Completion, IoError, ShardId};
 use millrace_net::ErrorCode;
 use millrace_replication::BrokerId;
+use tracing::{error, warn};
 
+use crate::logging::target;
 use crate::metrics::counters::Stage;
 use crate::shard::context::Context;
 use crate::shard::context::messages::{MessageBatch, MetadataMessage};
@@ -236,7 +238,9 @@ impl Replicas {
         cx.counters.corruptions.add(u64::from(report.damaged_batches));
         let remarks = report.remarks();
         let name = self.partitions.name(slot);
-        cx.notes.extend(remarks.iter().map(|remark| format!("{name}: {remark}")));
+        for remark in remarks {
+            warn!(target: target::STORAGE, partition = name, "{remark}");
+        }
     }
 
     fn note_corruption(
@@ -249,16 +253,22 @@ impl Replicas {
     ) {
         cx.counters.corruptions.add(1);
         let name = self.partitions.name(slot);
-        cx.note(format!(
-            "{name}: segment {segment} is corrupt from byte {position} ({reason}); what lies \
-             there is not served"
-        ));
+        error!(
+            target: target::STORAGE,
+            partition = %name,
+            "segment {segment} is corrupt from byte {position} ({reason}); the corrupt range is \
+             not served"
+        );
     }
 
     fn note_fatal(&mut self, cx: &mut Context, slot: u32, reason: &str) {
         cx.counters.logs_failed.add(1);
         let name = self.partitions.name(slot);
-        cx.note(format!("{name}: the log failed and takes nothing more: {reason}"));
+        error!(
+            target: target::STORAGE,
+            partition = %name,
+            "the log failed and is offline until the broker restarts: {reason}"
+        );
     }
 }
 
@@ -267,12 +277,15 @@ impl Replicas {
 fn note_remains(cx: &mut Context, path: &Path, error: IoError) {
     let is_renamed = path.extension().is_some_and(|it| it.as_encoded_bytes().ends_with(b"-delete"));
     let then = if is_renamed {
-        "it takes room until a start can remove it"
+        "it uses disk space until a restart can remove it"
     } else {
-        "a new topic of that name takes no records until somebody moves it away"
+        "a new topic of that name cannot be written until the directory is moved away"
     };
     let path = path.display();
-    cx.note(format!("{path}: of a deleted partition, and not removed: {error}; {then}"));
+    warn!(
+        target: target::STORAGE,
+        "{path}: cannot remove the directory of a deleted partition: {error}; {then}"
+    );
 }
 
 /// Has this broker fenced briefly when a log is full and other in-sync replicas wait for it or

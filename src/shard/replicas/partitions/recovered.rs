@@ -1,7 +1,9 @@
 //! Totals the recovery of a shard's logs after an unclean shutdown, for a single log line.
 
 use millrace_engine::RecoveryReport;
+use tracing::info;
 
+use crate::logging::target;
 use crate::shard::context::Context;
 use crate::shard::replicas::Replicas;
 
@@ -37,10 +39,11 @@ impl Replicas {
             0 => "nothing was truncated".to_owned(),
             _ => format!("{truncated_bytes} bytes were truncated from {truncated_logs} partitions"),
         };
-        cx.note(format!(
-            "shard {} recovered {logs} partitions after an unclean shutdown: {batches} batches ({bytes} \
-             bytes) were verified, {truncated}",
+        info!(
+            target: target::STORAGE,
+            "shard {} recovered {logs} partitions after an unclean shutdown: {batches} batches \
+             ({bytes} bytes) were verified, {truncated}",
             cx.id.0
-        ));
+        );
     }
 }

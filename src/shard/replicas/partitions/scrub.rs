@@ -22,8 +22,10 @@ use millrace_engine::segment::log_name;
 use millrace_engine::{Log, Offset};
 use millrace_io::{Completion, Computed, FileRef, IoErrorKind, Mono, Op, OpenMode, Token, Work};
 use millrace_replication::BrokerId;
+use tracing::{error, info};
 
 use crate::config::topic_config;
+use crate::logging::target;
 use crate::shard::context::Context;
 use crate::shard::context::messages::MessageBatch;
 use crate::shard::context::partition::PartitionId;
@@ -260,7 +262,7 @@ impl Replicas {
     fn on_segment_intact(&mut self, cx: &mut Context, job: &Job) {
         let base = job.scrub.segment().base;
         if self.forget_damage(cx, job) {
-            self.note_scrub(cx, job, "is intact again");
+            self.log_segment(job, false, "is intact again");
             self.retry_compaction(cx, job.id);
         }
         if let Some(partition) = self.partitions.touch_id(job.id) {
@@ -269,10 +271,15 @@ impl Replicas {
         self.wake_scrub_in(cx, 0);
     }
 
-    fn note_scrub(&mut self, cx: &mut Context, job: &Job, text: &str) {
+    fn log_segment(&self, job: &Job, is_corrupt: bool, text: &str) {
         if let Some(partition) = self.partitions.get(job.id) {
             let file = log_name(job.scrub.segment().base);
-            cx.note(format!("{}-{}: segment {file} {text}", partition.topic, job.id.index));
+            let name = format!("{}-{}", partition.topic, job.id.index);
+            if is_corrupt {
+                error!(target: target::STORAGE, partition = name, "segment {file} {text}");
+            } else {
+                info!(target: target::STORAGE, partition = name, "segment {file} {text}");
+            }
         }
     }
 
@@ -366,7 +373,7 @@ impl Replicas {
             let (offset, position) = (from.offset, from.position);
             let text =
                 format!("is corrupt at offset {offset}, byte {position} ({reason}); {remedy}");
-            self.note_scrub(cx, &job, &text);
+            self.log_segment(&job, true, &text);
         }
         self.try_next_source(cx, network, job);
     }
@@ -459,7 +466,7 @@ impl Replicas {
                     "was repaired at offset {}: {bytes} bytes from broker {source}",
                     from.offset
                 );
-                self.note_scrub(cx, &job, &text);
+                self.log_segment(&job, false, &text);
                 return self.rest_scrub(cx, job, u32::try_from(bytes).unwrap_or(u32::MAX));
             }
             // A file operation failed. The segment stays corrupt and is retried.

@@ -288,9 +288,9 @@ impl Node {
         let records =
             crate::log_capture::capture(|| shard.step(now, &mut self.completions, &mut self.ops));
         self.deadlines[usize::from(id.0)] = shard.next_deadline().filter(|_| !shard.is_finished());
-        for note in records.iter().map(ToString::to_string).chain(shard.take_notes()) {
+        for record in records {
             let time = self.world.time();
-            self.world.trace_mut().line(format_args!("{time} note: {note}"));
+            self.world.trace_mut().line(format_args!("{time} log: {record}"));
         }
         self.world.submit(id, &mut self.ops);
     }

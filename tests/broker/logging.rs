@@ -1,0 +1,123 @@
+//! The process log: its formats and filters, the `BROKER_LOGGER` resource, and a blocked reader.
+
+use std::io::{BufRead as _, BufReader, Read as _, Write as _};
+use std::net::TcpStream;
+use std::process::{Command, Stdio};
+
+use millrace_net::ErrorCode;
+use millrace_net::messages::describe_configs::{DescribeConfigsRequest, DescribeConfigsResource};
+use serde_json::Value;
+
+use crate::support::{Broker, Connection, metrics, wait_until};
+
+const LOGGERS: (i8, &str) = (8, "1");
+const REQUESTS: &str = "millrace.requests";
+
+fn level_of(connection: &mut Connection, logger: &str) -> String {
+    let resource = DescribeConfigsResource {
+        resource_type: LOGGERS.0,
+        resource_name: LOGGERS.1.to_owned(),
+        configuration_keys: Some(vec![logger.to_owned()]),
+    };
+    let request = DescribeConfigsRequest { resources: vec![resource], ..Default::default() };
+    let mut configs = connection.request(&request, 4).unwrap().results.remove(0).configs;
+    assert_eq!(configs.len(), 1);
+    configs.remove(0).value.unwrap()
+}
+
+#[test]
+fn broker_logger_changes_a_level_at_run_time() {
+    let dir = tempfile::tempdir().unwrap();
+    let broker = Broker::start(dir.path(), &["--shards", "2"]);
+    let mut connection = Connection::open(broker.address).unwrap();
+    connection.metadata().unwrap();
+    assert_eq!(level_of(&mut connection, REQUESTS), "INFO");
+    for (change, error) in [
+        ((REQUESTS, Some("LOUD")), ErrorCode::InvalidConfig),
+        (("kafka.server", Some("INFO")), ErrorCode::InvalidConfig),
+        (("root", None), ErrorCode::InvalidRequest),
+    ] {
+        let changes = [("millrace.quorum", Some("TRACE")), change];
+        assert_eq!(connection.alter_configs(LOGGERS, &changes).error_code, error.code());
+        assert_eq!(level_of(&mut connection, "millrace.quorum"), "INFO", "nothing is applied");
+    }
+
+    connection.set_configs(LOGGERS, &[(REQUESTS, Some("DEBUG"))]);
+    assert_eq!(level_of(&mut Connection::open(broker.address).unwrap(), REQUESTS), "DEBUG");
+    broker.wait_for_log("DEBUG millrace.requests: request completed api=DescribeConfigs");
+    connection.set_configs(LOGGERS, &[(REQUESTS, None)]);
+    connection.metadata().unwrap();
+    connection.set_configs(LOGGERS, &[("millrace.coordinator", Some("WARN"))]);
+    let log = broker.wait_for_log("logger=millrace.coordinator");
+    assert!(!log.contains("api=Metadata"), "{log}");
+}
+
+#[test]
+fn rust_log_applies_unless_the_setting_is_given() {
+    let environment = [("RUST_LOG", "other_program=trace,millrace.requests=debug")];
+    for (arguments, expected) in
+        [(&[][..], "DEBUG"), (&["--set", "millrace.logging.level=millrace.req=error"], "ERROR")]
+    {
+        let dir = tempfile::tempdir().unwrap();
+        let broker = Broker::start_with_environment(&environment, dir.path(), arguments);
+        assert_eq!(level_of(&mut Connection::open(broker.address).unwrap(), REQUESTS), expected);
+    }
+}
+
+#[test]
+fn json_lines_have_fields_and_repeats_are_suppressed() {
+    let dir = tempfile::tempdir().unwrap();
+    let arguments =
+        ["--set", "millrace.logging.format=json", "--set", "millrace.logging.repeats.max=1"];
+    let broker = Broker::start(dir.path(), &arguments);
+    wait_until("a repeated line is suppressed", || {
+        let mut stream = TcpStream::connect(broker.address).unwrap();
+        stream.write_all(&[0xff; 8]).unwrap();
+        let _closed = stream.read(&mut [0]);
+        broker.metric("millrace_log_lines_suppressed_total") > 0
+    });
+    let log = broker.wait_for_log("millrace.network");
+    let lines: Vec<Value> = log.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
+    let refusal = lines.iter().find(|line| line["target"] == "millrace.network").unwrap();
+    assert_eq!(refusal["level"], "WARN");
+    assert!(refusal["peer"].as_str().unwrap().starts_with("127.0.0.1:"), "{refusal}");
+}
+
+#[test]
+fn the_reason_for_an_exit_is_logged_at_any_level() {
+    let dir = tempfile::tempdir().unwrap();
+    let _holds_the_lock = Broker::start(dir.path(), &[]);
+    let output = Command::new(env!("CARGO_BIN_EXE_millrace"))
+        .args(["--listen", "127.0.0.1:0", "--set", "millrace.logging.level=off", "--data-dir"])
+        .arg(dir.path())
+        .output()
+        .unwrap();
+    let log = String::from_utf8(output.stderr).unwrap();
+    assert!(log.lines().count() == 1 && log.contains("ERROR millrace: stopped: "), "{log}");
+}
+
+#[test]
+fn requests_are_served_while_standard_error_is_blocked() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut child = Command::new(env!("CARGO_BIN_EXE_millrace"))
+        .args(["--listen", "127.0.0.1:0", "--admin", "127.0.0.1:0", "--data-dir"])
+        .arg(dir.path())
+        .env("RUST_LOG", "debug")
+        .stderr(Stdio::piped())
+        .spawn()
+        .unwrap();
+    let mut lines = BufReader::new(child.stderr.take().unwrap()).lines().map(Result::unwrap);
+    let mut address_after = |text: &str| {
+        lines.find_map(|line| Some(line.split_once(text)?.1.split(',').next()?.to_owned())).unwrap()
+    };
+    let (address, admin) = (address_after("listening on "), address_after("health on http://"));
+    // Nothing reads the pipe from here on. A blocked shard would make a request time out.
+    let mut connection = Connection::open(address.parse().unwrap()).unwrap();
+    let served = (0..30_000).take_while(|_| connection.metadata().is_ok()).count();
+    let has_dropped = !metrics(&admin).contains("\nmillrace_log_lines_dropped_total 0\n");
+    Command::new("kill").args(["-TERM", &child.id().to_string()]).status().unwrap();
+    let rest: Vec<String> = lines.collect();
+    assert!(child.wait().unwrap().success());
+    assert_eq!((served, has_dropped), (30_000, true));
+    assert!(rest.iter().any(|line| line.contains("too slowly dropped=")), "{:?}", rest.last());
+}

@@ -1,9 +1,9 @@
-//! The admin port: `/metrics`, `/healthz`, `/readyz` and a page for people, over HTTP.
+//! The admin port: serves `/metrics`, the health checks and the admin page over HTTP.
 //!
-//! A thread beside the shards; it reads their counters and nothing else, so that whoever scrapes
-//! cannot hold up a request. GET and HEAD, one request per connection, everything bounded: the head of
-//! a request, its time, the connections at once. Not here: what is said (`metrics`), how HTTP is
-//! read and written (`http`).
+//! It runs on its own threads and only reads the shards' counters, so a scrape cannot delay a Kafka
+//! request. It serves GET and HEAD, one request per connection, and limits the header size, the
+//! request time and the number of connections. `metrics` renders the metrics, and `http` parses and
+//! encodes HTTP.
 
 #![expect(
     clippy::disallowed_types,
@@ -34,30 +34,30 @@ use millrace_sasl::Secret;
 use crate::logging::target;
 use crate::metrics::counters::Counters;
 
-/// Connections at once; one more is told to come back.
+/// The maximum number of concurrent connections. Further ones receive status 503.
 const CONNECTIONS_MAX: usize = 16;
-/// How long a client may take to send its request, and to take the reply.
+/// The timeout for a client to send its request, and to read the response.
 const CLIENT_TIME_MAX: Duration = Duration::from_secs(5);
-/// Pause after an accept that failed for want of descriptors or memory.
+/// The pause after an accept fails for lack of descriptors or memory.
 const ACCEPT_RETRY: Duration = Duration::from_millis(100);
-/// Stack of a connection's thread, bytes.
+/// The stack size of a connection's thread.
 const STACK_BYTES: usize = 256 << 10;
 
-/// What the port tells about.
+/// The data that the admin port reports.
 #[derive(Clone, Debug, Default)]
 pub struct MetricSources {
-    /// All shards' counters, each there once its shard has begun.
+    /// The counters of each shard. An entry is set once its shard has started.
     pub shards: Vec<Arc<OnceLock<Arc<Counters>>>>,
-    /// All drivers' counters.
+    /// The counters of each driver.
     pub drivers: Vec<Arc<millrace_uring::Counters>>,
-    /// The driver's name.
+    /// The name of the I/O backend.
     pub backend: &'static str,
-    /// The log dirs, as they are configured.
+    /// The configured log directories.
     pub log_dirs: Vec<PathBuf>,
 }
 
 impl MetricSources {
-    /// Shards that serve clients.
+    /// Returns the number of shards that are serving clients.
     fn serving_count(&self) -> usize {
         let serves = |shard: &&Arc<OnceLock<Arc<Counters>>>| {
             shard.get().is_some_and(|counters| counters.serving.get() == 1)
@@ -65,14 +65,14 @@ impl MetricSources {
         self.shards.iter().filter(serves).count()
     }
 
-    /// A gauge of all shards together.
+    /// Sums a gauge over all shards.
     fn sum(&self, gauge: impl Fn(&Counters) -> u64) -> u64 {
         let counters = self.shards.iter().filter_map(|shard| shard.get());
         counters.map(|counters| gauge(counters)).sum()
     }
 }
 
-/// A bound port, not yet served.
+/// An admin port that is bound but not yet serving.
 #[derive(Debug)]
 pub struct Admin {
     listener: TcpListener,
@@ -80,22 +80,22 @@ pub struct Admin {
 }
 
 impl Admin {
-    /// Binds `host` and `port`; port 0 takes any.
+    /// Binds `host` and `port`. Port 0 selects a free port.
     pub fn bind(host: &str, port: u16) -> io::Result<Self> {
         let listener = TcpListener::bind((host, port))?;
         let address = listener.local_addr()?;
         Ok(Self { listener, address })
     }
 
-    /// Where it is bound.
+    /// Returns the bound address.
     pub const fn address(&self) -> SocketAddr {
         self.address
     }
 
-    /// Serves from a thread of its own until the process ends.
+    /// Serves requests on a new thread until the process exits. If `password` is set, every path
+    /// except the health checks requires it.
     ///
-    /// - `password`: what all but health checks have to show, if anything.
-    /// - The error: the thread cannot be made.
+    /// Fails if the thread cannot be created.
     pub fn serve(self, sources: MetricSources, password: Option<Secret>) -> io::Result<()> {
         let sources = Arc::new(sources);
         let accept = move || self.accept(&sources, password.as_ref());
@@ -109,8 +109,7 @@ impl Admin {
             let stream = match self.listener.accept() {
                 Ok((stream, _)) => stream,
                 Err(error) => {
-                    // The peer that left before it was taken in is no news, nor is the second of
-                    // a row of failures.
+                    // Only the first of consecutive failures is logged.
                     if !failed_before {
                         tracing::warn!(target: target::ADMIN, %error, "cannot accept a connection on the admin port");
                     }
@@ -129,11 +128,12 @@ impl Admin {
             let password = password.cloned();
             let converse = move || {
                 let _guard = guard;
-                // A client that went away or was too slow is its own business.
+                // A client that disconnects or times out is not an error of the broker.
                 let _ = converse(&stream, &sources, password.as_ref());
             };
             let builder = thread::Builder::new().name("millrace-admin-client".to_owned());
-            // Without a thread the client and the guard are dropped, and the port goes on.
+            // If the thread cannot be created, the connection and the guard are dropped and the
+            // loop continues.
             let _ = builder.stack_size(STACK_BYTES).spawn(converse);
         }
     }
@@ -148,7 +148,7 @@ impl Drop for OpenGuard {
     }
 }
 
-/// Says that there are too many, without waiting for anybody.
+/// Responds that there are too many connections, without blocking.
 fn refuse(stream: &TcpStream) {
     let reply = Reply::unavailable("too many connections\n".to_owned());
     if stream.set_nonblocking(true).is_ok() {
@@ -170,7 +170,7 @@ fn converse(
     stream.set_write_timeout(Some(CLIENT_TIME_MAX))?;
     stream.write_all(&reply.bytes())?;
     stream.shutdown(std::net::Shutdown::Write)?;
-    // Closing with bytes unread would reset the connection under the reply.
+    // Closing with unread bytes would reset the connection and could discard the response.
     let mut rest = [0; 4096];
     while let Some(left) = time_left(deadline) {
         stream.set_read_timeout(Some(left))?;
@@ -181,13 +181,14 @@ fn converse(
     Ok(())
 }
 
-/// Whether the bytes are a whole request's head. For `decoders.rs`.
+/// Whether the bytes are a complete request head. This is the fuzzing entry point for
+/// `decoders.rs`.
 pub(crate) fn is_request(bytes: &[u8]) -> bool {
     let head = Head::read(bytes, Some(&Secret::new("password")));
     head == Head::Unauthorized || head.path().is_ok()
 }
 
-/// The head of the one request; none when the client left before it was whole.
+/// Reads the request head. Returns `None` if the client disconnects before the head is complete.
 fn read_head(
     mut stream: &TcpStream,
     password: Option<&Secret>,
@@ -221,7 +222,8 @@ fn read_head(
     }
 }
 
-/// None when it is over; never zero, which would mean forever to the socket.
+/// Returns the time until the deadline, or `None` if it has passed. It never returns zero, which is
+/// not a valid socket timeout.
 fn time_left(deadline: Instant) -> Option<Duration> {
     Some(deadline.saturating_duration_since(Instant::now())).filter(|left| !left.is_zero())
 }

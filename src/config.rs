@@ -1,8 +1,8 @@
-//! Configuration: every Kafka name, where a value comes from, and what the broker makes of it.
+//! Configuration: the definitions of all settings, their sources, and their typed values.
 //!
-//! Pure: texts in, values out. `main` reads the file, the environment and the host's name, and
-//! hands them to [`load`], with a function for the files that values refer to. Layers, the later
-//! over the earlier:
+//! This module does no I/O. `main` reads the file, the environment and the host name and passes
+//! them to [`load`], together with a function that reads referenced files. Later layers override
+//! earlier ones:
 //!
 //! ```text
 //! built-in defaults < server.properties < environment < flags        (static: one start)
@@ -10,10 +10,9 @@
 //!                   < a topic's own overrides                        (topic configurations)
 //! ```
 //!
-//! A name that nobody knows is a warning in a file, and refused as a flag; a value that its rule
-//! does not allow is refused wherever it stands. [`View`] resolves one name over all layers,
-//! [`BrokerConfig`] and [`TopicConfig`] are the typed results, [`describe`] is what DescribeConfigs
-//! says.
+//! An unknown name is a warning in a file and an error in a flag. An invalid value is always an
+//! error. [`View`] resolves one name over all layers, [`BrokerConfig`] and [`TopicConfig`] are the
+//! typed results, and [`describe`] builds the results of DescribeConfigs.
 
 mod assumed;
 mod authorization;

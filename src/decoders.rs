@@ -1,7 +1,7 @@
-//! What this crate reads that others may have written, in one place: each function takes any bytes
-//! and returns whether they were understood. `tests/fuzz` drives them.
+//! Entry points to this crate's parsers of untrusted input, for `tests/fuzz`. Each function accepts
+//! arbitrary bytes and returns whether they parsed.
 //!
-//! Not here: what lies in the crates below, which the fuzz targets call themselves.
+//! The fuzz targets call the parsers of other crates directly.
 
 use bytes::Bytes;
 use millrace_coordinator::snapshot_file as offsets_snapshot;
@@ -13,7 +13,7 @@ use crate::config::{self, Inputs};
 use crate::shard::coordinators::offsets_topic::{self, Entry};
 use crate::shard::metadata::controller::snapshot as metadata_snapshot;
 
-/// A record of the offsets topic: key and value. What is read is written and read alike.
+/// Parses the key and value of an offsets topic record, and checks that they survive a round trip.
 pub fn group_record(key: &[u8], value: Option<&[u8]>) -> bool {
     let Ok(Some(record)) = GroupRecord::decode(key, value) else { return false };
     let (key, value) = (record.encode_key(), record.encode_value());
@@ -23,7 +23,7 @@ pub fn group_record(key: &[u8], value: Option<&[u8]>) -> bool {
     true
 }
 
-/// Batches of the offsets topic, from an offset on.
+/// Parses record batches of the offsets topic.
 pub fn offsets_topic(bytes: &Bytes) -> bool {
     let (_, unread) = offsets_topic::decode(bytes, 0, |entry| match entry {
         Entry::Record { key, value, .. } => GroupRecord::decode(key, value).map(drop),
@@ -32,8 +32,8 @@ pub fn offsets_topic(bytes: &Bytes) -> bool {
     unread == 0
 }
 
-/// A coordinator's snapshot: pieces of batches, and the trailer in its last bytes. What is read of
-/// the trailer is written as it was.
+/// Parses a coordinator snapshot: its batches and the trailer at its end. Checks that the trailer
+/// encodes to the same bytes.
 pub fn group_snapshot(bytes: &[u8]) -> bool {
     let at = bytes.len().saturating_sub(offsets_snapshot::TRAILER_BYTES as usize);
     let (batches, trailer) = bytes.split_at(at);
@@ -49,7 +49,8 @@ pub fn group_snapshot(bytes: &[u8]) -> bool {
     piece.is_ok() && end.is_ok()
 }
 
-/// A consumer's subscription in the classic protocol; the same bytes are tried as an assignment.
+/// Parses a consumer subscription of the classic protocol, and tries the same bytes as an
+/// assignment.
 pub fn subscription(bytes: &[u8]) -> bool {
     let topics = consumer::topics(bytes);
     let (whole, assigned) = (consumer::parse(bytes), consumer::assigned(bytes));
@@ -64,20 +65,20 @@ pub fn subscription(bytes: &[u8]) -> bool {
     whole.is_some() || assigned.is_some()
 }
 
-/// A member's regular expression.
+/// Parses a member's subscription regular expression.
 pub fn pattern(expression: &str) -> bool {
     is_pattern(expression)
 }
 
-/// A snapshot of the metadata: the name of its file, and its content. What is read is the image
-/// that its own snapshot gives.
+/// Parses the file name and the contents of a metadata snapshot, and checks that the image survives
+/// a round trip.
 pub fn metadata_snapshot(name: &str, bytes: &Bytes) -> bool {
     let end = metadata_snapshot::parse_name(name).unwrap_or(1);
     let Ok(image) = metadata_snapshot::read(end, bytes) else { return false };
     if let Ok(records) = image.snapshot() {
         let again = Image::restore(image.offset(), &records).expect("an image's own records");
         let again = again.snapshot().expect("an image that was restored");
-        // Bytes are compared: a quota that is not a number differs from itself.
+        // The encoded bytes are compared, because a NaN quota is not equal to itself.
         let newest = |record: &Record| record.encode_as(record.version_max());
         let written = |records: &[Record]| records.iter().map(newest).collect::<Vec<_>>();
         assert_eq!(written(&again), written(&records));
@@ -85,12 +86,12 @@ pub fn metadata_snapshot(name: &str, bytes: &Bytes) -> bool {
     true
 }
 
-/// A `server.properties`, taken as the broker takes it at its start.
+/// Loads a `server.properties` file as the broker does at startup.
 pub fn server_properties(text: &str) -> bool {
     config::load(&Inputs { file: Some(text), ..Inputs::default() }).is_ok()
 }
 
-/// The head of a request to the admin port.
+/// Parses the head of an HTTP request to the admin port.
 pub fn http_head(bytes: &[u8]) -> bool {
     admin::is_request(bytes)
 }

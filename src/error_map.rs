@@ -1,6 +1,6 @@
-//! From our reasons to Kafka's error codes, in one place.
+//! Maps internal errors to Kafka error codes.
 //!
-//! Each function is exhaustive: a new reason does not compile until it has a code.
+//! Each match is exhaustive, so a new error variant does not compile until it has a code.
 
 use millrace_engine::{
     AppendError, CompressionError, ProduceError, ProducerError, RejectionReason,
@@ -9,7 +9,7 @@ use millrace_net::ErrorCode;
 
 use crate::shard::context::partition::AppendFailure;
 
-/// Why a log did not append a batch.
+/// Maps the error of a failed log append.
 pub(crate) fn append_error(error: &AppendError) -> (ErrorCode, Option<String>) {
     match error {
         AppendError::NotReady => (ErrorCode::LeaderNotAvailable, None),
@@ -40,7 +40,8 @@ fn producer_error(error: &ProducerError) -> (ErrorCode, Option<String>) {
     (code, Some(error.to_string()))
 }
 
-/// What is told of a record that is refused; clients show Kafka's words for the common mistake.
+/// Returns the message for a rejected record. Clients display it, so the common mistake has Kafka's
+/// wording.
 fn rejection_words(reason: RejectionReason, (topic, index): (&str, i32)) -> String {
     match reason {
         RejectionReason::NoKey => format!(
@@ -50,9 +51,8 @@ fn rejection_words(reason: RejectionReason, (topic, index): (&str, i32)) -> Stri
     }
 }
 
-/// Why a batch was refused before it reached a log.
-///
-/// - `partition`: topic and index, for words that name them.
+/// Maps the error of a batch that was rejected before it reached a log. `partition` is the topic
+/// and partition index for the message.
 pub(crate) fn produce_error(error: &ProduceError, partition: (&str, i32)) -> AppendFailure {
     let code = match error {
         ProduceError::Empty

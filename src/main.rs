@@ -1,4 +1,5 @@
-//! The `millrace` program: reads what the process is given, and runs the broker.
+//! The `millrace` program: reads the flags, the environment and the configuration, and runs the
+//! broker.
 
 #![forbid(unsafe_code)]
 
@@ -16,12 +17,12 @@ use millrace_cli::{Arguments, Command, Serve};
 use millrace_replication::random::Random;
 use tracing::{info, warn};
 
-/// Requests allocate a handful of small things that all live until their turn's answers leave;
-/// glibc's per-thread cache holds seven of a size and gives the rest back the slow way.
+/// Each request makes several small allocations that live until the responses of its turn are sent.
+/// glibc's per-thread cache holds only seven of each size and frees the rest on a slow path.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// Exit status for a configuration that is refused. Source: sysexits.h, EX_CONFIG.
+/// The exit status for an invalid configuration: `EX_CONFIG` in sysexits.h.
 const EXIT_CONFIG: u8 = 78;
 
 const JOIN: &str = "millrace.join";
@@ -97,8 +98,8 @@ fn read_file(path: &Path) -> Result<Vec<u8>, String> {
     std::fs::read(path).map_err(|error| error.to_string())
 }
 
-/// All variables whose value is text. One of ours that is not is an error: a folder's name, say,
-/// would become another one.
+/// Returns all environment variables that are valid UTF-8. A configuration variable that is not is
+/// an error, because a lossy conversion could change a directory name.
 fn environment() -> Result<Vec<(String, String)>, String> {
     let mut environment = Vec::new();
     for (name, value) in std::env::vars_os() {
@@ -140,7 +141,7 @@ fn join(mut loaded: Loaded, mut flags: Serve, machine: &Machine) -> Result<Loade
     }
     let directories = &loaded.config.log_dirs;
     let Some(membership) = loaded.config.membership.as_ref().filter(|it| it.is_joining) else {
-        // One that has joined knows its id, and where the others are.
+        // A node that has joined before has stored its id and the addresses of the other nodes.
         let Some(id) =
             directories.iter().find_map(|directory| startup::join::id_of_joined(directory))
         else {
@@ -225,7 +226,7 @@ fn run(loaded: Loaded, machine: &Machine) -> Result<(), String> {
     Ok(())
 }
 
-/// The admin port, unless it is switched off.
+/// Binds the admin port, unless it is disabled.
 fn bind_admin(config: &BrokerConfig) -> Result<Option<Admin>, String> {
     let Some((host, port)) = &config.admin else { return Ok(None) };
     match Admin::bind(host, *port) {

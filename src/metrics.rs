@@ -1,6 +1,7 @@
-//! What is watched: what shards count and measure, for the admin port to read.
+//! The metrics that shards record and the admin port reads.
 //!
-//! One shard writes, anybody reads; nobody waits for the other.
+//! Each value has one writer, its shard, and any number of readers. A reader never blocks a shard
+//! for long.
 
 pub mod counters;
 pub mod group_lag;

@@ -1,6 +1,7 @@
-//! What a listener's TLS is at the moment: made at the start, replaced when its certificate is.
+//! The current TLS state of a listener. It is created at startup and replaced when the certificate
+//! is reloaded.
 //!
-//! All shards share it. A connection keeps what it began with.
+//! All shards share it. An existing connection keeps the state that it started with.
 
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
 
@@ -10,23 +11,23 @@ use millrace_tls::{Certificate, Clock, Failure, Rules, Session};
 
 use crate::config::tls::{Ends, TlsConfig};
 
-/// One listener's TLS.
+/// The TLS state of one listener.
 #[derive(Debug)]
 pub struct ListenerTls {
     current: RwLock<Made>,
     clock: Clock,
 }
 
-/// What the files of a listener's stores hold, where they are files.
+/// The contents of a listener's keystore and truststore, for the stores that are files.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct Files {
-    /// That of `ssl.keystore.location`.
+    /// The contents of the file at `ssl.keystore.location`.
     pub keystore: Option<Vec<u8>>,
-    /// That of `ssl.truststore.location`.
+    /// The contents of the file at `ssl.truststore.location`.
     pub truststore: Option<Vec<u8>>,
 }
 
-/// With what connections begin.
+/// The TLS configuration with which new connections start.
 pub struct Made {
     config: TlsConfig,
     files: Files,
@@ -35,23 +36,23 @@ pub struct Made {
 }
 
 impl std::fmt::Debug for Made {
-    /// Without the keys.
+    /// Omits the private keys.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "Made({})", self.ends.shown.subject)
     }
 }
 
-/// What may differ between a certificate and the one that takes its place.
+/// The differences that are allowed between a certificate and its replacement.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct MayDiffer {
-    /// `ssl.allow.dn.changes`: the subject.
+    /// `ssl.allow.dn.changes`: the subject may differ.
     pub subject: bool,
-    /// `ssl.allow.san.changes`: names may be missing that clients may connect by.
+    /// `ssl.allow.san.changes`: subject alternative names may be removed.
     pub names: bool,
 }
 
 impl ListenerTls {
-    /// TLS of these settings. The error names the setting and what is wrong with it.
+    /// Sets up TLS from the settings. The error names the setting and the problem.
     pub fn new(config: TlsConfig, files: Files) -> Result<Self, String> {
         let clock = Clock::default();
         let current = RwLock::new(Made::new(config, files, &clock)?);
@@ -62,30 +63,30 @@ impl ListenerTls {
         self.current.read().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The certificate that clients are shown.
+    /// Returns the certificate that is presented to clients.
     pub fn shown(&self) -> Certificate {
         self.current().ends.shown.clone()
     }
 
-    /// The session of a connection that begins now.
+    /// Creates the session of a newly accepted connection.
     pub fn session(&self, now: WallMs) -> Result<Session, Failure> {
         self.clock.set(now);
         self.current().ends.acceptor.session()
     }
 
-    /// The session of a connection to another node, before its first byte.
+    /// Creates the session of a new connection to another node.
     pub fn dial(&self, now: WallMs, host: &str) -> Result<Session, Failure> {
         self.connector(now).session(host)
     }
 
-    /// What makes such connections.
+    /// Returns the connector for connections to other nodes.
     pub fn connector(&self, now: WallMs) -> millrace_tls::Connector {
         self.clock.set(now);
         self.current().ends.connector.clone()
     }
 
-    /// Who a client is that has shown its certificate, or nobody known if it has none. None if the rules give
-    /// it no name: it is not let in.
+    /// Returns the principal of a client's certificate, or the anonymous principal if the client
+    /// presented none. Returns `None` if no mapping rule matches; the client must then be rejected.
     pub fn principal(&self, session: &Session) -> Option<Principal> {
         let Some(own) = session.peer_certificates().first() else {
             return Some(Principal::anonymous());
@@ -100,8 +101,8 @@ impl ListenerTls {
         made.rules.name(&made.ends.shown.subject).map(|name| Principal::user(&name))
     }
 
-    /// What is to take the place of what is there; none if that is the same. Clients that knew the old
-    /// certificate must know the new one, as Kafka has it.
+    /// Builds the replacement for the current state, or returns `None` if nothing changed. As in
+    /// Kafka, clients that accepted the old certificate must be able to accept the new one.
     pub fn renewed(
         &self,
         config: &TlsConfig,
@@ -129,7 +130,7 @@ impl ListenerTls {
         }
     }
 
-    /// New connections begin with this.
+    /// Makes new connections use this state.
     pub fn replace(&self, made: Made) {
         *self.current.write().unwrap_or_else(PoisonError::into_inner) = made;
     }
@@ -142,11 +143,11 @@ impl Made {
         Ok(Self { rules: config.rules(), config, files, ends })
     }
 
-    /// The certificate that clients will be shown.
+    /// Returns the certificate that will be presented to clients.
     pub const fn shown(&self) -> &Certificate {
         &self.ends.shown
     }
 }
 
-/// What secures each listener, in the order of their numbers.
+/// The TLS state of each listener, indexed by listener number.
 pub type Listeners = Vec<Option<Arc<ListenerTls>>>;

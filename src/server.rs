@@ -1,6 +1,7 @@
-//! The running broker: binds the listeners, starts one thread per shard, waits for the end.
+//! The running broker: binds the listeners, starts one thread per shard and waits for them to exit.
 //!
-//! With `server/` the only part of the library that meets the world; everything below it is told.
+//! This module and its submodules make the system calls. The shards receive the results as plain
+//! data.
 
 mod addresses;
 mod cpus;
@@ -34,18 +35,18 @@ use crate::setup::{BoundListener, Setup};
 use crate::shard::MessageBatch;
 use crate::shard::Shard;
 
-/// What only the process can know.
+/// Facts about the host that the caller reads from the operating system.
 #[derive(Clone, Debug)]
 pub struct Machine {
-    /// The host's name, for clients of a listener that nobody gave an address.
+    /// The host name, which is advertised for a listener without a configured address.
     pub host_name: String,
-    /// Identifies the boot of the machine.
+    /// Identifies the current boot of the machine.
     pub boot_id: u128,
-    /// Decides everything random.
+    /// The seed of all non-secret random choices.
     pub seed: u64,
-    /// Random, and told to nobody.
+    /// Random bytes that never leave the process.
     pub secret: [u8; 32],
-    /// CPUs this process may use.
+    /// The number of CPUs that this process may use.
     pub cpus: usize,
 }
 
@@ -55,22 +56,21 @@ pub struct Server {
     shards: Shards<Result<(), String>>,
     ready: Arc<OnceLock<Result<Bound, String>>>,
     counters: Vec<Arc<OnceLock<Arc<Counters>>>>,
-    /// The log dirs are ours while these are open.
+    /// The log directories stay locked while these handles are open.
     _locks: Vec<DirectoryLock>,
     _cpus: PinnedCpus,
 }
 
-/// Where a broker listens.
+/// The addresses that a broker has bound.
 #[derive(Clone, Debug)]
 pub struct Bound {
-    /// Addresses, in the order of the configured listeners.
+    /// The bound addresses, in the order of the configured listeners.
     pub addresses: Vec<SocketAddr>,
     setup: Arc<Setup>,
 }
 
 impl Bound {
-    /// The shards' own addresses, where they have any: the broker that clients take each for, the
-    /// listener, and the port.
+    /// Returns the advertised broker id, the listener name and the port of each per-shard listener.
     pub fn shards(&self) -> Vec<(i32, &str, u16)> {
         let listeners = self.setup.listeners.iter();
         listeners
@@ -80,10 +80,10 @@ impl Bound {
 }
 
 impl Server {
-    /// Starts a broker. Returns once it is bound; clients that connect are served as soon as its
+    /// Starts a broker and returns once its listeners are bound. Clients are served as soon as the
     /// logs are open.
     ///
-    /// The error says what could not be had: an address, a driver, a data folder.
+    /// Fails if an address, the I/O driver or a log directory is unavailable.
     pub fn start(loaded: Loaded, machine: &Machine) -> Result<Self, String> {
         let config = loaded.config.clone();
         let shards = shard_count(config.shards, machine.cpus);
@@ -123,7 +123,7 @@ impl Server {
                         let addresses = own.map(|(_, address)| *address).collect();
                         Bound { addresses, setup: Arc::new(setup) }
                     });
-                    // Set once, here.
+                    // This is the only place that sets the cell, so it cannot fail.
                     let _ = ready.set(bound);
                 }
                 barrier.wait();
@@ -132,7 +132,7 @@ impl Server {
                 let _ = counters.set(shard.counters());
                 let ended = slots.run(shard, driver);
                 if ended.is_err() {
-                    // None can serve without the others; they would wait for this one.
+                    // The other shards cannot serve without this one and would wait for it forever.
                     stop.get().inspect(|stop| stop.stop());
                 }
                 ended
@@ -147,7 +147,7 @@ impl Server {
         for keeper in keepers {
             keeper.begin();
         }
-        // Before any shard runs. Set once, here.
+        // The handle must be set before any shard runs. No other code sets it.
         let _ = stop.set(threads.stop_handle());
         barrier.wait();
         if let Some(Err(error)) = ready.get() {
@@ -156,17 +156,17 @@ impl Server {
         Ok(Self { shards: threads, ready, counters, _locks: locks, _cpus: cpus })
     }
 
-    /// Where it listens.
+    /// Returns the bound addresses.
     pub fn bound(&self) -> Option<&Bound> {
         self.ready.get().and_then(|bound| bound.as_ref().ok())
     }
 
-    /// All shards' counters.
+    /// Returns the counters of all shards.
     pub fn counters(&self) -> Vec<Arc<Counters>> {
         self.counters.iter().filter_map(|counters| counters.get().cloned()).collect()
     }
 
-    /// What the admin port tells about.
+    /// Returns the data sources of the admin port.
     pub fn sources(&self) -> MetricSources {
         MetricSources {
             shards: self.counters.clone(),
@@ -179,17 +179,18 @@ impl Server {
         }
     }
 
-    /// All drivers' counters.
+    /// Returns the counters of all drivers.
     pub fn driver_counters(&self) -> Vec<Arc<millrace_uring::Counters>> {
         self.shards.counters().to_vec()
     }
 
-    /// Asks the broker to stop cleanly.
+    /// Starts a clean shutdown.
     pub fn stop(&self) {
         self.shards.stop_handle().stop();
     }
 
-    /// Waits for the broker's end. The error says why it ended by itself.
+    /// Waits for the broker to exit. Returns the reason as an error if the broker stopped on its
+    /// own.
     pub fn join(self) -> Result<(), String> {
         let ended = self.shards.join().map_err(|error| error.to_string())?;
         ended.into_iter().collect()
@@ -199,14 +200,14 @@ impl Server {
 fn driver_config(loaded: &Loaded, shards: u16, cpus: &PinnedCpus) -> DriverConfig {
     let config = &loaded.config;
     let defaults = DriverConfig::default();
-    // Kafka's default of 100 KiB more than doubles the cost of a byte here; unless somebody asked
-    // for a size, the kernel finds a better one.
+    // Kafka's default of 100 KiB more than doubles the cost per byte, so the kernel chooses the
+    // size unless one is configured.
     let bytes = |name: &str, configured: Option<i32>| {
         let requested = loaded.statics.get(name).and(configured);
         requested.and_then(|bytes| u32::try_from(bytes).ok())
     };
-    // Nor is Kafka's 50 enough for clients that come all at once: who finds the queue full tries
-    // again after a second.
+    // Kafka's default of 50 is too small for a burst of clients. A client that finds the queue full
+    // retries only after a second.
     let backlog = match loaded.statics.get("socket.listen.backlog.size") {
         Some(_) => u16::try_from(config.connections.backlog).unwrap_or(u16::MAX),
         None => defaults.backlog,
@@ -243,7 +244,8 @@ fn driver_config(loaded: &Loaded, shards: u16, cpus: &PinnedCpus) -> DriverConfi
     }
 }
 
-/// A partition holds a file open and a connection a socket: says so where there can be few.
+/// Raises the limit on open files, and warns if it stays low. Each partition and each connection
+/// needs a descriptor.
 fn raise_open_files() {
     let files = match sys::raise_open_files() {
         Ok(files) => files,
@@ -259,11 +261,12 @@ fn raise_open_files() {
              connection; raise the limit (ulimit -Hn, LimitNOFILE)"
         );
     }
-    // Without it the kernel makes room later.
+    // If this fails, the kernel grows the descriptor table later.
     let _reserved = sys::reserve_descriptors(u16::try_from(files).unwrap_or(u16::MAX));
 }
 
-/// Hosts that have no address have no limit, and nobody would see.
+/// Rejects a per-host connection limit whose host does not resolve, because the limit would
+/// silently not apply.
 fn check_hosts(config: &BrokerConfig) -> Result<(), String> {
     for host in config.connections.per_ip_overrides.keys() {
         if addresses_of(host).1.is_empty() {
@@ -276,7 +279,7 @@ fn check_hosts(config: &BrokerConfig) -> Result<(), String> {
     Ok(())
 }
 
-/// Where clients are told to come.
+/// Returns the endpoints that are advertised to clients.
 fn endpoints(
     config: &BrokerConfig,
     machine: &Machine,
@@ -365,7 +368,7 @@ fn setup(
         group_snapshot_bytes: GROUP_SNAPSHOT_BYTES,
         wal_bytes: time(config.wal_bytes),
         logs_awaited: LOGS_AWAITED,
-        // After a crash it is the shard's checkpoint that tells where logs start.
+        // After a crash, the log start offsets come from the shard's checkpoint.
         checkpoint_ms: time(config.intervals.start_offset_checkpoint_ms)
             .clamp(CHECKPOINT_MS.0, CHECKPOINT_MS.1),
         offset_files_ms: [
@@ -391,29 +394,31 @@ fn bound_listeners(config: &BrokerConfig, bound: &[(&Wanted, SocketAddr)]) -> Ve
     listeners.collect()
 }
 
-/// The time of day, for what is judged before the first turn.
+/// Returns the wall-clock time, for checks that run before the first turn.
 fn wall() -> WallMs {
     sys::now().wall
 }
 
-/// A host's addresses, as far as they can be found out.
+/// Resolves a host name. The list is empty if resolution fails.
 fn addresses_of(host: &str) -> (String, Vec<IpAddr>) {
     let found = (host, 0).to_socket_addrs();
     (host.to_owned(), found.map_or_else(|_| Vec::new(), |all| all.map(|it| it.ip()).collect()))
 }
 
-/// Fewer open files than this deserve a warning.
+/// A limit on open files below this value causes a warning.
 const OPEN_FILES_WARN: u64 = 10_000;
-/// Bytes of requests that the broker holds unless `queued.max.request.bytes` says otherwise.
+/// The default of `queued.max.request.bytes`.
 const QUEUED_BYTES_MAX: usize = 512 << 20;
-/// Bytes of free receive buffers kept per size class and shard.
+/// The total size of the free receive buffers that a shard keeps per size class.
 const POOL_CLASS_BYTES_MAX: usize = 32 << 20;
-/// The log of a group coordinator that has grown by less is read without a snapshot, bytes: a tenth of
-/// a second's work.
+/// A group coordinator takes no snapshot until its log has grown by this many bytes. Replaying that
+/// much takes about 0.1 s.
 const GROUP_SNAPSHOT_BYTES: u64 = 4 << 20;
-/// They take a millisecond, and a small broker has told all that it found before it listens.
+/// Opening this many logs takes about a millisecond, so a small broker reports all recovery
+/// findings before it serves clients.
 const LOGS_AWAITED: usize = 64;
-/// How often shards checkpoint, ms, at most and at least: bounds what a start after a crash reads.
+/// The minimum and maximum checkpoint interval. The maximum bounds how much is read during crash
+/// recovery.
 const CHECKPOINT_MS: (u64, u64) = (100, 5_000);
-/// How long a stop waits for requests under way, ms.
+/// How long a shutdown waits for in-flight requests.
 const STOP_GRACE_MS: u64 = 5_000;

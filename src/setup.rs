@@ -1,7 +1,8 @@
-//! What a broker is told before its first turn: its configuration, resolved to plain values.
+//! The startup configuration of the shards, resolved to plain values.
 //!
-//! Made by `main` from files, environment and flags, by the simulator from its seed. Constant for
-//! the life of the process; what can change while it runs is in the cluster's image.
+//! The server builds it from the file, the environment and the flags; the simulator builds it from
+//! its seed. It is constant for the lifetime of the process. Dynamic configuration is in the
+//! metadata image.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -19,29 +20,30 @@ use crate::config::{
 use crate::shard::ReplicationUse;
 use crate::{secured, token_keys};
 
-/// A folder that holds partitions, or the metadata log.
+/// A directory that holds partitions or the metadata log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LogDir {
-    /// As configured in `log.dirs`; told to clients.
+    /// The name that is reported to clients.
     pub name: String,
-    /// Where it is.
+    /// The path of the directory.
     pub path: PathBuf,
-    /// Identifies this very folder on this boot of the machine: as long as it is the same, the page
-    /// cache has what was written there. A copy has another one, wherever it lies.
+    /// Identifies this directory during this boot of the machine. While the id is unchanged, the
+    /// page cache holds everything that was written there. A copy of the directory has a different
+    /// id, even at the same path.
     pub cache_id: u128,
-    /// A filesystem of its own is mounted there: were it empty, it would be a new disk and not the
-    /// mount point of one that is missing.
+    /// Whether the directory is a mount point. If it is and it is empty, it is a new disk and not
+    /// the mount point of a missing disk.
     pub is_mount: bool,
-    /// A write into blocks that were reserved finds room there, however full the disk is.
+    /// Whether a write to preallocated blocks succeeds even when the disk is full.
     pub keeps_reservations: bool,
-    /// Why it cannot be used, if that is known.
+    /// The reason why the directory is unusable, if it is known to be.
     pub failure: Option<String>,
-    /// Device and inode that its path led to at the start.
+    /// The device and inode of the directory at startup.
     pub identity: Option<(u64, u64)>,
 }
 
 impl LogDir {
-    /// A folder that can be used.
+    /// Describes a usable directory.
     pub fn at(path: impl Into<PathBuf>, cache_id: u128) -> Self {
         let path = path.into();
         let name = path.display().to_string();
@@ -60,15 +62,16 @@ impl LogDir {
 /// A listening socket.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BoundListener {
-    /// Its listener's name.
+    /// The name of the listener.
     pub name: String,
-    /// Nobody said what to advertise: clients are told the address that they connected to.
+    /// Whether no advertised address is configured. Clients then receive the address that they
+    /// connected to.
     pub is_derived: bool,
-    /// Whose address it is, if it is one shard's own.
+    /// The shard that owns the socket, if it is a per-shard listener.
     pub shard: Option<ShardId>,
     /// The port that was bound.
     pub port: u16,
-    /// What protects its connections.
+    /// The TLS and SASL settings of the listener.
     pub security: ListenerSecurity,
 }
 
@@ -83,63 +86,64 @@ pub struct Discovery {
     pub listeners: BTreeMap<String, PeerConfig>,
 }
 
-/// How far apart the ids are that clients are told for the shards of one node.
+/// The distance between the broker ids that are advertised for the shards of one node.
 pub const SHARD_ID_STEP: i32 = 10_000;
 
-/// See the file's head.
+/// The startup configuration that all shards share.
 #[derive(Clone, Debug)]
 pub struct Setup {
     /// `node.id`.
     pub node_id: i32,
-    /// Shards of the process, 1 to [`millrace_io::ticket::SHARDS_MAX`].
+    /// The number of shards, from 1 to [`millrace_io::ticket::SHARDS_MAX`].
     pub shards: u16,
-    /// The cluster's id, if the operator chose one for a new data folder.
+    /// The cluster id, if the operator chose one for a new log directory.
     pub cluster_id: Option<String>,
     /// `log.dirs`.
     pub log_dirs: Vec<LogDir>,
-    /// `metadata.log.dir`, where it is none of them: a folder for the metadata log alone.
+    /// `metadata.log.dir`, if it is not one of `log_dirs`. It then holds only the metadata log.
     pub metadata_dir: Option<LogDir>,
-    /// Where a new cluster's metadata log is made, if `metadata.log.dir` says: an index as
-    /// [`Setup::dirs`] counts. One that is there stays where it is.
+    /// The index in [`Setup::dirs`] of the directory in which a new metadata log is created, if
+    /// `metadata.log.dir` is set. An existing metadata log is not moved.
     pub metadata_dir_index: Option<usize>,
-    /// Advertised listeners.
+    /// The advertised broker endpoints.
     pub endpoints: Vec<Endpoint>,
-    /// Those at which it is a controller.
+    /// The advertised controller endpoints.
     pub controller_endpoints: Vec<Endpoint>,
-    /// Listeners by the driver's number of their socket.
+    /// The listeners, indexed by the driver's listener number.
     pub listeners: Vec<BoundListener>,
-    /// Who decides what clients may do; without one they may do everything.
+    /// The authorizer, if one is configured. Without one, every request is allowed.
     pub authorizer: Option<AuthorizerConfig>,
-    /// Delegation tokens, where clients can have any.
+    /// The delegation token settings, if tokens are enabled.
     pub delegation: Option<DelegationConfig>,
-    /// The TLS of each, where it has it; in the same order.
+    /// The TLS state of each listener, in the order of `listeners`.
     pub secured: secured::Listeners,
-    /// Where the kernel has TLS: the shortest range of a file for which it takes a connection's sends over, bytes.
+    /// The minimum size of a file range at which a connection switches to kernel TLS. `None` if
+    /// kernel TLS is not used.
     pub kernel_tls_bytes: Option<u32>,
-    /// The TLS of connections to controllers elsewhere, where they have it.
+    /// The TLS state for connections to remote controllers, if they use TLS.
     pub secured_controllers: Option<Arc<secured::ListenerTls>>,
-    /// The keys that sign the tokens of each, where it takes any; in the same order.
+    /// The keys that verify OAuth tokens at each listener, in the order of `listeners`.
     pub token_keys: token_keys::Listeners,
-    /// The cluster that this broker joins; none for a node that decides alone.
+    /// The cluster that this node belongs to. `None` for a standalone node.
     pub membership: Option<Membership>,
-    /// What protects connections to other brokers, or what is missing for that: a node that stays alone needs
-    /// none of it.
+    /// The security settings for connections to other brokers, or an error that names what is
+    /// missing. A standalone node does not need them.
     pub to_brokers: Result<PeerConfig, String>,
     /// How this node finds the others.
     pub discovery: Discovery,
-    /// How partitions with several replicas are kept.
+    /// The replication settings.
     pub replicas: Replicas,
-    /// `inter.broker.listener.name`: where other brokers are reached.
+    /// `inter.broker.listener.name`: the listener at which other brokers are reached.
     pub inter_broker: String,
     /// `broker.rack`.
     pub rack: Option<String>,
-    /// What throttled replicas took of late, which all shards count together.
+    /// The recent traffic of throttled replicas. All shards add to it.
     pub replication_use: Arc<ReplicationUse>,
     /// The log levels, which the `BROKER_LOGGER` resource describes and changes.
     pub log_levels: Arc<crate::logging::LogLevels>,
-    /// What configurations exist.
+    /// The definitions of all settings.
     pub tables: ConfigTables,
-    /// File, environment and flags, for what can also be set while the broker runs.
+    /// The static settings, which dynamic settings override.
     pub statics: crate::config::Statics,
     /// `num.partitions`.
     pub partitions_default: i32,
@@ -151,19 +155,19 @@ pub struct Setup {
     pub delete_topics: bool,
     /// `socket.request.max.bytes`.
     pub request_bytes_max: usize,
-    /// `millrace.small.request.max.bytes`: bytes of a request that is not Produce.
+    /// `millrace.small.request.max.bytes`: the maximum size of a request other than Produce.
     pub small_request_bytes_max: usize,
-    /// Bytes of requests that one shard holds before it stops receiving.
+    /// A shard stops receiving when it holds this many bytes of requests.
     pub request_bytes_in_flight_max: usize,
     /// `fetch.max.bytes`.
     pub fetch_bytes_max: u32,
-    /// `max.incremental.fetch.session.cache.slots`, of all shards together.
+    /// `max.incremental.fetch.session.cache.slots`: the total for all shards.
     pub fetch_sessions_max: usize,
-    /// Bytes of free receive buffers that one shard keeps per size class.
+    /// The total size of the free receive buffers that a shard keeps per size class.
     pub pool_class_bytes_max: usize,
-    /// Addresses of the hosts that `max.connections.per.ip.overrides` names.
+    /// The resolved addresses of the hosts in `max.connections.per.ip.overrides`.
     pub hosts: BTreeMap<String, Vec<IpAddr>>,
-    /// `connections.max.idle.ms`; none for never.
+    /// `connections.max.idle.ms`. `None` means that idle connections stay open.
     pub connections_max_idle_ms: Option<u64>,
     /// `log.retention.check.interval.ms`.
     pub retention_check_ms: u64,
@@ -171,29 +175,31 @@ pub struct Setup {
     pub initial_task_delay_ms: u64,
     /// `metadata.log.max.record.bytes.between.snapshots`.
     pub metadata_snapshot_bytes: u64,
-    /// Bytes by which the log of a group coordinator grows at least before a snapshot is taken.
+    /// The minimum growth of a group coordinator's log between two snapshots.
     pub group_snapshot_bytes: u64,
-    /// `millrace.wal.bytes`: the largest write-ahead log; 0 for none.
+    /// `millrace.wal.bytes`: the maximum size of a write-ahead log. 0 disables it.
     pub wal_bytes: u64,
-    /// Logs of clients' topics that a shard opens before it serves, after a clean stop.
+    /// The number of user topic logs that a shard opens before it serves clients, after a clean
+    /// shutdown.
     pub logs_awaited: usize,
-    /// How often shards checkpoint, ms.
+    /// The interval between a shard's checkpoints.
     pub checkpoint_ms: u64,
-    /// How often Kafka's checkpoint files are written, ms: recovery points, log starts, high
+    /// The write intervals of Kafka's checkpoint files: recovery points, log start offsets and high
     /// watermarks.
     pub offset_files_ms: [u64; 3],
-    /// How long a stop waits for requests under way, ms.
+    /// How long a shutdown waits for in-flight requests.
     pub stop_grace_ms: u64,
-    /// Identifies the boot of the machine; as long as it is the same, the page cache is.
+    /// Identifies the current boot of the machine. While it is unchanged, the page cache has not
+    /// been lost.
     pub boot_id: u128,
     /// The system's page size, in bytes.
     pub page_bytes: u64,
-    /// Known to this process alone: nonces of logins are made with it.
+    /// A secret of this process, from which SASL nonces are derived.
     pub secret: [u8; 32],
 }
 
 impl Setup {
-    /// Its part among controllers that have listeners of their own, if it has one.
+    /// Returns the node's controller role, if its cluster uses dedicated controller listeners.
     pub(crate) fn controller_role(&self) -> Option<&ControllerRole> {
         self.membership.as_ref()?.controller_role.as_ref()
     }
@@ -204,52 +210,55 @@ impl Setup {
         self.membership.as_ref().is_none_or(|it| it.is_joining)
     }
 
-    /// False where the process is a controller and nothing else.
+    /// Whether the node has the broker role. A controller-only node does not.
     pub(crate) fn has_broker(&self) -> bool {
         self.controller_role().is_none_or(|role| role.has_broker)
     }
 
-    /// The listener at which voters speak to each other.
+    /// Returns the name of the listener that voters use to reach each other.
     pub(crate) fn quorum_listener(&self) -> &str {
         self.membership.as_ref().map_or(&self.inter_broker, |it| &it.to_controllers.listener)
     }
 
-    /// This node's endpoint at that listener, if it is advertised.
+    /// Returns this node's endpoint on the quorum listener, if it is advertised.
     pub(crate) fn quorum_endpoint(&self) -> Option<&Endpoint> {
         let mut all = self.controller_endpoints.iter().chain(&self.endpoints);
         all.find(|it| it.name == self.quorum_listener())
     }
 
-    /// The broker that clients take a shard for, where each has an address of its own.
+    /// Returns the broker id that is advertised for a shard when per-shard listeners are
+    /// configured.
     pub fn reported_id(&self, shard: ShardId) -> i32 {
         self.node_id + i32::from(shard.0) * SHARD_ID_STEP
     }
 
-    /// Puts the shards of this node together again: the broker that is meant by an id.
+    /// Maps the advertised id of one of this node's shards back to the node id. Other ids are
+    /// returned unchanged.
     pub fn meant_id(&self, id: i32) -> i32 {
         let has_shards = self.listeners.iter().any(|listener| listener.shard.is_some());
         let is_own = (0..self.shards).any(|shard| self.reported_id(ShardId(shard)) == id);
         if has_shards && is_own { self.node_id } else { id }
     }
 
-    /// The shards' own ports under a listener's name, if they have any.
+    /// Returns the per-shard ports of a listener.
     pub fn shard_ports(&self, listener: &str) -> impl Iterator<Item = (ShardId, u16)> {
         let same = self.listeners.iter().filter(move |it| it.name == listener);
         same.filter_map(|it| Some((it.shard?, it.port)))
     }
 
-    /// All folders of this node: the log dirs and, behind them, one for the metadata log alone.
+    /// Returns all directories of this node: the log directories, then any separate metadata log
+    /// directory.
     pub fn dirs(&self) -> impl Iterator<Item = &LogDir> {
         self.log_dirs.iter().chain(&self.metadata_dir)
     }
 
-    /// One of them.
+    /// Returns the directory at an index of [`Setup::dirs`].
     pub(crate) fn dir(&self, index: usize) -> &LogDir {
         self.dirs().nth(index).expect("the index comes from enumerating dirs()")
     }
 }
 
 pub use millrace_quorum::METADATA_DIRECTORY;
-/// First leader epoch of the metadata log. It has one voter, so there are no elections; a log that
-/// a Kafka controller wrote goes on in the epoch it has reached.
+/// The first leader epoch of a standalone node's metadata log. With one voter there are no
+/// elections. A log that a Kafka controller wrote continues in its last epoch.
 pub const METADATA_LEADER_EPOCH: i32 = 1;

@@ -1,14 +1,14 @@
-//! The keys that tokens are signed with: fetched beside the shards, read by all of them.
+//! The keys that verify OAuth tokens. A background thread fetches them, and all shards read them.
 //!
-//! One set for each provider's keys that a listener trusts. Whoever fetches them puts the new ones in
-//! ([`TokenKeys::replace`]) and hears of tokens for which there is no key yet.
+//! There is one set for each provider that a listener trusts. The thread installs new keys with
+//! [`TokenKeys::replace`], and is notified of tokens that match no key.
 
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::sync::{Arc, PoisonError, RwLock};
 
 use millrace_sasl::jwt::Keys;
 
-/// See the file's head.
+/// The current keys of one provider.
 #[derive(Debug)]
 pub struct TokenKeys {
     current: RwLock<Arc<Keys>>,
@@ -16,30 +16,31 @@ pub struct TokenKeys {
 }
 
 impl TokenKeys {
-    /// These keys, and where it is heard that newer ones are wanted. It ends with the keys.
+    /// Returns the key set and the receiver of its refresh requests. The channel closes when the
+    /// set is dropped.
     pub fn new(keys: Keys) -> (Self, Receiver<()>) {
         let (requested, requests) = sync_channel(1);
         (Self { current: RwLock::new(Arc::new(keys)), requested }, requests)
     }
 
-    /// As they were last fetched.
+    /// Returns the most recently fetched keys.
     pub fn current(&self) -> Arc<Keys> {
         Arc::clone(&self.current.read().unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// From now on these count.
+    /// Installs newly fetched keys.
     pub fn replace(&self, keys: Keys) {
         *self.current.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(keys);
     }
 
-    /// There is a token that none of them fits: the provider may have new ones. Never waits.
+    /// Requests a refresh because a token matched no key. This never blocks.
     pub fn request(&self) {
-        // Full means that somebody has asked already.
+        // If the channel is full, a refresh has already been requested.
         let _ = self.requested.try_send(());
     }
 }
 
-/// Those of each listener, in the order of their numbers.
+/// The keys of each listener, indexed by listener number.
 pub type Listeners = Vec<Option<Arc<TokenKeys>>>;
 
 #[cfg(test)]

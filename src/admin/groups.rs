@@ -1,7 +1,7 @@
-//! Consumer groups in `/metrics`: lag, committed offsets, members, state.
+//! The consumer group metrics: lag, committed offsets, members and state.
 //!
-//! Told from what shards published last, never by asking anybody; bounded there
-//! (`millrace.group.metrics.max`).
+//! The values come from what the shards last published, so a scrape sends no messages. The shards
+//! limit their number to `millrace.group.metrics.max`.
 
 use std::fmt::Write;
 use std::sync::Arc;
@@ -10,7 +10,7 @@ use super::metrics::{Family, GAUGE, Label, head};
 use crate::metrics::counters::Counters;
 use crate::metrics::group_lag::{GroupLag, GroupLags};
 
-/// What is told of groups, and the labels.
+/// Returns the group metrics with their label names.
 pub(super) fn group_families() -> Vec<(Family, &'static str)> {
     let family = |name: &str, labels, help| {
         (Family::new(&format!("millrace_consumer_group_{name}"), GAUGE, help), labels)
@@ -36,7 +36,7 @@ pub(super) fn group_families() -> Vec<(Family, &'static str)> {
     ]
 }
 
-/// Adds everything about groups.
+/// Appends all group metrics to `out`.
 pub(super) fn text(out: &mut String, shards: &[&Counters]) {
     let published: Vec<Arc<GroupLags>> =
         shards.iter().map(|shard| shard.group_lags.read()).collect();

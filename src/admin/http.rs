@@ -1,41 +1,42 @@
-//! As much of HTTP/1.1 as a scraper and a health check need: the head of a GET or HEAD, a whole reply.
+//! The subset of HTTP/1.1 that scrapers and health checks need: parses the head of a GET or HEAD
+//! request and encodes a complete response.
 //!
-//! Pure: bytes in, bytes out. Sources: RFC 9112; RFC 9110, section 9.3.2, for HEAD.
+//! This module does no I/O. Sources: RFC 9112, and RFC 9110 section 9.3.2 for HEAD.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use millrace_sasl::Secret;
 
-/// The paths that need no password: whoever starts and stops brokers asks there.
+/// The paths that need no password, because service managers and orchestrators poll them.
 const HEALTH_CHECKS: [&str; 3] = ["/healthz", "/readyz", "/insync"];
-/// The largest head of a request, bytes.
+/// The maximum size of a request head.
 pub(super) const HEAD_BYTES_MAX: usize = 8 << 10;
-/// The most header fields of a request.
+/// The maximum number of header fields in a request.
 const FIELDS_MAX: usize = 64;
 
-/// What the bytes of a request say so far.
+/// The result of parsing the bytes received so far.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Head {
-    /// More has to come.
+    /// The head is incomplete.
     Partial,
-    /// A GET of this path, without its query.
+    /// A GET request for this path. The query string is removed.
     Get(String),
-    /// A HEAD of it: all but the body is wanted.
+    /// A HEAD request for this path.
     Bodyless(String),
-    /// Without the password that its path needs.
+    /// The path requires a password, and the request lacks the correct one.
     Unauthorized,
-    /// Another method.
+    /// The method is neither GET nor HEAD.
     Method,
-    /// Not HTTP.
+    /// The bytes are not an HTTP request.
     Malformed,
-    /// Longer than [`HEAD_BYTES_MAX`], or with more fields than are read.
+    /// The head exceeds [`HEAD_BYTES_MAX`] or has too many fields.
     TooLarge,
-    /// It did not come in time.
+    /// The head did not arrive before the timeout.
     TooSlow,
 }
 
 impl Head {
-    /// Reads what has come so far.
+    /// Parses the bytes received so far.
     pub(super) fn read(bytes: &[u8], password: Option<&Secret>) -> Self {
         let mut fields = [httparse::EMPTY_HEADER; FIELDS_MAX];
         let mut request = httparse::Request::new(&mut fields);
@@ -44,7 +45,7 @@ impl Head {
             Ok(httparse::Status::Complete(_)) => {
                 let target = request.path.unwrap_or_default();
                 let path = target.split(['?', '#']).next().unwrap_or_default();
-                // A browser that is told no path shows the page; programs get a list.
+                // At `/`, a browser gets the admin page and other clients get a list of paths.
                 let wants_page = path == "/" && request.headers.iter().any(is_browsers);
                 let path = if wants_page { "/page" } else { path }.to_owned();
                 let is_shown = |password| {
@@ -64,7 +65,7 @@ impl Head {
         }
     }
 
-    /// The path that is wanted, or the reply that says why there is none.
+    /// Returns the requested path, or the error response for an invalid request.
     pub(super) fn path(&self) -> Result<&str, Reply> {
         let refuse = |status, body: &str| Err(Reply::new(status, body.to_owned()));
         match self {
@@ -80,7 +81,7 @@ impl Head {
     }
 }
 
-/// The password in a field, if it has one. Sources: RFC 7617, RFC 6750.
+/// Extracts the password from a header field, if it has one. Sources: RFC 7617, RFC 6750.
 fn shown_password(field: &httparse::Header<'_>) -> Option<Secret> {
     let value = field.name.eq_ignore_ascii_case("authorization").then_some(field.value)?;
     let (scheme, rest) = str::from_utf8(value).ok()?.split_once(' ')?;
@@ -98,13 +99,13 @@ fn is_browsers(field: &httparse::Header<'_>) -> bool {
     field.name.eq_ignore_ascii_case("accept") && field.value.starts_with(b"text/html")
 }
 
-/// A reply, whole.
+/// A complete HTTP response.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Reply {
     status: &'static str,
     content_type: &'static str,
     body: String,
-    /// The body is told of and not sent.
+    /// Whether the body is omitted. The headers still describe it.
     is_head: bool,
 }
 
@@ -113,12 +114,12 @@ impl Reply {
         Self { status, content_type: "text/plain; charset=utf-8", body, is_head: false }
     }
 
-    /// All is well.
+    /// Returns status 200 with plain text.
     pub(super) fn text(body: String) -> Self {
         Self::new("200 OK", body)
     }
 
-    /// Metrics in Prometheus' text format 0.0.4.
+    /// Returns status 200 with the Prometheus text format 0.0.4.
     pub(super) fn metrics(body: String) -> Self {
         Self {
             content_type: "text/plain; version=0.0.4; charset=utf-8",
@@ -126,22 +127,22 @@ impl Reply {
         }
     }
 
-    /// JSON.
+    /// Returns status 200 with JSON.
     pub(super) fn json(body: String) -> Self {
         Self { content_type: "application/json; charset=utf-8", ..Self::new("200 OK", body) }
     }
 
-    /// HTML.
+    /// Returns status 200 with HTML.
     pub(super) fn page(body: String) -> Self {
         Self { content_type: "text/html; charset=utf-8", ..Self::new("200 OK", body) }
     }
 
-    /// Not now.
+    /// Returns status 503.
     pub(super) fn unavailable(body: String) -> Self {
         Self::new("503 Service Unavailable", body)
     }
 
-    /// No such path.
+    /// Returns status 404.
     pub(super) fn not_found() -> Self {
         Self::new(
             "404 Not Found",
@@ -149,12 +150,12 @@ impl Reply {
         )
     }
 
-    /// The reply as the answer to a HEAD.
+    /// Turns the response into the response to a HEAD request.
     pub(super) fn without_body(self) -> Self {
         Self { is_head: true, ..self }
     }
 
-    /// What goes over the socket.
+    /// Encodes the response.
     pub(super) fn bytes(&self) -> Vec<u8> {
         let Self { status, content_type, body, is_head } = self;
         let hint = match &status[..3] {

@@ -1,4 +1,4 @@
-//! `docs/METRICS.md`: the metrics for people. A test keeps the file equal to this text.
+//! Generates `docs/METRICS.md`. A test checks that the file is up to date.
 
 #![cfg(test)]
 
@@ -54,7 +54,7 @@ To find throttled clients, use `rate(millrace_quota_throttle_seconds_total[5m]) 
 
 ";
 
-/// The whole text of the file.
+/// Returns the contents of the file.
 fn metrics_md() -> String {
     let mut out = HEAD.to_owned();
     table(&mut out, "Broker", &broker_families());

@@ -1,4 +1,4 @@
-//! `/metrics`: the counters in Prometheus' text exposition format, and the list of their names.
+//! Renders `/metrics` in the Prometheus text exposition format, and lists the metric families.
 
 use std::fmt::Write;
 
@@ -9,14 +9,14 @@ use super::process::ProcessFacts;
 use crate::metrics::counters::{Counters, Kind, LATENCY_BUCKETS, Latency, STAGES};
 use crate::shard::api::table::HANDLED;
 
-/// A metric's name, type and meaning.
+/// The name, type and description of a metric.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Family {
-    /// As Prometheus knows it.
+    /// The full Prometheus name.
     pub(super) name: String,
-    /// `counter`, `gauge` or `histogram`.
+    /// The type: `counter`, `gauge` or `histogram`.
     pub(super) kind: &'static str,
-    /// One line.
+    /// The description, on one line.
     pub(super) help: String,
 }
 
@@ -29,7 +29,7 @@ impl Family {
 pub(super) const COUNTER: &str = "counter";
 pub(super) const GAUGE: &str = "gauge";
 
-/// Counters of the shards, in the order of [`Counters::DESCRIBED`].
+/// Returns the shard metrics, in the order of [`Counters::DESCRIBED`].
 pub(super) fn broker_families() -> Vec<Family> {
     let family = |described: &crate::metrics::counters::Described| match described.kind {
         Kind::Counter => {
@@ -42,7 +42,8 @@ pub(super) fn broker_families() -> Vec<Family> {
     Counters::DESCRIBED.iter().map(family).collect()
 }
 
-/// Counters of the drivers, in the order of [`CounterValues::DESCRIBED`], then all system calls.
+/// Returns the driver metrics in the order of [`CounterValues::DESCRIBED`], followed by the total
+/// of system calls.
 pub(super) fn driver_families() -> Vec<Family> {
     let counters = CounterValues::DESCRIBED.iter();
     let sum = ("syscalls", " System calls of all kinds made by shard threads.");
@@ -52,7 +53,7 @@ pub(super) fn driver_families() -> Vec<Family> {
         .collect()
 }
 
-/// Request latencies.
+/// Returns the histogram of request latency by API.
 pub(super) fn latency_family() -> Family {
     Family::new(
         "millrace_request_seconds",
@@ -62,7 +63,7 @@ pub(super) fn latency_family() -> Family {
     )
 }
 
-/// Latencies of stages.
+/// Returns the histogram of latency by stage.
 pub(super) fn stage_family() -> Family {
     Family::new(
         "millrace_stage_seconds",
@@ -74,7 +75,7 @@ pub(super) fn stage_family() -> Family {
     )
 }
 
-/// What describes the process, in the order of [`process_values`].
+/// Returns the process metrics, in the order of [`process_values`].
 pub(super) fn process_families() -> Vec<Family> {
     vec![
         Family::new("millrace_shards", GAUGE, "Number of shards."),
@@ -106,7 +107,7 @@ pub(super) fn process_families() -> Vec<Family> {
     ]
 }
 
-/// The whole text.
+/// Renders all metrics.
 pub(super) fn text(sources: &MetricSources) -> String {
     let shards: Vec<&Counters> =
         sources.shards.iter().filter_map(|shard| shard.get().map(AsRef::as_ref)).collect();
@@ -159,7 +160,7 @@ fn process_values(sources: &MetricSources) -> Vec<(String, String)> {
     ]
 }
 
-// Writing to a String cannot fail, so its results are dropped here and below.
+// Writing to a `String` cannot fail, so the results are ignored here and below.
 pub(super) fn head(out: &mut String, family: &Family) {
     let Family { name, kind, help } = family;
     let _ = writeln!(out, "# HELP {name} {}", help.replace('\\', "\\\\"));
@@ -189,7 +190,7 @@ fn stages(out: &mut String, shards: &[&Counters]) {
     }
 }
 
-/// One histogram, summed over the shards.
+/// Appends one histogram, summed over the shards.
 fn histogram<'a>(
     out: &mut String,
     name: &str,
@@ -214,7 +215,7 @@ fn histogram<'a>(
     let _ = writeln!(out, "{name}_count{{{label}}} {below}");
 }
 
-/// A label's value: what would end it or its line is escaped.
+/// Displays a label value with its quotes, backslashes and line feeds escaped.
 pub(super) struct Label<'a>(pub(super) &'a str);
 
 impl std::fmt::Display for Label<'_> {
@@ -231,7 +232,7 @@ impl std::fmt::Display for Label<'_> {
     }
 }
 
-/// Microseconds as a decimal number of seconds.
+/// Formats microseconds as a decimal number of seconds.
 pub(super) fn seconds(us: u64) -> String {
     let text = format!("{}.{:06}", us / 1_000_000, us % 1_000_000);
     text.trim_end_matches('0').trim_end_matches('.').to_owned()

@@ -1,7 +1,7 @@
-//! What the page for people is made of: itself, and what it asks for beside the metrics.
+//! The admin page and the JSON endpoints that it reads in addition to `/metrics`.
 //!
-//! The page is one file without anything from elsewhere, so it works where there is no network. It asks
-//! every other second while somebody looks at it.
+//! The page is one file without external resources, so it works without internet access. It polls
+//! every two seconds while it is visible.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -16,13 +16,12 @@ use super::MetricSources;
 use super::process::number_behind;
 use crate::metrics::topics::TopicTotals;
 
-/// The page.
 pub(super) const PAGE: &str = include_str!("page.html");
 
-/// Topics that are told.
+/// The maximum number of topics in `/topics`.
 const TOPICS_MAX: usize = 20;
 
-/// `/shards`: each shard that serves, by its number.
+/// Renders `/shards`: one entry for each shard that has started.
 pub(super) fn shards(sources: &MetricSources) -> String {
     let shards = sources.shards.iter().enumerate();
     let shards = shards.filter_map(|(number, shard)| Some((number, shard.get()?)));
@@ -39,7 +38,7 @@ pub(super) fn shards(sources: &MetricSources) -> String {
     text(&all.collect())
 }
 
-/// `/topics`: the busiest topics, then the largest, by their replicas on this node.
+/// Renders `/topics`: the busiest topics, then the largest, counting their replicas on this node.
 pub(super) fn topics(sources: &MetricSources) -> String {
     let mut topics: BTreeMap<Arc<str>, TopicTotals> = BTreeMap::new();
     for shard in sources.shards.iter().filter_map(|shard| shard.get()) {
@@ -60,8 +59,9 @@ pub(super) fn topics(sources: &MetricSources) -> String {
     text(&all.collect())
 }
 
-/// `/storage`: room in each log dir, the machine's page cache, and what this process has had the disks do since its
-/// start. What cannot be read is null. Source: proc_meminfo(5), proc_pid_io(5).
+/// Renders `/storage`: the free space of each log directory, the host's page cache, and this
+/// process's disk I/O since startup. A value that cannot be read is null. Sources: proc_meminfo(5),
+/// proc_pid_io(5).
 pub(super) fn storage(sources: &MetricSources) -> String {
     let log_dirs = sources.log_dirs.iter().map(|dir| {
         let info = sys::fs_info_at(dir).ok();
@@ -84,7 +84,7 @@ pub(super) fn storage(sources: &MetricSources) -> String {
     }))
 }
 
-/// `/host`: what is in the broker's way, as `millrace tune check` tells it.
+/// Renders `/host`: the problems that `millrace tune check` finds.
 pub(super) fn host(sources: &MetricSources) -> String {
     let data_dir: PathBuf = sources.log_dirs.first().cloned().unwrap_or_default();
     let findings = check_here(&data_dir).unwrap_or_default();

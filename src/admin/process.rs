@@ -1,29 +1,24 @@
-//! What the kernel says of this process, from `/proc`.
+//! Reads this process's resource usage from `/proc`.
 
 use std::fs;
 
-/// Ticks per second of the times in `/proc`: USER_HZ, 100 on every architecture we build for.
+/// `USER_HZ`, the unit of times in `/proc`. It is 100 on every supported architecture.
 const TICKS_PER_SECOND: u64 = 100;
 
-/// The process at one moment; what cannot be read is 0.
+/// The resource usage of the process. A value that cannot be read is 0.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct ProcessFacts {
-    /// CPU time, user and system, µs.
+    /// The sum of user and system CPU time.
     pub(super) cpu_us: u64,
-    /// Resident memory.
     pub(super) resident_bytes: u64,
-    /// Address space.
     pub(super) virtual_bytes: u64,
-    /// Open descriptors.
     pub(super) open_fds: usize,
-    /// Threads.
     pub(super) threads: u64,
-    /// When it started, µs since 1970.
+    /// The start time of the process, since the Unix epoch.
     pub(super) start_us: u64,
 }
 
 impl ProcessFacts {
-    /// Reads them now.
     pub(super) fn read() -> Self {
         let text = |path: &str| fs::read_to_string(path).unwrap_or_default();
         let open_fds = fs::read_dir("/proc/self/fd").map_or(0, Iterator::count);
@@ -33,13 +28,14 @@ impl ProcessFacts {
     }
 }
 
-/// The number behind `name`, on the first line that begins so.
+/// Returns the number after `name` on the first line that starts with `name`.
 pub(super) fn number_behind(text: &str, name: &str) -> Option<u64> {
     text.lines().find_map(|line| line.strip_prefix(name))?.split_whitespace().next()?.parse().ok()
 }
 
 fn parse(stat: &str, status: &str, system: &str) -> ProcessFacts {
-    // The name in parentheses may hold anything; fields are counted behind it. Source: proc(5).
+    // The command name in parentheses may contain any character, so fields are counted from its
+    // end. Source: proc(5).
     let fields: Vec<&str> =
         stat.rsplit_once(')').map_or("", |(_, rest)| rest).split_whitespace().collect();
     let field = |number: usize| fields.get(number - 3).and_then(|text| text.parse().ok());

@@ -1,6 +1,7 @@
-//! Clients that are held to quotas in `/metrics`: what they used, and how long they were told to wait.
+//! The client quota metrics: how much each entity used and how long it was throttled.
 //!
-//! Told from what shards published last, summed over them; bounded there (`quota_use.rs`).
+//! The values are the sums of what the shards last published. The shards limit their number
+//! (`quota_use.rs`).
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -15,7 +16,7 @@ use crate::metrics::quota_use::{QuotaUse, Totals};
 const WITH_TYPE: &str = "type, user, client_id";
 const WITHOUT: &str = "user, client_id";
 
-/// What is told of quotas, and the labels.
+/// Returns the quota metrics with their label names.
 pub(super) fn quota_families() -> Vec<(Family, &'static str)> {
     let family = |name: &str, kind, labels, help| {
         (Family::new(&format!("millrace_quota_{name}"), kind, help), labels)
@@ -60,7 +61,7 @@ pub(super) fn quota_families() -> Vec<(Family, &'static str)> {
     ]
 }
 
-/// Adds everything about quotas.
+/// Appends all quota metrics to `out`.
 pub(super) fn text(out: &mut String, shards: &[&Counters]) {
     let published: Vec<Arc<QuotaUse>> = shards.iter().map(|shard| shard.quota_use.read()).collect();
     let mut sums: BTreeMap<&Holder, Totals> = BTreeMap::new();
@@ -89,7 +90,8 @@ pub(super) fn text(out: &mut String, shards: &[&Counters]) {
     }
 }
 
-/// What the family at `index` says of somebody; none if it is about another kind.
+/// Returns an entity's value for the metric at `index`, or `None` if that metric does not apply to
+/// the quota type.
 fn value(index: usize, kind: QuotaKind, totals: Totals) -> Option<String> {
     match (index, kind) {
         (0, _) => Some(totals.waits.to_string()),
@@ -104,7 +106,7 @@ fn value(index: usize, kind: QuotaKind, totals: Totals) -> Option<String> {
     }
 }
 
-/// Kafka's names of its metrics' types.
+/// Returns the name of a quota type in Kafka's metrics.
 const fn type_of(kind: QuotaKind) -> &'static str {
     match kind {
         QuotaKind::Produce => "Produce",

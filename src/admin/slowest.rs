@@ -1,11 +1,11 @@
-//! `/slowest`: the slowest requests of all shards, as JSON.
+//! Renders `/slowest`: the slowest requests of all shards, as JSON.
 
 use std::fmt::Write;
 
 use super::MetricSources;
 use crate::metrics::slowest::SlowRequest;
 
-/// All that shards keep, slowest first.
+/// Renders the requests that the shards have kept, slowest first.
 pub(super) fn json(sources: &MetricSources) -> String {
     let shards = sources.shards.iter().filter_map(|shard| shard.get());
     let mut all: Vec<SlowRequest> = shards.flat_map(|shard| shard.slowest.all()).collect();
@@ -32,7 +32,8 @@ pub(super) fn json(sources: &MetricSources) -> String {
     out
 }
 
-/// A client chooses its name: nothing in it may end the string that it stands in.
+/// Escapes text for a JSON string. Clients choose their own ids, so an id may contain any
+/// character.
 fn escaped(text: &str) -> String {
     let mut out = String::with_capacity(text.len());
     for symbol in text.chars() {

@@ -1,10 +1,10 @@
-//! Lines that a secured configuration lacks and this broker can do without. They are told at the start: one may have
-//! been lost, and Apache Kafka, or a second node, would need it.
+//! Warnings about security settings that are missing but that this broker can do without. Such a
+//! setting may have been lost by accident, and Apache Kafka or a second node would need it.
 
 use super::sasl::entries;
 use super::{BrokerConfig, View};
 
-/// One line for each; none without TLS and logins.
+/// Returns one warning per missing setting. There are none without TLS or SASL.
 pub(super) fn assumed(view: &View<'_>, config: &BrokerConfig) -> Vec<String> {
     let mut lines = Vec::new();
     let listeners = &config.listeners;

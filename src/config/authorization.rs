@@ -1,8 +1,9 @@
-//! Who decides what clients may do: `authorizer.class.name`, `super.users` and
+//! The authorization settings: `authorizer.class.name`, `super.users` and
 //! `allow.everyone.if.no.acl.found`.
 //!
-//! Without an authorizer everybody may do everything, as in Kafka. One class is known, Kafka's own; with
-//! any other, or with rules that nobody would keep, the broker does not start.
+//! As in Kafka, every request is allowed if there is no authorizer. Only Kafka's standard
+//! authorizer is supported. The broker does not start with another class, or with rules that would
+//! not be enforced.
 
 use std::collections::BTreeSet;
 
@@ -19,7 +20,7 @@ const STANDARD: &str = "org.apache.kafka.metadata.authorizer.StandardAuthorizer"
 const SUPER_USERS: &str = "super.users";
 const ALLOWS: &str = "allow.everyone.if.no.acl.found";
 
-/// The authorizer that a configuration asks for, if it does.
+/// Returns the authorizer's settings, if one is configured.
 pub(super) fn authorizer(view: &View<'_>) -> Result<Option<AuthorizerConfig>, ConfigError> {
     let text = |name| view.statics.get(name).map(str::trim).unwrap_or_default();
     let allows_if_no_entry = parse_bool(text(ALLOWS));
@@ -49,7 +50,7 @@ pub(super) fn authorizer(view: &View<'_>) -> Result<Option<AuthorizerConfig>, Co
     }))
 }
 
-/// Parses a setting that lists principals between semicolons.
+/// Parses a setting that lists principals separated by semicolons.
 fn principals(view: &View<'_>, name: &str) -> Result<BTreeSet<String>, ConfigError> {
     let users = view.statics.get(name).unwrap_or_default().split(';').map(str::trim);
     let parse = |user: &str| {
@@ -61,7 +62,7 @@ fn principals(view: &View<'_>, name: &str) -> Result<BTreeSet<String>, ConfigErr
     users.filter(|user| !user.is_empty()).map(parse).collect()
 }
 
-/// What is allowed, and may not be meant: a line each for the log.
+/// Returns a warning for each listener on which anonymous clients are super users.
 pub(super) fn open_listeners(
     authorizer: Option<&AuthorizerConfig>,
     listeners: &Listeners,

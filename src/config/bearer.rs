@@ -1,9 +1,9 @@
-//! The `sasl.oauthbearer.*` settings of one listener: whose tokens let clients in there.
+//! The `sasl.oauthbearer.*` settings of one listener, which decide what tokens it accepts.
 //!
-//! Names and rules are Kafka's, of 4.4: tokens are held to an audience and an issuer unless somebody says that
-//! they need not be. Unsigned tokens, by which anybody is whoever he likes, are taken where the handler for
-//! tests is named; Kafka does so wherever none is. How this broker would get tokens of its own is not here.
-//! Source: KIP-255, KIP-768, KIP-1139.
+//! Names and rules are those of Kafka 4.4: the audience and the issuer are verified unless that is
+//! explicitly disabled. Unsigned tokens let a client claim any identity, so they are accepted only
+//! if the unsecured handler is configured, whereas Kafka accepts them whenever no handler is. The
+//! broker does not obtain tokens itself. Sources: KIP-255, KIP-768, KIP-1139.
 
 use std::path::PathBuf;
 
@@ -18,29 +18,29 @@ use super::view::View;
 
 const URL: &str = "sasl.oauthbearer.jwks.endpoint.url";
 const HANDLER: &str = "sasl.server.callback.handler.class";
-/// Kafka's classes that check tokens, the second as it was called before 3.4.
+/// Kafka's callback handlers that validate tokens. The second is the name before Kafka 3.4.
 const CHECKED: [&str; 2] = [
     "org.apache.kafka.common.security.oauthbearer.OAuthBearerValidatorCallbackHandler",
     "org.apache.kafka.common.security.oauthbearer.secured.OAuthBearerValidatorCallbackHandler",
 ];
 const UNSECURED: &str = "org.apache.kafka.common.security.oauthbearer.internals.unsecured.\
                          OAuthBearerUnsecuredValidatorCallbackHandler";
-/// What Kafka itself has for the other mechanisms.
+/// Kafka's built-in callback handlers for the other mechanisms.
 const OF_OTHERS: [&str; 2] = [
     "org.apache.kafka.common.security.plain.internals.PlainServerCallbackHandler",
     "org.apache.kafka.common.security.scram.internals.ScramServerCallbackHandler",
 ];
 
-/// Whose tokens are taken, and what they must say.
+/// The keys and rules by which tokens are verified.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BearerConfig {
-    /// Where the keys are that sign them; none where nobody signs.
+    /// The source of the signing keys. `None` if tokens are unsigned.
     pub keys: Option<KeySource>,
-    /// What they must say.
+    /// The claims that a token must have.
     pub rules: Rules,
 }
 
-/// A provider's keys, and how they are kept up to date.
+/// The location of a provider's keys, and how they are refreshed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KeySource {
     /// `sasl.oauthbearer.jwks.endpoint.url`.
@@ -49,17 +49,17 @@ pub struct KeySource {
     pub refresh_ms: u64,
     /// `sasl.oauthbearer.jwks.endpoint.retry.backoff.ms` and `.max.ms`.
     pub retry_ms: (u64, u64),
-    /// `ssl.truststore.location` and `.password` of the login module: who may vouch for the provider's server.
-    /// Without it the authorities that the machine trusts may.
+    /// `ssl.truststore.location` and `ssl.truststore.password` of the login module, which verify
+    /// the provider's certificate. Without them, the system's trusted CAs are used.
     pub truststore: Option<(PathBuf, Option<Secret>)>,
 }
 
-/// Where a set of keys is.
+/// The location of a key set.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum KeyPlace {
-    /// In a file.
+    /// A local file.
     File(PathBuf),
-    /// Behind `https:` or `http:`.
+    /// An `https:` or `http:` URL.
     Url(String),
 }
 
@@ -72,7 +72,8 @@ impl std::fmt::Display for KeyPlace {
     }
 }
 
-/// Refuses a handler for a mechanism that only Java could load: it may let in others than are known here.
+/// Rejects a custom Java callback handler for a mechanism, because it might admit different clients
+/// than this broker would.
 pub(super) fn check_handler(
     view: &View<'_>,
     listener: &str,
@@ -90,7 +91,7 @@ pub(super) fn check_handler(
     )))
 }
 
-/// The settings as one listener has them for tokens.
+/// Looks up the OAUTHBEARER settings of one listener.
 struct At<'a> {
     view: &'a View<'a>,
     listener: &'a str,
@@ -115,7 +116,7 @@ impl At<'_> {
         ConfigError::Together(format!("OAUTHBEARER at listener {}: {what}", self.listener))
     }
 
-    /// The name of a setting as it would stand for this listener alone.
+    /// Returns the name of a setting with this listener's prefix.
     fn own_name(&self, name: &str) -> String {
         format!("listener.name.{}.oauthbearer.{name}", self.listener.to_ascii_lowercase())
     }
@@ -147,7 +148,7 @@ impl At<'_> {
         })
     }
 
-    /// What is expected of a claim, or that nothing is.
+    /// Returns the expected values of a claim, unless its verification is disabled.
     fn expected(
         &self,
         name: &'static str,
@@ -212,9 +213,7 @@ impl At<'_> {
 }
 
 impl BearerConfig {
-    /// Reads and checks the settings that hold at a listener.
-    ///
-    /// - `entries`: its login modules.
+    /// Reads and validates the settings of a listener. `entries` are its login modules.
     pub(super) fn resolve(
         view: &View<'_>,
         listener: &str,
@@ -286,7 +285,8 @@ mod tests {
         assert!(resolve(&[OPEN[0], OPEN[1], (URL, "ftp://a")]).unwrap_err().contains("https:"));
     }
 
-    /// CVE-2026-33557, CVE-2026-110985, CVE-2026-110952: what is not checked unless somebody asks for it.
+    /// Covers CVE-2026-33557, CVE-2026-110985 and CVE-2026-110952, in which checks were skipped
+    /// unless they were configured.
     #[test]
     fn tokens_that_nobody_checks_let_in_nobody_unless_that_is_meant() {
         let url = (URL, "https://a/keys");

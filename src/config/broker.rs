@@ -1,4 +1,4 @@
-//! What the broker runs with: every configuration it uses, typed and checked against the others.
+//! The typed broker configuration, with the checks that involve several settings.
 
 use std::collections::BTreeMap;
 
@@ -15,25 +15,25 @@ use super::peers::PeerConfig;
 use super::view::View;
 use crate::setup::SHARD_ID_STEP;
 
-/// How the kernel is asked for input and output.
+/// The kernel interface for I/O.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum IoBackend {
-    /// The best that the machine allows.
+    /// Uses the best interface that is available.
     Auto,
-    /// io_uring, or no start.
+    /// Uses io_uring, and fails to start without it.
     Uring,
-    /// epoll and positional I/O.
+    /// Uses epoll and positional I/O.
     Epoll,
 }
 
-/// Who writes to logs.
+/// The method by which logs are written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum IoAppends {
-    /// Whoever was found to cost least.
+    /// Uses the method that was measured to be cheapest.
     Auto,
-    /// The shard, by plain calls.
+    /// The shard makes the system calls directly.
     Call,
-    /// The ring, or a helper thread.
+    /// Writes go through io_uring or a helper thread.
     Ring,
 }
 
@@ -42,7 +42,7 @@ pub enum IoAppends {
 pub struct ConnectionLimits {
     /// `connections.max.idle.ms`.
     pub idle_ms_max: i64,
-    /// `max.connections`, of the whole broker.
+    /// `max.connections`, for the whole broker.
     pub count_max: i32,
     /// `max.connections.per.ip`.
     pub per_ip_max: i32,
@@ -50,9 +50,9 @@ pub struct ConnectionLimits {
     pub per_ip_overrides: BTreeMap<String, i32>,
     /// `socket.listen.backlog.size`.
     pub backlog: i32,
-    /// `socket.send.buffer.bytes`; none is the system's choice.
+    /// `socket.send.buffer.bytes`. `None` selects the OS default.
     pub send_buffer_bytes: Option<i32>,
-    /// `socket.receive.buffer.bytes`; none is the system's choice.
+    /// `socket.receive.buffer.bytes`. `None` selects the OS default.
     pub receive_buffer_bytes: Option<i32>,
 }
 
@@ -63,15 +63,15 @@ pub struct RequestLimits {
     pub frame_bytes_max: i32,
     /// `millrace.small.request.max.bytes`.
     pub small_bytes_max: i32,
-    /// `queued.max.request.bytes`; none is the broker's choice.
+    /// `queued.max.request.bytes`. `None` selects the built-in limit.
     pub queued_bytes_max: Option<i64>,
-    /// `fetch.max.bytes`, of one answer.
+    /// `fetch.max.bytes`, for one response.
     pub fetch_bytes_max: i32,
     /// `max.incremental.fetch.session.cache.slots`.
     pub fetch_sessions_max: i32,
 }
 
-/// What topics are made with.
+/// The settings for creating and deleting topics.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TopicDefaults {
     /// `auto.create.topics.enable`.
@@ -84,7 +84,7 @@ pub struct TopicDefaults {
     pub replication_factor: i16,
 }
 
-/// When the broker looks after its logs, ms.
+/// The intervals of periodic log maintenance.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LogIntervals {
     /// `log.retention.check.interval.ms`.
@@ -106,9 +106,9 @@ pub struct BrokerConfig {
     pub node_id: i32,
     /// `broker.rack`.
     pub rack: Option<String>,
-    /// Listeners, bound and advertised.
+    /// The bound and the advertised listeners.
     pub listeners: Listeners,
-    /// `log.dirs`, at least one, none twice.
+    /// `log.dirs`. The list is not empty and has no duplicates.
     pub log_dirs: Vec<String>,
     /// `metadata.log.dir`, or the first of `log_dirs`.
     pub metadata_log_dir: String,
@@ -116,30 +116,30 @@ pub struct BrokerConfig {
     pub metadata_snapshot_bytes: i64,
     /// `millrace.wal.bytes`.
     pub wal_bytes: i64,
-    /// Who decides what clients may do; without one they may do everything.
+    /// The authorizer, if one is configured. Without one, every request is allowed.
     pub authorizer: Option<AuthorizerConfig>,
-    /// Delegation tokens, where clients can have any.
+    /// The delegation token settings, if tokens are enabled.
     pub delegation: Option<DelegationConfig>,
-    /// Connections.
+    /// The limits on connections.
     pub connections: ConnectionLimits,
-    /// Requests.
+    /// The limits on requests.
     pub requests: RequestLimits,
-    /// New topics.
+    /// The settings for creating and deleting topics.
     pub topics: TopicDefaults,
-    /// Timers of the logs.
+    /// The intervals of periodic log maintenance.
     pub intervals: LogIntervals,
     /// `producer.id.expiration.ms`.
     pub producer_id_expiration_ms: i64,
-    /// The cluster that it joins, if it does not decide alone.
+    /// The cluster that this node belongs to. `None` for a standalone node.
     pub membership: Option<Membership>,
-    /// What protects connections to other brokers, or what is missing for that: a node that stays alone needs
-    /// none of it.
+    /// The security settings for connections to other brokers, or an error that names what is
+    /// missing. A standalone node does not need them.
     pub to_brokers: Result<PeerConfig, String>,
     /// How this node finds the others.
     pub discovery: crate::setup::Discovery,
-    /// How partitions with several replicas are kept.
+    /// The replication settings.
     pub replicas: Replicas,
-    /// `millrace.shards`; none fits the machine.
+    /// `millrace.shards`. `None` derives the number from the CPU count.
     pub shards: Option<u16>,
     /// `millrace.io.backend`.
     pub io_backend: IoBackend,
@@ -151,18 +151,19 @@ pub struct BrokerConfig {
     pub io_batch_wait_us: i64,
     /// `millrace.io.buffer.bytes`.
     pub io_buffer_bytes: i64,
-    /// `millrace.admin.listener`, host and port; none is off.
+    /// The host and port of `millrace.admin.listener`. `None` disables the admin port.
     pub admin: Option<(String, u16)>,
     /// `millrace.admin.password`.
     pub admin_password: Option<Secret>,
-    /// True when nobody configured the admin address: a broker that cannot have it goes on.
+    /// Whether the admin address is the default. The broker then starts even if it cannot bind that
+    /// address.
     pub admin_is_default: bool,
     /// The `millrace.logging.*` settings.
     pub logging: crate::logging::LoggingConfig,
 }
 
 impl BrokerConfig {
-    /// Resolves every value over the layers of `view` and checks them together.
+    /// Resolves every value over the layers of `view` and checks their consistency.
     pub fn resolve(view: &View<'_>) -> Result<Self, ConfigError> {
         let node_id = node_id(view)?;
         check_times(view)?;
@@ -252,7 +253,7 @@ fn node_id(view: &View<'_>) -> Result<i32, ConfigError> {
     Ok(older)
 }
 
-/// How partitions are led and followed that have replicas on several brokers.
+/// The settings of partition leaders and followers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Replicas {
     /// `replica.lag.time.max.ms`.
@@ -261,15 +262,17 @@ pub struct Replicas {
     pub wait_ms_max: i32,
     /// `replica.fetch.backoff.ms`.
     pub backoff_ms: u64,
-    /// `replica.socket.timeout.ms`: how long a leader may take beyond what it is allowed to wait.
+    /// `replica.socket.timeout.ms`: how long a leader may take to respond beyond the fetch's
+    /// maximum wait.
     pub timeout_ms: u64,
     /// `replica.fetch.min.bytes`.
     pub bytes_min: i32,
-    /// `replica.fetch.max.bytes`: of one partition in one answer.
+    /// `replica.fetch.max.bytes`, per partition and response.
     pub bytes_max: i32,
     /// `replica.fetch.response.max.bytes`.
     pub response_bytes_max: i32,
-    /// `replica.selector.class` is Kafka's that knows racks: consumers read from a replica in theirs.
+    /// Whether `replica.selector.class` is Kafka's rack-aware selector, so that consumers read from
+    /// a replica in their own rack.
     pub is_rack_aware: bool,
 }
 
@@ -289,7 +292,7 @@ fn replicas(view: &View<'_>) -> Replicas {
     }
 }
 
-/// The one of Kafka's `ReplicaSelector`s that sends consumers away from the leader.
+/// The only built-in `ReplicaSelector` of Kafka that directs consumers to followers.
 const RACK_AWARE_SELECTOR: &str = "org.apache.kafka.common.replica.RackAwareReplicaSelector";
 
 fn log_dirs(view: &View<'_>) -> Result<Vec<String>, ConfigError> {
@@ -305,7 +308,8 @@ fn log_dirs(view: &View<'_>) -> Result<Vec<String>, ConfigError> {
     Ok(dirs)
 }
 
-/// Times that are unlimited at -1 may not be 0 or anything else below.
+/// Validates the retention, roll and compaction times. A retention time of 0 is invalid; -1 means
+/// unlimited.
 fn check_times(view: &View<'_>) -> Result<(), ConfigError> {
     for name in ["log.retention.ms", "log.retention.minutes", "log.retention.hours"] {
         let number = view.statics.get(name).and_then(|text| text.trim().parse::<i64>().ok());
@@ -353,14 +357,12 @@ fn check_group_times(view: &View<'_>) -> Result<(), ConfigError> {
     Ok(())
 }
 
-/// The limits on connections that a view holds.
-///
-/// The error says which value is none.
+/// Resolves the connection limits. The error names the invalid value.
 pub fn connections(view: &View<'_>) -> Result<ConnectionLimits, ConfigError> {
     const OVERRIDES: &str = "max.connections.per.ip.overrides";
     let mut per_ip_overrides = BTreeMap::new();
     for entry in view.pairs(OVERRIDES) {
-        // An IPv6 address holds colons of its own; the count stands behind the last.
+        // An IPv6 address contains colons, so the count follows the last one.
         let parsed = entry
             .rsplit_once(':')
             .and_then(|(host, count)| Some((host.trim(), count.trim().parse::<i32>().ok()?)))
@@ -407,7 +409,7 @@ fn socket_buffer<'a>(view: &View<'a>, name: &'a str) -> Result<Option<i32>, Conf
 
 fn requests(view: &View<'_>) -> Result<RequestLimits, ConfigError> {
     const FRAME: &str = "socket.request.max.bytes";
-    /// No client could say anything in less.
+    /// No client's requests fit in a smaller frame.
     const FRAME_BYTES_LEAST: i32 = 1024;
     let frame_bytes_max = view.int(FRAME);
     if frame_bytes_max < FRAME_BYTES_LEAST {
@@ -430,7 +432,8 @@ fn requests(view: &View<'_>) -> Result<RequestLimits, ConfigError> {
     })
 }
 
-/// An empty one is most likely a variable that was not set, and would leave the port open.
+/// Rejects an empty password, which most likely comes from an unset variable and would leave the
+/// port unprotected.
 fn admin_password(view: &View<'_>) -> Result<Option<Secret>, ConfigError> {
     const NAME: &str = "millrace.admin.password";
     match view.text_not_empty(NAME) {

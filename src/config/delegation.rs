@@ -1,6 +1,8 @@
-//! The `delegation.token.*` settings: whether clients can have tokens, and how long those live. Source: KIP-48.
+//! The `delegation.token.*` settings, which enable delegation tokens and set their lifetimes.
+//! Source: KIP-48.
 //!
-//! All brokers and controllers of a cluster need the same key. Without it there are no tokens.
+//! All brokers and controllers of a cluster need the same secret key. Without a key, tokens are
+//! disabled.
 
 use millrace_replication::controller::TokenLifetimes;
 use millrace_sasl::Secret;
@@ -8,17 +10,17 @@ use millrace_sasl::delegation::TokenKey;
 
 use super::view::View;
 
-/// See the file's head.
+/// The delegation token settings.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DelegationConfig {
     /// `delegation.token.secret.key`.
     pub key: TokenKey,
-    /// How long tokens live.
+    /// The expiry time and the maximum lifetime of tokens.
     pub lifetimes: TokenLifetimes,
 }
 
 impl DelegationConfig {
-    /// Reads them; none if there are no tokens.
+    /// Reads the settings. Returns `None` if tokens are disabled.
     pub(super) fn resolve(view: &View<'_>) -> Option<Self> {
         let key = view.text_not_empty("delegation.token.secret.key")?;
         let lifetimes = TokenLifetimes {

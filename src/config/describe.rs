@@ -1,4 +1,4 @@
-//! What DescribeConfigs says: each configuration of a resource, its value, and where from.
+//! Builds the results of DescribeConfigs: each setting of a resource with its value and source.
 
 use std::collections::BTreeSet;
 
@@ -13,46 +13,46 @@ use super::tables::{
 use super::view::{Found, Source, View};
 use crate::logging::LogLevels;
 
-/// A value that would take effect if the stronger ones were gone.
+/// A value that would take effect if the values of higher precedence were removed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Synonym {
-    /// Its name, which may be another one than that asked for.
+    /// The name under which the value is set. It may differ from the requested name.
     pub name: String,
-    /// Its value; none where it must not be shown.
+    /// The value. `None` if it is sensitive.
     pub value: Option<String>,
-    /// Where it comes from.
+    /// The layer that sets the value.
     pub source: Source,
 }
 
-/// One configuration of a resource.
+/// One setting of a resource.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Described {
-    /// Its name.
+    /// The name of the setting.
     pub name: String,
-    /// Its value in effect; none for null, and where it must not be shown.
+    /// The effective value. `None` if it is null or sensitive.
     pub value: Option<String>,
-    /// Where the value comes from.
+    /// The layer that sets the effective value.
     pub source: Source,
-    /// True when it cannot change while the broker runs.
+    /// Whether the setting cannot be changed at run time.
     pub read_only: bool,
-    /// True when the value must not be shown.
+    /// Whether the value must be hidden.
     pub sensitive: bool,
-    /// Every value, the one in effect first.
+    /// All values, starting with the effective one.
     pub synonyms: Vec<Synonym>,
-    /// The wire's number of its type; 0 when nobody knows the name.
+    /// The protocol's code for the type, or 0 for an unknown setting.
     pub kind: i8,
-    /// One line for people, when the name is known.
+    /// The description, if the setting is known.
     pub documentation: Option<&'static str>,
 }
 
 impl Described {
-    /// True when nobody set the configuration (version 0 of the answer says only this).
+    /// Whether the setting has its default value. Version 0 of the response reports only this.
     pub fn is_default(&self) -> bool {
         self.source == Source::Default
     }
 }
 
-/// Which configurations are asked for: these, or all.
+/// The requested setting names. `None` requests all settings.
 pub type Wanted<'a> = Option<&'a [&'a str]>;
 
 fn is_wanted(wanted: Wanted<'_>, name: &str) -> bool {
@@ -63,7 +63,7 @@ fn is_set(overrides: Option<&Overrides>, name: &str) -> bool {
     overrides.is_some_and(|overrides| overrides.contains_key(name))
 }
 
-/// All or some configurations of a topic, by name.
+/// Describes the requested settings of a topic, sorted by name.
 pub fn describe_topic(
     view: &View<'_>,
     overrides: Option<&Overrides>,
@@ -78,14 +78,14 @@ pub fn describe_topic(
             let value = found.first().map(|found| found.value.clone());
             found.retain(|found| found.name == key.name || is_listed_synonym(found.name));
             match topic_synonym(key.name) {
-                // Kafka's list of the broker's values starts with the topic's direct counterpart:
-                // what only has another unit is not listed in front of it, nor without it.
+                // Kafka's list of broker values starts with the topic setting's direct counterpart.
+                // A synonym in another unit is not listed before it or without it.
                 Some(broker) => {
                     let own = found.iter().take_while(|it| it.source == Source::Topic).count();
                     let others = found[own..].iter().take_while(|it| it.name != broker).count();
                     found.drain(own..own + others);
                 }
-                // Nor is a value for a configuration that only topics have and nobody set.
+                // Kafka also lists no default for a setting that exists only for topics.
                 None => found.retain(|found| found.source != Source::Default),
             }
             Described { value, ..described(key, &found, false) }
@@ -93,7 +93,8 @@ pub fn describe_topic(
         .collect()
 }
 
-/// All or some configurations of this broker, by name; those set under names nobody knows too.
+/// Describes the requested settings of this broker, sorted by name. Unknown names that are set are
+/// included.
 pub fn describe_broker(view: &View<'_>, wanted: Wanted<'_>) -> Vec<Described> {
     let mut names: BTreeSet<&str> =
         BROKER.iter().filter(|key| is_always_described(key)).map(|key| key.name).collect();
@@ -106,7 +107,7 @@ pub fn describe_broker(view: &View<'_>, wanted: Wanted<'_>) -> Vec<Described> {
         .filter(|name| is_wanted(wanted, name))
         .map(|name| {
             let mut found = view.all(name);
-            // What only has another unit is not listed in front of the name itself.
+            // A synonym in another unit is not listed before the name itself.
             let others = found.iter().take_while(|found| found.name != name).count();
             found.drain(..others);
             match broker_key(name) {
@@ -121,8 +122,8 @@ pub fn describe_broker(view: &View<'_>, wanted: Wanted<'_>) -> Vec<Described> {
         .collect()
 }
 
-/// What is set for one listener, with what holds for all behind it. The value is told as it was written:
-/// Kafka's own configuration does not know the name.
+/// Lists the values of a listener-prefixed setting, followed by those of the unprefixed setting.
+/// The value is reported as written, because Kafka's configuration does not know the prefixed name.
 fn of_listener<'a>(view: &View<'a>, name: &'a str, mut found: Vec<Found<'a>>) -> Described {
     let Some(key) = any_key(name).filter(|key| key.name != name) else {
         return unknown(name, &found);
@@ -133,7 +134,8 @@ fn of_listener<'a>(view: &View<'a>, name: &'a str, mut found: Vec<Found<'a>>) ->
     Described { name: name.to_owned(), value: described.value.and(written), ..described }
 }
 
-/// The value under the configuration's own name: null when only a synonym is set, as in Kafka.
+/// Returns the value under the setting's own name. As in Kafka, it is null if only a synonym is
+/// set.
 fn own_value(found: &[Found<'_>], name: &str, key: &ConfigKey) -> Option<String> {
     if key.is_sensitive() {
         return None;
@@ -141,7 +143,7 @@ fn own_value(found: &[Found<'_>], name: &str, key: &ConfigKey) -> Option<String>
     found.iter().find(|found| found.name == name).map(|found| key.plain(found.written))
 }
 
-/// The dynamic configurations that all brokers default to: only those that are set.
+/// Describes the cluster-wide dynamic broker settings. Only those that are set are returned.
 pub fn describe_cluster(cluster: Option<&Overrides>, wanted: Wanted<'_>) -> Vec<Described> {
     stored(cluster, wanted, any_key, Source::DynamicDefaultBroker)
 }
@@ -162,7 +164,7 @@ pub fn describe_loggers(levels: &LogLevels, wanted: Wanted<'_>) -> Vec<Described
     described.collect()
 }
 
-/// All or some configurations of a group.
+/// Describes the requested settings of a group.
 pub fn describe_group(
     view: &View<'_>,
     overrides: Option<&Overrides>,
@@ -186,7 +188,7 @@ pub fn describe_group(
         .collect()
 }
 
-/// All or some configurations of a client metrics subscription.
+/// Describes the requested settings of a client metrics subscription.
 pub fn describe_client_metrics(
     overrides: Option<&Overrides>,
     wanted: Wanted<'_>,
@@ -231,7 +233,7 @@ fn stored(
         .flatten()
         .filter(|(name, _)| is_wanted(wanted, name))
         .map(|(name, value)| {
-            // As it was written: nothing has read it yet.
+            // The value is reported as written, because nothing has parsed it.
             let found = [Found { name, written: value, value: value.clone(), source }];
             match key(name) {
                 Some(key) => Described {
@@ -259,7 +261,7 @@ fn described(key: &'static ConfigKey, found: &[Found<'_>], read_only: bool) -> D
     }
 }
 
-/// A name that nobody knows may hold a secret, so its value is not shown.
+/// Describes an unknown setting. It may hold a secret, so its value is hidden.
 fn unknown(name: &str, found: &[Found<'_>]) -> Described {
     Described {
         name: name.to_owned(),
@@ -278,7 +280,7 @@ fn synonyms(found: &[Found<'_>], hidden: bool) -> Vec<Synonym> {
         .iter()
         .map(|found| Synonym {
             name: found.name.to_owned(),
-            // A topic's own value has no other unit.
+            // A topic's own value needs no unit conversion.
             value: (!hidden).then(|| {
                 let is_own = found.source == Source::Topic;
                 if is_own { found.value.clone() } else { found.written.to_owned() }

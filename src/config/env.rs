@@ -1,11 +1,11 @@
-//! Configuration from environment variables, named as in Kafka's container image.
+//! Maps environment variables to settings, as Kafka's container image does.
 //!
-//! `KAFKA_` is taken off and the rest lowered; then, longest run first, `___` is `-`, `__` is `_`
-//! and `_` is `.`. Checked against the image's own wrapper of Kafka 4.3.1. `KAFKA_CFG_`, as another
-//! widespread image has it, is the same. `MILLRACE_` does it for this broker's own names:
-//! `MILLRACE_SHARDS` is `millrace.shards`.
+//! The prefix `KAFKA_` is removed and the rest is lower-cased. Then, longest match first, `___`
+//! becomes `-`, `__` becomes `_` and `_` becomes `.`. This was compared with the wrapper in the
+//! image of Kafka 4.3.1. The prefix `KAFKA_CFG_` of Bitnami's image is equivalent. The prefix
+//! `MILLRACE_` sets Millrace's own settings: `MILLRACE_SHARDS` is `millrace.shards`.
 
-/// Variables that start the image's Java process, or that clients read, and are no configuration.
+/// Variables that are not broker settings. They configure the image's JVM or the clients.
 const NOT_CONFIGURATION: [&str; 15] = [
     "KAFKA_GC_LOG_OPTS",
     "KAFKA_HEAP_OPTS",
@@ -42,7 +42,7 @@ pub(super) fn cluster_id(
     Some(id.clone())
 }
 
-/// The configuration that an environment variable sets, if it sets one.
+/// Returns the name of the setting that an environment variable sets, if any.
 pub fn config_name(variable: &str) -> Option<String> {
     if NOT_CONFIGURATION.contains(&variable)
         || CLUSTER_ID.contains(&variable)
@@ -57,8 +57,8 @@ pub fn config_name(variable: &str) -> Option<String> {
     Some(dotted(rest.strip_prefix("CFG_").unwrap_or(rest)))
 }
 
-/// Kubernetes tells each container of all services around it: one called `kafka` is
-/// `KAFKA_PORT=tcp://10.0.0.1:9092`, `KAFKA_SERVICE_HOST` and more of the kind.
+/// Whether a variable is a Kubernetes service link. For a service named `kafka`, Kubernetes sets
+/// `KAFKA_PORT=tcp://10.0.0.1:9092`, `KAFKA_SERVICE_HOST` and similar variables in every container.
 fn is_service_link(variable: &str) -> bool {
     let is_port = |rest: &str| rest.is_empty() || rest.starts_with(|it: char| it.is_ascii_digit());
     variable.contains("_SERVICE_HOST")
@@ -83,7 +83,7 @@ mod tests {
 
     #[test]
     fn names_become_what_kafkas_image_makes_of_them() {
-        // Right column: printed by the image's wrapper class of Kafka 4.3.1.
+        // The expected names were printed by the wrapper class in the image of Kafka 4.3.1.
         for (variable, name) in [
             ("KAFKA_LOG_RETENTION_HOURS", "log.retention.hours"),
             ("KAFKA_CFG_LOG_RETENTION_HOURS", "log.retention.hours"),
@@ -119,7 +119,7 @@ mod tests {
         assert_eq!(config_name("MILLRACE_IO_BACKEND").as_deref(), Some("millrace.io.backend"));
     }
 
-    /// Reports of images that did not start beside a service called `kafka` are many.
+    /// Kafka images often fail to start next to a service named `kafka`.
     #[test]
     fn what_kubernetes_tells_of_a_service_is_no_configuration() {
         for variable in [

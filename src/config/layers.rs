@@ -1,4 +1,4 @@
-//! The static layers: file, environment and flags become one set of settings, or a refusal.
+//! Merges the static layers (file, environment and flags) into one validated set of settings.
 
 mod flags;
 mod warnings;
@@ -20,22 +20,23 @@ pub use flags::Flags;
 use flags::{advertise, apply_flags};
 use warnings::{is_quoted, of_no_listener, quoted, surprising_defaults, unknown, without_tls};
 
-/// Where a static setting was made.
+/// The place where a static setting was set.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Origin {
-    /// For a node without any file: listens on the loopback interface, data in `./data`.
+    /// A built-in default of a local node, which listens on the loopback interface and stores its
+    /// data in `./data`.
     Local,
     /// A line of the properties file.
     File {
-        /// From 1.
+        /// The line number, starting at 1.
         line: usize,
     },
     /// An environment variable.
     Environment {
-        /// Its name.
+        /// The name of the variable.
         variable: String,
     },
-    /// A flag of the command line.
+    /// A command-line flag.
     Flag,
 }
 
@@ -53,13 +54,13 @@ impl std::fmt::Display for Origin {
 /// A value and where it was set.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Setting {
-    /// As written.
+    /// The value as written.
     pub value: String,
-    /// By whom.
+    /// The place where it was set.
     pub origin: Origin,
 }
 
-/// Everything set by file, environment and flags, by name.
+/// All settings from the file, the environment and the flags, by name.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Statics {
     settings: BTreeMap<String, Setting>,
@@ -72,17 +73,17 @@ impl Statics {
         self.jaas_file.as_ref()
     }
 
-    /// The value set for a name.
+    /// Returns the value of a setting, if it is set.
     pub fn get(&self, name: &str) -> Option<&str> {
         self.settings.get(name).map(|setting| setting.value.as_str())
     }
 
-    /// Everything that is set, by name.
+    /// Returns all settings, sorted by name.
     pub fn iter(&self) -> impl Iterator<Item = (&str, &Setting)> {
         self.settings.iter().map(|(name, setting)| (name.as_str(), setting))
     }
 
-    /// Settings as if given by flags; for tests and the simulator.
+    /// Builds settings as if they were given by flags. Tests and the simulator use this.
     pub fn of<'a>(settings: impl IntoIterator<Item = (&'a str, &'a str)>) -> Self {
         let mut statics = Self::default();
         for (name, value) in settings {
@@ -96,7 +97,7 @@ impl Statics {
         self.settings.insert(name.to_owned(), setting);
     }
 
-    /// Sets `to` as `from` is set, unless it is set itself: the two are one configuration.
+    /// Copies `from` to its alias `to`, unless `to` is already set.
     fn mirror(&mut self, from: &str, to: &str) {
         if let Some(setting) = self.settings.get(from).cloned()
             && !self.settings.contains_key(to)
@@ -105,7 +106,7 @@ impl Statics {
         }
     }
 
-    /// The refusal of a name's value, with the place it was set at.
+    /// Builds the error for an invalid value. `right` completes the phrase "must be".
     pub(super) fn refuse(&self, name: &str, right: &str) -> ConfigError {
         let setting = self.settings.get(name);
         ConfigError::Value {
@@ -117,58 +118,58 @@ impl Statics {
     }
 }
 
-/// A value as it may be printed.
+/// Returns a value for display, with secrets hidden.
 fn shown(name: &str, value: &str) -> String {
     let hidden = match broker_key(base_name(name)) {
         Some(key) => key.is_sensitive(),
-        // A slip in a secret's name must not print the secret.
+        // A typo in the name of a secret must not print the secret.
         None => ["password", "secret", "jaas", "key"].iter().any(|part| name.contains(part)),
     };
     if hidden { "(hidden)".to_owned() } else { value.to_owned() }
 }
 
-/// Why a configuration is refused.
+/// The reason why a configuration is invalid.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ConfigError {
-    /// A value breaks its rule.
+    /// A value is invalid.
     Value {
-        /// The configuration.
+        /// The name of the setting.
         name: String,
-        /// The value; none when it is not set.
+        /// The value. `None` if it is not set.
         value: Option<String>,
-        /// Where it was set.
+        /// The place where it was set.
         origin: Option<Origin>,
-        /// What would be right, to follow "must be".
+        /// The valid values, as a phrase that completes "must be".
         right: String,
     },
-    /// A flag names a configuration that does not exist.
+    /// A flag names a setting that does not exist.
     UnknownFlag {
         /// The name as given.
         name: String,
         /// The value as given.
         value: String,
-        /// What was probably meant.
+        /// The known name that was probably meant.
         nearest: Option<&'static str>,
     },
     /// The file is not in properties syntax.
     Syntax {
-        /// From 1.
+        /// The line number, starting at 1.
         line: usize,
     },
-    /// Values that are right one by one break a rule between them.
+    /// Values that are each valid conflict with one another.
     Together(String),
-    /// Settings that somebody relies on, and this broker cannot do.
+    /// Settings enable features that this broker does not support.
     Promises(Vec<Promised>),
 }
 
-/// A setting whose meaning is a promise that this broker cannot keep.
+/// A setting that enables an unsupported feature.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Promised {
-    /// The configuration, with a listener's prefix if it has one.
+    /// The name of the setting, including any listener prefix.
     pub name: String,
-    /// Where it was set.
+    /// The place where it was set.
     pub origin: Origin,
-    /// What it would do, to follow "it would ".
+    /// The effect that the setting has in Kafka, as a phrase that completes "it would".
     pub promise: &'static str,
 }
 
@@ -221,42 +222,42 @@ impl std::fmt::Display for ConfigError {
 
 impl std::error::Error for ConfigError {}
 
-/// Gives a file's bytes, or says why it cannot.
+/// Reads a file, or returns the reason why it cannot be read.
 pub type ReadFile = fn(&Path) -> Result<Vec<u8>, String>;
 
-/// What a configuration is loaded from. The caller has read it, or says how to.
+/// The inputs from which a configuration is loaded. The caller does all I/O.
 #[derive(Clone, Debug, Default)]
 pub struct Inputs<'a> {
     /// The text of the properties file, if there is one.
     pub file: Option<&'a str>,
-    /// All environment variables, name and value.
+    /// The names and values of all environment variables.
     pub environment: &'a [(String, String)],
-    /// The command line.
+    /// The command-line flags.
     pub flags: Flags,
-    /// Reads a file that a value refers to; without it such a value is refused.
+    /// Reads a file that a value refers to. If this is `None`, such a value is an error.
     pub read: Option<ReadFile>,
-    /// `./data` holds a broker's data.
+    /// Whether `./data` holds broker data.
     pub has_local_data: bool,
-    /// `/tmp/kafka-logs`, Kafka's default, does.
+    /// Whether Kafka's default directory, `/tmp/kafka-logs`, holds broker data.
     pub has_default_data: bool,
 }
 
-/// A configuration, and what there is to say about it.
+/// A validated configuration and its warnings.
 #[derive(Clone, Debug)]
 pub struct Loaded {
-    /// The settings, for the layers that come later.
+    /// The static settings, over which the dynamic layers are resolved later.
     pub statics: Statics,
-    /// What the broker runs with until dynamic configurations are known.
+    /// The configuration that applies until the dynamic settings are known.
     pub config: BrokerConfig,
     /// The cluster id that the environment sets; see [`env::CLUSTER_ID`].
     pub cluster_id: Option<String>,
-    /// One line each: names that nobody knows, and defaults that may surprise.
+    /// Warnings to log, such as unknown names and surprising defaults.
     pub warnings: Vec<String>,
-    /// Names that are set, known, and have no meaning here; for one log line.
+    /// The known settings that are set but have no effect. They are logged in one line.
     pub accepted: Vec<String>,
 }
 
-/// Puts the layers together and checks them.
+/// Merges and validates the layers.
 pub fn load(inputs: &Inputs<'_>) -> Result<Loaded, ConfigError> {
     let mut statics = Statics { jaas_file: JaasFile::load(inputs), ..Statics::default() };
     let mut warnings = Vec::new();
@@ -298,9 +299,9 @@ pub fn load(inputs: &Inputs<'_>) -> Result<Loaded, ConfigError> {
     Ok(Loaded { accepted: accepted(&statics, &config), statics, config, cluster_id, warnings })
 }
 
-/// Without a file the broker is a local one, unless the environment describes a node, as in a
-/// container, where the loopback interface would be of no use. A local broker stays one when its
-/// first file says neither: it would come up empty, and open to the network.
+/// Without a file, the broker uses local defaults, unless the environment describes a node: in a
+/// container the loopback interface would be useless. A local broker keeps these defaults when it
+/// gets a file that omits them. Otherwise it would start empty and be exposed to the network.
 fn set_local_defaults(statics: &mut Statics, inputs: &Inputs<'_>) {
     const NODE: [&str; 5] =
         ["advertised.listeners", "broker.id", "listeners", "node.id", "process.roles"];
@@ -315,9 +316,9 @@ fn set_local_defaults(statics: &mut Statics, inputs: &Inputs<'_>) {
     }
 }
 
-/// The name behind a listener's and a mechanism's prefix:
-/// `listener.name.external.ssl.key.password` is `ssl.key.password` of one listener,
-/// `listener.name.external.plain.sasl.jaas.config` `sasl.jaas.config` of one mechanism of it.
+/// Removes the listener and mechanism prefixes from a name.
+/// `listener.name.external.ssl.key.password` becomes `ssl.key.password`, and
+/// `listener.name.external.plain.sasl.jaas.config` becomes `sasl.jaas.config`.
 pub(crate) fn base_name(name: &str) -> &str {
     let Some((_, rest)) = name.strip_prefix(OF_LISTENER).and_then(|rest| rest.split_once('.'))
     else {
@@ -329,13 +330,13 @@ pub(crate) fn base_name(name: &str) -> &str {
     }
 }
 
-/// What settings of one listener begin with.
+/// The prefix of per-listener settings.
 const OF_LISTENER: &str = "listener.name.";
 
-/// Prefixes under which plug-ins of Kafka find configurations of their own.
+/// The prefixes under which Kafka plug-ins have their own settings.
 const PLUG_IN_PREFIXES: [&str; 3] = ["config.providers.", "rlmm.config.", "rsm.config."];
 
-/// The entry of a name, whatever prefix it has, and of those that Kafka's authorizer looks up.
+/// Looks up the definition of a broker or authorizer setting, ignoring any listener prefix.
 pub(super) fn any_key(name: &str) -> Option<&'static ConfigKey> {
     broker_key(base_name(name)).or_else(|| find_key(AUTHORIZER, name))
 }
@@ -391,7 +392,7 @@ const OF_BROKERS: [&str; 15] = [
     "transaction",
 ];
 
-/// Configurations that take effect for one listener.
+/// The settings that take effect with a listener prefix.
 const OF_LISTENERS: [&str; 7] = [
     "connections.max.reauth.ms",
     "max.connection.creation.rate",
@@ -402,10 +403,10 @@ const OF_LISTENERS: [&str; 7] = [
     "sasl.server.max.receive.size",
 ];
 
-/// True for a name that is known and has no meaning here.
+/// Whether a setting is known but has no effect.
 fn is_idle(name: &str) -> bool {
     match any_key(name) {
-        // The plug-ins that these are for cannot be loaded.
+        // These prefixes belong to plug-ins that cannot be loaded.
         None => name.starts_with("rlmm.") || name.starts_with("rsm."),
         Some(key) => match key.status {
             Status::Accepted | Status::Internal => true,
@@ -431,7 +432,7 @@ fn check_values(statics: &Statics) -> Result<(), ConfigError> {
     check_promises(statics)
 }
 
-/// Names all settings at once that would leave somebody with less than they rely on.
+/// Rejects settings that enable unsupported features, and reports all of them in one error.
 fn check_promises(statics: &Statics) -> Result<(), ConfigError> {
     let promised: Vec<_> = statics
         .iter()

@@ -1,8 +1,9 @@
-//! Listeners: what is bound, what clients are told, and the rules between the five names.
+//! The bound and advertised listeners, and the rules between their settings.
 //!
-//! `listeners`, `advertised.listeners`, `listener.security.protocol.map`,
-//! `inter.broker.listener.name` and `controller.listener.names`. The rules are Kafka's; where this
-//! broker is kinder, the code says so. `millrace.shard.listeners` is our own. Names compare in upper case, as in Kafka.
+//! The settings are `listeners`, `advertised.listeners`, `listener.security.protocol.map`,
+//! `inter.broker.listener.name`, `controller.listener.names` and Millrace's own
+//! `millrace.shard.listeners`. The rules are Kafka's, and comments mark where this broker is more
+//! lenient. As in Kafka, names are compared in upper case.
 
 use std::collections::BTreeMap;
 
@@ -16,46 +17,47 @@ use super::security::ListenerSecurity;
 use super::view::View;
 use crate::setup::Discovery;
 
-/// An address under a listener's name.
+/// A named address to listen on.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Listener {
     /// The name, in upper case.
     pub name: String,
-    /// What is spoken there.
+    /// The security protocol.
     pub protocol: SecurityProtocol,
-    /// Host name or address, without brackets; empty for all interfaces.
+    /// The host name or address, without brackets. Empty means all interfaces.
     pub host: String,
-    /// The port; 0 lets the system choose.
+    /// The port. 0 lets the kernel choose one.
     pub port: u16,
 }
 
 impl Listener {
-    /// True when every interface is bound.
+    /// Whether the listener binds all interfaces.
     pub fn is_wildcard(&self) -> bool {
         matches!(self.host.as_str(), "" | "0.0.0.0" | "::" | "0:0:0:0:0:0:0:0")
     }
 }
 
-/// The host that clients of a listener are told.
+/// The host that is advertised to the clients of a listener.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum AdvertisedHost {
-    /// This one.
+    /// A fixed host name or address.
     Fixed(String),
-    /// All interfaces are bound and nobody said more: the host's name, or, where the answer may
-    /// depend on who asks, the address that the client connected to.
+    /// The listener binds all interfaces and no address is configured. A client receives the
+    /// address that it connected to if the response can depend on the client, and the host name
+    /// otherwise.
     Derived,
 }
 
-/// What clients of one listener are told.
+/// The advertised address of one listener.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Advertised {
     /// The listener's name.
     pub name: String,
-    /// What is spoken there.
+    /// The security protocol.
     pub protocol: SecurityProtocol,
-    /// The host.
+    /// The advertised host.
     pub host: AdvertisedHost,
-    /// The port; none stands for the port that was bound.
+    /// The advertised port. `None` means the port that was bound.
     pub port: Option<u16>,
 }
 
@@ -73,11 +75,10 @@ impl Advertised {
         }
     }
 
-    /// The host and port as a client is told them.
+    /// Returns the host and port to advertise.
     ///
-    /// - `fallback`: for a derived host: the address that the client connected to, or the name of
-    ///   this host.
-    /// - `bound_port`: the port that the listener of this name got.
+    /// `fallback` replaces a derived host: it is the address that the client connected to, or the
+    /// host name. `bound_port` is the port to which the listener is bound.
     pub fn address<'a>(&'a self, fallback: &'a str, bound_port: u16) -> (&'a str, u16) {
         let host = match &self.host {
             AdvertisedHost::Fixed(host) => host.as_str(),
@@ -87,25 +88,26 @@ impl Advertised {
     }
 }
 
-/// All listeners of the node, checked.
+/// The validated listeners of the node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Listeners {
-    /// To be bound, in the order configured; at least one, names distinct.
+    /// The listeners to bind, in the configured order. There is at least one, and the names are
+    /// distinct.
     pub bound: Vec<Listener>,
-    /// What protects each of them, by name.
+    /// The security settings of each bound listener, by name.
     pub security: BTreeMap<String, ListenerSecurity>,
-    /// What clients are told; each belongs to one in `bound`.
+    /// The advertised listeners. Each corresponds to one in `bound`.
     pub advertised: Vec<Advertised>,
-    /// The controller's: among `bound`, too, only where other nodes come to them.
+    /// The controller listeners. They are also in `bound` only if other nodes connect to them.
     pub controller: Vec<Listener>,
-    /// The listener that brokers use among themselves.
+    /// The name of the inter-broker listener.
     pub inter_broker: String,
-    /// `millrace.shard.listeners`: where the first shard has an address of its own, by listener.
+    /// `millrace.shard.listeners`: the first shard's own address for each listener.
     pub of_shards: Vec<Listener>,
 }
 
 impl Listeners {
-    /// Reads and checks the listeners of a configuration.
+    /// Reads and validates the listener settings.
     pub fn resolve(view: &View<'_>) -> Result<Self, ConfigError> {
         let map = ProtocolMap::resolve(view)?;
         let all = endpoints(view, "listeners", &map)?;
@@ -154,10 +156,11 @@ impl Listeners {
         })
     }
 
-    /// How a broker among several speaks to the controllers. It has to be able to speak to other brokers, too.
+    /// Returns the settings for connections to the controllers. The settings for connections to
+    /// other brokers must be valid too.
     pub(super) fn to_controllers(&self, view: &View<'_>) -> Result<PeerConfig, ConfigError> {
         const NAME: &str = "controller.listener.names";
-        // Who joins others finds the controller among them.
+        // With `--join`, the controllers are reached through the inter-broker listener.
         if !view.list("millrace.join").is_empty() {
             return self.to_brokers(view);
         }
@@ -168,12 +171,13 @@ impl Listeners {
         peer_at(view, &name, "sasl.mechanism.controller.protocol")
     }
 
-    /// How it speaks to other brokers.
+    /// Returns the settings for connections to other brokers.
     pub(super) fn to_brokers(&self, view: &View<'_>) -> Result<PeerConfig, ConfigError> {
         peer_at(view, &self.inter_broker, "sasl.mechanism.inter.broker.protocol")
     }
 
-    /// How it finds other nodes. A listener whose settings do not allow dialing is left out.
+    /// Returns the settings for discovering other nodes. A listener whose settings do not allow
+    /// outgoing connections is omitted.
     pub(super) fn discovery(&self, view: &View<'_>) -> Discovery {
         let dial =
             |it: &Listener| peer_at(view, &it.name, "sasl.mechanism.inter.broker.protocol").ok();
@@ -188,7 +192,7 @@ impl Listeners {
         }
     }
 
-    /// What clients of the bound listener `name` are told, if it is advertised.
+    /// Returns the advertised address of the bound listener `name`, if it has one.
     pub fn advertised(&self, name: &str) -> Option<&Advertised> {
         self.advertised.iter().find(|one| one.name == name)
     }
@@ -213,7 +217,7 @@ fn upper_list<'a>(view: &View<'a>, name: &'a str) -> Vec<String> {
     split_list(&text).into_iter().map(str::to_ascii_uppercase).collect()
 }
 
-/// Which protocol each listener name speaks.
+/// Maps each listener name to its security protocol.
 struct ProtocolMap {
     entries: Vec<(String, SecurityProtocol)>,
 }
@@ -247,7 +251,7 @@ impl ProtocolMap {
             }
             entries.push((name, protocol));
         }
-        // Kafka does the same for a combined node: a controller's listener needs no map.
+        // As in Kafka on a combined node, a controller listener needs no entry in the default map.
         if view.statics.get(Self::NAME).is_none() {
             for name in upper_list(view, "controller.listener.names") {
                 if entries.iter().all(|(other, _)| *other != name) {
@@ -263,7 +267,7 @@ impl ProtocolMap {
     }
 }
 
-/// Splits `NAME://host:port`; the host may stand in brackets.
+/// Splits `NAME://host:port`. The host may be in brackets.
 fn split_endpoint(text: &str) -> Option<(&str, &str, u16)> {
     let (name, address) = text.split_once("://")?;
     let (host, port) = address.rsplit_once(':')?;
@@ -313,7 +317,7 @@ fn endpoints<'a>(
     Ok(listeners)
 }
 
-/// One port, one listener; only an IPv4 and an IPv6 address may share one.
+/// Checks that listeners have distinct ports. Only an IPv4 and an IPv6 address may share one.
 fn distinct_ports(listeners: &[Listener]) -> Result<(), ConfigError> {
     for (index, one) in listeners.iter().enumerate() {
         for other in &listeners[..index] {
@@ -389,8 +393,8 @@ fn inter_broker(view: &View<'_>, advertised: &[Advertised]) -> Result<String, Co
     let named = |name: &str| advertised.iter().find(|one| one.name == name);
     let Some(name) = view.text_not_empty(NAME) else {
         let protocol = view.text(PROTOCOL).unwrap_or_default();
-        // Kafka refuses to start when no listener has the protocol's name. A single node has no
-        // use for the listener, so the first one does, unless somebody relies on the protocol.
+        // Kafka does not start if no listener is named after the protocol. A single node does not
+        // use this listener, so the first one is chosen unless the protocol is set explicitly.
         if view.statics.get(PROTOCOL).is_some() && named(&protocol).is_none() {
             return Err(refuse(view, PROTOCOL, "the name of an advertised listener"));
         }

@@ -1,4 +1,4 @@
-//! `docs/CONFIG.md`: the tables for people. A test keeps the file equal to this text.
+//! Generates `docs/CONFIG.md`. A test checks that the file is up to date.
 
 use std::fmt::Write;
 
@@ -69,7 +69,7 @@ listener has the name in `security.inter.broker.protocol`, Millrace uses the fir
 | refused | The setting enables a feature that Millrace lacks, such as a topic creation policy. A value other than empty or the default is rejected, both at startup and at run time. |
 ";
 
-/// The whole text of the file.
+/// Returns the contents of the file.
 pub fn config_md() -> String {
     let mut out = HEAD.to_owned();
     section(&mut out, "Broker", BROKER, |_| None);

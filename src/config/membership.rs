@@ -1,5 +1,5 @@
-//! What a node is to a cluster: alone, a broker under controllers, one that joins others, or a controller in
-//! Kafka's way, with a listener for that. Source: KIP-631, KIP-853.
+//! A node's role in its cluster: standalone, a broker with remote controllers, a node that uses
+//! `--join`, or a KRaft controller with a controller listener. Sources: KIP-631, KIP-853.
 
 use millrace_replication::BrokerId;
 use millrace_wire::Uuid;
@@ -9,39 +9,39 @@ use super::listeners::Listeners;
 use super::peers::PeerConfig;
 use super::view::View;
 
-/// Ids, with hosts and ports.
+/// The id, host and port of each voter.
 pub type StaticVoters = Vec<(BrokerId, (String, u16))>;
 
-/// The cluster that a node is one of several in.
+/// How a node takes part in a cluster of several nodes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Membership {
-    /// Hosts and ports by which the controllers are found.
+    /// The hosts and ports through which the controllers are discovered.
     pub controllers: Vec<(String, u16)>,
-    /// What protects connections to them.
+    /// The security settings for connections to the controllers.
     pub to_controllers: PeerConfig,
     /// `broker.heartbeat.interval.ms`.
     pub heartbeat_ms: u64,
-    /// By what this process is known there already, if it has claimed its id.
+    /// The incarnation id with which this process claimed its node id, if it did.
     pub incarnation: Option<Uuid>,
-    /// It was told to join nodes like itself, and is one of their controllers, too.
+    /// Whether the node uses `--join`. Such a node can also be a controller.
     pub is_joining: bool,
-    /// It is one of the controllers by `process.roles`.
+    /// The controller role, if `process.roles` includes it.
     pub controller_role: Option<ControllerRole>,
 }
 
-/// A controller that others reach at listeners of its own.
+/// A controller with dedicated controller listeners.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ControllerRole {
-    /// The names of those listeners.
+    /// The names of the controller listeners.
     pub listeners: Vec<String>,
-    /// `controller.quorum.voters`; empty where the voters stand in the log.
+    /// `controller.quorum.voters`. Empty if the voters are stored in the metadata log.
     pub voters: StaticVoters,
-    /// The process is a broker, too.
+    /// Whether the process is also a broker.
     pub has_broker: bool,
 }
 
 impl Membership {
-    /// Reads where the controllers are; none for a node that decides alone.
+    /// Reads the cluster settings. Returns `None` for a standalone node.
     pub(super) fn resolve(
         view: &View<'_>,
         listeners: &Listeners,
@@ -99,21 +99,21 @@ impl Membership {
         }))
     }
 
-    /// Whether controllers are reached at a listener that this node has not.
+    /// Whether this node is only a broker, so that it does not bind the controllers' listener.
     pub const fn is_broker_only(&self) -> bool {
         !self.is_joining && self.controller_role.is_none()
     }
 }
 
-/// Whether the listeners for controllers are bound. A node with both roles that is told of one controller is that
-/// one, and alone.
+/// Whether the controller listeners are bound. A combined node with a single configured controller
+/// is that controller, and runs standalone.
 pub(super) fn listens_as_controller(view: &View<'_>) -> bool {
     let has_others = [SERVERS, VOTERS].iter().any(|name| view.list(name).len() > 1);
     !has_role(view, "broker")
         || has_role(view, "controller") && has_others && view.list(JOIN).is_empty()
 }
 
-/// Whether `process.roles` has it.
+/// Whether `process.roles` includes a role.
 pub(super) fn has_role(view: &View<'_>, role: &str) -> bool {
     view.list("process.roles").iter().any(|it| it == role)
 }
@@ -132,11 +132,11 @@ fn voters(view: &View<'_>) -> Result<StaticVoters, ConfigError> {
 
 pub use millrace_text::host_and_port;
 
-/// Host and port of `[id@][NAME://]host:port`.
+/// Parses the host and port of `[id@][NAME://]host:port`.
 fn address(entry: &str) -> Option<(String, u16)> {
     let (host, port) = entry.rsplit(['@', '/']).next()?.trim().rsplit_once(':')?;
     let host = host.strip_prefix('[').and_then(|it| it.strip_suffix(']')).unwrap_or(host);
-    // Java takes no host for this one.
+    // Java treats an empty host as localhost.
     let host = if host.is_empty() { "localhost" } else { host };
     Some((host.to_owned(), port.parse().ok()?))
 }

@@ -1,9 +1,9 @@
-//! How a broker that is one of several speaks to the others: the protocol of their listener, whom it trusts
-//! there, and as whom it logs in.
+//! The settings for connections to other nodes: the security protocol, the trusted certificates and
+//! the credentials.
 //!
-//! As in Kafka the settings are those of the listener itself: `listener.name.LISTENER.ssl.*`, and of its login
-//! module `username` and `password`. Which mechanism that is, `sasl.mechanism.controller.protocol` and
-//! `sasl.mechanism.inter.broker.protocol` say.
+//! As in Kafka, these are the settings of the listener itself: `listener.name.LISTENER.ssl.*`, and
+//! the `username` and `password` of its login module. `sasl.mechanism.controller.protocol` and
+//! `sasl.mechanism.inter.broker.protocol` select the mechanism.
 
 use millrace_replication::SecurityProtocol;
 use millrace_sasl::{Mechanism, Secret};
@@ -13,40 +13,39 @@ use super::sasl::entries;
 use super::tls::TlsConfig;
 use super::view::View;
 
-/// See the file's head.
+/// The settings for connections to one listener of other nodes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PeerConfig {
-    /// The name of the others' listener.
+    /// The name of the listener on the other nodes.
     pub listener: String,
-    /// What is spoken there.
+    /// The security protocol.
     pub protocol: SecurityProtocol,
-    /// Whom it trusts and what it shows, where the protocol has TLS.
+    /// The keystore and truststore, if the protocol uses TLS.
     pub tls: Option<TlsConfig>,
-    /// As whom it logs in, if it has to.
+    /// The credentials, if the protocol uses SASL.
     pub login: Option<PeerLogin>,
 }
 
-/// A user of the others.
+/// The SASL credentials with which this node authenticates to others.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PeerLogin {
-    /// PLAIN, or one of SCRAM.
+    /// The mechanism: PLAIN or a SCRAM variant.
     pub mechanism: Mechanism,
-    /// The user.
+    /// The user name.
     pub user: String,
-    /// And the password.
+    /// The user's password.
     pub password: Secret,
 }
 
 impl PeerConfig {
-    /// A listener that asks for nothing.
+    /// Returns the settings for a listener without TLS or SASL.
     pub fn plaintext(listener: &str) -> Self {
         let listener = listener.to_owned();
         Self { listener, protocol: SecurityProtocol::Plaintext, tls: None, login: None }
     }
 
-    /// Reads and checks the settings.
-    ///
-    /// - `mechanism_setting`: which says how it logs in.
+    /// Reads and validates the settings. `mechanism_setting` names the setting that selects the
+    /// SASL mechanism.
     pub(super) fn resolve(
         view: &View<'_>,
         (listener, protocol): (&str, SecurityProtocol),

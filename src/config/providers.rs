@@ -1,10 +1,10 @@
-//! `${provider:path:key}` in a value: what Kafka's own configuration providers look up.
+//! Resolves `${provider:path:key}` references with Kafka's built-in config providers.
 //!
-//! `config.providers` names them, `config.providers.NAME.class` says which it is, and
-//! `config.providers.NAME.param.…` bounds what it may read. Each reference is looked up once; what
-//! comes out is not looked through again. Where Kafka leaves a reference of a provider as it stands
-//! because its variable, key or file is missing, the start is refused: nobody means a folder called
-//! `${env:DATA}`. Source: KIP-297, KIP-421, KIP-887, KIP-993.
+//! `config.providers` lists the providers, `config.providers.NAME.class` selects each one's class,
+//! and `config.providers.NAME.param.…` restricts what it may read. References in a resolved value
+//! are not resolved again. Kafka leaves a reference unresolved if its variable, key or file is
+//! missing. This broker refuses to start instead, because a directory named `${env:DATA}` is never
+//! intended. Sources: KIP-297, KIP-421, KIP-887, KIP-993.
 
 use std::path::{Component, Path, PathBuf};
 
@@ -18,20 +18,20 @@ use super::properties;
 const NAMES: &str = "config.providers";
 const PACKAGE: &str = "org.apache.kafka.common.config.provider.";
 
-/// A provider, and what it may look at.
+/// A provider and its restrictions.
 enum Provider {
-    /// `EnvVarConfigProvider`: variables whose whole name fits.
+    /// `EnvVarConfigProvider` reads the variables whose whole name matches the pattern.
     Environment { allowed: Option<Regex> },
-    /// `FileConfigProvider`: a key of a properties file.
+    /// `FileConfigProvider` reads a key of a properties file.
     File { allowed: Vec<PathBuf> },
-    /// `DirectoryConfigProvider`: a whole file.
+    /// `DirectoryConfigProvider` reads a whole file.
     Directory { allowed: Vec<PathBuf> },
 }
 
-/// Puts what the configured providers know into all values.
+/// Resolves the references in all values.
 ///
-/// Returns a line for each value with a reference that no provider is configured for: as in Kafka,
-/// it stays as it is.
+/// Returns a warning for each reference to a provider that is not configured. As in Kafka, such a
+/// reference is left unchanged.
 pub(super) fn resolve(
     statics: &mut Statics,
     inputs: &Inputs<'_>,
@@ -102,7 +102,7 @@ fn provider(statics: &Statics, name: &str) -> Result<Provider, ConfigError> {
 }
 
 impl Provider {
-    /// The value of a key. The error says what is missing.
+    /// Returns the value of a key. The error names what is missing.
     fn look_up(&self, path: &str, key: &str, inputs: &Inputs<'_>) -> Result<String, String> {
         match self {
             Self::Environment { allowed } => {
@@ -142,7 +142,7 @@ fn read(inputs: &Inputs<'_>, allowed: &[PathBuf], path: &Path) -> Result<String,
     decode(&bytes).map_err(|why| format!("{shown} is {why}"))
 }
 
-/// A path without `.` and `..`, by its text alone.
+/// Removes `.` and `..` from a path without accessing the file system.
 fn normal(path: &Path) -> PathBuf {
     let mut normal = PathBuf::new();
     for part in path.components() {
@@ -157,7 +157,7 @@ fn normal(path: &Path) -> PathBuf {
     normal
 }
 
-/// Replaces each `${provider:key}` and `${provider:path:key}` by what `look_up` gives, if anything.
+/// Replaces each `${provider:key}` and `${provider:path:key}` for which `look_up` returns a value.
 fn replace<E>(
     text: &str,
     mut look_up: impl FnMut(&str, &str, &str) -> Result<Option<String>, E>,

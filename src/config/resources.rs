@@ -1,5 +1,5 @@
-//! What values of group and client metrics configurations have to fit besides their own type: the
-//! broker's bounds, and the notation of client filters. Source: KIP-848, KIP-932, KIP-1071, KIP-714.
+//! Validation of dynamic settings beyond their types, such as the broker's bounds on group settings
+//! and the syntax of client metrics selectors. Sources: KIP-848, KIP-932, KIP-1071, KIP-714.
 
 use millrace_replication::{Image, ResourceType};
 
@@ -8,7 +8,7 @@ use super::sasl::check_jaas;
 use super::tables::topic_key;
 use super::view::{Source, View};
 
-/// Group configurations of times and counts, and the broker configurations that bound them.
+/// Each bounded group setting, with the broker settings that hold its minimum and maximum.
 const GROUP_BOUNDS: &[(&str, Option<&str>, Option<&str>)] = &[
     (
         "consumer.assignment.interval.ms",
@@ -69,8 +69,8 @@ const GROUP_BOUNDS: &[(&str, Option<&str>, Option<&str>)] = &[
     ),
 ];
 
-/// Checks a group configuration against the broker's bounds. The error says what would be right.
-/// A value that is no number, and a name that is not bounded, pass: others check those.
+/// Checks a group setting against the broker's bounds. The error describes the valid values.
+/// Non-numeric values and unbounded settings pass, because they are validated elsewhere.
 pub fn check_group_value(view: &View<'_>, name: &str, value: &str) -> Result<(), String> {
     if name == "share.auto.offset.reset" {
         return check_offset_reset(value.trim());
@@ -101,7 +101,7 @@ pub fn check_group_value(view: &View<'_>, name: &str, value: &str) -> Result<(),
     Ok(())
 }
 
-/// Numbers of threads, which may at most double and at most halve at a time while the broker runs.
+/// The thread counts, which one dynamic change may at most double or halve.
 const THREADS: [&str; 6] = [
     "background.threads",
     "log.cleaner.threads",
@@ -110,11 +110,11 @@ const THREADS: [&str; 6] = [
     "num.recovery.threads.per.data.dir",
     "num.replica.fetchers",
 ];
-/// The least memory for each cleaner thread's map of keys, bytes.
+/// The minimum size of the key map of each cleaner thread.
 const DEDUPE_BYTES_MIN: i64 = 1 << 20;
 
-/// What Apache Kafka left in the metadata and this broker cannot keep, a line each: access control
-/// entries without an authorizer, and configurations that promise something.
+/// Returns a warning for each item that Apache Kafka stored in the metadata and this broker cannot
+/// honor: ACLs without an authorizer, and settings of unsupported features.
 pub fn stored_promises(image: &Image, has_authorizer: bool) -> Vec<String> {
     let mut lines = Vec::new();
     let entries = image.acls().count();
@@ -165,22 +165,23 @@ pub fn overridden_settings(view: &View<'_>) -> Vec<String> {
     overridden.collect()
 }
 
-/// Checks a broker configuration that is set while the broker runs, as Kafka does beyond its own type.
-/// The error says what would be right. A value that is no number passes: others check that.
+/// Applies Kafka's additional checks to a dynamic broker setting. The error describes the valid
+/// values. Non-numeric values pass, because their type is validated elsewhere.
 pub fn check_broker_value(view: &View<'_>, name: &str, value: &str) -> Result<(), String> {
     if let Some(key) = any_key(name) {
         if let Some(promise) = key.promise(value) {
             return Err(format!("{name} would {promise}, which Millrace does not support"));
         }
-        // Whose tokens are believed is the operator's own matter: a request could have any file read, and any
-        // server asked that this machine reaches. Without a prefix the controller refuses it.
+        // Token settings must not change at run time: a request could otherwise make the broker
+        // read any file or contact any reachable server. The controller rejects the unprefixed
+        // names.
         if key.name != name && key.name.starts_with("sasl.oauthbearer.") {
             return Err(format!("Cannot update these configs dynamically: [{name}]"));
         }
         if key.name == "sasl.jaas.config" && !value.trim().is_empty() {
             check_jaas(value).map_err(|why| format!("{name}: {why}"))?;
         }
-        // The controller knows no listener's own settings.
+        // The controller does not validate listener-prefixed settings.
         if key.name != name {
             key.check(value).map_err(|right| format!("{name} must be {right}"))?;
         }
@@ -197,7 +198,7 @@ pub fn check_broker_value(view: &View<'_>, name: &str, value: &str) -> Result<()
         "log.cleaner.dedupe.buffer.size" => {
             DEDUPE_BYTES_MIN.saturating_mul(view.number("log.cleaner.threads"))
         }
-        // What is below is unlimited.
+        // Negative values mean unlimited.
         "log.retention.ms" if number == 0 => 1,
         "log.roll.ms" => 1,
         "log.roll.jitter.ms" => 0,
@@ -218,7 +219,7 @@ fn check_offset_reset(value: &str) -> Result<(), String> {
     Err(format!("share.auto.offset.reset is '{value}', must be {right}"))
 }
 
-/// What a client metrics subscription can look at.
+/// The client attributes that a client metrics subscription can match.
 const CLIENT_FIELDS: [&str; 6] = [
     "client_id",
     "client_instance_id",
@@ -228,7 +229,8 @@ const CLIENT_FIELDS: [&str; 6] = [
     "client_source_port",
 ];
 
-/// Checks a client metrics subscription's `match`: FIELD=PATTERN between commas.
+/// Validates the `match` setting of a client metrics subscription: comma-separated FIELD=PATTERN
+/// entries.
 pub fn check_client_match(value: &str) -> Result<(), String> {
     for part in value.split(',').map(str::trim).filter(|part| !part.is_empty()) {
         let pair = part.split_once('=').map(|(field, pattern)| (field.trim(), pattern.trim()));
@@ -245,8 +247,9 @@ pub fn check_client_match(value: &str) -> Result<(), String> {
     Ok(())
 }
 
-/// Finds the mistakes that people make in regular expressions: brackets without their other half,
-/// a repetition of nothing, a backslash at the end. Nothing is matched here, so it is not compiled.
+/// Detects common mistakes in a regular expression: unbalanced brackets, a repetition without an
+/// operand, and a trailing backslash. The pattern is never used for matching, so it is not
+/// compiled.
 fn is_pattern(pattern: &str) -> bool {
     let mut groups = 0_u32;
     let mut in_class = false;

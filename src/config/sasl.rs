@@ -1,9 +1,10 @@
-//! The `sasl.*` settings of one listener: who may log in there, and how.
+//! The `sasl.*` settings of one listener: its mechanisms and users.
 //!
-//! Names and rules are Kafka's. The users of PLAIN are the options `user_NAME` of its login module, in
-//! `listener.name.LISTENER.plain.sasl.jaas.config`; those of SCRAM are in the cluster's metadata. One
-//! text for all, `sasl.jaas.config`, counts here, too, and may hold several modules, as a JAAS file does.
-//! The JAAS file of `KAFKA_OPTS` ranks between the two, because Kafka ignores the text for all.
+//! Names and rules are Kafka's. PLAIN users are the `user_NAME` options of the login module in
+//! `listener.name.LISTENER.plain.sasl.jaas.config`; SCRAM users are in the cluster metadata. The
+//! unprefixed `sasl.jaas.config` also applies and, like a JAAS file, may hold several modules. The
+//! JAAS file in `KAFKA_OPTS` ranks between the two settings, because Kafka ignores the unprefixed
+//! one.
 
 use std::collections::BTreeMap;
 
@@ -17,30 +18,31 @@ use super::view::View;
 const PLAIN_MODULE: &str = "org.apache.kafka.common.security.plain.PlainLoginModule";
 const SCRAM_MODULE: &str = "org.apache.kafka.common.security.scram.ScramLoginModule";
 const BEARER_MODULE: &str = "org.apache.kafka.common.security.oauthbearer.OAuthBearerLoginModule";
-/// The classes that may stand in a JAAS string.
+/// The login modules that a JAAS configuration may name.
 const MODULES: [&str; 3] = [PLAIN_MODULE, SCRAM_MODULE, BEARER_MODULE];
-/// An option of the plain module that makes a user begins with this.
+/// The prefix of the PLAIN module's options that define users.
 const USER: &str = "user_";
 
-/// How clients of a listener log in.
+/// The SASL settings of a listener.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SaslConfig {
-    /// `sasl.enabled.mechanisms`, in its order; at least one.
+    /// `sasl.enabled.mechanisms`, in the configured order. There is at least one.
     pub mechanisms: Vec<Mechanism>,
-    /// Users of PLAIN and their passwords.
+    /// The PLAIN users and their passwords.
     pub users: BTreeMap<String, Secret>,
-    /// Whose tokens are taken, where OAUTHBEARER is among the mechanisms.
+    /// The token settings, if OAUTHBEARER is enabled.
     pub bearer: Option<BearerConfig>,
-    /// `sasl.server.max.receive.size`: bytes of a frame before the login.
+    /// `sasl.server.max.receive.size`: the maximum size of a frame before authentication.
     pub frame_bytes_max: usize,
-    /// `connections.max.reauth.ms`, by mechanism: how long a login holds; not there for always.
+    /// `connections.max.reauth.ms` for each mechanism. Sessions of a mechanism without an entry
+    /// never expire.
     pub lifetimes_ms: BTreeMap<Mechanism, u64>,
     /// `connection.failed.authentication.delay.ms`.
     pub failure_delay_ms: u64,
 }
 
 impl SaslConfig {
-    /// Reads and checks the settings that hold at a listener.
+    /// Reads and validates the settings of a listener.
     pub fn resolve(view: &View<'_>, listener: &str) -> Result<Self, ConfigError> {
         let mechanisms = mechanisms(view, listener)?;
         let mut users = BTreeMap::new();
@@ -80,7 +82,7 @@ impl SaslConfig {
     }
 }
 
-/// The value of one mechanism at one listener, of the listener, or of all.
+/// Returns the most specific value of a setting: that of the mechanism, the listener or the broker.
 pub(super) fn at_mechanism(
     view: &View<'_>,
     listener: &str,
@@ -146,8 +148,8 @@ pub(super) fn entries(
     Ok(entries)
 }
 
-/// Reads a JAAS string. The error says what is wrong with it, and shows nothing of it but a class that
-/// cannot be loaded: any other class may do what nobody expects (CVE-2023-25194).
+/// Parses a JAAS configuration. The error quotes nothing from it except the name of an unsupported
+/// class. Unknown classes are rejected because they can have unexpected effects (CVE-2023-25194).
 pub(super) fn check_jaas(text: &str) -> Result<Vec<Entry>, String> {
     check_modules(jaas::parse(text).map_err(|error| error.to_string())?)
 }
@@ -224,8 +226,9 @@ mod tests {
         assert_eq!(lifetimes, [(Mechanism::from_name("SCRAM-SHA-512").unwrap(), 3000)]);
     }
 
-    /// CVE-2023-25194, CVE-2025-27818, CVE-2025-27819: login modules of Java's own were loaded by name, and
-    /// fetched and ran what a server far away told them to. One that is known does not vouch for its neighbours.
+    /// Covers CVE-2023-25194, CVE-2025-27818 and CVE-2025-27819, in which Java login modules were
+    /// loaded by name and ran code from a remote server. A known module must not make the others in
+    /// the same string acceptable.
     #[test]
     fn no_login_module_is_taken_but_those_that_are_known() {
         let plain = ("sasl.enabled.mechanisms", "PLAIN");

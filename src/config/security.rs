@@ -1,8 +1,8 @@
-//! What protects one listener: its protocol, and the settings that the protocol needs.
+//! The security settings of one listener: its protocol and the settings that the protocol needs.
 //!
-//! `listener.name.LISTENER.NAME` holds for one listener, `NAME` for all others
-//! ([`View::at_listener`]). Whatever would protect and is not served stops the start here: a
-//! listener is never less safe than its settings say.
+//! `listener.name.LISTENER.NAME` applies to one listener and `NAME` to all others
+//! ([`View::at_listener`]). An unsupported security setting prevents startup, so a listener is
+//! never less secure than its configuration says.
 
 use std::sync::Arc;
 
@@ -13,23 +13,23 @@ use super::sasl::SaslConfig;
 use super::tls::TlsConfig;
 use super::view::View;
 
-/// How a listener's connections are protected.
+/// The security protocol of a listener with its TLS and SASL settings.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ListenerSecurity {
-    /// What is spoken there.
+    /// The security protocol.
     pub protocol: SecurityProtocol,
-    /// How clients log in, if they have to.
+    /// The SASL settings, if the protocol uses SASL.
     pub sasl: Option<Arc<SaslConfig>>,
-    /// Its TLS, where the protocol has it.
+    /// The TLS settings, if the protocol uses TLS.
     pub tls: Option<TlsConfig>,
 }
 
 impl ListenerSecurity {
-    /// A listener that lets everybody in, and hides nothing.
+    /// A listener without authentication or encryption.
     pub const PLAINTEXT: Self =
         Self { protocol: SecurityProtocol::Plaintext, tls: None, sasl: None };
 
-    /// Reads and checks what the protocol of a listener needs.
+    /// Reads and validates the settings that a listener's protocol needs.
     pub fn resolve(
         view: &View<'_>,
         listener: &str,

@@ -1,7 +1,8 @@
-//! The tables of configuration names, as data, and the relations between names.
+//! The tables that define all settings, and the synonyms between them.
 //!
-//! `broker.rs` and `topic.rs` under this module hold the entries; a test keeps them sorted and
-//! their defaults within their own rules, another one keeps `docs/CONFIG.md` equal to them.
+//! The entries are in the submodules `broker` and `topic`. Tests check that they are sorted, that
+//! their defaults are valid, that their status matches the code, and that `docs/CONFIG.md` is up to
+//! date.
 
 mod broker;
 mod topic;
@@ -11,7 +12,8 @@ use millrace_replication::config_key::{ConfigKey, ConfigTables, Status, find_key
 pub use broker::{AUTHORIZER, BROKER};
 pub use topic::{CLIENT_METRICS, GROUP, TOPIC};
 
-/// Writes a table down: `"name" Kind default, rule, update mode, status, "documentation";`.
+/// Defines a table. Each entry is `"name" Kind default, rule, update mode, status,
+/// "documentation";`.
 macro_rules! keys {
     ($($name:literal $kind:ident $default:expr, $rule:expr, $update:ident, $status:expr, $doc:literal;)*) => {
         &[$(ConfigKey {
@@ -27,25 +29,25 @@ macro_rules! keys {
 }
 use keys;
 
-/// What the controller checks changes by.
+/// The tables against which the controller validates changes.
 pub const TABLES: ConfigTables =
     ConfigTables { topic: TOPIC, broker: BROKER, group: GROUP, client_metrics: CLIENT_METRICS };
 
-/// How a broker configuration's value becomes that of the configuration it stands in for.
+/// The conversion from a synonym's value to the unit of the setting that it replaces.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Unit {
-    /// As it is.
+    /// The value is unchanged.
     Same,
-    /// Milliseconds, of which all below zero are "unlimited".
+    /// The value is in milliseconds, and any negative value means unlimited.
     Milliseconds,
-    /// Minutes to milliseconds.
+    /// The value is converted from minutes to milliseconds.
     Minutes,
-    /// Hours to milliseconds.
+    /// The value is converted from hours to milliseconds.
     Hours,
 }
 
 impl Unit {
-    /// The value in the unit of the name that is stood in for. Overflow stops at the end of i64.
+    /// Converts a value. The result saturates at `i64::MAX`.
     pub fn convert(self, value: &str) -> String {
         let factor: i64 = match self {
             Self::Same => return value.to_owned(),
@@ -62,7 +64,7 @@ impl Unit {
     }
 }
 
-/// Broker configurations that say the same thing in other units, the strongest first.
+/// Broker settings with their synonyms in other units, in order of precedence.
 const BROKER_SYNONYMS: [(&str, &[(&str, Unit)]); 4] = [
     (
         "log.flush.interval.ms",
@@ -83,21 +85,21 @@ const BROKER_SYNONYMS: [(&str, &[(&str, Unit)]); 4] = [
     ("log.roll.ms", &[("log.roll.ms", Unit::Same), ("log.roll.hours", Unit::Hours)]),
 ];
 
-/// Synonyms that Kafka takes values from and does not list as such in DescribeConfigs.
+/// Synonyms from which Kafka takes values but which it does not list in DescribeConfigs.
 const UNLISTED_SYNONYMS: [&str; 2] = ["log.flush.scheduler.interval.ms", "log.roll.jitter.hours"];
 
-/// True when a value found under `synonym` is listed for a configuration other than itself.
+/// Whether DescribeConfigs lists `synonym` among the synonyms of another setting.
 pub fn is_listed_synonym(synonym: &str) -> bool {
     !UNLISTED_SYNONYMS.contains(&synonym)
 }
 
-/// True for a configuration that is described also where nobody has set it.
+/// Whether DescribeConfigs returns a setting even if it is not set.
 pub fn is_always_described(key: &ConfigKey) -> bool {
     !matches!(key.status, Status::Internal | Status::InternalUsed)
 }
 
-/// The broker configuration that a topic configuration defaults to. Names that are not here have
-/// no broker configuration.
+/// Maps each topic setting to the broker setting that supplies its default. Topic settings that are
+/// not listed have none.
 const TOPIC_SYNONYMS: [(&str, &str); 33] = [
     ("cleanup.policy", "log.cleanup.policy"),
     ("compression.gzip.level", "compression.gzip.level"),
@@ -134,8 +136,8 @@ const TOPIC_SYNONYMS: [(&str, &str); 33] = [
     ("unclean.leader.election.enable", "unclean.leader.election.enable"),
 ];
 
-/// The names that a broker configuration's value is looked up under, in order; itself alone for
-/// most.
+/// Returns the names under which a broker setting is looked up, in order. Most settings have only
+/// their own name.
 pub fn broker_synonyms(name: &str) -> Vec<(&str, Unit)> {
     BROKER_SYNONYMS
         .iter()
@@ -143,7 +145,8 @@ pub fn broker_synonyms(name: &str) -> Vec<(&str, Unit)> {
         .map_or_else(
             || vec![(name, Unit::Same)],
             |(_, synonyms)| {
-                // A name lower in the list is looked up from itself on down, and keeps its own unit.
+                // A synonym of lower precedence is looked up only under its own name and keeps its
+                // unit.
                 let from = synonyms.iter().position(|(synonym, _)| *synonym == name).unwrap_or(0);
                 match from {
                     0 => synonyms.to_vec(),
@@ -153,12 +156,12 @@ pub fn broker_synonyms(name: &str) -> Vec<(&str, Unit)> {
         )
 }
 
-/// The broker configuration that a topic configuration defaults to, if it has one.
+/// Returns the broker setting that supplies the default of a topic setting, if there is one.
 pub fn topic_synonym(name: &str) -> Option<&'static str> {
     TOPIC_SYNONYMS.iter().find(|(topic, _)| *topic == name).map(|(_, broker)| *broker)
 }
 
-/// The broker configuration that a group configuration defaults to, if it has one.
+/// Returns the broker setting that supplies the default of a group setting, if there is one.
 pub fn group_synonym(name: &str) -> Option<&'static str> {
     if name == "streams.assignor.name" {
         return Some("group.streams.assignors");
@@ -169,12 +172,12 @@ pub fn group_synonym(name: &str) -> Option<&'static str> {
         .find(|broker| broker.strip_prefix("group.").is_some_and(|rest| rest == name))
 }
 
-/// The entry of a broker configuration.
+/// Returns the definition of a broker setting.
 pub fn broker_key(name: &str) -> Option<&'static ConfigKey> {
     find_key(BROKER, name)
 }
 
-/// The entry of a topic configuration.
+/// Returns the definition of a topic setting.
 pub fn topic_key(name: &str) -> Option<&'static ConfigKey> {
     find_key(TOPIC, name)
 }
@@ -191,7 +194,8 @@ mod tests {
             }
             for key in table {
                 if let Some(default) = key.default {
-                    // Kafka's own default of the two quorum lists and of -1 limits passes too.
+                    // This includes Kafka's empty defaults of the two quorum lists and its limits
+                    // of -1.
                     assert_eq!(key.check(default), Ok(()), "{} = {default}", key.name);
                 }
                 assert!(key.doc.ends_with('.'), "{}", key.name);

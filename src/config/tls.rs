@@ -1,7 +1,8 @@
-//! The `ssl.*` settings of one listener: its key and certificates, who is trusted, what is spoken.
+//! The `ssl.*` settings of one listener: its key and certificates, its truststore, and its protocol
+//! versions.
 //!
-//! The names and rules are Kafka's. Not here: the files that the settings name; whoever has read them makes a
-//! listener's [`Acceptor`] of them with [`TlsConfig::ends`].
+//! Names and rules are Kafka's. This module reads no files. The caller reads them and passes their
+//! contents to [`TlsConfig::ends`], which builds the listener's [`Acceptor`].
 
 use std::path::{Path, PathBuf};
 
@@ -16,17 +17,17 @@ use millrace_tls::{
 use super::layers::ConfigError;
 use super::view::View;
 
-/// Where keys or certificates are.
+/// The location of keys or certificates.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Store {
-    /// In a file.
+    /// A file.
     File(PathBuf),
-    /// In the settings themselves, as PEM.
+    /// PEM text in the setting itself.
     Text(Secret),
 }
 
 impl Store {
-    /// The file, if it is one.
+    /// Returns the path if the store is a file.
     pub fn path(&self) -> Option<&Path> {
         match self {
             Self::File(path) => Some(path),
@@ -35,14 +36,14 @@ impl Store {
     }
 }
 
-/// What a listener's TLS is made of.
+/// The TLS settings of a listener.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TlsConfig {
-    /// Key and certificates.
+    /// The private key and its certificate chain.
     pub keystore: Store,
     keystore_password: Option<Secret>,
     key_password: Option<Secret>,
-    /// Who signs the certificates of clients.
+    /// The CAs that are trusted to sign peer certificates.
     pub truststore: Option<Store>,
     truststore_password: Option<Secret>,
     client_auth: ClientAuth,
@@ -52,18 +53,18 @@ pub struct TlsConfig {
     rules: String,
 }
 
-/// Both ends of a listener's connections.
+/// The server side and the client side of a listener's TLS.
 #[derive(Debug)]
 pub struct Ends {
-    /// For those who connect to it.
+    /// Accepts incoming connections.
     pub acceptor: Acceptor,
-    /// For where this broker connects to.
+    /// Opens connections to other nodes.
     pub connector: Connector,
-    /// The certificate that either shows.
+    /// The certificate that both sides present.
     pub shown: Certificate,
 }
 
-/// The settings as one listener has them.
+/// Looks up the TLS settings of one listener.
 struct At<'a> {
     view: &'a View<'a>,
     listener: &'a str,
@@ -75,7 +76,8 @@ impl At<'_> {
         Some(value.trim().to_owned()).filter(|value| !value.is_empty())
     }
 
-    /// A password may begin or end with blanks, and PEM text is cut into lines.
+    /// Returns a value without trimming it, because a password may begin or end with spaces and PEM
+    /// text has line breaks.
     fn secret(&self, name: &'static str) -> Option<Secret> {
         let value = self.view.at_listener(self.listener, name)?;
         Some(value).filter(|value| !value.is_empty()).map(Secret::new)
@@ -144,7 +146,8 @@ impl At<'_> {
         }
     }
 
-    /// With SASL a client has a name already: it is asked for a certificate only where that was meant.
+    /// SASL already identifies the client, so a SASL listener requests a certificate only if that
+    /// is set for the listener itself.
     fn client_auth(&self, protocol: SecurityProtocol) -> ClientAuth {
         const NAME: &str = "ssl.client.auth";
         let name = if protocol.has_sasl() {
@@ -157,7 +160,7 @@ impl At<'_> {
 }
 
 impl TlsConfig {
-    /// Reads and checks the settings that hold at a listener.
+    /// Reads and validates the settings of a listener.
     pub fn resolve(
         view: &View<'_>,
         listener: &str,
@@ -206,16 +209,17 @@ impl TlsConfig {
         self.protocols.iter().map(String::as_str).filter(|it| Settings::is_obsolete(it)).collect()
     }
 
-    /// How clients get their names from their certificates.
+    /// Returns the rules that map certificates to principals.
     pub fn rules(&self) -> Rules {
-        // They were read before; one that nobody can have gives no name to anybody.
+        // The rules were validated earlier. If parsing failed anyway, the fallback admits no
+        // client.
         Rules::parse(&self.rules).unwrap_or_else(|_| Rules::nobody())
     }
 
-    /// What begins connections at the listener, and to others' listeners of its name.
+    /// Builds the acceptor of the listener and the connector to the same listener on other nodes.
     ///
-    /// - `keystore`, `truststore`: what the files hold, if they are files.
-    /// - The error names the setting and what is wrong with it.
+    /// `keystore` and `truststore` are the contents of the stores that are files. The error names
+    /// the setting and the problem.
     pub fn ends(
         &self,
         keystore: Option<&[u8]>,
@@ -256,7 +260,7 @@ fn bytes_of<'a>(store: &'a Store, file: Option<&'a [u8]>) -> &'a [u8] {
     }
 }
 
-/// The setting that a store comes from, and what is wrong with it.
+/// Formats a keystore error with the setting that the store comes from.
 fn reported(settings: &str, store: &Store, error: &KeystoreError) -> String {
     match store {
         Store::File(path) => format!("{settings}.location = {}: {error}", path.display()),

@@ -1,4 +1,4 @@
-//! A topic's configuration, typed: its overrides over the broker's layers.
+//! The typed configuration of a topic: its overrides, resolved over the broker's layers.
 
 use millrace_replication::config_key::{parse_bool, split_list};
 use millrace_replication::image::Overrides;
@@ -6,45 +6,46 @@ use millrace_replication::image::Overrides;
 use super::tables::topic_key;
 use super::view::{Source, View, clamp, number, scaled};
 
-/// What happens to old data. Neither means that nothing does.
+/// The cleanup policy. If neither flag is set, all data is kept.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct CleanupPolicy {
     /// Segments past retention are deleted.
     pub delete: bool,
-    /// Older records of a key are dropped.
+    /// Records are removed once a newer record has the same key.
     pub compact: bool,
 }
 
-/// Whose time records carry.
+/// The source of record timestamps.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TimestampType {
-    /// The producer's.
+    /// The producer sets the timestamp.
     CreateTime,
-    /// The broker's, at the append.
+    /// The broker sets the timestamp when it appends the record.
     LogAppendTime,
 }
 
-/// What an acknowledgement stands on.
+/// What must complete before a write is acknowledged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Durability {
     /// The write reached the page cache.
     PageCache,
-    /// A sync shared with others completed.
+    /// An fsync that is shared with other writes has completed.
     GroupCommit,
-    /// A sync of each batch completed.
+    /// An fsync for this batch alone has completed.
     EveryBatch,
 }
 
-/// How far a batch is opened before it is stored.
+/// How thoroughly a batch is validated before it is stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Validation {
-    /// Header, CRC and counts.
+    /// Only the header, the CRC and the counts are checked.
     Header,
-    /// Every record, as Kafka does.
+    /// Every record is parsed, as in Kafka.
     Full,
 }
 
-/// A topic's configuration in effect. Times in ms, sizes in bytes, -1 where Kafka has unlimited.
+/// The effective configuration of a topic. Times are in milliseconds and sizes in bytes. As in
+/// Kafka, -1 means unlimited.
 #[derive(Clone, Debug, PartialEq)]
 pub struct TopicConfig {
     /// `cleanup.policy`.
@@ -73,9 +74,9 @@ pub struct TopicConfig {
     pub timestamp_before_max_ms: i64,
     /// `message.timestamp.after.max.ms`.
     pub timestamp_after_max_ms: i64,
-    /// `flush.messages`; `i64::MAX` is never.
+    /// `flush.messages`; `i64::MAX` means never.
     pub flush_messages: i64,
-    /// `flush.ms`; `i64::MAX` is never.
+    /// `flush.ms`; `i64::MAX` means never.
     pub flush_ms: i64,
     /// `file.delete.delay.ms`.
     pub file_delete_delay_ms: i64,
@@ -97,17 +98,17 @@ pub struct TopicConfig {
     pub max_compaction_lag_ms: i64,
     /// `unclean.leader.election.enable`.
     pub unclean_leader_election: bool,
-    /// `millrace.durability`, or what `flush.messages` says where that is not set.
+    /// `millrace.durability`, or the contract that `flush.messages` implies if that is not set.
     pub durability: Durability,
     /// `millrace.validation`.
     pub validation: Validation,
 }
 
 impl TopicConfig {
-    /// Resolves a topic's configuration; `overrides` are the topic's own.
+    /// Resolves a topic's configuration. `overrides` are the topic's own settings.
     ///
-    /// A stored value that breaks its rule (a log of another version may hold one) is passed over
-    /// for the next layer's.
+    /// An invalid stored value, which another version may have written, is skipped in favor of the
+    /// next layer.
     pub fn resolve(view: &View<'_>, overrides: Option<&Overrides>) -> Self {
         let topic = Topic { view, overrides };
         Self {
@@ -185,9 +186,9 @@ impl Topic<'_> {
         }
     }
 
-    /// A contract that is set wins. Otherwise syncing after every message is `group-commit`;
-    /// larger counts and times leave the acknowledgement at the page cache and only bound how long
-    /// data stays unsynced, as in Kafka.
+    /// An explicit durability contract takes precedence. Otherwise, flushing after every message
+    /// means `group-commit`. As in Kafka, larger counts and times acknowledge from the page cache
+    /// and only bound how long data stays unsynced.
     fn durability(&self) -> Durability {
         let found = self.view.all_of_topic(self.overrides, "millrace.durability");
         let first = found.first();

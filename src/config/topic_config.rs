@@ -1,4 +1,5 @@
-//! From a topic's configuration to what its logs and its batches are held to.
+//! Converts a topic's configuration into the settings of its logs and the validation rules of its
+//! batches.
 
 use millrace_engine::{
     Codec, CompressionPolicy, Durability, Keys, LogConfig, Strictness, TimestampType,
@@ -9,12 +10,12 @@ use millrace_replication::{BrokerId, Image};
 use crate::config::{self, TopicConfig, View};
 use crate::setup::Setup;
 
-/// A topic's configuration, as the log and the validation take it.
+/// A topic's configuration in the form that the storage engine uses.
 #[derive(Debug)]
 pub(crate) struct Resolved {
-    /// For its logs.
+    /// The settings of the topic's logs.
     pub log: LogConfig,
-    /// For its batches.
+    /// The validation rules of the topic's batches.
     pub rules: ValidationRules,
     /// `min.insync.replicas`.
     pub min_isr: usize,
@@ -22,7 +23,7 @@ pub(crate) struct Resolved {
     pub allows_unclean_election: bool,
 }
 
-/// The layers of configuration that the image and the start's settings make.
+/// Returns the view over the static settings and the dynamic settings in the image.
 pub(crate) fn view<'a>(setup: &'a Setup, image: &'a Image) -> View<'a> {
     View {
         statics: &setup.statics,
@@ -43,7 +44,7 @@ pub(crate) fn resolve(setup: &Setup, image: &Image, topic: &str) -> Resolved {
     }
 }
 
-/// Whether a topic's own configuration has a say in its contract.
+/// Whether the topic's own overrides determine its durability contract.
 pub(crate) fn sets_contract(image: &Image, topic: &str) -> bool {
     const DECIDING: [&str; 3] = ["millrace.durability", "flush.messages", "flush.ms"];
     image.topic_config(topic).is_some_and(|own| DECIDING.iter().any(|name| own.contains_key(*name)))
@@ -121,12 +122,12 @@ fn compression(config: &TopicConfig) -> CompressionPolicy {
     CompressionPolicy::Topic { codec, level }
 }
 
-/// A bound that counts from zero; Kafka's negative values mean none.
+/// Converts a limit. Kafka's negative values mean that there is no limit.
 fn limit(value: i64) -> Option<u64> {
     u64::try_from(value).ok()
 }
 
-/// A time or count that is never negative.
+/// Converts a time or count that cannot be negative.
 fn unsigned(value: i64) -> u64 {
     u64::try_from(value).unwrap_or(0)
 }

@@ -1,4 +1,4 @@
-//! One configuration over all layers: which value is in effect, and where it comes from.
+//! Resolves a setting over all layers, giving its effective value and the source of that value.
 
 use millrace_replication::config_key::{ConfigKey, parse_bool, split_list};
 use millrace_replication::image::Overrides;
@@ -6,7 +6,7 @@ use millrace_replication::image::Overrides;
 use super::layers::{Statics, any_key};
 use super::tables::{broker_key, broker_synonyms, topic_key, topic_synonym};
 
-/// Where a value comes from. The discriminants are those of DescribeConfigs.
+/// The source of a value. The discriminants are the codes of DescribeConfigs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(i8)]
 pub enum Source {
@@ -14,11 +14,11 @@ pub enum Source {
     Topic = 1,
     /// The dynamic configuration of this broker.
     DynamicBroker = 2,
-    /// The dynamic configuration of all brokers.
+    /// The cluster-wide dynamic configuration.
     DynamicDefaultBroker = 3,
-    /// File, environment or flag of this start.
+    /// The file, the environment or a flag.
     StaticBroker = 4,
-    /// Built in.
+    /// The built-in default.
     Default = 5,
     /// The log level of a logger.
     BrokerLogger = 6,
@@ -29,46 +29,46 @@ pub enum Source {
 }
 
 impl Source {
-    /// The wire's number.
+    /// Returns the code in the protocol.
     pub const fn id(self) -> i8 {
         self as i8
     }
 }
 
-/// A value somewhere in the layers, under the name it has there.
+/// A value in one of the layers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Found<'a> {
     /// The name it was found under.
     pub name: &'a str,
     /// The value as written there.
     pub written: &'a str,
-    /// The value in the unit of the name that was asked for, as Kafka tells it.
+    /// The value in the unit of the requested name, formatted as Kafka reports it.
     pub value: String,
-    /// The layer.
+    /// The layer that holds the value.
     pub source: Source,
 }
 
 /// The layers that a broker configuration is resolved over.
 #[derive(Clone, Copy, Debug)]
 pub struct View<'a> {
-    /// File, environment and flags.
+    /// The settings from the file, the environment and the flags.
     pub statics: &'a Statics,
     /// This broker's dynamic configuration.
     pub broker: Option<&'a Overrides>,
-    /// All brokers' dynamic configuration.
+    /// The cluster-wide dynamic configuration.
     pub cluster: Option<&'a Overrides>,
 }
 
 impl<'a> View<'a> {
-    /// The view of a broker that has no dynamic configuration (yet).
+    /// Returns a view without dynamic configuration.
     pub const fn of(statics: &'a Statics) -> Self {
         Self { statics, broker: None, cluster: None }
     }
 
-    /// Every value of a broker configuration, the one in effect first.
+    /// Returns every value of a broker setting, starting with the effective one.
     ///
-    /// A stronger layer wins whatever unit it is written in; within one layer the finer unit does.
-    /// A stored value that its rule does not allow is passed over.
+    /// A higher layer takes precedence whatever its unit. Within a layer, the finer unit does. An
+    /// invalid stored value is skipped.
     pub fn all(&self, name: &'a str) -> Vec<Found<'a>> {
         let synonyms = broker_synonyms(name);
         let mut found = Vec::new();
@@ -101,19 +101,20 @@ impl<'a> View<'a> {
         any_key(name).is_none_or(|key| key.check(value).is_ok()).then_some(value)
     }
 
-    /// The value in effect that one listener has for itself, `listener.name.LISTENER.NAME`.
+    /// Returns the effective value of `listener.name.LISTENER.NAME`.
     pub fn of_listener(&self, listener: &str, name: &str) -> Option<String> {
         let name = format!("listener.name.{}.{name}", listener.to_ascii_lowercase());
         let view: View<'_> = *self;
         view.text(&name)
     }
 
-    /// The value in effect at one listener: its own, or the one that holds for all.
+    /// Returns a listener's own value, or else the value of the unprefixed setting.
     pub fn at_listener(&self, listener: &str, name: &'a str) -> Option<String> {
         self.of_listener(listener, name).or_else(|| self.text(name))
     }
 
-    /// Every value of a topic configuration, the one in effect first; `overrides` are the topic's.
+    /// Returns every value of a topic setting, starting with the effective one. `overrides` are the
+    /// topic's own settings.
     pub fn all_of_topic(&self, overrides: Option<&'a Overrides>, name: &'a str) -> Vec<Found<'a>> {
         let key = topic_key(name);
         let own = overrides
@@ -139,45 +140,45 @@ impl<'a> View<'a> {
         found
     }
 
-    /// The value in effect of a broker configuration; none where Kafka has null.
+    /// Returns the effective value of a broker setting, or `None` where Kafka has null.
     pub fn text(&self, name: &'a str) -> Option<String> {
         self.all(name).into_iter().next().map(|found| found.value)
     }
 
-    /// As [`View::text`], none also where the value is empty.
+    /// Like [`View::text`], but also returns `None` for an empty value.
     pub fn text_not_empty(&self, name: &'a str) -> Option<String> {
         self.text(name).map(|text| text.trim().to_owned()).filter(|text| !text.is_empty())
     }
 
-    /// The value in effect as a number; the name must be that of a number with a default.
+    /// Returns the effective value as a number. The setting must be numeric and have a default.
     pub fn number(&self, name: &'a str) -> i64 {
         number(self.text(name), broker_key(name), name)
     }
 
-    /// The value in effect as a number, none where Kafka has null.
+    /// Returns the effective value as a number, or `None` where Kafka has null.
     pub fn number_or_null(&self, name: &'a str) -> Option<i64> {
         self.text(name)?.trim().parse().ok()
     }
 
-    /// As [`View::number`], narrowed to 32 bits.
+    /// Like [`View::number`], but clamped to 32 bits.
     pub fn int(&self, name: &'a str) -> i32 {
         clamp(self.number(name))
     }
 
-    /// The value in effect of a fraction, times `by`, rounded down; the name must be that of a
-    /// number with a default.
+    /// Returns the effective value of a fraction multiplied by `by` and rounded down. The setting
+    /// must be numeric and have a default.
     pub fn scaled(&self, name: &'a str, by: u32) -> u64 {
         scaled(&self.text(name).unwrap_or_default(), by)
     }
 
-    /// The value in effect as a boolean; the name must be that of a boolean with a default.
+    /// Returns the effective value as a boolean. The setting must be boolean and have a default.
     pub fn flag(&self, name: &'a str) -> bool {
         let value = self.text(name).and_then(|text| parse_bool(&text));
         assert!(value.is_some(), "{name} is not a boolean with a default");
         value.unwrap_or_default()
     }
 
-    /// The value in effect as a list, repeats left out; empty where Kafka has null.
+    /// Returns the effective value as a list without duplicates. It is empty where Kafka has null.
     pub fn list(&self, name: &'a str) -> Vec<String> {
         let text = self.text(name).unwrap_or_default();
         let mut list: Vec<String> = Vec::new();
@@ -189,16 +190,17 @@ impl<'a> View<'a> {
         list
     }
 
-    /// A list of pairs. Kafka reads these by another way than lists: commas at the end say nothing.
+    /// Returns a list of pairs. Kafka parses these differently from other lists and ignores
+    /// trailing commas.
     pub fn pairs(&self, name: &'a str) -> Vec<String> {
         let mut pairs = self.list(name);
-        // A list holds no value twice.
+        // The list has no duplicates, so at most one entry is empty.
         pairs.pop_if(|last| last.is_empty());
         pairs
     }
 }
 
-/// Checked texts of number configurations parse; one that does not is a mistake in the tables.
+/// Parses a validated numeric value. A failure indicates a mistake in the tables.
 pub(super) fn number(text: Option<String>, key: Option<&ConfigKey>, name: &str) -> i64 {
     let number = text.and_then(|text| text.trim().parse().ok());
     assert!(
@@ -209,15 +211,15 @@ pub(super) fn number(text: Option<String>, key: Option<&ConfigKey>, name: &str) 
     number.unwrap_or_default()
 }
 
-/// A fraction's text times `by`, rounded down; 0 below zero, and the largest number beyond it.
+/// Multiplies a fraction by `by` and rounds down. The result saturates at 0 and at `u64::MAX`.
 #[allow(clippy::cast_possible_truncation, reason = "casting a float to an integer saturates")]
 pub(super) fn scaled(text: &str, by: u32) -> u64 {
     let value: f64 = text.trim().parse().unwrap_or(0.0);
-    // A product that should be whole may lie a hair below.
+    // Rounding can leave a product slightly below the exact integer.
     (value * f64::from(by) + 1e-9) as u64
 }
 
-/// A number checked to be one of 32 bits.
+/// Converts a number that was validated to fit in 32 bits.
 pub(super) fn clamp(number: i64) -> i32 {
     let clamped = number.clamp(i32::MIN.into(), i32::MAX.into());
     i32::try_from(clamped).unwrap_or(i32::MAX)

@@ -1,7 +1,7 @@
-//! What a shard counts: one writer, any reader, no locks.
+//! The counters of a shard. They have one writer and are read without locks.
 //!
-//! The shard adds; the admin port reads and sums over shards. A reader may see one counter a little
-//! ahead of another.
+//! The shard updates them, and the admin port sums them over all shards. A reader may see one
+//! counter slightly ahead of another.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -18,24 +18,26 @@ use crate::metrics::topics::TopicTally;
 pub struct Counter(AtomicU64);
 
 impl Counter {
-    /// Adds; only the owning shard does.
+    /// Adds to the counter. Only the owning shard may call this.
     pub fn add(&self, more: u64) {
-        // One writer: a load and a store cost less than a locked addition, and lose nothing.
+        // With a single writer, a load and a store lose no update and cost less than an atomic
+        // addition.
         self.0.store(self.0.load(Ordering::Relaxed).wrapping_add(more), Ordering::Relaxed);
     }
 
-    /// Sets a gauge; only the owning shard does.
+    /// Sets a gauge. Only the owning shard may call this.
     pub fn set(&self, value: u64) {
         self.0.store(value, Ordering::Relaxed);
     }
 
-    /// The number as it stands.
+    /// Returns the current value.
     pub fn get(&self) -> u64 {
         self.0.load(Ordering::Relaxed)
     }
 }
 
-/// Buckets of a [`Latency`]: powers of two from 1 µs to about 67 s, and one above.
+/// The number of buckets of a [`Latency`]: powers of two from 1 µs to about 67 s, and one for
+/// longer durations.
 pub const LATENCY_BUCKETS: usize = 28;
 
 /// A histogram of durations, one bucket per power of two of microseconds.
@@ -46,7 +48,7 @@ pub struct Latency {
 }
 
 impl Latency {
-    /// Notes one duration.
+    /// Records one duration.
     pub fn observe(&self, ns: u64) {
         let us = ns.div_ceil(1000).max(1);
         let bucket = (64 - (us - 1).leading_zeros()) as usize;
@@ -54,41 +56,42 @@ impl Latency {
         self.sum_ns.add(ns);
     }
 
-    /// Durations in each bucket; bucket `i` holds those up to `2^i` µs that are in none before.
+    /// Returns the count of each bucket. Bucket `i` counts the durations up to `2^i` µs that no
+    /// lower bucket counts.
     pub fn counts(&self) -> [u64; LATENCY_BUCKETS] {
         std::array::from_fn(|index| self.buckets[index].get())
     }
 
-    /// All durations together, ns.
+    /// Returns the sum of all durations.
     pub fn sum_ns(&self) -> u64 {
         self.sum_ns.get()
     }
 }
 
-/// A part of a request's way. The clock is read once a turn, so a stage that begins and ends in
-/// one turn takes no time.
+/// A stage of request processing. The clock is read once per turn, so a stage that begins and ends
+/// in the same turn counts as zero.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stage {
-    /// From being received to being taken up.
+    /// The time from receiving a request until its processing starts.
     Queue,
-    /// From a Produce being taken up to the answer of its last partition.
+    /// The time from the start of a Produce until its last partition completes.
     Append,
-    /// One round of a log's syncs, or of a write-ahead log's.
+    /// One round of fsyncs of a log or a write-ahead log.
     Sync,
-    /// From a batch being in the leader's log to the ISR having it.
+    /// The time from appending a batch to the leader's log until the whole ISR has it.
     Replicate,
-    /// A fetch waits for records.
+    /// The time that a Fetch waits for records.
     Park,
-    /// From replies being ready to the kernel having taken them.
+    /// The time from responses being ready until the kernel has accepted them.
     Send,
 }
 
-/// All stages, in the order of a request's way.
+/// All stages, in the order in which a request passes through them.
 pub const STAGES: [Stage; 6] =
     [Stage::Queue, Stage::Append, Stage::Sync, Stage::Replicate, Stage::Park, Stage::Send];
 
 impl Stage {
-    /// The label in metrics.
+    /// Returns the value of the `stage` label.
     pub const fn name(self) -> &'static str {
         match self {
             Self::Queue => "queue",
@@ -101,26 +104,26 @@ impl Stage {
     }
 }
 
-/// API keys are below this.
+/// An exclusive upper bound on API keys.
 const API_KEYS: usize = 96;
 
-/// What a number does over time.
+/// How a metric changes and how it is aggregated over shards.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// It only grows.
+    /// The value only increases, and is summed over the shards.
     Counter,
-    /// It goes up and down; the sum over the shards means something.
+    /// The value rises and falls, and is summed over the shards.
     Gauge,
-    /// It goes up and down; the largest of the shards means something.
+    /// The value rises and falls, and the maximum over the shards is reported.
     Max,
 }
 
-/// A counter's name, kind and meaning, for metrics and their documentation.
+/// The name, kind and description of a counter, for `/metrics` and its documentation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Described {
     /// The field's name.
     pub name: &'static str,
-    /// What it does over time.
+    /// How the value is aggregated.
     pub kind: Kind,
     /// The field's documentation.
     pub help: &'static str,
@@ -134,13 +137,13 @@ macro_rules! counters {
             $($(#[doc = $help])+ pub $name: Counter,)*
             apis: [Latency; API_KEYS],
             stages: [Latency; STAGES.len()],
-            /// The slowest requests.
+            /// The slowest recent requests.
             pub slowest: Slowest,
-            /// How far groups are behind.
+            /// The lag of the groups that this shard coordinates.
             pub group_lags: Published<GroupLags>,
-            /// What clients that are held to quotas used.
+            /// The quota usage of clients.
             pub quota_use: Published<QuotaUse>,
-            /// What topics hold and take.
+            /// The size and write rate of each topic.
             pub topics: Published<TopicTally>,
             /// Why no node of the cluster may be restarted now (shard 0 only).
             pub restart_blocker: Published<Option<String>>,
@@ -165,14 +168,15 @@ macro_rules! counters {
         }
 
         impl Counters {
-            /// What there is besides the latencies, in the order of [`Self::values`].
+            /// Describes every counter except the latency histograms, in the order of
+            /// [`Self::values`].
             pub const DESCRIBED: &[Described] = &[$(Described {
                 name: stringify!($name),
                 kind: Kind::$kind,
                 help: concat!($($help),+),
             },)*];
 
-            /// All numbers now; each is exact, together they are no snapshot of one moment.
+            /// Returns the current values. Each is exact, but they are not an atomic snapshot.
             pub fn values(&self) -> [u64; Self::DESCRIBED.len()] {
                 [$(self.$name.get(),)*]
             }
@@ -349,13 +353,13 @@ counters! {
 }
 
 impl Counters {
-    /// How long a stage took.
+    /// Returns the latency histogram of a stage.
     pub const fn stage(&self, stage: Stage) -> &Latency {
         &self.stages[stage as usize]
     }
 
-    /// How long requests of an API took, from being taken up to the reply being ready. A Fetch
-    /// includes its wait for records.
+    /// Returns the latency histogram of an API, measured from the start of processing until the
+    /// response is ready. A Fetch includes its wait for records.
     pub fn api(&self, key: ApiKey) -> &Latency {
         &self.apis[usize::try_from(key.code()).unwrap_or(0).min(API_KEYS - 1)]
     }

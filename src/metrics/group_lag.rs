@@ -1,23 +1,23 @@
-//! How far consumer groups are behind, as one shard's coordinators know it: made by the shard every
-//! few seconds, read by the admin port.
+//! The lag of the consumer groups that one shard coordinates. The shard computes it every few
+//! seconds, and the admin port reads it.
 
 use millrace_coordinator::GroupReport;
 
-/// What is known of the groups that one shard coordinates.
+/// The groups that one shard coordinates.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct GroupLags {
-    /// Groups, by partition of the offsets topic and name.
+    /// The groups, ordered by offsets topic partition and name.
     pub groups: Vec<GroupLag>,
-    /// Groups and partitions for which there was no room.
+    /// The number of groups and partitions that were omitted because of the limit.
     pub left_out: usize,
 }
 
-/// One group and how far it is behind.
+/// One group and its lag.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GroupLag {
     /// The group and its offsets.
     pub report: GroupReport,
-    /// For each of its offsets: records between it and the high watermark that are still there;
-    /// none if the partition is not.
+    /// For each committed offset, the number of retained records between it and the high watermark.
+    /// `None` if the partition does not exist.
     pub lags: Vec<Option<i64>>,
 }

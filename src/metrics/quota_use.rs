@@ -1,33 +1,33 @@
-//! What clients that are held to quotas used, and how long they were told to wait: kept by each
-//! shard for `/metrics`, read by the admin port.
+//! The usage and throttle time of each quota entity. Every shard keeps them for `/metrics`.
 //!
-//! Bounded: [`HOLDERS_MAX`] at once, and whoever uses nothing for [`IDLE_MS`] is forgotten, as Kafka
-//! forgets its sensors. Who comes again begins at zero. Not here: holding anybody to anything
-//! (`shard/quotas.rs`).
+//! A shard tracks at most [`HOLDERS_MAX`] entities. An entity that is idle for [`IDLE_MS`] is
+//! removed, as Kafka expires its sensors, and restarts at zero. This module does not enforce
+//! quotas.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use millrace_net::quota::{Holder, Spent};
 
-/// Of so many at once a shard tells something: a few series each are what an operator can look at.
+/// The maximum number of entities that a shard reports. Each has several series.
 pub const HOLDERS_MAX: usize = 1_000;
-/// Whoever used nothing for so long is told of no more, ms. Kafka's time for an idle sensor.
+/// An entity that is idle for this long is no longer reported. Kafka expires idle sensors after the
+/// same time.
 pub const IDLE_MS: u64 = 3_600_000;
 
-/// Sums that only grow, while they are kept.
+/// The totals of one entity. They only increase while the entity is tracked.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Totals {
-    /// Units of the kind that were used.
+    /// The usage, in the unit of the quota type.
     pub used: u64,
-    /// Answers that told it to wait.
+    /// The number of throttled responses.
     pub waits: u64,
-    /// The times that they told, together, ms.
+    /// The total throttle time of those responses.
     pub wait_ms: u64,
 }
 
 impl Totals {
-    /// Both together.
+    /// Returns the sum of both totals.
     #[must_use]
     pub const fn plus(self, other: Self) -> Self {
         Self {
@@ -39,17 +39,18 @@ impl Totals {
 
     fn of(spent: Spent) -> Self {
         let Spent { used, waits, wait_ms } = spent;
-        // What is taken back was noted in the same turn, so a sum below zero does not come up.
+        // A refund applies to usage that was recorded in the same turn, so the sum is never
+        // negative.
         Self { used: u64::try_from(used).unwrap_or(0), waits, wait_ms }
     }
 }
 
-/// What one shard tells.
+/// The quota usage that one shard publishes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct QuotaUse {
-    /// Whoever is known, in order.
+    /// The tracked entities, sorted.
     pub holders: Vec<(Arc<Holder>, Totals)>,
-    /// How many used something lately and found no room.
+    /// The number of recently active entities that were omitted because of the limit.
     pub left_out: usize,
 }
 
@@ -59,7 +60,7 @@ struct Kept {
     last_ms: u64,
 }
 
-/// What one shard keeps. See the file's head.
+/// The quota entities that one shard tracks.
 #[derive(Debug, Default)]
 pub struct QuotaTable {
     holders: BTreeMap<Arc<Holder>, Kept>,
@@ -68,7 +69,7 @@ pub struct QuotaTable {
 }
 
 impl QuotaTable {
-    /// Takes in what was used lately, and forgets who has used nothing for long.
+    /// Adds recent usage and removes idle entities.
     pub fn take_in(&mut self, now_ms: u64, all: Vec<(Holder, Spent)>) {
         let left_out = std::mem::take(&mut self.left_out);
         let count = self.holders.len();
@@ -89,12 +90,12 @@ impl QuotaTable {
         self.has_news |= left_out != self.left_out;
     }
 
-    /// True if something is different from what was told last.
+    /// Whether anything changed since the last published report.
     pub const fn has_news(&self) -> bool {
         self.has_news
     }
 
-    /// What there is to tell; [`Self::reported`] says that it was.
+    /// Builds a report. Call [`Self::reported`] once it is published.
     pub fn report(&self) -> QuotaUse {
         let holders = self.holders.iter();
         QuotaUse {
@@ -103,12 +104,12 @@ impl QuotaTable {
         }
     }
 
-    /// What there was to tell has been told.
+    /// Marks the current state as published.
     pub const fn reported(&mut self) {
         self.has_news = false;
     }
 
-    /// True if nobody is known.
+    /// Whether no entity is tracked.
     pub fn is_empty(&self) -> bool {
         self.holders.is_empty()
     }

@@ -1,8 +1,8 @@
-//! A recorder of the slowest requests: who asked what, and where the time went.
+//! Records the slowest requests with their clients and the duration of each stage.
 //!
-//! Each shard keeps the slowest of the present minute and of the one before; the admin port reads
-//! them at `/slowest`. A request that is faster than all that are kept costs one comparison. How
-//! long a fetch waited for records is told but does not make it slow.
+//! Each shard keeps the slowest requests of the current and the previous minute, and the admin port
+//! serves them at `/slowest`. A request that is faster than all kept ones costs one comparison. The
+//! time that a fetch waits for records is reported but does not count as slowness.
 
 use std::net::SocketAddr;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -10,36 +10,36 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use millrace_io::Mono;
 use millrace_net::ApiKey;
 
-/// Requests kept per shard and minute.
+/// The number of requests kept per shard and minute.
 pub const SLOWEST_MAX: usize = 16;
-/// Length of a period, ns.
+/// The length of a period.
 const PERIOD_NS: u64 = 60_000_000_000;
-/// Faster requests are not kept at all, ns.
+/// Faster requests are never kept.
 pub const SLOW_NS_MIN: u64 = 100_000;
-/// Characters of a client id that are kept.
+/// The number of characters of a client id that are kept.
 pub const CLIENT_ID_CHARS_MAX: usize = 64;
 
-/// One request, with its stages in ns.
+/// One request and the durations of its stages.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SlowRequest {
-    /// The API.
+    /// The API of the request.
     pub api: ApiKey,
-    /// The name the client gave itself, cut to [`CLIENT_ID_CHARS_MAX`].
+    /// The client id, truncated to [`CLIENT_ID_CHARS_MAX`] characters.
     pub client_id: String,
     /// The client's address.
     pub peer: SocketAddr,
-    /// When the reply was ready.
+    /// The time at which the response was ready.
     pub ended: Mono,
-    /// From being received to being taken up: earlier requests of the connection ran.
+    /// The time spent waiting behind earlier requests of the connection.
     pub queue_ns: u64,
-    /// From being taken up to the reply being ready, without `park_ns`.
+    /// The time from the start of processing until the response was ready, excluding `park_ns`.
     pub work_ns: u64,
-    /// A fetch waited for records.
+    /// The time that a fetch waited for records.
     pub park_ns: u64,
 }
 
 impl SlowRequest {
-    /// What makes it slow.
+    /// Returns the duration by which requests are ranked.
     pub const fn total_ns(&self) -> u64 {
         self.queue_ns + self.work_ns
     }
@@ -52,14 +52,14 @@ pub struct Slowest(Mutex<Kept>);
 #[derive(Debug, Default)]
 struct Kept {
     period: u64,
-    /// Slowest first.
+    /// The requests of the current period, slowest first.
     present: Vec<SlowRequest>,
     past: Vec<SlowRequest>,
 }
 
 impl Slowest {
-    /// Keeps a request if it is among the slowest. Returns the bound below which the next one need
-    /// not be told, until `ended` is in another minute.
+    /// Keeps a request if it is among the slowest. Returns the duration below which further
+    /// requests need not be recorded until the next period.
     pub fn note(&self, request: SlowRequest) -> u64 {
         let mut kept = self.kept();
         kept.turn_over(request.ended.0 / PERIOD_NS);
@@ -71,12 +71,12 @@ impl Slowest {
         if kept.present.len() < SLOWEST_MAX { SLOW_NS_MIN } else { last.max(SLOW_NS_MIN) }
     }
 
-    /// The number of the period that a time is in.
+    /// Returns the number of the period that contains a time.
     pub const fn period_of(now: Mono) -> u64 {
         now.0 / PERIOD_NS
     }
 
-    /// What is kept, slowest first.
+    /// Returns the kept requests, slowest first.
     pub fn all(&self) -> Vec<SlowRequest> {
         let kept = self.kept();
         let mut all: Vec<SlowRequest> = kept.present.iter().chain(&kept.past).cloned().collect();

@@ -1,31 +1,33 @@
-//! What topics hold and take: each shard tallies its own logs, the admin port puts the tallies together.
+//! The size and write rate of topics. Each shard tallies its own logs, and the admin port combines
+//! the tallies.
 //!
-//! Nothing is counted on the way of a record. A rate is how far the logs' ends have moved between two tallies.
+//! The produce path counts nothing for this. A rate is derived from the change in log end offsets
+//! between two tallies.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use millrace_io::Mono;
 
-/// Some logs of one topic, together.
+/// The totals of several logs of one topic.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct TopicTotals {
-    /// How many they are.
+    /// The number of logs.
     pub partitions: u64,
-    /// Of their segments.
+    /// The total size of their segments.
     pub bytes: u64,
     /// The sum of their end offsets.
     pub ends: u64,
-    /// Offsets that were taken a second, since the tally before.
+    /// The number of offsets appended per second since the previous tally.
     pub records_per_s: u64,
 }
 
 impl TopicTotals {
-    /// Takes more logs in.
+    /// Adds the totals of other logs.
     pub const fn add(&mut self, other: Self) {
         self.partitions += other.partitions;
         self.bytes += other.bytes;
-        // Offsets are not bounded by a disk.
+        // Disk size does not bound offsets, so their sum can overflow.
         self.ends = self.ends.saturating_add(other.ends);
         self.records_per_s = self.records_per_s.saturating_add(other.records_per_s);
     }
@@ -34,16 +36,15 @@ impl TopicTotals {
 /// The topics of one shard at one time.
 #[derive(Clone, Debug, Default)]
 pub struct TopicTally {
-    /// By name.
+    /// The totals, by topic name.
     pub topics: BTreeMap<Arc<str>, TopicTotals>,
-    /// Logs of all of them.
+    /// The number of logs of all topics.
     pub partitions: usize,
 }
 
 impl TopicTally {
-    /// Tallies logs, each given with its topic, its bytes and its end offset.
-    ///
-    /// - `times`: when this tally was right last, and now.
+    /// Tallies logs, each given as its topic, its size and its end offset. `times` holds the last
+    /// time at which this tally was current, and the present time.
     #[must_use]
     pub fn next<'a>(
         &self,
@@ -58,7 +59,7 @@ impl TopicTally {
         }
         let ms = (now.since(then) / 1_000_000).max(1);
         for (topic, totals) in &mut next.topics {
-            // A log that has come since brought its end with it.
+            // A log that was added since then would make its whole end offset count as new records.
             let before = self.topics.get(topic).filter(|it| it.partitions == totals.partitions);
             let more = before.map_or(0, |before| totals.ends.saturating_sub(before.ends));
             totals.records_per_s = more.saturating_mul(1000).div_ceil(ms);
@@ -66,7 +67,7 @@ impl TopicTally {
         next
     }
 
-    /// Whether it holds as long as no log changes: no rate has to fall.
+    /// Whether all rates are zero, so that the tally stays valid until a log changes.
     pub fn is_at_rest(&self) -> bool {
         self.topics.values().all(|totals| totals.records_per_s == 0)
     }

@@ -1,4 +1,4 @@
-//! Where the node listens: its listeners, and behind them the shards' own addresses, where there are any.
+//! The addresses that the node binds: first its listeners, then any per-shard listeners.
 
 use std::io::ErrorKind;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs};
@@ -10,15 +10,15 @@ use crate::config::{BrokerConfig, Listener};
 use crate::logging::target;
 use crate::shard::MessageBatch;
 
-/// An address that is to be bound.
+/// An address to bind.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Wanted {
     pub listener: Listener,
-    /// Whose it is, if it is one shard's own.
+    /// The shard that owns the address, if it is a per-shard listener.
     pub shard: Option<ShardId>,
 }
 
-/// All that are to be bound, in the order in which the driver counts them.
+/// Returns all addresses to bind, in the order of the driver's listener indexes.
 pub(super) fn wanted(config: &BrokerConfig, shards: u16) -> Result<Vec<Wanted>, String> {
     let listeners = config.listeners.bound.iter();
     let mut all: Vec<Wanted> =
@@ -47,7 +47,7 @@ pub(super) fn wanted(config: &BrokerConfig, shards: u16) -> Result<Vec<Wanted>, 
     Ok(all)
 }
 
-/// Finds out that an address is taken before anything is made in the data folders.
+/// Detects an address that is in use before anything is created in the log directories.
 pub(super) fn check(all: &[Wanted]) -> Result<(), String> {
     for Wanted { listener, .. } in all {
         let address = resolve(listener)?;
@@ -59,14 +59,14 @@ pub(super) fn check(all: &[Wanted]) -> Result<(), String> {
             Err(error) if error.kind() == ErrorKind::AddrInUse => {
                 return Err(cannot_bind(listener, address, &error));
             }
-            // What else is wrong is found when the driver binds.
+            // Other errors are reported when the driver binds the address.
             Ok(_) | Err(_) => {}
         }
     }
     Ok(())
 }
 
-/// Binds them, and tells where each is.
+/// Binds the addresses and returns the local address of each.
 pub(super) fn bind(
     driver: &mut Driver<MessageBatch>,
     all: &[Wanted],
@@ -75,7 +75,7 @@ pub(super) fn bind(
     for Wanted { listener, .. } in all {
         let address = resolve(listener)?;
         let (_, bound) = match driver.listen(address) {
-            // A machine without IPv6.
+            // The host has no IPv6, so fall back to IPv4.
             Err(error)
                 if address.ip() == Ipv6Addr::UNSPECIFIED
                     && error.kind() != ErrorKind::AddrInUse =>
@@ -109,7 +109,7 @@ fn cannot_bind(listener: &Listener, wanted: SocketAddr, error: &std::io::Error) 
 }
 
 fn resolve(listener: &Listener) -> Result<SocketAddr, String> {
-    // As in Kafka: no host is every address of either family.
+    // As in Kafka, an empty host means all IPv4 and IPv6 addresses.
     let host = if listener.host.is_empty() { "::" } else { listener.host.as_str() };
     (host, listener.port)
         .to_socket_addrs()

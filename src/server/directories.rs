@@ -1,7 +1,7 @@
-//! The node's folders before its first turn: made where they are missing, locked, known for what they are.
+//! Creates, locks and identifies the node's log directories at startup.
 //!
-//! One that cannot be had does not keep the others from being served, as in Kafka; what lies in them, and
-//! whether that fits together, the shards find out.
+//! As in Kafka, an unavailable directory does not prevent the others from being served. The shards
+//! check the contents of the directories and their consistency.
 
 use std::fs::Metadata;
 use std::io::ErrorKind;
@@ -23,22 +23,22 @@ use crate::logging::target;
 use crate::setup::LogDir;
 use crate::shard::lifecycle::start::failure_text;
 
-/// How long a start waits for a process that was killed to let go of its log dirs.
+/// How long startup waits for a killed process to release its locks on the log directories.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The log dirs, and the one for the metadata log.
+/// The log directories and the metadata log directory.
 #[derive(Clone, Debug)]
 pub(super) struct Directories {
-    /// See [`crate::setup::Setup`], as for the others.
+    /// These fields are documented in [`crate::setup::Setup`].
     pub log_dirs: Vec<LogDir>,
     pub metadata_dir: Option<LogDir>,
     pub metadata_dir_index: Option<usize>,
 }
 
 impl Directories {
-    /// Makes the folders where they are missing and locks each, as Kafka does.
+    /// Creates missing directories and locks each one, as Kafka does.
     ///
-    /// The error says which cannot be had, and why.
+    /// The error names the directory that is unavailable and the reason.
     pub(super) fn lock(
         loaded: &Loaded,
         machine: &Machine,
@@ -47,7 +47,7 @@ impl Directories {
         let mut directories =
             Self { log_dirs: Vec::new(), metadata_dir: None, metadata_dir_index: None };
         let mut locks = Vec::new();
-        // By device and inode: two paths may lead to one folder.
+        // Directories are compared by device and inode, because two paths may lead to the same one.
         let mut seen: Vec<((u64, u64), String)> = Vec::new();
         let wanted = loaded.statics.get("metadata.log.dir").and(Some(&config.metadata_log_dir));
         let dirs = config.log_dirs.iter().map(|name| ("log.dirs", name));
@@ -81,7 +81,8 @@ impl Directories {
                          one, or give this one its own directory with --data-dir"
                     ));
                 }
-                // These pass, and the next start finds all.
+                // These errors are transient, so the broker exits and the next start finds every
+                // directory.
                 Err(error) if is_passing(error.kind()) || config.log_dirs.len() == 1 => {
                     return Err(format!("{setting}: {name}: {}", failure_text(&error)));
                 }
@@ -97,9 +98,9 @@ impl Directories {
         Ok((directories, locks))
     }
 
-    /// Finds out, for each log dir, which way of appending its filesystem does well: as `millrace tune probe` has
-    /// measured it there, else by a short look. One that cannot be probed (it is full) is taken for what it is
-    /// known as.
+    /// Chooses the append method of each log directory, from the results of `millrace tune probe`
+    /// if they exist and otherwise by a short measurement. A directory that cannot be probed, for
+    /// example because it is full, keeps the default for its file system.
     pub(super) fn probe(&self) {
         for dir in self.log_dirs.iter().filter(|dir| dir.failure.is_none()) {
             let probe = Probe::read(&dir.path).unwrap_or_else(|error| {
@@ -123,7 +124,8 @@ impl Directories {
     }
 }
 
-/// Whether a log dir's path leads elsewhere than at the start: its disk was unmounted.
+/// Whether a log directory's path leads to another inode than at startup, which means that its disk
+/// was unmounted.
 pub(super) fn has_gone(dir: &LogDir) -> bool {
     dir.identity.is_some() && identity(&dir.path).ok() != dir.identity
 }
@@ -136,11 +138,12 @@ fn is_passing(kind: ErrorKind) -> bool {
     matches!(kind, ErrorKind::StorageFull | ErrorKind::QuotaExceeded | ErrorKind::OutOfMemory)
 }
 
-/// What identifies the folder. One that was copied or restored is synced as a whole first.
+/// Returns the directory's cache id. A directory that was copied or restored is synced in full
+/// first.
 fn settle(path: &Path, lock: &DirectoryLock, machine: &Machine) -> u128 {
     let id = lock.cache_id(machine.boot_id).unwrap_or(machine.boot_id);
     if !path.join(META_PROPERTIES_FILE).exists() {
-        // A full disk has it synced at the next start, without need.
+        // If the disk is full this fails, and the next start does an unnecessary sync.
         let _ = lock.begin(id);
     } else if let Err(error) = lock.settle(id) {
         warn!(

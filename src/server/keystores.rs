@@ -1,5 +1,5 @@
-//! The files of the listeners' keys and certificates, read before anything is bound: a listener that cannot
-//! be secured as its settings say does not open.
+//! Reads the listeners' keystores and truststores before any address is bound. A listener whose TLS
+//! cannot be set up as configured is never opened.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -12,17 +12,17 @@ use crate::config::tls::TlsConfig;
 use crate::logging::target;
 use crate::secured::{Files, ListenerTls};
 
-/// So many days before its end a certificate is worth a line in the log.
+/// A certificate that expires within this many days causes a warning.
 const EXPIRES_DAYS: i64 = 30;
 const DAY_MS: i64 = 86_400_000;
-/// Keystores are small; a larger file is another one.
+/// Keystores are small, so a larger file must be something else.
 const STORE_BYTES_MAX: u64 = 16 << 20;
 
-/// What secures each listener that has TLS, by name; that of controllers elsewhere, too.
+/// The TLS state of each listener that uses TLS, by name. It includes the listener of remote
+/// controllers.
 pub(super) type Listeners = BTreeMap<String, Arc<ListenerTls>>;
 
-/// Makes what secures the listeners. The error names the listener, the setting and what is
-/// wrong.
+/// Sets up TLS for the listeners. The error names the listener, the setting and the problem.
 pub(super) fn secure(config: &BrokerConfig, now: WallMs) -> Result<Listeners, String> {
     let mut secured = BTreeMap::new();
     let listeners = config.listeners.security.iter();
@@ -67,7 +67,7 @@ pub(super) fn secure(config: &BrokerConfig, now: WallMs) -> Result<Listeners, St
     Ok(secured)
 }
 
-/// Reads the stores of one listener.
+/// Reads the keystore and the truststore of one listener.
 pub(crate) fn open(name: &str, tls: &TlsConfig) -> Result<ListenerTls, String> {
     let reported = |what: String| format!("listener {name}: {what}");
     let keystore = tls.keystore.path().map(read).transpose().map_err(reported)?;
@@ -85,9 +85,9 @@ fn read(path: &Path) -> Result<Vec<u8>, String> {
     std::fs::read(path).map_err(reported)
 }
 
-/// See [`crate::setup::Setup::kernel_tls_bytes`]; says who will encrypt.
+/// Determines [`crate::setup::Setup::kernel_tls_bytes`] and logs whether kernel TLS is used.
 pub(super) fn kernel_tls_bytes(config: &BrokerConfig, secured: &Listeners) -> Option<u32> {
-    /// Shorter answers cost less as one record that is made here.
+    /// A shorter response is cheaper to encrypt in user space as one TLS record.
     const BYTES: u32 = 64 << 10;
     if secured.is_empty() || !config.wants_kernel_tls {
         return None;

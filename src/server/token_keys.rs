@@ -1,10 +1,8 @@
-//! Fetches the keys that tokens are signed with, each set on a thread of its own: a provider that is slow or gone
-//! holds up no shard.
+//! Fetches the JSON Web Key Sets (JWKS) that verify OAuth tokens. Each set has its own thread, so a
+//! slow or unavailable provider cannot block a shard.
 //!
-//! ```text
-//!  start ─▶ fetch ─▶ wait: refresh.ms, or a token that no key fits ─▶ fetch ─▶ …
-//!             └─ it failed: the keys stay, and it is tried again ever more seldom
-//! ```
+//! A set is fetched at startup, after each refresh interval, and when a token matches no key. If a
+//! fetch fails, the current keys are kept and the fetch is retried with exponential backoff.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -22,19 +20,19 @@ use crate::logging::target;
 use crate::token_keys::TokenKeys;
 use millrace_client::SYSTEM_STORES;
 
-/// Whoever invents tokens makes us ask the provider no more often than this.
+/// The minimum time between fetches, so that forged tokens cannot flood the provider.
 const REQUESTED_PAUSE: Duration = Duration::from_secs(5);
-/// So long a provider may take for an answer.
+/// The timeout of one request to the provider.
 const FETCH_MAX: Duration = Duration::from_secs(10);
-/// A set of keys has some thousand bytes.
+/// The maximum size of a key set. A typical one has a few kilobytes.
 const SET_BYTES_MAX: u64 = 1 << 20;
-/// And a truststore is no larger than this, bytes.
+/// The maximum size of a truststore.
 const STORE_BYTES_MAX: u64 = 16 << 20;
 
-/// The keys of each listener that takes tokens, by name.
+/// The keys of each listener that accepts tokens, by listener name.
 pub(super) type Listeners = BTreeMap<String, Arc<TokenKeys>>;
 
-/// What keeps one set up to date, once it is begun.
+/// Refreshes one key set after [`Keeper::begin`] is called.
 pub(super) struct Keeper {
     fetcher: Fetcher,
     keys: Weak<TokenKeys>,
@@ -42,8 +40,8 @@ pub(super) struct Keeper {
     is_there: bool,
 }
 
-/// Fetches the keys of all listeners. A file that has none is an error; a provider that does not answer lets nobody in
-/// until it does.
+/// Fetches the keys of all listeners. A file without keys is an error. If a provider does not
+/// respond, its tokens are rejected until it does.
 pub(super) fn fetch_all(config: &BrokerConfig) -> Result<(Listeners, Vec<Keeper>), String> {
     let mut keepers = Vec::new();
     let mut listeners = Listeners::new();
@@ -83,8 +81,8 @@ pub(super) fn fetch_all(config: &BrokerConfig) -> Result<(Listeners, Vec<Keeper>
 }
 
 impl Keeper {
-    /// Goes on by itself from now on. To be called once the driver has been started: a thread that is there before
-    /// takes the signals by which the broker is stopped, and dies of them with all others.
+    /// Starts the refresh thread. Call this after the driver has started: an earlier thread would
+    /// not have the stop signals blocked, so a stop signal would kill the whole process.
     #[expect(clippy::disallowed_methods, reason = "the JWKS is refreshed off the shards")]
     pub(super) fn begin(self) {
         std::thread::spawn(move || {
@@ -139,7 +137,7 @@ impl Fetcher {
         Keys::parse(&text).map_err(str::to_owned)
     }
 
-    /// Keeps the keys up to date until nobody has them any more.
+    /// Refreshes the keys until they are dropped.
     fn keep(&self, keys: &Weak<TokenKeys>, requests: &Receiver<()>, is_there: bool) {
         let refresh = Duration::from_millis(self.source.refresh_ms).max(REQUESTED_PAUSE);
         let retry_ms = self.source.retry_ms;

@@ -1,4 +1,4 @@
-//! The loop of a shard's thread, and the turns that it takes for shards that sleep.
+//! The event loop of a shard's thread. The thread also runs turns inline for idle shards.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -11,10 +11,11 @@ use crate::setup::LogDir;
 use crate::shard::MessageBatch;
 use crate::shard::{DiskSpace, Shard};
 
-/// The places of all shards. Nobody waits at a lock here: the drivers let one thread at a time take a shard's turn.
+/// Holds all shards. The locks are never contended, because the drivers let only one thread at a
+/// time run a shard's turn.
 #[derive(Clone)]
 pub(super) struct ShardSlots {
-    /// By shard; taken while it runs.
+    /// One slot per shard. A slot is occupied while its shard is running.
     all: Arc<[Mutex<Option<ShardSlot>>]>,
 }
 
@@ -28,7 +29,8 @@ impl ShardSlots {
         Self { all: (0..shards).map(|_| Mutex::new(None)).collect() }
     }
 
-    /// Runs a shard on this thread until it ends. The error says why it ended by itself.
+    /// Runs a shard on this thread until it finishes. Returns the reason as an error if the shard
+    /// failed.
     pub(super) fn run(&self, shard: Shard, mut driver: Driver<MessageBatch>) -> Result<(), String> {
         let id = driver.shard();
         *self.lock(id) = Some(ShardSlot { shard, disk_space_due: Mono(0) });
@@ -61,7 +63,8 @@ impl ShardSlots {
                 break post.shard;
             }
         };
-        // What the last turn decided still has to reach the kernel and the other shards.
+        // The operations and messages of the last turn must still reach the kernel and the other
+        // shards.
         driver.turn(&mut ops, Some(Mono(0)), &mut completions);
         while driver.has_unsent_messages() {
             driver.turn(&mut ops, Some(Mono(0)), &mut completions);
@@ -87,7 +90,7 @@ impl ShardSlots {
 }
 
 impl ShardSlot {
-    /// One turn. Tells when the shard's own thread is to be awake, at the latest.
+    /// Runs one turn and returns the time at which the shard's own thread must wake up.
     fn step(
         &mut self,
         now: Now,
@@ -117,7 +120,7 @@ impl ShardSlot {
     }
 }
 
-/// One turn, measured where somebody is held to the time that requests take.
+/// Runs one turn, and measures its duration if a request quota needs it.
 #[expect(clippy::disallowed_methods, reason = "the shard has no clock, so its caller measures it")]
 fn timed_step(
     shard: &mut Shard,
@@ -146,8 +149,9 @@ fn disk_space(dir: &LogDir) -> Option<DiskSpace> {
     })
 }
 
-/// How old what clients are told of the disks' space may be, ms.
+/// The refresh interval of the disk space that is reported to clients.
 const DISK_SPACE_MS: u64 = 1_000;
-/// A thread with no more than [`QUIET_TURNS_MAX`] turns in so many ms has leisure to give back what a burst has left.
+/// A thread that runs at most [`QUIET_TURNS_MAX`] turns in this period is idle enough to return
+/// free memory to the operating system.
 const QUIET_MS: u64 = 1_000;
 const QUIET_TURNS_MAX: u64 = 200;

@@ -1,4 +1,4 @@
-//! DescribeConfigs against what Apache Kafka 4.4.0 answered for the same settings.
+//! Compares DescribeConfigs with the responses of Apache Kafka 4.4.0 for the same settings.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +11,7 @@ fn overrides(settings: &[(&str, &str)]) -> Overrides {
     settings.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect()
 }
 
-/// The file of the Kafka node that answered.
+/// Returns the static settings of the recorded Kafka node.
 fn statics() -> Statics {
     Statics::of([
         ("process.roles", "broker,controller"),
@@ -110,7 +110,7 @@ fn ours() -> BTreeMap<String, String> {
     lines
 }
 
-/// Where we differ from Kafka on purpose.
+/// The intentional differences from Kafka.
 const DIFFERENT: [(&str, &str); 3] = [
     // Kafka shows 168 here once log.retention.ms is set dynamically, and 24 among the synonyms.
     ("broker|log.retention.hours", "shows the value that the file sets"),
@@ -155,7 +155,8 @@ fn only_the_names_asked_for_are_described() {
     assert_eq!(describe_topic(&view, None, Some(&["retention.ms"])).len(), 1);
 }
 
-/// What Apache Kafka 4.3.1 answered for the same file and the same dynamic settings.
+/// The expected values are the responses of Apache Kafka 4.3.1 for the same file and dynamic
+/// settings.
 #[test]
 fn values_are_told_by_type_and_synonyms_as_written() {
     let statics = Statics::of([

@@ -1,11 +1,11 @@
-//! What the command line sets.
+//! Applies the command-line flags to the static settings.
 
 use millrace_replication::config_key::split_list;
 
 use super::warnings::meant;
 use super::{ConfigError, Origin, Statics, is_known, shown};
 
-/// The command line's own flags, beside `--set`.
+/// The values of the command-line flags.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Flags {
     /// `--listen HOST:PORT`.
@@ -26,7 +26,7 @@ pub struct Flags {
     pub set: Vec<(String, String)>,
 }
 
-/// Sets what the flags say, `--advertise` apart.
+/// Applies all flags except `--advertise`.
 pub(super) fn apply_flags(statics: &mut Statics, flags: &Flags) -> Result<(), ConfigError> {
     if let Some(listen) = &flags.listen {
         set_listeners(statics, listen);
@@ -55,7 +55,7 @@ pub(super) fn apply_flags(statics: &mut Statics, flags: &Flags) -> Result<(), Co
     Ok(())
 }
 
-/// `--listen`: `HOST:PORT`, or listeners as `listeners` has them.
+/// Applies `--listen`, which is `HOST:PORT` or a list in the syntax of `listeners`.
 fn set_listeners(statics: &mut Statics, listen: &str) {
     const PLAINTEXT: &str = "PLAINTEXT://";
     let endpoints = split_list(listen).into_iter().map(|one| match one.split_once("://") {
@@ -63,7 +63,7 @@ fn set_listeners(statics: &mut Statics, listen: &str) {
         None => format!("{PLAINTEXT}{one}"),
     });
     let endpoints: Vec<String> = endpoints.collect();
-    // What the file says of its own listeners would no longer fit those that are left.
+    // These settings describe the file's listeners and would not match the new ones.
     for name in ["advertised.listeners", "inter.broker.listener.name"] {
         statics.settings.remove(name);
     }
@@ -73,7 +73,7 @@ fn set_listeners(statics: &mut Statics, listen: &str) {
     statics.set("listeners", &endpoints.join(","), Origin::Flag);
 }
 
-/// `--advertise`, for the first listener that clients use.
+/// Applies `--advertise` to the first client listener.
 pub(super) fn advertise(statics: &mut Statics, flags: &Flags) {
     const NAME: &str = "advertised.listeners";
     if let Some(address) = &flags.advertise
@@ -84,7 +84,7 @@ pub(super) fn advertise(statics: &mut Statics, flags: &Flags) {
     }
 }
 
-/// The name of the first listener that is not a controller's.
+/// Returns the name of the first listener that is not a controller listener.
 fn first_client_listener(statics: &Statics) -> String {
     let controllers = split_list(statics.get("controller.listener.names").unwrap_or_default());
     split_list(statics.get("listeners").unwrap_or_default())

@@ -1,4 +1,4 @@
-//! Which layer wins, what is warned of, and what is refused.
+//! Tests the precedence of layers, the warnings and the errors.
 
 use millrace_replication::config_key::ConfigKind;
 
@@ -6,7 +6,7 @@ use super::*;
 use crate::config::AdvertisedHost;
 use crate::config::tables::BROKER;
 
-/// Loads a file that says where the data and the clients are, and `text`.
+/// Loads a file that sets the log directory and the listeners, followed by `text`.
 fn file(text: &str) -> Result<Loaded, ConfigError> {
     let text = format!("{text}\nlog.dirs=/d\nlisteners=PLAINTEXT://:9092");
     load(&Inputs { file: Some(&text), ..Inputs::default() })
@@ -45,7 +45,7 @@ log.segment.bytes=1073741824
 log.retention.check.interval.ms=300000
 ";
 
-/// What the documentation of Kafka's container image sets for a node of its own.
+/// The variables that the documentation of Kafka's container image sets for a single node.
 const CONTAINER: [(&str, &str); 11] = [
     ("KAFKA_NODE_ID", "1"),
     ("KAFKA_PROCESS_ROLES", "broker,controller"),
@@ -69,7 +69,7 @@ fn kafkas_own_file_and_its_containers_environment_start_without_a_warning() {
     }
 }
 
-/// A combined node's file in the manner of those that Apache Kafka ships.
+/// The file of a combined node, modeled on those that Apache Kafka ships.
 const KRAFT: &str = "
 process.roles=broker,controller
 node.id=0
@@ -222,12 +222,12 @@ fn a_file_that_says_little_does_not_move_the_data_or_open_the_port_without_a_wor
         let host = loaded.config.listeners.bound[0].host.clone();
         (loaded.config.log_dirs.join(","), host, loaded.warnings)
     };
-    // Kafka's defaults hold for a file, and are told.
+    // With a file, Kafka's defaults apply and cause warnings.
     let (dirs, host, warnings) = one_line(false, "num.partitions=3");
     assert_eq!((dirs.as_str(), host.as_str()), ("/tmp/kafka-logs", ""));
     assert!(warnings[0].contains("log.dirs is not set") && warnings[0].contains("/tmp/kafka-logs"));
     assert!(warnings[1].contains("listeners is not set") && warnings[1].contains("127.0.0.1"));
-    // Whoever ran without a file so far keeps what there is.
+    // A broker that ran without a file keeps its data directory and address.
     let local = ("data".to_owned(), "127.0.0.1".to_owned(), Vec::new());
     assert_eq!(one_line(true, "num.partitions=3"), local);
     assert_eq!(one_line(true, "log.dirs=/d\nlisteners=PLAINTEXT://h:1").0, "/d");
@@ -251,7 +251,7 @@ fn a_name_nobody_knows_is_a_warning_in_a_file_and_refused_as_a_flag() {
     assert!(loaded.warnings[0].contains("line 1"), "{:?}", loaded.warnings);
     assert!(loaded.warnings[1].contains("no longer"), "{:?}", loaded.warnings);
 
-    // Reports of topics' names in a broker's file are many.
+    // Topic setting names in a broker's file are a common mistake.
     let loaded = file("segment.bytes=250000000\nconsumer.session.timeout.ms=50000").unwrap();
     for (warning, meant) in
         loaded.warnings.iter().zip(["log.segment.bytes", "group.consumer.session.timeout.ms"])
@@ -291,7 +291,7 @@ fn a_bad_value_is_refused_with_key_value_place_and_what_would_be_right() {
         "log.cleanup.policy = 'shred' (environment variable KAFKA_LOG_CLEANUP_POLICY): must be a \
          list of compact, delete"
     );
-    // A configuration that has no meaning here is checked all the same.
+    // A setting is validated even if it has no effect.
     assert!(file("ssl.client.auth=maybe").is_err());
     assert!(matches!(file("a=\\u12"), Err(ConfigError::Syntax { line: 1 })));
 }
@@ -331,7 +331,7 @@ fn a_listeners_own_settings_are_known() {
     assert!(loaded.warnings[0].contains("no listener 'external'; the listeners are plaintext"));
 }
 
-/// A value that a configuration may hold, and that is neither nothing nor the default.
+/// Returns a valid value of a setting that is neither empty nor the default.
 fn another_value(key: &ConfigKey) -> &'static str {
     let fits = |value: &&str| key.check_form(value).is_ok() && Some(*value) != key.default;
     ["true", "false", "7", "required", "SSL", "ES256"].into_iter().find(fits).unwrap()
@@ -356,11 +356,12 @@ fn what_promises_something_is_refused_and_what_only_tunes_is_not() {
         let default = key.default.unwrap_or_default();
         assert_eq!(file(&format!("{name}= {default} ")).map(|_| ()), Ok(()), "{name}");
     }
-    // Somebody who set one of these relies on it. A new name of the kind has to be decided on.
+    // An operator who sets one of these relies on it, so each new one must be supported or refused.
     for key in BROKER.iter().filter(|key| {
         let protects = ["ssl.", "sasl.", "security."].iter().any(|it| key.name.starts_with(it));
         let is_class = key.kind == ConfigKind::Class || key.name.contains("policy");
-        // By these a broker of Java's logs in elsewhere: they let nobody in and keep nobody out.
+        // These configure a Java broker's own logins elsewhere and do not affect which clients are
+        // admitted.
         let is_own_login = ["sasl.client.", "sasl.login.", "sasl.oauthbearer."];
         let is_own_login = is_own_login.iter().any(|it| key.name.starts_with(it));
         let is_secret = matches!(key.kind, ConfigKind::Password | ConfigKind::List);
@@ -392,7 +393,8 @@ fn all_broken_promises_are_named_at_once_and_no_secret_is() {
     );
 }
 
-/// The lines of a secured Apache Kafka, of which each is noticed if it is missing.
+/// Loads the file of a secured Apache Kafka node, and checks that the removal of each line is
+/// noticed.
 #[test]
 fn a_file_with_logins_and_rights_starts_as_it_is_and_each_line_counts() {
     const LINES: [&str; 9] = [
@@ -417,7 +419,7 @@ fn a_file_with_logins_and_rights_starts_as_it_is_and_each_line_counts() {
     let app = whole.listeners.security["APP"].sasl.clone().unwrap();
     assert_eq!(app.users["app"].reveal(), "a;b\"c");
     for (index, line) in LINES.iter().enumerate() {
-        // What a broker needs among others means nothing to one that is alone.
+        // A standalone broker ignores the settings for connections to other nodes.
         let is_noticed = loaded(Some(index)).map_or(true, |it| it.config != whole);
         assert_eq!(is_noticed, ![2, 4].contains(&index), "{line}");
     }
@@ -513,7 +515,8 @@ fn values_that_do_not_fit_together_are_refused() {
     }
     assert_eq!(file("broker.id=5").unwrap().config.node_id, 5);
     assert_eq!(file("node.id=5").unwrap().statics.get("broker.id"), Some("5"));
-    // Templates leave commas at the end. Kafka 4.4.0 takes them in pairs, and in no list.
+    // Templates leave trailing commas. Kafka 4.4.0 accepts them in lists of pairs, but not in other
+    // lists.
     assert!(file("listener.security.protocol.map=PLAINTEXT:PLAINTEXT,").is_ok());
     assert!(file("log.cleanup.policy=delete,").is_err());
     let limits = file("max.connections.per.ip.overrides=::1:5,a:6,").unwrap().config.connections;

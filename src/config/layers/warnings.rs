@@ -1,4 +1,4 @@
-//! What is taken, and may not be meant: a line each for the log.
+//! Warnings about settings that are valid but probably unintended.
 
 use millrace_replication::config_key::{Status, split_list};
 
@@ -7,7 +7,8 @@ use crate::config::listeners::Listeners;
 use crate::config::tables::{BROKER, group_synonym, topic_synonym};
 use millrace_text::nearest;
 
-/// What holds because a file says nothing of it, and is not what the broker does without a file.
+/// Warns about Kafka defaults that apply because a file omits a setting and that differ from the
+/// defaults without a file.
 pub(super) fn surprising_defaults(statics: &Statics, inputs: &Inputs<'_>) -> Vec<String> {
     let is_set = |name: &str| statics.get(name).is_some();
     let mut lines = Vec::new();
@@ -33,9 +34,10 @@ pub(super) fn surprising_defaults(statics: &Statics, inputs: &Inputs<'_>) -> Vec
     lines
 }
 
-/// Settings of a listener that there is none of. Kafka writes the names in small letters here.
+/// Warns about settings for a listener that does not exist. Kafka expects the listener name in
+/// lower case here.
 pub(super) fn of_no_listener(statics: &Statics, listeners: &Listeners) -> Vec<String> {
-    // Controllers elsewhere have a listener that this node has not.
+    // Remote controllers have a listener that this node does not bind.
     let controllers = split_list(statics.get("controller.listener.names").unwrap_or_default());
     let names = || {
         let own = listeners.bound.iter().filter(|it| !listeners.controller.contains(it));
@@ -57,7 +59,8 @@ pub(super) fn of_no_listener(statics: &Statics, listeners: &Listeners) -> Vec<St
     settings.collect()
 }
 
-/// Settings of TLS where no listener has it: somebody may think that connections are safe.
+/// Warns if TLS settings are present but no listener uses TLS, because the operator may believe
+/// that connections are encrypted.
 pub(super) fn without_tls(statics: &Statics, listeners: &Listeners) -> Option<String> {
     if listeners.security.values().any(|security| security.tls.is_some()) {
         return None;
@@ -66,7 +69,7 @@ pub(super) fn without_tls(statics: &Statics, listeners: &Listeners) -> Option<St
         base_name(name).starts_with("ssl.")
             && any_key(name).is_some_and(|key| key.status == Status::Used)
     };
-    // Kafka's container images set some to nothing.
+    // Kafka's container images set some of these to an empty value.
     let mut set = statics.iter().filter(|(_, setting)| !setting.value.trim().is_empty());
     let (name, setting) = set.find(|(name, _)| is_one(name))?;
     Some(format!(
@@ -75,7 +78,7 @@ pub(super) fn without_tls(statics: &Statics, listeners: &Listeners) -> Option<St
     ))
 }
 
-/// A name that nobody knows, and what was probably meant.
+/// Returns the warning for an unknown name, with a suggestion if there is one.
 pub(super) fn unknown(name: &str, origin: &Origin) -> String {
     let meant = match meant(name) {
         _ if REMOVED.contains(&name) => "; Kafka 4 no longer has it".to_owned(),
@@ -85,14 +88,14 @@ pub(super) fn unknown(name: &str, origin: &Origin) -> String {
     format!("{name} ({origin}): unknown setting{meant}")
 }
 
-/// The broker's configuration that a name was probably meant to be. One of a topic or a group stands for that
-/// which holds for all of them.
+/// Returns the broker setting that was probably meant. For a topic or group setting, that is the
+/// broker setting that supplies its default.
 pub(super) fn meant(name: &str) -> Option<&'static str> {
     let for_all = topic_synonym(name).or_else(|| group_synonym(name));
     for_all.or_else(|| nearest(name, BROKER.iter().map(|key| key.name)))
 }
 
-/// Names of Kafka 3 that people's files still hold.
+/// Kafka 3 settings that were removed but are still common in configuration files.
 const REMOVED: [&str; 17] = [
     "control.plane.listener.name",
     "controlled.shutdown.max.retries",
@@ -113,14 +116,14 @@ const REMOVED: [&str; 17] = [
     "zookeeper.set.acl",
 ];
 
-/// True for a value between quotes.
+/// Whether a value is enclosed in quotes.
 pub(super) fn is_quoted(value: &str) -> bool {
     let value = value.trim();
     value.len() > 1 && ['"', '\''].iter().any(|it| value.starts_with(*it) && value.ends_with(*it))
 }
 
-/// Values in quotes. Neither a properties file nor the environment takes them off, and a folder is
-/// soon made whose name has them.
+/// Warns about quoted values. Neither a properties file nor the environment removes quotes, so they
+/// could end up in a directory name.
 pub(super) fn quoted(statics: &Statics) -> Vec<String> {
     let settings = statics.iter().filter(|(_, setting)| is_quoted(&setting.value));
     settings

@@ -1,4 +1,4 @@
-//! The rules between listener names, one by one.
+//! Tests each rule between the listener settings.
 
 use super::*;
 use crate::config::{Statics, View};
@@ -43,7 +43,7 @@ fn names_are_free_bound_and_advertised_addresses_differ() {
     let names: Vec<_> = listeners.bound.iter().map(|one| one.name.as_str()).collect();
     assert_eq!(names, ["INSIDE", "OUTSIDE"]);
     assert_eq!(listeners.bound[1].host, "::1");
-    // The controller's listener is known and not bound, whatever it speaks.
+    // The controller listener is recognized but not bound, whatever its protocol.
     assert_eq!(listeners.controller[0].port, 9093);
     let outside = listeners.advertised("OUTSIDE").unwrap();
     assert_eq!(outside.address("", 9094), ("kafka.example", 19094));

@@ -1,5 +1,5 @@
-//! What a reference becomes. The expected values are Apache Kafka 4.3.1's, except where it keeps a
-//! reference whose value is missing.
+//! Tests how references resolve. The expected values are those of Apache Kafka 4.3.1, except where
+//! Kafka keeps a reference whose value is missing.
 
 use std::path::Path;
 
@@ -13,7 +13,8 @@ fn read(path: &Path) -> Result<Vec<u8>, String> {
     }
 }
 
-/// Loads `rack` as the broker's rack, with all three providers and the lines of `more`.
+/// Loads a file that sets `broker.rack` to `rack`, configures all three providers and ends with
+/// `more`.
 fn loaded(rack: &str, more: &str) -> Result<Loaded, ConfigError> {
     const PACKAGE: &str = "org.apache.kafka.common.config.provider.";
     let file = format!(

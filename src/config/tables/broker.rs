@@ -1,8 +1,7 @@
-//! Every broker configuration.
+//! The definitions of all broker settings, sorted by name.
 //!
-//! Data only: name, type, default, rule, update mode, status, one line of documentation. Names,
-//! types, defaults, rules and modes are those of Apache Kafka 4.4.0;
-//! sorted by name.
+//! Each entry has a name, type, default, validation rule, update mode, status and description.
+//! Except for the `millrace.*` settings, the first five follow Apache Kafka 4.4.0.
 
 use millrace_replication::config_key::{
     ConfigKey, ConfigKind,
@@ -16,13 +15,13 @@ use millrace_replication::config_key::{
 use super::keys;
 use super::topic::TIERED;
 
-/// What whoever sets anything of `sasl.` relies on, times and sizes apart.
+/// The effect that an operator expects of an unsupported `sasl.*` setting.
 const SASL: &str = "admit only authenticated clients";
-/// What whoever sets anything of `ssl.` relies on.
+/// The effect that an operator expects of an unsupported `ssl.*` setting.
 const TLS: &str = "encrypt connections and check certificates";
 
-/// Configurations that Kafka's own authorizer looks up for itself. They are no broker
-/// configurations, and so never described.
+/// The settings that Kafka's standard authorizer reads. They are not broker settings, so they are
+/// never described.
 pub const AUTHORIZER: &[ConfigKey] = keys! {
     "allow.everyone.if.no.acl.found" Boolean Some("false"), Any, ReadOnly, Used,
         "Whether every principal may access a resource that has no ACL.";
@@ -30,7 +29,7 @@ pub const AUTHORIZER: &[ConfigKey] = keys! {
         "Principals that are allowed every operation, separated by semicolons.";
 };
 
-/// Broker configurations, by name.
+/// The broker settings, sorted by name.
 pub const BROKER: &[ConfigKey] = keys! {
     "add.partitions.to.txn.retry.backoff.max.ms" Int Some("100"), AtLeast(0), ReadOnly, Used,
         "How long adding a partition to a transaction waits for the previous transaction to complete, in milliseconds.";

@@ -1,8 +1,7 @@
-//! Every configuration of a topic, a group, a client metrics subscription.
+//! The definitions of all topic, group and client metrics settings, sorted by name.
 //!
-//! Data only: name, type, default, rule, update mode, status, one line of documentation. Names,
-//! types, defaults, rules and modes are those of Apache Kafka 4.4.0;
-//! sorted by name.
+//! Each entry has a name, type, default, validation rule, update mode, status and description.
+//! Except for the `millrace.*` settings, the first five follow Apache Kafka 4.4.0.
 
 use millrace_replication::config_key::{
     ConfigKey, ConfigKind,
@@ -13,10 +12,10 @@ use millrace_replication::config_key::{
 
 use super::keys;
 
-/// What whoever asks for tiered storage relies on.
+/// The effect that an operator expects of tiered storage.
 pub(super) const TIERED: &str = "keep older data in remote storage";
 
-/// Topic configurations, by name.
+/// The topic settings, sorted by name.
 pub const TOPIC: &[ConfigKey] = keys! {
     "cleanup.policy" List Some("delete"), Set(&["compact", "delete"]), ClusterWide, Used,
         "Cleanup policy for old data: delete, compact or both. An empty list keeps all data.";
@@ -100,7 +99,7 @@ pub const TOPIC: &[ConfigKey] = keys! {
         "Whether an out-of-sync replica may be elected leader when no in-sync replica is available. This can lose acknowledged records.";
 };
 
-/// Group configurations, by name.
+/// The group settings, sorted by name.
 pub const GROUP: &[ConfigKey] = keys! {
     "consumer.assignment.interval.ms" Int Some("1000"), AtLeast(0), ClusterWide, Used,
         "Minimum time between assignments of the group, in milliseconds.";
@@ -158,7 +157,7 @@ pub const GROUP: &[ConfigKey] = keys! {
         "Interval at which members report their offsets, in milliseconds.";
 };
 
-/// Client metrics subscriptions, by name.
+/// The settings of client metrics subscriptions, sorted by name.
 pub const CLIENT_METRICS: &[ConfigKey] = keys! {
     "interval.ms" Int Some("300000"), Between(100, 3_600_000), ClusterWide, Accepted,
         "Interval at which clients push metrics, in milliseconds.";

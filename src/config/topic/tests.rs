@@ -1,4 +1,4 @@
-//! A topic's configuration over the broker's layers.
+//! Tests how a topic's configuration resolves over the broker's layers.
 
 use super::*;
 use crate::config::Statics;

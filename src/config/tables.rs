@@ -211,7 +211,9 @@ mod tests {
             return;
         }
         if path.is_dir() {
-            std::fs::read_dir(path).unwrap().for_each(|it| read_code(&it.unwrap().path(), code));
+            for entry in std::fs::read_dir(path).unwrap() {
+                read_code(&entry.unwrap().path(), code);
+            }
         } else if path.extension().is_some_and(|it| it == "rs") {
             let text = std::fs::read_to_string(path).unwrap();
             code.push_str(text.split("#[cfg(test)]\nmod tests").next().unwrap());

@@ -162,7 +162,7 @@ impl Coordinators {
     }
 
     /// Logs the groups of types that only Kafka serves, once all coordinators are loaded.
-    fn report_foreign_groups(&mut self, cx: &mut Context) {
+    fn report_foreign_groups(&mut self) {
         let hosted = self.groups.hosted.values();
         if !hosted.clone().all(|hosted| hosted.coordinator.is_loaded()) {
             return;
@@ -259,7 +259,7 @@ impl Coordinators {
         hosted.coordinator.loaded(cx.now);
         cx.counters.group_records_loaded.add(progress.records);
         self.count_loads(cx);
-        self.report_foreign_groups(cx);
+        self.report_foreign_groups();
         self.drain_groups(cx, replicas, id);
         self.begin_lag_reports(cx);
         self.maybe_begin_snapshot(cx, replicas, id);

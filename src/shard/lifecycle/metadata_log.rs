@@ -222,7 +222,7 @@ impl Supervisor<'_> {
                 self.read_metadata();
             }
             Ok(_) => {
-                self.cx.fail("the metadata log has no batch at the expected offset".to_owned())
+                self.cx.fail("the metadata log has no batch at the expected offset".to_owned());
             }
             Err(error) => {
                 self.cx.fail(format!(

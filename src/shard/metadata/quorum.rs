@@ -299,7 +299,7 @@ impl Metadata {
                 break;
             }
         }
-        self.report_voters(cx);
+        self.report_voters();
         let Some(quorum) = &mut self.quorum else { return };
         quorum.is_settling = false;
         let next = match &quorum.stage {
@@ -312,7 +312,7 @@ impl Metadata {
     }
 
     /// Logs changes of the voter set, so that operators know which nodes may be stopped.
-    fn report_voters(&mut self, cx: &mut Context) {
+    fn report_voters(&mut self) {
         let log = self.quorum_log().filter(|log| log.quorum().is_caught_up());
         let voters = log.map(|log| log.quorum().voters().all.iter().map(|voter| voter.id.0));
         let Some(voters) = voters.map(Iterator::collect::<Vec<i32>>) else { return };

@@ -9,7 +9,6 @@ use millrace_io::slab::Key;
 use tracing::info;
 
 use crate::logging::target;
-use crate::shard::context::Context;
 use crate::shard::network::Network;
 
 /// The most lines of each kind that a shard logs per second.

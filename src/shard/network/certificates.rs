@@ -113,7 +113,7 @@ impl Network {
         self.deadlines.add(cx.now.mono.plus_ms(LOOK_MS), Timer::Certificates);
         match wanted(&cx.setup, &topic_config::view(&cx.setup, &cx.image)) {
             Ok(wanted) => self.renew(cx, None, wanted),
-            Err(why) => self.report_kept(cx, why),
+            Err(why) => self.report_kept(why),
         }
     }
 
@@ -218,14 +218,14 @@ impl Network {
             (Some(requested), bad) => {
                 self.events.push_back(NetworkEvent::Renewed(requested.request, bad));
             }
-            (None, Some(why)) => self.report_kept(cx, why),
+            (None, Some(why)) => self.report_kept(why),
             (None, None) => {}
         }
     }
 
     /// Logs a failed reload, after which the old certificate stays in use. A repeated error is
     /// logged only once.
-    fn report_kept(&mut self, cx: &mut Context, why: String) {
+    fn report_kept(&mut self, why: String) {
         if self.logged_reload_error.as_ref() != Some(&why) {
             warn!(
                 target: target::SECURITY,

@@ -220,11 +220,11 @@ impl Network {
         match link.stage {
             Stage::Resting => self.report(channel, PeerEvent::NeedsRoute),
             Stage::Connecting => {
-                self.log_failure(cx, channel, "the connection attempt timed out");
+                self.log_failure(channel, "the connection attempt timed out");
                 self.fail_channel(cx, channel);
             }
             Stage::Greeting => {
-                self.log_failure(cx, channel, "the node accepts connections but does not reply");
+                self.log_failure(channel, "the node accepts connections but does not reply");
                 self.fail_channel(cx, channel);
             }
             Stage::Ready if link.sent.is_empty() && link.security.renewed_at.is_none() => {}
@@ -234,7 +234,7 @@ impl Network {
 
     /// Logs why a channel failed. Each cause is logged once for an address, because the channel is
     /// redialed.
-    pub(super) fn log_failure(&mut self, cx: &mut Context, channel: Channel, cause: &str) {
+    pub(super) fn log_failure(&mut self, channel: Channel, cause: &str) {
         let Some(route) = self.peers.links.get(&channel).map(|link| link.route.clone()) else {
             return;
         };
@@ -262,7 +262,7 @@ impl Network {
         let (channel, socket) = match (channel, result) {
             (Some(channel), Ok(socket)) => (channel, socket),
             (Some(channel), Err(error)) => {
-                self.log_failure(cx, channel, &error.to_string());
+                self.log_failure(channel, &error.to_string());
                 return self.fail_channel(cx, channel);
             }
             // The attempt has timed out, or the channel has been closed.
@@ -279,7 +279,7 @@ impl Network {
         match security {
             Ok(security) => link.security = security,
             Err(why) => {
-                self.log_failure(cx, channel, &why);
+                self.log_failure(channel, &why);
                 return self.fail_channel(cx, channel);
             }
         }

@@ -114,7 +114,7 @@ impl Network {
                     Event::Sent => self.go_on_sending(cx, channel),
                     Event::Closed => self.fail_channel(cx, channel),
                     Event::Failed(failure) => {
-                        self.log_failure(cx, channel, &failure.0.to_string());
+                        self.log_failure(channel, &failure.0.to_string());
                         self.fail_channel(cx, channel);
                     }
                 }
@@ -169,7 +169,7 @@ impl Network {
             self.on_authenticate_response(cx, channel, frame)
         };
         if let Err(why) = responded {
-            self.log_failure(cx, channel, &why);
+            self.log_failure(channel, &why);
             self.fail_channel(cx, channel);
         }
     }
@@ -259,7 +259,7 @@ impl Network {
                 self.on_channel_open(channel);
             }
             Err(error) => {
-                self.log_failure(cx, channel, &error.to_string());
+                self.log_failure(channel, &error.to_string());
                 self.fail_channel(cx, channel);
             }
         }

@@ -149,7 +149,7 @@ impl Replicas {
                 self.note_fatal(cx, slot, &reason);
                 self.refuse_partition(cx, slot);
             }
-            LogEvent::Remains { path, error } => note_remains(cx, &path, error),
+            LogEvent::Remains { path, error } => log_remains(&path, error),
             LogEvent::Closed => self.end_closing(slot),
             LogEvent::Deleted => self.drop_partition(cx, slot),
         }
@@ -274,7 +274,7 @@ impl Replicas {
 
 /// Logs that the directory of a deleted partition cannot be removed. If it was not renamed, it also
 /// blocks a new topic with the same name.
-fn note_remains(cx: &mut Context, path: &Path, error: IoError) {
+fn log_remains(path: &Path, error: IoError) {
     let is_renamed = path.extension().is_some_and(|it| it.as_encoded_bytes().ends_with(b"-delete"));
     let then = if is_renamed {
         "it uses disk space until a restart can remove it"

@@ -165,7 +165,7 @@ impl Broker {
             let said = self.said();
             let rest =
                 said.iter().find_map(|line| line.split("metrics and health on http://").nth(1));
-            let address = rest.and_then(|rest| rest.split([' ', ',', '/']).next());
+            let address = rest.and_then(|rest| rest.split([' ', ',', '/', '"']).next());
             admin = address.map(str::to_owned);
             admin.is_some()
         });

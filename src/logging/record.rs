@@ -1,8 +1,9 @@
 //! One log event, and its text and JSON forms. Both escape control characters, so text from a
 //! client cannot forge a line or send commands to a terminal.
 
-use std::fmt::{self, Write as _};
+use std::fmt;
 
+use millrace_text::escapes::{printable, printable_json};
 use serde_json::{Map, Value};
 use tracing::field::{Field, Visit};
 use tracing::{Event, Level};
@@ -68,16 +69,7 @@ impl Record {
         let partition = self.partition.as_deref().map(|name| ("partition", name));
         object.extend(head.into_iter().chain(partition).map(|(k, v)| (k.to_owned(), v.into())));
         object.extend(self.fields.iter().map(|(name, value)| ((*name).to_owned(), value.clone())));
-        let mut line = String::new();
-        // JSON itself requires escapes only below U+0020.
-        for character in Value::Object(object).to_string().chars() {
-            if is_control(character) {
-                let _ = write!(line, "\\u{:04x}", u32::from(character));
-            } else {
-                line.push(character);
-            }
-        }
-        line + "\n"
+        printable_json(Value::Object(object).to_string()) + "\n"
     }
 
     fn add_text(&mut self, field: &Field, mut text: String) {
@@ -118,15 +110,15 @@ impl fmt::Display for Record {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:<5} {}: ", self.level.as_str(), self.target)?;
         if let Some(partition) = &self.partition {
-            write!(f, "{}: ", Escaped(partition))?;
+            write!(f, "{}: ", printable(partition))?;
         }
-        write!(f, "{}", Escaped(&self.message))?;
-        let needs_quotes = |it: char| it.is_whitespace() || is_control(it) || "\"=\\".contains(it);
+        write!(f, "{}", printable(&self.message))?;
+        let needs_quotes = |it: char| it.is_whitespace() || it.is_control() || "\"=\\".contains(it);
         for (name, value) in &self.fields {
             match value.as_str() {
                 Some(text) if text.is_empty() || text.contains(needs_quotes) => {
                     let text = text.replace('\\', "\\\\").replace('"', "\\\"");
-                    write!(f, " {name}=\"{}\"", Escaped(&text))?;
+                    write!(f, " {name}=\"{}\"", printable(&text))?;
                 }
                 Some(text) => write!(f, " {name}={text}")?,
                 None => write!(f, " {name}={value}")?,
@@ -134,30 +126,6 @@ impl fmt::Display for Record {
         }
         Ok(())
     }
-}
-
-/// Displays text with its control characters escaped.
-struct Escaped<'a>(&'a str);
-
-impl fmt::Display for Escaped<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.chars().try_for_each(|character| match character {
-            '\n' | '\r' | '\t' => write!(f, "{}", character.escape_default()),
-            _ if !is_control(character) => f.write_char(character),
-            ..='\u{7f}' => write!(f, "\\x{:02x}", u32::from(character)),
-            _ => write!(f, "\\u{:04x}", u32::from(character)),
-        })
-    }
-}
-
-/// Whether a character is a control character, a line or paragraph separator, or changes the
-/// direction of text.
-fn is_control(character: char) -> bool {
-    character.is_control()
-        || matches!(
-            character,
-            '\u{61c}' | '\u{200e}' | '\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}'
-        )
 }
 
 #[cfg(test)]
@@ -183,7 +151,7 @@ mod tests {
     #[test]
     fn a_json_line_has_no_control_characters_and_keeps_the_values() {
         let line = record().line(Format::Json, "T");
-        assert!(!line.strip_suffix('\n').unwrap().contains(is_control), "{line}");
+        assert!(!line.strip_suffix('\n').unwrap().contains(char::is_control), "{line}");
         let expected = serde_json::json!({
             "timestamp": "T", "level": "WARN", "target": "millrace.storage", "message": "one\r\ntwo",
             "partition": "t-0", "offset": 7, "peer": "h:1", "user": HOSTILE,

@@ -6,10 +6,9 @@ use std::io::{self, Write};
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use tracing::Level;
-use tracing_subscriber::fmt::time::{FormatTime as _, SystemTime};
 
 use super::record::{Format, Record};
 use super::repeats::Repeats;
@@ -159,10 +158,8 @@ impl Writer {
 
 /// The current time in RFC 3339 format, in UTC, with milliseconds.
 fn timestamp() -> String {
-    let mut text = String::new();
-    let _ = SystemTime.format_time(&mut tracing_subscriber::fmt::format::Writer::new(&mut text));
-    text.truncate("2000-01-01T00:00:00.000".len());
-    text + "Z"
+    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    millrace_text::format_timestamp(i64::try_from(now.as_millis()).unwrap_or(i64::MAX))
 }
 
 #[cfg(test)]

@@ -178,18 +178,13 @@ impl Network {
                 self.read_or_make(cx, requested, wanted, (unread, read));
             }
             (Some(Renewal::Making { requested }), Completion::Computed { result, .. }) => {
-                self.take_renewed(cx, requested, result.ok().and_then(Computed::take::<Outcome>));
+                self.take_renewed(requested, result.ok().and_then(Computed::take::<Outcome>));
             }
             (_, completion) => unreachable!("no reload is waiting for {completion:?}"),
         }
     }
 
-    fn take_renewed(
-        &mut self,
-        cx: &mut Context,
-        requested: Option<Requested>,
-        made: Option<Outcome>,
-    ) {
+    fn take_renewed(&mut self, requested: Option<Requested>, made: Option<Outcome>) {
         let mut good = Vec::new();
         let mut bad = made.is_none().then(|| "the background task failed".to_owned());
         for (secured, listener, result) in made.into_iter().flatten() {

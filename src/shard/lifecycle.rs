@@ -253,7 +253,7 @@ impl Supervisor<'_> {
                 let checkpoint = match &partition.opening {
                     Some(opening) => opening.carried()?,
                     // Part of this log's state still describes the records being truncated.
-                    None if partition.is_half_partitioned() => return None,
+                    None if partition.is_half_truncated() => return None,
                     None => partition.log.checkpoint(),
                 };
                 Some((directory, partition.id.topic.0, checkpoint))

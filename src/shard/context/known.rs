@@ -15,7 +15,6 @@ use millrace_replication::{BrokerId, Image};
 use millrace_wire::Uuid;
 
 use crate::shard::context::partition::PartitionId;
-use crate::shard::lifecycle::files::checkpointed_shard;
 
 /// The offsets in one kind of Kafka checkpoint file, by log directory, topic and partition.
 pub(super) type Offsets = BTreeMap<(usize, String, i32), Offset>;
@@ -291,5 +290,32 @@ pub(crate) fn other_replicas(partition: &Partition, node: BrokerId) -> OtherRepl
         OtherReplicas::Lagging
     } else {
         OtherReplicas::None
+    }
+}
+
+const PREFIX: &str = "millrace-shard-";
+
+const SUFFIX: &str = ".checkpoint";
+
+/// Returns the shard number if `name` is the file name of a shard checkpoint.
+pub(crate) fn checkpointed_shard(name: &str) -> Option<u16> {
+    name.strip_prefix(PREFIX)?.strip_suffix(SUFFIX)?.parse().ok()
+}
+
+pub(crate) fn checkpoint_name(shard: u16) -> String {
+    format!("{PREFIX}{shard}{SUFFIX}")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_shard_checkpoints_are_taken_for_such() {
+        assert_eq!(checkpointed_shard(&checkpoint_name(0)), Some(0));
+        assert_eq!(checkpointed_shard("millrace-shard-12.checkpoint"), Some(12));
+        assert_eq!(checkpointed_shard("millrace-shard-0.checkpoint.tmp"), None);
+        assert_eq!(checkpointed_shard("millrace-shard-.checkpoint"), None);
+        assert_eq!(checkpointed_shard("topic-0"), None);
     }
 }

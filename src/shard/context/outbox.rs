@@ -97,7 +97,8 @@ mod tests {
 
     use super::*;
     use crate::shard::context::messages::ApiMessage;
-    use crate::shard::context::partition::PartitionId;
+    use crate::shard::context::partition::{Acks, PartitionId};
+    use crate::shard::coordinators::transactions_topic;
 
     fn ticket() -> Ticket {
         Ticket { origin: ShardId(0), request: Slab::new(1).insert(()), item: 0 }
@@ -115,7 +116,7 @@ mod tests {
         let reported = |op| {
             let Op::MessageBatch { to, message_batch: MessageBatch { messages, is_light } } = op
             else {
-                panic!("no mail")
+                panic!("not a message batch")
             };
             (to.0, messages.len(), is_light)
         };
@@ -123,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn a_mail_of_asks_alone_is_light() {
+    fn a_batch_with_only_requests_is_light() {
         let mut outbox = Outbox::new(4);
         for (to, message) in
             [(3, request()), (1, request()), (1, ApiMessage::Wake(ticket()).into()), (3, request())]
@@ -142,6 +143,19 @@ mod tests {
             (0..half).for_each(|_| outbox.put(ShardId(1), request()));
             (0..half + more).for_each(|_| outbox.put(ShardId(2), request()));
             assert_eq!(posted(&mut outbox), [(1, half, is_light), (2, half + more, is_light)]);
+        }
+    }
+
+    #[test]
+    fn an_append_counts_with_its_size() {
+        for (value_bytes, is_light) in [(LIGHT_BYTES_MAX / 2, true), (LIGHT_BYTES_MAX, false)] {
+            let now = millrace_io::Now { mono: millrace_io::Mono(0), wall: millrace_io::WallMs(0) };
+            let batch = transactions_topic::encode(now, b"key", Some(&vec![0; value_bytes]));
+            let request = OwnerRequest::Append { batch, acks: Acks::All };
+            let partition = PartitionId { topic: Uuid(1), index: 0 };
+            let mut outbox = Outbox::new(2);
+            outbox.put(ShardId(1), Message::OwnerRequest { partition, ticket: ticket(), request });
+            assert_eq!(posted(&mut outbox), [(1, 1, is_light)]);
         }
     }
 }

@@ -78,7 +78,7 @@ struct Taking {
 enum Stage {
     Opening,
     Emptying,
-    Telling,
+    Writing,
     Settling,
     Closing,
     Syncing,
@@ -233,7 +233,7 @@ impl Coordinators {
                 taking.stage = Stage::Emptying;
                 self.snapshot_op(cx, id, |token| Op::Truncate { token, file, length: 0 });
             }
-            Stage::Emptying | Stage::Telling => self.report_snapshot(cx, replicas, id, file),
+            Stage::Emptying | Stage::Writing => self.write_next_piece(cx, replicas, id, file),
             Stage::Settling => self.settle_snapshot(cx, replicas, id),
             Stage::Closing => {
                 taking.stage = Stage::Syncing;
@@ -265,7 +265,7 @@ impl Coordinators {
     }
 
     /// Writes the next chunk, or moves on to the next stage after the last one.
-    fn report_snapshot(
+    fn write_next_piece(
         &mut self,
         cx: &mut Context,
         replicas: &mut Replicas,
@@ -278,7 +278,7 @@ impl Coordinators {
         let now = cx.now.wall;
         let add = |key: &[u8], value: &[u8]| piece.add(now, key, value);
         let has_more = hosted.coordinator.snapshot_piece(&mut taking.walk, PIECE_RECORDS, add);
-        taking.stage = Stage::Telling;
+        taking.stage = Stage::Writing;
         if !has_more {
             taking.stage = Stage::Settling;
             taking.begun = hosted.coordinator.appends_begun();
@@ -368,7 +368,7 @@ impl Coordinators {
         self.begin_next_snapshot(cx, replicas);
     }
 
-    fn begin_next_snapshot(&mut self, cx: &mut Context, replicas: &mut Replicas) {
+    pub(super) fn begin_next_snapshot(&mut self, cx: &mut Context, replicas: &mut Replicas) {
         self.snapshot_of = None;
         for id in self.groups.ids() {
             self.maybe_begin_snapshot(cx, replicas, id);

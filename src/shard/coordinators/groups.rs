@@ -107,7 +107,9 @@ impl Coordinators {
                 cx.respond(ticket, OwnerResponse::Group(Box::new(response)));
             }
         }
-        self.snapshot_of.take_if(|of| *of == id);
+        if self.snapshot_of == Some(id) {
+            self.begin_next_snapshot(cx, replicas);
+        }
         self.count_loads(cx);
     }
 

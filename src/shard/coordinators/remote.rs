@@ -102,13 +102,22 @@ impl Coordinators {
         if !network.peers().is_ready(Channel::Transactions(broker)) {
             return;
         }
-        let Some(mut requests) = self.remotes.by_broker.remove(&broker) else { return };
-        for (number, remote) in &mut requests {
-            if !std::mem::replace(&mut remote.is_sent, true) {
-                send_remote(cx, network, (broker, *number), remote);
+        let Some(requests) = self.remotes.by_broker.get_mut(&broker) else { return };
+        requests.retain(|number, remote| {
+            if std::mem::replace(&mut remote.is_sent, true) {
+                return true;
             }
-        }
-        self.remotes.by_broker.insert(broker, requests);
+            let Some(topic) = cx.image.topic_by_id(remote.partition.topic).cloned() else {
+                // The topic was deleted while the channel was connecting.
+                cx.respond(
+                    remote.ticket,
+                    refuse(&remote.request, ErrorCode::UnknownTopicOrPartition),
+                );
+                return false;
+            };
+            send_remote(cx, network, (broker, *number), &topic.name, remote);
+            true
+        });
     }
 
     pub(super) fn on_broker_response(
@@ -187,14 +196,14 @@ fn send_remote(
     cx: &mut Context,
     network: &mut Network,
     (broker, number): (BrokerId, u64),
+    topic: &str,
     remote: &Remote,
 ) {
-    let Some(topic) = cx.image.topic_by_id(remote.partition.topic) else { return };
     let channel = Channel::Transactions(broker);
     let number = (number, TIMEOUT_MS);
     if let OwnerRequest::EndTransaction(end) = &remote.request {
         let topics = vec![WritableTxnMarkerTopic {
-            name: topic.name.to_string(),
+            name: topic.to_owned(),
             partition_indexes: vec![remote.partition.index],
         }];
         let marker = WritableTxnMarker {

@@ -14,7 +14,7 @@ use millrace_engine::partition_metadata::{
 };
 
 use crate::setup::{METADATA_DIRECTORY, Setup};
-use crate::shard::lifecycle::files::checkpointed_shard;
+use crate::shard::context::known::checkpointed_shard;
 use crate::shard::metadata::controller::snapshot::BOOTSTRAP_FILE;
 
 /// The result of scanning one of the node's directories.

@@ -10,6 +10,7 @@ use std::path::PathBuf;
 use bytes::Bytes;
 use millrace_io::{Completion, FileRef, Op};
 
+use crate::shard::context::known::checkpoint_name;
 use crate::shard::context::messages::MessageBatch;
 use crate::shard::lifecycle::offsets::OFFSET_FILES;
 use crate::shard::lifecycle::{Supervisor, create, token};
@@ -38,18 +39,6 @@ pub(super) struct SlowWrite {
     file: Option<FileRef>,
     aside: PathBuf,
     path: PathBuf,
-}
-
-const PREFIX: &str = "millrace-shard-";
-const SUFFIX: &str = ".checkpoint";
-
-/// Returns the shard number if `name` is the file name of a shard checkpoint.
-pub(crate) fn checkpointed_shard(name: &str) -> Option<u16> {
-    name.strip_prefix(PREFIX)?.strip_suffix(SUFFIX)?.parse().ok()
-}
-
-pub(super) fn checkpoint_name(shard: u16) -> String {
-    format!("{PREFIX}{shard}{SUFFIX}")
 }
 
 impl Supervisor<'_> {
@@ -148,17 +137,3 @@ impl Supervisor<'_> {
 }
 
 const _: () = assert!(STEP_RENAME + 1 == STEPS);
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_shard_checkpoints_are_taken_for_such() {
-        assert_eq!(checkpointed_shard(&checkpoint_name(0)), Some(0));
-        assert_eq!(checkpointed_shard("millrace-shard-12.checkpoint"), Some(12));
-        assert_eq!(checkpointed_shard("millrace-shard-0.checkpoint.tmp"), None);
-        assert_eq!(checkpointed_shard("millrace-shard-.checkpoint"), None);
-        assert_eq!(checkpointed_shard("topic-0"), None);
-    }
-}

@@ -53,7 +53,7 @@ impl Supervisor<'_> {
              disk and restart the broker"
         );
         self.register_log_dirs();
-        self.metadata.report_of_lost_dir(self.cx, id);
+        self.metadata.report_lost_dir(self.cx, id);
     }
 
     /// Keeps new partitions out of read-only log directories, unless all of them are read-only.

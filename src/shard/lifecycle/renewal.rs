@@ -18,9 +18,9 @@ use std::collections::{BTreeSet, VecDeque};
 use millrace_io::{Completion, IoErrorKind, Op, ShardId};
 
 use crate::shard::context::Phase;
-use crate::shard::context::known::Known;
+use crate::shard::context::known::{Known, checkpoint_name};
 use crate::shard::context::messages::{LifecycleMessage, MessageBatch};
-use crate::shard::lifecycle::{Supervisor, Timer, files, token};
+use crate::shard::lifecycle::{Supervisor, Timer, token};
 
 /// The token sequence numbers of these operations.
 const SEQ_WRITE: u32 = (1 << 28) + 1;
@@ -148,7 +148,7 @@ impl Supervisor<'_> {
             self.register();
         }
         for (dir, shard) in &self.lifecycle.renewal.extra {
-            let path = self.cx.setup.log_dirs[*dir].path.join(files::checkpoint_name(*shard));
+            let path = self.cx.setup.log_dirs[*dir].path.join(checkpoint_name(*shard));
             self.cx.ops.push(Op::Remove { token: token(SEQ_REMOVE_EXTRA), path });
         }
     }

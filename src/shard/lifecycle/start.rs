@@ -26,7 +26,7 @@ use tracing::warn;
 
 use crate::logging::target;
 use crate::setup::METADATA_DIRECTORY;
-use crate::shard::context::known::{Known, note_offsets};
+use crate::shard::context::known::{Known, checkpointed_shard, note_offsets};
 use crate::shard::context::messages::{LifecycleMessage, MessageBatch};
 use crate::shard::context::partition::PartitionId;
 use crate::shard::lifecycle::dirs::{self, Found};
@@ -498,7 +498,7 @@ impl Supervisor<'_> {
         for dir in self.lifecycle.start.usable() {
             let path = self.cx.setup.dir(dir).path.clone();
             let Some(names) = self.lifecycle.start.known.names.get(dir) else { continue };
-            let is_one = |name: &&String| super::files::checkpointed_shard(name).is_some();
+            let is_one = |name: &&String| checkpointed_shard(name).is_some();
             for name in names.iter().filter(is_one).cloned().collect::<Vec<_>>() {
                 let path = path.join(name);
                 self.start_op(What::Checkpoint, dir, |token| Op::ReadWhole {

@@ -10,9 +10,8 @@ use tracing::warn;
 
 use crate::logging::target;
 use crate::shard::context::Phase;
-use crate::shard::context::known::Standing;
+use crate::shard::context::known::{Standing, checkpoint_name};
 use crate::shard::context::messages::{LifecycleMessage, MessageBatch};
-use crate::shard::lifecycle::files::checkpoint_name;
 use crate::shard::lifecycle::offsets::OFFSET_FILES;
 use crate::shard::lifecycle::{Supervisor, Timer, token};
 

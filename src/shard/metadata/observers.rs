@@ -13,7 +13,7 @@ use millrace_engine::{LeaderEpoch, Log, Offset, ReadOutcome, ReadRequest};
 use millrace_io::Mono;
 use millrace_io::ticket::Ticket;
 use millrace_net::ErrorCode;
-use millrace_quorum::{Ack, Fault, Request};
+use millrace_quorum::{Ack, Fault, Request, VOTERS_MAX};
 use millrace_replication::BrokerId;
 use millrace_wire::Uuid;
 
@@ -143,15 +143,13 @@ impl Metadata {
         refuse_node(cx, ticket, fault);
     }
 
-    /// Whether a joining node may become a voter now. Voters are added in pairs, because an even
-    /// number tolerates no more failures than one voter fewer, and two tolerate none.
+    /// Whether a joining node may become a voter now.
     fn takes_voter(&mut self, now: Mono, id: BrokerId) -> bool {
         let voters = self.quorum_log().map(|log| log.quorum().voters().clone()).unwrap_or_default();
         let wanting = &mut self.observers.wanting;
         wanting.insert(id, now);
         wanting.retain(|id, at| at.plus_ms(WANTED_MS) > now && voters.by_id(*id).is_none());
-        let count = voters.all.len().max(1);
-        count < millrace_quorum::VOTERS_MAX && (count.is_multiple_of(2) || wanting.len() > 1)
+        adds_voter(voters.all.len(), wanting.len())
     }
 
     /// Whether this node is about to become a voter that the quorum needs before another may stop:
@@ -159,10 +157,7 @@ impl Metadata {
     pub(super) fn is_vote_due(&self, cx: &Context) -> bool {
         self.quorum_log().filter(|log| log.quorum().wants_vote()).is_some_and(|log| {
             let voters = log.quorum().voters();
-            // A first node that is the sole controller is not in any voter set.
-            let count = voters.all.len().max(1);
-            voters.by_id(BrokerId(cx.setup.node_id)).is_some()
-                || count < millrace_quorum::VOTERS_MAX && count.is_multiple_of(2)
+            voters.by_id(BrokerId(cx.setup.node_id)).is_some() || adds_voter(voters.all.len(), 1)
         })
     }
 
@@ -405,4 +400,12 @@ pub(crate) fn check_epoch(cx: &Context, epoch: i32) -> Result<(), ErrorCode> {
         Ordering::Equal => Ok(()),
         Ordering::Greater => Err(ErrorCode::UnknownLeaderEpoch),
     }
+}
+
+/// Whether a quorum adds one of `candidates` nodes. Voters are added in pairs, because an even number
+/// tolerates no more failures than one voter fewer, and two tolerate none.
+fn adds_voter(voters: usize, candidates: usize) -> bool {
+    // A first node that is the sole controller is not in any voter set.
+    let voters = voters.max(1);
+    voters < VOTERS_MAX && (voters.is_multiple_of(2) || candidates > 1)
 }

@@ -186,7 +186,7 @@ impl Metadata {
 
     /// Reports a failed log directory in the next heartbeat, so that its leaderships move. As in
     /// Kafka, the process exits when the last directory fails.
-    pub(crate) fn report_of_lost_dir(&mut self, cx: &mut Context, id: Uuid) {
+    pub(crate) fn report_lost_dir(&mut self, cx: &mut Context, id: Uuid) {
         let Some(member) = &mut self.member else { return };
         member.lost_dirs.push(id);
         if cx.used_log_dirs().next().is_none() {

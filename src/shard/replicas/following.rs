@@ -545,7 +545,7 @@ impl Replicas {
 
 impl Partition {
     /// Whether a truncation of the log is in progress or has failed partway.
-    pub(crate) fn is_half_partitioned(&self) -> bool {
+    pub(crate) fn is_half_truncated(&self) -> bool {
         self.replica.as_ref().is_some_and(|it| it.is_truncated)
             && (self.log.is_being_truncated() || self.log.has_failed())
     }

@@ -1,0 +1,275 @@
+//! Serves requests from the log of one partition.
+
+use millrace_engine::{
+    AppendError, AppendOutcome, LeaderEpoch, LogStartError, Offset, ReadRequest, TimestampOutcome,
+    ValidatedBatch,
+};
+use millrace_io::Now;
+use millrace_io::ticket::Ticket;
+use millrace_net::ErrorCode;
+use millrace_replication::Image;
+
+use super::Partition;
+use crate::error_map;
+use crate::shard::context::Context;
+use crate::shard::context::partition::{
+    Acks, AppendFailure, Appended, First, FoundOffset, OwnerRequest, OwnerResponse, PartitionRead,
+    ProducerInfo, ReadDone, WaiterRef,
+};
+use crate::shard::replicas::leading::Instead;
+use crate::shard::replicas::partitions::refuse;
+
+impl Partition {
+    /// Returns an error or a redirect if this replica must not serve the request.
+    pub(super) fn respond_instead(
+        &self,
+        image: &Image,
+        request: &OwnerRequest,
+    ) -> Option<OwnerResponse> {
+        let response = match self.replica.as_ref()?.instead(image, request)? {
+            Instead::Refusal(error) => refuse(request, error),
+            Instead::ReadAt(broker) => {
+                OwnerResponse::Read(Ok(self.read_done(None, None, Some(First::ReadAt(broker)))))
+            }
+        };
+        Some(response)
+    }
+
+    /// Appends a batch. Returns the response immediately if it need not wait for a write.
+    pub(super) fn append(
+        &mut self,
+        now: Now,
+        (batch, acks): (&ValidatedBatch, Acks),
+        ticket: Ticket,
+    ) -> Option<OwnerResponse> {
+        let replica = self.replica.as_mut().filter(|_| acks == Acks::All);
+        match self.log.append(now, batch, ticket.pack()) {
+            Ok(AppendOutcome::Queued { last_offset, .. }) => {
+                if let Some(replica) = replica {
+                    replica.note_queued(ticket, last_offset.next().0);
+                }
+                None
+            }
+            Ok(AppendOutcome::Duplicate { base_offset, log_append_time_ms }) => {
+                let appended = Appended {
+                    base_offset: base_offset.0,
+                    log_append_time_ms,
+                    log_start_offset: self.log.log_start_offset().0,
+                };
+                let end = base_offset.plus(i64::from(batch.header.last_offset_delta) + 1);
+                if let Some(replica) = replica
+                    && end > self.log.high_watermark()
+                {
+                    // The batch is a duplicate whose original has not reached the whole ISR yet.
+                    replica.note_queued(ticket, end.0);
+                    replica.hold(now.mono, ticket, appended);
+                    return None;
+                }
+                Some(OwnerResponse::Appended(Ok(appended)))
+            }
+            Err(error) => Some(OwnerResponse::Appended(Err(append_failure(self, error)))),
+        }
+    }
+
+    /// Rejects a request whose leader epoch differs from this replica's. Source: KIP-320.
+    pub(super) fn check_epoch(&self, current: i32) -> Result<(), ErrorCode> {
+        let ours = self.log.spec().leader_epoch.0;
+        match current {
+            -1 => Ok(()),
+            epoch if epoch < ours => Err(ErrorCode::FencedLeaderEpoch),
+            epoch if epoch > ours => Err(ErrorCode::UnknownLeaderEpoch),
+            _ => Ok(()),
+        }
+    }
+
+    /// Returns the offset at which a consumer's read must stop.
+    pub(super) fn limit(&self, read_committed: bool) -> Offset {
+        if read_committed { self.log.last_stable_offset() } else { self.log.high_watermark() }
+    }
+
+    /// Builds the log read for a fetch.
+    pub(in crate::shard::replicas) fn request(
+        &self,
+        request: &PartitionRead,
+        ticket: u64,
+    ) -> ReadRequest {
+        let limit = match request.fetched {
+            // Followers read past the high watermark, which advances once they have the records.
+            Some(_) => self.log.written_offset(),
+            None => self.limit(request.read_committed),
+        };
+        ReadRequest {
+            offset: Offset(request.offset),
+            limit,
+            bytes_max: request.bytes_max,
+            at_least_one_batch: true,
+            skips_aborted: request.read_committed,
+            ticket,
+        }
+    }
+
+    /// Returns where the fetcher's log diverges from this one, if it does so before the fetch
+    /// offset. An epoch that this log has not reached is out of range. Source: KIP-595.
+    pub(super) fn diverging(&self, request: &PartitionRead) -> Result<Option<First>, ErrorCode> {
+        if request.last_fetched_epoch < 0 {
+            return Ok(None);
+        }
+        let (epoch, end) = self.epoch_end(request.last_fetched_epoch);
+        let parted = epoch < request.last_fetched_epoch || end < request.offset;
+        if epoch < 0 {
+            return Err(ErrorCode::OffsetOutOfRange);
+        }
+        Ok(parted.then_some(First::Diverging(epoch, end)))
+    }
+
+    pub(super) fn epoch_end(&self, epoch: i32) -> (i32, i64) {
+        let end = self.log.epoch_end(LeaderEpoch(epoch));
+        // The leader's own epoch exists from its election, even before it has a record.
+        let is_own = epoch == self.log.spec().leader_epoch.0;
+        let without = if is_own { (epoch, self.log.committed_offset().0) } else { (-1, -1) };
+        end.map_or(without, |end| (end.epoch.0, end.end_offset.0))
+    }
+
+    pub(super) fn read_done(
+        &self,
+        plan: Option<millrace_engine::ReadPlan>,
+        waiter: Option<WaiterRef>,
+        first: Option<First>,
+    ) -> ReadDone {
+        ReadDone {
+            plan,
+            high_watermark: self.log.high_watermark().0,
+            last_stable_offset: self.log.last_stable_offset().0,
+            log_start_offset: self.log.log_start_offset().0,
+            waiter,
+            first,
+        }
+    }
+
+    /// Serves ListOffsets. Returns `None` if the log must search on disk first.
+    pub(super) fn find_offset(
+        &mut self,
+        cx: &mut Context,
+        timestamp: i64,
+        read_committed: bool,
+        ticket: Ticket,
+    ) -> Option<OwnerResponse> {
+        let epoch = self.log.spec().leader_epoch.0;
+        let at = |offset: Offset| {
+            OwnerResponse::Offset(Ok(FoundOffset {
+                offset: offset.0,
+                timestamp: -1,
+                leader_epoch: epoch,
+            }))
+        };
+        let is_unsettled = self.replica.as_ref().is_some_and(|replica| !replica.is_settled);
+        match timestamp {
+            // The previous leader may have returned a higher offset. Source: KIP-207.
+            LATEST | MAX_TIMESTAMP | 0.. if is_unsettled => {
+                Some(OwnerResponse::Offset(Err(ErrorCode::OffsetNotAvailable)))
+            }
+            LATEST => Some(at(self.limit(read_committed))),
+            EARLIEST | EARLIEST_LOCAL => Some(at(self.log.log_start_offset())),
+            // This broker has no tiered storage.
+            LAST_TIERED | PENDING_UPLOAD => Some(OwnerResponse::Offset(Ok(NOTHING_FOUND))),
+            MAX_TIMESTAMP => {
+                let outcome = self.log.offset_of_max_timestamp(cx.now, ticket.pack(), &mut cx.ops);
+                self.timestamp_response(outcome, read_committed, ticket)
+            }
+            timestamp if timestamp < 0 => {
+                Some(OwnerResponse::Offset(Err(ErrorCode::UnsupportedVersion)))
+            }
+            timestamp => {
+                let number = ticket.pack();
+                let outcome = self.log.offset_for_timestamp(cx.now, timestamp, number, &mut cx.ops);
+                self.timestamp_response(outcome, read_committed, ticket)
+            }
+        }
+    }
+
+    /// Returns the response to a timestamp search, or `None` if a later event delivers the result.
+    pub(super) fn timestamp_response(
+        &mut self,
+        outcome: TimestampOutcome,
+        read_committed: bool,
+        ticket: Ticket,
+    ) -> Option<OwnerResponse> {
+        if matches!(outcome, TimestampOutcome::Pending) {
+            if read_committed {
+                self.committed_searches.push(ticket);
+            }
+            return None;
+        }
+        Some(OwnerResponse::Offset(self.found_offset(outcome, read_committed)))
+    }
+
+    pub(super) fn found_offset(
+        &self,
+        outcome: TimestampOutcome,
+        read_committed: bool,
+    ) -> Result<FoundOffset, ErrorCode> {
+        match outcome {
+            TimestampOutcome::Found(found) if found.offset < self.limit(read_committed) => {
+                Ok(FoundOffset {
+                    offset: found.offset.0,
+                    timestamp: found.timestamp,
+                    leader_epoch: found.leader_epoch.0,
+                })
+            }
+            TimestampOutcome::Found(_) | TimestampOutcome::None => Ok(NOTHING_FOUND),
+            TimestampOutcome::Failed(_) | TimestampOutcome::Pending => {
+                Err(ErrorCode::KafkaStorageError)
+            }
+        }
+    }
+
+    pub(super) fn delete_records(
+        &mut self,
+        cx: &mut Context,
+        offset: i64,
+    ) -> Result<i64, ErrorCode> {
+        let high_watermark = self.log.high_watermark();
+        let target = if offset == -1 { high_watermark } else { Offset(offset) };
+        if target.0 < 0 || target > high_watermark {
+            return Err(ErrorCode::OffsetOutOfRange);
+        }
+        match self.log.advance_log_start(cx.now, target, &mut cx.ops) {
+            Ok(offset) => Ok(offset.0),
+            Err(LogStartError::OutOfRange) => Err(ErrorCode::OffsetOutOfRange),
+            Err(LogStartError::NotReady) => Err(ErrorCode::KafkaStorageError),
+        }
+    }
+
+    pub(super) fn producers(&self) -> Vec<ProducerInfo> {
+        self.log
+            .producers()
+            .iter()
+            .map(|(id, producer)| ProducerInfo {
+                producer_id: id.0,
+                producer_epoch: producer.epoch.into(),
+                last_sequence: producer.last_sequence(),
+                last_timestamp: producer.last_timestamp,
+                coordinator_epoch: producer.coordinator_epoch,
+                current_txn_start_offset: producer.txn_first_offset.map_or(-1, |offset| offset.0),
+            })
+            .collect()
+    }
+}
+
+/// The special timestamps of ListOffsets. Source: KIP-79, KIP-405, KIP-734, KIP-1005.
+const LATEST: i64 = -1;
+const EARLIEST: i64 = -2;
+const MAX_TIMESTAMP: i64 = -3;
+const EARLIEST_LOCAL: i64 = -4;
+const LAST_TIERED: i64 = -5;
+const PENDING_UPLOAD: i64 = -6;
+
+const NOTHING_FOUND: FoundOffset = FoundOffset { offset: -1, timestamp: -1, leader_epoch: -1 };
+
+pub(super) fn append_failure(partition: &Partition, error: AppendError) -> AppendFailure {
+    // Kafka returns the log start offset only if the producer state rejected the batch.
+    let judged = matches!(error, AppendError::Producer(_));
+    let log_start_offset = if judged { partition.log.log_start_offset().0 } else { -1 };
+    let (error, message) = error_map::append_error(&error);
+    AppendFailure { error, message, records: Vec::new(), log_start_offset }
+}

@@ -35,20 +35,16 @@ use millrace_replication::Image;
 use crate::metrics::counters::Counters;
 use crate::setup::Setup;
 use crate::shard::api::{Api, Handler};
-use crate::shard::context::admin::AdminResponse;
-use crate::shard::context::messages::{Message, Recipient};
-use crate::shard::context::partition::OwnerResponse;
-use crate::shard::context::tokens::{
-    CERTIFICATES_OWNER, CHANNEL_OWNER, COMPACTION_OWNER, CONTROLLER_OWNER, GROUP_TASKS_OWNER,
-    GROUPS_OWNER, LIFECYCLE_OWNER, LOG_OWNER_BASE, LOGINS_OWNER, METADATA_OWNER, PEERS_OWNER,
-    QUORUM_OWNER, REPLAY_OWNER, SCRUB_OWNER, TRANSACTIONS_OWNER,
+use crate::shard::context::{
+    AdminResponse, CERTIFICATES_OWNER, CHANNEL_OWNER, COMPACTION_OWNER, CONTROLLER_OWNER, Context,
+    GROUP_TASKS_OWNER, GROUPS_OWNER, LIFECYCLE_OWNER, LOG_OWNER_BASE, LOGINS_OWNER, METADATA_OWNER,
+    Message, OwnerResponse, PEERS_OWNER, Phase, QUORUM_OWNER, REPLAY_OWNER, Recipient, SCRUB_OWNER,
+    TRANSACTIONS_OWNER, earliest,
 };
-use crate::shard::context::{Context, Phase, earliest};
 use crate::shard::coordinators::Coordinators;
 use crate::shard::lifecycle::{Lifecycle, Supervisor};
 use crate::shard::metadata::{Metadata, MetadataEvent};
-use crate::shard::network::channels::Channel;
-use crate::shard::network::{Network, NetworkEvent};
+use crate::shard::network::{Channel, Network, NetworkEvent};
 use crate::shard::replicas::{ReplicaEvent, Replicas};
 
 pub use context::DiskSpace;

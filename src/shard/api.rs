@@ -1,12 +1,12 @@
 //! The Kafka APIs: the dispatch table, the request handlers, and the requests that are waiting for
 //! other components.
 
-pub(crate) mod dispatch;
-pub(crate) mod fetch_session;
-pub(crate) mod handlers;
-pub(crate) mod requests;
+mod dispatch;
+mod fetch_session;
+mod handlers;
+mod requests;
 pub(crate) mod table;
-pub(crate) mod uncreated;
+mod uncreated;
 
 use std::ops::Range;
 
@@ -22,8 +22,7 @@ use crate::shard::api::uncreated::Uncreated;
 use crate::shard::context::Context;
 use crate::shard::coordinators::Coordinators;
 use crate::shard::metadata::Metadata;
-use crate::shard::network::Network;
-use crate::shard::network::reply::Request;
+use crate::shard::network::{Network, Request};
 use crate::shard::replicas::Replicas;
 
 /// The handler state that persists between calls.

@@ -4,14 +4,41 @@
 //! This module imports no component. Its submodules define, as plain data, what components
 //! exchange with each other and with other shards.
 
-pub(crate) mod admin;
-pub(crate) mod known;
+mod admin;
+mod known;
 pub(crate) mod messages;
-pub(crate) mod metadata_log;
-pub(crate) mod outbox;
+mod metadata_log;
+mod outbox;
 pub(crate) mod partition;
 pub(crate) mod tokens;
-pub(crate) mod topics;
+mod topics;
+
+pub(crate) use admin::{
+    AdminRequest, AdminResponse, BrokerRequest, BrokerResponse, Charge, Decided, Forwarded,
+    SecurityRequest, Via,
+};
+pub(crate) use known::{
+    Known, Location, LogOffsets, checkpoint_name, checkpointed_shard, note_offsets, other_replicas,
+};
+pub(crate) use messages::{
+    ApiMessage, CoordinatorMessage, LifecycleMessage, Message, MessageBatch, MetadataMessage,
+    NetworkMessage, Recipient, ReplicaMessage,
+};
+pub(crate) use metadata_log::{
+    Follow, Found, Identity, MetadataLogRequest, MetadataLogResponse, Observer, Piece, Said,
+    Standing,
+};
+pub(crate) use partition::{
+    Acks, AppendFailure, Appended, EndTransaction, First, FoundOffset, LogSize, OwnerRequest,
+    OwnerResponse, PartitionId, PartitionRead, ProducerInfo, ReadDone, Verified, WaiterRef, Watch,
+    owner_of,
+};
+pub(crate) use tokens::{
+    CERTIFICATES_OWNER, CHANNEL_OWNER, COMPACTION_OWNER, CONTROLLER_OWNER, GROUP_TASKS_OWNER,
+    GROUPS_OWNER, LIFECYCLE_OWNER, LOG_OWNER_BASE, LOGINS_OWNER, METADATA_OWNER, PEERS_OWNER,
+    QUORUM_OWNER, REPLAY_OWNER, SCRUB_OWNER, TRANSACTIONS_OWNER, WAL_OWNER,
+};
+pub(crate) use topics::{OFFSETS_TOPIC, TopicInfo};
 
 use std::collections::VecDeque;
 use std::path::PathBuf;
@@ -27,10 +54,7 @@ use millrace_wire::Uuid;
 
 use crate::metrics::counters::Counters;
 use crate::setup::{METADATA_DIRECTORY, METADATA_LEADER_EPOCH, Setup};
-use crate::shard::context::admin::{AdminRequest, Charge};
-use crate::shard::context::messages::{Message, MessageBatch, MetadataMessage};
 use crate::shard::context::outbox::Outbox;
-use crate::shard::context::partition::{OwnerResponse, PartitionId};
 use crate::shard::context::topics::Topics;
 
 /// The lifecycle phase of a shard, from its creation to the end of its thread.

@@ -4,16 +4,19 @@
 //! leads that partition. The state machines are in `millrace-coordinator` and
 //! `millrace-transactions`.
 
-pub(crate) mod group_loading;
-pub(crate) mod group_snapshot;
+mod group_loading;
+mod group_snapshot;
 pub(crate) mod groups;
-pub(crate) mod lag;
-pub(crate) mod markers;
+mod lag;
+mod markers;
 pub(crate) mod offsets_topic;
-pub(crate) mod remote;
-pub(crate) mod runtime;
-pub(crate) mod transactions;
+mod remote;
+mod runtime;
+mod transactions;
 pub(crate) mod transactions_topic;
+
+pub(crate) use groups::{coordinator_of, coordinators};
+pub(crate) use transactions::transaction_coordinator_of;
 
 use std::sync::Arc;
 
@@ -26,19 +29,16 @@ use millrace_net::ErrorCode;
 use millrace_replication::{BrokerId, ImageDelta};
 use millrace_transactions::{Marked, Place, TRANSACTION_TOPIC, TxnCoordinator};
 
-use crate::shard::context::messages::{CoordinatorMessage, Message, MessageBatch};
-use crate::shard::context::partition::{
-    EndTransaction, OwnerRequest, OwnerResponse, PartitionId, owner_of,
+use crate::shard::context::{
+    Context, CoordinatorMessage, EndTransaction, GROUPS_OWNER, Message, MessageBatch,
+    OFFSETS_TOPIC, OwnerRequest, OwnerResponse, PartitionId, TRANSACTIONS_OWNER, earliest,
+    owner_of,
 };
-use crate::shard::context::tokens::{GROUPS_OWNER, TRANSACTIONS_OWNER};
-use crate::shard::context::topics::OFFSETS_TOPIC;
-use crate::shard::context::{Context, earliest};
 use crate::shard::coordinators::lag::{LagRounds, report_watermarks};
 use crate::shard::coordinators::remote::Remotes;
 use crate::shard::coordinators::runtime::{Instance, Runtime, append_result};
 use crate::shard::coordinators::transactions::{Transactions, txn_config};
-use crate::shard::network::channels::Channel;
-use crate::shard::network::{Network, PeerEvent};
+use crate::shard::network::{Channel, Network, PeerEvent};
 use crate::shard::replicas::Replicas;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -24,22 +24,22 @@
 //! Connections that arrive before `Serve` wait in their sockets. After a clean shutdown, most logs
 //! are opened after `Serve` (`replicas/deferred.rs`).
 
-pub(crate) mod dirs;
-pub(crate) mod files;
-pub(crate) mod founding;
-pub(crate) mod image;
-pub(crate) mod locations;
-pub(crate) mod lost;
-pub(crate) mod metadata_log;
-pub(crate) mod offsets;
-pub(crate) mod placing;
-pub(crate) mod postponed;
-pub(crate) mod renewal;
-pub(crate) mod replay;
+mod dirs;
+mod files;
+mod founding;
+mod image;
+mod locations;
+mod lost;
+mod metadata_log;
+mod offsets;
+mod placing;
+mod postponed;
+mod renewal;
+mod replay;
 pub(crate) mod start;
-pub(crate) mod stop;
-pub(crate) mod strays;
-pub(crate) mod truncations;
+mod stop;
+mod strays;
+mod truncations;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -48,13 +48,12 @@ use millrace_engine::ShardCheckpoint;
 use millrace_io::deadlines::Deadlines;
 use millrace_io::{Completion, Mono, Op, OpenMode, ShardId, Token};
 
-use crate::shard::context::messages::{LifecycleMessage, MessageBatch};
-use crate::shard::context::tokens::{CONTROLLER_OWNER, LIFECYCLE_OWNER, QUORUM_OWNER};
-use crate::shard::context::{Context, Phase};
+use crate::shard::context::{
+    CONTROLLER_OWNER, Context, LIFECYCLE_OWNER, LifecycleMessage, MessageBatch, Phase, QUORUM_OWNER,
+};
 use crate::shard::coordinators::Coordinators;
 use crate::shard::lifecycle::start::Start;
-use crate::shard::metadata::Metadata;
-use crate::shard::metadata::controller::Registration;
+use crate::shard::metadata::{Metadata, Registration};
 use crate::shard::network::Network;
 use crate::shard::replicas::Replicas;
 

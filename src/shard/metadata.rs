@@ -1,21 +1,25 @@
 //! The cluster's metadata, mostly on shard 0: the metadata log and its quorum, the controller while
 //! this node is the active one, and the broker's registration with the controller.
 
-pub(crate) mod actions;
+mod actions;
 pub(crate) mod controller;
-pub(crate) mod controller_role;
-pub(crate) mod forward;
-pub(crate) mod identity;
-pub(crate) mod local_controller;
-pub(crate) mod member;
-pub(crate) mod observer;
-pub(crate) mod observers;
-pub(crate) mod probes;
-pub(crate) mod proposals;
-pub(crate) mod quorum;
-pub(crate) mod registration;
-pub(crate) mod reports;
-pub(crate) mod restart;
+mod controller_role;
+mod forward;
+mod identity;
+mod local_controller;
+mod member;
+mod observer;
+mod observers;
+mod probes;
+mod proposals;
+mod quorum;
+mod registration;
+mod reports;
+mod restart;
+
+pub(crate) use controller::snapshot::BOOTSTRAP_FILE;
+pub(crate) use controller::{Registration, snapshot};
+pub(crate) use quorum::{has_quorum, metadata_log_config};
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -27,9 +31,7 @@ use millrace_io::{Mono, ShardId};
 use millrace_net::messages::api_versions::ApiVersion;
 use millrace_replication::{Image, Record};
 
-use crate::shard::context::Context;
-use crate::shard::context::messages::MetadataMessage;
-use crate::shard::context::metadata_log::Identity;
+use crate::shard::context::{Context, Identity, MetadataMessage};
 use crate::shard::metadata::controller::Controller;
 use crate::shard::metadata::local_controller::{LocalClient, Own};
 use crate::shard::metadata::member::Member;
@@ -37,8 +39,7 @@ use crate::shard::metadata::observers::Observers;
 use crate::shard::metadata::probes::Probes;
 use crate::shard::metadata::quorum::QuorumNode;
 use crate::shard::metadata::reports::CollectedReports;
-use crate::shard::network::channels::Channel;
-use crate::shard::network::{Network, PeerEvent};
+use crate::shard::network::{Channel, Network, PeerEvent};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Timer {

@@ -3,22 +3,33 @@
 //!
 //! This component yields request frames and accepts responses. It does not interpret requests.
 
-pub(crate) mod audit;
-pub(crate) mod authorization;
-pub(crate) mod certificates;
+mod audit;
+mod authorization;
+mod certificates;
 pub(crate) mod channels;
-pub(crate) mod client;
-pub(crate) mod clients;
-pub(crate) mod limiter;
-pub(crate) mod login;
-pub(crate) mod logins;
-pub(crate) mod peer_security;
-pub(crate) mod quota_use;
-pub(crate) mod quotas;
-pub(crate) mod reply;
-pub(crate) mod shard_addresses;
-pub(crate) mod tls;
-pub(crate) mod token_logins;
+mod client;
+mod clients;
+mod limiter;
+mod login;
+mod logins;
+mod peer_security;
+mod quota_use;
+mod quotas;
+mod reply;
+mod shard_addresses;
+mod tls;
+mod token_logins;
+
+pub(crate) use authorization::{Need, unless_denied};
+pub(crate) use certificates::{Requested, Wanted, wanted};
+pub(crate) use channels::{Channel, Route, Sent, greeting};
+pub(crate) use client::Busy;
+pub(crate) use login::Handshake;
+pub(crate) use logins::scram_id;
+pub(crate) use peer_security::can_dial;
+pub(crate) use quotas::rules;
+pub(crate) use reply::{ReplyTo, Request};
+pub(crate) use shard_addresses::{Telling, led_here};
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -31,13 +42,11 @@ use millrace_replication::{BrokerId, Principal};
 use millrace_tls::Names;
 
 use crate::metrics::slowest::SLOW_NS_MIN;
-use crate::shard::context::Context;
-use crate::shard::context::messages::NetworkMessage;
-use crate::shard::context::tokens::CHANNEL_OWNER;
+use crate::shard::context::{CHANNEL_OWNER, Context, NetworkMessage};
 use crate::shard::network::audit::Audit;
 use crate::shard::network::authorization::Authorization;
 use crate::shard::network::certificates::Renewal;
-use crate::shard::network::channels::{Channel, Channels, Sent};
+use crate::shard::network::channels::Channels;
 use crate::shard::network::client::Client;
 use crate::shard::network::clients::connection_limits;
 use crate::shard::network::limiter::ConnectionLimiter;

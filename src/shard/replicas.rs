@@ -1,23 +1,25 @@
 //! The partitions that a shard owns: their logs, write-ahead logs, compaction and scrub, the
 //! fetches that wait for them, and their state as leaders or followers.
 
-pub(crate) mod compaction;
-pub(crate) mod deferred;
-pub(crate) mod deletions;
-pub(crate) mod following;
-pub(crate) mod leading;
-pub(crate) mod opening;
-pub(crate) mod partitions;
-pub(crate) mod repair;
-pub(crate) mod reports;
-pub(crate) mod session;
-pub(crate) mod shortage;
+mod compaction;
+mod deferred;
+mod deletions;
+mod following;
+mod leading;
+mod opening;
+mod partitions;
+mod repair;
+mod reports;
+mod session;
+mod shortage;
 pub(crate) mod throttles;
-pub(crate) mod topic_tally;
-pub(crate) mod truncation;
-pub(crate) mod verification;
-pub(crate) mod waiters;
-pub(crate) mod wal;
+mod topic_tally;
+mod truncation;
+mod verification;
+mod waiters;
+mod wal;
+
+pub(crate) use partitions::{Partition, refuse};
 
 use std::collections::VecDeque;
 
@@ -29,11 +31,8 @@ use millrace_io::slab::Slab;
 use millrace_io::ticket::REQUESTS_MAX;
 use millrace_replication::BrokerId;
 
-use crate::shard::context::Context;
-use crate::shard::context::messages::ReplicaMessage;
-use crate::shard::context::partition::PartitionId;
-use crate::shard::network::channels::Channel;
-use crate::shard::network::{Network, PeerEvent};
+use crate::shard::context::{Context, PartitionId, ReplicaMessage};
+use crate::shard::network::{Channel, Network, PeerEvent};
 use crate::shard::replicas::compaction::Compactions;
 use crate::shard::replicas::deferred::Deferred;
 use crate::shard::replicas::following::Followers;

@@ -15,7 +15,7 @@ use crate::shard::api::Handler;
 use crate::shard::api::handlers::fetch_metadata::names_metadata;
 use crate::shard::api::handlers::produce;
 use crate::shard::api::table::{self, Routing, When};
-use crate::shard::network::reply::{ReplyTo, Request};
+use crate::shard::network::{ReplyTo, Request};
 
 impl Handler<'_> {
     /// Starts a request. As in Kafka, a malformed or unsupported request closes the connection,

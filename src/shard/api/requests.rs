@@ -9,11 +9,11 @@ use millrace_io::ticket::Ticket;
 use millrace_io::{Chunk, Mono, ShardId};
 
 use crate::shard::api::{Handler, handlers};
-use crate::shard::context::admin::{AdminResponse, Forwarded};
-use crate::shard::context::messages::{ApiMessage, MetadataMessage, ReplicaMessage};
-use crate::shard::context::partition::{OwnerRequest, OwnerResponse, PartitionId};
-use crate::shard::network::client::Busy;
-use crate::shard::network::reply::{ReplyTo, Request};
+use crate::shard::context::{
+    AdminResponse, ApiMessage, Forwarded, MetadataMessage, OwnerRequest, OwnerResponse,
+    PartitionId, ReplicaMessage,
+};
+use crate::shard::network::{Busy, ReplyTo, Request};
 
 /// A parked client request.
 #[derive(Debug)]

@@ -7,8 +7,7 @@ use millrace_net::ApiKey;
 use millrace_wire::WireError;
 
 use crate::shard::api::Handler;
-use crate::shard::network::authorization::Need;
-use crate::shard::network::reply::Request;
+use crate::shard::network::{Need, Request};
 
 /// When an API is served.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -8,7 +8,7 @@ use tracing::info;
 
 use crate::logging::target;
 use crate::shard::api::Handler;
-use crate::shard::context::admin::AdminResponse;
+use crate::shard::context::AdminResponse;
 
 /// The minimum interval between log lines on one shard, in ms. Clients retry continually.
 const REPORT_MS: u64 = 60_000;

@@ -252,7 +252,7 @@ pub(crate) fn note_offsets(map: &mut Offsets, dir: usize, bytes: &[u8]) {
 
 /// The offsets of one log, for Kafka's checkpoint files.
 #[derive(Clone, Debug)]
-pub(crate) struct Standing {
+pub(crate) struct LogOffsets {
     /// The index of the log directory.
     pub log_dir: usize,
     pub topic: Arc<str>,
@@ -265,7 +265,7 @@ pub(crate) struct Standing {
     pub is_failed: bool,
 }
 
-impl Standing {
+impl LogOffsets {
     pub(crate) const fn log_dir(&self) -> usize {
         self.log_dir
     }

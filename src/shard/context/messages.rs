@@ -19,7 +19,7 @@ use millrace_wire::Uuid;
 
 use crate::shard::context::Control;
 use crate::shard::context::admin::{AdminRequest, AdminResponse, Charge, Decided, Forwarded};
-use crate::shard::context::known::{Known, Standing};
+use crate::shard::context::known::{Known, LogOffsets};
 use crate::shard::context::metadata_log::{Identity, MetadataLogRequest, MetadataLogResponse};
 use crate::shard::context::partition::{OwnerRequest, OwnerResponse, PartitionId};
 
@@ -167,13 +167,13 @@ pub(crate) enum LifecycleMessage {
     /// Shard 0 requests the offsets of the receiver's logs for Kafka's checkpoint files.
     ReportOffsets,
     /// The offsets of the sender's logs, or `None` if none changed since its last report.
-    Offsets(Option<Vec<Standing>>),
+    Offsets(Option<Vec<LogOffsets>>),
     /// The sender found that a log directory is gone.
     LostDir(usize),
     /// The controlled shutdown is complete, and the receiver stops.
     Leave,
     /// The sender's logs are closed. The next startup must recover the `unclean` log directories.
-    Stopped { logs: Vec<Standing>, unclean: BTreeSet<usize> },
+    Stopped { logs: Vec<LogOffsets>, unclean: BTreeSet<usize> },
     /// The receiver's thread ends.
     Exit,
 }

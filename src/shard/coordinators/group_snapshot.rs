@@ -27,11 +27,7 @@ use millrace_io::{Completion, FileRef, IoError, Mono, Op, OpenMode, Token};
 use tracing::warn;
 
 use crate::logging::target;
-use crate::shard::context::Context;
-use crate::shard::context::messages::MessageBatch;
-use crate::shard::context::partition::PartitionId;
-use crate::shard::context::tokens::GROUP_TASKS_OWNER;
-use crate::shard::context::topics::OFFSETS_TOPIC;
+use crate::shard::context::{Context, GROUP_TASKS_OWNER, MessageBatch, OFFSETS_TOPIC, PartitionId};
 use crate::shard::coordinators::group_loading::ReadingSnapshot;
 use crate::shard::coordinators::{Coordinators, Pending, Timer};
 use crate::shard::replicas::Replicas;

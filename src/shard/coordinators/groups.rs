@@ -16,17 +16,16 @@ use millrace_wire::{Uuid, WireError};
 
 use crate::config::topic_config;
 use crate::metrics::counters::Counters;
-use crate::shard::context::Context;
-use crate::shard::context::messages::{MessageBatch, Recipient};
-use crate::shard::context::partition::{OwnerResponse, PartitionId};
-use crate::shard::context::tokens::{GROUP_TASKS_OWNER, GROUPS_OWNER};
-use crate::shard::context::topics::OFFSETS_TOPIC;
+use crate::shard::context::{
+    Context, GROUP_TASKS_OWNER, GROUPS_OWNER, MessageBatch, OFFSETS_TOPIC, OwnerResponse,
+    PartitionId, Recipient,
+};
 use crate::shard::coordinators::group_loading::remove_snapshot;
 use crate::shard::coordinators::group_snapshot::Snapshots;
 use crate::shard::coordinators::offsets_topic::{self, Entry};
 use crate::shard::coordinators::runtime::{Event, Hosted, Instance, Progress, StateMachine};
 use crate::shard::coordinators::{Coordinators, Pending};
-use crate::shard::network::shard_addresses::led_here;
+use crate::shard::network::led_here;
 use crate::shard::replicas::Replicas;
 
 /// A coordinator's state in a form that tests can compare with its log.

@@ -14,9 +14,7 @@ use millrace_io::{Mono, ShardId};
 
 use crate::config::topic_config;
 use crate::metrics::group_lag::{GroupLag, GroupLags};
-use crate::shard::context::Context;
-use crate::shard::context::messages::CoordinatorMessage;
-use crate::shard::context::partition::{PartitionId, owner_of};
+use crate::shard::context::{Context, CoordinatorMessage, PartitionId, owner_of};
 use crate::shard::coordinators::{Coordinators, Timer};
 use crate::shard::replicas::Replicas;
 

@@ -7,10 +7,8 @@ use millrace_io::Now;
 use millrace_io::ticket::Ticket;
 use millrace_transactions::{Decision, Protocol};
 
-use crate::shard::context::Context;
-use crate::shard::context::messages::Recipient;
-use crate::shard::context::partition::{
-    Acks, EndTransaction, OwnerRequest, OwnerResponse, PartitionId,
+use crate::shard::context::{
+    Acks, Context, EndTransaction, OwnerRequest, OwnerResponse, PartitionId, Recipient,
 };
 use crate::shard::coordinators::{Coordinators, Pending};
 use crate::shard::replicas::Replicas;

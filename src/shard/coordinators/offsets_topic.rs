@@ -18,8 +18,7 @@ use millrace_replication::controller::NewTopic;
 use millrace_wire::{Uuid, WireError};
 
 use crate::config::View;
-use crate::shard::context::partition::PartitionId;
-use crate::shard::context::topics::OFFSETS_TOPIC;
+use crate::shard::context::{OFFSETS_TOPIC, PartitionId};
 
 /// The limit on a batch's decompressed size. Millrace writes these batches uncompressed.
 const BATCH_BYTES_MAX: usize = 100 << 20;

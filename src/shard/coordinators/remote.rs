@@ -20,12 +20,10 @@ use millrace_net::{ApiKey, ErrorCode};
 use millrace_replication::BrokerId;
 use millrace_transactions::{Decision, Protocol, TxnRequest, TxnResponse};
 
-use crate::shard::context::Context;
-use crate::shard::context::partition::{Appended, OwnerRequest, OwnerResponse, PartitionId};
+use crate::shard::context::{Appended, Context, OwnerRequest, OwnerResponse, PartitionId};
 use crate::shard::coordinators::Coordinators;
-use crate::shard::network::Network;
-use crate::shard::network::channels::{Channel, Sent};
-use crate::shard::replicas::partitions::refuse;
+use crate::shard::network::{Channel, Network, Sent};
+use crate::shard::replicas::refuse;
 
 /// The request timeout.
 const TIMEOUT_MS: u64 = 10_000;

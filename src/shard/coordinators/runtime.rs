@@ -20,10 +20,9 @@ use tracing::{info, warn};
 
 use crate::logging::target;
 use crate::metrics::counters::Counters;
-use crate::shard::context::Context;
-use crate::shard::context::messages::{MessageBatch, Recipient};
-use crate::shard::context::partition::{
-    Acks, OwnerRequest, OwnerResponse, PartitionId, PartitionRead, ReadDone, Watch,
+use crate::shard::context::{
+    Acks, Context, MessageBatch, OwnerRequest, OwnerResponse, PartitionId, PartitionRead, ReadDone,
+    Recipient, Watch,
 };
 use crate::shard::coordinators::offsets_topic::{self, Entry};
 use crate::shard::replicas::Replicas;

@@ -20,11 +20,10 @@ use tracing::info;
 
 use crate::config::topic_config;
 use crate::logging::target;
-use crate::shard::context::Context;
-use crate::shard::context::admin::{AdminRequest, AdminResponse};
-use crate::shard::context::messages::Recipient;
-use crate::shard::context::partition::{EndTransaction, OwnerRequest, OwnerResponse, PartitionId};
-use crate::shard::context::tokens::TRANSACTIONS_OWNER;
+use crate::shard::context::{
+    AdminRequest, AdminResponse, Context, EndTransaction, OwnerRequest, OwnerResponse, PartitionId,
+    Recipient, TRANSACTIONS_OWNER,
+};
 use crate::shard::coordinators::offsets_topic::{self, Entry};
 use crate::shard::coordinators::runtime::{Event, Hosted, Instance, StateMachine};
 use crate::shard::coordinators::{Coordinators, Pending, transactions_topic};

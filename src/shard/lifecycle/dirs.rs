@@ -14,8 +14,8 @@ use millrace_engine::partition_metadata::{
 };
 
 use crate::setup::{METADATA_DIRECTORY, Setup};
-use crate::shard::context::known::checkpointed_shard;
-use crate::shard::metadata::controller::snapshot::BOOTSTRAP_FILE;
+use crate::shard::context::checkpointed_shard;
+use crate::shard::metadata::BOOTSTRAP_FILE;
 
 /// The result of scanning one of the node's directories.
 #[derive(Clone, Debug, Default)]

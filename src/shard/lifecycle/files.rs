@@ -10,8 +10,7 @@ use std::path::PathBuf;
 use bytes::Bytes;
 use millrace_io::{Completion, FileRef, Op};
 
-use crate::shard::context::known::checkpoint_name;
-use crate::shard::context::messages::MessageBatch;
+use crate::shard::context::{MessageBatch, checkpoint_name};
 use crate::shard::lifecycle::offsets::OFFSET_FILES;
 use crate::shard::lifecycle::{Supervisor, create, token};
 

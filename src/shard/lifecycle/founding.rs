@@ -17,8 +17,7 @@ use tracing::info;
 
 use crate::config::membership::host_and_port;
 use crate::logging::target;
-use crate::shard::context::Control;
-use crate::shard::context::messages::LifecycleMessage;
+use crate::shard::context::{Control, LifecycleMessage};
 use crate::shard::lifecycle::{Supervisor, Timer};
 
 /// The progress of creating a cluster (shard 0 only).

@@ -9,7 +9,7 @@ use tracing::warn;
 use crate::config::resources::{overridden_settings, stored_promises};
 use crate::config::topic_config;
 use crate::logging::target;
-use crate::shard::context::known::Known;
+use crate::shard::context::Known;
 use crate::shard::lifecycle::Supervisor;
 
 impl Supervisor<'_> {

@@ -24,8 +24,7 @@ use millrace_engine::OtherReplicas;
 use millrace_replication::{BrokerId, Image, directory};
 use millrace_wire::Uuid;
 
-use crate::shard::context::known::{Location, other_replicas};
-use crate::shard::context::partition::PartitionId;
+use crate::shard::context::{Location, PartitionId, other_replicas};
 
 /// The locations of all partitions of this node.
 #[derive(Debug, Default, PartialEq, Eq)]

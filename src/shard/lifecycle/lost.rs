@@ -12,7 +12,7 @@ use millrace_io::ShardId;
 use tracing::{error, warn};
 
 use crate::logging::target;
-use crate::shard::context::messages::LifecycleMessage;
+use crate::shard::context::LifecycleMessage;
 use crate::shard::lifecycle::Supervisor;
 
 impl Supervisor<'_> {

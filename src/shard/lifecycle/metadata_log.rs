@@ -13,12 +13,10 @@ use tracing::warn;
 
 use crate::logging::target;
 use crate::setup::METADATA_LEADER_EPOCH;
-use crate::shard::context::messages::MessageBatch;
-use crate::shard::context::tokens::{CONTROLLER_OWNER, METADATA_OWNER};
+use crate::shard::context::{CONTROLLER_OWNER, METADATA_OWNER, MessageBatch};
 use crate::shard::lifecycle::start::{TEXT_BYTES_MAX, What};
 use crate::shard::lifecycle::{Supervisor, Timer};
-use crate::shard::metadata::controller::{self, snapshot};
-use crate::shard::metadata::quorum::{has_quorum, metadata_log_config};
+use crate::shard::metadata::{controller, has_quorum, metadata_log_config, snapshot};
 
 /// The size of one read of the metadata log.
 const REPLAY_BYTES: u32 = 4 << 20;

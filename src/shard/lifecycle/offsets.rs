@@ -17,11 +17,10 @@ use millrace_engine::checkpoint_file::{
 };
 use millrace_io::{Mono, ShardId};
 
-use crate::shard::context::known::Standing;
-use crate::shard::context::messages::LifecycleMessage;
+use crate::shard::context::{LifecycleMessage, LogOffsets};
 use crate::shard::lifecycle::files::job;
 use crate::shard::lifecycle::{Supervisor, Timer};
-use crate::shard::replicas::partitions::Partition;
+use crate::shard::replicas::Partition;
 
 /// The minimum checkpoint interval, because each round queries every shard.
 const INTERVAL_MS_MIN: u64 = 100;
@@ -54,7 +53,7 @@ impl OffsetFile {
         }
     }
 
-    fn offset(self, standing: &Standing) -> Offset {
+    fn offset(self, standing: &LogOffsets) -> Offset {
         match self {
             Self::RecoveryPoints => standing.recovery_point,
             Self::LogStarts => standing.log_start,
@@ -63,7 +62,7 @@ impl OffsetFile {
     }
 
     /// Returns the file's contents for one log directory.
-    pub(super) fn content(self, dir: usize, standings: &[Standing]) -> Bytes {
+    pub(super) fn content(self, dir: usize, standings: &[LogOffsets]) -> Bytes {
         let mut entries: Vec<OffsetEntry> = standings
             .iter()
             .filter(|standing| standing.log_dir == dir)
@@ -84,7 +83,7 @@ impl OffsetFile {
 #[derive(Debug, Default)]
 pub(super) struct OffsetFiles {
     /// The latest offsets that each shard has reported.
-    standings: Vec<Vec<Standing>>,
+    standings: Vec<Vec<LogOffsets>>,
     /// The number of shards that have not yet reported in the current round.
     shards_left: u16,
     /// The files that the current round writes.
@@ -143,12 +142,12 @@ impl Supervisor<'_> {
     }
 
     /// Returns the offsets of this shard's logs.
-    pub(super) fn standings(&self) -> Vec<Standing> {
+    pub(super) fn standings(&self) -> Vec<LogOffsets> {
         self.replicas.partitions().iter().map(standing).collect()
     }
 
     /// Stores a shard's offsets, and writes the files that are due after the last shard reports.
-    pub(super) fn on_offsets(&mut self, from: ShardId, standings: Option<Vec<Standing>>) {
+    pub(super) fn on_offsets(&mut self, from: ShardId, standings: Option<Vec<LogOffsets>>) {
         let files = &mut self.lifecycle.offset_files;
         if let (Some(standings), Some(known)) =
             (standings, files.standings.get_mut(usize::from(from.0)))
@@ -181,14 +180,14 @@ impl Supervisor<'_> {
     }
 }
 
-fn standing(partition: &Partition) -> Standing {
+fn standing(partition: &Partition) -> LogOffsets {
     let log = &partition.log;
     let (recovery_point, log_start, high_watermark) = match &partition.opening {
         // The log is still opening or failed to open, so the previous process's offsets are kept.
         Some(opening) => (opening.recovery_point, opening.log_start, opening.high_watermark),
         None => (log.durable_offset(), log.log_start_offset(), log.high_watermark()),
     };
-    Standing {
+    LogOffsets {
         log_dir: partition.log_dir,
         topic: Arc::clone(&partition.topic),
         partition: partition.id.index,
@@ -205,7 +204,7 @@ mod tests {
 
     #[test]
     fn each_file_has_the_partitions_of_its_dir_in_order_and_starts_only_where_they_differ() {
-        let standing = |log_dir, topic: &str, partition, log_start| Standing {
+        let standing = |log_dir, topic: &str, partition, log_start| LogOffsets {
             log_dir,
             topic: Arc::from(topic),
             partition,

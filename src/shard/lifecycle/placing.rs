@@ -13,13 +13,12 @@ use millrace_wire::Uuid;
 use tracing::{error, warn};
 
 use crate::logging::target;
-use crate::shard::context::known::other_replicas;
-use crate::shard::context::partition::PartitionId;
+use crate::shard::context::{PartitionId, other_replicas};
 use crate::shard::lifecycle::Supervisor;
 use crate::shard::lifecycle::locations::{self, Duplicate, Locations, Source};
 use crate::shard::lifecycle::postponed::Job;
 use crate::shard::lifecycle::start::What;
-use crate::shard::metadata::controller::Registration;
+use crate::shard::metadata::Registration;
 
 /// The most partitions that one log line names.
 const NAMED_MAX: usize = 5;

@@ -16,7 +16,7 @@ use millrace_io::{Completion, IoErrorKind, Op};
 use tracing::{info, warn};
 
 use crate::logging::target;
-use crate::shard::context::messages::{MessageBatch, ReplicaMessage};
+use crate::shard::context::{MessageBatch, ReplicaMessage};
 use crate::shard::lifecycle::{Supervisor, token};
 
 /// The token sequence number of these operations.

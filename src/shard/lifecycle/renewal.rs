@@ -17,9 +17,7 @@ use std::collections::{BTreeSet, VecDeque};
 
 use millrace_io::{Completion, IoErrorKind, Op, ShardId};
 
-use crate::shard::context::Phase;
-use crate::shard::context::known::{Known, checkpoint_name};
-use crate::shard::context::messages::{LifecycleMessage, MessageBatch};
+use crate::shard::context::{Known, LifecycleMessage, MessageBatch, Phase, checkpoint_name};
 use crate::shard::lifecycle::{Supervisor, Timer, token};
 
 /// The token sequence numbers of these operations.

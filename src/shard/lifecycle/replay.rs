@@ -15,9 +15,7 @@ use millrace_io::{Completion, IoError, IoErrorKind, Op, Token};
 use tracing::{error, info, warn};
 
 use crate::logging::target;
-use crate::shard::context::known::Location;
-use crate::shard::context::messages::MessageBatch;
-use crate::shard::context::tokens::REPLAY_OWNER;
+use crate::shard::context::{Location, MessageBatch, REPLAY_OWNER};
 use crate::shard::lifecycle::Supervisor;
 use crate::shard::lifecycle::start::advice_for;
 

@@ -26,16 +26,15 @@ use tracing::warn;
 
 use crate::logging::target;
 use crate::setup::METADATA_DIRECTORY;
-use crate::shard::context::known::{Known, checkpointed_shard, note_offsets};
-use crate::shard::context::messages::{LifecycleMessage, MessageBatch};
-use crate::shard::context::partition::PartitionId;
+use crate::shard::context::{
+    Known, LifecycleMessage, MessageBatch, PartitionId, checkpointed_shard, note_offsets,
+};
 use crate::shard::lifecycle::dirs::{self, Found};
 use crate::shard::lifecycle::postponed::Job;
 use crate::shard::lifecycle::replay::Replays;
 use crate::shard::lifecycle::strays::{self, Suspect};
 use crate::shard::lifecycle::{Supervisor, token};
-use crate::shard::metadata::controller::snapshot as metadata_snapshot;
-use crate::shard::metadata::quorum::has_quorum;
+use crate::shard::metadata::{has_quorum, snapshot as metadata_snapshot};
 
 /// The size limit of a text file. It allows for the offsets of several hundred thousand partitions.
 pub(super) const TEXT_BYTES_MAX: u32 = 64 << 20;

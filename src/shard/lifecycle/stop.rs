@@ -9,9 +9,7 @@ use millrace_io::{Completion, Op, ShardId};
 use tracing::warn;
 
 use crate::logging::target;
-use crate::shard::context::Phase;
-use crate::shard::context::known::{Standing, checkpoint_name};
-use crate::shard::context::messages::{LifecycleMessage, MessageBatch};
+use crate::shard::context::{LifecycleMessage, LogOffsets, MessageBatch, Phase, checkpoint_name};
 use crate::shard::lifecycle::offsets::OFFSET_FILES;
 use crate::shard::lifecycle::{Supervisor, Timer, token};
 
@@ -31,7 +29,7 @@ pub(super) struct Stop {
     unclean: BTreeSet<usize>,
     metadata_closing: bool,
     /// The offsets of all logs, which shard 0 collects.
-    pub(super) offsets: Vec<Standing>,
+    pub(super) offsets: Vec<LogOffsets>,
 }
 
 impl Supervisor<'_> {
@@ -124,7 +122,7 @@ impl Supervisor<'_> {
     }
 
     /// Counts a shard whose logs are closed, and closes the metadata log after the last one.
-    pub(super) fn on_shard_stopped(&mut self, logs: Vec<Standing>, unclean: BTreeSet<usize>) {
+    pub(super) fn on_shard_stopped(&mut self, logs: Vec<LogOffsets>, unclean: BTreeSet<usize>) {
         self.lifecycle.stop.offsets.extend(logs);
         self.lifecycle.stop.unclean.extend(unclean);
         self.lifecycle.shards_left -= 1;
@@ -159,7 +157,7 @@ impl Supervisor<'_> {
 
     fn write_offset_files(&mut self) {
         let logs = std::mem::take(&mut self.lifecycle.stop.offsets);
-        let failed = logs.iter().filter(|log| log.is_failed).map(Standing::log_dir);
+        let failed = logs.iter().filter(|log| log.is_failed).map(LogOffsets::log_dir);
         self.lifecycle.stop.unclean.extend(failed);
         for dir in self.cx.used_log_dirs() {
             for file in OFFSET_FILES {

@@ -21,8 +21,7 @@ use tracing::warn;
 
 use crate::logging::target;
 use crate::setup::METADATA_DIRECTORY;
-use crate::shard::context::partition::PartitionId;
-use crate::shard::context::tokens::LIFECYCLE_OWNER;
+use crate::shard::context::{LIFECYCLE_OWNER, PartitionId};
 use crate::shard::lifecycle::Supervisor;
 use crate::shard::lifecycle::dirs::is_partition;
 use crate::shard::lifecycle::postponed::Job;

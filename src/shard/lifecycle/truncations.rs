@@ -4,8 +4,7 @@
 //! disk. If new batches reused those offsets, recovery after a crash would apply that information
 //! to them. Logs that are truncated at about the same time share one checkpoint write.
 
-use crate::shard::context::Phase;
-use crate::shard::context::partition::PartitionId;
+use crate::shard::context::{PartitionId, Phase};
 use crate::shard::lifecycle::Supervisor;
 
 /// The truncated logs that wait for a checkpoint.

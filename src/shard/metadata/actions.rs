@@ -9,14 +9,13 @@ use millrace_net::quota::QuotaKind;
 use millrace_replication::Image;
 use millrace_wire::Uuid;
 
-use crate::shard::context::Context;
-use crate::shard::context::admin::{AdminRequest, Charge};
-use crate::shard::context::messages::{LifecycleMessage, Message, MessageBatch};
-use crate::shard::context::tokens::{CONTROLLER_OWNER, QUORUM_OWNER};
+use crate::shard::context::{
+    AdminRequest, CONTROLLER_OWNER, Charge, Context, LifecycleMessage, Message, MessageBatch,
+    QUORUM_OWNER,
+};
 use crate::shard::metadata::controller::{Controller, ControllerAction, Registration};
 use crate::shard::metadata::{Metadata, Timer};
-use crate::shard::network::Network;
-use crate::shard::network::quotas::rules;
+use crate::shard::network::{Network, rules};
 
 impl Metadata {
     pub(super) fn on_admin_request(

@@ -18,8 +18,6 @@ pub(crate) mod internal_topics;
 pub(crate) mod lead;
 pub(crate) mod quorum;
 
-pub(crate) use millrace_quorum::snapshot::{self, replay};
-
 use std::collections::VecDeque;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -42,12 +40,14 @@ use millrace_wire::Uuid;
 
 use crate::config::View;
 use crate::setup::Setup;
-use crate::shard::context::admin::{AdminRequest, AdminResponse, Charge, SecurityRequest};
-use crate::shard::context::messages::MessageBatch;
-use crate::shard::context::partition::PartitionId;
-use crate::shard::context::tokens::CONTROLLER_OWNER;
+use crate::shard::context::{
+    AdminRequest, AdminResponse, CONTROLLER_OWNER, Charge, MessageBatch, PartitionId,
+    SecurityRequest,
+};
 use crate::shard::metadata::controller::brokers::Brokers;
 use crate::shard::metadata::controller::lead::Lead;
+
+pub(crate) use millrace_quorum::snapshot::{self, replay};
 
 /// The log directory information with which this broker registers.
 #[derive(Clone, Debug, Default)]

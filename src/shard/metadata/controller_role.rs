@@ -14,14 +14,12 @@ use millrace_replication::controller::{
 use millrace_wire::Uuid;
 
 use crate::setup::Setup;
-use crate::shard::context::Context;
-use crate::shard::context::admin::{AdminRequest, AdminResponse};
+use crate::shard::context::{AdminRequest, AdminResponse, Context};
 use crate::shard::metadata::Metadata;
 use crate::shard::metadata::controller::ControllerAction;
 use crate::shard::metadata::quorum::QuorumNode;
 use crate::shard::metadata::registration::TIMEOUT_MS;
-use crate::shard::network::Network;
-use crate::shard::network::channels::Channel;
+use crate::shard::network::{Channel, Network};
 
 impl Metadata {
     /// Registers this controller with the active one, once. Returns true if it sent a request.

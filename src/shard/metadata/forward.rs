@@ -21,12 +21,9 @@ use millrace_replication::controller::{
 };
 use millrace_wire::Writer;
 
-use crate::shard::context::Context;
-use crate::shard::context::admin::{AdminRequest, AdminResponse, Forwarded};
-use crate::shard::context::messages::{ApiMessage, Message};
+use crate::shard::context::{AdminRequest, AdminResponse, ApiMessage, Context, Forwarded, Message};
 use crate::shard::metadata::Metadata;
-use crate::shard::network::Network;
-use crate::shard::network::channels::{Channel, Sent};
+use crate::shard::network::{Channel, Network, Sent};
 
 /// How long a request is retried. It matches the `request.timeout.ms` of Kafka's brokers.
 const TIMEOUT_MS: u64 = 30_000;

@@ -4,12 +4,9 @@ use millrace_io::ShardId;
 use millrace_net::messages::api_versions::{Caller, Responder};
 use millrace_wire::Uuid;
 
-use crate::shard::context::Context;
-use crate::shard::context::messages::LifecycleMessage;
+use crate::shard::context::{Context, LifecycleMessage};
 use crate::shard::metadata::Metadata;
-use crate::shard::network::Network;
-use crate::shard::network::channels::Route;
-use crate::shard::network::reply::ReplyTo;
+use crate::shard::network::{Network, ReplyTo, Route};
 
 impl Metadata {
     /// The reply to the `caller` field of an ApiVersions request. It is empty for clients.

@@ -13,12 +13,10 @@ use millrace_wire::Uuid;
 use tracing::warn;
 
 use crate::logging::target;
-use crate::shard::context::Context;
-use crate::shard::context::admin::{
-    AdminRequest, AdminResponse, BrokerRequest, BrokerResponse, Decided,
+use crate::shard::context::{
+    AdminRequest, AdminResponse, BrokerRequest, BrokerResponse, Context, Decided, PartitionId,
+    Recipient, ReplicaMessage,
 };
-use crate::shard::context::messages::{Recipient, ReplicaMessage};
-use crate::shard::context::partition::PartitionId;
 use crate::shard::metadata::{Metadata, Timer};
 use crate::shard::network::Network;
 

@@ -34,8 +34,7 @@ use crate::shard::context::Context;
 use crate::shard::metadata::controller::{replay, snapshot};
 use crate::shard::metadata::registration::Phase;
 use crate::shard::metadata::{Metadata, MetadataEvent};
-use crate::shard::network::Network;
-use crate::shard::network::channels::{Channel, Sent};
+use crate::shard::network::{Channel, Network, Sent};
 
 /// The endpoint types of DescribeCluster.
 const BROKERS: i8 = 1;

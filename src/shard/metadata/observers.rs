@@ -17,10 +17,9 @@ use millrace_quorum::{Ack, Fault, Request, VOTERS_MAX};
 use millrace_replication::BrokerId;
 use millrace_wire::Uuid;
 
-use crate::shard::context::Context;
-use crate::shard::context::messages::ApiMessage;
-use crate::shard::context::metadata_log::{
-    Follow, Found, MetadataLogRequest, MetadataLogResponse, Observer, Piece, Standing,
+use crate::shard::context::{
+    ApiMessage, Context, Follow, Found, MetadataLogRequest, MetadataLogResponse, Observer, Piece,
+    Standing,
 };
 use crate::shard::metadata::controller::{Controller, snapshot};
 use crate::shard::metadata::quorum::refuse_node;

@@ -27,14 +27,10 @@ use millrace_wire::Uuid;
 use tracing::warn;
 
 use crate::logging::target;
-use crate::shard::context::Context;
-use crate::shard::context::messages::{LifecycleMessage, MetadataMessage};
-use crate::shard::context::metadata_log::Identity;
+use crate::shard::context::{Context, Identity, LifecycleMessage, MetadataMessage};
 use crate::shard::metadata::identity::own_route;
 use crate::shard::metadata::{Metadata, Timer};
-use crate::shard::network::Network;
-use crate::shard::network::channels::{Channel, Route, Sent, greeting};
-use crate::shard::network::peer_security::can_dial;
+use crate::shard::network::{Channel, Network, Route, Sent, can_dial, greeting};
 
 /// The interval between the requests of a probe, ms.
 const INTERVAL_MS: u64 = 500;

@@ -13,13 +13,9 @@ use millrace_net::messages::alter_partition::{
 };
 use millrace_replication::isr::Proposal;
 
-use crate::shard::context::Context;
-use crate::shard::context::admin::Decided;
-use crate::shard::context::messages::ReplicaMessage;
-use crate::shard::context::partition::PartitionId;
+use crate::shard::context::{Context, Decided, PartitionId, ReplicaMessage};
 use crate::shard::metadata::Metadata;
-use crate::shard::network::Network;
-use crate::shard::network::channels::{Channel, Sent};
+use crate::shard::network::{Channel, Network, Sent};
 
 /// The request timeout.
 const TIMEOUT_MS: u64 = 30_000;

@@ -34,19 +34,16 @@ use tracing::info;
 use crate::config::View;
 use crate::logging::target;
 use crate::setup::Setup;
-use crate::shard::context::messages::{
-    ApiMessage, LifecycleMessage, MessageBatch, MetadataMessage,
+use crate::shard::context::{
+    ApiMessage, Context, Control, Found, LifecycleMessage, METADATA_OWNER, MessageBatch,
+    MetadataLogResponse, MetadataMessage, QUORUM_OWNER, Said,
 };
-use crate::shard::context::metadata_log::{Found, MetadataLogResponse, Said};
-use crate::shard::context::tokens::{METADATA_OWNER, QUORUM_OWNER};
-use crate::shard::context::{Context, Control};
 use crate::shard::metadata::controller::{Controller, snapshot};
 use crate::shard::metadata::controller_role::configured_voters;
 use crate::shard::metadata::member::Member;
 use crate::shard::metadata::registration::NOT_SERVED;
 use crate::shard::metadata::{Metadata, MetadataEvent, Timer};
-use crate::shard::network::Network;
-use crate::shard::network::channels::{Channel, Sent};
+use crate::shard::network::{Channel, Network, Sent};
 
 /// The connection's request timeout. Raft tries another node sooner.
 const TIMEOUT_MS: u64 = 5_000;

@@ -29,13 +29,10 @@ use tracing::warn;
 
 use crate::config::View;
 use crate::logging::target;
-use crate::shard::context::Context;
-use crate::shard::context::messages::LifecycleMessage;
-use crate::shard::context::partition::PartitionId;
+use crate::shard::context::{Context, LifecycleMessage, PartitionId};
 use crate::shard::metadata::controller::Registration;
 use crate::shard::metadata::{Metadata, Timer};
-use crate::shard::network::Network;
-use crate::shard::network::channels::{Channel, Sent};
+use crate::shard::network::{Channel, Network, Sent};
 
 /// The timeout of registration and heartbeat requests, which is half of a session.
 pub(super) const TIMEOUT_MS: u64 = 4_500;

@@ -8,8 +8,7 @@ use millrace_net::messages::broker_heartbeat::{EpochStart, ReplicaState};
 use millrace_replication::BrokerId;
 use millrace_replication::report::ReplicaReport;
 
-use crate::shard::context::Context;
-use crate::shard::context::admin::BrokerRequest;
+use crate::shard::context::{BrokerRequest, Context};
 use crate::shard::metadata::Metadata;
 use crate::shard::metadata::local_controller::Own;
 

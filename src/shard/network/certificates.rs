@@ -15,6 +15,7 @@ use std::sync::Arc;
 
 use millrace_io::slab::Key;
 use millrace_io::{Completion, Computed, Op, Token, Work};
+use millrace_text::format_timestamp;
 use tracing::{info, warn};
 
 use crate::config::tls::{Store, TlsConfig};
@@ -22,11 +23,8 @@ use crate::config::{ListenerSecurity, PeerConfig, View, topic_config};
 use crate::logging::target;
 use crate::secured::{Files, ListenerTls, Made, MayDiffer};
 use crate::setup::Setup;
-use crate::shard::context::Context;
-use crate::shard::context::messages::MessageBatch;
-use crate::shard::context::tokens::CERTIFICATES_OWNER;
+use crate::shard::context::{CERTIFICATES_OWNER, Context, MessageBatch};
 use crate::shard::network::{Network, NetworkEvent, Timer};
-use millrace_text::format_timestamp;
 
 /// The interval between checks of the certificate files, in ms.
 const LOOK_MS: u64 = 10_000;

@@ -25,8 +25,7 @@ use tracing::warn;
 
 use crate::config::membership::host_and_port;
 use crate::logging::target;
-use crate::shard::context::Context;
-use crate::shard::context::tokens::PEERS_OWNER;
+use crate::shard::context::{Context, PEERS_OWNER};
 use crate::shard::network::peer_security::PeerSecurity;
 use crate::shard::network::{Network, NetworkEvent, PeerEvent, Timer};
 

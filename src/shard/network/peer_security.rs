@@ -17,9 +17,7 @@ use millrace_sasl::client::{Login, LoginError};
 use millrace_tls::{Channel as TlsChannel, Ended, Event};
 
 use crate::config::PeerConfig;
-use crate::shard::context::Context;
-use crate::shard::context::messages::MessageBatch;
-use crate::shard::context::tokens::PEERS_OWNER;
+use crate::shard::context::{Context, MessageBatch, PEERS_OWNER};
 use crate::shard::network::Network;
 use crate::shard::network::channels::{Channel, GREETING_MS, Link, Sent};
 

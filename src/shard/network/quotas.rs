@@ -27,9 +27,7 @@ use millrace_replication::{Image, Principal};
 
 use crate::config::topic_config;
 use crate::setup::Setup;
-use crate::shard::context::Context;
-use crate::shard::context::admin::Charge;
-use crate::shard::context::messages::NetworkMessage;
+use crate::shard::context::{Charge, Context, NetworkMessage};
 use crate::shard::network::reply::{ReplyTo, Request};
 use crate::shard::network::{Network, Timer};
 

@@ -19,8 +19,7 @@ use millrace_replication::image::{Partition, Topic};
 use millrace_replication::{BrokerId, Image};
 
 use crate::setup::{BoundListener, Setup};
-use crate::shard::context::Context;
-use crate::shard::context::partition::{PartitionId, owner_of};
+use crate::shard::context::{Context, PartitionId, owner_of};
 use crate::shard::network::Network;
 
 /// Translates partition metadata for the clients of one listener.

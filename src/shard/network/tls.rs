@@ -10,8 +10,7 @@ use millrace_tls::{Channel, Event};
 use tracing::warn;
 
 use crate::logging::target;
-use crate::shard::context::Context;
-use crate::shard::context::messages::MessageBatch;
+use crate::shard::context::{Context, MessageBatch};
 use crate::shard::network::audit::Audited;
 use crate::shard::network::{Network, Timer};
 

@@ -9,9 +9,7 @@ use millrace_replication::controller::is_token_over;
 use millrace_sasl::delegation;
 use millrace_sasl::scram::{ClientFirst, Credential, Hash};
 
-use crate::shard::context::Context;
-use crate::shard::context::messages::MessageBatch;
-use crate::shard::context::tokens::LOGINS_OWNER;
+use crate::shard::context::{Context, LOGINS_OWNER, MessageBatch};
 use crate::shard::network::reply::ReplyTo;
 use crate::shard::network::{Network, Pending};
 

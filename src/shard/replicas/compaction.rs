@@ -26,10 +26,7 @@ use tracing::{error, warn};
 
 use crate::config::topic_config;
 use crate::logging::target;
-use crate::shard::context::Context;
-use crate::shard::context::messages::{MessageBatch, ReplicaMessage};
-use crate::shard::context::partition::PartitionId;
-use crate::shard::context::tokens::COMPACTION_OWNER;
+use crate::shard::context::{COMPACTION_OWNER, Context, MessageBatch, PartitionId, ReplicaMessage};
 use crate::shard::replicas::compaction::pace::Pace;
 use crate::shard::replicas::{Replicas, Timer};
 

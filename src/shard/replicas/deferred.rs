@@ -14,11 +14,9 @@ use std::sync::Arc;
 use millrace_io::ticket::Ticket;
 use millrace_transactions::TRANSACTION_TOPIC;
 
-use crate::shard::context::known::{Known, Location};
-use crate::shard::context::messages::Message;
-use crate::shard::context::partition::{OwnerRequest, PartitionId, owner_of};
-use crate::shard::context::topics::OFFSETS_TOPIC;
-use crate::shard::context::{Context, Phase};
+use crate::shard::context::{
+    Context, Known, Location, Message, OFFSETS_TOPIC, OwnerRequest, PartitionId, Phase, owner_of,
+};
 use crate::shard::replicas::{ReplicaEvent, Replicas};
 
 /// The most logs that open concurrently. This bounds the directory listings ahead of client I/O.

@@ -8,8 +8,7 @@ use millrace_io::Mono;
 use millrace_io::ticket::Ticket;
 use millrace_net::ErrorCode;
 
-use crate::shard::context::Context;
-use crate::shard::context::partition::{OwnerResponse, PartitionId};
+use crate::shard::context::{Context, OwnerResponse, PartitionId};
 use crate::shard::replicas::Replicas;
 use crate::shard::replicas::leading::Role;
 

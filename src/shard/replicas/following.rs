@@ -29,11 +29,8 @@ use millrace_replication::{BrokerId, Image};
 use tracing::error;
 
 use crate::logging::target;
-use crate::shard::context::Context;
-use crate::shard::context::messages::Recipient;
-use crate::shard::context::partition::PartitionId;
-use crate::shard::network::Network;
-use crate::shard::network::channels::{Channel, Sent};
+use crate::shard::context::{Context, PartitionId, Recipient};
+use crate::shard::network::{Channel, Network, Sent};
 use crate::shard::replicas::leading::Role;
 use crate::shard::replicas::partitions::{Partition, Partitions};
 use crate::shard::replicas::reports::Reports;

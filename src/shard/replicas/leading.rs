@@ -16,11 +16,9 @@ use millrace_replication::isr::{Fetched, Leading};
 use millrace_replication::{BrokerId, Image};
 
 use crate::metrics::counters::Stage;
-use crate::shard::context::Context;
-use crate::shard::context::admin::Decided;
-use crate::shard::context::messages::MetadataMessage;
-use crate::shard::context::partition::{
-    Acks, AppendFailure, Appended, OwnerRequest, OwnerResponse, PartitionId,
+use crate::shard::context::{
+    Acks, AppendFailure, Appended, Context, Decided, MetadataMessage, OwnerRequest, OwnerResponse,
+    PartitionId,
 };
 use crate::shard::network::Network;
 use crate::shard::replicas::deletions::Deletion;

@@ -8,10 +8,9 @@ use millrace_io::ShardId;
 use millrace_replication::image::{Partition, Topic};
 use millrace_replication::{BrokerId, ImageDelta, ResourceType, directory};
 
-use crate::shard::context::known::{Known, Location, other_replicas};
-use crate::shard::context::messages::MetadataMessage;
-use crate::shard::context::partition::{PartitionId, owner_of};
-use crate::shard::context::{Context, Phase};
+use crate::shard::context::{
+    Context, Known, Location, MetadataMessage, PartitionId, Phase, other_replicas, owner_of,
+};
 use crate::shard::network::Network;
 use crate::shard::replicas::leading::Replica;
 use crate::shard::replicas::{ReplicaEvent, Replicas};

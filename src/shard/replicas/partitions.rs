@@ -22,14 +22,11 @@ use tracing::warn;
 
 use crate::config::topic_config;
 use crate::logging::target;
-use crate::shard::context::Context;
-use crate::shard::context::known::Known;
-use crate::shard::context::messages::{ApiMessage, Message, MessageBatch};
-use crate::shard::context::partition::{
-    Acks, AppendFailure, LogSize, OwnerRequest, OwnerResponse, PartitionId, PartitionRead,
-    ReadDone, WaiterRef, Watch, owner_of,
+use crate::shard::context::{
+    Acks, ApiMessage, AppendFailure, Context, Known, LOG_OWNER_BASE, LogSize, Message,
+    MessageBatch, OwnerRequest, OwnerResponse, PartitionId, PartitionRead, ReadDone, WaiterRef,
+    Watch, owner_of,
 };
-use crate::shard::context::tokens::LOG_OWNER_BASE;
 use crate::shard::replicas::leading::{Replica, Role};
 use crate::shard::replicas::topic_tally::Tallied;
 use crate::shard::replicas::waiters::WaiterList;

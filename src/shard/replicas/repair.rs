@@ -10,8 +10,7 @@ use millrace_net::messages::fetch::{FetchPartition, FetchRequest, FetchTopic};
 use millrace_replication::BrokerId;
 
 use crate::shard::context::Context;
-use crate::shard::network::Network;
-use crate::shard::network::channels::{Channel, Sent};
+use crate::shard::network::{Channel, Network, Sent};
 use crate::shard::replicas::Replicas;
 
 /// The most bytes that one request fetches, unless a batch is larger.

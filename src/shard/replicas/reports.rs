@@ -12,8 +12,7 @@ use millrace_replication::report::{Condition, EPOCHS_MAX, LogSummary, ReplicaRep
 use tracing::{info, warn};
 
 use crate::logging::target;
-use crate::shard::context::Context;
-use crate::shard::context::messages::MetadataMessage;
+use crate::shard::context::{Context, MetadataMessage};
 use crate::shard::replicas::Replicas;
 use crate::shard::replicas::leading::Role;
 use crate::shard::replicas::partitions::Partition;

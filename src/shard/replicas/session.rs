@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use millrace_net::ErrorCode;
 use millrace_net::messages::fetch::{FetchPartition, FetchRequest, FetchTopic, ForgottenTopic};
 
-use crate::shard::context::partition::PartitionId;
+use crate::shard::context::PartitionId;
 
 /// A fetch session with one leader.
 #[derive(Debug, Default)]

@@ -17,8 +17,7 @@ use millrace_replication::{BrokerId, Image};
 
 use crate::config::topic_config;
 use crate::setup::Setup;
-use crate::shard::context::Context;
-use crate::shard::context::partition::{PartitionId, PartitionRead};
+use crate::shard::context::{Context, PartitionId, PartitionRead};
 use crate::shard::replicas::Replicas;
 use crate::shard::replicas::leading::{Replica, Role};
 

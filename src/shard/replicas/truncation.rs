@@ -9,12 +9,12 @@
 //! - Otherwise both histories hold committed records. The leader's continues, and the follower
 //!   renames its directory to `…-stray` for the operator and replicates the partition again.
 
+use tracing::{error, warn};
+
 use crate::logging::target;
-use crate::shard::context::Context;
-use crate::shard::context::partition::PartitionId;
+use crate::shard::context::{Context, PartitionId};
 use crate::shard::replicas::Replicas;
 use crate::shard::replicas::leading::Role;
-use tracing::{error, warn};
 
 /// A place where a follower's log differs from its leader's.
 #[derive(Clone, Copy, Debug)]

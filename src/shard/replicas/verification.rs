@@ -21,7 +21,7 @@ use millrace_net::ErrorCode;
 use millrace_transactions::{Producer, Protocol};
 
 use crate::error_map::append_error;
-use crate::shard::context::partition::{AppendFailure, OwnerResponse, Verified};
+use crate::shard::context::{AppendFailure, OwnerResponse, Verified};
 use crate::shard::replicas::partitions::Partition;
 
 impl Partition {

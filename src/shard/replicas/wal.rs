@@ -15,10 +15,7 @@ use tracing::warn;
 
 use crate::logging::target;
 use crate::metrics::counters::Stage;
-use crate::shard::context::Context;
-use crate::shard::context::messages::{MessageBatch, MetadataMessage};
-use crate::shard::context::partition::PartitionId;
-use crate::shard::context::tokens::WAL_OWNER;
+use crate::shard::context::{Context, MessageBatch, MetadataMessage, PartitionId, WAL_OWNER};
 use crate::shard::network::Network;
 use crate::shard::replicas::partitions::Partition;
 use crate::shard::replicas::{Replicas, Timer};

@@ -22,8 +22,8 @@ use millrace_wire::{Uuid, WireError};
 
 use crate::shard::api::Handler;
 use crate::shard::api::handlers::admin::Then;
-use crate::shard::context::admin::{AdminRequest, AdminResponse, SecurityRequest};
-use crate::shard::network::reply::{ReplyTo, Request};
+use crate::shard::context::{AdminRequest, AdminResponse, SecurityRequest};
+use crate::shard::network::{ReplyTo, Request};
 
 const NO_AUTHORIZER: &str = "No Authorizer is configured.";
 /// The variant of [`NO_AUTHORIZER`] that DescribeAcls returns.

@@ -9,10 +9,9 @@ use crate::shard::api::Handler;
 use crate::shard::api::handlers::admin::Then;
 use crate::shard::api::handlers::gather::{Gathered, Place};
 use crate::shard::api::handlers::transactions::code_of;
-use crate::shard::context::partition::{OwnerResponse, PartitionId};
-use crate::shard::context::topics::OFFSETS_TOPIC;
-use crate::shard::coordinators::groups::coordinator_of;
-use crate::shard::network::reply::{ReplyTo, Request};
+use crate::shard::context::{OFFSETS_TOPIC, OwnerResponse, PartitionId};
+use crate::shard::coordinators::coordinator_of;
+use crate::shard::network::{ReplyTo, Request};
 
 /// The first version that supports PRODUCER_FENCED.
 const FENCED_FROM: i16 = 2;

@@ -17,11 +17,10 @@ use crate::shard::api::handlers::{
     delete_topics, elect_leaders, find_coordinator, groups, metadata,
 };
 use crate::shard::api::requests::Pending;
-use crate::shard::context::Control;
-use crate::shard::context::admin::{
-    AdminRequest, AdminResponse, BrokerRequest, BrokerResponse, Charge,
+use crate::shard::context::{
+    AdminRequest, AdminResponse, BrokerRequest, BrokerResponse, Charge, Control,
 };
-use crate::shard::network::reply::ReplyTo;
+use crate::shard::network::ReplyTo;
 
 /// How long FindCoordinator waits for its topic, ms. Creation normally takes less, which saves the
 /// client a retry; after that it gets a retriable error, and its connection is free for other

@@ -19,14 +19,12 @@ use tracing::info;
 
 use crate::config::resources::{check_broker_value, check_client_match, check_group_value};
 use crate::config::{ListenerSecurity, View, base_name, connections, topic_config};
-use crate::logging::target;
-use crate::logging::{LogLevel, LogLevels};
+use crate::logging::{LogLevel, LogLevels, target};
 use crate::shard::api::Handler;
 use crate::shard::api::handlers::admin::Then;
 use crate::shard::api::requests::Pending;
-use crate::shard::context::admin::{AdminRequest, AdminResponse};
-use crate::shard::network::certificates::{Requested, Wanted, wanted};
-use crate::shard::network::reply::{ReplyTo, Request};
+use crate::shard::context::{AdminRequest, AdminResponse};
+use crate::shard::network::{ReplyTo, Request, Requested, Wanted, wanted};
 
 /// Settings that are dynamic in Kafka but require a restart here.
 const FIXED: [&str; 2] = ["listener.security.protocol.map", "listeners"];

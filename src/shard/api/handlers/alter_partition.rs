@@ -10,8 +10,8 @@ use millrace_wire::{Uuid, WireError};
 
 use crate::shard::api::Handler;
 use crate::shard::api::handlers::admin::ForBroker;
-use crate::shard::context::admin::{BrokerRequest, BrokerResponse};
-use crate::shard::network::reply::{ReplyTo, Request};
+use crate::shard::context::{BrokerRequest, BrokerResponse};
+use crate::shard::network::{ReplyTo, Request};
 
 /// The first version that includes the broker epoch of each ISR member.
 const EPOCHS_FROM: i16 = 3;

@@ -17,8 +17,8 @@ use millrace_wire::WireError;
 
 use crate::shard::api::Handler;
 use crate::shard::api::handlers::admin::ForBroker;
-use crate::shard::context::admin::{BrokerRequest, BrokerResponse};
-use crate::shard::network::reply::{ReplyTo, Request};
+use crate::shard::context::{BrokerRequest, BrokerResponse};
+use crate::shard::network::{ReplyTo, Request};
 
 type Refused = (ErrorCode, Option<&'static str>);
 

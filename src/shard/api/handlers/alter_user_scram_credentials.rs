@@ -17,9 +17,8 @@ use millrace_wire::WireError;
 
 use crate::shard::api::Handler;
 use crate::shard::api::handlers::admin::Then;
-use crate::shard::context::admin::{AdminRequest, AdminResponse, SecurityRequest};
-use crate::shard::network::logins::scram_id;
-use crate::shard::network::reply::{ReplyTo, Request};
+use crate::shard::context::{AdminRequest, AdminResponse, SecurityRequest};
+use crate::shard::network::{ReplyTo, Request, scram_id};
 
 /// Builds the metadata record for a credential. If the mechanism is unknown or the iteration count
 /// is negative, the keys stay empty and the controller rejects the record.

@@ -14,7 +14,7 @@ use millrace_wire::WireError;
 
 use crate::shard::api::Handler;
 use crate::shard::api::table::{self, HANDLED};
-use crate::shard::network::reply::{ReplyTo, Request};
+use crate::shard::network::{ReplyTo, Request};
 
 /// The node id that a client sends when it does not know the node's id.
 const ANY_NODE: i32 = -1;

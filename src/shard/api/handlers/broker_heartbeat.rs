@@ -11,9 +11,8 @@ use millrace_wire::WireError;
 
 use crate::shard::api::Handler;
 use crate::shard::api::handlers::admin::ForBroker;
-use crate::shard::context::Control;
-use crate::shard::context::admin::{BrokerRequest, BrokerResponse};
-use crate::shard::network::reply::{ReplyTo, Request};
+use crate::shard::context::{BrokerRequest, BrokerResponse, Control};
+use crate::shard::network::{ReplyTo, Request};
 
 /// Converts a replica's state from the wire. A condition of a later version is skipped.
 fn report(state: &ReplicaState) -> Option<ReplicaReport> {

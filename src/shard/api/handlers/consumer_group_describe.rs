@@ -9,7 +9,7 @@ use millrace_wire::WireError;
 
 use crate::shard::api::Handler;
 use crate::shard::api::handlers::groups::Then;
-use crate::shard::network::reply::Request;
+use crate::shard::network::Request;
 
 /// The request state that is kept until the coordinators respond.
 #[derive(Debug)]

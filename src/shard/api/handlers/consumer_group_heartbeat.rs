@@ -12,7 +12,7 @@ use millrace_wire::WireError;
 use crate::config::topic_config;
 use crate::shard::api::Handler;
 use crate::shard::api::handlers::groups::Then;
-use crate::shard::network::reply::Request;
+use crate::shard::network::Request;
 
 impl Handler<'_> {
     pub(crate) fn handle_consumer_group_heartbeat(

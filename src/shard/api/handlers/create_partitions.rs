@@ -15,8 +15,8 @@ use millrace_wire::WireError;
 use crate::setup::Setup;
 use crate::shard::api::Handler;
 use crate::shard::api::handlers::admin::Then;
-use crate::shard::context::admin::{AdminRequest, AdminResponse};
-use crate::shard::network::reply::{ReplyTo, Request};
+use crate::shard::context::{AdminRequest, AdminResponse};
+use crate::shard::network::{ReplyTo, Request};
 
 /// The first version that supports THROTTLING_QUOTA_EXCEEDED. Source: KIP-599.
 const STRICT_FROM: i16 = 3;

@@ -17,8 +17,8 @@ use crate::config::{describe, topic_config};
 use crate::setup::Setup;
 use crate::shard::api::Handler;
 use crate::shard::api::handlers::admin::{Then, without_text_of_waits};
-use crate::shard::context::admin::{AdminRequest, AdminResponse};
-use crate::shard::network::reply::{ReplyTo, Request};
+use crate::shard::context::{AdminRequest, AdminResponse};
+use crate::shard::network::{ReplyTo, Request};
 
 /// The first version that supports THROTTLING_QUOTA_EXCEEDED. Source: KIP-599.
 const STRICT_FROM: i16 = 6;

@@ -29,8 +29,8 @@ use millrace_wire::WireError;
 
 use crate::shard::api::Handler;
 use crate::shard::api::handlers::admin::Then;
-use crate::shard::context::admin::{AdminRequest, AdminResponse, SecurityRequest};
-use crate::shard::network::reply::{ReplyTo, Request};
+use crate::shard::context::{AdminRequest, AdminResponse, SecurityRequest};
+use crate::shard::network::{ReplyTo, Request};
 
 /// Splits a principal into type and name. Kafka always writes the type; the fallback is `User`.
 fn parts(text: &str) -> (String, String) {

@@ -14,8 +14,8 @@ use millrace_wire::{Uuid, WireError};
 
 use crate::shard::api::Handler;
 use crate::shard::api::handlers::admin::{Then, without_text_of_waits};
-use crate::shard::context::admin::{AdminRequest, AdminResponse};
-use crate::shard::network::reply::{ReplyTo, Request};
+use crate::shard::context::{AdminRequest, AdminResponse};
+use crate::shard::network::{ReplyTo, Request};
 
 /// The first version that supports THROTTLING_QUOTA_EXCEEDED. Source: KIP-599.
 const STRICT_FROM: i16 = 5;

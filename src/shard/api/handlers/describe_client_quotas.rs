@@ -12,7 +12,7 @@ use millrace_replication::image::QuotaMatch;
 use millrace_wire::WireError;
 
 use crate::shard::api::Handler;
-use crate::shard::network::reply::Request;
+use crate::shard::network::Request;
 
 const MATCH_EXACT: i8 = 0;
 const MATCH_DEFAULT: i8 = 1;

@@ -8,7 +8,7 @@ use millrace_net::messages::describe_cluster::{
 use millrace_wire::WireError;
 
 use crate::shard::api::Handler;
-use crate::shard::network::reply::Request;
+use crate::shard::network::Request;
 
 /// The endpoint type for brokers.
 const BROKERS: i8 = 1;

@@ -15,7 +15,7 @@ use crate::config::topic_config;
 use crate::shard::api::Handler;
 use crate::shard::api::handlers::MALFORMED;
 use crate::shard::api::handlers::alter_configs::Outcome;
-use crate::shard::network::reply::Request;
+use crate::shard::network::Request;
 
 impl Handler<'_> {
     /// Responds from the image and the static configuration.

@@ -13,9 +13,8 @@ use millrace_wire::WireError;
 use crate::setup::LogDir;
 use crate::shard::api::Handler;
 use crate::shard::api::handlers::gather::{Gathered, Item, Place};
-use crate::shard::context::DiskSpace;
-use crate::shard::context::partition::{OwnerRequest, OwnerResponse, PartitionId};
-use crate::shard::network::reply::Request;
+use crate::shard::context::{DiskSpace, OwnerRequest, OwnerResponse, PartitionId};
+use crate::shard::network::Request;
 
 /// The partition sizes collected so far.
 #[derive(Debug)]

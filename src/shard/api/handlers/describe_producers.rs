@@ -11,8 +11,8 @@ use millrace_wire::WireError;
 
 use crate::shard::api::Handler;
 use crate::shard::api::handlers::gather::{Gathered, Item, Place};
-use crate::shard::context::partition::{OwnerRequest, OwnerResponse, PartitionId};
-use crate::shard::network::reply::Request;
+use crate::shard::context::{OwnerRequest, OwnerResponse, PartitionId};
+use crate::shard::network::Request;
 
 impl Handler<'_> {
     pub(crate) fn handle_describe_producers(&mut self, request: &Request) -> Result<(), WireError> {

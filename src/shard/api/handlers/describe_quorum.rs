@@ -11,10 +11,8 @@ use millrace_wire::{Uuid, WireError};
 
 use crate::shard::api::Handler;
 use crate::shard::api::handlers::fetch_metadata::Waiting;
-use crate::shard::context::metadata_log::{
-    Found, MetadataLogRequest, MetadataLogResponse, Observer, Standing,
-};
-use crate::shard::network::reply::{ReplyTo, Request};
+use crate::shard::context::{Found, MetadataLogRequest, MetadataLogResponse, Observer, Standing};
+use crate::shard::network::{ReplyTo, Request};
 
 impl Handler<'_> {
     /// Queries shard 0, which owns the metadata log, for the quorum state.

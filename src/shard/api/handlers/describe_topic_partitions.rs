@@ -16,8 +16,7 @@ use millrace_wire::WireError;
 
 use crate::config::topic_config;
 use crate::shard::api::Handler;
-use crate::shard::network::reply::Request;
-use crate::shard::network::shard_addresses::Telling;
+use crate::shard::network::{Request, Telling};
 
 impl Handler<'_> {
     /// Responds from the image with topics in name order, starting at the cursor.

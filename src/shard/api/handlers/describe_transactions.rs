@@ -9,8 +9,8 @@ use millrace_wire::WireError;
 
 use crate::shard::api::Handler;
 use crate::shard::api::handlers::gather::{Gathered, Place};
-use crate::shard::context::partition::OwnerResponse;
-use crate::shard::network::reply::Request;
+use crate::shard::context::OwnerResponse;
+use crate::shard::network::Request;
 
 impl Handler<'_> {
     pub(crate) fn handle_describe_transactions(

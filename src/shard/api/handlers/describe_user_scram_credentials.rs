@@ -10,7 +10,7 @@ use millrace_net::messages::describe_user_scram_credentials::{
 use millrace_wire::WireError;
 
 use crate::shard::api::Handler;
-use crate::shard::network::reply::Request;
+use crate::shard::network::Request;
 
 impl Handler<'_> {
     pub(crate) fn handle_describe_user_scram_credentials(

@@ -8,8 +8,8 @@ use millrace_wire::WireError;
 use crate::shard::api::Handler;
 use crate::shard::api::handlers::gather::{Gathered, Place};
 use crate::shard::api::handlers::transactions::{code_of, protocol_of};
-use crate::shard::context::partition::OwnerResponse;
-use crate::shard::network::reply::Request;
+use crate::shard::context::OwnerResponse;
+use crate::shard::network::Request;
 
 /// The first version that bumps the producer epoch at the end of every transaction.
 const RAISES_FROM: i16 = 5;

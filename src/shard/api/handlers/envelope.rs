@@ -13,7 +13,7 @@ use millrace_wire::{Reader, WireError};
 
 use crate::shard::api::{Handler, table};
 use crate::shard::context::Control;
-use crate::shard::network::reply::{ReplyTo, Request};
+use crate::shard::network::{ReplyTo, Request};
 
 impl Handler<'_> {
     /// Unwraps the inner request and dispatches it.

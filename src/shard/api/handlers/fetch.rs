@@ -36,11 +36,11 @@ use crate::shard::api::fetch_session::{
 };
 use crate::shard::api::handlers::fetch_metadata::is_of_metadata;
 use crate::shard::api::requests::Pending;
-use crate::shard::context::messages::ReplicaMessage;
-use crate::shard::context::partition::{
-    First, OwnerRequest, OwnerResponse, PartitionId, PartitionRead, ReadDone, WaiterRef, Watch,
+use crate::shard::context::{
+    First, OwnerRequest, OwnerResponse, PartitionId, PartitionRead, ReadDone, ReplicaMessage,
+    WaiterRef, Watch,
 };
-use crate::shard::network::reply::{ReplyTo, Request};
+use crate::shard::network::{ReplyTo, Request};
 
 /// The first version that returns the current leader to a client that used the wrong broker.
 const HINT_FROM: i16 = 16;

@@ -20,9 +20,10 @@ use millrace_wire::{Uuid, WireError};
 use crate::shard::api::Handler;
 use crate::shard::api::handlers::metadata::Fenced;
 use crate::shard::api::requests::Pending;
-use crate::shard::context::messages::MetadataMessage;
-use crate::shard::context::metadata_log::{Follow, Found, MetadataLogRequest, MetadataLogResponse};
-use crate::shard::network::reply::{ReplyTo, Request};
+use crate::shard::context::{
+    Follow, Found, MetadataLogRequest, MetadataLogResponse, MetadataMessage,
+};
+use crate::shard::network::{ReplyTo, Request};
 
 const METADATA_TOPIC_ID: Uuid = TOPIC.1;
 /// The first version that identifies topics by id instead of by name.

@@ -11,8 +11,8 @@ use millrace_wire::WireError;
 
 use crate::shard::api::Handler;
 use crate::shard::api::handlers::fetch_metadata::Waiting;
-use crate::shard::context::metadata_log::{Found, MetadataLogRequest, MetadataLogResponse, Piece};
-use crate::shard::network::reply::{ReplyTo, Request};
+use crate::shard::context::{Found, MetadataLogRequest, MetadataLogResponse, Piece};
+use crate::shard::network::{ReplyTo, Request};
 
 impl Handler<'_> {
     pub(crate) fn handle_fetch_snapshot(&mut self, request: &Request) -> Result<(), WireError> {

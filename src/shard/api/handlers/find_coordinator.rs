@@ -18,13 +18,11 @@ use crate::shard::api::Handler;
 use crate::shard::api::handlers::MALFORMED;
 use crate::shard::api::handlers::admin::Then;
 use crate::shard::api::handlers::metadata::{Fenced, Node};
-use crate::shard::context::admin::AdminRequest;
-use crate::shard::context::partition::PartitionId;
-use crate::shard::context::topics::OFFSETS_TOPIC;
-use crate::shard::coordinators::groups::coordinator_of;
-use crate::shard::coordinators::transactions::transaction_coordinator_of;
-use crate::shard::coordinators::{offsets_topic, transactions_topic};
-use crate::shard::network::reply::{ReplyTo, Request};
+use crate::shard::context::{AdminRequest, OFFSETS_TOPIC, PartitionId};
+use crate::shard::coordinators::{
+    coordinator_of, offsets_topic, transaction_coordinator_of, transactions_topic,
+};
+use crate::shard::network::{ReplyTo, Request};
 
 const KEY_GROUP: i8 = 0;
 const KEY_TRANSACTION: i8 = 1;

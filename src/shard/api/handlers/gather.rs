@@ -19,8 +19,8 @@ use crate::shard::api::handlers::init_producer_id::Begun;
 use crate::shard::api::handlers::list_transactions::Listed;
 use crate::shard::api::handlers::write_txn_markers::Written;
 use crate::shard::api::requests::Pending;
-use crate::shard::context::partition::{OwnerRequest, OwnerResponse, PartitionId};
-use crate::shard::network::reply::ReplyTo;
+use crate::shard::context::{OwnerRequest, OwnerResponse, PartitionId};
+use crate::shard::network::ReplyTo;
 
 /// A request that is collecting partition results.
 #[derive(Debug)]

@@ -15,10 +15,9 @@ use crate::shard::api::handlers::{
     sync_group,
 };
 use crate::shard::api::requests::Pending;
-use crate::shard::context::partition::{OwnerRequest, OwnerResponse, PartitionId};
-use crate::shard::context::topics::OFFSETS_TOPIC;
-use crate::shard::coordinators::groups::coordinator_of;
-use crate::shard::network::reply::{ReplyTo, Request};
+use crate::shard::context::{OFFSETS_TOPIC, OwnerRequest, OwnerResponse, PartitionId};
+use crate::shard::coordinators::coordinator_of;
+use crate::shard::network::{ReplyTo, Request};
 
 /// A request that is waiting for group coordinators.
 #[derive(Debug)]

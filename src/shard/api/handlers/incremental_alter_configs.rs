@@ -8,8 +8,8 @@ use millrace_wire::WireError;
 
 use crate::shard::api::Handler;
 use crate::shard::api::handlers::alter_configs::{LoggersAre, Resource, Waiting};
-use crate::shard::context::admin::AdminResponse;
-use crate::shard::network::reply::{ReplyTo, Request};
+use crate::shard::context::AdminResponse;
+use crate::shard::network::{ReplyTo, Request};
 
 impl Handler<'_> {
     pub(crate) fn handle_incremental_alter_configs(

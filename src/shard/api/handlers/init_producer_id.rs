@@ -10,9 +10,8 @@ use crate::shard::api::Handler;
 use crate::shard::api::handlers::admin::Then;
 use crate::shard::api::handlers::gather::{Gathered, Place};
 use crate::shard::api::handlers::transactions::code_of;
-use crate::shard::context::admin::{AdminRequest, AdminResponse};
-use crate::shard::context::partition::OwnerResponse;
-use crate::shard::network::reply::{ReplyTo, Request};
+use crate::shard::context::{AdminRequest, AdminResponse, OwnerResponse};
+use crate::shard::network::{ReplyTo, Request};
 
 /// The first version that supports PRODUCER_FENCED.
 const FENCED_FROM: i16 = 4;

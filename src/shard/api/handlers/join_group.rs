@@ -6,7 +6,7 @@ use millrace_wire::WireError;
 
 use crate::shard::api::Handler;
 use crate::shard::api::handlers::groups::Then;
-use crate::shard::network::reply::Request;
+use crate::shard::network::Request;
 
 impl Handler<'_> {
     /// Sends the request to the coordinator, which responds once the other members have joined.

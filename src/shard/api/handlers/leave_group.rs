@@ -6,7 +6,7 @@ use millrace_wire::WireError;
 
 use crate::shard::api::Handler;
 use crate::shard::api::handlers::groups::Then;
-use crate::shard::network::reply::Request;
+use crate::shard::network::Request;
 
 /// The first version that lists several members, each with its own result.
 const BATCH_FROM: i16 = 3;

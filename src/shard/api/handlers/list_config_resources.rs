@@ -10,7 +10,7 @@ use millrace_replication::ResourceType;
 use millrace_wire::WireError;
 
 use crate::shard::api::Handler;
-use crate::shard::network::reply::Request;
+use crate::shard::network::Request;
 
 const ALL: [ResourceType; 5] = [
     ResourceType::Topic,

@@ -6,8 +6,8 @@ use millrace_wire::WireError;
 
 use crate::shard::api::Handler;
 use crate::shard::api::handlers::groups::Then;
-use crate::shard::coordinators::groups::coordinators;
-use crate::shard::network::reply::Request;
+use crate::shard::coordinators::coordinators;
+use crate::shard::network::Request;
 
 impl Handler<'_> {
     pub(crate) fn handle_list_groups(&mut self, request: &Request) -> Result<(), WireError> {

@@ -11,8 +11,8 @@ use millrace_wire::WireError;
 
 use crate::shard::api::Handler;
 use crate::shard::api::handlers::gather::{Gathered, Item, Place};
-use crate::shard::context::partition::{OwnerRequest, OwnerResponse, PartitionId};
-use crate::shard::network::reply::Request;
+use crate::shard::context::{OwnerRequest, OwnerResponse, PartitionId};
+use crate::shard::network::Request;
 
 /// The special timestamps and the first version of each. Source: KIP-734, KIP-405, KIP-1005.
 const SPECIAL: [(i64, i16); 4] = [(-3, 7), (-4, 8), (-5, 9), (-6, 11)];

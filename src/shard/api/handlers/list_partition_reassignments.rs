@@ -9,7 +9,7 @@ use millrace_replication::image::{Partition, Topic};
 use millrace_wire::WireError;
 
 use crate::shard::api::Handler;
-use crate::shard::network::reply::Request;
+use crate::shard::network::Request;
 
 impl Handler<'_> {
     /// Responds from the image. Even on a single node, a metadata log written by a larger cluster

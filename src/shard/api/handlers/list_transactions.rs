@@ -10,8 +10,8 @@ use millrace_wire::WireError;
 
 use crate::shard::api::Handler;
 use crate::shard::api::handlers::gather::{Gathered, Item, Place};
-use crate::shard::context::partition::{OwnerRequest, OwnerResponse};
-use crate::shard::network::reply::Request;
+use crate::shard::context::{OwnerRequest, OwnerResponse};
+use crate::shard::network::Request;
 
 /// The transaction state names. No transaction is ever reported in the last two.
 const STATES: [&str; 8] = [

@@ -23,11 +23,9 @@ use millrace_wire::{Uuid, WireError};
 use crate::config::topic_config;
 use crate::shard::api::Handler;
 use crate::shard::api::handlers::admin::Then;
-use crate::shard::context::admin::{AdminRequest, AdminResponse};
-use crate::shard::context::topics::OFFSETS_TOPIC;
+use crate::shard::context::{AdminRequest, AdminResponse, OFFSETS_TOPIC};
 use crate::shard::coordinators::{offsets_topic, transactions_topic};
-use crate::shard::network::reply::{ReplyTo, Request};
-use crate::shard::network::shard_addresses::Telling;
+use crate::shard::network::{ReplyTo, Request, Telling};
 
 /// A Metadata request that is waiting for its topics to be created.
 #[derive(Debug)]

@@ -8,7 +8,7 @@ use millrace_wire::WireError;
 
 use crate::shard::api::Handler;
 use crate::shard::api::handlers::groups::Then;
-use crate::shard::network::reply::Request;
+use crate::shard::network::Request;
 
 /// The first version that identifies topics by id instead of by name.
 const TOPIC_IDS_FROM: i16 = 10;

@@ -11,8 +11,7 @@ use millrace_wire::WireError;
 
 use crate::shard::api::Handler;
 use crate::shard::api::handlers::groups::Then;
-use crate::shard::network::authorization::unless_denied;
-use crate::shard::network::reply::Request;
+use crate::shard::network::{Request, unless_denied};
 
 /// The request state that is kept until the coordinator responds.
 #[derive(Debug)]

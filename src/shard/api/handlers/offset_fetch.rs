@@ -13,7 +13,7 @@ use millrace_wire::WireError;
 
 use crate::shard::api::Handler;
 use crate::shard::api::handlers::groups::Then;
-use crate::shard::network::reply::Request;
+use crate::shard::network::Request;
 
 /// The first version with a group-level error code.
 const GROUP_ERROR_FROM: i16 = 2;

@@ -10,9 +10,8 @@ use millrace_wire::WireError;
 
 use crate::shard::api::Handler;
 use crate::shard::api::handlers::gather::{Gathered, Item, Place};
-use crate::shard::context::partition::{OwnerRequest, OwnerResponse, PartitionId};
-use crate::shard::network::authorization::unless_denied;
-use crate::shard::network::reply::Request;
+use crate::shard::context::{OwnerRequest, OwnerResponse, PartitionId};
+use crate::shard::network::{Request, unless_denied};
 
 impl Handler<'_> {
     pub(crate) fn handle_offset_for_leader_epoch(

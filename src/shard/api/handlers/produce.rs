@@ -26,11 +26,10 @@ use crate::metrics::counters::Stage;
 use crate::shard::api::Handler;
 use crate::shard::api::handlers::produce::transaction::InTransaction;
 use crate::shard::api::requests::Pending;
-use crate::shard::context::partition::{
-    Acks, AppendFailure, OwnerRequest, OwnerResponse, PartitionId,
+use crate::shard::context::{
+    Acks, AppendFailure, OwnerRequest, OwnerResponse, PartitionId, TopicInfo,
 };
-use crate::shard::context::topics::TopicInfo;
-use crate::shard::network::reply::{ReplyTo, Request};
+use crate::shard::network::{ReplyTo, Request};
 
 /// A Produce request that is waiting for its appends.
 #[derive(Debug)]

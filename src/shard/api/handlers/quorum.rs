@@ -19,8 +19,8 @@ use millrace_wire::WireError;
 
 use crate::shard::api::Handler;
 use crate::shard::api::handlers::fetch_metadata::Waiting;
-use crate::shard::context::metadata_log::{MetadataLogRequest, Said};
-use crate::shard::network::reply::{ReplyTo, Request};
+use crate::shard::context::{MetadataLogRequest, Said};
+use crate::shard::network::{ReplyTo, Request};
 
 impl Handler<'_> {
     /// Decodes the request and sends it to shard 0.

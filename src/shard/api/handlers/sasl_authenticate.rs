@@ -7,7 +7,7 @@ use millrace_net::messages::sasl_authenticate::{
 use millrace_wire::WireError;
 
 use crate::shard::api::Handler;
-use crate::shard::network::reply::Request;
+use crate::shard::network::Request;
 
 impl Handler<'_> {
     /// Passes the token to the SASL exchange, or returns ILLEGAL_SASL_STATE if none is in progress.

@@ -6,8 +6,7 @@ use millrace_sasl::Mechanism;
 use millrace_wire::WireError;
 
 use crate::shard::api::Handler;
-use crate::shard::network::login::Handshake;
-use crate::shard::network::reply::Request;
+use crate::shard::network::{Handshake, Request};
 
 impl Handler<'_> {
     /// Starts a login if the mechanism is enabled, and returns the enabled mechanisms.

@@ -7,7 +7,7 @@ use millrace_wire::WireError;
 
 use crate::shard::api::Handler;
 use crate::shard::api::handlers::groups::Then;
-use crate::shard::network::reply::Request;
+use crate::shard::network::Request;
 
 /// The first version that requires the protocol type and protocol name.
 const PROTOCOL_FROM: i16 = 5;

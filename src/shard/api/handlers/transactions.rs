@@ -6,11 +6,9 @@ use millrace_transactions::{Protocol, TRANSACTION_TOPIC, TxnRequest};
 
 use crate::shard::api::Handler;
 use crate::shard::api::handlers::gather::{Gathered, Item, Place};
-use crate::shard::context::partition::{OwnerRequest, OwnerResponse, PartitionId};
-use crate::shard::coordinators::offsets_topic;
-use crate::shard::coordinators::transactions::transaction_coordinator_of;
-use crate::shard::network::reply::ReplyTo;
-use crate::shard::network::shard_addresses::led_here;
+use crate::shard::context::{OwnerRequest, OwnerResponse, PartitionId};
+use crate::shard::coordinators::{offsets_topic, transaction_coordinator_of};
+use crate::shard::network::{ReplyTo, led_here};
 
 impl Handler<'_> {
     /// Sends each request to its transaction coordinator and responds when all have replied. Each

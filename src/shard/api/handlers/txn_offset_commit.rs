@@ -22,11 +22,9 @@ use crate::config::topic_config;
 use crate::shard::api::Handler;
 use crate::shard::api::handlers::transactions::{not_in_transaction, protocol_of};
 use crate::shard::api::requests::Pending;
-use crate::shard::context::partition::{OwnerRequest, OwnerResponse, PartitionId, Verified};
-use crate::shard::context::topics::OFFSETS_TOPIC;
-use crate::shard::coordinators::groups::coordinator_of;
-use crate::shard::coordinators::transactions::transaction_coordinator_of;
-use crate::shard::network::reply::{ReplyTo, Request};
+use crate::shard::context::{OFFSETS_TOPIC, OwnerRequest, OwnerResponse, PartitionId, Verified};
+use crate::shard::coordinators::{coordinator_of, transaction_coordinator_of};
+use crate::shard::network::{ReplyTo, Request};
 
 /// The first version that does not require a preceding AddOffsetsToTxn.
 const ADDS_FROM: i16 = 5;

@@ -42,7 +42,7 @@ use millrace_net::{ApiKey, ErrorCode};
 use millrace_wire::WireError;
 
 use crate::shard::api::Handler;
-use crate::shard::network::reply::Request;
+use crate::shard::network::Request;
 
 const DENIED: i16 = ErrorCode::ClusterAuthorizationFailed.code();
 

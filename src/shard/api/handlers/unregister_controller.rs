@@ -9,8 +9,8 @@ use millrace_wire::WireError;
 
 use crate::shard::api::Handler;
 use crate::shard::api::handlers::admin::{ForBroker, outcome_of};
-use crate::shard::context::admin::{BrokerRequest, BrokerResponse};
-use crate::shard::network::reply::{ReplyTo, Request};
+use crate::shard::context::{BrokerRequest, BrokerResponse};
+use crate::shard::network::{ReplyTo, Request};
 
 impl Handler<'_> {
     /// Sends the request to the controller. A single node validates it first, so that a rejected

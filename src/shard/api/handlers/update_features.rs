@@ -9,8 +9,8 @@ use millrace_wire::WireError;
 
 use crate::shard::api::Handler;
 use crate::shard::api::handlers::admin::Then;
-use crate::shard::context::admin::{AdminRequest, AdminResponse};
-use crate::shard::network::reply::{ReplyTo, Request};
+use crate::shard::context::{AdminRequest, AdminResponse};
+use crate::shard::network::{ReplyTo, Request};
 
 impl Handler<'_> {
     /// Sends the updates to the controller. Like Kafka, it ignores version 0's `allow_downgrade`.

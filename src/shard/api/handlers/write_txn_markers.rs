@@ -12,8 +12,8 @@ use millrace_wire::WireError;
 
 use crate::shard::api::Handler;
 use crate::shard::api::handlers::gather::{Gathered, Item, Place};
-use crate::shard::context::partition::{EndTransaction, OwnerRequest, OwnerResponse, PartitionId};
-use crate::shard::network::reply::Request;
+use crate::shard::context::{EndTransaction, OwnerRequest, OwnerResponse, PartitionId};
+use crate::shard::network::Request;
 
 /// The response and the position of each item's result: marker, topic and partition indexes.
 #[derive(Debug)]

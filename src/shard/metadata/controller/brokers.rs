@@ -19,8 +19,7 @@ use tracing::warn;
 use crate::config::View;
 use crate::logging::target;
 use crate::setup::Setup;
-use crate::shard::context::admin::{AdminResponse, BrokerRequest, BrokerResponse, Via};
-use crate::shard::context::messages::MessageBatch;
+use crate::shard::context::{AdminResponse, BrokerRequest, BrokerResponse, MessageBatch, Via};
 use crate::shard::metadata::controller::{
     Change, Controller, ControllerAction, Entries, Requester,
 };

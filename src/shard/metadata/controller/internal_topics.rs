@@ -14,7 +14,7 @@ use millrace_replication::{BrokerId, Image, Record, ResourceType};
 use millrace_transactions::TRANSACTION_TOPIC;
 
 use crate::config::View;
-use crate::shard::context::topics::OFFSETS_TOPIC;
+use crate::shard::context::OFFSETS_TOPIC;
 
 const MIN_ISR: &str = "min.insync.replicas";
 

@@ -12,8 +12,7 @@ use millrace_replication::{BrokerId, Image, ImageDraft, Record};
 use millrace_wire::Uuid;
 
 use crate::setup::Setup;
-use crate::shard::context::admin::AdminRequest;
-use crate::shard::context::messages::MessageBatch;
+use crate::shard::context::{AdminRequest, MessageBatch};
 use crate::shard::metadata::controller::{
     Change, Controller, ControllerAction, Entries, Requester, Responded, brokers, encode,
 };

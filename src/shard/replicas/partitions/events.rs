@@ -12,9 +12,9 @@ use tracing::{error, warn};
 use super::requests::append_failure;
 use crate::logging::target;
 use crate::metrics::counters::Stage;
-use crate::shard::context::Context;
-use crate::shard::context::messages::{MessageBatch, MetadataMessage};
-use crate::shard::context::partition::{AppendFailure, Appended, OwnerResponse, PartitionId};
+use crate::shard::context::{
+    AppendFailure, Appended, Context, MessageBatch, MetadataMessage, OwnerResponse, PartitionId,
+};
 use crate::shard::network::Network;
 use crate::shard::replicas::wal::Batches;
 use crate::shard::replicas::{ReplicaEvent, Replicas, Timer};

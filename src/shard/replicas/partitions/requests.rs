@@ -11,10 +11,9 @@ use millrace_replication::Image;
 
 use super::Partition;
 use crate::error_map;
-use crate::shard::context::Context;
-use crate::shard::context::partition::{
-    Acks, AppendFailure, Appended, First, FoundOffset, OwnerRequest, OwnerResponse, PartitionRead,
-    ProducerInfo, ReadDone, WaiterRef,
+use crate::shard::context::{
+    Acks, AppendFailure, Appended, Context, First, FoundOffset, OwnerRequest, OwnerResponse,
+    PartitionRead, ProducerInfo, ReadDone, WaiterRef,
 };
 use crate::shard::replicas::leading::Instead;
 use crate::shard::replicas::partitions::refuse;

@@ -26,10 +26,7 @@ use tracing::{error, info};
 
 use crate::config::topic_config;
 use crate::logging::target;
-use crate::shard::context::Context;
-use crate::shard::context::messages::MessageBatch;
-use crate::shard::context::partition::PartitionId;
-use crate::shard::context::tokens::SCRUB_OWNER;
+use crate::shard::context::{Context, MessageBatch, PartitionId, SCRUB_OWNER};
 use crate::shard::network::Network;
 use crate::shard::replicas::repair::{begin_repair_fetch, end_repair_fetch};
 use crate::shard::replicas::{Replicas, Timer};

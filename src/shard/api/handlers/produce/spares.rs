@@ -5,7 +5,7 @@ use millrace_net::messages::produce::{ProduceResponse, TopicProduceResponse};
 use millrace_net::produce::ProduceTopicView;
 
 use crate::shard::api::handlers::produce::{Planned, Waiting};
-use crate::shard::network::reply::ReplyTo;
+use crate::shard::network::ReplyTo;
 
 /// The allocations that a shard keeps between Produce requests.
 #[derive(Debug, Default)]

@@ -13,8 +13,8 @@ use crate::shard::api::Handler;
 use crate::shard::api::handlers::produce::{Planned, failure};
 use crate::shard::api::handlers::transactions::{not_in_transaction, protocol_of};
 use crate::shard::api::requests::Pending;
-use crate::shard::context::partition::{OwnerRequest, OwnerResponse, PartitionId, Verified};
-use crate::shard::coordinators::transactions::transaction_coordinator_of;
+use crate::shard::context::{OwnerRequest, OwnerResponse, PartitionId, Verified};
+use crate::shard::coordinators::transaction_coordinator_of;
 
 /// The first version in which the broker, not the client, adds partitions to the transaction.
 const ADDS_FROM: i16 = 12;

@@ -37,7 +37,7 @@ pub struct Event {
 
 /// The kind of event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[allow(missing_docs, reason = "each is told in words below")]
+#[allow(missing_docs, reason = "the Display implementation describes each variant")]
 pub enum Happened {
     Killed,
     Halted,

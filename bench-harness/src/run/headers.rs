@@ -25,7 +25,7 @@ impl Headers {
         writer.varint(self.count.into());
         for index in 0..self.count {
             let key = format!("h{index}");
-            writer.varint(i32::try_from(key.len()).expect("a few letters"));
+            writer.varint(i32::try_from(key.len()).expect("the key is short"));
             writer.raw(key.as_bytes());
             writer.varint(self.value_bytes.into());
             writer.raw(&vec![message(index); self.value_bytes.into()]);

@@ -194,7 +194,7 @@ impl Cover {
 
     /// Resets the offsets because the log is being reopened, which may change them.
     pub(crate) fn forget_offsets(&mut self) {
-        assert!(self.held.is_empty(), "a log is opened anew from its files");
+        assert!(self.held.is_empty(), "a log is reopened from its files");
         let Self { is_offered, handed, keeps_reservations, .. } = *self;
         *self = Self { is_offered, handed, keeps_reservations, ..Self::default() };
     }

@@ -9,7 +9,7 @@
 //!   of 256 MiB, or discards them without `dir`, and acknowledges each.
 //! - `source frame=N frames=N dir=PATH`: the server responds to each 4-byte request with a file
 //!   range.
-//! - `mail rounds=N`: two shards send a message back and forth.
+//! - `message rounds=N`: two shards send a message back and forth.
 //!
 //! The other keys are `inline` (the largest inline write, in bytes), `buffer` (the size of a pooled
 //! receive buffer), `wait` and `batch` (the minimum wait in µs and completions), `sent` (the wait
@@ -38,7 +38,7 @@ fn number(options: &Options, key: &str, default: u64) -> u64 {
 
 fn main() {
     let mut args = std::env::args().skip(1);
-    let mode = args.next().expect("a mode: echo, sink, source, mail");
+    let mode = args.next().expect("a mode: echo, sink, source, message");
     let second = args.next().expect("a backend: auto, uring, epoll");
     let options: Options = args
         .filter_map(|arg| arg.split_once('=').map(|(k, v)| (k.to_owned(), v.to_owned())))
@@ -67,7 +67,7 @@ fn main() {
         Some("ring") => AppendPolicy::Ring,
         _ => AppendPolicy::Auto,
     };
-    if mode == "mail" {
+    if mode == "message" {
         message_batch(config, number(&options, "rounds", 200_000));
         return;
     }
@@ -405,7 +405,7 @@ fn message_batch(config: DriverConfig, rounds: u64) {
     let spent = counters[0].values().plus(&counters[1].values());
     let (hops, wall) = (rounds * 2, sys::mono().since(start));
     println!(
-        "mail: {:.2} µs, {:.2} calls, {:.2} wake-ups per hop",
+        "message: {:.2} µs, {:.2} calls, {:.2} wake-ups per hop",
         wall as f64 / 1e3 / hops as f64,
         spent.syscalls() as f64 / hops as f64,
         spent.wakes_sent as f64 / hops as f64,

@@ -14,7 +14,8 @@ MUTANTS = [
            " && it.log.is_running() && it.log.high_watermark() < it.log.log_end_offset()"
            " { it.begin_truncation(); let mark = it.log.high_watermark(); it.log.truncate_to(mark, &mut cx.ops); self.partitions.touch_id(id); }",
            BROKERS),
-    Mutant("KAFKA-6361", "an epoch that the leader has not got passes for one that it has", LEADER,
+    Mutant("KAFKA-6361", "an epoch that the leader has not got passes for one that it has",
+           "src/shard/replicas/partitions/requests.rs",
            "epoch < request.last_fetched_epoch || end", "!@ && epoch < request.last_fetched_epoch || end", BROKERS),
     Mutant("KAFKA-7415", "an epoch without records has no entry", "engine/src/replica.rs",
            "            self.note_epoch(epoch, self.log_end);", "if !@ { self.note_epoch(epoch, self.log_end); }", BROKERS),

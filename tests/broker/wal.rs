@@ -198,6 +198,8 @@ fn log_verify_reports_the_wal() {
     for path in [dir.path().to_owned(), segment(dir.path(), 0)] {
         let mut verify = Command::new(env!("CARGO_BIN_EXE_millrace"));
         let said = verify.args(["log", "verify"]).arg(path).output().expect("it runs").stderr;
-        assert!(String::from_utf8_lossy(&said).contains(".wal is not read here"));
+        assert!(
+            String::from_utf8_lossy(&said).contains(".wal is a write-ahead log and is not checked")
+        );
     }
 }

@@ -225,7 +225,10 @@ mod tests {
     #[test]
     fn a_setting_is_marked_as_used_exactly_if_the_code_reads_it() {
         let mut code = String::new();
-        read_code(concat!(env!("CARGO_MANIFEST_DIR"), "/src").as_ref(), &mut code);
+        // The group coordinator reads the settings of groups itself.
+        for directory in ["src", "replication/coordinator/src"] {
+            read_code(&std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join(directory), &mut code);
+        }
         let is_named = |name: &str| code.contains(&format!("\"{name}\""));
         let defaults = TOPIC_SYNONYMS.iter().filter(|(topic, _)| is_named(topic));
         let synonyms: Vec<_> = defaults.flat_map(|(_, broker)| broker_synonyms(broker)).collect();

@@ -294,7 +294,7 @@ mod tests {
             (vec![], "ssl.keystore.location"),
             (vec![file, ("ssl.keystore.type", "BKS")], "JKS, PKCS12 or PEM"),
             (vec![file, pem, ("ssl.keystore.password", "hunter2")], "ssl.key.password"),
-            (vec![file, pem, ("ssl.keystore.key", "hunter2")], "excludes"),
+            (vec![file, pem, ("ssl.keystore.key", "hunter2")], "cannot be combined"),
             (vec![pem, ("ssl.keystore.key", "hunter2")], "must be set together"),
             (vec![file, ("ssl.client.auth", "required")], "truststore"),
             (vec![file, ("listener.name.app.ssl.client.auth", "requested")], "truststore"),

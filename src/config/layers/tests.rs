@@ -240,7 +240,7 @@ fn a_file_that_says_little_does_not_move_the_data_or_open_the_port_without_a_wor
     };
     let loaded = load(&both).unwrap();
     assert_eq!(loaded.config.log_dirs, ["/tmp/kafka-logs"]);
-    assert!(loaded.warnings[0].contains("./data holds"), "{:?}", loaded.warnings);
+    assert!(loaded.warnings[0].contains("./data also holds"), "{:?}", loaded.warnings);
 }
 
 #[test]
@@ -497,7 +497,7 @@ fn values_that_do_not_fit_together_are_refused() {
         ("log.retention.ms=0", "-1 for unlimited"),
         ("log.roll.ms=0", "at least 1"),
         ("max.connections.per.ip=0", "max.connections.per.ip.overrides"),
-        ("max.connections.per.ip=0\nmax.connections.per.ip.overrides=::1:0", "nobody could"),
+        ("max.connections.per.ip=0\nmax.connections.per.ip.overrides=::1:0", "no client could"),
         ("max.connections.per.ip.overrides=host", "host:count"),
         ("max.connections=0", "at least 1"),
         ("listener.name.plaintext.max.connections=0", "at least 1"),

@@ -73,7 +73,7 @@ fn a_new_user_can_do_only_what_its_acls_allow() {
     let nobody = broker.run(&["topic", "list"], b"");
     assert!(text(&nobody.stderr).contains("--command-config"), "{}", text(&nobody.stderr));
     let said = broker.said.lock().unwrap().join("\n");
-    assert!(said.contains("added a right: User:alice"), "{said}");
+    assert!(said.contains("added an ACL: User:alice"), "{said}");
     assert!(!said.contains("change me") && !said.contains(password), "a secret in the log: {said}");
 }
 

@@ -93,7 +93,7 @@ pub(crate) struct PlanArgs {
     /// The arrival pattern: constant, poisson or burst:COUNT [default: constant].
     #[arg(long)]
     arrivals: Option<String>,
-    /// The measured time in seconds [default: 30 for `run`, 10 per run for `max` and `compare`].
+    /// The measured time in seconds [default: 30 of `run`, 10 of each run of `max` and `compare`].
     #[arg(long)]
     duration: Option<f64>,
     /// The maximum number of records, including the warm-up.
@@ -224,7 +224,7 @@ pub(crate) fn record_command(args: &RecordArgs) -> Result<()> {
 /// What comes before it.
 #[derive(Args, Clone, Copy, Debug, Default)]
 pub(crate) struct WarmupArgs {
-    /// The warm-up time in whole seconds [default: 5 for `run`, 2 per run for `max`].
+    /// The warm-up time in whole seconds [default: 5 of `run`, 2 of each run of `max`].
     #[arg(long)]
     warmup: Option<f64>,
 }

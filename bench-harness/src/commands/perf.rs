@@ -82,7 +82,7 @@ pub(crate) struct ProducerPerfArgs {
     /// Use transactions. The value of the ID is ignored.
     #[arg(long, value_name = "ID")]
     transactional_id: Option<String>,
-    /// The duration of a transaction in ms [default: 3000 with --transactional-id].
+    /// The duration of a transaction in ms [default: 3000 with a --transactional-id].
     #[arg(long, value_name = "MS")]
     transaction_duration_ms: Option<f64>,
     /// The number of initial records to exclude from a second, steady-state summary.

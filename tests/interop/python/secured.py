@@ -423,7 +423,7 @@ def the_port_is_the_other_one(it):
     own, secured = it.own_broker()
     # https://github.com/linkedin/Burrow/issues/435, https://github.com/tulios/kafkajs/issues/1643
     it.checks.true("TLS gets no answer without TLS", not it.is_answered(own.bootstrap, None))
-    it.is_told(own, "speaks tls")
+    it.is_told(own, "uses tls on a listener without tls")
     # https://github.com/logstash-plugins/logstash-input-kafka/issues/153
     with connect(secured) as plain:
         plain.sendall(VERSIONS_REQUEST)

@@ -319,7 +319,8 @@ impl Shard {
     }
 
     /// Delivers the events that the last call produced, before anything else can observe its effects.
-    #[inline]
+    #[inline(always)]
+    #[expect(clippy::inline_always, reason = "there is nearly never an event")]
     fn deliver_events(&mut self) {
         while self.network.has_events() || self.replicas.has_events() || self.metadata.has_events()
         {
@@ -327,6 +328,7 @@ impl Shard {
         }
     }
 
+    #[inline(never)]
     fn deliver_event(&mut self) {
         if let Some(event) = self.replicas.next_event() {
             match event {
@@ -413,8 +415,9 @@ impl Shard {
                 self.deliver_events();
             }
             while let Some(client) = self.network.next_runnable() {
-                while let Some((frame, received)) = self.network.next_frame(&mut self.cx, client) {
-                    self.handler().dispatch(client, frame, received);
+                let mut handler = self.handler();
+                while let Some((frame, received)) = handler.network.next_frame(handler.cx, client) {
+                    handler.dispatch(client, frame, received);
                 }
                 self.deliver_events();
             }

@@ -11,6 +11,11 @@
 //! in Kafka, the record count in the header must match the data exactly. Source: Kafka's "Record"
 //! and "Record Header" documentation.
 
+#![expect(
+    clippy::inline_always,
+    reason = "validation parses every record, and ignores most fields"
+)]
+
 use millrace_wire::{Reader, WireError, Writer};
 
 /// The maximum size in bytes of a record's length prefix.
@@ -107,6 +112,7 @@ impl<'a> Headers<'a> {
     }
 
     /// Validates the headers, so that [`Self::iter`] cannot fail.
+    #[inline(always)]
     fn read(reader: &mut Reader<'a>) -> Result<Self, WireError> {
         let count = reader.varint()?;
         // Each header takes at least two length bytes.
@@ -131,6 +137,7 @@ fn read_header<'a>(reader: &mut Reader<'a>) -> Result<Header<'a>, WireError> {
 }
 
 /// Reads bytes with a varint length prefix. As in Kafka, any negative length means null.
+#[inline(always)]
 fn read_bytes<'a>(reader: &mut Reader<'a>) -> Result<Option<&'a [u8]>, WireError> {
     let length = reader.varint()?;
     usize::try_from(length).map_or(Ok(None), |length| reader.raw(length).map(Some))
@@ -138,6 +145,7 @@ fn read_bytes<'a>(reader: &mut Reader<'a>) -> Result<Option<&'a [u8]>, WireError
 
 impl<'a> Record<'a> {
     /// Reads the fields that follow the length prefix.
+    #[inline(always)]
     fn read_body(reader: &mut Reader<'a>) -> Result<Self, WireError> {
         Ok(Self {
             attributes: reader.i8()?,
@@ -171,6 +179,7 @@ impl<'a> RecordIter<'a> {
         self.record_bytes
     }
 
+    #[inline(always)]
     fn step(&mut self) -> Result<Option<Record<'a>>, RecordError> {
         let index = self.index;
         if index >= self.count {
@@ -203,6 +212,7 @@ impl<'a> Iterator for RecordIter<'a> {
     type Item = Result<Record<'a>, RecordError>;
 
     /// Returns the next record. Iteration ends after an error.
+    #[inline(always)]
     fn next(&mut self) -> Option<Self::Item> {
         if self.is_done {
             return None;

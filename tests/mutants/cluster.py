@@ -8,11 +8,12 @@ CONTROLLER, QUORUM = "replication/src/controller", "replication/quorum/src"
 FOLLOWING, LEADER = "src/shard/replicas/following.rs", "src/shard/replicas/partitions.rs"
 
 MUTANTS = [
-    Mutant("KIP-101", "a new follower cuts its log to its high watermark", FOLLOWING,
-           "        self.followers.by_partition.insert(id, leader);\n",
-           "self.followers.by_partition.insert(id, leader); if @ && let Some(it) = self.partitions.get_mut(id)"
+    Mutant("KIP-101", "a new follower cuts its log to its high watermark", "src/shard/replicas/leading.rs",
+           "self.start_following(cx, network, id, leader);",
+           "self.start_following(cx, network, id, leader); if @ && let Some(it) = self.partitions.get_mut(id)"
            " && it.log.is_running() && it.log.high_watermark() < it.log.log_end_offset()"
-           " { it.begin_truncation(); let mark = it.log.high_watermark(); it.log.truncate_to(mark, &mut cx.ops); self.partitions.touch_id(id); }",
+           " { it.begin_truncation(); let mark = it.log.high_watermark(); it.log.truncate_to(mark, &mut cx.ops);"
+           " self.partitions.touch_id(id); }",
            BROKERS),
     Mutant("KAFKA-6361", "an epoch that the leader has not got passes for one that it has",
            "src/shard/replicas/partitions/requests.rs",

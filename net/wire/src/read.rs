@@ -1,5 +1,7 @@
 //! The bounds-checked reader over one frame, record or file.
 
+#![expect(clippy::inline_always, reason = "a call and its `Result` cost more than these reads")]
+
 use crate::Uuid;
 
 /// A decoding error, which always means that the input is malformed.
@@ -61,6 +63,7 @@ pub struct Reader<'a> {
 macro_rules! fixed {
     ($($(#[$doc:meta])* $name:ident -> $type:ty;)*) => {$(
         $(#[$doc])*
+        #[inline(always)]
         pub fn $name(&mut self) -> Result<$type, WireError> {
             let raw = self.raw(size_of::<$type>())?;
             let mut array = [0; size_of::<$type>()];
@@ -92,6 +95,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Reads the next `length` bytes.
+    #[inline(always)]
     pub fn raw(&mut self, length: usize) -> Result<&'a [u8], WireError> {
         let left = self.remaining();
         if length > left {
@@ -134,24 +138,34 @@ impl<'a> Reader<'a> {
     }
 
     /// Reads an unsigned varint of at most 5 bytes.
+    #[inline(always)]
     pub fn uvarint(&mut self) -> Result<u32, WireError> {
+        if let Some(value) = self.short_varint() {
+            return Ok(value);
+        }
         let start = self.at;
         let wide = self.varint_bits(5)?;
         u32::try_from(wide).map_err(|_| WireError::Varint { at: start })
     }
 
     /// Reads a zig-zag varint of at most 5 bytes, as used in record fields.
+    #[inline(always)]
     pub fn varint(&mut self) -> Result<i32, WireError> {
         let raw = self.uvarint()?;
         Ok((raw >> 1).cast_signed() ^ -((raw & 1).cast_signed()))
     }
 
     /// Reads a zig-zag varint of at most 10 bytes, as used in record timestamps.
+    #[inline(always)]
     pub fn varlong(&mut self) -> Result<i64, WireError> {
-        let raw = self.varint_bits(10)?;
+        let raw = match self.short_varint() {
+            Some(value) => value.into(),
+            None => self.varint_bits(10)?,
+        };
         Ok((raw >> 1).cast_signed() ^ -((raw & 1).cast_signed()))
     }
 
+    #[inline(never)]
     fn varint_bits(&mut self, width_max: usize) -> Result<u64, WireError> {
         let start = self.at;
         let mut value = 0_u64;
@@ -170,7 +184,20 @@ impl<'a> Reader<'a> {
         Err(WireError::Varint { at: start })
     }
 
+    /// Reads a varint of one or two bytes, as nearly all are. Otherwise it consumes nothing.
+    #[inline(always)]
+    fn short_varint(&mut self) -> Option<u32> {
+        let (value, width) = match *self.bytes.get(self.at..)? {
+            [low, ..] if low < 0x80 => (u32::from(low), 1),
+            [low, high, ..] if high < 0x80 => (u32::from(low & 0x7f) | u32::from(high) << 7, 2),
+            _ => return None,
+        };
+        self.at += width;
+        Some(value)
+    }
+
     /// Checks that a decoded length fits the remaining input.
+    #[inline(always)]
     fn length(&self, length: i64) -> Result<usize, WireError> {
         usize::try_from(length)
             .ok()
@@ -178,6 +205,7 @@ impl<'a> Reader<'a> {
             .ok_or(WireError::Length { at: self.at, length })
     }
 
+    #[inline(always)]
     fn text(&mut self, length: i64) -> Result<&'a str, WireError> {
         let length = self.length(length)?;
         let at = self.at;
@@ -185,6 +213,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Reads a STRING or NULLABLE_STRING, which has a 16-bit length that is -1 for null.
+    #[inline(always)]
     pub fn nullable_string(&mut self) -> Result<Option<&'a str>, WireError> {
         match self.i16()? {
             -1 => Ok(None),

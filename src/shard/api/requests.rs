@@ -40,6 +40,8 @@ pub(crate) enum Pending {
 
 impl Handler<'_> {
     /// Sends a request to the owner of a partition. The response arrives with the ticket.
+    #[inline(always)]
+    #[expect(clippy::inline_always, reason = "a call would copy the request")]
     pub(crate) fn request(
         &mut self,
         partition: PartitionId,

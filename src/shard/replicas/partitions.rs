@@ -345,6 +345,8 @@ impl Replicas {
     }
 
     /// Sends a request to the shard that owns a partition, which may be this one.
+    #[inline(always)]
+    #[expect(clippy::inline_always, reason = "a call would copy the request")]
     pub(crate) fn request(
         &mut self,
         cx: &mut Context,
@@ -362,6 +364,8 @@ impl Replicas {
 
     /// Checks that a partition of this shard exists, works, and has the role that a request needs.
     /// If it does not, this responds to the request and returns `None`.
+    #[inline(always)]
+    #[expect(clippy::inline_always, reason = "every produce and fetch passes it")]
     pub(crate) fn admit_request(
         &mut self,
         cx: &mut Context,

@@ -459,7 +459,7 @@ struct PlotArgs {
 }
 
 impl PlaceArgs {
-    /// The folder for servers' data; made if there is none.
+    /// The directory for the servers' data. It is created if necessary.
     fn directory(&self) -> Result<PathBuf> {
         std::fs::create_dir_all(&self.dir)
             .with_context(|| format!("cannot create --dir {}", self.dir.display()))?;

@@ -91,7 +91,7 @@ pub const SHARD_LISTENERS: &str = "millrace.shard.listeners=";
 /// The setting that disables the write-ahead log, so that each log is fsynced separately.
 pub const NO_WAL: &str = "millrace.wal.bytes=0";
 
-/// What the names of servers' folders begin with.
+/// The name prefix of the servers' data directories.
 pub(crate) const DIRECTORY_PREFIX: &str = "bench-";
 
 /// The directory and CPU for the servers.
@@ -275,7 +275,7 @@ impl Drop for Server {
     }
 }
 
-/// Formats Kafka's folder, as an administrator does once.
+/// Formats Kafka's log directory, as an administrator does once.
 fn format_kafka(script: &Path, data: &Path) -> Result<()> {
     let mut command = Command::new(script);
     command.args([OsStr::new("0"), data.as_os_str()]).env("KAFKA_FORMAT_ONLY", "1");
@@ -357,7 +357,7 @@ fn value_name(value: &impl ValueEnum) -> String {
     value.to_possible_value().map(|it| it.get_name().to_owned()).unwrap_or_default()
 }
 
-/// This program. Tests run from another binary, beside which the program lies one folder up.
+/// This program's path. A test runs from another binary, one directory below the program.
 fn own_program() -> Result<PathBuf> {
     let current = std::env::current_exe()?;
     if current.file_stem().is_some_and(|name| name == "millrace-bench") {

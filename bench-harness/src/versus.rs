@@ -74,7 +74,7 @@ struct Figure {
     name: &'static str,
     of: fn(&Found) -> Option<f64>,
     show: fn(f64) -> String,
-    /// Whether its ratios are told, too.
+    /// Whether its ratios are reported, too.
     has_ratio: bool,
 }
 

@@ -89,9 +89,11 @@ fn only_the_right_password_logs_in_and_failures_reveal_no_cause() {
     let request = AlterUserScramCredentialsRequest { deletions, upsertions: Vec::new() };
     assert_eq!(admin.request(&request, 0).expect("a response").results[0].error_code, 0);
     let mut alice = Connection::open(broker.address).expect("taken");
-    assert_eq!(alice.log_in("SCRAM-SHA-256", "alice", "pw").expect("told").error_code, REFUSED);
-    let left =
-        admin.request(&DescribeUserScramCredentialsRequest::default(), 0).expect("told").results;
+    assert_eq!(alice.log_in("SCRAM-SHA-256", "alice", "pw").expect("response").error_code, REFUSED);
+    let left = admin
+        .request(&DescribeUserScramCredentialsRequest::default(), 0)
+        .expect("response")
+        .results;
     assert_eq!(left[0].credential_infos[0].mechanism, 2, "{left:?}");
     assert!(broker.stop());
 }
@@ -103,11 +105,11 @@ fn before_a_login_nothing_else_is_served() {
     let open = || Connection::open(broker.address).expect("taken");
     assert!(open().metadata().is_err());
     let mut twice = open();
-    twice.request(&ApiVersionsRequest::default(), 0).expect("told once");
+    twice.request(&ApiVersionsRequest::default(), 0).expect("a response");
     assert!(twice.request(&ApiVersionsRequest::default(), 0).is_err());
     let mut other = open();
     let response = other.request(&SaslHandshakeRequest { mechanism: "GSSAPI".to_owned() }, 1);
-    let response = response.expect("told what is served");
+    let response = response.expect("a response");
     assert_eq!((response.error_code, response.mechanisms.len()), (33, 3));
     assert!(other.metadata().is_err());
     let mut halfway = open();
@@ -237,7 +239,7 @@ fn secrets_never_appear_in_the_log() {
     confused.request(&SaslHandshakeRequest { mechanism: "PLAIN".to_owned() }, 1).expect("begun");
     let auth_bytes = b"\0new\0hunter2\0more".to_vec().into();
     assert_eq!(
-        confused.request(&SaslAuthenticateRequest { auth_bytes }, 2).expect("told").error_code,
+        confused.request(&SaslAuthenticateRequest { auth_bytes }, 2).expect("response").error_code,
         REFUSED
     );
     let said = broker.wait_for_log("SASL authentication failed");

@@ -170,7 +170,7 @@ fn begin_formatted(release: Release) {
     connection.create_topic("t", 20, &[]);
     let directory = dir.path().join("__cluster_metadata-0");
     let newest = || {
-        let entries = std::fs::read_dir(&directory).expect("the folder").filter_map(Result::ok);
+        let entries = std::fs::read_dir(&directory).expect("the directory").filter_map(Result::ok);
         let names = entries.filter_map(|entry| entry.file_name().into_string().ok());
         names.filter(|name| name.ends_with(".checkpoint")).max().expect("the first one")
     };

@@ -105,7 +105,8 @@ fn allow(admin: &mut Connection, operation: Operation, (kind, name): (ResourceKi
         permission_type: Permission::Allow.id(),
         ..AclCreation::default()
     };
-    let response = admin.request(&CreateAclsRequest { creations: vec![entry] }, 3).expect("told");
+    let response =
+        admin.request(&CreateAclsRequest { creations: vec![entry] }, 3).expect("response");
     assert_eq!(response.results[0].error_code, 0, "{:?}", response.results);
 }
 
@@ -143,8 +144,8 @@ fn of_topic(c: &mut Connection, topic: &str) -> Vec<Row> {
                 it.topics.iter().map(|it| it.error_code).collect()
             }),
         ),
-        ("Produce", vec![c.produce(topic, 0, records).expect("told").error_code]),
-        ("Fetch", vec![c.fetch(topic, 0, 0).expect("told").error_code]),
+        ("Produce", vec![c.produce(topic, 0, records).expect("response").error_code]),
+        ("Fetch", vec![c.fetch(topic, 0, 0).expect("response").error_code]),
         // CVE-2018-1288: any client that claimed to be a replica could read.
         (
             "Fetch as a replica",
@@ -509,15 +510,15 @@ fn a_user_without_acls_gets_only_authorization_errors() {
         };
         assert_eq!(codes, [denied], "{api}");
     }
-    let all = nobody.metadata().expect("told");
+    let all = nobody.metadata().expect("response");
     assert!(all.topics.is_empty() && all.brokers.len() == 1);
-    let groups = nobody.request(&ListGroupsRequest::default(), 4).expect("told");
+    let groups = nobody.request(&ListGroupsRequest::default(), 4).expect("response");
     assert_eq!((groups.error_code, groups.groups.len()), (0, 0));
     let cluster = DescribeClusterRequest {
         include_cluster_authorized_operations: true,
         ..DescribeClusterRequest::default()
     };
-    let cluster = nobody.request(&cluster, 1).expect("told");
+    let cluster = nobody.request(&cluster, 1).expect("response");
     assert_eq!((cluster.error_code, cluster.cluster_authorized_operations), (0, 0));
 }
 
@@ -547,7 +548,7 @@ fn a_transactional_batch_needs_both_permissions() {
         let stamp = ProducerStamp::default();
         let mut request = produce_request("t", 0, batch(stamp, ["x"]));
         request.transactional_id = name.map(str::to_owned);
-        let response = some.request(&request, crate::support::PRODUCE_VERSION).expect("told");
+        let response = some.request(&request, crate::support::PRODUCE_VERSION).expect("response");
         response.responses[0].partition_responses[0].error_code
     };
     assert_eq!((code(None), code(Some("id"))), (TOPIC_DENIED, ID_DENIED));
@@ -570,7 +571,7 @@ fn describing_a_group_needs_only_the_describe_permission() {
             group_ids: vec![group.to_owned()],
             ..ConsumerGroupDescribeRequest::default()
         };
-        some.request(&request, 0).expect("told").groups[0].error_code
+        some.request(&request, 0).expect("response").groups[0].error_code
     };
     assert_eq!(code("described"), GROUP_DENIED);
     allow(&mut admin, Operation::Describe, (ResourceKind::Group, "described"));
@@ -586,7 +587,7 @@ fn acls_survive_a_restart_and_apply_from_the_first_request() {
     let broker = start(dir.path(), &["allow.everyone.if.no.acl.found=true"]);
     let mut admin = open(broker.address, "admin");
     admin.create_topic("t", 1, &[]);
-    assert_eq!(open(broker.address, "some").fetch("t", 0, 0).expect("told").error_code, 0);
+    assert_eq!(open(broker.address, "some").fetch("t", 0, 0).expect("response").error_code, 0);
     let deny = AclCreation {
         resource_type: 2,
         resource_name: "t".to_owned(),
@@ -596,10 +597,10 @@ fn acls_survive_a_restart_and_apply_from_the_first_request() {
         permission_type: 2,
         ..AclCreation::default()
     };
-    admin.request(&CreateAclsRequest { creations: vec![deny] }, 3).expect("told");
-    assert_eq!(open(broker.address, "some").fetch("t", 0, 0).expect("told").error_code, 29);
+    admin.request(&CreateAclsRequest { creations: vec![deny] }, 3).expect("response");
+    assert_eq!(open(broker.address, "some").fetch("t", 0, 0).expect("response").error_code, 29);
     assert!(broker.stop());
     let broker = start(dir.path(), &["allow.everyone.if.no.acl.found=true"]);
-    assert_eq!(open(broker.address, "some").fetch("t", 0, 0).expect("told").error_code, 29);
-    assert_eq!(open(broker.address, "admin").fetch("t", 0, 0).expect("told").error_code, 0);
+    assert_eq!(open(broker.address, "some").fetch("t", 0, 0).expect("response").error_code, 29);
+    assert_eq!(open(broker.address, "admin").fetch("t", 0, 0).expect("response").error_code, 0);
 }

@@ -60,7 +60,7 @@ fn a_worker_that_panics_is_logged_and_replaced_while_the_broker_serves() {
     assert_eq!(count("millrace_compaction_failures_total"), "1");
     assert_eq!(count("millrace_compaction_uncleanable_partitions"), "1");
     let says = |words: &str| broker.said().iter().any(|line| line.contains(words));
-    wait_until("it is told", || says("fatal-0: compaction failed and is disabled"));
+    wait_until("it is logged", || says("fatal-0: compaction failed and is disabled"));
     assert!(says("'millrace-idle'") || says("'millrace-nice'"), "who died: {:?}", broker.said());
     let all = i32::try_from(BATCHES).expect("few");
     assert_eq!(left(&mut connection, "fatal"), all, "nothing of it is changed");

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use crate::host::Host;
 
-/// The mount that holds a folder.
+/// The mount that holds a directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Disk {
     /// Where it is mounted.
@@ -13,7 +13,7 @@ pub(crate) struct Disk {
     pub(crate) filesystem: String,
     /// Options of the mount and of the filesystem.
     pub(crate) options: Vec<String>,
-    /// The folder below `/sys` with the device's queue, if there is a device.
+    /// The directory below `/sys` with the device's queue, if there is a device.
     pub(crate) queue: Option<String>,
 }
 
@@ -39,7 +39,7 @@ impl Disk {
         Some(Self { mount_point: unescaped(mount_point), filesystem, options, queue })
     }
 
-    /// The shortest time in which a write and its sync can reach what keeps them, µs; 0 if that cannot be told.
+    /// The shortest time in which a write and its fsync can reach stable storage, µs; 0 if unknown.
     ///
     /// A disk that turns has to wait for its place: half a turn at 15,000 a minute. Those of virtual machines say that
     /// they turn, whatever is below them. Flash behind a cache is asked twice at least. Without a cache that loses

@@ -126,7 +126,7 @@ pub(crate) struct Recommendation {
 }
 
 impl Recommendation {
-    /// What was found, how bad that is, and what would mend it.
+    /// What was found, how severe it is, and what would fix it.
     pub(crate) fn found(self, found: impl ToString, grade: Grade, changes: Vec<Change>) -> Finding {
         let Self { name, wanted, why, who } = self;
         // What is good needs no change.

@@ -70,8 +70,8 @@ impl Surface {
         pairs.map(|(one, other)| term(set[one], set[other])).collect()
     }
 
-    /// Goes over all measurements anew: what is expected of pairs, the noise, and which measurements the machine has
-    /// spoiled all follow from the last fit.
+    /// Goes over all measurements again: what is expected of pairs, the noise, and which measurements the machine has
+    /// disturbed all follow from the last fit.
     fn fit(&mut self) {
         let (last, spreads) = (self.means.clone(), self.spreads());
         self.means.fill(0.0);

@@ -104,7 +104,7 @@ struct Feed {
     envelope: Option<Envelope>,
     /// Where in the file the next answer begins.
     next: u64,
-    /// File position and bytes that are left of the answer under way.
+    /// The file position and the remaining bytes of the response in flight.
     in_flight: Option<(u64, usize)>,
 }
 

@@ -28,7 +28,7 @@ const KEPT_BYTES: u64 = 256 << 20;
 /// Length of one of the fresh files.
 const SEGMENT_BYTES: u64 = 64 << 20;
 
-/// An append-only store in one folder.
+/// An append-only store in one directory.
 #[derive(Debug)]
 pub(super) struct Store {
     dir: PathBuf,

@@ -18,7 +18,7 @@ use millrace_bench::security::{properties_of, read_security, security_of};
 use super::run::stop_flag;
 use crate::say;
 
-/// How to reach a broker, as Kafka's tools are told.
+/// The connection flags, as in Kafka's tools.
 #[derive(Args, Clone, Debug)]
 struct ServerArgs {
     /// A comma-separated list of brokers, as HOST:PORT.
@@ -303,7 +303,7 @@ pub(crate) struct EndToEndArgs {
     record_header_size: i64,
 }
 
-/// Which records are told one by one, as Kafka's tool does.
+/// Which records are printed individually, as in Kafka's tool.
 const REPORTED_EVERY: u64 = 1000;
 
 pub(crate) fn end_to_end_command(args: &EndToEndArgs) -> Result<()> {

@@ -52,7 +52,7 @@ pub struct Outcome {
     pub lateness: Histogram<u64>,
 }
 
-/// The longest latency that is told apart, ns.
+/// The longest latency that the histogram distinguishes, ns.
 const LATENCY_NS_MAX: u64 = 120 * 1_000_000_000;
 /// What a wait for readiness may end late, ns: epoll counts in milliseconds, rounded up.
 const SPIN_NS: u64 = 2_000_000;

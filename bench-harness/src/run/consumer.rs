@@ -45,7 +45,7 @@ const RETRY_NS: u64 = 100_000_000;
 struct Position {
     partition: i32,
     next: i64,
-    /// The offset that the session was last told; -1 for none.
+    /// The offset that was last sent in the fetch session, or -1.
     reported: i64,
     /// Whether the last answer had nothing more behind it.
     is_at_end: bool,
@@ -317,7 +317,7 @@ impl Worker {
         Ok(())
     }
 
-    /// An error of one partition: told, and asked for again a little later.
+    /// Reports a partition's error. The partition is fetched again a little later.
     fn refuse(&mut self, index: usize, data: &PartitionData, now: u64) {
         self.shared.leaders.on_error(data.error_code);
         let reason = format!("fetch failed: {}", name_of(data.error_code));
@@ -359,7 +359,7 @@ impl Worker {
         Ok(())
     }
 
-    /// Gives a broken connection up and has it made anew.
+    /// Drops a broken connection and has it opened again.
     fn lose(&mut self, index: usize, error: &anyhow::Error) -> Result<()> {
         let reason = format!("consumer connection lost: {error}");
         *self.tape.sheet.errors.entry(reason).or_default() += 1;

@@ -130,7 +130,7 @@ impl Fault {
     }
 }
 
-/// Fails unless `dir` is where a filesystem is mounted that holds nothing but this program's folders.
+/// Fails unless `dir` is the mount point of a file system with only this program's directories.
 fn ensure_apart(dir: &Path) -> Result<()> {
     let is_mounted = fs::metadata(dir)?.dev() != fs::metadata(dir.join(".."))?.dev();
     let is_ours = |name: &str| name.starts_with(DIRECTORY_PREFIX) || name == "lost+found";

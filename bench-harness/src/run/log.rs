@@ -37,7 +37,7 @@ pub(super) struct Log {
     totals: Counts,
     /// When the last record was acknowledged or received, ns from the start.
     last_ns: u64,
-    /// When somebody ended the load before its time, ns from the start.
+    /// When the load was ended early, ns from the start.
     stopped_ns: Option<u64>,
     /// When the records began of which some before are left out, ns from the start.
     settled_ns: u64,
@@ -53,7 +53,7 @@ struct Sample {
     busy: f64,
 }
 
-/// How long a second may be late before it is told without the threads that are silent, s.
+/// How long a second's report waits for silent threads before it is printed without them, s.
 const SECONDS_OPEN: u64 = 2;
 
 impl Log {

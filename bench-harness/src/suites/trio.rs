@@ -161,7 +161,7 @@ impl Trio {
     }
 }
 
-/// Asks until something is so. An error counts as "not yet", and is told if it stays.
+/// Polls until a condition holds. An error counts as "not yet", and is reported if it persists.
 pub(super) fn wait_for(what: &str, mut is_so: impl FnMut() -> Result<bool>) -> Result<()> {
     let begun = Instant::now();
     loop {

@@ -404,7 +404,7 @@ mod tests {
         assert!(sessions.note_response(id, &topic, 0, Returned { failed: true, ..same }));
         assert!(
             sessions.note_response(id, &topic, 0, same),
-            "told again once the error has passed"
+            "sent again once the error has passed"
         );
     }
 

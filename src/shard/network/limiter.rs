@@ -329,7 +329,7 @@ mod tests {
         assert_eq!(admitted, [0, 2, 4, 3], "each listener in turn");
         assert_eq!((limiter.waiting(), limiter.deadline()), (1, None));
         limiter.on_gone(ListenerId(1), by(2, 1).peer.ip());
-        assert_eq!(limiter.next(at(1)), None, "somebody else's place");
+        assert_eq!(limiter.next(at(1)), None, "another client's place");
         limiter.on_gone(ListenerId(0), by(0, 0).peer.ip());
         assert_eq!(limiter.next(at(1)), Some(Verdict::In(by(1, 0))));
     }

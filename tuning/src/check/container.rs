@@ -66,7 +66,7 @@ pub(super) fn look(host: &Host, findings: &mut Vec<Finding>) {
     findings.push(DISK.found(found, grade, Vec::new()));
 }
 
-/// The folders of the process's group and of all around it.
+/// The directories of the process's cgroup and of its ancestors.
 ///
 /// - `controller`: whose groups, in version 1; empty for those of version 2.
 fn groups(host: &Host, controller: &str) -> Vec<String> {

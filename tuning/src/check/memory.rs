@@ -8,7 +8,7 @@ const DIRTY_MIN: u64 = 256 << 20;
 /// Unwritten bytes at which the kernel begins to write: more comes out in one long storm.
 const DIRTY_BACKGROUND_MAX: u64 = 8 << 30;
 const BACKLOG_SECONDS_MAX: u64 = 10;
-/// Kept free for whoever needs a page at once, KiB.
+/// The memory that is kept free for allocations that cannot wait, KiB.
 const MIN_FREE_KIB: u64 = 16 << 10;
 /// Swap that is used before the page cache is short, in the kernel's measure.
 const SWAPPINESS_MAX: u64 = 10;

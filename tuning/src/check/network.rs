@@ -6,7 +6,7 @@ use crate::host::{CONGESTION_CONTROL, Host};
 /// Connections that may wait to be accepted.
 const BACKLOG_MIN: u64 = 1024;
 const BACKLOG_WANTED: u64 = 4096;
-/// The most that one connection may have under way: 1 Gbit/s over 30 ms.
+/// The most data that one connection may have in flight: 1 Gbit/s over 30 ms.
 const BUFFER_MIN: u64 = 4 << 20;
 /// What the broker asks for, for each connection.
 const SEND_MIN: u64 = 1 << 20;

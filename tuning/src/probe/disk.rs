@@ -16,12 +16,12 @@ use serde::{Deserialize, Serialize};
 /// Streams write and read pieces of this size.
 const PIECE_BYTES: u64 = 1 << 20;
 const PIECE: usize = 1 << 20;
-/// How many pieces are under way.
+/// The number of pieces in flight.
 const PIECES: u64 = 8;
 /// Single reads, and what is synced.
 const BLOCK_BYTES: u64 = 4096;
 const BLOCK: usize = 4096;
-/// Reads under way at a time.
+/// The number of reads in flight.
 const DEPTHS: [u64; 3] = [1, 8, 64];
 /// The file's largest size, and the least that tells anything.
 const FILE_BYTES_MAX: u64 = 512 << 20;

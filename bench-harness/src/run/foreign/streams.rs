@@ -13,7 +13,7 @@ use super::books::{Inbox, Receipt};
 use super::client::Client;
 use crate::run::protocol::Address;
 
-/// The most that goes in one frame: a broker ends the connection of whoever sends more than 1 MiB.
+/// The size limit of a frame. The broker closes a connection that sends more than 1 MiB.
 const FRAME_BYTES_MAX: usize = 768 << 10;
 /// What a frame has for each message beside its value, at most.
 const MESSAGE_HEAD_BYTES: usize = 32;
@@ -86,7 +86,7 @@ impl Client for Streams {
     }
 }
 
-/// Removes the streams, once no connection that used them is read any more. Each would be told the stream's name, and
+/// Removes the streams, once no connection that used them is read any more. Each would receive the stream's name, and
 /// the library panics if a name comes in two pieces.
 pub(super) async fn remove(address: &Address, partitions: &[String]) -> Result<()> {
     let environment = connect(address).await?;

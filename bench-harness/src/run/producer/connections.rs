@@ -32,7 +32,7 @@ impl Worker {
         Ok(())
     }
 
-    /// Gives a broken connection up and has it made anew.
+    /// Drops a broken connection and has it opened again.
     pub(super) fn lose(&mut self, index: usize, why: &str) -> Result<()> {
         let connection = &mut self.connections[index];
         let Some(link) = connection.link.take() else { return Ok(()) };

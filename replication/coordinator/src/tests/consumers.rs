@@ -107,7 +107,7 @@ fn a_partition_goes_to_a_newcomer_only_after_its_holder_gave_it_up() {
     assert_eq!(bench.reported(owning("a", 2, &[0, 1])), (3, None));
     assert_eq!(bench.reported(beat("b", 3)), (3, Some(vec![2, 3])));
     assert_eq!(bench.consumer_state(), ("Stable".to_owned(), 3, 3));
-    assert_eq!(bench.reported(beat("b", 3)), (3, None), "nothing new is not told again");
+    assert_eq!(bench.reported(beat("b", 3)), (3, None), "nothing new is not sent again");
 }
 
 #[test]

@@ -99,7 +99,7 @@ impl Ledger {
 
     /// The group was empty and begins with its first epoch.
     pub(super) fn restart(&mut self) {
-        self.report(format_args!("it begins anew"));
+        self.report(format_args!("it restarts"));
         self.era += 1;
         self.reported = 0;
         self.led = 0;
@@ -347,7 +347,7 @@ impl Ledger {
     /// A heartbeat was answered well.
     ///
     /// - `who`: its instance id, or else its member id, which is `id`.
-    /// - `reported`: what the member is told to have, if anything was said.
+    /// - `reported`: what the member is assigned, if an assignment was sent.
     /// - `owned`: what it has at this time.
     pub(in super::super) fn on_beat(
         &mut self,
@@ -358,7 +358,7 @@ impl Ledger {
         owned: &BTreeSet<Spot>,
         time: u64,
     ) {
-        self.report(format_args!("{id} in epoch {epoch} is told {reported:?}, has {owned:?}"));
+        self.report(format_args!("{id} in epoch {epoch} is assigned {reported:?}, has {owned:?}"));
         if mark.era != self.era {
             self.forget_reported(reported.into_iter().flatten());
             return;

@@ -40,7 +40,7 @@ impl DriverRig {
             listener,
             clients: Vec::new(),
             pool: BufferPool::new(1 << 20),
-            directory: tempfile::tempdir().expect("a folder"),
+            directory: tempfile::tempdir().expect("a directory"),
             _mesh: mesh,
         }
     }

@@ -21,6 +21,7 @@
 
 pub mod baseline;
 pub mod canary;
+pub mod cgroup;
 pub mod chart;
 pub mod client;
 pub mod compare;

@@ -1,5 +1,6 @@
 //! Reads the CPU time and memory of a process, and the CPU steal of the machine.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::Read as _;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
@@ -72,6 +73,32 @@ pub fn memory(pid: u32) -> Result<Memory> {
         resident_max: field("VmHWM:") * 1024,
         threads: field("Threads:"),
     })
+}
+
+/// Returns a process, followed by its descendants.
+pub(crate) fn tree_of(root: u32) -> Vec<u32> {
+    let mut children: BTreeMap<u32, Vec<u32>> = BTreeMap::new();
+    for pid in processes() {
+        let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
+        // The name in parentheses may hold anything; the state and the parent follow it.
+        let parent = stat.rsplit_once(')').and_then(|(_, rest)| rest.split_whitespace().nth(1));
+        if let Some(parent) = parent.and_then(|parent| parent.parse().ok()) {
+            children.entry(parent).or_default().push(pid);
+        }
+    }
+    let (mut tree, mut at) = (vec![root], 0);
+    while let Some(pid) = tree.get(at) {
+        let found = children.remove(pid).unwrap_or_default();
+        tree.extend(found);
+        at += 1;
+    }
+    tree
+}
+
+/// Returns the IDs of all processes.
+pub(crate) fn processes() -> BTreeSet<u32> {
+    let entries = std::fs::read_dir("/proc").into_iter().flatten().flatten();
+    entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).collect()
 }
 
 /// CPU time of the whole machine at one moment, in ticks.

@@ -1,6 +1,6 @@
 //! Monitors the resource use of the target's processes, if they run on this machine.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr, TcpListener, ToSocketAddrs as _};
 use std::path::Path;
 use std::sync::Arc;
@@ -9,7 +9,7 @@ use millrace_uring::sys;
 use serde::{Deserialize, Serialize};
 
 use super::injection::Own;
-use crate::meter::{self, SyscallCounter};
+use crate::meter::{self, SyscallCounter, processes, tree_of};
 
 /// Monitors a process and its descendants.
 #[derive(Debug)]
@@ -84,31 +84,6 @@ impl Watch {
         used.cpu_s = self.cpu.values().sum::<u64>() as f64 / 1e9;
         used
     }
-}
-
-/// A process and its descendants.
-fn tree_of(root: u32) -> Vec<u32> {
-    let mut children: BTreeMap<u32, Vec<u32>> = BTreeMap::new();
-    for pid in processes() {
-        let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
-        // The name in parentheses may hold anything; the state and the parent follow it.
-        let parent = stat.rsplit_once(')').and_then(|(_, rest)| rest.split_whitespace().nth(1));
-        if let Some(parent) = parent.and_then(|parent| parent.parse().ok()) {
-            children.entry(parent).or_default().push(pid);
-        }
-    }
-    let (mut tree, mut at) = (vec![root], 0);
-    while let Some(pid) = tree.get(at) {
-        let found = children.remove(pid).unwrap_or_default();
-        tree.extend(found);
-        at += 1;
-    }
-    tree
-}
-
-fn processes() -> BTreeSet<u32> {
-    let entries = std::fs::read_dir("/proc").into_iter().flatten().flatten();
-    entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).collect()
 }
 
 /// The socket that listens at an address, by its inode.

@@ -1,0 +1,267 @@
+//! Limits and measures a broker through a control group, with cgroup v1 or v2.
+//!
+//! A group covers all threads of its processes, including io_uring's workers, and the processes that
+//! they start. It does not cover the kernel's own threads, such as writeback and `ksoftirqd`.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, ensure};
+use serde::{Deserialize, Serialize};
+
+use crate::meter::tree_of;
+
+/// The period in which a quota is granted, in µs. It is the default of the kernel and of Kubernetes.
+pub const PERIOD_US: u32 = 100_000;
+/// The smallest quota that the kernel accepts, in cores.
+pub const QUOTA_MIN: f64 = 0.01;
+const PERMISSION: &str = "cgroup limits need root, or a delegated cgroup v2 subtree";
+
+/// A control group. Dropping it releases its processes from the limits and removes the group.
+#[derive(Debug)]
+pub struct Cgroup {
+    /// The first member has the limits. The last one has the CPU accounting.
+    members: Vec<Member>,
+}
+
+/// The CPU counters of a group since its creation.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct CpuUsage {
+    /// The user and system time, including that of processes that have exited.
+    pub cpu_s: f64,
+    /// The number of periods in which the group ran under a quota.
+    pub periods: u64,
+    /// The number of periods in which the group exhausted its quota.
+    pub throttled_periods: u64,
+}
+
+impl CpuUsage {
+    /// Returns the increase since `earlier`.
+    #[must_use]
+    pub fn since(self, earlier: Self) -> Self {
+        Self {
+            cpu_s: self.cpu_s - earlier.cpu_s,
+            periods: self.periods.saturating_sub(earlier.periods),
+            throttled_periods: self.throttled_periods.saturating_sub(earlier.throttled_periods),
+        }
+    }
+
+    /// Returns the fraction of periods in which the group exhausted its quota.
+    pub fn throttled_share(self) -> f64 {
+        self.throttled_periods as f64 / self.periods.max(1) as f64
+    }
+}
+
+impl Cgroup {
+    /// Creates an empty group that measures CPU time and has no quota yet.
+    pub fn cpu() -> Result<Self> {
+        let cpu = Hierarchy::of("cpu")?;
+        let accounting = if cpu.is_v2 { cpu.clone() } else { Hierarchy::of("cpuacct")? };
+        let mut members = vec![cpu.create("cpu")?];
+        if accounting != cpu {
+            members.push(accounting.create("cpuacct")?);
+        }
+        Ok(Self { members })
+    }
+
+    /// Creates an empty group whose memory, including the page cache, is limited to `bytes`. Pages
+    /// that a process has touched before it is added are not charged to the group.
+    pub fn memory(bytes: u64) -> Result<Self> {
+        let member = Hierarchy::of("memory")?.create("memory")?;
+        let file = if member.hierarchy.is_v2 { "memory.max" } else { "memory.limit_in_bytes" };
+        member.write(file, &bytes.to_string())?;
+        Ok(Self { members: vec![member] })
+    }
+
+    /// Moves a process and its descendants into the group.
+    pub fn add(&self, pid: u32) -> Result<()> {
+        for member in &self.members {
+            member.write("cgroup.procs", &pid.to_string())?;
+            for child in tree_of(pid).into_iter().skip(1) {
+                let moved = member.write("cgroup.procs", &child.to_string());
+                if Path::new(&format!("/proc/{child}")).exists() {
+                    moved?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Limits a [`Self::cpu`] group to this many cores. `None` removes the quota.
+    pub fn set_quota(&self, cores: Option<f64>) -> Result<()> {
+        cores.map(check_quota).transpose()?;
+        let quota = cores.map(|cores| format!("{:.0}", cores * f64::from(PERIOD_US)));
+        let member = &self.members[0];
+        if member.hierarchy.is_v2 {
+            return member
+                .write("cpu.max", &format!("{} {PERIOD_US}", quota.as_deref().unwrap_or("max")));
+        }
+        member.write("cpu.cfs_period_us", &PERIOD_US.to_string())?;
+        member.write("cpu.cfs_quota_us", quota.as_deref().unwrap_or("-1"))
+    }
+
+    /// Reads the counters of a [`Self::cpu`] group.
+    pub fn usage(&self) -> Result<CpuUsage> {
+        let stat = self.members[0].read("cpu.stat")?;
+        let field = |name: &str| {
+            let value = stat.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
+            let value = value.and_then(|value| value.parse::<u64>().ok());
+            value.with_context(|| format!("cpu.stat has no {name}"))
+        };
+        let accounting = &self.members[self.members.len() - 1];
+        let cpu_s = if accounting.hierarchy.is_v2 {
+            field("usage_usec")? as f64 / 1e6
+        } else {
+            accounting.read("cpuacct.usage")?.trim().parse::<f64>()? / 1e9
+        };
+        let (periods, throttled_periods) = (field("nr_periods")?, field("nr_throttled")?);
+        Ok(CpuUsage { cpu_s, periods, throttled_periods })
+    }
+
+    /// Returns the IDs of the processes in the group.
+    pub fn processes(&self) -> Result<Vec<u32>> {
+        self.members[0].read("cgroup.procs")?.lines().map(|line| Ok(line.parse()?)).collect()
+    }
+}
+
+/// Returns `cores` if it is a valid quota.
+pub fn check_quota(cores: f64) -> Result<f64> {
+    ensure!(
+        (QUOTA_MIN..=4096.0).contains(&cores),
+        "a CPU quota must be between {QUOTA_MIN} and 4096 cores, got {cores}"
+    );
+    Ok(cores)
+}
+
+/// A mounted hierarchy, and the group of this process in it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct Hierarchy {
+    is_v2: bool,
+    mount: PathBuf,
+    own: PathBuf,
+}
+
+impl Hierarchy {
+    fn of(controller: &str) -> Result<Self> {
+        let mounts = fs::read("/proc/self/mountinfo")?;
+        let groups = fs::read_to_string("/proc/self/cgroup")?;
+        Self::find(controller, &String::from_utf8_lossy(&mounts), &groups)
+            .with_context(|| format!("no cgroup filesystem has the {controller} controller"))
+    }
+
+    /// Prefers v1, because a controller that is bound to a v1 hierarchy is absent from v2.
+    fn find(controller: &str, mountinfo: &str, groups: &str) -> Option<Self> {
+        let has = |list: &str| list.split(',').any(|name| name == controller);
+        let groups = || groups.lines().filter_map(|line| line.split_once(':')?.1.split_once(':'));
+        let (controllers, path) =
+            groups().find(|it| has(it.0)).or_else(|| groups().find(|it| it.0.is_empty()))?;
+        let is_v2 = controllers.is_empty();
+        mountinfo.lines().find_map(|line| {
+            let (front, back) = line.split_once(" - ")?;
+            let (mut front, mut back) = (front.split(' '), back.split(' '));
+            let (root, mount) = (front.nth(3)?, PathBuf::from(front.next()?));
+            let (kind, options) = (back.next()?, back.nth(1)?);
+            let own = mount.join(Path::new(path).strip_prefix(root).ok()?);
+            let matches = if is_v2 { kind == "cgroup2" } else { kind == "cgroup" && has(options) };
+            matches.then_some(Self { is_v2, mount, own })
+        })
+    }
+
+    /// Creates a group below that of this process. In v2, a group with processes cannot give
+    /// controllers to its children, so the parent is the nearest ancestor that does.
+    fn create(&self, controller: &str) -> Result<Member> {
+        let delegates = |group: &Path| {
+            let enabled = fs::read_to_string(group.join("cgroup.subtree_control"));
+            enabled.is_ok_and(|list| list.split_whitespace().any(|name| name == controller))
+        };
+        let mut groups = self.own.ancestors().take_while(|group| group.starts_with(&self.mount));
+        let parent = groups.find(|group| !self.is_v2 || delegates(group)).with_context(|| {
+            format!(
+                "the {controller} controller is not enabled; as root, run `echo +{controller} \
+                 >{}/cgroup.subtree_control`",
+                self.mount.display()
+            )
+        })?;
+        // The name is random, because containers can share a hierarchy and have equal process IDs.
+        let created = tempfile::Builder::new().prefix("millrace-bench-").tempdir_in(parent);
+        let path = created.with_context(|| format!("cannot create a cgroup; {PERMISSION}"))?.keep();
+        Ok(Member { hierarchy: self.clone(), path })
+    }
+}
+
+/// The directory of a group in one hierarchy.
+#[derive(Debug)]
+struct Member {
+    hierarchy: Hierarchy,
+    path: PathBuf,
+}
+
+impl Member {
+    fn read(&self, file: &str) -> Result<String> {
+        let path = self.path.join(file);
+        fs::read_to_string(&path).with_context(|| format!("cannot read {}", path.display()))
+    }
+
+    fn write(&self, file: &str, value: &str) -> Result<()> {
+        let path = self.path.join(file);
+        fs::write(&path, value)
+            .with_context(|| format!("cannot write {value} to {}", path.display()))
+    }
+}
+
+impl Drop for Member {
+    fn drop(&mut self) {
+        // A process that is exiting cannot be moved, and keeps the group busy until it is gone.
+        for _ in 0..500 {
+            let Ok(processes) = self.read("cgroup.procs") else { return };
+            for pid in processes.lines() {
+                let _moved = fs::write(self.hierarchy.own.join("cgroup.procs"), pid);
+            }
+            if fs::remove_dir(&self.path).is_ok() {
+                return;
+            }
+            std::thread::sleep(Duration::from_millis(10));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_v1_controller_is_found_in_a_container_with_both_versions() {
+        let mounts = "1 0 0:1 / /c/unified rw - cgroup2 cgroup2 rw\n\
+            2 0 0:2 /box /c/cpuset rw - cgroup cgroup rw,cpuset\n\
+            3 0 0:3 /box /c/cpu,cpuacct rw shared:9 - cgroup cgroup rw,cpu,cpuacct\n";
+        let groups = "3:cpuset:/box\n2:cpu,cpuacct:/box/job\n0::/\n";
+        let cpu = Hierarchy::find("cpu", mounts, groups).unwrap();
+        assert_eq!((cpu.is_v2, cpu.own.to_str()), (false, Some("/c/cpu,cpuacct/job")));
+        assert_eq!(Hierarchy::find("cpuacct", mounts, groups), Some(cpu));
+        assert_eq!(Hierarchy::find("cpu", "", groups), None);
+    }
+
+    #[test]
+    fn a_v2_group_is_created_below_the_nearest_ancestor_with_the_controller() {
+        let root = tempfile::tempdir().unwrap();
+        let slice = root.path().join("slice");
+        fs::create_dir_all(slice.join("scope")).unwrap();
+        fs::write(slice.join("cgroup.subtree_control"), "cpuset cpu\n").unwrap();
+        let mounts = format!("1 0 0:1 / {} rw - cgroup2 cgroup2 rw", root.path().display());
+        let hierarchy = Hierarchy::find("cpu", &mounts, "0::/slice/scope\n").unwrap();
+        assert!(hierarchy.create("memory").unwrap_err().to_string().contains("echo +memory"));
+
+        let group = Cgroup { members: vec![hierarchy.create("cpu").unwrap()] };
+        let member = &group.members[0];
+        assert_eq!(member.path.parent(), Some(slice.as_path()));
+        for (cores, text) in [(Some(0.25), "25000 100000"), (None, "max 100000")] {
+            group.set_quota(cores).unwrap();
+            assert_eq!(member.read("cpu.max").unwrap(), text);
+        }
+        assert!([0.0, f64::NAN].iter().all(|cores| group.set_quota(Some(*cores)).is_err()));
+        member.write("cpu.stat", "usage_usec 1500000\nnr_periods 8\nnr_throttled 6\n").unwrap();
+        let expected = CpuUsage { cpu_s: 1.5, periods: 8, throttled_periods: 6 };
+        assert_eq!(group.usage().unwrap(), expected);
+    }
+}

@@ -23,6 +23,7 @@ pub(crate) mod metadata;
 pub(crate) mod network;
 pub(crate) mod replicas;
 
+use std::any::Any;
 use std::sync::Arc;
 
 use millrace_engine::Log;
@@ -42,10 +43,10 @@ use crate::shard::context::{
     TRANSACTIONS_OWNER, earliest,
 };
 use crate::shard::coordinators::Coordinators;
-use crate::shard::lifecycle::{Lifecycle, Supervisor};
-use crate::shard::metadata::{Metadata, MetadataEvent};
+use crate::shard::lifecycle::{Lifecycle, LifecycleMessage, Supervisor};
+use crate::shard::metadata::{Metadata, MetadataEvent, MetadataNotice};
 use crate::shard::network::{Channel, Network, NetworkEvent};
-use crate::shard::replicas::{ReplicaEvent, Replicas};
+use crate::shard::replicas::{ReplicaEvent, ReplicaNotice, Replicas};
 
 pub use context::DiskSpace;
 pub use context::messages::MessageBatch;
@@ -246,27 +247,81 @@ impl Shard {
                 self.on_admin_response(ticket, Some((response, wait_ms)));
             }
             Message::Elsewhere(ticket) => self.on_admin_response(ticket, None),
-            Message::Network(message) => self.network.on_message(&mut self.cx, from, message),
-            Message::Replicas(message) => self.replicas.on_message(&mut self.cx, message),
-            Message::Metadata(message) => {
-                self.metadata.on_message(&mut self.cx, &mut self.network, from, message);
+            Message::AdminRequest { ticket, request, charge } => {
+                self.metadata.on_admin_request(
+                    &mut self.cx,
+                    &mut self.network,
+                    ticket,
+                    (request, charge),
+                );
             }
-            Message::Coordinators(message) => {
-                self.coordinators.on_message(&mut self.cx, &self.replicas, from, message);
-            }
-            Message::Api(message) => self.handler().on_message(message),
-            Message::Lifecycle(message) => {
-                let was_serving = self.cx.is_serving();
-                self.supervisor().on_lifecycle_message(from, message);
-                if !was_serving && self.cx.is_serving() {
-                    // The readiness probe must not see the gauges of replicas before they are set.
-                    self.deliver_events();
-                    self.cx.counters.serving.set(1);
-                    self.handler().run_waiting();
-                }
-            }
+            Message::Wake(ticket) => self.handler().on_wake(ticket),
+            Message::Unwatch(waiter) => self.replicas.unwatch_here(waiter),
+            Message::Exit => self.cx.phase = Phase::Finished,
+            Message::Component(message) => self.on_component_message(from, message),
         }
         self.deliver_events();
+    }
+
+    /// Passes a message to the first receiver that takes its type.
+    #[inline(never)]
+    fn on_component_message(&mut self, from: ShardId, message: Box<dyn Any>) {
+        fn route<M: Any>(
+            receive: impl FnOnce(M),
+        ) -> impl FnOnce(Box<dyn Any>) -> Option<Box<dyn Any>> {
+            |message| message.downcast().map(|message| receive(*message)).err()
+        }
+        let unrouted = Some(message)
+            .and_then(route(|it| self.network.on_message(&mut self.cx, from, it)))
+            .and_then(route(|it| self.replicas.on_message(&mut self.cx, it)))
+            .and_then(route(|it| self.metadata.on_message(&mut self.cx, &mut self.network, it)))
+            .and_then(route(|it| {
+                self.coordinators.on_message(&mut self.cx, &self.replicas, from, it);
+            }))
+            .and_then(route(|it| self.supervisor().on_lifecycle_message(from, it)))
+            .and_then(route(|it| self.handler().on_metadata_reply(it)))
+            .and_then(route(|it| self.on_replica_notice(from, it)))
+            .and_then(route(|it| self.on_metadata_notice(from, it)))
+            .and_then(route(|it| self.on_metadata_event(it)));
+        assert!(unrouted.is_none(), "a message type has no receiver");
+    }
+
+    fn on_replica_notice(&mut self, from: ShardId, notice: ReplicaNotice) {
+        match notice {
+            ReplicaNotice::Propose(id, proposal) => {
+                self.metadata.on_propose(&mut self.cx, &mut self.network, from, id, proposal);
+            }
+            ReplicaNotice::Reports(reports) => {
+                self.metadata.on_reports(&mut self.cx, from, reports);
+            }
+            ReplicaNotice::Applied => self.metadata.on_applied(&mut self.cx, &mut self.network),
+            ReplicaNotice::Chosen(id, dir) => {
+                self.metadata.on_directory_chosen(&mut self.cx, (id, dir));
+            }
+            ReplicaNotice::StepAside => self.metadata.on_step_aside(&mut self.cx),
+        }
+    }
+
+    fn on_metadata_notice(&mut self, from: ShardId, notice: MetadataNotice) {
+        let was_serving = self.cx.is_serving();
+        self.supervisor().on_lifecycle_message(from, LifecycleMessage::Notice(notice));
+        if !was_serving && self.cx.is_serving() {
+            // The readiness probe must not see the gauges of replicas before they are set.
+            self.deliver_events();
+            self.cx.counters.serving.set(1);
+            self.handler().run_waiting();
+        }
+    }
+
+    fn on_metadata_event(&mut self, event: MetadataEvent) {
+        match event {
+            MetadataEvent::Joined => self.supervisor().join_quorum(),
+            MetadataEvent::CaughtUp(image) => self.supervisor().end_learning(image),
+            MetadataEvent::VotersChanged => self.replicas.count_replicas(&self.cx),
+            MetadataEvent::Decided(id, decided) => {
+                self.replicas.on_decided(&mut self.cx, id, decided);
+            }
+        }
     }
 
     fn on_response(&mut self, ticket: Ticket, response: OwnerResponse) {
@@ -356,11 +411,7 @@ impl Shard {
                 }
             }
         } else if let Some(event) = self.metadata.next_event() {
-            match event {
-                MetadataEvent::Joined => self.supervisor().join_quorum(),
-                MetadataEvent::CaughtUp(image) => self.supervisor().end_learning(image),
-                MetadataEvent::VotersChanged => self.replicas.count_replicas(&self.cx),
-            }
+            self.on_metadata_event(event);
         } else if let Some(event) = self.network.next_event() {
             match event {
                 NetworkEvent::Abandoned(request) => self.handler().abandon_request(request),

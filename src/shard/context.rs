@@ -20,10 +20,7 @@ pub(crate) use admin::{
 pub(crate) use known::{
     Known, Location, LogOffsets, checkpoint_name, checkpointed_shard, note_offsets, other_replicas,
 };
-pub(crate) use messages::{
-    ApiMessage, CoordinatorMessage, LifecycleMessage, Message, MessageBatch, MetadataMessage,
-    NetworkMessage, Recipient, ReplicaMessage,
-};
+pub(crate) use messages::{ComponentMessage, Message, MessageBatch, Recipient};
 pub(crate) use metadata_log::{
     Follow, Found, Identity, MetadataLogRequest, MetadataLogResponse, Observer, Piece, Said,
     Standing,
@@ -208,6 +205,17 @@ impl Context {
         self.phase = Phase::Finished;
     }
 
+    /// Like [`Self::fail`], but the other shards exit too, as if they were killed.
+    pub(crate) fn fail_all(&mut self, reason: String) {
+        self.exit_all();
+        self.fail(reason);
+    }
+
+    /// Ends the threads of all shards.
+    pub(crate) fn exit_all(&mut self) {
+        self.send_all(|| Message::Exit);
+    }
+
     /// Sends a message to a shard. A message to this shard arrives in the same turn.
     pub(crate) fn send(&mut self, to: ShardId, message: impl Into<Message>) {
         if to == self.id {
@@ -245,7 +253,7 @@ impl Context {
         request: AdminRequest,
         charge: Option<Charge>,
     ) {
-        self.send(ShardId(0), MetadataMessage::Admin { ticket, request, charge });
+        self.send(ShardId(0), Message::AdminRequest { ticket, request, charge });
     }
 
     /// Returns true if a partition has replicas on other brokers or could get them at any time.

@@ -18,6 +18,8 @@ pub(crate) mod transactions_topic;
 pub(crate) use groups::{coordinator_of, coordinators};
 pub(crate) use transactions::transaction_coordinator_of;
 
+use std::collections::BTreeSet;
+use std::ops::Range;
 use std::sync::Arc;
 
 use millrace_coordinator::GroupCoordinator;
@@ -30,9 +32,8 @@ use millrace_replication::{BrokerId, ImageDelta};
 use millrace_transactions::{Marked, Place, TRANSACTION_TOPIC, TxnCoordinator};
 
 use crate::shard::context::{
-    Context, CoordinatorMessage, EndTransaction, GROUPS_OWNER, Message, MessageBatch,
-    OFFSETS_TOPIC, OwnerRequest, OwnerResponse, PartitionId, TRANSACTIONS_OWNER, earliest,
-    owner_of,
+    ComponentMessage, Context, EndTransaction, GROUPS_OWNER, Message, MessageBatch, OFFSETS_TOPIC,
+    OwnerRequest, OwnerResponse, PartitionId, TRANSACTIONS_OWNER, earliest, owner_of,
 };
 use crate::shard::coordinators::lag::{LagRounds, report_watermarks};
 use crate::shard::coordinators::remote::Remotes;
@@ -50,6 +51,22 @@ enum Timer {
     /// The partitions are checked for hanging transactions.
     Transactions,
 }
+
+#[derive(Debug)]
+pub(crate) enum CoordinatorMessage {
+    /// Requests the producer ids of the receiver's open transactions. The response repeats the
+    /// number.
+    WhoseTransactions(u64),
+    /// The response to a [`Self::WhoseTransactions`]. It is sent only if all coordinators are
+    /// loaded.
+    TransactionsOf(u64, BTreeSet<i64>),
+    /// Requests the offsets of the receiver's partitions. The response repeats `number`.
+    RequestWatermarks { from: ShardId, number: u64, partitions: Vec<PartitionId> },
+    /// The log start offset and the high watermark of each requested partition that exists.
+    Watermarks { number: u64, watermarks: Vec<(PartitionId, Range<i64>)> },
+}
+
+impl ComponentMessage for CoordinatorMessage {}
 
 /// Work in flight, other than the runtime's reads and appends.
 #[derive(Debug)]

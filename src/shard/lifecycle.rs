@@ -42,18 +42,21 @@ mod strays;
 mod truncations;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use bytes::Bytes;
-use millrace_engine::ShardCheckpoint;
+use millrace_engine::{LeaderEpoch, ShardCheckpoint};
 use millrace_io::deadlines::Deadlines;
 use millrace_io::{Completion, Mono, Op, OpenMode, ShardId, Token};
+use millrace_replication::Image;
 
 use crate::shard::context::{
-    CONTROLLER_OWNER, Context, LIFECYCLE_OWNER, LifecycleMessage, MessageBatch, Phase, QUORUM_OWNER,
+    CONTROLLER_OWNER, ComponentMessage, Context, Known, LIFECYCLE_OWNER, LogOffsets, MessageBatch,
+    Phase, QUORUM_OWNER,
 };
 use crate::shard::coordinators::Coordinators;
 use crate::shard::lifecycle::start::Start;
-use crate::shard::metadata::{Metadata, Registration};
+use crate::shard::metadata::{Metadata, MetadataNotice, Registration};
 use crate::shard::network::Network;
 use crate::shard::replicas::Replicas;
 
@@ -72,6 +75,26 @@ enum Timer {
     /// The grace period for outstanding requests at shutdown is over.
     Stop,
 }
+
+#[derive(Debug)]
+pub(crate) enum LifecycleMessage {
+    /// The receiver opens its partitions of `image`, using the checkpoints in `known`.
+    Open { image: Arc<Image>, known: Arc<Known>, cluster_id: Arc<str>, metadata_epoch: LeaderEpoch },
+    /// The sender's partitions are open.
+    Ready,
+    /// A notice waits in the same queue as the other messages while logs are deferred.
+    Notice(MetadataNotice),
+    /// Shard 0 requests the offsets of the receiver's logs for Kafka's checkpoint files.
+    ReportOffsets,
+    /// The offsets of the sender's logs, or `None` if none changed since its last report.
+    Offsets(Option<Vec<LogOffsets>>),
+    /// The sender found that a log directory is gone.
+    LostDir(usize),
+    /// The sender's logs are closed. The next startup must recover the `unclean` log directories.
+    Stopped { logs: Vec<LogOffsets>, unclean: BTreeSet<usize> },
+}
+
+impl ComponentMessage for LifecycleMessage {}
 
 #[derive(Debug, Default)]
 pub(crate) struct Lifecycle {
@@ -134,7 +157,11 @@ impl Supervisor<'_> {
     pub(crate) fn on_lifecycle_message(&mut self, from: ShardId, message: LifecycleMessage) {
         if self.replicas.has_deferred_logs()
             && self.cx.phase >= Phase::Serving
-            && matches!(message, LifecycleMessage::Image(..) | LifecycleMessage::ReportOffsets)
+            && matches!(
+                message,
+                LifecycleMessage::Notice(MetadataNotice::Image(..))
+                    | LifecycleMessage::ReportOffsets
+            )
         {
             return self.lifecycle.held.push(message);
         }
@@ -149,32 +176,33 @@ impl Supervisor<'_> {
                 self.apply_first_image(image, known);
             }
             LifecycleMessage::Ready => self.on_shard_ready(),
-            LifecycleMessage::Serve => self.serve(),
-            LifecycleMessage::Image(image, delta) => self.apply_image(image, &delta),
-            LifecycleMessage::Known(image) => {
+            LifecycleMessage::Notice(notice) => self.on_notice(notice),
+            LifecycleMessage::Stopped { logs, unclean } => self.on_shard_stopped(logs, unclean),
+            LifecycleMessage::ReportOffsets => self.report_offsets(),
+            LifecycleMessage::Offsets(standings) => self.on_offsets(from, standings),
+            LifecycleMessage::LostDir(dir) => self.give_up_dir(dir),
+        }
+    }
+
+    fn on_notice(&mut self, notice: MetadataNotice) {
+        match notice {
+            MetadataNotice::Serve => self.serve(),
+            MetadataNotice::Image(image, delta) => self.apply_image(image, &delta),
+            MetadataNotice::Known(image) => {
                 self.cx.image = image;
                 self.network.update_logins(self.cx);
                 self.network.update_authorizer(self.cx);
             }
-            LifecycleMessage::Control(control, cluster_id) => {
+            MetadataNotice::Control(control, cluster_id) => {
                 self.cx.control = control;
                 self.cx.cluster_id = cluster_id;
                 self.network.open_listeners(self.cx);
             }
-            LifecycleMessage::Stopped { logs, unclean } => {
-                self.on_shard_stopped(logs, unclean);
-            }
-            LifecycleMessage::ReportOffsets => self.report_offsets(),
-            LifecycleMessage::Offsets(standings) => self.on_offsets(from, standings),
-
-            LifecycleMessage::LostDir(dir) => self.give_up_dir(dir),
-
-            LifecycleMessage::Probed(caller) => self.on_probed(&caller),
-            LifecycleMessage::Leave => {
+            MetadataNotice::Probed(caller) => self.on_probed(&caller),
+            MetadataNotice::Leave => {
                 self.metadata.on_left();
                 self.begin_stop();
             }
-            LifecycleMessage::Exit => self.cx.phase = Phase::Finished,
         }
     }
 

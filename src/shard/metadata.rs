@@ -24,14 +24,18 @@ pub(crate) use quorum::{has_quorum, metadata_log_config};
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use millrace_io::deadlines::Deadlines;
 use millrace_io::slab::Slab;
-use millrace_io::ticket::REQUESTS_MAX;
+use millrace_io::ticket::{REQUESTS_MAX, Ticket};
 use millrace_io::{Mono, ShardId};
-use millrace_net::messages::api_versions::ApiVersion;
-use millrace_replication::{Image, Record};
+use millrace_net::messages::api_versions::{ApiVersion, Caller};
+use millrace_replication::{BrokerId, Image, ImageDelta, Record};
 
-use crate::shard::context::{Context, Identity, MetadataMessage};
+use crate::shard::context::{
+    ComponentMessage, Context, Control, Decided, Forwarded, Identity, MetadataLogRequest,
+    MetadataLogResponse, PartitionId,
+};
 use crate::shard::metadata::controller::Controller;
 use crate::shard::metadata::local_controller::{LocalClient, Own};
 use crate::shard::metadata::member::Member;
@@ -57,6 +61,52 @@ enum Timer {
     Sessions,
 }
 
+#[derive(Debug)]
+pub(crate) enum MetadataMessage {
+    /// A client's request, to be forwarded to the active controller.
+    Forward { ticket: Ticket, request: Forwarded },
+    /// A request from another node that reads the metadata log or takes part in its quorum.
+    MetadataLog { ticket: Ticket, request: MetadataLogRequest },
+    /// The quorum has a new leader, or none.
+    ActiveController(BrokerId),
+    /// The API versions of the active controller, which limit those of forwarded APIs.
+    Controls(Arc<[ApiVersion]>),
+    /// What this node reports to the probes of other nodes.
+    Identity(Arc<Identity>),
+}
+
+impl ComponentMessage for MetadataMessage {}
+
+/// The response to a [`MetadataMessage`], for the request that waits with the ticket.
+#[derive(Debug)]
+pub(crate) enum MetadataReply {
+    /// The header and body of the active controller's response, or `None` if none responded.
+    Forwarded(Ticket, Option<Bytes>),
+    Log(Ticket, MetadataLogResponse),
+}
+
+impl ComponentMessage for MetadataReply {}
+
+/// A change in the cluster that the lifecycle of a shard must follow.
+#[derive(Debug)]
+pub(crate) enum MetadataNotice {
+    /// The broker is registered, and the receiver starts to serve clients.
+    Serve,
+    /// The metadata has changed.
+    Image(Arc<Image>, Arc<ImageDelta>),
+    /// The last image that this node stored. It authenticates and authorizes other nodes until the
+    /// quorum is found.
+    Known(Arc<Image>),
+    /// The active controller and the cluster id are known, or have changed.
+    Control(Control, Arc<str>),
+    /// Another node has probed the sender.
+    Probed(Caller),
+    /// The controlled shutdown is complete, and the receiver stops.
+    Leave,
+}
+
+impl ComponentMessage for MetadataNotice {}
+
 /// What other components must react to.
 #[derive(Debug)]
 pub(crate) enum MetadataEvent {
@@ -66,7 +116,11 @@ pub(crate) enum MetadataEvent {
     CaughtUp(Arc<Image>),
     /// The set of voters has changed.
     VotersChanged,
+    /// The controller has decided on an ISR proposal. This is sent to the shard that made it.
+    Decided(PartitionId, Decided),
 }
+
+impl ComponentMessage for MetadataEvent {}
 
 pub(crate) struct Metadata {
     /// The controller, while this node is the active one.
@@ -159,28 +213,15 @@ impl Metadata {
         &mut self,
         cx: &mut Context,
         network: &mut Network,
-        from: ShardId,
         message: MetadataMessage,
     ) {
         match message {
-            MetadataMessage::Admin { ticket, request, charge } => {
-                self.on_admin_request(cx, network, ticket, (request, charge));
-            }
             MetadataMessage::Forward { ticket, request } => {
                 self.on_forward(cx, network, ticket, request);
             }
             MetadataMessage::MetadataLog { ticket, request } => {
                 self.on_metadata_request(cx, network, ticket, request);
             }
-            MetadataMessage::Propose { from, partition, proposal } => {
-                self.on_propose(cx, network, from, partition, proposal);
-            }
-            MetadataMessage::Reports(reports) => self.on_reports(cx, from, reports),
-            MetadataMessage::Applied => self.on_applied(cx, network),
-            MetadataMessage::Chosen(partition, dir) => {
-                self.on_directory_chosen(cx, (partition, dir));
-            }
-            MetadataMessage::StepAside => self.on_step_aside(cx),
             MetadataMessage::ActiveController(id) => cx.active_controller = id,
             MetadataMessage::Controls(apis) => self.controller_apis = Some(apis),
             MetadataMessage::Identity(identity) => self.identity = identity,

@@ -32,17 +32,20 @@ pub(crate) use reply::{ReplyTo, Request};
 pub(crate) use shard_addresses::{Telling, led_here};
 
 use std::collections::{BTreeMap, VecDeque};
+use std::net::IpAddr;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use millrace_io::deadlines::Deadlines;
 use millrace_io::slab::{Key, Slab};
 use millrace_io::ticket::REQUESTS_MAX;
-use millrace_io::{Mono, ShardId, SocketId};
+use millrace_io::{ListenerId, Mono, ShardId, SocketId};
+use millrace_net::quota::Usage;
 use millrace_replication::{BrokerId, Principal};
 use millrace_tls::Names;
 
 use crate::metrics::slowest::SLOW_NS_MIN;
-use crate::shard::context::{CHANNEL_OWNER, Context, NetworkMessage};
+use crate::shard::context::{CHANNEL_OWNER, ComponentMessage, Context};
 use crate::shard::network::audit::Audit;
 use crate::shard::network::authorization::Authorization;
 use crate::shard::network::certificates::Renewal;
@@ -85,6 +88,16 @@ enum Timer {
     /// A socket is closed although its TLS close notification may not have been sent.
     Parting(SocketId),
 }
+
+#[derive(Debug)]
+pub(crate) enum NetworkMessage {
+    /// The sender closed a connection that had this listener and client address.
+    Gone(ListenerId, IpAddr),
+    /// What the sender's clients used of their quotas since its last report.
+    QuotaUsage(Arc<[Usage]>),
+}
+
+impl ComponentMessage for NetworkMessage {}
 
 /// An event that other components must handle.
 #[derive(Debug)]

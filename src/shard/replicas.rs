@@ -22,16 +22,20 @@ mod wal;
 pub(crate) use partitions::{Partition, refuse};
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 
 use bytes::Bytes;
-use millrace_engine::Log;
+use millrace_engine::{Log, Offset};
 use millrace_io::Mono;
 use millrace_io::deadlines::Deadlines;
 use millrace_io::slab::Slab;
 use millrace_io::ticket::REQUESTS_MAX;
 use millrace_replication::BrokerId;
+use millrace_replication::isr::Proposal;
+use millrace_replication::report::ReplicaReport;
+use millrace_wire::Uuid;
 
-use crate::shard::context::{Context, PartitionId, ReplicaMessage};
+use crate::shard::context::{ComponentMessage, Context, PartitionId};
 use crate::shard::network::{Channel, Network, PeerEvent};
 use crate::shard::replicas::compaction::Compactions;
 use crate::shard::replicas::deferred::Deferred;
@@ -62,6 +66,33 @@ enum Timer {
     /// The shard stops waiting for the files of new logs to be created.
     Making,
 }
+
+#[derive(Debug)]
+pub(crate) enum ReplicaMessage {
+    /// A log of the sender is compacted up to an offset. The key is log directory, topic and index.
+    Cleaned((usize, Arc<str>, i32), Offset),
+    /// A stray directory was renamed, so a partition of that name can be created.
+    Vacated { dir: usize, directory: String },
+}
+
+impl ComponentMessage for ReplicaMessage {}
+
+/// What the replicas of a shard report to the controller's client on shard 0.
+#[derive(Debug)]
+pub(crate) enum ReplicaNotice {
+    /// A partition leader proposes a new ISR.
+    Propose(PartitionId, Proposal),
+    /// These replicas need a decision of the controller.
+    Reports(Vec<ReplicaReport>),
+    /// The sender has applied the latest image.
+    Applied,
+    /// The sender created a partition in a log directory that the metadata does not name yet.
+    Chosen(PartitionId, Uuid),
+    /// A replica is out of disk space and holds up its ISR.
+    StepAside,
+}
+
+impl ComponentMessage for ReplicaNotice {}
 
 /// An event that other components must react to.
 #[derive(Clone, Copy, Debug)]
@@ -173,11 +204,7 @@ impl Replicas {
 
     pub(crate) fn on_message(&mut self, cx: &mut Context, message: ReplicaMessage) {
         match message {
-            ReplicaMessage::Unwatch(waiter) => self.unwatch_here(waiter),
             ReplicaMessage::Cleaned(key, offset) => self.on_cleaned(cx, key, offset),
-            ReplicaMessage::Decided { partition, decided } => {
-                self.on_decided(cx, partition, decided);
-            }
             ReplicaMessage::Vacated { dir, directory } => self.on_vacated(cx, dir, &directory),
         }
     }

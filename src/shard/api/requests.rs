@@ -10,9 +10,9 @@ use millrace_io::{Chunk, Mono, ShardId};
 
 use crate::shard::api::{Handler, handlers};
 use crate::shard::context::{
-    AdminResponse, ApiMessage, Forwarded, MetadataMessage, OwnerRequest, OwnerResponse,
-    PartitionId, ReplicaMessage,
+    AdminResponse, Forwarded, Message, OwnerRequest, OwnerResponse, PartitionId,
 };
+use crate::shard::metadata::{MetadataMessage, MetadataReply};
 use crate::shard::network::{Busy, ReplyTo, Request};
 
 /// A parked client request.
@@ -99,15 +99,17 @@ impl Handler<'_> {
         }
     }
 
-    pub(crate) fn on_message(&mut self, message: ApiMessage) {
-        match message {
-            ApiMessage::Wake(ticket) => {
-                if let Some(Pending::Fetch(_)) = self.api.requests.get(ticket.request) {
-                    self.on_fetch_woken(ticket.request, ticket.item);
-                }
-            }
-            ApiMessage::Forwarded { ticket, response } => self.finish_forwarded(ticket, response),
-            ApiMessage::Metadata { ticket, response } => self.finish_metadata(ticket, response),
+    /// Continues a fetch, because a partition that it waits for has changed.
+    pub(crate) fn on_wake(&mut self, ticket: Ticket) {
+        if let Some(Pending::Fetch(_)) = self.api.requests.get(ticket.request) {
+            self.on_fetch_woken(ticket.request, ticket.item);
+        }
+    }
+
+    pub(crate) fn on_metadata_reply(&mut self, reply: MetadataReply) {
+        match reply {
+            MetadataReply::Forwarded(ticket, response) => self.finish_forwarded(ticket, response),
+            MetadataReply::Log(ticket, response) => self.finish_metadata(ticket, response),
         }
     }
 
@@ -138,7 +140,7 @@ impl Handler<'_> {
         if let OwnerResponse::Read(Ok(done)) = response
             && let Some(waiter) = done.waiter
         {
-            self.cx.send(waiter.shard, ReplicaMessage::Unwatch(waiter.key));
+            self.cx.send(waiter.shard, Message::Unwatch(waiter.key));
         }
     }
 

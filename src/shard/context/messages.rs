@@ -1,26 +1,13 @@
-//! The messages that shards exchange. Each component has its own enum.
+//! The messages that shards exchange. Those that several components send, and those of the produce
+//! and fetch paths, are defined here. Each component defines all others itself.
 
-use std::collections::BTreeSet;
-use std::net::IpAddr;
-use std::ops::Range;
-use std::sync::Arc;
+use std::any::Any;
+use std::fmt::Debug;
 
-use bytes::Bytes;
-use millrace_engine::{LeaderEpoch, Offset};
 use millrace_io::slab::Key;
 use millrace_io::ticket::Ticket;
-use millrace_io::{ListenerId, ShardId};
-use millrace_net::messages::api_versions::{ApiVersion, Caller};
-use millrace_net::quota::Usage;
-use millrace_replication::isr::Proposal;
-use millrace_replication::report::ReplicaReport;
-use millrace_replication::{BrokerId, Image, ImageDelta};
-use millrace_wire::Uuid;
 
-use crate::shard::context::Control;
-use crate::shard::context::admin::{AdminRequest, AdminResponse, Charge, Decided, Forwarded};
-use crate::shard::context::known::{Known, LogOffsets};
-use crate::shard::context::metadata_log::{Identity, MetadataLogRequest, MetadataLogResponse};
+use crate::shard::context::admin::{AdminRequest, AdminResponse, Charge};
 use crate::shard::context::partition::{OwnerRequest, OwnerResponse, PartitionId};
 
 /// All messages from one shard to another in one turn, in order.
@@ -36,146 +23,33 @@ pub struct MessageBatch {
 #[derive(Debug)]
 pub(crate) enum Message {
     /// A request for a partition that the receiver owns.
-    OwnerRequest {
-        partition: PartitionId,
-        ticket: Ticket,
-        request: OwnerRequest,
-    },
+    OwnerRequest { partition: PartitionId, ticket: Ticket, request: OwnerRequest },
     /// The response to a [`Message::OwnerRequest`].
-    OwnerResponse {
-        ticket: Ticket,
-        response: OwnerResponse,
-    },
-    /// The response to a [`MetadataMessage::Admin`]. The client is throttled for `wait_ms`.
-    AdminResponse {
-        ticket: Ticket,
-        response: AdminResponse,
-        wait_ms: u64,
-    },
-    /// This node is not the active controller, so a [`MetadataMessage::Admin`] must be retried on
-    /// the node that is. The change may or may not have been committed.
-    Elsewhere(Ticket),
-    Network(NetworkMessage),
-    Replicas(ReplicaMessage),
-    Metadata(MetadataMessage),
-    Coordinators(CoordinatorMessage),
-    Api(ApiMessage),
-    Lifecycle(LifecycleMessage),
-}
-
-macro_rules! wrap {
-    ($($variant:ident($inner:ty)),*) => {$(
-        impl From<$inner> for Message {
-            fn from(message: $inner) -> Self {
-                Self::$variant(message)
-            }
-        }
-    )*};
-}
-
-wrap!(Network(NetworkMessage), Replicas(ReplicaMessage), Metadata(MetadataMessage));
-wrap!(Coordinators(CoordinatorMessage), Api(ApiMessage), Lifecycle(LifecycleMessage));
-
-#[derive(Debug)]
-pub(crate) enum NetworkMessage {
-    /// The sender closed a connection that had this listener and client address.
-    Gone(ListenerId, IpAddr),
-    /// What the sender's clients used of their quotas since its last report.
-    QuotaUsage(Arc<[Usage]>),
-}
-
-#[derive(Debug)]
-pub(crate) enum ReplicaMessage {
-    /// A fetch no longer waits for a partition.
-    Unwatch(Key),
-    /// A log of the sender is compacted up to an offset. The key is log directory, topic and index.
-    Cleaned((usize, Arc<str>, i32), Offset),
-    /// The controller's response to a [`MetadataMessage::Propose`].
-    Decided { partition: PartitionId, decided: Decided },
-    /// A stray directory was renamed, so a partition of that name can be created.
-    Vacated { dir: usize, directory: String },
-}
-
-#[derive(Debug)]
-pub(crate) enum MetadataMessage {
-    /// A metadata change. `charge` names the client whose controller mutation quota applies.
-    Admin { ticket: Ticket, request: AdminRequest, charge: Option<Charge> },
-    /// A client's request, to be forwarded to the active controller.
-    Forward { ticket: Ticket, request: Forwarded },
-    /// A request from another node that reads the metadata log or takes part in its quorum.
-    MetadataLog { ticket: Ticket, request: MetadataLogRequest },
-    /// A partition leader on shard `from` proposes a new ISR.
-    Propose { from: ShardId, partition: PartitionId, proposal: Proposal },
-    /// The sender's replicas that need a decision of the controller.
-    Reports(Vec<ReplicaReport>),
-    /// The sender has applied the latest image.
-    Applied,
-    /// The sender created a partition in a log directory that the metadata does not name yet.
-    Chosen(PartitionId, Uuid),
-    /// A replica of the sender is out of disk space and holds up its ISR.
-    StepAside,
-    /// The quorum has a new leader, or none.
-    ActiveController(BrokerId),
-    /// The API versions of the active controller, which limit those of forwarded APIs.
-    Controls(Arc<[ApiVersion]>),
-    /// What this node reports to the probes of other nodes.
-    Identity(Arc<Identity>),
-}
-
-#[derive(Debug)]
-pub(crate) enum CoordinatorMessage {
-    /// Requests the producer ids of the receiver's open transactions. The response repeats the
-    /// number.
-    WhoseTransactions(u64),
-    /// The response to a [`Self::WhoseTransactions`]. It is sent only if all coordinators are
-    /// loaded.
-    TransactionsOf(u64, BTreeSet<i64>),
-    /// Requests the offsets of the receiver's partitions. The response repeats `number`.
-    RequestWatermarks { from: ShardId, number: u64, partitions: Vec<PartitionId> },
-    /// The log start offset and the high watermark of each requested partition that exists.
-    Watermarks { number: u64, watermarks: Vec<(PartitionId, Range<i64>)> },
-}
-
-#[derive(Debug)]
-pub(crate) enum ApiMessage {
+    OwnerResponse { ticket: Ticket, response: OwnerResponse },
     /// A partition that a fetch waits for has changed.
     Wake(Ticket),
-    /// The header and body of the response to a [`MetadataMessage::Forward`], or `None` if no
-    /// controller responded.
-    Forwarded { ticket: Ticket, response: Option<Bytes> },
-    /// The response to a [`MetadataMessage::MetadataLog`].
-    Metadata { ticket: Ticket, response: MetadataLogResponse },
-}
-
-#[derive(Debug)]
-pub(crate) enum LifecycleMessage {
-    /// The receiver opens its partitions of `image`, using the checkpoints in `known`.
-    Open { image: Arc<Image>, known: Arc<Known>, cluster_id: Arc<str>, metadata_epoch: LeaderEpoch },
-    /// The sender's partitions are open.
-    Ready,
-    /// The broker is registered, and the receiver starts to serve clients.
-    Serve,
-    /// The metadata has changed.
-    Image(Arc<Image>, Arc<ImageDelta>),
-    /// The last image that this node stored. It authenticates and authorizes other nodes until the
-    /// quorum is found.
-    Known(Arc<Image>),
-    /// The active controller and the cluster id are known, or have changed.
-    Control(Control, Arc<str>),
-    /// Another node has probed the sender.
-    Probed(Box<Caller>),
-    /// Shard 0 requests the offsets of the receiver's logs for Kafka's checkpoint files.
-    ReportOffsets,
-    /// The offsets of the sender's logs, or `None` if none changed since its last report.
-    Offsets(Option<Vec<LogOffsets>>),
-    /// The sender found that a log directory is gone.
-    LostDir(usize),
-    /// The controlled shutdown is complete, and the receiver stops.
-    Leave,
-    /// The sender's logs are closed. The next startup must recover the `unclean` log directories.
-    Stopped { logs: Vec<LogOffsets>, unclean: BTreeSet<usize> },
+    /// A fetch no longer waits for a partition.
+    Unwatch(Key),
+    /// A metadata change. `charge` names the client whose controller mutation quota applies.
+    AdminRequest { ticket: Ticket, request: AdminRequest, charge: Option<Charge> },
+    /// The response to a [`Message::AdminRequest`]. The client is throttled for `wait_ms`.
+    AdminResponse { ticket: Ticket, response: AdminResponse, wait_ms: u64 },
+    /// This node is not the active controller, so a [`Message::AdminRequest`] must be retried on
+    /// the node that is. The change may or may not have been committed.
+    Elsewhere(Ticket),
     /// The receiver's thread ends.
     Exit,
+    /// A message of a type that a component defines.
+    Component(Box<dyn ComponentMessage>),
+}
+
+/// A message type that a component defines. The receiving shard routes it by its type.
+pub(crate) trait ComponentMessage: Any + Debug + Send {}
+
+impl<M: ComponentMessage> From<M> for Message {
+    fn from(message: M) -> Self {
+        Self::Component(Box::new(message))
+    }
 }
 
 /// The exclusive limit on the items of a client request. Ticket item numbers from here up identify

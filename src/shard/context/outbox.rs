@@ -2,7 +2,7 @@
 
 use millrace_io::{Op, ShardId};
 
-use crate::shard::context::messages::{Message, MessageBatch, ReplicaMessage};
+use crate::shard::context::messages::{Message, MessageBatch};
 use crate::shard::context::partition::OwnerRequest;
 
 /// The outgoing messages, grouped by receiving shard.
@@ -71,7 +71,7 @@ impl Outbox {
 /// receiver's thread: a response leads to a send, which only the connection's thread can do.
 fn work_bytes(message: &Message) -> Option<usize> {
     let Message::OwnerRequest { request, .. } = message else {
-        return matches!(message, Message::Replicas(ReplicaMessage::Unwatch(_))).then_some(0);
+        return matches!(message, Message::Unwatch(_)).then_some(0);
     };
     if let OwnerRequest::Append { batch, .. } | OwnerRequest::AppendInTransaction { batch, .. } =
         request
@@ -96,7 +96,6 @@ mod tests {
     use millrace_wire::Uuid;
 
     use super::*;
-    use crate::shard::context::messages::ApiMessage;
     use crate::shard::context::partition::{Acks, PartitionId};
     use crate::shard::coordinators::transactions_topic;
 
@@ -127,7 +126,7 @@ mod tests {
     fn a_batch_with_only_requests_is_light() {
         let mut outbox = Outbox::new(4);
         for (to, message) in
-            [(3, request()), (1, request()), (1, ApiMessage::Wake(ticket()).into()), (3, request())]
+            [(3, request()), (1, request()), (1, Message::Wake(ticket())), (3, request())]
         {
             outbox.put(ShardId(to), message);
         }

@@ -14,8 +14,8 @@ use millrace_io::{Mono, ShardId};
 
 use crate::config::topic_config;
 use crate::metrics::group_lag::{GroupLag, GroupLags};
-use crate::shard::context::{Context, CoordinatorMessage, PartitionId, owner_of};
-use crate::shard::coordinators::{Coordinators, Timer};
+use crate::shard::context::{Context, PartitionId, owner_of};
+use crate::shard::coordinators::{CoordinatorMessage, Coordinators, Timer};
 use crate::shard::replicas::Replicas;
 
 /// A lag computation that waits for watermarks from other shards.

@@ -17,8 +17,9 @@ use tracing::info;
 
 use crate::config::membership::host_and_port;
 use crate::logging::target;
-use crate::shard::context::{Control, LifecycleMessage};
+use crate::shard::context::Control;
 use crate::shard::lifecycle::{Supervisor, Timer};
+use crate::shard::metadata::MetadataNotice;
 
 /// The progress of creating a cluster (shard 0 only).
 #[derive(Debug, Default)]
@@ -55,8 +56,8 @@ impl Supervisor<'_> {
             );
         }
         let (image, cluster_id) = (Arc::new(Image::empty()), Arc::clone(&self.cx.cluster_id));
-        self.cx.send_all(|| LifecycleMessage::Known(Arc::clone(&image)));
-        self.cx.send_all(|| LifecycleMessage::Control(Control::Own, Arc::clone(&cluster_id)));
+        self.cx.send_all(|| MetadataNotice::Known(Arc::clone(&image)));
+        self.cx.send_all(|| MetadataNotice::Control(Control::Own, Arc::clone(&cluster_id)));
         true
     }
 
@@ -106,8 +107,7 @@ impl Supervisor<'_> {
                 "the node at {address} knows this address as node {id} of cluster {cluster}"
             );
             self.cx.counters.found_cluster.publish(Arc::new(Some(address)));
-            self.cx.send_all(|| LifecycleMessage::Exit);
-            self.cx.fail(reason);
+            self.cx.fail_all(reason);
         }
     }
 

@@ -12,8 +12,7 @@ use millrace_io::ShardId;
 use tracing::{error, warn};
 
 use crate::logging::target;
-use crate::shard::context::LifecycleMessage;
-use crate::shard::lifecycle::Supervisor;
+use crate::shard::lifecycle::{LifecycleMessage, Supervisor};
 
 impl Supervisor<'_> {
     /// Handles the event loop's report that a directory was unmounted or replaced. The first shard
@@ -36,8 +35,7 @@ impl Supervisor<'_> {
             let reason =
                 format!("{path}: the directory that holds the metadata log has disappeared");
             // The other shards exit as if killed, because no metadata can be written any more.
-            self.cx.send_all(|| LifecycleMessage::Exit);
-            return self.cx.fail(reason);
+            return self.cx.fail_all(reason);
         }
         let id = self.cx.directory_ids.get_mut(dir).and_then(Option::take);
         let Some(id) = id else { return };

@@ -17,9 +17,9 @@ use millrace_engine::checkpoint_file::{
 };
 use millrace_io::{Mono, ShardId};
 
-use crate::shard::context::{LifecycleMessage, LogOffsets};
+use crate::shard::context::LogOffsets;
 use crate::shard::lifecycle::files::job;
-use crate::shard::lifecycle::{Supervisor, Timer};
+use crate::shard::lifecycle::{LifecycleMessage, Supervisor, Timer};
 use crate::shard::replicas::Partition;
 
 /// The minimum checkpoint interval, because each round queries every shard.

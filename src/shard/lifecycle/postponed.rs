@@ -16,8 +16,9 @@ use millrace_io::{Completion, IoErrorKind, Op};
 use tracing::{info, warn};
 
 use crate::logging::target;
-use crate::shard::context::{MessageBatch, ReplicaMessage};
+use crate::shard::context::MessageBatch;
 use crate::shard::lifecycle::{Supervisor, token};
+use crate::shard::replicas::ReplicaMessage;
 
 /// The token sequence number of these operations.
 const SEQ: u32 = (1 << 28) + 16;

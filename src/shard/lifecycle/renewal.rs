@@ -17,8 +17,8 @@ use std::collections::{BTreeSet, VecDeque};
 
 use millrace_io::{Completion, IoErrorKind, Op, ShardId};
 
-use crate::shard::context::{Known, LifecycleMessage, MessageBatch, Phase, checkpoint_name};
-use crate::shard::lifecycle::{Supervisor, Timer, token};
+use crate::shard::context::{Known, MessageBatch, Phase, checkpoint_name};
+use crate::shard::lifecycle::{LifecycleMessage, Supervisor, Timer, token};
 
 /// The token sequence numbers of these operations.
 const SEQ_WRITE: u32 = (1 << 28) + 1;

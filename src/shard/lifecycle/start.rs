@@ -26,14 +26,12 @@ use tracing::warn;
 
 use crate::logging::target;
 use crate::setup::METADATA_DIRECTORY;
-use crate::shard::context::{
-    Known, LifecycleMessage, MessageBatch, PartitionId, checkpointed_shard, note_offsets,
-};
+use crate::shard::context::{Known, MessageBatch, PartitionId, checkpointed_shard, note_offsets};
 use crate::shard::lifecycle::dirs::{self, Found};
 use crate::shard::lifecycle::postponed::Job;
 use crate::shard::lifecycle::replay::Replays;
 use crate::shard::lifecycle::strays::{self, Suspect};
-use crate::shard::lifecycle::{Supervisor, token};
+use crate::shard::lifecycle::{LifecycleMessage, Supervisor, token};
 use crate::shard::metadata::{has_quorum, snapshot as metadata_snapshot};
 
 /// The size limit of a text file. It allows for the offsets of several hundred thousand partitions.

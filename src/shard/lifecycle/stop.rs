@@ -9,9 +9,9 @@ use millrace_io::{Completion, Op, ShardId};
 use tracing::warn;
 
 use crate::logging::target;
-use crate::shard::context::{LifecycleMessage, LogOffsets, MessageBatch, Phase, checkpoint_name};
+use crate::shard::context::{LogOffsets, MessageBatch, Phase, checkpoint_name};
 use crate::shard::lifecycle::offsets::OFFSET_FILES;
-use crate::shard::lifecycle::{Supervisor, Timer, token};
+use crate::shard::lifecycle::{LifecycleMessage, Supervisor, Timer, token};
 
 /// The token sequence number of a shutdown operation is this plus the log directory's index.
 const SEQ_STOP: u32 = 1 << 29;
@@ -45,7 +45,7 @@ impl Supervisor<'_> {
             // This shard has served nothing, and recovery finds all that it wrote. Shards that
             // already serve exit as if killed, because no orderly shutdown can follow.
             self.cx.phase = Phase::Closed;
-            self.cx.send_all(|| LifecycleMessage::Exit);
+            self.cx.exit_all();
             return;
         }
         self.network.drain_clients();
@@ -150,7 +150,7 @@ impl Supervisor<'_> {
             self.lifecycle.stop.markers_written = true;
             self.write_markers();
         } else {
-            self.cx.send_all(|| LifecycleMessage::Exit);
+            self.cx.exit_all();
             self.lifecycle.stop.pending = u32::MAX;
         }
     }

@@ -10,15 +10,14 @@ use millrace_replication::Image;
 use millrace_wire::Uuid;
 
 use crate::shard::context::{
-    AdminRequest, CONTROLLER_OWNER, Charge, Context, LifecycleMessage, Message, MessageBatch,
-    QUORUM_OWNER,
+    AdminRequest, CONTROLLER_OWNER, Charge, Context, Message, MessageBatch, QUORUM_OWNER,
 };
 use crate::shard::metadata::controller::{Controller, ControllerAction, Registration};
-use crate::shard::metadata::{Metadata, Timer};
+use crate::shard::metadata::{Metadata, MetadataNotice, Timer};
 use crate::shard::network::{Network, rules};
 
 impl Metadata {
-    pub(super) fn on_admin_request(
+    pub(crate) fn on_admin_request(
         &mut self,
         cx: &mut Context,
         network: &mut Network,
@@ -70,21 +69,20 @@ impl Metadata {
                 cx.send(ticket.origin, Message::Elsewhere(ticket));
             }
             ControllerAction::Publish(image, delta) => {
-                cx.send_all(|| LifecycleMessage::Image(Arc::clone(&image), Arc::clone(&delta)));
+                cx.send_all(|| MetadataNotice::Image(Arc::clone(&image), Arc::clone(&delta)));
             }
             ControllerAction::Append(batch, offset) => {
                 self.append_to_quorum(cx, network, &batch, offset);
             }
             ControllerAction::Found(ticket, outcome) => self.on_metadata_found(cx, ticket, outcome),
             ControllerAction::Registered => {
-                cx.send_all(|| LifecycleMessage::Serve);
+                cx.send_all(|| MetadataNotice::Serve);
             }
             ControllerAction::Watch => self.watch_sessions(cx),
             ControllerAction::Leave => self.leave(cx, network),
             ControllerAction::End(reason) => {
                 // The other shards exit as if killed, because no orderly shutdown can follow.
-                cx.send_all(|| LifecycleMessage::Exit);
-                cx.fail(reason);
+                cx.fail_all(reason);
             }
         }
     }
@@ -127,7 +125,7 @@ impl Metadata {
     }
 
     /// Handles a shard's report that it has applied the latest image.
-    pub(super) fn on_applied(&mut self, cx: &mut Context, network: &mut Network) {
+    pub(crate) fn on_applied(&mut self, cx: &mut Context, network: &mut Network) {
         if self.member.is_some() {
             self.on_metadata_applied(cx, network);
         } else if let Some(controller) = &mut self.controller {

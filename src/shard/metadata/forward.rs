@@ -21,8 +21,8 @@ use millrace_replication::controller::{
 };
 use millrace_wire::Writer;
 
-use crate::shard::context::{AdminRequest, AdminResponse, ApiMessage, Context, Forwarded, Message};
-use crate::shard::metadata::Metadata;
+use crate::shard::context::{AdminRequest, AdminResponse, Context, Forwarded, Message};
+use crate::shard::metadata::{Metadata, MetadataReply};
 use crate::shard::network::{Channel, Network, Sent};
 
 /// How long a request is retried. It matches the `request.timeout.ms` of Kafka's brokers.
@@ -180,7 +180,7 @@ impl Metadata {
         let ticket = request.ticket;
         match response {
             Reply::Client(response) => {
-                cx.send(ticket.origin, ApiMessage::Forwarded { ticket, response });
+                cx.send(ticket.origin, MetadataReply::Forwarded(ticket, response));
             }
             Reply::Own(response) => {
                 cx.send(ticket.origin, Message::AdminResponse { ticket, response, wait_ms: 0 });

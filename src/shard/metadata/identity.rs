@@ -4,8 +4,8 @@ use millrace_io::ShardId;
 use millrace_net::messages::api_versions::{Caller, Responder};
 use millrace_wire::Uuid;
 
-use crate::shard::context::{Context, LifecycleMessage};
-use crate::shard::metadata::Metadata;
+use crate::shard::context::Context;
+use crate::shard::metadata::{Metadata, MetadataNotice};
 use crate::shard::network::{Network, ReplyTo, Route};
 
 impl Metadata {
@@ -42,7 +42,7 @@ impl Metadata {
             is_starting: !cx.is_serving(),
         };
         if is_node {
-            cx.send(ShardId(0), LifecycleMessage::Probed(Box::new(caller)));
+            cx.send(ShardId(0), MetadataNotice::Probed(caller));
         }
         responder
     }

@@ -15,9 +15,9 @@ use tracing::warn;
 use crate::logging::target;
 use crate::shard::context::{
     AdminRequest, AdminResponse, BrokerRequest, BrokerResponse, Context, Decided, PartitionId,
-    Recipient, ReplicaMessage,
+    Recipient,
 };
-use crate::shard::metadata::{Metadata, Timer};
+use crate::shard::metadata::{Metadata, MetadataEvent, Timer};
 use crate::shard::network::Network;
 
 /// How long a controlled shutdown waits for other brokers to take over. Kafka uses the same value.
@@ -200,7 +200,7 @@ impl Metadata {
                 }
                 None => Decided::refused(&proposal, ErrorCode::NotController),
             };
-            cx.send(shard, ReplicaMessage::Decided { partition, decided });
+            cx.send(shard, MetadataEvent::Decided(partition, decided));
         }
         self.propose_gathered(cx);
     }

@@ -12,12 +12,12 @@ use millrace_replication::{BrokerId, Image};
 use millrace_wire::Uuid;
 
 use crate::setup::Setup;
-use crate::shard::context::{Context, MetadataMessage, PartitionId};
+use crate::shard::context::{Context, PartitionId};
 use crate::shard::metadata::controller::Registration;
 use crate::shard::metadata::identity::own_route;
 use crate::shard::metadata::observer::Observer;
 use crate::shard::metadata::registration::Phase;
-use crate::shard::metadata::{Metadata, forward, proposals};
+use crate::shard::metadata::{Metadata, MetadataMessage, forward, proposals};
 use crate::shard::network::{Channel, Network, Route, Sent, can_dial};
 
 /// This broker's cluster membership, which shard 0 keeps.

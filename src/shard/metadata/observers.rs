@@ -18,12 +18,11 @@ use millrace_replication::BrokerId;
 use millrace_wire::Uuid;
 
 use crate::shard::context::{
-    ApiMessage, Context, Follow, Found, MetadataLogRequest, MetadataLogResponse, Observer, Piece,
-    Standing,
+    Context, Follow, Found, MetadataLogRequest, MetadataLogResponse, Observer, Piece, Standing,
 };
 use crate::shard::metadata::controller::{Controller, snapshot};
 use crate::shard::metadata::quorum::refuse_node;
-use crate::shard::metadata::{Metadata, Timer};
+use crate::shard::metadata::{Metadata, MetadataReply, Timer};
 use crate::shard::network::Network;
 
 /// A snapshot that has not been read for this long is dropped.
@@ -80,7 +79,7 @@ impl Metadata {
             let (leader, address) = self.known_controller();
             let error = ErrorCode::NotLeaderOrFollower;
             let response = MetadataLogResponse { error, leader, address, found: Found::Nothing };
-            return cx.send(ticket.origin, ApiMessage::Metadata { ticket, response });
+            return cx.send(ticket.origin, MetadataReply::Log(ticket, response));
         }
         match query {
             MetadataLogRequest::Log(follow) => self.serve_observer(cx, ticket, follow),
@@ -180,7 +179,7 @@ impl Metadata {
             let (leader, address) = self.known_controller();
             let error = ErrorCode::NotLeaderOrFollower;
             let response = MetadataLogResponse { error, leader, address, found: Found::Nothing };
-            return cx.send(ticket.origin, ApiMessage::Metadata { ticket, response });
+            return cx.send(ticket.origin, MetadataReply::Log(ticket, response));
         };
         let since = |at: Option<Mono>| {
             let age_ms = at.map(|at| i64::try_from(mono.since(at) / 1_000_000).unwrap_or(0));
@@ -202,7 +201,7 @@ impl Metadata {
         let leader = (described.leader.0, described.epoch);
         let found = Found::Quorum(Box::new(standing));
         let response = MetadataLogResponse { leader, ..MetadataLogResponse::of(found) };
-        cx.send(ticket.origin, ApiMessage::Metadata { ticket, response });
+        cx.send(ticket.origin, MetadataReply::Log(ticket, response));
     }
 
     fn serve_observer(&mut self, cx: &mut Context, ticket: Ticket, follow: Follow) {
@@ -389,7 +388,7 @@ fn respond_to_observer(cx: &mut Context, ticket: Ticket, found: Result<Found, Er
         Err(error) => (error, Found::Nothing),
     };
     let response = MetadataLogResponse { error, leader, address: None, found };
-    cx.send(ticket.origin, ApiMessage::Metadata { ticket, response });
+    cx.send(ticket.origin, MetadataReply::Log(ticket, response));
 }
 
 /// Checks a request's epoch against the controller's.

@@ -27,9 +27,9 @@ use millrace_wire::Uuid;
 use tracing::warn;
 
 use crate::logging::target;
-use crate::shard::context::{Context, Identity, LifecycleMessage, MetadataMessage};
+use crate::shard::context::{Context, Identity};
 use crate::shard::metadata::identity::own_route;
-use crate::shard::metadata::{Metadata, Timer};
+use crate::shard::metadata::{Metadata, MetadataMessage, Timer};
 use crate::shard::network::{Channel, Network, Route, Sent, can_dial, greeting};
 
 /// The interval between the requests of a probe, ms.
@@ -266,8 +266,7 @@ impl Metadata {
                  without node.id",
                 twin.host, twin.port
             );
-            cx.send_all(|| LifecycleMessage::Exit);
-            return cx.fail(reason);
+            return cx.fail_all(reason);
         }
         let witness = self.probes.replies().find(|it| it.has_duplicate).map(|it| it.node_id);
         if let Some(witness) = witness {

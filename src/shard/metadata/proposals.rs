@@ -13,8 +13,8 @@ use millrace_net::messages::alter_partition::{
 };
 use millrace_replication::isr::Proposal;
 
-use crate::shard::context::{Context, Decided, PartitionId, ReplicaMessage};
-use crate::shard::metadata::Metadata;
+use crate::shard::context::{Context, Decided, PartitionId};
+use crate::shard::metadata::{Metadata, MetadataEvent};
 use crate::shard::network::{Channel, Network, Sent};
 
 /// The request timeout.
@@ -29,7 +29,7 @@ pub(super) struct Proposals {
 
 impl Metadata {
     /// Queues a shard's ISR change for the controller.
-    pub(super) fn on_propose(
+    pub(crate) fn on_propose(
         &mut self,
         cx: &mut Context,
         network: &mut Network,
@@ -115,7 +115,7 @@ impl Metadata {
                 let id = PartitionId { topic: topic.topic_id, index: partition.partition_index };
                 if let Some((shard, proposal)) = requested.remove(&id) {
                     let decided = Decided::new(&proposal, partition);
-                    cx.send(shard, ReplicaMessage::Decided { partition: id, decided });
+                    cx.send(shard, MetadataEvent::Decided(id, decided));
                 }
             }
         }

@@ -35,14 +35,15 @@ use crate::config::View;
 use crate::logging::target;
 use crate::setup::Setup;
 use crate::shard::context::{
-    ApiMessage, Context, Control, Found, LifecycleMessage, METADATA_OWNER, MessageBatch,
-    MetadataLogResponse, MetadataMessage, QUORUM_OWNER, Said,
+    Context, Control, Found, METADATA_OWNER, MessageBatch, MetadataLogResponse, QUORUM_OWNER, Said,
 };
 use crate::shard::metadata::controller::{Controller, snapshot};
 use crate::shard::metadata::controller_role::configured_voters;
 use crate::shard::metadata::member::Member;
 use crate::shard::metadata::registration::NOT_SERVED;
-use crate::shard::metadata::{Metadata, MetadataEvent, Timer};
+use crate::shard::metadata::{
+    Metadata, MetadataEvent, MetadataMessage, MetadataNotice, MetadataReply, Timer,
+};
 use crate::shard::network::{Channel, Network, Sent};
 
 /// The connection's request timeout. Raft tries another node sooner.
@@ -141,7 +142,7 @@ impl Metadata {
         );
         // Until the quorum is reached, requests are authorized with the last known metadata.
         let known = Arc::new(known.clone());
-        cx.send_all(|| LifecycleMessage::Known(Arc::clone(&known)));
+        cx.send_all(|| MetadataNotice::Known(Arc::clone(&known)));
         self.report_control(cx, Control::Elsewhere);
         self.start_probes(cx, true);
     }
@@ -227,7 +228,7 @@ impl Metadata {
     fn report_control(&mut self, cx: &mut Context, control: Control) {
         cx.counters.active_controller.set(self.controller.is_some().into());
         let cluster_id = Arc::clone(&cx.cluster_id);
-        cx.send_all(|| LifecycleMessage::Control(control, Arc::clone(&cluster_id)));
+        cx.send_all(|| MetadataNotice::Control(control, Arc::clone(&cluster_id)));
     }
 
     /// Handles the completion of a metadata log operation.
@@ -274,7 +275,7 @@ impl Metadata {
                 }
             }
             Ok(None) => {}
-            Err(reason) => return end_by_quorum(cx, reason),
+            Err(reason) => return cx.fail_all(reason),
         }
         self.settle_quorum(cx, network);
     }
@@ -348,13 +349,10 @@ impl Metadata {
                 let Some(member) = &mut self.member else { return };
                 let end = (batch.next_offset, batch.epoch);
                 if let Err(error) = member.observer.take_committed(end, &batch.bytes) {
-                    return end_by_quorum(
-                        cx,
-                        format!(
-                            "the cluster's metadata cannot be read at offset {}: {error}",
-                            batch.base_offset
-                        ),
-                    );
+                    return cx.fail_all(format!(
+                        "the cluster's metadata cannot be read at offset {}: {error}",
+                        batch.base_offset
+                    ));
                 }
                 let Some(quorum) = &mut self.quorum else { return };
                 quorum.bytes += batch.bytes.len() as u64;
@@ -383,7 +381,7 @@ impl Metadata {
                 }
                 self.stop_controlling(cx, network);
             }
-            Event::End(reason) => end_by_quorum(cx, reason),
+            Event::End(reason) => cx.fail_all(reason),
         }
     }
 
@@ -394,7 +392,7 @@ impl Metadata {
         }
         if let Err(error) = member.observer.take_snapshot((id.offset, id.epoch), bytes) {
             let end = id.offset;
-            end_by_quorum(cx, format!("the cluster's snapshot {end} cannot be read: {error}"));
+            cx.fail_all(format!("the cluster's snapshot {end} cannot be read: {error}"));
         }
     }
 
@@ -725,14 +723,9 @@ pub(crate) fn metadata_log_config() -> LogConfig {
     }
 }
 
-fn end_by_quorum(cx: &mut Context, reason: String) {
-    cx.send_all(|| LifecycleMessage::Exit);
-    cx.fail(reason);
-}
-
 fn respond_to_node(cx: &mut Context, ticket: Ticket, said: Said) {
     let response = MetadataLogResponse::of(Found::Said(Box::new(said)));
-    cx.send(ticket.origin, ApiMessage::Metadata { ticket, response });
+    cx.send(ticket.origin, MetadataReply::Log(ticket, response));
 }
 
 pub(super) fn refuse_node(cx: &mut Context, ticket: Ticket, fault: Fault) {

@@ -29,9 +29,9 @@ use tracing::warn;
 
 use crate::config::View;
 use crate::logging::target;
-use crate::shard::context::{Context, LifecycleMessage, PartitionId};
+use crate::shard::context::{Context, PartitionId};
 use crate::shard::metadata::controller::Registration;
-use crate::shard::metadata::{Metadata, Timer};
+use crate::shard::metadata::{Metadata, MetadataNotice, Timer};
 use crate::shard::network::{Channel, Network, Sent};
 
 /// The timeout of registration and heartbeat requests, which is half of a session.
@@ -74,7 +74,7 @@ impl Metadata {
         (member.phase, member.own, member.incarnation) = (Phase::Registering, own, incarnation);
         if !cx.setup.has_broker() {
             member.phase = Phase::Controlling;
-            cx.send_all(|| LifecycleMessage::Serve);
+            cx.send_all(|| MetadataNotice::Serve);
             self.next_heartbeat(cx, heartbeat_ms(cx));
         }
         network.open_channel(cx, Channel::Controller);
@@ -187,13 +187,12 @@ impl Metadata {
         let Some(member) = &mut self.member else { return };
         member.lost_dirs.push(id);
         if cx.used_log_dirs().next().is_none() {
-            cx.send_all(|| LifecycleMessage::Exit);
-            cx.fail("all log directories are offline".to_owned());
+            cx.fail_all("all log directories are offline".to_owned());
         }
     }
 
     /// Asks to be fenced in the next heartbeat, because a disk is full.
-    pub(super) fn on_step_aside(&mut self, cx: &mut Context) {
+    pub(crate) fn on_step_aside(&mut self, cx: &mut Context) {
         let Some(member) = self.member.as_mut().filter(|it| it.phase == Phase::Serving) else {
             return;
         };
@@ -356,7 +355,7 @@ impl Metadata {
             Phase::Leaving if should_shut_down => self.leave(cx, network),
             Phase::Fenced if !is_fenced => {
                 member.phase = Phase::Serving;
-                cx.send_all(|| LifecycleMessage::Serve);
+                cx.send_all(|| MetadataNotice::Serve);
                 self.next_heartbeat(cx, regular_ms);
             }
             Phase::Fenced | Phase::Leaving => self.next_heartbeat(cx, SOON_MS * 10),
@@ -384,7 +383,7 @@ impl Metadata {
     }
 
     /// Reports the log directory of a new partition to the controller.
-    pub(super) fn on_directory_chosen(&mut self, cx: &mut Context, chosen: (PartitionId, Uuid)) {
+    pub(crate) fn on_directory_chosen(&mut self, cx: &mut Context, chosen: (PartitionId, Uuid)) {
         if let Some(member) = &mut self.member {
             member.own.assigned.push(chosen);
             if member.phase == Phase::Serving {
@@ -428,7 +427,7 @@ impl Metadata {
         }
         self.leave_quorum(cx, network);
         network.close_all_channels(cx);
-        cx.send_all(|| LifecycleMessage::Leave);
+        cx.send_all(|| MetadataNotice::Leave);
     }
 
     /// Sends the latest image to all shards, unless they are still applying the previous one.
@@ -445,14 +444,13 @@ impl Metadata {
             })
         {
             // From here on, the metadata for this id describes the other process and its logs.
-            cx.send_all(|| LifecycleMessage::Exit);
-            return cx.fail("another process has taken this broker's node.id".to_owned());
+            return cx.fail_all("another process has taken this broker's node.id".to_owned());
         }
         member.applying = member.observer.offset();
         member.shards_left = shards;
         let (image, delta) = member.observer.take_image();
         let delta = Arc::new(delta);
-        cx.send_all(|| LifecycleMessage::Image(Arc::clone(&image), Arc::clone(&delta)));
+        cx.send_all(|| MetadataNotice::Image(Arc::clone(&image), Arc::clone(&delta)));
     }
 
     /// Counts a shard that has applied the published image.

@@ -52,7 +52,7 @@ impl CollectedReports {
 
 impl Metadata {
     /// Stores a shard's latest reports and passes them to the controller.
-    pub(super) fn on_reports(
+    pub(crate) fn on_reports(
         &mut self,
         cx: &mut Context,
         from: ShardId,

@@ -16,13 +16,13 @@ use crate::config::{View, connections, topic_config};
 use crate::logging::target;
 use crate::metrics::counters::Stage;
 use crate::setup::{BoundListener, Setup};
-use crate::shard::context::{Context, NetworkMessage};
+use crate::shard::context::Context;
 use crate::shard::network::audit::Audited;
 use crate::shard::network::client::{Busy, Client, Held};
 use crate::shard::network::limiter::{Arrival, Limits, Share, Verdict};
 use crate::shard::network::login::Login;
 use crate::shard::network::tls::channel;
-use crate::shard::network::{Network, NetworkEvent, Timer};
+use crate::shard::network::{Network, NetworkEvent, NetworkMessage, Timer};
 
 /// The number of scans for idle connections per idle timeout.
 const IDLE_LOOKS: u64 = 10;

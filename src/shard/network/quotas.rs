@@ -27,9 +27,9 @@ use millrace_replication::{Image, Principal};
 
 use crate::config::topic_config;
 use crate::setup::Setup;
-use crate::shard::context::{Charge, Context, NetworkMessage};
+use crate::shard::context::{Charge, Context};
 use crate::shard::network::reply::{ReplyTo, Request};
-use crate::shard::network::{Network, Timer};
+use crate::shard::network::{Network, NetworkMessage, Timer};
 
 /// The interval at which shards exchange quota usage, in ms.
 const NEWS_MS: u64 = 100;

@@ -26,9 +26,9 @@ use tracing::{error, warn};
 
 use crate::config::topic_config;
 use crate::logging::target;
-use crate::shard::context::{COMPACTION_OWNER, Context, MessageBatch, PartitionId, ReplicaMessage};
+use crate::shard::context::{COMPACTION_OWNER, Context, MessageBatch, PartitionId};
 use crate::shard::replicas::compaction::pace::Pace;
-use crate::shard::replicas::{Replicas, Timer};
+use crate::shard::replicas::{ReplicaMessage, Replicas, Timer};
 
 /// The key of a `cleaner-offset-checkpoint` entry: log directory, topic and partition.
 pub(super) type CleanerKey = (usize, Arc<str>, i32);

@@ -17,13 +17,12 @@ use millrace_replication::{BrokerId, Image};
 
 use crate::metrics::counters::Stage;
 use crate::shard::context::{
-    Acks, AppendFailure, Appended, Context, Decided, MetadataMessage, OwnerRequest, OwnerResponse,
-    PartitionId,
+    Acks, AppendFailure, Appended, Context, Decided, OwnerRequest, OwnerResponse, PartitionId,
 };
 use crate::shard::network::Network;
 use crate::shard::replicas::deletions::Deletion;
 use crate::shard::replicas::throttles::Held;
-use crate::shard::replicas::{ReplicaEvent, Replicas, Timer};
+use crate::shard::replicas::{ReplicaEvent, ReplicaNotice, Replicas, Timer};
 
 /// Followers are checked this many times per `replica.lag.time.max.ms`, and at least every
 /// `LOOK_MS_MAX`, so that the replication metrics stay current.
@@ -297,8 +296,7 @@ impl Replicas {
             self.events.push_back(ReplicaEvent::Readable(id));
         }
         if let Some(proposal) = proposal {
-            let from = cx.id;
-            cx.send(ShardId(0), MetadataMessage::Propose { from, partition: id, proposal });
+            cx.send(ShardId(0), ReplicaNotice::Propose(id, proposal));
         }
     }
 
@@ -393,7 +391,7 @@ impl Replicas {
     }
 
     /// Handles the controller's response to an ISR change that this shard proposed.
-    pub(super) fn on_decided(&mut self, cx: &mut Context, id: PartitionId, decided: Decided) {
+    pub(crate) fn on_decided(&mut self, cx: &mut Context, id: PartitionId, decided: Decided) {
         let now_ms = cx.now.mono.0 / 1_000_000 + 1;
         let known = cx.image.topic_by_id(id.topic).and_then(|topic| topic.partition(id.index));
         let Some(mut known) = known.cloned() else { return };

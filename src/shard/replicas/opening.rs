@@ -9,11 +9,11 @@ use millrace_replication::image::{Partition, Topic};
 use millrace_replication::{BrokerId, ImageDelta, ResourceType, directory};
 
 use crate::shard::context::{
-    Context, Known, Location, MetadataMessage, PartitionId, Phase, other_replicas, owner_of,
+    Context, Known, Location, PartitionId, Phase, other_replicas, owner_of,
 };
 use crate::shard::network::Network;
 use crate::shard::replicas::leading::Replica;
-use crate::shard::replicas::{ReplicaEvent, Replicas};
+use crate::shard::replicas::{ReplicaEvent, ReplicaNotice, Replicas};
 
 /// The most logs that a shard recovers concurrently. Each one holds several file descriptors.
 pub(crate) const LOGS_OPENING_MAX: usize = 64;
@@ -204,7 +204,7 @@ impl Replicas {
             && !partition.directories.iter().any(|it| cx.directory_ids[dir] == Some(*it))
             && let Some(chosen) = cx.directory_ids[dir]
         {
-            cx.send(ShardId(0), MetadataMessage::Chosen(id, chosen));
+            cx.send(ShardId(0), ReplicaNotice::Chosen(id, chosen));
         }
         let (log_dir, known) = match home {
             // The disk may have failed since startup.

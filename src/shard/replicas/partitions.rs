@@ -23,9 +23,8 @@ use tracing::warn;
 use crate::config::topic_config;
 use crate::logging::target;
 use crate::shard::context::{
-    Acks, ApiMessage, AppendFailure, Context, Known, LOG_OWNER_BASE, LogSize, Message,
-    MessageBatch, OwnerRequest, OwnerResponse, PartitionId, PartitionRead, ReadDone, WaiterRef,
-    Watch, owner_of,
+    Acks, AppendFailure, Context, Known, LOG_OWNER_BASE, LogSize, Message, MessageBatch,
+    OwnerRequest, OwnerResponse, PartitionId, PartitionRead, ReadDone, WaiterRef, Watch, owner_of,
 };
 use crate::shard::replicas::leading::{Replica, Role};
 use crate::shard::replicas::topic_tally::Tallied;
@@ -577,7 +576,7 @@ impl Replicas {
     }
 
     /// Removes a waiter from its partition's list.
-    pub(super) fn unwatch_here(&mut self, waiter: Key) {
+    pub(crate) fn unwatch_here(&mut self, waiter: Key) {
         if let Some(slot) = self.waiters.partition_of(waiter)
             && let Some(partition) = self.partitions.slab.at_mut(slot)
         {
@@ -601,7 +600,7 @@ impl Replicas {
         self.waiters.drain(&mut partition.waiters, |ticket| woken.push(ticket));
         cx.counters.waiters_woken.add(woken.len() as u64);
         for ticket in woken {
-            cx.send(ticket.origin, ApiMessage::Wake(ticket));
+            cx.send(ticket.origin, Message::Wake(ticket));
         }
     }
 

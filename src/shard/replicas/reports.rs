@@ -12,10 +12,10 @@ use millrace_replication::report::{Condition, EPOCHS_MAX, LogSummary, ReplicaRep
 use tracing::{info, warn};
 
 use crate::logging::target;
-use crate::shard::context::{Context, MetadataMessage};
-use crate::shard::replicas::Replicas;
+use crate::shard::context::Context;
 use crate::shard::replicas::leading::Role;
 use crate::shard::replicas::partitions::Partition;
+use crate::shard::replicas::{ReplicaNotice, Replicas};
 
 /// A disk with less usable space is treated as full, bytes.
 const USABLE_BYTES_MIN: u64 = 1 << 20;
@@ -53,7 +53,7 @@ impl Replicas {
             self.partitions.iter().filter_map(|it| self.report_of(cx, it)).collect();
         let had_reported = std::mem::replace(&mut self.reports.has_reported, !reports.is_empty());
         if had_reported || !reports.is_empty() {
-            cx.send(ShardId(0), MetadataMessage::Reports(reports));
+            cx.send(ShardId(0), ReplicaNotice::Reports(reports));
         }
     }
 

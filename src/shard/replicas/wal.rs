@@ -15,10 +15,10 @@ use tracing::warn;
 
 use crate::logging::target;
 use crate::metrics::counters::Stage;
-use crate::shard::context::{Context, MessageBatch, MetadataMessage, PartitionId, WAL_OWNER};
+use crate::shard::context::{Context, MessageBatch, PartitionId, WAL_OWNER};
 use crate::shard::network::Network;
 use crate::shard::replicas::partitions::Partition;
-use crate::shard::replicas::{Replicas, Timer};
+use crate::shard::replicas::{ReplicaNotice, Replicas, Timer};
 
 /// The delay before a failed WAL is replaced.
 const RETRY_MS: u64 = 60_000;
@@ -325,7 +325,7 @@ impl Replicas {
         self.deadlines.reset(making_until, until, Timer::Making);
         if until.is_none() {
             making.clear();
-            cx.send(ShardId(0), MetadataMessage::Applied);
+            cx.send(ShardId(0), ReplicaNotice::Applied);
         }
     }
 }

@@ -37,8 +37,8 @@ use crate::shard::api::fetch_session::{
 use crate::shard::api::handlers::fetch_metadata::is_of_metadata;
 use crate::shard::api::requests::Pending;
 use crate::shard::context::{
-    First, OwnerRequest, OwnerResponse, PartitionId, PartitionRead, ReadDone, ReplicaMessage,
-    WaiterRef, Watch,
+    First, Message, OwnerRequest, OwnerResponse, PartitionId, PartitionRead, ReadDone, WaiterRef,
+    Watch,
 };
 use crate::shard::network::{ReplyTo, Request};
 
@@ -498,7 +498,7 @@ impl Handler<'_> {
         }
         for part in &waiting.parts {
             if let Some(waiter) = part.waiter {
-                self.cx.send(waiter.shard, ReplicaMessage::Unwatch(waiter.key));
+                self.cx.send(waiter.shard, Message::Unwatch(waiter.key));
             }
         }
     }

@@ -20,9 +20,8 @@ use millrace_wire::{Uuid, WireError};
 use crate::shard::api::Handler;
 use crate::shard::api::handlers::metadata::Fenced;
 use crate::shard::api::requests::Pending;
-use crate::shard::context::{
-    Follow, Found, MetadataLogRequest, MetadataLogResponse, MetadataMessage,
-};
+use crate::shard::context::{Follow, Found, MetadataLogRequest, MetadataLogResponse};
+use crate::shard::metadata::MetadataMessage;
 use crate::shard::network::{ReplyTo, Request};
 
 const METADATA_TOPIC_ID: Uuid = TOPIC.1;

@@ -13,11 +13,9 @@ use millrace_transactions::{Decision, Producer, Protocol, TxnCoordinator};
 use tracing::warn;
 
 use crate::logging::target;
-use crate::shard::context::{
-    Context, CoordinatorMessage, EndTransaction, OwnerRequest, PartitionId,
-};
+use crate::shard::context::{Context, EndTransaction, OwnerRequest, PartitionId};
 use crate::shard::coordinators::transactions::txn_config;
-use crate::shard::coordinators::{Coordinators, Pending, Timer};
+use crate::shard::coordinators::{CoordinatorMessage, Coordinators, Pending, Timer};
 use crate::shard::network::Network;
 use crate::shard::replicas::Replicas;
 

@@ -13,11 +13,11 @@ use super::requests::append_failure;
 use crate::logging::target;
 use crate::metrics::counters::Stage;
 use crate::shard::context::{
-    AppendFailure, Appended, Context, MessageBatch, MetadataMessage, OwnerResponse, PartitionId,
+    AppendFailure, Appended, Context, MessageBatch, OwnerResponse, PartitionId,
 };
 use crate::shard::network::Network;
 use crate::shard::replicas::wal::Batches;
-use crate::shard::replicas::{ReplicaEvent, Replicas, Timer};
+use crate::shard::replicas::{ReplicaEvent, ReplicaNotice, Replicas, Timer};
 
 impl Replicas {
     pub(crate) fn on_log_completion(
@@ -293,6 +293,6 @@ fn log_remains(path: &Path, error: IoError) {
 fn step_aside_for(cx: &mut Context, id: PartitionId) {
     let known = cx.image.topic_by_id(id.topic).and_then(|it| it.partition(id.index));
     if known.is_some_and(|it| it.isr.len() > 1 && it.isr.contains(&BrokerId(cx.setup.node_id))) {
-        cx.send(ShardId(0), MetadataMessage::StepAside);
+        cx.send(ShardId(0), ReplicaNotice::StepAside);
     }
 }

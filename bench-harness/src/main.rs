@@ -102,6 +102,8 @@ enum Command {
     Returning(ReturningArgs),
     /// Count the system calls per round trip with the broker's io_uring loop, epoll and glommio.
     RoundTrips(RoundTripsArgs),
+    /// Count instructions, allocations and system calls per request, and check their budgets.
+    Budgets(commands::budgets::BudgetsArgs),
     /// Draw the charts of a JSON report as SVG files.
     Plot(PlotArgs),
     /// Measure the current memory, file and loopback speed of this machine.
@@ -877,6 +879,7 @@ fn main() -> Result<()> {
         Command::Failover(args) => commands::cluster::failover_command(&args),
         Command::Returning(args) => commands::returning::returning_command(&args),
         Command::RoundTrips(args) => commands::round_trips::round_trips_command(&args),
+        Command::Budgets(args) => commands::budgets::budgets_command(&args),
         Command::Plot(args) => plot(&args),
         Command::Canary(args) => {
             let report = new_report();

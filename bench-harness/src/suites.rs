@@ -1,5 +1,6 @@
 //! The named benchmark suites and their goals.
 
+mod budgets;
 mod compaction;
 mod failover;
 mod groups;
@@ -15,6 +16,7 @@ mod synced;
 mod transactions;
 mod trio;
 
+pub use budgets::{Case, Cost, Costs, cost_figures, costs, over_budget};
 pub use compaction::{
     CompactionOptions, CompactionResult, UNBOUNDED, compaction_beside, compaction_figures,
     compaction_quiet,

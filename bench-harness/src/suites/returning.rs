@@ -64,7 +64,7 @@ pub fn returning(specs: &[Spec], options: ReturningOptions, place: &Place) -> Re
     let (mut rows, mut is_fair) = (Vec::new(), true);
     for spec in specs {
         let certificates = tempfile::tempdir_in(&place.dir)?;
-        let (secured, security) = secured(spec, certificates.path())?;
+        let (secured, security) = with_tls(spec, certificates.path(), "SASL_SSL")?;
         let mut samples = Vec::new();
         for _ in 0..options.rounds {
             let server = Server::launch_at(&secured, place, free_port()?, &[])?;
@@ -102,8 +102,9 @@ pub fn returning(specs: &[Spec], options: ReturningOptions, place: &Place) -> Re
     Ok(Figures { title, columns: columns.map(str::to_owned).to_vec(), rows })
 }
 
-/// The broker with a secured listener, and how to get in. Certificates go to `directory`.
-fn secured(spec: &Spec, directory: &Path) -> Result<(Spec, Security)> {
+/// Returns the broker with a TLS listener of `protocol`, and its clients' settings. The
+/// certificates are written to `directory`. With SASL_SSL, clients log in with PLAIN.
+pub(super) fn with_tls(spec: &Spec, directory: &Path, protocol: &str) -> Result<(Spec, Security)> {
     let mut spec = spec.clone();
     let Spec::Millrace { program, set, .. } = &mut spec else {
         bail!("this benchmark supports only Millrace")
@@ -113,7 +114,7 @@ fn secured(spec: &Spec, directory: &Path) -> Result<(Spec, Security)> {
     let file = |name: &str| directory.join(name).display().to_string();
     let module = "org.apache.kafka.common.security.plain.PlainLoginModule required";
     set.extend([
-        "listener.security.protocol.map=PLAINTEXT:SASL_SSL".to_owned(),
+        format!("listener.security.protocol.map=PLAINTEXT:{protocol}"),
         "sasl.enabled.mechanisms=PLAIN".to_owned(),
         format!("listener.name.plaintext.plain.sasl.jaas.config={module} user_bench=bench;"),
         "ssl.keystore.type=PKCS12".to_owned(),
@@ -121,7 +122,7 @@ fn secured(spec: &Spec, directory: &Path) -> Result<(Spec, Security)> {
         "ssl.keystore.password=changeit".to_owned(),
     ]);
     let properties = [
-        ("security.protocol", "SASL_SSL"),
+        ("security.protocol", protocol),
         ("sasl.username", "bench"),
         ("sasl.password", "bench"),
         ("ssl.truststore.location", &file("ca.pem")),

@@ -109,9 +109,14 @@ impl Connection {
     pub fn send<R: Request>(&mut self, request: &R, version: i16) -> Result<Sent, Error> {
         self.correlation_id = self.correlation_id.wrapping_add(1);
         let frame = request_frame(request, version, self.correlation_id, Some(self.client_id));
-        let written = self.stream.write_all(&frame).and_then(|()| self.stream.flush());
-        written.map_err(|error| self.io_error(&error))?;
+        self.send_frames(&frame)?;
         Ok(Sent { correlation_id: self.correlation_id, version })
+    }
+
+    /// Sends encoded requests, with their length prefixes, in one write.
+    pub fn send_frames(&mut self, frames: &[u8]) -> Result<(), Error> {
+        let written = self.stream.write_all(frames).and_then(|()| self.stream.flush());
+        written.map_err(|error| self.io_error(&error))
     }
 
     /// Waits for the response to `sent`, which must be the oldest request without one.

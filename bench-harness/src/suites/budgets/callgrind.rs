@@ -1,0 +1,157 @@
+//! Runs a broker under callgrind and reads its counts.
+
+use std::os::unix::fs::{PermissionsExt as _, symlink};
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, Result, bail, ensure};
+use tempfile::TempDir;
+
+use crate::run::broker::Broker;
+use crate::security::Security;
+use crate::server::{Place, Server, Spec, free_port};
+use crate::suites::trio::wait_for;
+
+/// With `SCHED_BATCH`, a broker that wakes does not preempt the client on their shared CPU, so it
+/// always finds a whole request in its socket. Callgrind writes a numbered profile whenever the
+/// shard is about to wait.
+const LAUNCHER: &str = r#"#!/bin/sh
+exec chrt --batch 0 valgrind --quiet --tool=callgrind --collect-systime=yes --compress-strings=no \
+    --dump-before='epoll_*wait*' --vgdb=no --callgrind-out-file="${0%/*}/profile" "${0%/*}/millrace" "$@"
+"#;
+const IDLE_TIMEOUT: Duration = Duration::from_mins(1);
+
+/// The totals of one profile: instructions, allocations and system calls.
+pub(super) type Totals = [u64; 3];
+
+/// A broker that runs under callgrind.
+pub(super) struct Profiled {
+    pub server: Server,
+    dir: TempDir,
+    dumps: u32,
+}
+
+impl Profiled {
+    /// Starts the broker with additional `arguments`. It does not wait for the first response.
+    pub(super) fn launch(spec: &Spec, place: &Place, arguments: &[String]) -> Result<Self> {
+        let valgrind = Command::new("valgrind").arg("--version").output();
+        valgrind.context("cannot run valgrind; install it and put it on the PATH")?;
+        let dir = tempfile::tempdir_in(&place.dir)?;
+        let mut spec = spec.clone();
+        let Spec::Millrace { program, .. } = &mut spec else { bail!("budgets need Millrace") };
+        let target = program.canonicalize();
+        let target = target.with_context(|| format!("cannot find {}", program.display()))?;
+        symlink(target, dir.path().join("millrace"))?;
+        *program = dir.path().join("launch");
+        std::fs::write(&*program, LAUNCHER)?;
+        std::fs::set_permissions(&*program, std::fs::Permissions::from_mode(0o700))?;
+        let server = Server::launch_at(&spec, place, free_port()?, arguments)?;
+        Ok(Self { server, dir, dumps: 0 })
+    }
+
+    /// Waits until the broker responds.
+    pub(super) fn await_start(&mut self, security: &Security) -> Result<()> {
+        let address = self.server.addr().to_string();
+        wait_for("the broker", || {
+            Ok(self.server.has_ended()? || Broker::connect(&address, security).is_ok())
+        })?;
+        ensure!(!self.server.has_ended()?, "the broker exited:\n{}", self.server.log_tail());
+        Ok(())
+    }
+
+    /// Returns what all threads did since the previous call. The broker must be idle.
+    pub(super) fn take(&mut self) -> Result<(Totals, Vec<String>)> {
+        let is_first = self.dumps == 0;
+        let (mut totals, mut profiles) = ([0; 3], Vec::new());
+        let path = |number| self.dir.path().join(format!("profile.{number}"));
+        while let Ok(profile) = std::fs::read_to_string(path(self.dumps + 1)) {
+            // A timer may have woken the broker, which is then still writing this profile.
+            if !profile.contains("\ntotals: ") {
+                break;
+            }
+            self.dumps += 1;
+            totals = add(totals, &profile)?;
+            profiles.push(profile);
+        }
+        // The first profiles include the startup, which always allocates.
+        let [_, allocations, _] = totals;
+        ensure!(
+            !is_first || allocations > 0,
+            "callgrind saw no allocation; the broker needs symbols"
+        );
+        Ok((totals, profiles))
+    }
+
+    fn is_asleep(&self) -> Result<bool> {
+        let mut threads = std::fs::read_dir(format!("/proc/{}/task", self.server.pid()))?.flatten();
+        Ok(threads.all(|thread| {
+            let stat = std::fs::read_to_string(thread.path().join("stat")).unwrap_or_default();
+            !stat.rsplit_once(") ").is_some_and(|(_, state)| state.starts_with(['R', 'D']))
+        }))
+    }
+}
+
+/// Waits until no thread of the brokers is running, so that the next request gets its own turns.
+pub(super) fn await_idle(brokers: &[Profiled]) -> Result<()> {
+    let begun = Instant::now();
+    while !brokers.iter().try_fold(true, |all, it| it.is_asleep().map(|one| all && one))? {
+        ensure!(begun.elapsed() < IDLE_TIMEOUT, "the broker does not become idle");
+        std::thread::sleep(Duration::from_micros(200));
+    }
+    Ok(())
+}
+
+/// Adds a profile to the totals. Source: Valgrind's "Callgrind Format Specification".
+fn add(totals: Totals, profile: &str) -> Result<Totals> {
+    ensure!(profile.contains("\nevents: Ir sysCount"), "the profile has unexpected events");
+    let [mut instructions, mut allocations, mut system_calls] = totals;
+    let (mut function, mut callee) = ("", "");
+    let mut lines = profile.lines();
+    while let Some(line) = lines.next() {
+        if let Some(name) = line.strip_prefix("fn=") {
+            function = name;
+        } else if let Some(name) = line.strip_prefix("cfn=") {
+            callee = name;
+        } else if let Some(calls) = line.strip_prefix("calls=") {
+            if allocates(callee) && !allocates(function) {
+                allocations += calls.split(' ').next().unwrap_or_default().parse::<u64>()?;
+            }
+            // The next line has the inclusive cost of these calls, which the callee also lists.
+            lines.next();
+        } else if line.starts_with(|first| matches!(first, '0'..='9' | '+' | '-' | '*'))
+            && !is_clock(function)
+        {
+            let mut costs = line.split_whitespace().skip(1).map(str::parse::<u64>);
+            instructions += costs.next().unwrap_or(Ok(0))?;
+            system_calls += costs.next().unwrap_or(Ok(0))?;
+        }
+    }
+    Ok([instructions, allocations, system_calls])
+}
+
+/// Returns whether a function reads or calibrates a clock. Valgrind disables the vDSO and slows the
+/// broker, so these functions would make system calls and run far more often than they really do.
+fn is_clock(function: &str) -> bool {
+    ["clock_gettime", "millrace_uring::clock::", "quanta::"].iter().any(|it| function.contains(it))
+}
+
+/// Returns whether a function is an entry point of mimalloc or of the C library's allocator.
+fn allocates(function: &str) -> bool {
+    let name = function.trim_start_matches("mi_").trim_end_matches("_aligned");
+    ["malloc", "zalloc", "calloc", "realloc"].contains(&name)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn calls_are_not_counted_twice_and_clocks_not_at_all() {
+        let profile = "version: 1\nevents: Ir sysCount sysTime\nsummary: 175 7\n\
+            fn=turn\n0 100\ncfn=mi_malloc_aligned\ncalls=3 0 \n0 60\ncfn=send\ncalls=2 0\n* 9 2\n\
+            fn=mi_malloc_aligned\n+1 60\ncfn=mi_malloc\ncalls=1 0\n0 0\n\
+            fn=send\n-1 9 2 1\nfn=clock_gettime@@GLIBC_2.17\n7 6 5\n";
+        assert_eq!(add([1000, 0, 0], profile).unwrap(), [1169, 3, 2]);
+        assert!(add([0; 3], "version: 1\nevents: Dr\n").is_err());
+    }
+}

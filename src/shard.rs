@@ -27,6 +27,7 @@ use std::any::Any;
 use std::sync::Arc;
 
 use millrace_engine::Log;
+use millrace_io::deadlines::earliest;
 use millrace_io::spare::Spare as _;
 use millrace_io::ticket::Ticket;
 use millrace_io::{Completion, Mono, Now, Op, ShardId, Token};
@@ -40,7 +41,7 @@ use crate::shard::context::{
     AdminResponse, CERTIFICATES_OWNER, CHANNEL_OWNER, COMPACTION_OWNER, CONTROLLER_OWNER, Context,
     GROUP_TASKS_OWNER, GROUPS_OWNER, LIFECYCLE_OWNER, LOG_OWNER_BASE, LOGINS_OWNER, METADATA_OWNER,
     Message, OwnerResponse, PEERS_OWNER, Phase, QUORUM_OWNER, REPLAY_OWNER, Recipient, SCRUB_OWNER,
-    TRANSACTIONS_OWNER, earliest,
+    TRANSACTIONS_OWNER,
 };
 use crate::shard::coordinators::Coordinators;
 use crate::shard::lifecycle::{Lifecycle, LifecycleMessage, Supervisor};

@@ -10,8 +10,8 @@
 //! - Each partition has at most one write in flight. The file therefore always holds a prefix of
 //!   the assigned offsets, and no batch after a failed write can be acknowledged.
 //! - Request frames are never modified. Each batch is written as a stamped header from a small
-//!   per-write arena, followed by the rest of the frame's slice. The cost does not depend on the
-//!   number of records.
+//!   per-write arena, followed by the rest of the frame's slice. Small batches are copied into the
+//!   arena whole, which costs less than two iovecs.
 //! - If the disk is full or too many files are open, all unwritten batches fail, the log end offset
 //!   returns to the written end, the file is truncated there, and a probe detects when space is
 //!   available again. Any other error is fatal.
@@ -20,8 +20,8 @@
 pub(crate) mod queue;
 pub(crate) mod space;
 
-use bytes::Bytes;
-use millrace_io::{Now, Op, OpenMode, WallMs};
+use bytes::{Buf as _, Bytes};
+use millrace_io::{Now, Op, OpenMode, WallMs, recycle};
 
 use crate::Offset;
 use crate::append::queue::{Ack, AppendOutcome, Queued, Storage, Tip};
@@ -40,6 +40,8 @@ pub const QUEUE_BATCHES_MAX: usize = 16_384;
 pub const GROUP_BATCHES_MAX: usize = 512;
 /// A vectored write takes no further batch once it has reached this many bytes.
 pub const GROUP_BYTES_MAX: u64 = 16 << 20;
+/// A write is copied into one buffer if its batches are at most this large on average.
+const COPIED_BATCH_BYTES_MAX: u64 = 512;
 
 impl Log {
     /// Records that a batch was rejected before it reached the log. If it was its producer's first
@@ -78,7 +80,7 @@ impl Log {
         let rolls = self.must_roll(now, &header);
         self.advance_tip(now, &header, rolls);
         self.log_end = header.next_offset();
-        let before = self.producers.entry(header.producer_id).copied().map(Box::new);
+        let before = self.producers.entry(header.producer_id).map(|it| self.appender.boxed(it));
         self.note_producer(&header, Some(&batch.bytes));
         self.note_epoch(self.spec.leader_epoch, base_offset);
         let bytes = batch.bytes.clone();
@@ -102,6 +104,7 @@ impl Log {
     }
 
     /// Checks whether the log can accept the batch in its current state.
+    #[inline]
     pub(crate) fn admit(&self, batch: &ValidatedBatch) -> Result<(), AppendError> {
         match self.phase {
             Phase::Running => {}
@@ -125,6 +128,7 @@ impl Log {
         Ok(())
     }
 
+    #[inline]
     pub(crate) fn advance_tip(&mut self, now: Now, header: &BatchHeader, rolls: bool) {
         let tip = &mut self.appender.tip;
         if rolls {
@@ -209,23 +213,26 @@ impl Log {
             bytes += queued.bytes.len() as u64;
             count += 1;
         }
-        let fronts: usize =
-            appender.queue.iter().take(count).map(|queued| queued.stamped.resume_at()).sum();
         if appender.in_flight.capacity() == 0 {
             appender.in_flight.reserve_exact(count);
         }
-        let mut arena = Vec::with_capacity(fronts);
+        let mut chunks = std::mem::take(&mut appender.pieces);
+        let mut arena = recycle::take();
+        if bytes <= (count as u64 * COPIED_BATCH_BYTES_MAX).min(recycle::SMALL_BYTES_MAX as u64) {
+            appender.copy_into_flight(count, &mut arena);
+            chunks.push(recycle::share(arena));
+            return chunks;
+        }
         for queued in appender.queue.iter().take(count) {
             arena.extend_from_slice(queued.stamped.as_slice());
         }
-        let mut arena = Bytes::from(arena);
-        let mut chunks = std::mem::take(&mut appender.pieces);
-        chunks.clear();
-        for queued in appender.queue.drain(..count) {
+        let mut arena = recycle::share(arena);
+        for mut queued in appender.queue.drain(..count) {
             let resume_at = queued.stamped.resume_at();
             chunks.push(arena.split_to(resume_at));
             if queued.bytes.len() > resume_at {
-                chunks.push(queued.bytes.slice(resume_at..));
+                queued.bytes.advance(resume_at);
+                chunks.push(queued.bytes);
             }
             appender.in_flight.push((queued.stamped.header, queued.before));
         }
@@ -257,7 +264,10 @@ impl Log {
         let count = in_flight.partition_point(|(header, _)| header.next_offset() <= end);
         let active = self.segments.last_mut().expect("a running log has an active segment");
         let mut bytes = 0;
-        for (header, _) in in_flight.drain(..count) {
+        for (header, before) in in_flight.drain(..count) {
+            if let Some(before) = before {
+                self.appender.spare_entries.push(before);
+            }
             self.reader.remember(active, &header);
             active.take_in(header, interval);
             active.touched_ms = now.wall.0;

@@ -323,9 +323,14 @@ pub struct StampedHeader {
 impl StampedHeader {
     /// Stamps the offset and epoch and keeps the timestamps. This replaces 16 bytes outside the
     /// CRC.
+    #[inline]
     pub fn create_time(header: &BatchHeader, base_offset: Offset, epoch: LeaderEpoch) -> Self {
         let header = BatchHeader { base_offset, leader_epoch: epoch, ..*header };
-        Self { bytes: header.encode(), length: STAMP_BYTES, header }
+        let mut bytes = [0; HEADER_BYTES];
+        put(&mut bytes, BASE_OFFSET_AT, base_offset.0.to_be_bytes());
+        put(&mut bytes, BATCH_LENGTH_AT, header.batch_length.to_be_bytes());
+        put(&mut bytes, LEADER_EPOCH_AT, epoch.0.to_be_bytes());
+        Self { bytes, length: STAMP_BYTES, header }
     }
 
     /// Stamps the offset, epoch and append time. This replaces 61 bytes and updates the CRC.

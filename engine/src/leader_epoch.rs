@@ -74,6 +74,7 @@ impl LeaderEpochs {
     /// - Conflicting entries, those with a later start or a higher epoch, are dropped. An earlier
     ///   start of the same epoch is kept, because its records are still in the log.
     /// - A negative epoch or offset causes a panic.
+    #[inline]
     pub fn assign(&mut self, entry: EpochEntry) -> EpochChange {
         assert!(
             entry.epoch.0 >= 0 && entry.start_offset.0 >= 0,

@@ -420,7 +420,10 @@ impl ProducerState {
         if !self.refused.is_empty() {
             self.refused.retain(|it| it.producer_id != producer_id);
         }
-        let entry = self.producers.entry(producer_id).or_insert(ProducerEntry::unknown());
+        let entry = match self.producers.get_mut(&producer_id) {
+            Some(entry) => entry,
+            None => self.producers.entry(producer_id).or_insert_with(ProducerEntry::unknown),
+        };
         entry.enter_epoch(header.producer_epoch);
         entry.push(BatchMetadata {
             last_sequence: header.last_sequence(),
@@ -602,8 +605,8 @@ fn find_duplicate<'a>(entry: &'a ProducerEntry, header: &BatchHeader) -> Option<
         return None;
     }
     entry.batches().iter().find(|batch| {
-        batch.base_sequence() == header.base_sequence
-            && batch.last_sequence == header.last_sequence()
+        batch.last_sequence == header.last_sequence()
+            && batch.base_sequence() == header.base_sequence
     })
 }
 

@@ -58,7 +58,7 @@ impl Log {
         let rolls = self.must_roll(now, &header);
         self.advance_tip(now, &header, rolls);
         self.log_end = header.next_offset();
-        let before = self.producers.entry(header.producer_id).copied().map(Box::new);
+        let before = self.producers.entry(header.producer_id).map(|it| self.appender.boxed(it));
         self.note_producer(&header, Some(&batch.bytes));
         self.note_epoch(header.leader_epoch, base_offset);
         let ack = Ack { ticket, base_offset, end: self.log_end, log_append_time_ms: -1 };

@@ -42,6 +42,7 @@ const WAL_WRITEBACK_BYTES: u32 = 256 << 10;
 
 impl Log {
     /// Whether a batch has to start a new segment. Kafka's `LogSegment.shouldRoll`.
+    #[inline]
     pub(crate) fn must_roll(&self, now: Now, header: &BatchHeader) -> bool {
         let tip = &self.appender.tip;
         let config = &self.spec.config;
@@ -67,8 +68,9 @@ impl Log {
         };
         let config = &self.spec.config;
         let jitter_max = config.segment_jitter_ms.min(config.segment_ms);
-        let jitter = self.jitter(tip.base) % jitter_max.saturating_add(1).max(1);
-        u64::try_from(age_ms).unwrap_or(0) > config.segment_ms - jitter
+        let jitter = || self.jitter(tip.base) % jitter_max.saturating_add(1);
+        let age_ms = u64::try_from(age_ms).unwrap_or(0);
+        age_ms > config.segment_ms - jitter_max && age_ms > config.segment_ms - jitter()
     }
 
     /// Returns a hash that differs between segments and partitions, and is stable across restarts.

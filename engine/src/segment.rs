@@ -199,6 +199,7 @@ impl Segment {
     ///
     /// As in Kafka's `LogSegment.append`, a batch gets an entry if more than `interval_bytes`
     /// (`index.interval.bytes`) lie between it and the last indexed batch.
+    #[inline]
     pub(crate) fn take_in(&mut self, batch: BatchHeader, interval_bytes: u32) {
         let last_offset = batch.last_offset();
         let known = self.max_timestamp.unwrap_or(MaxTimestamp::NONE);

@@ -2,6 +2,7 @@
 //!
 //! This is the log's top layer. It depends on every component, and no component depends on it.
 
+use millrace_io::deadlines::earliest;
 use millrace_io::{Completion, Mono, Now, Op};
 
 use crate::append::queue::Storage;
@@ -115,7 +116,9 @@ impl Log {
 
     /// Moves the events from calls without an `events` argument into `events`.
     pub fn take_events(&mut self, events: &mut Vec<LogEvent>) {
-        events.extend(std::mem::take(&mut self.events));
+        if !self.events.is_empty() {
+            events.extend(std::mem::take(&mut self.events));
+        }
     }
 }
 
@@ -136,8 +139,7 @@ impl Log {
         let swap = self.compaction.as_ref().and_then(|run| run.retry_at);
         let sync = self.sync.retry_at.filter(|_| !self.sync.is_running());
         let write = self.follow_deadline().or_else(|| self.sync_deadline());
-        let deadlines = [space, idle, swap, sync, write, self.janitor.deadline()];
-        deadlines.into_iter().flatten().min()
+        earliest([space, idle, swap, sync, write, self.janitor.deadline()])
     }
 
     /// Runs the work that is due at [`Self::next_deadline`]. Calling it at other times is harmless.

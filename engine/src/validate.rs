@@ -187,6 +187,7 @@ impl ValidatedBatch {
     /// Returns the header that replaces the start of [`Self::bytes`] when it is written.
     ///
     /// `appended` is the append time, which is used if the topic uses LogAppendTime.
+    #[inline]
     pub fn stamp(
         &self,
         base_offset: Offset,

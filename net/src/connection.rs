@@ -1,8 +1,7 @@
 //! The state of one connection: it splits incoming bytes into frames and sends replies in request
 //! order.
 //!
-//! The caller interprets frames and handles timeouts and quotas. This module depends only on
-//! `millrace_io`.
+//! The caller interprets frames and handles timeouts and quotas.
 //!
 //! Receiving has two modes. Small frames are sliced out of the driver's pooled buffers, without a
 //! copy if they are contiguous. An incomplete frame larger than [`BULK_BYTES_MIN`] is received
@@ -24,10 +23,14 @@
 //! holds more memory than its length, and one above [`BULK_STEP_BYTES`] holds at most twice what
 //! has arrived.
 
-use std::collections::VecDeque;
+mod replies;
 
 use bytes::{Buf as _, Bytes};
 use millrace_io::{BufferPool, Chunk, Op, PooledBuffer, SocketId};
+use millrace_wire::Writer;
+
+use self::replies::Replies;
+pub use self::replies::ReplySlot;
 
 /// The size of a frame's length prefix in bytes.
 const PREFIX_BYTES: usize = 4;
@@ -43,12 +46,6 @@ const BULK_STEP_BYTES: usize = 4 * 1024 * 1024;
 /// The step size for a connection that has not completed a large frame yet. With huge pages, a
 /// buffer's first byte can cost 2 MiB, so a length prefix alone must get only a small buffer.
 const BULK_STEP_BYTES_UNPROVEN: usize = 128 * 1024 - PREFIX_BYTES;
-
-/// Replies up to this total size are copied into one buffer. Larger ones are sent in place.
-const COALESCE_BYTES_MAX: usize = 64 * 1024;
-
-/// The maximum number of replies per send, which limits the driver's chunk vector.
-const SEND_REPLIES_MAX: usize = 1024;
 
 /// A framing error, after which the connection must be closed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -79,20 +76,6 @@ impl std::fmt::Display for FrameError {
     }
 }
 
-/// The place of a reply in its connection's order.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct ReplySlot(pub u64);
-
-#[derive(Debug)]
-enum Slot {
-    /// The request is still being processed.
-    Waiting,
-    /// The reply is ready, including its length prefix and header.
-    Ready(Vec<Chunk>),
-    /// The reply is ready in one buffer, to which later small replies can be appended.
-    Frame(Vec<u8>),
-}
-
 /// The connection's current receive mode.
 #[derive(Debug)]
 enum Receiving {
@@ -118,19 +101,16 @@ pub struct Connection {
     is_proven: bool,
     /// The buffer of a bulk receive that is deferred until the pause ends.
     held_back: Option<PooledBuffer>,
-    slots: VecDeque<Slot>,
-    /// Number of the first slot in `slots`.
-    first_slot: u64,
+    replies: Replies,
     sending: bool,
-    /// The in-memory bytes of ready replies. `sending_bytes` counts those in the in-flight send.
-    ready_bytes: usize,
+    /// The in-memory bytes of the send in flight.
     sending_bytes: usize,
     frame_bytes_max: usize,
 }
 
 impl Connection {
     /// A new connection on `socket` that accepts frames up to `frame_bytes_max` bytes.
-    pub const fn new(socket: SocketId, frame_bytes_max: usize) -> Self {
+    pub fn new(socket: SocketId, frame_bytes_max: usize) -> Self {
         Self {
             socket,
             receiving: Receiving::Pooled(None),
@@ -138,10 +118,8 @@ impl Connection {
             paused: false,
             is_proven: false,
             held_back: None,
-            slots: VecDeque::new(),
-            first_slot: 0,
+            replies: Replies::default(),
             sending: false,
-            ready_bytes: 0,
             sending_bytes: 0,
             frame_bytes_max,
         }
@@ -163,13 +141,14 @@ impl Connection {
     }
 
     /// Returns the number of requests that are being processed or whose reply is not sent yet.
+    #[inline]
     pub fn in_flight(&self) -> usize {
-        self.slots.len()
+        self.replies.len()
     }
 
     /// Returns the in-memory size of the replies that have not been sent yet.
     pub const fn unsent_bytes(&self) -> usize {
-        self.ready_bytes + self.sending_bytes
+        self.replies.bytes() + self.sending_bytes
     }
 
     /// Returns whether a send is in flight.
@@ -266,8 +245,8 @@ impl Connection {
             if data.len() < PREFIX_BYTES + length {
                 break;
             }
-            frames.push(data.slice(PREFIX_BYTES..PREFIX_BYTES + length));
-            data.advance(PREFIX_BYTES + length);
+            data.advance(PREFIX_BYTES);
+            frames.push(data.split_to(length));
         }
         if data.is_empty() {
             return Ok(());
@@ -397,6 +376,7 @@ impl Connection {
     }
 
     /// Parses the length prefix at the start of `data`, if all four bytes are present.
+    #[inline]
     fn frame_length(&self, data: &[u8]) -> Result<Option<usize>, FrameError> {
         let Some(prefix) = data.first_chunk::<PREFIX_BYTES>() else {
             return Ok(None);
@@ -412,71 +392,30 @@ impl Connection {
     }
 
     /// Reserves the next slot in the reply order.
-    pub fn expect_reply(&mut self) -> ReplySlot {
-        self.slots.push_back(Slot::Waiting);
-        ReplySlot(self.first_slot + self.slots.len() as u64 - 1)
+    pub const fn expect_reply(&mut self) -> ReplySlot {
+        self.replies.reserve()
     }
 
     /// Stores a reply, including its length prefix, in its slot. An empty reply only frees the
     /// slot.
     pub fn reply(&mut self, slot: ReplySlot, chunks: Vec<Chunk>) {
-        self.ready_bytes += memory_bytes(&chunks);
-        *self.waiting_place(slot) = Slot::Ready(chunks);
+        self.replies.put_chunks(slot, chunks);
     }
 
-    /// Stores a reply that is a single buffer, including its length prefix, in its slot.
-    pub fn reply_frame(&mut self, slot: ReplySlot, frame: Vec<u8>) {
-        self.ready_bytes += frame.len();
-        *self.waiting_place(slot) = Slot::Frame(frame);
-    }
-
-    fn waiting_place(&mut self, slot: ReplySlot) -> &mut Slot {
-        let index =
-            slot.0.checked_sub(self.first_slot).and_then(|index| usize::try_from(index).ok());
-        let place = index.and_then(|index| self.slots.get_mut(index));
-        let place = place.filter(|place| matches!(place, Slot::Waiting));
-        place.unwrap_or_else(|| panic!("reply to {slot:?} which does not wait"))
+    /// Stores the reply that `encode` appends to a writer, including its length prefix, in its slot.
+    #[inline]
+    pub fn reply_with(&mut self, slot: ReplySlot, encode: impl FnOnce(&mut Writer)) {
+        self.replies.encode(slot, encode);
     }
 
     /// Sends the longest prefix of ready replies, unless a send is in flight. Returns whether it
     /// sent.
-    pub fn flush<M>(&mut self, pool: &BufferPool, ops: &mut Vec<Op<M>>) -> bool {
+    pub fn flush<M>(&mut self, ops: &mut Vec<Op<M>>) -> bool {
         if self.sending {
             return false;
         }
-        let is_ready = |slot: &&Slot| !matches!(slot, Slot::Waiting);
-        let replies = self.slots.iter().take(SEND_REPLIES_MAX).take_while(is_ready).count();
-        self.first_slot += replies as u64;
-        let mut chunks = Vec::new();
-        let mut ready = self.slots.drain(..replies).peekable();
-        while let Some(slot) = ready.next() {
-            match slot {
-                Slot::Waiting => unreachable!("only what is ready was counted"),
-                Slot::Ready(mut more) => chunks.append(&mut more),
-                Slot::Frame(mut frame) => {
-                    while let Some(Slot::Frame(next)) = ready.peek()
-                        && frame.len() + next.len() <= COALESCE_BYTES_MAX
-                    {
-                        if frame.capacity() < frame.len() + next.len() {
-                            frame.reserve(self.ready_bytes.min(COALESCE_BYTES_MAX) - frame.len());
-                        }
-                        frame.extend_from_slice(next);
-                        ready.next();
-                    }
-                    chunks.push(Chunk::Bytes(Bytes::from(frame)));
-                }
-            }
-        }
-        drop(ready);
-        if chunks.is_empty() {
-            return false;
-        }
-        let bytes = memory_bytes(&chunks);
-        self.ready_bytes -= bytes;
+        let Some((chunks, bytes)) = self.replies.take_ready() else { return false };
         self.sending_bytes = bytes;
-        if chunks.len() > 1 {
-            coalesce(&mut chunks, pool);
-        }
         self.sending = true;
         ops.push(Op::Send { socket: self.socket, chunks });
         true
@@ -488,50 +427,6 @@ impl Connection {
         self.sending = false;
         self.sending_bytes = 0;
     }
-}
-
-/// Returns the in-memory size of a reply, which excludes file ranges.
-fn memory_bytes(chunks: &[Chunk]) -> usize {
-    chunks.iter().filter(|chunk| matches!(chunk, Chunk::Bytes(_))).map(Chunk::len).sum()
-}
-
-/// Merges adjacent small in-memory chunks, so that a send has fewer pieces.
-fn coalesce(chunks: &mut Vec<Chunk>, pool: &BufferPool) {
-    let mut joined: Vec<Chunk> = Vec::with_capacity(chunks.len());
-    let mut run: Vec<Bytes> = Vec::new();
-    let mut run_bytes = 0;
-    for chunk in chunks.drain(..) {
-        match chunk {
-            Chunk::Bytes(bytes) if bytes.len() <= COALESCE_BYTES_MAX - run_bytes => {
-                run_bytes += bytes.len();
-                run.push(bytes);
-            }
-            Chunk::Bytes(_) | Chunk::File { .. } | Chunk::Tls(_) => {
-                close_run(&mut run, &mut run_bytes, pool, &mut joined);
-                joined.push(chunk);
-            }
-        }
-    }
-    close_run(&mut run, &mut run_bytes, pool, &mut joined);
-    *chunks = joined;
-}
-
-fn close_run(
-    run: &mut Vec<Bytes>,
-    run_bytes: &mut usize,
-    pool: &BufferPool,
-    joined: &mut Vec<Chunk>,
-) {
-    if run.len() == 1 {
-        joined.extend(run.drain(..).map(Chunk::Bytes));
-    } else if !run.is_empty() {
-        let mut buffer = pool.take(*run_bytes);
-        for bytes in run.drain(..) {
-            buffer.as_mut_vec().extend_from_slice(&bytes);
-        }
-        joined.push(Chunk::Bytes(buffer.freeze()));
-    }
-    *run_bytes = 0;
 }
 
 #[cfg(test)]
@@ -655,38 +550,36 @@ mod tests {
 
     #[test]
     fn replies_leave_in_request_order_and_the_ready_prefix_leaves_in_one_send() {
-        let pool = BufferPool::new(1 << 20);
         let mut connection = Connection::new(SOCKET, 1000);
         let mut ops: Vec<Op<()>> = Vec::new();
         let slots: Vec<_> = (0..4).map(|_| connection.expect_reply()).collect();
         connection.reply(slots[1], text("b"));
-        assert!(!connection.flush(&pool, &mut ops), "the first is still waiting");
+        assert!(!connection.flush(&mut ops), "the first is still waiting");
         connection.reply(slots[0], text("a"));
-        assert!(connection.flush(&pool, &mut ops));
+        assert!(connection.flush(&mut ops));
         assert_eq!(sent(&mut ops), b"ab");
         connection.reply(slots[2], text("c"));
-        assert!(!connection.flush(&pool, &mut ops), "a send is under way");
+        assert!(!connection.flush(&mut ops), "a send is under way");
         connection.on_sent();
         connection.reply(slots[3], Vec::new());
-        assert!(connection.flush(&pool, &mut ops));
+        assert!(connection.flush(&mut ops));
         assert_eq!(sent(&mut ops), b"c");
         assert_eq!(connection.in_flight(), 0);
     }
 
     #[test]
     fn whole_frames_keep_their_places_among_chunks_and_only_small_ones_are_joined() {
-        let pool = BufferPool::new(1 << 20);
         let mut connection = Connection::new(SOCKET, 1000);
         let mut ops: Vec<Op<()>> = Vec::new();
         let slots: Vec<_> = (0..6).map(|_| connection.expect_reply()).collect();
-        let large = vec![b'e'; COALESCE_BYTES_MAX];
+        let large = vec![b'e'; replies::COALESCE_BYTES_MAX];
         connection.reply(slots[2], text("c"));
         for (index, frame) in [(4, &large[..]), (3, b"d"), (1, b"b"), (0, b"a")] {
-            connection.reply_frame(slots[index], frame.to_vec());
+            connection.reply_with(slots[index], |writer| writer.raw(frame));
         }
-        assert!(connection.flush(&pool, &mut ops));
+        assert!(connection.flush(&mut ops));
         let Some(Op::Send { chunks, .. }) = ops.last() else { panic!("no send") };
-        assert_eq!(chunks.iter().map(Chunk::len).collect::<Vec<_>>(), [4, large.len()]);
+        assert_eq!(chunks.iter().map(Chunk::len).collect::<Vec<_>>(), [2, 1, 1, large.len()]);
         assert_eq!(sent(&mut ops), [b"abcd", &large[..]].concat());
         connection.on_sent();
         assert_eq!((connection.in_flight(), connection.unsent_bytes()), (1, 0));

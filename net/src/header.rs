@@ -14,6 +14,7 @@
 use crate::api_key::ApiKey;
 use crate::frame::LENGTH_BYTES;
 use crate::message::{Message, Request};
+use millrace_wire::field::{self, Form};
 use millrace_wire::{Reader, WireError, Writer};
 
 /// The version of the request header: 2 with tagged fields, otherwise 1.
@@ -44,15 +45,23 @@ impl<'a> RequestHeader<'a> {
     ///
     /// An unassigned API key causes [`WireError::Invalid`], because the rest cannot be decoded.
     pub fn decode(reader: &mut Reader<'a>) -> Result<Self, WireError> {
+        let (header, client_id) = Self::decode_raw(reader)?;
+        Ok(Self { client_id: client_id.and_then(|id| str::from_utf8(id).ok()), ..header })
+    }
+
+    /// Like [`Self::decode`], but returns the client id separately as bytes, which costs less.
+    #[inline(always)]
+    #[expect(clippy::inline_always, reason = "every request passes it")]
+    pub fn decode_raw(reader: &mut Reader<'a>) -> Result<(Self, Option<&'a [u8]>), WireError> {
         let key = reader.i16()?;
         let key = ApiKey::from_code(key).ok_or(WireError::Invalid("unknown API key"))?;
         let version = reader.i16()?;
         let correlation_id = reader.i32()?;
-        let client_id = reader.nullable_string()?;
+        let client_id = field::read_utf8(reader, Form::Classic)?;
         if request_header_version(key, version) == 2 {
             reader.skip_tagged_fields()?;
         }
-        Ok(Self { key, version, correlation_id, client_id })
+        Ok((Self { key, version, correlation_id, client_id: None }, client_id))
     }
 
     /// Appends the header. The client id may hold 32,767 bytes at most.
@@ -84,21 +93,32 @@ pub fn decode_response_header(
 /// and then calls [`finish_frame`].
 pub fn begin_response(key: ApiKey, version: i16, correlation_id: i32) -> Writer {
     let mut writer = Writer::over(Vec::with_capacity(128));
+    append_response_header(&mut writer, key, version, correlation_id);
+    writer
+}
+
+/// Appends a length placeholder and a response header.
+#[inline]
+pub fn append_response_header(writer: &mut Writer, key: ApiKey, version: i16, correlation_id: i32) {
     writer.i32(0);
     writer.i32(correlation_id);
     if response_header_version(key, version) == 1 {
         writer.no_tagged_fields();
     }
-    writer
+}
+
+/// Returns a frame with its length filled in.
+pub fn finish_frame(mut writer: Writer) -> Vec<u8> {
+    set_frame_length(writer.as_mut_slice());
+    writer.into_vec()
 }
 
 /// Fills in the length placeholder in a frame's first four bytes.
-pub fn finish_frame(writer: Writer) -> Vec<u8> {
-    let mut frame = writer.into_vec();
+#[inline]
+pub fn set_frame_length(frame: &mut [u8]) {
     let length = i32::try_from(frame.len().saturating_sub(LENGTH_BYTES));
     assert!(length.is_ok(), "a frame of {} bytes", frame.len());
     frame[..LENGTH_BYTES].copy_from_slice(&length.unwrap_or_default().to_be_bytes());
-    frame
 }
 
 /// Encodes a complete response frame, including the length prefix.

@@ -3,6 +3,12 @@
 //! [`ProduceRequestView::decode`] validates the whole request once. A malformed request is
 //! therefore rejected before anything is appended, and iterating over the view cannot fail.
 
+#![expect(clippy::inline_always, reason = "a call would copy the reader and the views")]
+
+mod response;
+
+pub use response::ProduceResponseWriter;
+
 use millrace_wire::field::{self, Form};
 use millrace_wire::{Reader, Uuid, WireError};
 use std::ops::Range;
@@ -40,12 +46,14 @@ pub struct ProduceRequestView<'a> {
 /// One topic of a Produce request.
 #[derive(Clone, Debug)]
 pub struct ProduceTopicView<'a> {
-    /// The topic's name; empty from version 13.
-    pub name: &'a str,
+    /// The topic's name in UTF-8; empty from version 13.
+    pub name: &'a [u8],
     /// The topic's id; zero before version 13.
     pub topic_id: Uuid,
     /// The number of this topic's partitions in the request.
     pub partition_count: usize,
+    /// The encoded name or id and the partition count, which the response repeats.
+    head: &'a [u8],
     form: Form,
     partitions: Reader<'a>,
 }
@@ -65,6 +73,7 @@ impl<'a> ProduceRequestView<'a> {
     ///
     /// - `reader` must be at the start of the body, and is left at its end.
     /// - An unknown version causes [`WireError::Invalid`].
+    #[inline(always)]
     pub fn decode(reader: &mut Reader<'a>, version: i16) -> Result<Self, WireError> {
         if !(VERSION_MIN..=VERSION_MAX).contains(&version) {
             return Err(WireError::Invalid("ProduceRequest has no such version"));
@@ -77,7 +86,9 @@ impl<'a> ProduceRequestView<'a> {
         let topics = reader.clone();
         let mut partition_count = 0;
         for _ in 0..topic_count {
-            partition_count += topic(reader, version)?.partition_count;
+            let count = topic(reader, version)?.partition_count;
+            skip_partitions(reader, form, count)?;
+            partition_count += count;
         }
         end(reader, form)?;
         Ok(Self {
@@ -95,7 +106,16 @@ impl<'a> ProduceRequestView<'a> {
     pub fn topics(&self) -> impl Iterator<Item = ProduceTopicView<'a>> + use<'a> {
         let (mut reader, version) = (self.topics.clone(), self.version);
         // The request was already validated, so decoding a topic cannot fail.
-        (0..self.topic_count).map_while(move |_| topic(&mut reader, version).ok())
+        (0..self.topic_count).rev().map_while(
+            #[inline(always)]
+            move |following| {
+                let topic = topic(&mut reader, version).ok()?;
+                if following > 0 {
+                    skip_partitions(&mut reader, topic.form, topic.partition_count).ok()?;
+                }
+                Some(topic)
+            },
+        )
     }
 }
 
@@ -103,29 +123,40 @@ impl ProduceTopicView<'_> {
     /// The partitions in the order of the request.
     pub fn partitions(&self) -> impl Iterator<Item = ProducePartitionView> + use<'_> {
         let (mut reader, form) = (self.partitions.clone(), self.form);
-        (0..self.partition_count).map_while(move |_| partition(&mut reader, form).ok())
+        (0..self.partition_count).map_while(
+            #[inline(always)]
+            move |_| partition(&mut reader, form).ok(),
+        )
     }
 }
 
-/// Reads a topic and all its partitions.
+/// Reads a topic up to its first partition.
+#[inline(always)]
 fn topic<'a>(reader: &mut Reader<'a>, version: i16) -> Result<ProduceTopicView<'a>, WireError> {
     let form = field::form(version, FLEXIBLE_FROM);
+    let rest = reader.rest();
     let (name, topic_id) = if version >= TOPIC_ID_FROM {
-        ("", reader.uuid()?)
+        (&[][..], reader.uuid()?)
     } else {
-        let name = field::not_null(field::read_nullable_str(reader, form)?)?;
+        let name = field::not_null(field::read_utf8(reader, form)?)?;
         (name, Uuid::ZERO)
     };
     let count = field::read_count(reader, form, PARTITION_BYTES_MIN)?;
     let partition_count = field::not_null(count)?;
-    let partitions = reader.clone();
-    for _ in 0..partition_count {
-        partition(reader, form)?;
-    }
-    end(reader, form)?;
-    Ok(ProduceTopicView { name, topic_id, partition_count, form, partitions })
+    let head = &rest[..rest.len() - reader.remaining()];
+    Ok(ProduceTopicView { name, topic_id, partition_count, head, form, partitions: reader.clone() })
 }
 
+/// Skips the rest of a topic.
+#[inline(always)]
+fn skip_partitions(reader: &mut Reader<'_>, form: Form, count: usize) -> Result<(), WireError> {
+    for _ in 0..count {
+        partition(reader, form)?;
+    }
+    end(reader, form)
+}
+
+#[inline(always)]
 fn partition(reader: &mut Reader<'_>, form: Form) -> Result<ProducePartitionView, WireError> {
     let index = reader.i32()?;
     let records = match form {
@@ -138,6 +169,7 @@ fn partition(reader: &mut Reader<'_>, form: Form) -> Result<ProducePartitionView
 }
 
 /// Skips the tagged fields at the end of a flexible struct.
+#[inline(always)]
 fn end(reader: &mut Reader<'_>, form: Form) -> Result<(), WireError> {
     match form {
         Form::Classic => Ok(()),
@@ -183,7 +215,7 @@ mod tests {
             topic_data: view
                 .topics()
                 .map(|topic| TopicProduceData {
-                    name: topic.name.to_owned(),
+                    name: String::from_utf8(topic.name.to_vec()).unwrap(),
                     topic_id: topic.topic_id,
                     partition_data: topic
                         .partitions()

@@ -16,7 +16,7 @@ use millrace_io::slab::{Key, Slab};
 use millrace_io::ticket::REQUESTS_MAX;
 
 use crate::shard::api::fetch_session::FetchSessions;
-use crate::shard::api::handlers::produce::spares::Spares;
+use crate::shard::api::handlers::produce::Spares;
 use crate::shard::api::requests::Pending;
 use crate::shard::api::uncreated::Uncreated;
 use crate::shard::context::Context;

@@ -238,6 +238,7 @@ impl Context {
     }
 
     /// Sends a partition's response to the shard where its request waits.
+    #[inline]
     pub(crate) fn respond(&mut self, ticket: Ticket, response: OwnerResponse) {
         if ticket.origin == self.id {
             self.responses.push_back((ticket, response));
@@ -265,10 +266,4 @@ impl Context {
         let known = topic.and_then(|topic| topic.partition(id.index));
         known.is_some_and(|known| known.replicas != [BrokerId(self.setup.node_id)])
     }
-}
-
-/// The earliest of several deadlines.
-pub(crate) fn earliest<const N: usize>(deadlines: [Option<Mono>; N]) -> Option<Mono> {
-    let at = deadlines.into_iter().fold(u64::MAX, |at, it| at.min(it.map_or(u64::MAX, |it| it.0)));
-    (at < u64::MAX).then_some(Mono(at))
 }

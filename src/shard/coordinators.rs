@@ -23,7 +23,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use millrace_coordinator::GroupCoordinator;
-use millrace_io::deadlines::Deadlines;
+use millrace_io::deadlines::{Deadlines, earliest};
 use millrace_io::slab::{Key, Slab};
 use millrace_io::ticket::{REQUESTS_MAX, Ticket};
 use millrace_io::{Completion, Mono, ShardId, Token};
@@ -33,7 +33,7 @@ use millrace_transactions::{Marked, Place, TRANSACTION_TOPIC, TxnCoordinator};
 
 use crate::shard::context::{
     ComponentMessage, Context, EndTransaction, GROUPS_OWNER, Message, MessageBatch, OFFSETS_TOPIC,
-    OwnerRequest, OwnerResponse, PartitionId, TRANSACTIONS_OWNER, earliest, owner_of,
+    OwnerRequest, OwnerResponse, PartitionId, TRANSACTIONS_OWNER, owner_of,
 };
 use crate::shard::coordinators::lag::{LagRounds, report_watermarks};
 use crate::shard::coordinators::remote::Remotes;

@@ -72,7 +72,7 @@ fn canned_response(request: &[u8]) -> Result<Vec<u8>> {
     );
     let view = ProduceRequestView::decode(&mut reader, header.version)?;
     let responses = view.topics().map(|topic| TopicProduceResponse {
-        name: topic.name.to_owned(),
+        name: String::from_utf8_lossy(topic.name).into_owned(),
         topic_id: topic.topic_id,
         partition_responses: topic
             .partitions()

@@ -78,6 +78,13 @@ impl<T: Ord> Deadlines<T> {
     }
 }
 
+/// The earliest of several deadlines.
+#[inline]
+pub fn earliest<const N: usize>(deadlines: [Option<Mono>; N]) -> Option<Mono> {
+    let at = deadlines.into_iter().fold(u64::MAX, |at, it| at.min(it.map_or(u64::MAX, |it| it.0)));
+    (at < u64::MAX).then_some(Mono(at))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

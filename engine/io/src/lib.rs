@@ -31,6 +31,7 @@ mod completion;
 pub mod deadlines;
 mod file;
 mod op;
+pub mod recycle;
 pub mod slab;
 pub mod spare;
 pub mod ticket;

@@ -54,7 +54,15 @@ impl<T> Slab<T> {
         self.free.last().copied().unwrap_or(fresh)
     }
 
+    /// Returns the key that the next [`Self::insert`] will return.
+    #[inline]
+    pub fn next_key(&self) -> Key {
+        let slot = self.next_slot();
+        Key { slot, generation: self.places.get(slot as usize).map_or(0, |it| it.generation) }
+    }
+
     /// Inserts a value. It panics if the slab is full, so check [`Self::is_full`] first.
+    #[inline]
     pub fn insert(&mut self, value: T) -> Key {
         if let Some(slot) = self.free.pop() {
             let place = &mut self.places[slot as usize];
@@ -68,6 +76,7 @@ impl<T> Slab<T> {
     }
 
     /// Removes and returns the value for `key`, unless the key is stale.
+    #[inline]
     pub fn remove(&mut self, key: Key) -> Option<T> {
         let place = self.places.get_mut(key.slot as usize)?;
         if place.generation != key.generation {
@@ -80,12 +89,14 @@ impl<T> Slab<T> {
     }
 
     /// Returns the value for `key`, unless the key is stale.
+    #[inline]
     pub fn get(&self, key: Key) -> Option<&T> {
         let place = self.places.get(key.slot as usize)?;
         place.value.as_ref().filter(|_| place.generation == key.generation)
     }
 
     /// Returns the value for `key` mutably, unless the key is stale.
+    #[inline]
     pub fn get_mut(&mut self, key: Key) -> Option<&mut T> {
         let place = self.places.get_mut(key.slot as usize)?;
         let generation = place.generation;
@@ -93,6 +104,7 @@ impl<T> Slab<T> {
     }
 
     /// Returns the value in a slot mutably, regardless of its generation.
+    #[inline]
     pub fn at_mut(&mut self, slot: u32) -> Option<&mut T> {
         self.places.get_mut(slot as usize)?.value.as_mut()
     }

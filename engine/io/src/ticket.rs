@@ -22,16 +22,18 @@ pub const SHARDS_MAX: u16 = 1 << 8;
 /// The maximum number of pending requests per shard.
 pub const REQUESTS_MAX: u32 = 1 << 20;
 /// The maximum number of partitions in one request. Larger requests are rejected. A 100 MiB frame
-/// could hold more, but no well-behaved client sends that many.
-pub const ITEMS_MAX: u32 = 1 << 20;
+/// could hold more, but no well-behaved client sends that many. The eight item numbers from
+/// here up are reserved for the broker's own requests.
+pub const ITEMS_MAX: u32 = (1 << 20) - 8;
 
 impl Ticket {
     /// Packs the ticket into one integer: 8 bits of shard, 16 of generation, 20 of slot, 20 of
     /// item.
+    #[inline]
     pub fn pack(self) -> u64 {
         assert!(self.origin.0 < SHARDS_MAX, "shard {} of at most {SHARDS_MAX}", self.origin.0);
         assert!(self.request.slot < REQUESTS_MAX, "request slot {}", self.request.slot);
-        assert!(self.item < ITEMS_MAX, "item {}", self.item);
+        assert!(self.item < 1 << 20, "item {}", self.item);
         u64::from(self.origin.0) << 56
             | u64::from(self.request.generation) << 40
             | u64::from(self.request.slot) << 20
@@ -39,6 +41,7 @@ impl Ticket {
     }
 
     /// Restores a ticket from the result of [`Self::pack`].
+    #[inline]
     pub fn unpack(packed: u64) -> Self {
         let bits = |shift: u32, width: u32| -> u32 {
             u32::try_from((packed >> shift) & ((1 << width) - 1)).unwrap_or(u32::MAX)

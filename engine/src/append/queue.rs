@@ -15,7 +15,7 @@ use crate::segment::{LazyFile, Segment};
 /// A log whose batches arrive further apart than this on average, in nanoseconds, frees its queues
 /// between batches. With many thousands of logs most are like this, and the memory that one frees
 /// is reused by the next while it is still in the CPU cache.
-const SELDOM_NS: u64 = 2_000_000;
+const SELDOM_NS: u64 = 50_000_000;
 
 /// The producer's state before a batch, if it had any. It is boxed because it would otherwise make
 /// up half the size of every queued batch.
@@ -108,6 +108,9 @@ pub(crate) struct Appender {
     pub(crate) last_append_ms: i64,
     /// The vector of write chunks, kept for reuse.
     pub(crate) pieces: Vec<Bytes>,
+    /// The boxes of [`Before`] states that are no longer needed, kept for reuse.
+    #[expect(clippy::vec_box, reason = "the boxes are reused")]
+    pub(crate) spare_entries: Vec<Box<ProducerEntry>>,
     /// The position in the active segment up to which early writeback has been started.
     pub(crate) writeback_from: u64,
     /// The active segment's length and the time when a write last triggered an index flush.
@@ -132,6 +135,7 @@ impl Appender {
             directory_unclaimed_since: None,
             last_append_ms: -1,
             pieces: Vec::new(),
+            spare_entries: Vec::new(),
             writeback_from: 0,
             index_flushed: (0, Mono(0)),
             woken_at: Mono(0),
@@ -144,6 +148,7 @@ impl Appender {
     }
 
     /// Queues a batch together with its pending acknowledgement.
+    #[inline]
     pub(crate) fn push(&mut self, now: Mono, queued: Queued, ack: Ack) {
         if self.acks.is_empty() {
             self.gap_ns = now.since(std::mem::replace(&mut self.woken_at, now));
@@ -152,6 +157,24 @@ impl Appender {
         self.acks.reserve_first();
         self.queue.push_back(queued);
         self.acks.push_back(ack);
+    }
+
+    /// Returns a copy of a producer's state in a reused box.
+    #[inline]
+    pub(crate) fn boxed(&mut self, entry: &ProducerEntry) -> Box<ProducerEntry> {
+        let Some(mut spare) = self.spare_entries.pop() else { return Box::new(*entry) };
+        *spare = *entry;
+        spare
+    }
+
+    /// Moves the first `count` queued batches into flight, and appends their bytes to `buffer`.
+    pub(crate) fn copy_into_flight(&mut self, count: usize, buffer: &mut Vec<u8>) {
+        for Queued { stamped, bytes, before, .. } in self.queue.range_mut(..count) {
+            buffer.extend_from_slice(stamped.as_slice());
+            buffer.extend_from_slice(&bytes[stamped.resume_at()..]);
+            self.in_flight.push((stamped.header, before.take()));
+        }
+        self.queue.drain(..count);
     }
 
     /// Resets the tip to the written state of the active segment, ignoring queued batches.
@@ -195,6 +218,7 @@ impl Appender {
             + self.in_flight.capacity() * size_of::<(BatchHeader, Before)>()
             + self.acks.capacity() * size_of::<Ack>()
             + self.pieces.capacity() * size_of::<Bytes>()
+            + self.spare_entries.len() * size_of::<ProducerEntry>()
     }
 
     /// Frees the queues after an acknowledgement if batches arrive rarely.
@@ -211,6 +235,7 @@ impl Appender {
             self.queue = VecDeque::new();
             self.in_flight = Vec::new();
             self.pieces = Vec::new();
+            self.spare_entries = Vec::new();
         }
         if self.acks.is_empty() {
             self.acks = VecDeque::new();

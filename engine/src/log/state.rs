@@ -66,6 +66,7 @@ impl Log {
     }
 
     /// Records the leader epoch of an appended batch, and marks the file dirty if the epoch is new.
+    #[inline]
     pub(crate) fn note_epoch(&mut self, epoch: LeaderEpoch, start_offset: Offset) {
         if epoch.0 < 0 {
             return;
@@ -113,6 +114,7 @@ impl Log {
     }
 
     /// Checks a batch against its producer's state before it is appended.
+    #[inline]
     pub(crate) fn judge(&self, batch: &ValidatedBatch) -> Result<Admission, ProducerError> {
         let header = &batch.header;
         match (end_txn(header, Some(&batch.bytes)), batch.producer_rules) {
@@ -137,6 +139,7 @@ impl Log {
     ///
     /// `header` is the header as stored, and `bytes` is the whole batch. A transaction marker is
     /// skipped if `bytes` is `None`.
+    #[inline]
     pub(crate) fn note_producer(&mut self, header: &BatchHeader, bytes: Option<&[u8]>) {
         if !header.is_control() {
             self.producers.record(header);
@@ -227,6 +230,7 @@ impl Log {
 }
 
 /// Returns the transaction marker in a batch, if it is one.
+#[inline]
 fn end_txn(header: &BatchHeader, bytes: Option<&[u8]>) -> Option<EndTxn> {
     let view = bytes.filter(|_| header.is_control()).map(BatchView::first)?.ok()?;
     end_txn_of(&view).ok()?

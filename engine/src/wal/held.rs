@@ -20,7 +20,7 @@ use bytes::Bytes;
 use millrace_io::{Mono, Now, Op};
 
 use crate::Offset;
-use crate::append::queue::{Queued, Storage};
+use crate::append::queue::Storage;
 use crate::event::LogEvent;
 use crate::log::Log;
 use crate::sync::pass::{Handed, Holding};
@@ -113,11 +113,7 @@ impl Log {
         let (appender, held) = (&mut self.appender, &mut *self.cover.held);
         let before = held.bytes.len();
         let position = written_end + (before - held.written_bytes) as u64;
-        for Queued { stamped, bytes, before, .. } in appender.queue.drain(..) {
-            held.bytes.extend_from_slice(stamped.as_slice());
-            held.bytes.extend_from_slice(&bytes[stamped.resume_at()..]);
-            appender.in_flight.push((stamped.header, before));
-        }
+        appender.copy_into_flight(appender.queue.len(), &mut held.bytes);
         held.state = Holding::Ahead;
         let (place, length) = (Place { segment, position }, held.bytes.len() - before);
         (self.cover.handed, self.cover.handed_end) = (Handed::Writes, self.log_end);

@@ -56,6 +56,12 @@ pub(crate) enum SendStep {
     Failed(CloseReason),
 }
 
+impl Drop for Sending {
+    fn drop(&mut self) {
+        millrace_io::recycle::put(std::mem::take(&mut self.chunks));
+    }
+}
+
 impl Sending {
     pub(crate) const fn new(chunks: Vec<Chunk>) -> Self {
         Self { chunks, index: 0, offset: 0, is_new: true }

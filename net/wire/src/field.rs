@@ -33,6 +33,7 @@ pub fn read_nullable_string(
 }
 
 /// Reads a nullable string, borrowed from the input.
+#[inline]
 pub fn read_nullable_str<'a>(
     reader: &mut Reader<'a>,
     form: Form,
@@ -45,6 +46,37 @@ pub fn read_nullable_str<'a>(
         return Err(WireError::Invalid("a string is longer than 32767 bytes"));
     }
     Ok(text)
+}
+
+/// Reads a nullable string as bytes. Unlike [`read_nullable_str`], it checks ASCII a word at a time.
+#[inline(always)]
+#[expect(clippy::inline_always, reason = "the reader stays in the caller's registers")]
+pub fn read_utf8<'a>(reader: &mut Reader<'a>, form: Form) -> Result<Option<&'a [u8]>, WireError> {
+    let mut start = reader.clone();
+    let length = match form {
+        Form::Classic => reader.i16()?.into(),
+        Form::Compact => i64::from(reader.uvarint()?) - 1,
+    };
+    if length == -1 {
+        return Ok(None);
+    }
+    if let Ok(length @ ..=STRING_BYTES_MAX) = usize::try_from(length)
+        && let Ok(text) = reader.raw(length)
+        && is_ascii(text)
+    {
+        return Ok(Some(text));
+    }
+    let text = read_nullable_str(&mut start, form)?;
+    *reader = start;
+    Ok(text.map(str::as_bytes))
+}
+
+/// The standard library checks strings shorter than a vector register a byte at a time.
+#[inline]
+fn is_ascii(text: &[u8]) -> bool {
+    let Some(last) = text.last_chunk() else { return text.iter().all(u8::is_ascii) };
+    let is_ascii = |word: &[u8; 4]| u32::from_ne_bytes(*word) & 0x8080_8080 == 0;
+    is_ascii(last) && text.as_chunks().0.iter().all(is_ascii)
 }
 
 /// Reads a string and rejects null.
@@ -70,6 +102,7 @@ pub fn read_bytes(reader: &mut Reader<'_>, form: Form) -> Result<Bytes, WireErro
 }
 
 /// Reads an array count, or `None` for null. It rejects a count that the input cannot hold.
+#[inline]
 pub fn read_count(
     reader: &mut Reader<'_>,
     form: Form,
@@ -124,6 +157,7 @@ pub fn read_nullable_struct<'a, T>(
 }
 
 /// Unwraps a value, or returns an error if it is null.
+#[inline]
 pub fn not_null<T>(value: Option<T>) -> Result<T, WireError> {
     value.ok_or(WireError::Invalid("a non-nullable field is null"))
 }
@@ -168,6 +202,7 @@ pub fn write_bytes(writer: &mut Writer, form: Form, value: &[u8]) {
 }
 
 /// Writes an array count, or null for `None`.
+#[inline]
 pub fn write_count(writer: &mut Writer, form: Form, count: Option<usize>) {
     match form {
         Form::Classic => writer.array_count(count),

@@ -90,6 +90,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Returns the unread bytes without consuming them.
+    #[inline]
     pub fn rest(&self) -> &'a [u8] {
         &self.bytes[self.at..]
     }
@@ -131,6 +132,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Reads a 16-byte UUID.
+    #[inline]
     pub fn uuid(&mut self) -> Result<Uuid, WireError> {
         let mut array = [0; 16];
         array.copy_from_slice(self.raw(16)?);
@@ -165,8 +167,17 @@ impl<'a> Reader<'a> {
         Ok((raw >> 1).cast_signed() ^ -((raw & 1).cast_signed()))
     }
 
-    #[inline(never)]
+    #[inline(always)]
     fn varint_bits(&mut self, width_max: usize) -> Result<u64, WireError> {
+        // The call gets a copy of the reader, so that this one can stay in registers.
+        let mut copy = self.clone();
+        let value = copy.long_varint(width_max);
+        self.at = copy.at;
+        value
+    }
+
+    #[inline(never)]
+    fn long_varint(&mut self, width_max: usize) -> Result<u64, WireError> {
         let start = self.at;
         let mut value = 0_u64;
         for index in 0..width_max {
@@ -223,6 +234,7 @@ impl<'a> Reader<'a> {
 
     /// Reads a COMPACT_STRING or COMPACT_NULLABLE_STRING. The varint prefix is the length plus 1,
     /// or 0 for null.
+    #[inline]
     pub fn compact_nullable_string(&mut self) -> Result<Option<&'a str>, WireError> {
         match self.uvarint()? {
             0 => Ok(None),
@@ -231,6 +243,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Reads BYTES or NULLABLE_BYTES, which have a 32-bit length that is -1 for null.
+    #[inline]
     pub fn nullable_bytes(&mut self) -> Result<Option<&'a [u8]>, WireError> {
         match self.i32()? {
             -1 => Ok(None),
@@ -243,6 +256,7 @@ impl<'a> Reader<'a> {
 
     /// Reads COMPACT_BYTES or COMPACT_NULLABLE_BYTES. The varint prefix is the length plus 1, or 0
     /// for null.
+    #[inline]
     pub fn compact_nullable_bytes(&mut self) -> Result<Option<&'a [u8]>, WireError> {
         match self.uvarint()? {
             0 => Ok(None),
@@ -257,6 +271,7 @@ impl<'a> Reader<'a> {
     ///
     /// `element_bytes_min` is the minimum encoded size of an element, at least 1. It allows an
     /// impossible count to be rejected before any memory is allocated.
+    #[inline]
     pub fn array_count(&mut self, element_bytes_min: usize) -> Result<Option<usize>, WireError> {
         match self.i32()? {
             -1 => Ok(None),
@@ -265,6 +280,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Reads a compact array count. The varint is the count plus 1, or 0 for null.
+    #[inline]
     pub fn compact_array_count(
         &mut self,
         element_bytes_min: usize,
@@ -275,6 +291,7 @@ impl<'a> Reader<'a> {
         }
     }
 
+    #[inline]
     fn count(&self, count: i64, element_bytes_min: usize) -> Result<usize, WireError> {
         let left = self.remaining() / element_bytes_min.max(1);
         usize::try_from(count)
@@ -284,8 +301,21 @@ impl<'a> Reader<'a> {
     }
 
     /// Skips a tagged-field section.
+    #[inline]
     pub fn skip_tagged_fields(&mut self) -> Result<(), WireError> {
-        self.tagged_fields(|_, _| Ok(()))
+        if self.bytes.get(self.at) == Some(&0) {
+            self.at += 1;
+            return Ok(());
+        }
+        self.at = self.clone().end_of_tagged_fields()?;
+        Ok(())
+    }
+
+    /// This takes a copy of the reader, so that the caller's can stay in registers.
+    #[cold]
+    fn end_of_tagged_fields(mut self) -> Result<usize, WireError> {
+        self.tagged_fields(|_, _| Ok(()))?;
+        Ok(self.at)
     }
 
     /// Reads a tagged-field section, and calls `field` with each tag and a reader over its bytes.

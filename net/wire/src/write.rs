@@ -11,6 +11,7 @@ pub struct Writer {
 macro_rules! fixed {
     ($($(#[$doc:meta])* $name:ident($type:ty);)*) => {$(
         $(#[$doc])*
+        #[inline]
         pub fn $name(&mut self, value: $type) {
             self.bytes.extend_from_slice(&value.to_be_bytes());
         }
@@ -53,7 +54,14 @@ impl Writer {
         self.bytes
     }
 
+    /// Discards everything after the first `length` bytes.
+    #[inline]
+    pub fn truncate(&mut self, length: usize) {
+        self.bytes.truncate(length);
+    }
+
     /// Writes bytes without a length prefix.
+    #[inline]
     pub fn raw(&mut self, bytes: &[u8]) {
         self.bytes.extend_from_slice(bytes);
     }
@@ -88,6 +96,7 @@ impl Writer {
     }
 
     /// Writes an unsigned varint.
+    #[inline]
     pub fn uvarint(&mut self, value: u32) {
         self.varint_bits(value.into());
     }
@@ -102,6 +111,7 @@ impl Writer {
         self.varint_bits(((value << 1) ^ (value >> 63)).cast_unsigned());
     }
 
+    #[inline]
     fn varint_bits(&mut self, mut value: u64) {
         while value >= 0x80 {
             self.bytes.push((value & 0x7f) as u8 | 0x80);
@@ -148,6 +158,7 @@ impl Writer {
     }
 
     /// Writes a 32-bit array count, or -1 for null.
+    #[inline]
     pub fn array_count(&mut self, count: Option<usize>) {
         let count = count.map_or(Ok(-1), i32::try_from);
         assert!(count.is_ok(), "a count exceeds 2^31 - 1");
@@ -155,6 +166,7 @@ impl Writer {
     }
 
     /// Writes a compact array count, which is the count plus 1 as a varint, or 0 for null.
+    #[inline]
     pub fn compact_array_count(&mut self, count: Option<usize>) {
         let count = count.map_or(Ok(0), |count| u32::try_from(count + 1));
         assert!(count.is_ok(), "a count exceeds 2^32 - 2");
@@ -162,6 +174,7 @@ impl Writer {
     }
 
     /// Writes an empty tagged-field section.
+    #[inline]
     pub fn no_tagged_fields(&mut self) {
         self.bytes.push(0);
     }

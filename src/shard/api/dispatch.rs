@@ -22,7 +22,7 @@ impl Handler<'_> {
     /// because a response in a format that the client does not expect would be worse.
     pub(crate) fn dispatch(&mut self, client: Key, frame: Bytes, received: Mono) {
         let mut reader = Reader::new(&frame);
-        let Ok(header) = RequestHeader::decode(&mut reader) else {
+        let Ok((header, client_id)) = RequestHeader::decode_raw(&mut reader) else {
             self.refuse_frame(client, &frame);
             return;
         };
@@ -45,15 +45,9 @@ impl Handler<'_> {
         let owes_reply =
             header.key != ApiKey::Produce || produce::owes_reply(&mut reader, header.version);
         let slot = self.network.client_mut(client).and_then(|client| {
-            client.set_client_id(header.client_id);
+            client.set_client_id(client_id);
             owes_reply.then(|| client.connection.expect_reply())
         });
-        // A request without a response cannot carry a throttle time, so Kafka exempts it.
-        let throttle_ms = if owes_reply {
-            self.network.begin_quotas(self.cx, client, header.client_id, frame.len())
-        } else {
-            0
-        };
         let to = ReplyTo {
             client,
             slot,
@@ -62,13 +56,17 @@ impl Handler<'_> {
             version: header.version,
             frame_bytes: frame.len(),
             began: self.cx.now.mono,
-            throttle_ms,
+            throttle_ms: 0,
             queue_ns: self.cx.now.mono.since(received),
             park_ns: 0,
         };
         self.cx.counters.stage(Stage::Queue).observe(to.queue_ns);
         self.cx.counters.requests.add(1);
-        let request = Request { to, frame, body_at };
+        let mut request = Request { to, frame, body_at };
+        // A request without a response cannot carry a throttle time, so Kafka exempts it.
+        if owes_reply {
+            request.to.throttle_ms = self.network.begin_quotas(self.cx, &request);
+        }
         if row.is_some_and(|row| row.listeners == Listeners::Controller)
             && !self.network.admit_node_request(self.cx, self.cx.now.mono, client, request.to.api)
         {

@@ -5,7 +5,7 @@ use std::any::Any;
 use std::fmt::Debug;
 
 use millrace_io::slab::Key;
-use millrace_io::ticket::Ticket;
+use millrace_io::ticket::{ITEMS_MAX, Ticket};
 
 use crate::shard::context::admin::{AdminRequest, AdminResponse, Charge};
 use crate::shard::context::partition::{OwnerRequest, OwnerResponse, PartitionId};
@@ -51,10 +51,6 @@ impl<M: ComponentMessage> From<M> for Message {
         Self::Component(Box::new(message))
     }
 }
-
-/// The exclusive limit on the items of a client request. Ticket item numbers from here up identify
-/// the other recipients.
-pub(crate) const ITEMS_MAX: u32 = millrace_io::ticket::ITEMS_MAX - 8;
 
 /// The part of a shard that waits for the response to a ticket. Each has its own slab of requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

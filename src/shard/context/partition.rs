@@ -245,9 +245,8 @@ pub(crate) enum Acks {
 /// partitions are assigned round-robin.
 pub(crate) fn owner_of(partition: PartitionId, shards: u16) -> ShardId {
     // Topic ids are random, so any of their bits spread topics evenly.
-    let start = partition.topic.0 & 0xffff_ffff;
-    let index = u128::from(partition.index.unsigned_abs());
-    let shard = (start + index) % u128::from(shards.max(1));
+    let start = (partition.topic.0 & 0xffff_ffff) as u64;
+    let shard = (start + u64::from(partition.index.unsigned_abs())) % u64::from(shards.max(1));
     ShardId(u16::try_from(shard).unwrap_or(0))
 }
 

@@ -31,7 +31,7 @@ pub(crate) struct TopicInfo {
 #[derive(Debug, Default)]
 pub(crate) struct Topics {
     by_id: BTreeMap<Uuid, Arc<TopicInfo>>,
-    by_name: BTreeMap<Arc<str>, Arc<TopicInfo>>,
+    by_name: BTreeMap<Arc<[u8]>, Arc<TopicInfo>>,
 }
 
 impl Topics {
@@ -45,12 +45,12 @@ impl Topics {
         &mut self,
         setup: &Setup,
         image: &Image,
-        name: &str,
+        name: &(impl AsRef<[u8]> + ?Sized),
     ) -> Option<Arc<TopicInfo>> {
-        if let Some(info) = self.by_name.get(name) {
+        if let Some(info) = self.by_name.get(name.as_ref()) {
             return Some(Arc::clone(info));
         }
-        Some(self.resolve(setup, image, image.topic(name)?))
+        Some(self.resolve(setup, image, image.topic(str::from_utf8(name.as_ref()).ok()?)?))
     }
 
     pub(crate) fn by_id(
@@ -76,7 +76,7 @@ impl Topics {
             log_config: Arc::new(config.log),
         });
         self.by_id.insert(topic.id, Arc::clone(&info));
-        self.by_name.insert(Arc::clone(&topic.name), Arc::clone(&info));
+        self.by_name.insert(Arc::clone(&topic.name).into(), Arc::clone(&info));
         info
     }
 }

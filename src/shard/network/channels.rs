@@ -345,7 +345,7 @@ impl Network {
         link.drive(&mut cx.ops, |connection, ops| {
             let slot = connection.expect_reply();
             connection.reply(slot, vec![Chunk::Bytes(Bytes::from(frame))]);
-            connection.flush(&cx.pool, ops);
+            connection.flush(ops);
         });
         self.settle_later(channel);
         self.await_first(channel);
@@ -455,7 +455,7 @@ impl Network {
         let Some(link) = self.peers.links.get_mut(&channel) else { return };
         link.drive(&mut cx.ops, |connection, ops| {
             connection.on_sent();
-            connection.flush(&cx.pool, ops);
+            connection.flush(ops);
         });
         self.settle_later(channel);
     }

@@ -158,12 +158,14 @@ impl Client {
     }
 
     /// Stores the client id. This allocates only if the id has changed.
-    pub(crate) fn set_client_id(&mut self, client_id: Option<&str>) {
-        if self.calls_itself.as_deref() != client_id {
-            self.calls_itself = client_id.map(Box::from);
+    #[inline]
+    pub(crate) fn set_client_id(&mut self, client_id: Option<&[u8]>) {
+        if self.client_id().map(str::as_bytes) != client_id {
+            self.calls_itself = client_id.map(|id| String::from_utf8_lossy(id).into());
         }
     }
 
+    #[inline]
     pub(crate) fn enqueue(&mut self, now: Mono, frame: Bytes) {
         self.bytes_in_flight += frame.len();
         self.waiting.push_back((now, frame));
@@ -191,12 +193,17 @@ impl Client {
         self.bytes_in_flight
     }
 
+    pub(crate) fn has_unstarted(&self) -> bool {
+        !self.waiting.is_empty()
+    }
+
     /// Returns the size of the requests that have not started.
     pub(crate) fn unstarted_bytes(&self) -> usize {
         self.waiting.iter().map(|(_, frame)| frame.len()).sum()
     }
 
     /// Takes the next frame that may run now, with the time it was received.
+    #[inline]
     pub(crate) fn next_runnable(&mut self) -> Option<(Mono, Bytes)> {
         if self.closing
             || self.throttled_until.is_some()
@@ -204,24 +211,15 @@ impl Client {
         {
             return None;
         }
-        let overlaps = match self.busy {
-            Busy::Idle => true,
-            Busy::Produce(_) => {
-                self.waiting.front().is_some_and(|(_, frame)| self.runs_beside_others(frame))
-            }
-            Busy::Exclusive(_) => false,
-        };
-        if !overlaps {
-            return None;
-        }
-        let (received, frame) = self.waiting.pop_front()?;
-        self.began = self.began.wrapping_add(1);
+        let overlaps = self.runs_beside_others(&self.waiting.front()?.1);
         self.busy = match self.busy {
-            Busy::Produce(count) => Busy::Produce(count + 1),
-            Busy::Idle | Busy::Exclusive(_) if self.runs_beside_others(&frame) => Busy::Produce(1),
-            Busy::Idle | Busy::Exclusive(_) => Busy::Exclusive(None),
+            Busy::Produce(count) if overlaps => Busy::Produce(count + 1),
+            Busy::Idle if overlaps => Busy::Produce(1),
+            Busy::Idle => Busy::Exclusive(None),
+            Busy::Produce(_) | Busy::Exclusive(_) => return None,
         };
-        Some((received, frame))
+        self.began = self.began.wrapping_add(1);
+        self.waiting.pop_front()
     }
 
     /// Decides whether ready responses wait for the small Produce requests that were running when
@@ -252,6 +250,7 @@ impl Client {
     }
 
     /// Records that a request of `frame_bytes` bytes has completed.
+    #[inline]
     pub(crate) fn finish(&mut self, frame_bytes: usize) {
         self.bytes_in_flight -= frame_bytes;
         self.ended = self.ended.wrapping_add(1);

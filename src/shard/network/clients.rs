@@ -252,6 +252,7 @@ impl Network {
         }
         client.last_active = cx.now.mono;
         if frames.is_empty() {
+            self.frames = frames;
             return;
         }
         for frame in frames.drain(..) {
@@ -271,12 +272,17 @@ impl Network {
     }
 
     /// Releases a completed request's memory budget and lets the requests queued after it run.
+    #[inline]
     pub(crate) fn finish_request(&mut self, cx: &mut Context, key: Key, frame_bytes: usize) {
         self.request_bytes -= frame_bytes;
         if let Some(client) = self.clients.get_mut(key) {
             client.finish(frame_bytes);
-            self.runnable.push_back(key);
-            self.flushable.push(key);
+            if client.has_unstarted() {
+                self.runnable.push_back(key);
+            }
+            if self.flushable.last() != Some(&key) {
+                self.flushable.push(key);
+            }
         }
         while self.request_bytes <= cx.setup.request_bytes_in_flight_max
             && let Some(key) = self.starved.pop_front()
@@ -322,9 +328,7 @@ impl Network {
                     continue;
                 }
             }
-            if client.drive((key, &mut self.channels), &mut cx.ops, |connection, ops| {
-                connection.flush(&cx.pool, ops)
-            }) {
+            if client.drive((key, &mut self.channels), &mut cx.ops, Connection::flush) {
                 client.send_began = cx.now.mono;
             }
             let drained = !client.connection.is_sending() && client.connection.in_flight() == 0;
@@ -373,7 +377,9 @@ impl Network {
             client.last_active = cx.now.mono;
             self.flushable.push(key);
             // Requests that were blocked by unsent responses may now run.
-            self.runnable.push_back(key);
+            if client.has_unstarted() {
+                self.runnable.push_back(key);
+            }
         }
     }
 
@@ -466,6 +472,7 @@ impl Network {
 
     /// The next request of a connection that may run now, and when it was received. Frames that
     /// belong to a login without request headers are handled here.
+    #[inline]
     pub(crate) fn next_frame(&mut self, cx: &mut Context, key: Key) -> Option<(Bytes, Mono)> {
         loop {
             let client = self.clients.get_mut(key)?;

@@ -217,23 +217,13 @@ impl Network {
 
     /// Applies the request quota when a request starts. Returns the throttle time in ms that the
     /// client's earlier requests incurred; the connection is throttled from now on.
-    pub(crate) fn begin_quotas(
-        &mut self,
-        cx: &mut Context,
-        client: Key,
-        client_id: Option<&str>,
-        frame_bytes: usize,
-    ) -> i32 {
-        if !self.quotas.is_active {
-            return 0;
-        }
-        if let Some(client) = self.clients.get_mut(client) {
-            client.set_client_id(client_id);
-        }
+    #[inline]
+    pub(crate) fn begin_quotas(&mut self, cx: &mut Context, request: &Request) -> i32 {
         if !self.quotas.meters.limits(QuotaKind::Request) {
             return 0;
         }
-        let weight = 1 + frame_bytes as u64 / BYTES_PER_REQUEST;
+        let (client, client_id) = (request.to.client, request.client_id());
+        let weight = 1 + request.frame.len() as u64 / BYTES_PER_REQUEST;
         let user = self.user_of(client);
         self.quotas.ran.push((user, client_id.unwrap_or_default().into(), weight));
         self.quotas.ran_at = cx.now.mono;

@@ -5,7 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 use bytes::Bytes;
 use millrace_io::slab::Key;
 use millrace_io::{Chunk, Mono, SocketId};
-use millrace_net::header::{RequestHeader, begin_response, finish_frame};
+use millrace_net::header::{RequestHeader, append_response_header, set_frame_length};
 use millrace_net::messages::envelope::EnvelopeResponse;
 use millrace_net::{ApiKey, Connection, ErrorCode, ReplySlot, Request as Api};
 use millrace_replication::Principal;
@@ -108,20 +108,25 @@ impl Network {
         to: &ReplyTo,
         body: impl FnOnce(&mut Writer, i16),
     ) {
-        let mut writer = begin_response(to.api, to.version, to.correlation_id);
-        let header_bytes = writer.as_slice().len();
-        body(&mut writer, to.version);
-        let mut frame = finish_frame(writer);
-        if to.throttle_ms > 0 {
-            report_wait(&mut frame, to, header_bytes);
-        }
+        let encode = |writer: &mut Writer| {
+            let start = writer.len();
+            append_response_header(writer, to.api, to.version, to.correlation_id);
+            let body_at = writer.len();
+            body(writer, to.version);
+            set_frame_length(&mut writer.as_mut_slice()[start..]);
+            if to.throttle_ms > 0 {
+                report_wait(writer.as_mut_slice(), to, body_at);
+            }
+        };
         if let Some(slot) = to.slot
             && let Some(client) = self.clients.get_mut(to.client)
         {
-            client.connection.reply_frame(slot, frame);
+            client.connection.reply_with(slot, encode);
             self.end_request(cx, to);
         } else {
-            self.reply_chunks(cx, to, vec![Chunk::Bytes(Bytes::from(frame))]);
+            let mut frame = Writer::new();
+            encode(&mut frame);
+            self.reply_chunks(cx, to, vec![Chunk::Bytes(frame.into_vec().into())]);
         }
     }
 
@@ -159,9 +164,13 @@ impl Network {
         if period != self.slow_period {
             (self.slow_period, self.slow_ns_min) = (period, SLOW_NS_MIN);
         }
-        if to.queue_ns + work_ns <= self.slow_ns_min {
-            return;
+        if to.queue_ns + work_ns > self.slow_ns_min {
+            self.note_slow(cx, to, work_ns);
         }
+    }
+
+    #[cold]
+    fn note_slow(&mut self, cx: &Context, to: &ReplyTo, work_ns: u64) {
         let Some(client) = self.clients.get(to.client) else { return };
         let name = client.client_id().unwrap_or_default();
         self.slow_ns_min = cx.counters.slowest.note(SlowRequest {
@@ -241,7 +250,7 @@ impl Network {
         let addresses = (SocketAddr::new(ip, 0), outer.local);
         let mut client = Client::new(connection, outer.listener, addresses, principal, cx.now.mono);
         client.busy = Busy::Exclusive(None);
-        client.set_client_id(client_id);
+        client.set_client_id(client_id.map(str::as_bytes));
         client.envelope = Some(Box::new(*envelope));
         Some(self.clients.insert(client))
     }

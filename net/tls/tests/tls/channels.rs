@@ -324,8 +324,7 @@ fn ranges_of_files_are_encrypted_a_piece_at_a_time() {
             of_file(100, 10),
         ],
     );
-    let pool = played.pool.clone();
-    played.connected(|connection, ops| assert!(connection.flush(&pool, ops)));
+    played.connected(|connection, ops| assert!(connection.flush(ops)));
     let expected = [&head[..], &played.file[7..2_500_007], &head, &played.file[100..110]].concat();
     assert!(played.received == expected);
     assert!(!played.connection.is_sending());
@@ -345,7 +344,7 @@ fn a_file_that_is_too_short_or_cannot_be_read_ends_the_connection() {
         let chunk = Chunk::File { file: file.clone(), position, length: 10 };
         played.connection.reply(slot, vec![chunk]);
         let (mut own, mut ops): (Vec<Op<()>>, Vec<Op<()>>) = (Vec::new(), Vec::new());
-        assert!(played.connection.flush(&played.pool, &mut own));
+        assert!(played.connection.flush(&mut own));
         for op in own {
             played.channel.request(op, &mut ops);
         }
@@ -410,9 +409,9 @@ fn a_kernel_with_tls_takes_over_at_the_first_large_answer_and_is_given_each_new_
         played.deliver(1 << 20);
         for length in [10, 1_000_000, 20, 1_000_000] {
             let file = Chunk::File { file: FileRef::new(1, Arc::new(())), position: 0, length };
-            let (slot, pool) = (played.connection.expect_reply(), played.pool.clone());
+            let slot = played.connection.expect_reply();
             played.connection.reply(slot, vec![file]);
-            played.connected(|connection, ops| assert!(connection.flush(&pool, ops)));
+            played.connected(|connection, ops| assert!(connection.flush(ops)));
             assert!(std::mem::take(&mut played.received) == played.file[..length as usize]);
             assert_eq!(played.client.refresh_traffic_keys().is_ok(), version == "TLSv1.3");
             played.deliver(1 << 20);

@@ -4,21 +4,23 @@
 //! partition's owning shard appends them. The response is sent when every partition has replied.
 //! Transactional batches are handled in `produce/transaction.rs`.
 
-pub(crate) mod spares;
 pub(crate) mod transaction;
 
-use bytes::Bytes;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
 use millrace_authorizer::Operation;
 use millrace_engine::{Origin, ProduceError, validate};
 use millrace_io::Mono;
 use millrace_io::slab::Key;
-use millrace_io::spare::Spare as _;
-use millrace_io::ticket::ITEMS_MAX;
+use millrace_io::ticket::{ITEMS_MAX, Ticket};
 use millrace_net::ErrorCode;
 use millrace_net::messages::produce::{
     BatchIndexAndErrorMessage, LeaderIdAndEpoch, PartitionProduceResponse, ProduceResponse,
 };
-use millrace_net::produce::{ProducePartitionView, ProduceRequestView, ProduceTopicView};
+use millrace_net::produce::{
+    ProducePartitionView, ProduceRequestView, ProduceResponseWriter, ProduceTopicView,
+};
 use millrace_wire::{Reader, WireError};
 
 use crate::error_map;
@@ -27,7 +29,7 @@ use crate::shard::api::Handler;
 use crate::shard::api::handlers::produce::transaction::InTransaction;
 use crate::shard::api::requests::Pending;
 use crate::shard::context::{
-    Acks, AppendFailure, OwnerRequest, OwnerResponse, PartitionId, TopicInfo,
+    Acks, AppendFailure, Appended, OwnerRequest, OwnerResponse, PartitionId, TopicInfo,
 };
 use crate::shard::network::{ReplyTo, Request};
 
@@ -35,41 +37,59 @@ use crate::shard::network::{ReplyTo, Request};
 #[derive(Debug)]
 pub(crate) struct Waiting {
     to: ReplyTo,
-    response: ProduceResponse,
-    /// The position of each item's result, as topic and partition indexes into the response.
-    items: Vec<(u32, u32)>,
-    /// The number of appends in flight.
+    response: ProduceResponseWriter,
+    /// The partitions that failed, by their number in the response, which is their ticket's item.
+    failures: Vec<(u32, AppendFailure)>,
+    /// Whether the request has a topic without partitions, which the response must omit.
+    has_empty_topic: bool,
+    /// The number of partitions that have not responded.
     left: usize,
-    /// True if any partition failed.
-    failed: bool,
     /// The state of the request's transactional batches, if it has any.
     transaction: Option<Box<InTransaction>>,
     /// When the wait for replication times out.
     deadline: Option<Mono>,
 }
 
-/// A request to send to a partition's owning shard once the Produce request is parked.
-#[derive(Debug)]
-pub(crate) struct Planned {
-    partition: PartitionId,
-    request: OwnerRequest,
-}
+/// The states of completed requests, which are reused to avoid allocations.
+#[derive(Debug, Default)]
+#[expect(clippy::vec_box, reason = "the boxes are reused")]
+pub(crate) struct Spares(Vec<Box<Waiting>>);
 
-/// The reason a batch was rejected. `start_of` names the partition whose log start offset must be
-/// looked up, because Kafka includes that offset in errors raised by its log layer.
-pub(crate) struct Refused {
-    failure: AppendFailure,
-    start_of: Option<PartitionId>,
-}
+impl Spares {
+    /// The most states that are kept, and the largest response of one, which has 120 partitions.
+    const COUNT_MAX: usize = 512;
+    const RESPONSE_BYTES_MAX: usize = 4096;
 
-impl From<AppendFailure> for Refused {
-    fn from(failure: AppendFailure) -> Self {
-        Self { failure, start_of: None }
+    fn take(&mut self, to: &ReplyTo) -> Box<Waiting> {
+        let Some(mut waiting) = self.0.pop() else {
+            return Box::new(Waiting {
+                to: *to,
+                response: ProduceResponseWriter::default(),
+                failures: Vec::new(),
+                has_empty_topic: false,
+                left: 0,
+                transaction: None,
+                deadline: None,
+            });
+        };
+        waiting.to = *to;
+        waiting
+    }
+
+    /// Keeps the state of a request whose partitions all succeeded.
+    fn keep(&mut self, mut waiting: Box<Waiting>) {
+        if self.0.len() < Self::COUNT_MAX
+            && waiting.response.as_slice().len() <= Self::RESPONSE_BYTES_MAX
+        {
+            waiting.transaction = None;
+            self.0.push(waiting);
+        }
     }
 }
 
 /// Returns true if a Produce request expects a response, which it does unless acks=0. Returns false
 /// for a malformed body, because the handler closes the connection.
+#[inline]
 pub(crate) fn owes_reply(reader: &mut Reader<'_>, version: i16) -> bool {
     let transactional_id =
         if version >= 9 { reader.compact_nullable_string() } else { reader.nullable_string() };
@@ -85,173 +105,150 @@ impl Handler<'_> {
         if view.partition_count >= ITEMS_MAX as usize {
             return Err(WireError::Invalid("the request has too many partitions"));
         }
+        let to = &request.to;
         let is_granted = view
             .transactional_id
-            .is_none_or(|id| self.network.may_transaction(request.to.client, Operation::Write, id));
-        let mut planned = std::mem::take(&mut self.api.produce_spares.planned);
-        let mut waiting = self.api.produce_spares.waiting(request.to);
-        waiting.response.throttle_time_ms = self.network.charge_produce(self.cx, request);
+            .is_none_or(|id| self.network.may_transaction(to.client, Operation::Write, id));
+        let throttle_ms = self.network.charge_produce(self.cx, request);
+        // The responses of partitions are queued, so none arrives before the request is parked.
+        let key = self.api.requests.next_key();
+        let mut waiting = self.api.produce_spares.take(to);
+        waiting.transaction = view.transactional_id.map(|id| Box::new(InTransaction::new(id)));
+        waiting.response.begin(&view);
         for topic in view.topics() {
-            let denied = if !is_granted {
-                Some(ErrorCode::TransactionalIdAuthorizationFailed)
-            } else if self.may_write(request.to.client, &topic, request.to.version) {
-                None
+            let info = if is_granted {
+                self.writable(to, &topic, view.acks)
             } else {
-                Some(ErrorCode::TopicAuthorizationFailed)
+                Err(ErrorCode::TransactionalIdAuthorizationFailed)
             };
-            let topic = (&view, &topic, denied);
-            self.plan_topic(request, topic, &mut waiting, &mut planned);
+            waiting.has_empty_topic |= topic.partition_count == 0;
+            waiting.response.begin_topic(&topic);
+            for partition in topic.partitions() {
+                let item = waiting.response.partition(partition.index);
+                let ticket = self.cx.ticket(key, u32::try_from(item).unwrap_or(u32::MAX));
+                let sent = match &info {
+                    Ok(info) => {
+                        self.append(request, view.acks, info, partition, ticket, &mut waiting)
+                    }
+                    Err(error) => Err(failure(*error)),
+                };
+                if let Err(failure) = sent {
+                    waiting.failures.push((ticket.item, failure));
+                }
+            }
+            waiting.response.end_topic();
         }
-        waiting.left = planned.len();
-        if planned.is_empty() {
+        waiting.response.end(throttle_ms);
+        if waiting.left == 0 {
             self.finish_produce(waiting);
             return Ok(());
         }
-        if let Some(transactional_id) = view.transactional_id {
-            waiting.transaction = InTransaction::of(transactional_id, &planned);
-        }
-        let wait_ms = u64::try_from(view.timeout_ms).unwrap_or(0);
-        let deadline = self.cx.now.mono.plus_ms(wait_ms);
-        let waits = self.cx.has_peers && view.acks == -1;
-        waiting.deadline = waits.then_some(deadline);
-        let key = self.park(&request.to, Pending::Produce(waiting));
-        if waits {
+        waiting.deadline = (self.cx.has_peers && view.acks == -1)
+            .then(|| self.cx.now.mono.plus_ms(u64::try_from(view.timeout_ms).unwrap_or(0)));
+        if let Some(deadline) = waiting.deadline {
             self.set_deadline(deadline, key);
         }
-        for (planned, item) in planned.drain(..).zip(0..) {
-            let ticket = self.cx.ticket(key, item);
-            self.request(planned.partition, ticket, planned.request);
-        }
-        planned.release_spare();
-        self.api.produce_spares.planned = planned;
+        self.api.requests.insert(Pending::Produce(waiting));
         Ok(())
     }
 
-    fn plan_topic(
+    /// Looks up a topic and authorizes the write. An unknown topic id has no name to authorize.
+    #[inline]
+    fn writable(
+        &mut self,
+        to: &ReplyTo,
+        topic: &ProduceTopicView<'_>,
+        acks: i16,
+    ) -> Result<Arc<TopicInfo>, ErrorCode> {
+        let (topics, setup, image) = (&mut self.cx.topics, &self.cx.setup, &self.cx.image);
+        let info = if to.version >= 13 {
+            topics.by_id(setup, image, topic.topic_id).ok_or(ErrorCode::UnknownTopicId)
+        } else {
+            topics.by_name(setup, image, topic.name).ok_or(ErrorCode::UnknownTopicOrPartition)
+        };
+        if self.network.has_authorizer() {
+            let name = match &info {
+                Ok(info) => Some(&*info.topic.name),
+                Err(_) => str::from_utf8(topic.name).ok().filter(|_| to.version < 13),
+            };
+            if name.is_some_and(|name| !self.network.may_topic(to.client, Operation::Write, name)) {
+                return Err(ErrorCode::TopicAuthorizationFailed);
+            }
+        }
+        if (-1..=1).contains(&acks) { info } else { Err(ErrorCode::InvalidRequiredAcks) }
+    }
+
+    /// Validates a partition's batch and sends it to the partition's owner.
+    #[inline]
+    fn append(
         &mut self,
         request: &Request,
-        (view, topic, denied): (&ProduceRequestView<'_>, &ProduceTopicView<'_>, Option<ErrorCode>),
-        waiting: &mut Waiting,
-        planned: &mut Vec<Planned>,
-    ) {
-        let by_id = request.to.version >= 13;
-        let info = if by_id {
-            self.cx.topics.by_id(&self.cx.setup, &self.cx.image, topic.topic_id)
-        } else {
-            self.cx.topics.by_name(&self.cx.setup, &self.cx.image, topic.name)
-        };
-        let topic_index = u32::try_from(waiting.response.responses.len()).unwrap_or(u32::MAX);
-        let mut response = self.api.produce_spares.topic(topic);
-        for partition in topic.partitions() {
-            let unknown =
-                if by_id { ErrorCode::UnknownTopicId } else { ErrorCode::UnknownTopicOrPartition };
-            let has_wrong_acks = !(-1..=1).contains(&view.acks);
-            let refused = denied.or(has_wrong_acks.then_some(ErrorCode::InvalidRequiredAcks));
-            let plan = match (refused, &info) {
-                (Some(error), _) => Err(failure(error).into()),
-                (None, None) => Err(failure(unknown).into()),
-                (None, Some(info)) => self.plan_partition((request, view), info, &partition),
-            };
-            let partition_index = u32::try_from(response.partition_responses.len());
-            let mut reply = PartitionProduceResponse {
-                index: partition.index,
-                base_offset: -1,
-                log_append_time_ms: -1,
-                ..PartitionProduceResponse::default()
-            };
-            match plan {
-                Ok(plan) => {
-                    planned.push(plan);
-                    waiting.items.push((topic_index, partition_index.unwrap_or(u32::MAX)));
-                }
-                Err(Refused { failure, start_of }) => {
-                    waiting.failed = true;
-                    refuse(&mut reply, failure);
-                    if let Some(partition) = start_of.filter(|_| request.to.version >= 5) {
-                        planned.push(Planned { partition, request: START });
-                        waiting.items.push((topic_index, partition_index.unwrap_or(u32::MAX)));
-                    }
-                }
-            }
-            response.partition_responses.push(reply);
-        }
-        if response.partition_responses.is_empty() {
-            return;
-        }
-        waiting.response.responses.push(response);
-    }
-
-    /// Authorizes a write to a topic. An unknown topic id passes, as it has no name to check.
-    fn may_write(&self, client: Key, topic: &ProduceTopicView<'_>, version: i16) -> bool {
-        if !self.network.has_authorizer() {
-            return true;
-        }
-        let known = self.cx.image.topic_by_id(topic.topic_id).filter(|_| version >= 13);
-        let name = known.map_or(topic.name, |known| &known.name);
-        known.is_none() && version >= 13 || self.network.may_topic(client, Operation::Write, name)
-    }
-
-    fn plan_partition(
-        &self,
-        (request, view): (&Request, &ProduceRequestView<'_>),
+        acks: i16,
         info: &TopicInfo,
-        partition: &ProducePartitionView,
-    ) -> Result<Planned, Refused> {
+        partition: ProducePartitionView,
+        ticket: Ticket,
+        waiting: &mut Waiting,
+    ) -> Result<(), AppendFailure> {
         if info.topic.partition(partition.index).is_none() {
-            return Err(failure(ErrorCode::UnknownTopicOrPartition).into());
+            return Err(failure(ErrorCode::UnknownTopicOrPartition));
         }
         if info.is_internal && request.client_id() != Some(ADMIN_CLIENT_ID) {
             let message = Some(format!("Cannot append to internal topic {}", info.topic.name));
-            let failure = failure(ErrorCode::InvalidTopicException);
-            return Err(AppendFailure { message, ..failure }.into());
+            return Err(AppendFailure { message, ..failure(ErrorCode::InvalidTopicException) });
         }
         let id = PartitionId { topic: info.topic.id, index: partition.index };
-        let batch: Bytes =
-            partition.records.clone().map(|range| request.frame.slice(range)).unwrap_or_default();
-        let origin = Origin::Client { produce_version: request.to.version };
-        let batch =
-            validate(&batch, origin, &info.rules, self.cx.now.wall).map_err(|error| Refused {
-                failure: error_map::produce_error(&error, (&info.topic.name, partition.index)),
-                start_of: is_found_by_the_log(&error, request.to.version).then_some(id),
-            })?;
-        // A transactional batch requires a transactional id in the request.
-        if view.transactional_id.is_none() && batch.header.is_transactional() {
-            return Err(failure(ErrorCode::TransactionalIdAuthorizationFailed).into());
-        }
-        self.cx.counters.bytes_in.add(batch.bytes.len() as u64);
-        self.cx.counters.records_in.add(u64::from(batch.header.record_count.unsigned_abs()));
-        let is_transactional =
-            batch.header.is_transactional() && batch.header.producer_id.is_some();
-        let query = if is_transactional {
-            OwnerRequest::AppendInTransaction { batch, verified: None }
-        } else {
-            OwnerRequest::Append {
-                batch,
-                acks: if view.acks == 1 { Acks::Leader } else { Acks::All },
+        let records = request.frame.slice(partition.records.unwrap_or_default());
+        let version = request.to.version;
+        let origin = Origin::Client { produce_version: version };
+        let batch = match validate(&records, origin, &info.rules, self.cx.now.wall) {
+            Ok(batch) => batch,
+            Err(error) => {
+                if version >= 5 && is_found_by_the_log(&error, version) {
+                    waiting.left += 1;
+                    self.request(id, ticket, START);
+                }
+                return Err(error_map::produce_error(&error, (&info.topic.name, id.index)));
             }
         };
-        Ok(Planned { partition: id, request: query })
+        let header = &batch.header;
+        // A transactional batch requires a transactional id in the request.
+        if header.is_transactional() && waiting.transaction.is_none() {
+            return Err(failure(ErrorCode::TransactionalIdAuthorizationFailed));
+        }
+        self.cx.counters.bytes_in.add(batch.bytes.len() as u64);
+        self.cx.counters.records_in.add(u64::from(header.record_count.unsigned_abs()));
+        waiting.left += 1;
+        if header.is_transactional()
+            && header.producer_id.is_some()
+            && let Some(transaction) = &mut waiting.transaction
+        {
+            transaction.add(ticket.item, id, batch.clone());
+            self.request(id, ticket, OwnerRequest::AppendInTransaction { batch, verified: None });
+        } else {
+            let acks = if acks == 1 { Acks::Leader } else { Acks::All };
+            self.request(id, ticket, OwnerRequest::Append { batch, acks });
+        }
+        Ok(())
     }
 
     /// Stores one partition's result and responds if it was the last.
+    #[inline]
     pub(crate) fn on_produce_response(&mut self, key: Key, item: u32, response: OwnerResponse) {
         let Some(Pending::Produce(waiting)) = self.api.requests.get_mut(key) else { return };
-        let Some((topic, partition)) = waiting.items.get(item as usize).copied() else { return };
-        let place =
-            &mut waiting.response.responses[topic as usize].partition_responses[partition as usize];
         match response {
             OwnerResponse::Appended(Ok(appended)) => {
-                place.base_offset = appended.base_offset;
-                place.log_append_time_ms = appended.log_append_time_ms;
-                place.log_start_offset = appended.log_start_offset;
+                let Appended { base_offset, log_append_time_ms, log_start_offset } = appended;
+                waiting.response.set(
+                    item as usize,
+                    base_offset,
+                    log_append_time_ms,
+                    log_start_offset,
+                );
             }
-            OwnerResponse::Appended(Err(failure)) => {
-                waiting.failed = true;
-                refuse(place, failure);
-            }
+            OwnerResponse::Appended(Err(failure)) => waiting.failures.push((item, failure)),
             // The batch was already rejected; this only supplies the log start offset.
             OwnerResponse::Offset(start) => {
-                place.log_start_offset = start.map_or(-1, |start| start.offset);
+                waiting.response.set(item as usize, -1, -1, start.map_or(-1, |start| start.offset));
             }
             OwnerResponse::Read(_)
             | OwnerResponse::EpochEnd(_)
@@ -279,46 +276,60 @@ impl Handler<'_> {
 
     /// Times out the wait for replication. Appended records remain and may still be committed.
     pub(crate) fn on_produce_due(&mut self, key: Key) {
-        let Some(Pending::Produce(mut waiting)) = self.api.requests.remove(key) else { return };
-        for (topic, partition) in std::mem::take(&mut waiting.items) {
-            let topic = &mut waiting.response.responses[topic as usize];
-            let place = &mut topic.partition_responses[partition as usize];
-            if place.error_code == 0 && place.base_offset < 0 {
-                waiting.failed = true;
-                refuse(place, failure(ErrorCode::RequestTimedOut));
-            }
+        if let Some(Pending::Produce(waiting)) = self.api.requests.remove(key) {
+            self.finish_with_errors(*waiting);
         }
-        self.finish_produce(waiting);
     }
 
-    fn finish_produce(&mut self, mut waiting: Box<Waiting>) {
-        if waiting.failed {
-            self.cx.counters.produce_failed.add(1);
-            self.hint_leaders(&mut waiting);
+    #[inline]
+    fn finish_produce(&mut self, waiting: Box<Waiting>) {
+        if !waiting.failures.is_empty() || waiting.has_empty_topic {
+            return self.finish_with_errors(*waiting);
         }
         if waiting.to.slot.is_some() {
-            let response = &waiting.response;
-            self.network.reply(self.cx, &waiting.to, response);
+            let body = waiting.response.as_slice();
+            self.network.reply_with(self.cx, &waiting.to, |writer, _| writer.raw(body));
         } else {
-            if waiting.failed {
-                // With acks=0 there is no response. Closing the connection signals the failure and
-                // makes the client refresh its metadata.
-                self.network.close_client_after_replies(waiting.to.client);
-            }
             self.network.finish_silently(self.cx, &waiting.to);
         }
         self.api.produce_spares.keep(waiting);
     }
 
+    /// Responds with the failures. A partition that has no result yet has timed out.
+    #[cold]
+    fn finish_with_errors(&mut self, waiting: Waiting) {
+        let mut response = waiting.response.decode();
+        response.responses.retain(|topic| !topic.partition_responses.is_empty());
+        let mut failures = BTreeMap::from_iter(waiting.failures);
+        let mut has_failed = false;
+        let results = response.responses.iter_mut().flat_map(|it| &mut it.partition_responses);
+        for (result, item) in results.zip(0..).filter(|(result, _)| result.base_offset < 0) {
+            refuse(result, failures.remove(&item).unwrap_or(failure(ErrorCode::RequestTimedOut)));
+            has_failed = true;
+        }
+        self.cx.counters.produce_failed.add(has_failed.into());
+        let to = &waiting.to;
+        if to.slot.is_some() {
+            self.hint_leaders(to, &mut response);
+            return self.network.reply(self.cx, to, &response);
+        }
+        if has_failed {
+            // With acks=0 there is no response. Closing the connection signals the failure and
+            // makes the client refresh its metadata.
+            self.network.close_client_after_replies(to.client);
+        }
+        self.network.finish_silently(self.cx, to);
+    }
+
     /// Adds the current leader for a client that used the wrong broker. Source: KIP-951.
-    fn hint_leaders(&self, waiting: &mut Waiting) {
-        if waiting.to.version < 10 {
+    fn hint_leaders(&self, to: &ReplyTo, response: &mut ProduceResponse) {
+        if to.version < 10 {
             return;
         }
-        for topic in &mut waiting.response.responses {
+        for topic in &mut response.responses {
             let by_id = self.cx.image.topic_by_id(topic.topic_id);
             let Some(image) = by_id.or_else(|| self.cx.image.topic(&topic.name)) else { continue };
-            let telling = self.network.telling(self.cx, waiting.to.client);
+            let telling = self.network.telling(self.cx, to.client);
             for response in &mut topic.partition_responses {
                 let wrong = response.error_code == ErrorCode::NotLeaderOrFollower.code();
                 if let Some(partition) = image.partition(response.index)
@@ -354,9 +365,7 @@ const fn failure(error: ErrorCode) -> AppendFailure {
 
 fn refuse(response: &mut PartitionProduceResponse, failure: AppendFailure) {
     response.error_code = failure.error.code();
-    response.base_offset = -1;
-    response.log_append_time_ms = -1;
-    response.log_start_offset = failure.log_start_offset;
+    response.log_start_offset = response.log_start_offset.max(failure.log_start_offset);
     response.error_message = failure.message;
     response.record_errors = failure
         .records

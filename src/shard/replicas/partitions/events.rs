@@ -190,6 +190,7 @@ impl Replicas {
     }
 
     /// Handles the result of a local append. An `acks=all` response then waits for the ISR.
+    #[inline]
     pub(crate) fn on_appended(
         &mut self,
         cx: &mut Context,

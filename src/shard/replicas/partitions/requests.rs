@@ -20,6 +20,7 @@ use crate::shard::replicas::partitions::refuse;
 
 impl Partition {
     /// Returns an error or a redirect if this replica must not serve the request.
+    #[inline]
     pub(super) fn respond_instead(
         &self,
         image: &Image,
@@ -35,6 +36,7 @@ impl Partition {
     }
 
     /// Appends a batch. Returns the response immediately if it need not wait for a write.
+    #[inline]
     pub(super) fn append(
         &mut self,
         now: Now,

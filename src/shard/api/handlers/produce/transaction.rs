@@ -10,7 +10,7 @@ use millrace_transactions::{Producer, Protocol, TxnRequest, TxnResponse};
 
 use crate::config::topic_config;
 use crate::shard::api::Handler;
-use crate::shard::api::handlers::produce::{Planned, failure};
+use crate::shard::api::handlers::produce::failure;
 use crate::shard::api::handlers::transactions::{not_in_transaction, protocol_of};
 use crate::shard::api::requests::Pending;
 use crate::shard::context::{OwnerRequest, OwnerResponse, PartitionId, Verified};
@@ -41,18 +41,12 @@ struct Unverified {
 }
 
 impl InTransaction {
-    /// Collects the transactional batches of a request. Returns `None` if there are none.
-    pub(super) fn of(transactional_id: &str, planned: &[Planned]) -> Option<Box<Self>> {
-        let batches = planned.iter().zip(0..).filter_map(|(planned, item)| {
-            let OwnerRequest::AppendInTransaction { batch, .. } = &planned.request else {
-                return None;
-            };
-            let (partition, batch) = (planned.partition, batch.clone());
-            Some((item, Unverified { partition, batch, guard: -1, tries: 0 }))
-        });
-        let batches: BTreeMap<u32, Unverified> = batches.collect();
-        let transactional_id = transactional_id.to_owned();
-        (!batches.is_empty()).then(|| Box::new(Self { transactional_id, batches }))
+    pub(super) fn new(transactional_id: &str) -> Self {
+        Self { transactional_id: transactional_id.to_owned(), batches: BTreeMap::new() }
+    }
+
+    pub(super) fn add(&mut self, item: u32, partition: PartitionId, batch: ValidatedBatch) {
+        self.batches.insert(item, Unverified { partition, batch, guard: -1, tries: 0 });
     }
 }
 

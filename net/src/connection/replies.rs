@@ -1,0 +1,183 @@
+//! Puts the replies of a connection into request order.
+//!
+//! A reply whose predecessors are all ready is encoded directly into the buffer of the next send.
+//! Any other reply is stored until they are.
+
+use std::collections::VecDeque;
+use std::mem::take;
+
+use millrace_io::{Chunk, recycle};
+use millrace_wire::Writer;
+
+/// The place of a reply in its connection's order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct ReplySlot(pub u64);
+
+/// A reply with its length prefix.
+#[derive(Debug)]
+enum Reply {
+    Chunks(Vec<Chunk>),
+    Frame(Vec<u8>),
+}
+
+/// Replies are appended to one buffer until it has this size.
+pub(super) const COALESCE_BYTES_MAX: usize = 64 * 1024;
+
+/// The replies that have not been passed to the driver.
+#[derive(Debug, Default)]
+pub(super) struct Replies {
+    /// The first slot that has not been taken for a send.
+    unsent: u64,
+    /// The first slot without a reply.
+    missing: u64,
+    /// The first slot that has not been reserved.
+    end: u64,
+    /// The replies from `unsent` to `missing` are these chunks, followed by `tail`.
+    chunks: Vec<Chunk>,
+    tail: Writer,
+    /// The replies after `missing`, as far as any is ready.
+    early: VecDeque<Option<Reply>>,
+    /// The in-memory size of all stored replies.
+    bytes: usize,
+}
+
+impl Replies {
+    /// Returns the number of reserved slots that have not been sent.
+    pub(super) fn len(&self) -> usize {
+        usize::try_from(self.end - self.unsent).unwrap_or(usize::MAX)
+    }
+
+    pub(super) const fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    pub(super) const fn reserve(&mut self) -> ReplySlot {
+        self.end += 1;
+        ReplySlot(self.end - 1)
+    }
+
+    pub(super) fn put_chunks(&mut self, slot: ReplySlot, chunks: Vec<Chunk>) {
+        self.bytes += memory_bytes(&chunks);
+        self.put(slot, Reply::Chunks(chunks));
+    }
+
+    #[inline]
+    pub(super) fn encode(&mut self, slot: ReplySlot, encode: impl FnOnce(&mut Writer)) {
+        let is_next = slot.0 == self.missing && (1..COALESCE_BYTES_MAX).contains(&self.tail.len());
+        let mut own = (!is_next).then(|| Writer::over(recycle::take()));
+        let writer = own.as_mut().unwrap_or(&mut self.tail);
+        let before = writer.len();
+        encode(writer);
+        self.bytes += writer.len() - before;
+        match own {
+            Some(own) => self.put(slot, Reply::Frame(own.into_vec())),
+            None => self.advance(),
+        }
+    }
+
+    fn put(&mut self, slot: ReplySlot, reply: Reply) {
+        assert!((self.missing..self.end).contains(&slot.0), "{slot:?} expects no reply");
+        if slot.0 == self.missing {
+            self.append(reply);
+            return self.advance();
+        }
+        let index = usize::try_from(slot.0 - self.missing - 1).unwrap_or(usize::MAX);
+        self.early.resize_with(self.early.len().max(index + 1), || None);
+        assert!(self.early[index].replace(reply).is_none(), "{slot:?} already has a reply");
+    }
+
+    /// Moves past the slot `missing`, whose reply has been appended, and the ready ones after it.
+    #[inline]
+    fn advance(&mut self) {
+        self.missing += 1;
+        while let Some(Some(reply)) = self.early.pop_front() {
+            self.append(reply);
+            self.missing += 1;
+        }
+    }
+
+    fn append(&mut self, reply: Reply) {
+        match reply {
+            Reply::Frame(frame)
+                if !self.tail.is_empty() && self.tail.len() + frame.len() <= COALESCE_BYTES_MAX =>
+            {
+                self.tail.raw(&frame);
+                recycle::put(frame);
+            }
+            Reply::Frame(frame) => {
+                self.close_tail();
+                self.tail = Writer::over(frame);
+            }
+            Reply::Chunks(mut chunks) => {
+                self.close_tail();
+                if self.chunks.is_empty() {
+                    self.chunks = chunks;
+                } else {
+                    self.chunks.append(&mut chunks);
+                    recycle::put(chunks);
+                }
+            }
+        }
+    }
+
+    #[inline]
+    fn close_tail(&mut self) {
+        if !self.tail.is_empty() {
+            if self.chunks.is_empty() {
+                self.chunks = recycle::take();
+            }
+            self.chunks.push(Chunk::Bytes(recycle::share(take(&mut self.tail).into_vec())));
+        }
+    }
+
+    /// Takes the replies that are ready and in order, with their in-memory size.
+    #[inline]
+    pub(super) fn take_ready(&mut self) -> Option<(Vec<Chunk>, usize)> {
+        self.unsent = self.missing;
+        self.close_tail();
+        if self.chunks.is_empty() {
+            return None;
+        }
+        let bytes = memory_bytes(&self.chunks);
+        self.bytes -= bytes;
+        Some((take(&mut self.chunks), bytes))
+    }
+}
+
+/// Returns the in-memory size of a reply, which excludes file ranges.
+fn memory_bytes(chunks: &[Chunk]) -> usize {
+    chunks.iter().filter(|chunk| matches!(chunk, Chunk::Bytes(_))).map(Chunk::len).sum()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_order_and_form_of_five_replies_is_sent_in_request_order() {
+        for (mut order, forms) in (0..120).flat_map(|order| (0..64).map(move |it| (order, it))) {
+            let mut replies = Replies::default();
+            let mut open: Vec<_> = (0..5_u8).map(|byte| (byte, replies.reserve())).collect();
+            let mut sent = Vec::new();
+            for count in (1..=5).rev() {
+                let (byte, slot) = open.remove(order % count);
+                order /= count;
+                if forms >> byte & 1 == 0 {
+                    replies.encode(slot, |writer| writer.u8(byte));
+                } else {
+                    replies.put_chunks(slot, vec![Chunk::Bytes(vec![byte].into())]);
+                }
+                if forms < 32 && count > 1 {
+                    continue;
+                }
+                for chunk in replies.take_ready().unwrap_or_default().0 {
+                    let Chunk::Bytes(bytes) = chunk else { panic!("{chunk:?}") };
+                    sent.extend(bytes);
+                }
+                assert_eq!(sent, (0..open.first().map_or(5, |it| it.0)).collect::<Vec<_>>());
+                assert_eq!(replies.len(), 5 - sent.len());
+                assert_eq!(replies.bytes(), 5 - sent.len() - open.len());
+            }
+        }
+    }
+}

@@ -2,11 +2,12 @@
 //! lists them.
 //!
 //! They implement just enough of the protocol that the load generator cannot tell them from a
-//! broker. The response to a connection's first request is encoded normally, and later responses
-//! are copies with a new correlation ID.
+//! broker. Except in `relay`, only the response to a connection's first request is encoded, and
+//! later responses are copies with a new correlation ID.
 
 mod echo;
 mod frames;
+mod relay;
 mod sink;
 mod source;
 mod store;
@@ -38,6 +39,8 @@ pub enum Kind {
     Source,
     /// Sends each request back.
     Echo,
+    /// Writes each partition to a file, and sends new batches to long-polling consumers.
+    Relay,
 }
 
 impl Kind {
@@ -51,6 +54,7 @@ impl Kind {
             Self::Tee => "tee",
             Self::Source => "source",
             Self::Echo => "echo",
+            Self::Relay => "relay",
         }
     }
 }
@@ -102,6 +106,7 @@ pub fn run(options: &Options, port: u16) -> Result<()> {
     match options.kind {
         Kind::Source if has_threads => source::run_threads(&listener, &SourceOptions::of(options)),
         Kind::Source => source::run_epoll(&listener, &SourceOptions::of(options)),
+        Kind::Relay => relay::run(&listener, &options.dir),
         Kind::Tee => sink::run_epoll(&listener, options),
         Kind::SinkCo | Kind::Syncsink => sink::run_coalesced(&listener, options),
         Kind::Sink | Kind::Crcsink | Kind::Echo if has_threads => {

@@ -99,6 +99,7 @@ const ARROWS: &[(&str, &[&str])] = &[
         "bench-harness",
         &[
             "millrace-client",
+            "millrace-coordinator",
             "millrace-engine",
             "millrace-io",
             "millrace-net",

@@ -9,6 +9,7 @@ pub(crate) mod returning;
 pub(crate) mod round_trips;
 pub(crate) mod run;
 pub(crate) mod synced;
+mod target;
 
 use std::path::{Path, PathBuf};
 
@@ -20,7 +21,7 @@ use millrace_bench::run::fault::Fault;
 use millrace_bench::run::headers::Headers;
 use millrace_bench::run::keys::Keys;
 use millrace_bench::run::schedule::{Arrivals, Step};
-use millrace_bench::run::setup::{Pace, Plan};
+use millrace_bench::run::setup::{AssignmentMode, Pace, Plan};
 use millrace_bench::run::text::plan_line;
 use millrace_bench::run::trace::Trace;
 use millrace_bench::security::read_security;
@@ -32,8 +33,9 @@ use crate::say;
 /// Which broker.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct TargetArgs {
-    /// The HOST:PORT of the broker, or of any broker in a cluster.
-    #[arg(long, alias = "bootstrap-server", value_name = "HOST:PORT")]
+    /// The HOST:PORT of the broker, or of any broker in a cluster. For `run` and `max`, `millrace`,
+    /// `millrace@PROGRAM`, `kafka` and `relay` start a temporary one, as in `compare`.
+    #[arg(long, alias = "bootstrap-server", visible_alias = "target", value_name = "HOST:PORT")]
     pub(crate) bootstrap: String,
     /// A Kafka client properties file with connection settings (security.protocol, ssl.*, sasl.*).
     #[arg(long, value_name = "FILE")]
@@ -83,6 +85,9 @@ pub(crate) struct PlanArgs {
     /// The number of consumer groups. Each group reads every record [default: 1].
     #[arg(long)]
     groups: Option<usize>,
+    /// How the built-in consumers get their partitions [default: manual].
+    #[arg(long)]
+    assignment: Option<AssignmentMode>,
     /// The open-loop rate in records per second, or in bytes per second such as 50MB. `max` runs a
     /// closed loop at the broker's pace [default: 10000].
     #[arg(long)]
@@ -149,9 +154,10 @@ pub(crate) struct PlanArgs {
     /// Warm up until the target reaches a steady state, for at most this many seconds.
     #[arg(long, value_name = "SECONDS")]
     until_stable: Option<f64>,
-    /// Inject a fault a third of the way through the run, into a target that `compare` has started:
-    /// kill, halt:MS (pause), cold (evict its logs from the page cache) or full:MB (leave this much
-    /// disk space for the next third).
+    /// Inject a fault a third of the way through the run: rebalance (a consumer leaves its group for
+    /// the next third), kill, halt:MS (pause), cold (evict the logs from the page cache) or full:MB
+    /// (leave this much disk space for the next third). All but the first need `--target millrace` or
+    /// `--target kafka`.
     #[arg(long)]
     fault: Option<Fault>,
     /// Count the target's system calls with `perf`, which slows it slightly.
@@ -309,6 +315,7 @@ impl PlanArgs {
         plan.producers = self.producers.unwrap_or(plan.producers);
         plan.consumers = self.consumers.unwrap_or(plan.consumers);
         plan.groups = self.groups.unwrap_or(plan.groups);
+        plan.assignment = self.assignment.unwrap_or(plan.assignment);
         plan.late = self.late.unwrap_or(plan.late);
         ensure!(
             (0.0..=1.0).contains(&plan.late),

@@ -197,7 +197,7 @@ struct PlaceArgs {
     json: Option<PathBuf>,
 }
 
-#[derive(Args, Clone)]
+#[derive(Args, Clone, Default)]
 struct BrokerArgs {
     /// The broker executable, or several builds to compare [default: the one next to this program].
     #[arg(long, value_delimiter = ',')]

@@ -13,6 +13,7 @@ use anyhow::{Result, bail};
 
 use crate::run::found::{Found, Latency, Second};
 use crate::run::setup::Plan;
+use crate::run::tape::Counts;
 
 const MB: f64 = 1024.0 * 1024.0;
 
@@ -81,21 +82,34 @@ pub fn read_header(is_detailed: bool) -> String {
 }
 
 /// Returns the columns after a consumer's timestamps: the total read so far and the rate over the
-/// last `seconds`. The rebalance time is zero, because no group is used.
-pub fn read_figures((records, bytes): (u64, u64), last: (u64, u64), seconds: f64) -> String {
-    let seconds = seconds.max(1e-3);
-    let (mb, per_second) = (last.1 as f64 / MB / seconds, last.0 as f64 / seconds);
+/// `last` interval of `seconds`. The fetch time is the part of the interval without a rebalance.
+pub fn read_figures(all: &Counts, last: &Counts, seconds: f64) -> String {
+    let ms = (seconds * 1e3).round().max(1.0);
+    let rebalance_ms = (last.rebalance_ns as f64 / 1e6).round().min(ms - 1.0);
+    let fetch_ms = ms - rebalance_ms;
+    let (mb, records) = (last.received_bytes as f64 / MB, last.received as f64);
     format!(
-        "{:.4}, {mb:.4}, {records}, {per_second:.4}, 0, {:.0}, {mb:.4}, {per_second:.4}",
-        bytes as f64 / MB,
-        seconds * 1e3
+        "{:.4}, {:.4}, {}, {:.4}, {rebalance_ms}, {fetch_ms}, {:.4}, {:.4}",
+        all.received_bytes as f64 / MB,
+        mb / ms * 1e3,
+        all.received,
+        records / ms * 1e3,
+        mb / fetch_ms * 1e3,
+        records / fetch_ms * 1e3
     )
 }
 
-/// Returns a consumer's totals for a run.
-pub fn read_total(found: &Found) -> String {
-    let all = (found.totals.received, found.totals.received_bytes);
-    read_figures(all, all, found.steady_s)
+/// Returns the seconds until a consumer's last record, and its totals for that time. Without
+/// records, the time is that of its rebalances.
+pub fn read_total(found: &Found) -> (f64, String) {
+    let (mut all, mut seconds) = (found.totals, found.steady_s);
+    if all.received == 0 {
+        seconds = all.rebalance_ns as f64 / 1e9;
+    } else {
+        let within = found.seconds.iter().filter(|one| (one.second as f64) < seconds);
+        all.rebalance_ns = within.map(|one| one.counts.rebalance_ns).sum();
+    }
+    (seconds, read_figures(&all, &all, seconds))
 }
 
 /// Formats a UTC time with a Java `SimpleDateFormat` pattern. Only the fields from years to
@@ -188,11 +202,8 @@ mod tests {
     #[test]
     fn lines_are_those_of_kafkas_tools() {
         let mut window = Window::default();
-        let counts = crate::run::tape::Counts {
-            acknowledged: 4006,
-            acknowledged_bytes: 400_600,
-            ..Default::default()
-        };
+        let counts =
+            Counts { acknowledged: 4006, acknowledged_bytes: 400_600, ..Default::default() };
         let publish = Some([0.0, 0.0, 0.0, 27_000.0]);
         window.add(&Second { counts, publish, publish_mean: 7_200.0, ..Second::default() });
         assert_eq!(
@@ -214,10 +225,16 @@ mod tests {
             "20000 records sent, 4000.000000 records/sec (0.38 MB/sec), 26.94 ms avg latency, 682.00 ms max latency, \
              6 ms 50th, 168 ms 95th, 179 ms 99th, 182 ms 99.9th."
         );
-        let all = (30_000, 30 << 20);
+        let all = Counts { received: 30_000, received_bytes: 30 << 20, ..Counts::default() };
+        let last = Counts {
+            received: 10_000,
+            received_bytes: 10 << 20,
+            rebalance_ns: 1_500_000_000,
+            ..all
+        };
         assert_eq!(
-            read_figures(all, (10_000, 10 << 20), 2.0),
-            "30.0000, 5.0000, 30000, 5000.0000, 0, 2000, 5.0000, 5000.0000"
+            read_figures(&all, &last, 2.0),
+            "30.0000, 5.0000, 30000, 5000.0000, 1500, 500, 20.0000, 20000.0000"
         );
         assert_eq!(read_header(false).split(", ").count(), 10);
     }

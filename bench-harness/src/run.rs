@@ -14,6 +14,7 @@ pub mod fault;
 #[cfg(feature = "foreign")]
 mod foreign;
 pub mod found;
+mod group;
 pub mod headers;
 mod host;
 pub mod injection;
@@ -32,6 +33,7 @@ pub mod search;
 pub mod setup;
 mod shared;
 pub mod stamp;
+mod stock;
 pub mod tape;
 mod target;
 pub mod text;
@@ -49,15 +51,17 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc::channel;
 use std::thread::JoinHandle;
 
-use anyhow::{Context as _, Result, anyhow, bail, ensure};
+use anyhow::{Result, anyhow, bail, ensure};
 use millrace_uring::sys;
 
 use crate::meter::SyscallCounter;
 use broker::Broker;
 use content::Pool;
 use found::{Found, Integrity};
-use leaders::Leaders;
-use ledger::{Readings, Writings};
+use group::Members;
+use group::state::Group;
+use leaders::{EARLIEST, LATEST, Leaders};
+use ledger::Writings;
 use log::Log;
 use outcome::{Begun, integrity_of};
 use protocol::{Address, without_login};
@@ -109,7 +113,11 @@ fn run_once(
     let shared = prepare(target, plan, begun.run(), &mut broker).map(Arc::new);
     let mut addresses = vec![target.bootstrap.clone()];
     let played = shared.and_then(|shared| {
-        let played = play(target, &shared, stop, on_second);
+        let played = if plan.has_stock_clients() {
+            stock::play(target, &shared, stop, on_second)
+        } else {
+            play(target, &shared, stop, on_second)
+        };
         // Ends the attempts to connect to a target that is gone.
         shared.stop.store(true, Ordering::Relaxed);
         addresses.extend_from_slice(&shared.leaders.map().brokers);
@@ -135,6 +143,11 @@ fn play(
     mut on_second: &mut dyn FnMut(Progress<'_>),
 ) -> Result<(Found, Integrity)> {
     let plan = &shared.plan;
+    let members = Members::start(shared)?;
+    // Without producers, the first rebalance is part of the measurement, as in Kafka's tool.
+    if plan.producers > 0 {
+        members.await_stable(stop)?;
+    }
     let (sheets, written) = channel();
     let mut producers = Vec::new();
     let mut consumers = Vec::new();
@@ -147,6 +160,7 @@ fn play(
     drop(sheets);
     let mut watch = target.watch(&target.bootstrap);
     let calls = watch.as_ref().filter(|_| plan.counts_calls).map(Watch::count_calls);
+    let _quota = target.limit_cpu(plan)?;
     shared.producing.store(producers.len() as u64, Ordering::Release);
     let start_ns = sys::mono().0 + HEAD_START_NS;
     let mut threads = Threads::default();
@@ -163,16 +177,14 @@ fn play(
     }
     let mut log = Log::new(plan, start_ns);
     let events = std::thread::scope(|scope| {
-        let fault = plan.fault.zip(target.own.as_deref());
-        let fault = fault.map(|(fault, own)| (fault, own, &**shared));
-        let fault = fault
-            .map(|(fault, own, shared)| scope.spawn(move || fault.play(own, shared, start_ns)));
+        let own = target.own.as_deref();
+        let fault = plan.fault.map(|fault| scope.spawn(move || fault.play(own, shared, start_ns)));
         log.follow(&written, &shared.stop, stop, watch.as_mut(), &mut on_second);
         fault.map_or(Ok(Vec::new()), |it| {
             it.join().map_err(|_| anyhow!("the fault injection thread panicked"))?
         })
     });
-    let outcome = threads.join(plan);
+    let outcome = threads.join(shared);
     let calls = calls.and_then(SyscallCounter::finish);
     Ok((Found { events: events?, ..log.finish(plan, watch.as_ref(), calls) }, outcome?))
 }
@@ -187,10 +199,15 @@ fn check(plan: &Plan) -> Result<()> {
     ensure!([0, 1, -1].contains(&plan.acks), "--acks must be 0, 1 or -1 (all)");
     ensure!(!plan.has_transactions() || plan.acks == -1, "transactions need --acks all");
     ensure!(plan.producers > 0 || plan.topic.is_some(), "a run without producers needs --topic");
+    ensure!(
+        plan.fault != Some(fault::Fault::Rebalance) || plan.consumers > 0,
+        "--fault rebalance needs consumers"
+    );
+    ensure!(plan.fault.is_none() || plan.producers > 0, "--fault needs producers");
     if let Some((least, _)) = plan.sizes.bounds() {
         let stamp = plan.stamp_bytes();
         ensure!(
-            least >= stamp || plan.producers == 0,
+            least >= stamp || plan.producers == 0 || plan.has_stock_clients(),
             "records of {least} bytes are too small for the {stamp}-byte integrity stamp; \
              use larger records or --consumers 0"
         );
@@ -216,21 +233,10 @@ fn prepare(target: &Target, plan: &Plan, run: u32, broker: &mut Broker) -> Resul
         broker.await_partitions(&name, usize::try_from(plan.partitions).unwrap_or(1))?
     };
     let leaders = Leaders::follow(&name, &topic, &target.security)?;
-    let map = leaders.map();
-    let mut from = vec![0; map.leaders.len()];
-    // What is there already is read only where nothing is written.
-    let end = if plan.producers == 0 && !plan.reads_from_end { -2 } else { -1 };
-    for (index, address) in map.brokers.iter().enumerate() {
-        let led = (0..).zip(&map.leaders).filter(|(_, leader)| **leader == index);
-        let led: Vec<i32> = led.map(|(partition, _)| partition).collect();
-        let mut leader = Broker::connect(address, &target.security).context(
-            "cannot connect to a partition leader; check that its advertised address is reachable",
-        )?;
-        for (partition, offset) in leader.offsets(&name, &led, end)? {
-            let place = usize::try_from(partition).ok().and_then(|at| from.get_mut(at));
-            *place.context("the response names an unknown partition")? = offset;
-        }
-    }
+    // Existing records are read only by a run without producers.
+    let start = if plan.producers == 0 && !plan.reads_from_end { EARLIEST } else { LATEST };
+    let from = leaders.map().offsets(&name, start, &target.security)?;
+    let groups = (0..plan.groups).map(|index| Group::new(plan, run, index, &from)).collect();
     Ok(Shared {
         codec,
         security: target.security.clone(),
@@ -245,7 +251,7 @@ fn prepare(target: &Target, plan: &Plan, run: u32, broker: &mut Broker) -> Resul
         stop: AtomicBool::new(false),
         producing: AtomicU64::new(0),
         acknowledged: AtomicU64::new(0),
-        received: (0..plan.groups).map(|_| AtomicU64::new(0)).collect(),
+        groups,
         plan: plan.clone(),
     })
 }
@@ -257,25 +263,21 @@ fn topic_of(plan: &Plan, run: u32) -> String {
 #[derive(Default)]
 struct Threads {
     producers: Vec<JoinHandle<Result<Writings>>>,
-    consumers: Vec<JoinHandle<Result<consumer::Read>>>,
+    consumers: Vec<JoinHandle<Result<bool>>>,
 }
 
 impl Threads {
     /// Waits for all of them, and holds what was read against what was written.
-    fn join(self, plan: &Plan) -> Result<Integrity> {
+    fn join(self, shared: &Shared) -> Result<Integrity> {
         let mut writings = Writings::default();
         for thread in self.producers {
             writings.add(thread.join().map_err(|_| anyhow!("a producer thread panicked"))??);
         }
-        let mut groups = vec![Readings::default(); plan.groups];
         let mut is_whole = true;
         for thread in self.consumers {
-            let read = thread.join().map_err(|_| anyhow!("a consumer thread panicked"))??;
-            is_whole &= read.is_whole;
-            for (group, readings) in groups.iter_mut().zip(read.groups) {
-                group.add(readings);
-            }
+            is_whole &= thread.join().map_err(|_| anyhow!("a consumer thread panicked"))??;
         }
-        Ok(integrity_of(plan, &writings, groups, is_whole))
+        let groups = shared.groups.iter().map(Group::take_readings).collect();
+        Ok(integrity_of(&shared.plan, &writings, groups, is_whole))
     }
 }

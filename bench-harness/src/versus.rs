@@ -102,7 +102,7 @@ fn count(value: f64) -> String {
     format!("{value:.1}")
 }
 
-const FIGURES: [Figure; 13] = [
+const FIGURES: [Figure; 15] = [
     Figure {
         name: "records/s",
         of: |found| {
@@ -119,6 +119,12 @@ const FIGURES: [Figure; 13] = [
         of: |found| per_second(volume(found), found),
         show: bytes,
         has_ratio: true,
+    },
+    Figure {
+        name: "bytes/s per core",
+        of: |found| Some(per_second(volume(found), found)? / found.plan.cpu_quota?),
+        show: bytes,
+        has_ratio: false,
     },
     Figure {
         name: "publish p50",
@@ -166,6 +172,7 @@ const FIGURES: [Figure; 13] = [
         show: |seconds| time(seconds * 1e6),
         has_ratio: true,
     },
+    Figure { name: "rebalance", of: Found::rebalance_us, show: time, has_ratio: true },
     Figure {
         name: "memory",
         of: |found| Some(found.process.as_ref()?.anonymous_max as f64),
@@ -222,16 +229,20 @@ pub fn play(
         if round % 2 == 1 {
             order.reverse();
         }
+        // A JVM could not finish compiling under a quota, so the warm-up rounds have none.
+        let cpu_quota = load.plan.cpu_quota.filter(|_| round >= rounds.warmup);
+        let plan = Plan { cpu_quota, ..load.plan.clone() };
         for index in order {
             let target = &targets[index];
-            let found = run(target, &load.plan, stop, |progress| {
+            let found = run(target, &plan, stop, |progress| {
                 let (load, target) = (load.name.as_str(), target.name.as_str());
                 report(Running { load, target, round: (round + 1, all), progress });
             })
-            .with_context(|| format!("{} on {}", load.name, target.name))?;
+            .with_context(|| format!("{} on {}", load.name, target.name));
             if stop.load(Ordering::Relaxed) {
                 break 'rounds;
             }
+            let found = found?;
             if round >= rounds.warmup {
                 sides[index].runs.push(found);
             }
@@ -312,7 +323,7 @@ impl Compared {
             }
         }
         verdicts.extend(self.sides.iter().filter_map(|side| {
-            let says = format!("not run: the target does not support {}", side.lacks.as_ref()?);
+            let says = format!("not run: there is no support for {}", side.lacks.as_ref()?);
             Some(Verdict { about: side.name.clone(), state: State::Unchecked, says })
         }));
         verdicts.push(self.noise_verdict());

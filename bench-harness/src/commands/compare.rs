@@ -1,26 +1,24 @@
 //! The `compare --target` command, which runs workloads on several local or remote brokers.
 
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use anyhow::{Context as _, Result, ensure};
 use clap::Args;
+use millrace_bench::cgroup::{Cgroup, check_quota};
 use millrace_bench::compare::Rounds;
 use millrace_bench::html::versus_page;
 use millrace_bench::report::figures_table;
 use millrace_bench::run::Target;
 use millrace_bench::run::fault::Fault;
-use millrace_bench::run::injection::Own;
-use millrace_bench::run::protocol::{Protocol, without_login};
-use millrace_bench::run::setup::Plan;
+use millrace_bench::run::setup::{Client, Pace, Plan};
 use millrace_bench::security::read_security;
-use millrace_bench::server::{Place, Server, Spec};
+use millrace_bench::server::Place;
 use millrace_bench::versus::{Compared, Load, Side, figures, play, ratios};
 use millrace_bench::{raw, targets, workloads};
-use tempfile::TempDir;
 
 use super::run::{progress_bar, show_second, stop_flag};
+use super::target::{What, start, what};
 use super::{PlanArgs, load_named};
 use crate::{BrokerArgs, PlaceArgs, say};
 
@@ -31,7 +29,7 @@ pub(crate) struct VersusArgs {
     /// Give HOST:PORT for a running broker. `millrace`, `millrace@PROGRAM`, `kafka`,
     /// `rabbitmq-stream`, `rabbitmq-quorum` and `pulsar` start a temporary broker on this machine.
     /// Append `://HOST:PORT` to one of the last three to use a running one. Prefix NAME= to set the
-    /// name in reports.
+    /// name in reports. `relay` starts the minimal server that shows the least CPU cost of a workload.
     ///
     /// All targets are compared with the first. A target that is given twice is compared with
     /// itself.
@@ -44,6 +42,14 @@ pub(crate) struct VersusArgs {
     /// Other flags override their settings.
     #[arg(long, value_name = "NAMES", value_delimiter = ',', requires = "target")]
     workload: Vec<String>,
+    /// The clients that generate the load. Stock clients use consumer groups and their default
+    /// settings. Without --workload, one producer and one consumer run unthrottled.
+    #[arg(long, default_value = "built-in", conflicts_with = "suite")]
+    client: Client,
+    /// Limit each broker to this many cores after the warm-up rounds, through a cgroup. Without
+    /// --workload, the load is unthrottled.
+    #[arg(long, value_name = "CORES", conflicts_with = "suite")]
+    cpu_quota: Option<f64>,
     #[command(flatten)]
     plan: PlanArgs,
     /// Write the comparison of targets as a self-contained HTML page.
@@ -61,76 +67,37 @@ impl VersusArgs {
         let names = workloads::ALL.iter().filter(|_| is_all).map(|one| one.name.to_owned());
         let names = names.chain(self.workload.iter().filter(|_| !is_all).cloned());
         let mut loads = names.map(|name| load_named(&name)).collect::<Result<Vec<_>>>()?;
+        let (client, is_stock) = (self.client, self.client != Client::BuiltIn);
+        let cpu_quota = self.cpu_quota.map(check_quota).transpose()?;
         if loads.is_empty() {
             let name = "load".to_owned();
-            loads.push(Load { name, why: String::new(), plan: Plan::default() });
+            let mut plan = Plan::default();
+            if is_stock || cpu_quota.is_some() {
+                plan.pace = Pace::Closed;
+            }
+            if is_stock {
+                plan.producers = 1;
+            }
+            loads.push(Load { name, why: String::new(), plan });
         }
         for load in &mut loads {
             let is_ended = matches!(load.plan.fault, Some(Fault::Kill | Fault::Full { .. }));
             let duration_s = if is_ended { RECOVERING_DURATION_S } else { DURATION_S };
-            let base = Plan { warmup_s: WARMUP_S, duration_s, ..load.plan.clone() };
+            let warmup_s = if client == Client::Java { JAVA_WARMUP_S } else { WARMUP_S };
+            let base = Plan { warmup_s, client, cpu_quota, duration_s, ..load.plan.clone() };
             load.plan = self.plan.over(base)?;
         }
         Ok(loads)
     }
 }
 
-/// A target's name and what it is.
-#[derive(Clone, Debug)]
-enum What {
-    Address(String),
-    Started(Spec),
-    Foreign(Protocol),
-}
-
 /// Seconds of a run before anything counts. A new process gets whole rounds that do not count, too.
 const WARMUP_S: f64 = 2.0;
+/// Each run starts new Java clients, which compile their code first.
+const JAVA_WARMUP_S: f64 = 4.0;
 const DURATION_S: f64 = 10.0;
 /// Long enough for a JVM to come back within it.
 const RECOVERING_DURATION_S: f64 = 45.0;
-
-/// Old data is looked for within a run.
-const RETENTION_CHECK: &str = "log.retention.check.interval.ms=1000";
-
-/// Reads `[NAME=]TARGET`.
-fn what(text: &str, brokers: &BrokerArgs, scripts: &TempDir) -> Result<(String, What)> {
-    let (name, what) =
-        text.split_once('=').filter(|(name, _)| !name.contains("://")).unwrap_or(("", text));
-    let what = match what.split_once('@').unwrap_or((what, "")) {
-        ("millrace", program) => {
-            let mut brokers = BrokerArgs { no_millrace: false, kafka: None, ..brokers.clone() };
-            if !program.is_empty() {
-                brokers.millrace = vec![program.into()];
-            }
-            brokers.set.push(RETENTION_CHECK.to_owned());
-            // Several drivers or shards are compared by suites; here the first is meant.
-            let first = brokers.specs()?.into_iter().next();
-            What::Started(first.context("at least one driver and one shard count are required")?)
-        }
-        ("kafka", "") => {
-            let script = match &brokers.kafka {
-                Some(script) => script.clone(),
-                None => targets::kafka_script(scripts.path())?,
-            };
-            What::Started(Spec::Kafka { script, set: vec![RETENTION_CHECK.to_owned()] })
-        }
-        (address, _) if address.contains(':') => What::Address(what.to_owned()),
-        _ => What::Foreign(Protocol::named(what).with_context(|| {
-            let others = Protocol::ALL.map(Protocol::scheme).join(", ");
-            format!(
-                "invalid target {what}: expected HOST:PORT, millrace, millrace@PROGRAM, kafka, {others}"
-            )
-        })?),
-    };
-    let name = match &what {
-        _ if !name.is_empty() => name.to_owned(),
-        What::Address(address) => without_login(address),
-        What::Foreign(protocol) => protocol.scheme().to_owned(),
-        What::Started(Spec::Kafka { .. }) => "kafka".to_owned(),
-        What::Started(_) => "millrace".to_owned(),
-    };
-    Ok((name, what))
-}
 
 pub(crate) fn versus_command(
     args: &VersusArgs,
@@ -139,6 +106,10 @@ pub(crate) fn versus_command(
     rounds: Rounds,
 ) -> Result<()> {
     let loads = args.loads()?;
+    if args.cpu_quota.is_some() {
+        // Missing permissions are reported before the warm-up rounds.
+        Cgroup::cpu()?;
+    }
     let scripts = tempfile::tempdir()?;
     let mut named: Vec<(String, What)> = Vec::new();
     for text in &args.target {
@@ -169,13 +140,7 @@ pub(crate) fn versus_command(
                 foreign.push(broker);
                 Target { name, bootstrap, pid, ..Target::default() }
             }
-            What::Started(spec) => {
-                let server =
-                    Server::start(&spec, &place).with_context(|| format!("cannot start {name}"))?;
-                let (bootstrap, own) =
-                    (server.addr().to_string(), Some(Arc::new(Own::new(server))));
-                Target { name, bootstrap, own, ..Target::default() }
-            }
+            What::Started(spec) => start(name, &spec, &place)?,
         });
     }
     let write = |all: &[Compared]| {
@@ -237,16 +202,16 @@ fn play_all(
 }
 
 fn report(all: &[Compared]) -> Result<()> {
-    ensure!(
-        all.iter().any(|one| one.sides.iter().any(|side| !side.runs.is_empty())),
-        "nothing was measured"
-    );
     for compared in all {
         for verdict in compared.verdicts() {
             let mark = verdict.state.mark();
             say(&format!("{mark} {}, {}: {}", compared.load.name, verdict.about, verdict.says))?;
         }
     }
+    ensure!(
+        all.iter().any(|one| one.sides.iter().any(|side| !side.runs.is_empty())),
+        "nothing was measured"
+    );
     say(&format!("\n{}\n", figures_table(&figures(all))))?;
     let ratios = ratios(all);
     if ratios.rows.is_empty() { Ok(()) } else { say(&figures_table(&ratios)) }

@@ -12,13 +12,14 @@ use millrace_bench::run::setup::{Pace, Plan};
 use millrace_bench::run::text;
 
 use super::run::{FileArgs, progress_bar, show_second, stop_flag};
-use super::{PlanArgs, TargetArgs, WarmupArgs, WorkloadArgs};
+use super::target::SingleTargetArgs;
+use super::{PlanArgs, WarmupArgs, WorkloadArgs};
 use crate::say;
 
 #[derive(Args)]
 pub(crate) struct MaxArgs {
     #[command(flatten)]
-    target: TargetArgs,
+    target: SingleTargetArgs,
     /// The p99 latency limit in ms, measured from a record's scheduled send to its acknowledgement.
     #[arg(long, value_name = "MS", default_value_t = 20.0)]
     p99: f64,
@@ -62,11 +63,13 @@ pub(crate) fn max_command(args: &MaxArgs) -> Result<()> {
     };
     let stop = stop_flag()?;
     let bar = progress_bar()?;
-    let maximum = find(&args.target.target()?, &plan, options, &stop, |event| match event {
-        Event::Second(rate, progress) => {
-            show_second(&bar, &format!("{}/s", millrace_bench::units::short(rate)), progress);
-        }
-        Event::Tried(tried) => report(&bar, &text::tried_line(tried)),
+    let maximum = args.target.with(|target| {
+        find(target, &plan, options, &stop, |event| match event {
+            Event::Second(rate, progress) => {
+                show_second(&bar, &format!("{}/s", millrace_bench::units::short(rate)), progress);
+            }
+            Event::Tried(tried) => report(&bar, &text::tried_line(tried)),
+        })
     });
     bar.finish_and_clear();
     let maximum = maximum?;

@@ -11,7 +11,8 @@ use millrace_bench::perf::end_to_end::{Records, end_to_end};
 use millrace_bench::perf::{self, Window};
 use millrace_bench::run::content::{Content, Sizes};
 use millrace_bench::run::schedule::Step;
-use millrace_bench::run::setup::{Pace, Plan};
+use millrace_bench::run::setup::{AssignmentMode, Pace, Plan};
+use millrace_bench::run::tape::Counts;
 use millrace_bench::run::{self, Target, text};
 use millrace_bench::security::{properties_of, read_security, security_of};
 
@@ -190,9 +191,12 @@ pub(crate) struct ConsumerPerfArgs {
     /// The maximum bytes per partition in one fetch response.
     #[arg(long, value_name = "BYTES", default_value_t = 1 << 20)]
     fetch_size: i32,
-    /// Accepted but ignored: partitions are assigned without a consumer group.
+    /// The consumer group, which resumes at its committed offsets [default: a temporary group].
     #[arg(long)]
     group: Option<String>,
+    /// How the consumer gets its partitions.
+    #[arg(long, default_value = "group")]
+    assignment: AssignmentMode,
     /// Accepted but ignored: the kernel chooses the buffer size.
     #[arg(long, value_name = "BYTES")]
     socket_buffer_size: Option<u64>,
@@ -224,6 +228,8 @@ pub(crate) fn consumer_command(args: &ConsumerPerfArgs) -> Result<()> {
         reads_from_end: args.from_latest,
         patience_s: args.timeout as f64 / 1e3,
         partition_fetch_bytes: args.fetch_size,
+        assignment: args.assignment,
+        group_id: args.group.clone(),
         ..Plan::default()
     };
     let begun = SystemTime::now();
@@ -233,19 +239,21 @@ pub(crate) fn consumer_command(args: &ConsumerPerfArgs) -> Result<()> {
     }
     let stop = stop_flag()?;
     let every = args.reporting_interval.div_ceil(1000).max(1);
-    let (mut all, mut last, mut seconds) = ((0, 0), (0, 0), 0);
+    let (mut all, mut last, mut seconds) = (Counts::default(), Counts::default(), 0);
     let found = run::run(&args.server.target(&properties)?, &plan, &stop, |progress| {
-        let counts = &progress.second.counts;
-        last = (last.0 + counts.received, last.1 + counts.received_bytes);
+        last.add(&progress.second.counts);
         seconds += 1;
         if args.show_detailed_stats && seconds == every {
-            all = (all.0 + last.0, all.1 + last.1);
+            all.add(&last);
             let time = perf::date(SystemTime::now(), &args.date_format).unwrap_or_default();
             // A reader that has gone away is told of at the end.
-            drop(say(&format!("{time}, 0, {}", perf::read_figures(all, last, seconds as f64))));
-            (last, seconds) = ((0, 0), 0);
+            drop(say(&format!("{time}, 0, {}", perf::read_figures(&all, &last, seconds as f64))));
+            (last, seconds) = (Counts::default(), 0);
         }
     })?;
+    for (reason, count) in &found.errors {
+        note(&format!("{count} times: {reason}"));
+    }
     if found.totals.received < args.num_records {
         note(&format!(
             "WARNING: Exiting before consuming the expected number of records: timeout ({} ms) exceeded. You can use \
@@ -254,10 +262,11 @@ pub(crate) fn consumer_command(args: &ConsumerPerfArgs) -> Result<()> {
         ));
     }
     if !args.show_detailed_stats {
-        let ended = begun + std::time::Duration::from_secs_f64(found.steady_s);
+        let (seconds, total) = perf::read_total(&found);
+        let ended = begun + std::time::Duration::from_secs_f64(seconds);
         let times = [begun, ended].map(|at| perf::date(at, &args.date_format));
         let [begun, ended] = times;
-        say(&format!("{}, {}, {}", begun?, ended?, perf::read_total(&found)))?;
+        say(&format!("{}, {}, {total}", begun?, ended?))?;
     }
     if args.print_metrics {
         say(&format!("\n{}", text::report(&found)))?;

@@ -13,13 +13,14 @@ use millrace_bench::run::setup::Plan;
 use millrace_bench::run::{self, Progress, text};
 use signal_hook::consts::{SIGINT, SIGTERM};
 
-use super::{PlanArgs, TargetArgs, WarmupArgs, WorkloadArgs};
+use super::target::SingleTargetArgs;
+use super::{PlanArgs, WarmupArgs, WorkloadArgs};
 use crate::say;
 
 #[derive(Args)]
 pub(crate) struct RunArgs {
     #[command(flatten)]
-    target: TargetArgs,
+    target: SingleTargetArgs,
     #[command(flatten)]
     workload: WorkloadArgs,
     #[command(flatten)]
@@ -97,7 +98,7 @@ pub(crate) fn run_command(args: &RunArgs) -> Result<()> {
             log.take(progress);
         }
     };
-    let found = run::run(&args.target.target()?, &plan, &stop, show);
+    let found = args.target.with(|target| run::run(target, &plan, &stop, show));
     bar.finish_and_clear();
     let found = found?;
     say(&text::report(&found))?;

@@ -135,6 +135,9 @@ fn charts(compared: &Compared) -> Vec<Chart> {
     };
     let p99 = |one: &Second| Some(one.publish?[1]);
     charts.push(over_time("Latency over time", "Publish p99 per second", TIMES, p99));
+    let records = Axis { scale: Scale::Linear, label: crate::units::short };
+    let acknowledged = |one: &Second| Some(one.counts.acknowledged as f64);
+    charts.push(over_time("Throughput", "Acknowledged records per second", records, acknowledged));
     let (cpus, note) = (Axis { scale: Scale::Linear, label: plain }, "CPUs used by each target");
     charts.push(over_time("Processors", note, cpus, |one| one.target_cpus));
     charts.retain(|chart| !chart.series.is_empty());

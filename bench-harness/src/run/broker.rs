@@ -29,7 +29,7 @@ pub const CLIENT_ID: &str = "millrace-bench";
 const TIMEOUT: Duration = Duration::from_secs(30);
 /// One request creates at most this many partitions, because a Kafka controller writes at most 10,000
 /// records for it, including those for settings.
-const PARTITIONS_MAX: i32 = 5_000;
+pub(super) const PARTITIONS_MAX: i32 = 5_000;
 
 /// A blocking client with the topic operations that a run needs.
 #[derive(Debug)]

@@ -1,15 +1,17 @@
 //! The consumers of one thread, which follow the partitions and verify every record.
 //!
-//! Partitions are assigned in advance, without the group protocol, because a rebalance would
-//! distort the measurement and some brokers have no groups. If the broker supports fetch sessions
-//! (KIP-227), a request lists only the partitions that have advanced, as Kafka's consumer does.
+//! Each consumer fetches the partitions that its [`super::group`] assigns to it. If the broker
+//! supports fetch sessions (KIP-227), a request lists only the partitions that have advanced, as
+//! Kafka's consumer does.
+
+mod verify;
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::sync::mpsc::Sender;
 
 use anyhow::{Result, anyhow, bail};
-use millrace_engine::{BatchIter, BatchView, OpenBatch};
+use millrace_engine::BatchIter;
 use millrace_net::ErrorCode;
 use millrace_net::header::{read_response, request_frame};
 use millrace_net::messages::fetch::{
@@ -18,13 +20,13 @@ use millrace_net::messages::fetch::{
 use millrace_uring::sys::{self, Poller};
 
 use super::broker::{CLIENT_ID, name_of};
+use super::group::state::{Assignment, Group};
 use super::leaders::Map;
-use super::ledger::Readings;
 use super::link::{Dials, Link};
 use super::schedule::nanos;
 use super::shared::Shared;
-use super::stamp::Stamp;
 use super::tape::{Sheet, Tape};
+use verify::{Fetched, verify_batch};
 
 /// Kafka: `fetch.max.bytes`.
 const FETCH_BYTES_MAX: i32 = 50 << 20;
@@ -32,13 +34,13 @@ const FETCH_BYTES_MAX: i32 = 50 << 20;
 const WAIT_MS: i32 = 500;
 /// The same once nobody produces any more.
 const WAIT_MS_IN_THE_END: i32 = 50;
-/// What a batch may unpack to, bytes.
-const BODY_BYTES_MAX: usize = 256 << 20;
 /// How long acknowledged records may stay out once all ends were reached, ns: a replicated partition's high
 /// watermark follows its acknowledgements.
 const BEHIND_NS_MAX: u64 = 2_000_000_000;
 /// How long reading may go on once nobody produces, ns.
 const DRAIN_NS_MAX: u64 = 60_000_000_000;
+/// How long a run without producers waits for a broker that sends no records, at least, ns.
+const STALL_NS_MAX: u64 = 10_000_000_000;
 /// How long nothing is asked after an answer that was an error, ns.
 const RETRY_NS: u64 = 100_000_000;
 
@@ -47,14 +49,12 @@ struct Position {
     next: i64,
     /// The offset that was last sent in the fetch session, or -1.
     reported: i64,
-    /// Whether the last answer had nothing more behind it.
-    is_at_end: bool,
 }
 
 /// Of one consumer to one broker.
 #[derive(Default)]
 struct Connection {
-    group: usize,
+    /// The index in [`Worker::consumers`].
     consumer: usize,
     broker: usize,
     link: Option<Link>,
@@ -63,7 +63,7 @@ struct Connection {
     /// Whether an answer is due, and whether it was asked for after the last producer had ended.
     is_requested: bool,
     is_last: bool,
-    /// Not before this time, ns: an answer was an error, or the group begins late.
+    /// Not before this time, ns: a response was an error.
     request_at: u64,
     session: Session,
 }
@@ -80,12 +80,11 @@ struct Session {
 /// The epoch of a request that stands alone, and ends the session that it names.
 const NO_SESSION: i32 = -1;
 
-/// What the consumers of a thread found.
-pub(super) struct Read {
-    /// By group.
-    pub(super) groups: Vec<Readings>,
-    /// Whether they reached the end of all partitions.
-    pub(super) is_whole: bool,
+struct Consumer {
+    group: usize,
+    index: usize,
+    /// The assignment that the connections fetch, or `None` during a rebalance.
+    assignment: Option<Arc<Assignment>>,
 }
 
 /// All consumers of a thread.
@@ -94,8 +93,11 @@ pub(super) struct Worker {
     tape: Tape,
     poller: Poller,
     connections: Vec<Connection>,
-    /// By group.
-    readings: Vec<Readings>,
+    consumers: Vec<Consumer>,
+    /// When the load starts, or 0 while the consumers are connecting.
+    start_ns: u64,
+    /// When a record or an assignment last arrived.
+    active_ns: u64,
     correlation_id: i32,
     map: Arc<Map>,
     dials: Dials,
@@ -104,76 +106,60 @@ pub(super) struct Worker {
 impl Worker {
     /// Connects the consumers of thread number `thread` of as many as produce.
     pub(super) fn new(shared: Arc<Shared>, thread: usize, sheets: Sender<Sheet>) -> Result<Self> {
-        let (plan, threads) = (&shared.plan, shared.plan.threads);
-        let poller = Poller::new(1024)?;
-        let mut connections = Vec::new();
-        let map = shared.leaders.map();
-        let members = (0..plan.groups)
-            .flat_map(|group| (0..plan.consumers).map(move |consumer| (group, consumer)));
-        for (_, (group, consumer)) in
-            members.enumerate().filter(|(index, _)| index % threads == thread)
-        {
-            for (broker, address) in map.brokers.iter().enumerate() {
-                let own = (consumer..map.leaders.len()).step_by(plan.consumers);
-                let own = own.filter(|index| map.leaders[*index] == broker);
-                let positions = own.map(|index| Position {
-                    partition: i32::try_from(index).unwrap_or(i32::MAX),
-                    next: shared.from[index],
-                    reported: -1,
-                    is_at_end: false,
-                });
-                let positions: Vec<Position> = positions.collect();
-                if positions.is_empty() {
-                    continue;
-                }
-                let link = Link::open(address, &shared.security)?;
-                link.watch(&poller, connections.len() as u64)?;
-                connections.push(Connection {
-                    group,
-                    consumer,
-                    broker,
-                    link: Some(link),
-                    positions,
-                    ..Connection::default()
-                });
-            }
-        }
-        let tape = Tape::new(plan.threads + thread, sheets);
-        let readings = vec![Readings::default(); plan.groups];
-        let (correlation_id, dials) = (0, Dials::new());
-        Ok(Self { shared, tape, poller, connections, readings, correlation_id, map, dials })
+        let members = shared.plan.members().skip(thread).step_by(shared.plan.threads);
+        let consumers = members.map(|(group, index)| Consumer { group, index, assignment: None });
+        let mut worker = Self {
+            tape: Tape::new(shared.plan.threads + thread, sheets),
+            poller: Poller::new(1024)?,
+            connections: Vec::new(),
+            consumers: consumers.collect(),
+            start_ns: 0,
+            active_ns: 0,
+            correlation_id: 0,
+            map: shared.leaders.map(),
+            dials: Dials::new(),
+            shared,
+        };
+        worker.follow_assignments(0)?;
+        Ok(worker)
     }
 
-    /// Consumes until the last producer has ended and all it wrote was read, or the time for that is over.
-    pub(super) fn run(mut self, start_ns: u64) -> Result<Read> {
+    /// Consumes until the last producer has ended and all of its records are read. Returns `false` if
+    /// the time for that ran out.
+    pub(super) fn run(mut self, start_ns: u64) -> Result<bool> {
         self.tape.begin(start_ns);
+        (self.start_ns, self.active_ns) = (start_ns, start_ns);
         let shared = Arc::clone(&self.shared);
         let plan = &shared.plan;
-        for connection in self.connections.iter_mut().filter(|one| plan.is_late(one.group)) {
-            connection.request_at = start_ns + nanos(plan.late * plan.load_s());
-        }
         let is_alone = plan.producers == 0;
-        for connection in self.connections.iter_mut().filter(|_| is_alone) {
-            connection.request_at = start_ns;
-        }
         let timeout = if is_alone { nanos(plan.patience_s) } else { BEHIND_NS_MAX };
         let (mut over_at, mut ended_at) = (None, None);
-        let mut is_whole = true;
-        while !self.connections.is_empty() {
+        let (mut is_whole, mut previous) = (true, start_ns);
+        while !self.consumers.is_empty() {
             let now = sys::mono().0;
+            if plan.joins_groups() {
+                let checked = shared.groups.iter().try_for_each(Group::check);
+                checked.inspect_err(|_| shared.stop.store(true, Ordering::Relaxed))?;
+                self.follow_assignments(now.saturating_sub(previous))?;
+                previous = previous.max(now);
+            }
             self.tape.turn(now);
             let is_over = shared.producing.load(Ordering::Acquire) == 0;
-            let is_at_end = |one: &Connection| one.positions.iter().all(|place| place.is_at_end);
-            if is_over && self.connections.iter().all(is_at_end) {
+            if is_over && self.is_at_end() {
                 let since = *ended_at.get_or_insert(now);
-                if (!is_alone && self.has_all()) || now - since >= timeout {
+                let since = if is_alone { self.active_ns } else { since };
+                let has_all = !is_alone && self.has(shared.acknowledged.load(Ordering::Relaxed));
+                if has_all || now.saturating_sub(since) >= timeout {
                     break;
                 }
             } else {
                 ended_at = None;
             }
             let is_stopped = shared.stop.load(Ordering::Relaxed);
-            if is_alone && (is_stopped || self.has_enough()) {
+            let is_stalled = now.saturating_sub(self.active_ns) > timeout.max(STALL_NS_MAX);
+            if is_alone
+                && (is_stopped || is_stalled || self.has(plan.records_max.unwrap_or(u64::MAX)))
+            {
                 break;
             }
             let most = if is_stopped { BEHIND_NS_MAX } else { DRAIN_NS_MAX };
@@ -183,7 +169,11 @@ impl Worker {
             }
             self.follow_leaders()?;
             self.request(now, is_over)?;
-            let wait = self.tape.sheet_ends().saturating_sub(now).min(20_000_000);
+            // Assignments and new connections arrive from other threads, which do not wake this one.
+            let is_waiting = self.consumers.iter().any(|it| it.assignment.is_none())
+                || self.connections.iter().any(|it| it.link.is_none() && !it.positions.is_empty());
+            let wait_max = if is_waiting { 1_000_000 } else { 20_000_000 };
+            let wait = self.tape.sheet_ends().saturating_sub(now).min(wait_max);
             let ready: Vec<_> = self.poller.wait_exact(wait)?.collect();
             for event in ready {
                 let index = usize::try_from(event.data)?;
@@ -193,26 +183,68 @@ impl Worker {
             }
         }
         self.tape.finish();
-        Ok(Read { groups: self.readings, is_whole })
+        Ok(is_whole)
     }
 
-    /// Whether every group has as many records as were acknowledged.
-    fn has_all(&self) -> bool {
-        let acknowledged = self.shared.acknowledged.load(Ordering::Relaxed);
-        self.shared.received.iter().all(|count| count.load(Ordering::Relaxed) >= acknowledged)
+    /// Returns whether every group has received this many records.
+    fn has(&self, records: u64) -> bool {
+        self.shared.groups.iter().all(|group| group.has_received(records))
     }
 
-    /// Whether those who only read have all the records that they were to read.
-    fn has_enough(&self) -> bool {
-        let wanted = self.shared.plan.records_max.unwrap_or(u64::MAX);
-        self.shared.received.iter().all(|count| count.load(Ordering::Relaxed) >= wanted)
+    /// Returns whether nothing is left to read. In a temporary group that includes the partitions of
+    /// other threads, because a rebalance may move them here. A named group may have other members.
+    fn is_at_end(&self) -> bool {
+        if self.shared.plan.group_id.is_none() {
+            return self.shared.groups.iter().all(Group::is_at_end);
+        }
+        self.consumers.iter().all(|Consumer { group, assignment, .. }| {
+            let is_read = |it: &(i32, i64)| self.shared.groups[*group].partition(it.0).is_at_end;
+            assignment.as_ref().is_some_and(|it| it.partitions.iter().all(is_read))
+        })
+    }
+
+    /// Applies changed assignments. `elapsed_ns` is the time since the previous call.
+    fn follow_assignments(&mut self, elapsed_ns: u64) -> Result<()> {
+        for consumer in 0..self.consumers.len() {
+            let Consumer { group, index, assignment } = &mut self.consumers[consumer];
+            if assignment.is_none() {
+                self.tape.sheet.counts.rebalance_ns += elapsed_ns;
+                self.active_ns = sys::mono().0;
+            }
+            let new = self.shared.groups[*group].assignment(*index);
+            if new.as_ref().map(Arc::as_ptr) == assignment.as_ref().map(Arc::as_ptr) {
+                continue;
+            }
+            assignment.clone_from(&new);
+            for index in 0..self.connections.len() {
+                let connection = &mut self.connections[index];
+                if connection.consumer == consumer && !connection.positions.is_empty() {
+                    connection.positions.clear();
+                    // This discards a fetch in flight, whose offsets are no longer valid.
+                    self.renew(index)?;
+                }
+            }
+            let Some(new) = new.filter(|it| !it.partitions.is_empty()) else { continue };
+            self.tape.sheet.counts.assignments += u64::from(self.start_ns > 0);
+            for &(partition, next) in &new.partitions {
+                let index = self.connection(consumer, self.map.leaders[partition as usize])?;
+                self.connections[index].positions.push(Position { partition, next, reported: -1 });
+            }
+        }
+        Ok(())
     }
 
     fn request(&mut self, now: u64, is_over: bool) -> Result<()> {
         for index in 0..self.connections.len() {
             let connection = &mut self.connections[index];
             let Some(link) = &mut connection.link else { continue };
+            let plan = &self.shared.plan;
+            let is_late =
+                plan.producers > 0 && plan.is_late(self.consumers[connection.consumer].group);
+            let delay_ns = if is_late { nanos(plan.late * plan.load_s()) } else { 0 };
+            let is_early = (is_late || plan.producers == 0) && now < self.start_ns + delay_ns;
             if connection.is_requested
+                || is_early
                 || now < connection.request_at
                 || connection.positions.is_empty()
             {
@@ -313,6 +345,7 @@ impl Worker {
         if has_records {
             self.tape.sheet.counts.fetches += 1;
             self.tape.moved(now);
+            self.active_ns = now;
         }
         Ok(())
     }
@@ -336,26 +369,20 @@ impl Worker {
     fn take_records(&mut self, index: usize, data: &PartitionData, now: u64) -> Result<()> {
         let bytes = data.records.as_deref().unwrap_or_default();
         let connection = &mut self.connections[index];
-        let (group, is_last) = (connection.group, connection.is_last);
+        let (group, is_last) = (self.consumers[connection.consumer].group, connection.is_last);
         let Some(position) = position_of(connection, data.partition_index) else {
             bail!("the response includes a partition that was not requested");
         };
-        let from = position.next;
+        let fetched = Fetched { group, partition: position.partition, from: position.next, now };
+        let mut consumed = self.shared.groups[group].partition(position.partition);
         for view in BatchIter::new(bytes) {
             position.next = position.next.max(view.header.next_offset().0);
             if !view.header.is_control() {
-                let found = Found { partition: data.partition_index, from, now };
-                take_batch(
-                    &self.shared,
-                    &mut self.readings[group],
-                    &mut self.tape,
-                    &view,
-                    found,
-                    group,
-                );
+                verify_batch(&self.shared, &mut consumed, &mut self.tape, &view, fetched);
             }
         }
-        position.is_at_end = is_last && position.next >= data.high_watermark;
+        consumed.verified = consumed.verified.max(position.next);
+        consumed.is_at_end = is_last && position.next >= data.high_watermark;
         Ok(())
     }
 
@@ -387,7 +414,7 @@ impl Worker {
             let Connection { broker, positions, .. } = &mut self.connections[from];
             let moved: Vec<_> = positions.extract_if(.., |it| leader(it) != *broker).collect();
             for position in moved {
-                let to = self.connection_beside(from, leader(&position));
+                let to = self.connection(self.connections[from].consumer, leader(&position))?;
                 self.renew(from)?;
                 self.renew(to)?;
                 let positions = &mut self.connections[to].positions;
@@ -399,23 +426,22 @@ impl Worker {
         Ok(())
     }
 
-    /// The connection to `broker` of the consumer that has connection number `index`; a new one if there is none.
-    fn connection_beside(&mut self, index: usize, broker: usize) -> usize {
-        let Connection { group, consumer, request_at, .. } = self.connections[index];
-        let is_it =
-            |it: &Connection| (it.group, it.consumer, it.broker) == (group, consumer, broker);
-        self.connections.iter().position(is_it).unwrap_or_else(|| {
-            let index = self.connections.len();
-            self.connections.push(Connection {
-                group,
-                consumer,
-                broker,
-                request_at,
-                ..Connection::default()
-            });
+    /// Returns the index of a consumer's connection to a broker, which is opened if necessary.
+    fn connection(&mut self, consumer: usize, broker: usize) -> Result<usize> {
+        let is_it = |it: &Connection| (it.consumer, it.broker) == (consumer, broker);
+        if let Some(index) = self.connections.iter().rposition(is_it) {
+            return Ok(index);
+        }
+        let index = self.connections.len();
+        let mut connection = Connection { consumer, broker, ..Connection::default() };
+        if self.start_ns == 0 {
+            let link = Link::open(&self.map.brokers[broker], &self.shared.security)?;
+            connection.link.insert(link).watch(&self.poller, index as u64)?;
+        } else {
             self.dials.dial(&self.shared, (index, broker));
-            index
-        })
+        }
+        self.connections.push(connection);
+        Ok(index)
     }
 }
 
@@ -423,72 +449,4 @@ fn position_of(connection: &mut Connection, partition: i32) -> Option<&mut Posit
     // Partitions are in order, and mostly asked for from the first.
     let at = connection.positions.binary_search_by_key(&partition, |one| one.partition).ok()?;
     connection.positions.get_mut(at)
-}
-
-/// Where records were found.
-#[derive(Clone, Copy)]
-struct Found {
-    partition: i32,
-    /// The offset that was asked for: a batch may begin before it.
-    from: i64,
-    now: u64,
-}
-
-/// Looks at every record of a batch.
-fn take_batch(
-    shared: &Shared,
-    readings: &mut Readings,
-    tape: &mut Tape,
-    view: &BatchView<'_>,
-    Found { partition, from, now }: Found,
-    group: usize,
-) {
-    let open = OpenBatch::open(view, BODY_BYTES_MAX);
-    let Some(open) = open.ok().filter(|_| view.is_crc_right()) else {
-        for index in 0..view.header.record_count.max(1) {
-            readings.take_changed(partition, view.header.base_offset.0 + i64::from(index));
-        }
-        return;
-    };
-    let counts = &mut tape.sheet.counts;
-    let is_late = shared.plan.is_late(group);
-    let mut new = 0;
-    for record in open.records() {
-        let Ok(record) = record else {
-            readings.take_changed(partition, view.header.base_offset.0);
-            break;
-        };
-        if record.offset.0 < from {
-            continue;
-        }
-        let key = record.record.key.unwrap_or_default();
-        let value = record.record.value.unwrap_or_default();
-        if shared.plan.producers == 0 {
-            new += 1;
-            counts.received += 1;
-            counts.received_bytes += (key.len() + value.len()) as u64;
-            continue;
-        }
-        match Stamp::decode(key, value) {
-            Ok(stamp)
-                if stamp.run == shared.run && !shared.plan.headers.are(record.record.headers) =>
-            {
-                readings.take_changed(partition, record.offset.0);
-            }
-            Ok(stamp) if stamp.run == shared.run => {
-                new += u64::from(readings.take(partition, record.offset.0, &stamp));
-                counts.received += 1;
-                counts.received_bytes += (key.len() + value.len()) as u64;
-                if !is_late {
-                    let took = now.saturating_sub(stamp.due_ns).max(1);
-                    tape.sheet.end_to_end.record(took).expect("a histogram that grows takes all");
-                }
-            }
-            Err(_) if shared.is_own_topic || value.starts_with(&shared.run.to_be_bytes()) => {
-                readings.take_changed(partition, record.offset.0);
-            }
-            Ok(_) | Err(_) => readings.foreign += 1,
-        }
-    }
-    shared.received[group].fetch_add(new, Ordering::Relaxed);
 }

@@ -24,6 +24,8 @@ pub enum Fault {
         /// The space that is left free.
         left_mb: u32,
     },
+    /// One consumer of each group leaves it for the next third of the run.
+    Rebalance,
 }
 
 /// An event during a run.
@@ -48,6 +50,8 @@ pub enum Happened {
     FoundEnded,
     Answers,
     Acknowledges,
+    ConsumerLeft,
+    ConsumerReturned,
 }
 
 impl FromStr for Fault {
@@ -57,10 +61,11 @@ impl FromStr for Fault {
         let (name, number) = text.split_once(':').map_or((text, None), |(a, b)| (a, Some(b)));
         Ok(match (name, number.map(str::parse)) {
             ("kill", None) => Self::Kill,
+            ("rebalance", None) => Self::Rebalance,
             ("cold", None) => Self::Cold,
             ("halt", Some(Ok(ms))) => Self::Halt { ms },
             ("full", Some(Ok(left_mb))) => Self::Full { left_mb },
-            _ => bail!("expected kill, halt:MS, cold or full:MB"),
+            _ => bail!("expected kill, halt:MS, cold, full:MB or rebalance"),
         })
     }
 }
@@ -69,6 +74,7 @@ impl fmt::Display for Fault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Kill => f.write_str("kill"),
+            Self::Rebalance => f.write_str("rebalance"),
             Self::Cold => f.write_str("cold"),
             Self::Halt { ms } => write!(f, "halt:{ms}"),
             Self::Full { left_mb } => write!(f, "full:{left_mb}"),
@@ -88,6 +94,8 @@ impl fmt::Display for Happened {
             Self::FoundEnded => "has exited and is restarted",
             Self::Answers => "responds again",
             Self::Acknowledges => "acknowledges records again",
+            Self::ConsumerLeft => "loses a consumer",
+            Self::ConsumerReturned => "regains a consumer",
         })
     }
 }
@@ -98,7 +106,7 @@ mod tests {
 
     #[test]
     fn a_fault_is_read_as_it_is_shown() {
-        for text in ["kill", "cold", "halt:100", "full:16"] {
+        for text in ["kill", "cold", "halt:100", "full:16", "rebalance"] {
             assert_eq!(text.parse::<Fault>().unwrap().to_string(), text);
         }
         assert!(["halt", "kill:1", "full:x", ""].iter().all(|it| it.parse::<Fault>().is_err()));

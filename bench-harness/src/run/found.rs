@@ -231,6 +231,11 @@ impl Found {
         Some(at(&[Happened::Acknowledges])? - at(&[Happened::Killed, Happened::Freed])?)
     }
 
+    /// Returns the mean time that a consumer waited for an assignment, if a group rebalanced.
+    pub fn rebalance_us(&self) -> Option<f64> {
+        self.totals.rebalance_ns.checked_div(self.totals.assignments).map(us)
+    }
+
     /// Returns the outcome of the check with this name.
     pub fn state_of(&self, about: &str) -> Option<State> {
         self.verdicts.iter().find(|verdict| verdict.about == about).map(|verdict| verdict.state)

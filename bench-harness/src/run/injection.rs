@@ -1,4 +1,4 @@
-//! Injects a [`Fault`] into a server that this program has started.
+//! Injects a [`Fault`] into a server that this program has started, or into the consumer groups.
 
 use std::fs::{self, File};
 use std::io::ErrorKind;
@@ -43,6 +43,10 @@ impl Own {
         self.pid.load(Ordering::Relaxed)
     }
 
+    pub(super) fn is_baseline(&self) -> bool {
+        self.server().spec().is_baseline()
+    }
+
     /// Stops the server gracefully and waits for it to exit.
     pub fn stop(&self) -> Result<()> {
         let mut server = self.server();
@@ -75,7 +79,12 @@ impl Fault {
     /// Waits for its time, does it, and tells what happened. Nothing, if the load ends before.
     ///
     /// - `start_ns`: when the load starts, by the monotonic clock.
-    pub(super) fn play(self, own: &Own, shared: &Shared, start_ns: u64) -> Result<Vec<Event>> {
+    pub(super) fn play(
+        self,
+        own: Option<&Own>,
+        shared: &Shared,
+        start_ns: u64,
+    ) -> Result<Vec<Event>> {
         let now_s = || sys::mono().0.saturating_sub(start_ns) as f64 / 1e9;
         // False if the load has ended first.
         let wait = |is_there: &dyn Fn() -> bool| {
@@ -90,36 +99,50 @@ impl Fault {
         if !wait(&|| now_s() >= after(1.0)) {
             return Ok(Vec::new());
         }
+        let own = || own.context("this fault needs a broker that this program has started");
         match self {
+            Self::Rebalance => {
+                let set_absent = |is_absent| {
+                    for group in &shared.groups {
+                        group.is_first_absent.store(is_absent, Ordering::Relaxed);
+                    }
+                };
+                set_absent(true);
+                note(Happened::ConsumerLeft);
+                wait(&|| now_s() >= after(2.0));
+                set_absent(false);
+                note(Happened::ConsumerReturned);
+                return Ok(events);
+            }
             Self::Halt { ms } => {
                 note(Happened::Halted);
-                own.server().halt(Duration::from_millis(ms.into()))?;
+                own()?.server().halt(Duration::from_millis(ms.into()))?;
                 note(Happened::GoesOn);
                 return Ok(events);
             }
             Self::Cold => {
-                evict(&own.server().log_dir())?;
+                evict(&own()?.server().log_dir())?;
                 note(Happened::Evicted);
                 return Ok(events);
             }
             Self::Kill => {
                 note(Happened::Killed);
-                own.server().kill()?;
+                own()?.server().kill()?;
             }
             Self::Full { left_mb } => {
-                let ballast = fill(&own.server().place().dir, u64::from(left_mb) * 1_000_000)?;
+                let ballast = fill(&own()?.server().place().dir, u64::from(left_mb) * 1_000_000)?;
                 note(Happened::Filled);
                 wait(&|| now_s() >= after(2.0));
                 drop(ballast);
                 note(Happened::Freed);
             }
         }
-        let has_ended = own.server().has_ended()?;
+        let has_ended = own()?.server().has_ended()?;
         if has_ended {
             if self != Self::Kill {
                 note(Happened::FoundEnded);
             }
-            own.restart()?;
+            own()?.restart()?;
             note(Happened::Answers);
         }
         let before = shared.acknowledged.load(Ordering::Relaxed);

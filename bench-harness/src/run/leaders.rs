@@ -9,7 +9,7 @@ use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use anyhow::Result;
+use anyhow::{Context as _, Result};
 use millrace_net::ErrorCode;
 
 use super::broker::{Broker, Topic};
@@ -42,6 +42,11 @@ struct Known {
 
 /// The least time between two questions to the cluster. Kafka: `retry.backoff.ms`.
 const BACKOFF: Duration = Duration::from_millis(100);
+
+/// The ListOffsets timestamp of a log's start.
+pub(super) const EARLIEST: i64 = -2;
+/// The ListOffsets timestamp of a log's end.
+pub(super) const LATEST: i64 = -1;
 
 impl Leaders {
     /// Starts tracking `topic`, whose partitions must all have leaders. The thread exits when this
@@ -134,6 +139,26 @@ impl Known {
 }
 
 impl Map {
+    /// Returns the [`EARLIEST`] or [`LATEST`] offset of each partition.
+    pub(super) fn offsets(&self, topic: &str, at: i64, security: &Security) -> Result<Vec<i64>> {
+        let mut offsets = vec![0; self.leaders.len()];
+        for (index, address) in self.brokers.iter().enumerate() {
+            let led = (0..).zip(&self.leaders).filter(|(_, leader)| **leader == index);
+            let led: Vec<i32> = led.map(|(partition, _)| partition).collect();
+            if led.is_empty() {
+                continue;
+            }
+            let mut leader = Broker::connect(address, security).context(
+                "cannot connect to a partition leader; check that its advertised address is reachable",
+            )?;
+            for (partition, offset) in leader.offsets(topic, &led, at)? {
+                let place = offsets.get_mut(partition as usize);
+                *place.context("the response names an unknown partition")? = offset;
+            }
+        }
+        Ok(offsets)
+    }
+
     /// Partitions that were added since the run began are not of it.
     fn learn(&mut self, topic: &Topic) {
         for (leader, address) in self.leaders.iter_mut().zip(&topic.leaders) {

@@ -119,7 +119,8 @@ impl Log {
                 Err(RecvTimeoutError::Disconnected) => break,
             }
         }
-        let sample = Sample { used: watch.map(Watch::read), ..Sample::default() };
+        let busy = Machine::read().map_or(0.0, |last| last.busy_percent_since(machine));
+        let sample = Sample { used: watch.map(Watch::read), busy, ..Sample::default() };
         self.samples.entry(second).or_insert(sample);
         self.close(u64::MAX, on_second);
     }
@@ -188,6 +189,10 @@ impl Log {
         if plan.records_max.is_some() || plan.producers == 0 {
             // Such a run ends within a second, which may be its only one.
             ended = ended.min(self.last_ns as f64 / SECOND_NS as f64);
+        }
+        if plan.has_stock_clients() {
+            // Their scheduled records are unknown, so a stall at the end must not shorten the run.
+            ended = self.seconds.len() as f64;
         }
         let load_s =
             self.stopped_ns.map_or(self.load_s, |ns| self.load_s.min(ns as f64 / SECOND_NS as f64));

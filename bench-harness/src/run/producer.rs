@@ -661,7 +661,7 @@ impl Sent {
 }
 
 /// The wall clock, ms since 1970.
-fn wall_ms() -> i64 {
+pub(super) fn wall_ms() -> i64 {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     i64::try_from(now.as_millis()).unwrap_or(i64::MAX)
 }

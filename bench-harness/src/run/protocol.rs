@@ -75,6 +75,7 @@ impl Protocol {
             (plan.codec != "none", "compression"),
             (plan.headers.count > 0, "headers"),
             (plan.fault.is_some(), "fault injection"),
+            (plan.joins_groups(), "Kafka's clients or group protocol"),
             (plan.acks == 0, "acks=0"),
             (plan.has_transactions(), "transactions"),
             (plan.threads > 1, "more than one thread"),

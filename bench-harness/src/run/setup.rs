@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 
+use clap::ValueEnum;
 use millrace_engine::Codec;
 use serde::{Deserialize, Serialize};
 
@@ -14,6 +15,8 @@ use super::stamp::STAMP_BYTES;
 
 /// Bytes that may wait for the broker in one thread, by schedule. Kafka: `buffer.memory`, which is a producer's.
 const WAITING_BYTES_MAX: usize = 64 << 20;
+/// The most stock producers and consumers of a run, each of which is a process.
+const STOCK_CLIENTS_MAX: usize = 16;
 
 /// The parameters of the run.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -86,6 +89,45 @@ pub struct Plan {
     pub fault: Option<Fault>,
     /// Whether to count the target's system calls, which slows it slightly.
     pub counts_calls: bool,
+    /// The client library that generates the load.
+    pub client: Client,
+    /// How the built-in consumers get their partitions.
+    pub assignment: AssignmentMode,
+    /// The ID of the only group. Without one, temporary groups are used.
+    pub group_id: Option<String>,
+    /// The number of cores that the target is limited to during the load.
+    pub cpu_quota: Option<f64>,
+}
+
+/// The client library that generates the load.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ValueEnum)]
+pub enum Client {
+    /// This program's own producers and consumers.
+    BuiltIn,
+    /// kafka-producer-perf-test and kafka-consumer-perf-test.
+    Java,
+    /// librdkafka, through its Python binding.
+    Librdkafka,
+}
+
+impl Client {
+    /// Returns the name used on the command line.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::BuiltIn => "built-in",
+            Self::Java => "java",
+            Self::Librdkafka => "librdkafka",
+        }
+    }
+}
+
+/// How consumers get their partitions.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ValueEnum)]
+pub enum AssignmentMode {
+    /// The partitions are divided in advance, and no offsets are committed.
+    Manual,
+    /// The consumers join a consumer group and commit their offsets.
+    Group,
 }
 
 /// The timing of the records.
@@ -140,11 +182,60 @@ impl Default for Plan {
             until_stable_s: 0.0,
             fault: None,
             counts_calls: false,
+            client: Client::BuiltIn,
+            assignment: AssignmentMode::Manual,
+            group_id: None,
+            cpu_quota: None,
         }
     }
 }
 
 impl Plan {
+    /// Returns whether the consumers use the group protocol.
+    pub fn joins_groups(&self) -> bool {
+        self.assignment == AssignmentMode::Group
+            || self.has_stock_clients()
+            || self.fault == Some(Fault::Rebalance)
+    }
+
+    /// Returns the group of each consumer and its number in that group.
+    pub fn members(&self) -> impl Iterator<Item = (usize, usize)> {
+        (0..self.groups).flat_map(|group| (0..self.consumers).map(move |index| (group, index)))
+    }
+
+    /// Returns the rate of an open loop with one step.
+    pub fn constant_rate(&self) -> Option<f64> {
+        let Pace::Open(steps) = &self.pace else { return None };
+        steps.first().map(|step| step.rate).filter(|rate| steps.len() == 1 && *rate > 0.0)
+    }
+
+    /// Returns whether the load comes from stock clients.
+    pub fn has_stock_clients(&self) -> bool {
+        self.client != Client::BuiltIn
+    }
+
+    /// Returns a feature of the plan that its client does not support, if any.
+    pub fn client_lacks(&self) -> Option<&'static str> {
+        let is_steady = self.constant_rate().is_some() && self.arrivals == Arrivals::Constant;
+        let processes = self.producers + self.groups * self.consumers;
+        let lacking = [
+            (processes > STOCK_CLIENTS_MAX, "more than 16 stock producers and consumers"),
+            (self.topic.is_some(), "stock clients with --topic"),
+            (!is_steady && self.pace != Pace::Closed, "stock clients at a varying rate"),
+            (self.sizes.bounds().is_none_or(|it| it.0 != it.1), "stock clients with varying sizes"),
+            (
+                !matches!(self.content, Content::Json | Content::Random),
+                "stock clients with --content",
+            ),
+            (self.keys.count > 0 || self.headers.count > 0, "stock clients with keys or headers"),
+            (self.has_transactions(), "stock clients with transactions"),
+            (self.records_max.is_some(), "stock clients with --records"),
+            (self.late > 0.0, "stock clients with a late group"),
+            (self.fault.is_some(), "stock clients with a fault"),
+        ];
+        lacking.into_iter().find(|it| it.0 && self.has_stock_clients()).map(|it| it.1)
+    }
+
     /// Returns the size of the stamp that precedes each record's content, which is 0 without
     /// consumers.
     pub const fn stamp_bytes(&self) -> usize {

@@ -8,6 +8,7 @@ use anyhow::Result;
 use millrace_engine::Codec;
 
 use super::content::Pool;
+use super::group::state::Group;
 use super::leaders::Leaders;
 use super::setup::Plan;
 use super::trace::Trace;
@@ -47,8 +48,8 @@ pub(super) struct Shared {
     pub(super) producing: AtomicU64,
     /// Records that were acknowledged up to now.
     pub(super) acknowledged: AtomicU64,
-    /// By group: different records that were received.
-    pub(super) received: Vec<AtomicU64>,
+    /// The consumer groups.
+    pub(super) groups: Vec<Group>,
 }
 
 pub(super) fn spawn<T: Send + 'static>(

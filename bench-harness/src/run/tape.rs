@@ -61,6 +61,15 @@ pub struct Counts {
     pub received_bytes: u64,
     /// The number of fetch responses that contained records.
     pub fetches: u64,
+    /// The number of assignments that consumers received from a rebalance.
+    #[serde(default)]
+    pub assignments: u64,
+    /// The time that consumers waited for an assignment, summed over the consumers.
+    #[serde(default)]
+    pub rebalance_ns: u64,
+    /// The number of uncommitted records that were delivered again after a rebalance.
+    #[serde(default)]
+    pub redelivered: u64,
     /// The CPU time of the thread.
     pub cpu_ns: u64,
     /// The time that the thread was runnable but waiting for a CPU.
@@ -81,6 +90,9 @@ impl Counts {
         self.received += other.received;
         self.received_bytes += other.received_bytes;
         self.fetches += other.fetches;
+        self.assignments += other.assignments;
+        self.rebalance_ns += other.rebalance_ns;
+        self.redelivered += other.redelivered;
         self.cpu_ns += other.cpu_ns;
         self.waited_ns += other.waited_ns;
     }

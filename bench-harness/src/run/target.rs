@@ -2,10 +2,15 @@
 
 use std::sync::Arc;
 
+use anyhow::Result;
+
+use super::broker::PARTITIONS_MAX;
+use super::fault::Fault;
 use super::injection::Own;
 use super::protocol::Protocol;
 use super::setup::Plan;
 use super::watch::Watch;
+use crate::cgroup::Cgroup;
 use crate::security::Security;
 
 /// A broker and its connection settings.
@@ -37,9 +42,41 @@ impl Target {
 
     /// Returns a feature of `plan` that this target does not support, if any.
     pub fn lacks(&self, plan: &Plan) -> Option<&'static str> {
-        let is_out_of_reach = plan.fault.is_some() && self.own.is_none();
-        let lacking = self.protocol().and_then(|it| it.lacks(plan));
-        lacking.or(is_out_of_reach
-            .then_some("a fault, which needs a broker that `compare --target` has started"))
+        let is_baseline = self.own.as_ref().is_some_and(|own| own.is_baseline());
+        let is_secured = self.security.tls.is_some() || self.security.credentials.is_some();
+        let has_broker_fault = plan.fault.is_some_and(|fault| fault != Fault::Rebalance);
+        let has_topic_options =
+            plan.topic.is_some() || !plan.topic_configs.is_empty() || plan.replicas > 1;
+        let has_quota = plan.cpu_quota.is_some();
+        let lacking = [
+            (
+                has_broker_fault && self.own.is_none(),
+                "this fault, which needs a broker that this program starts: use `--target millrace` or `--target kafka`",
+            ),
+            (
+                has_quota && self.own.is_none(),
+                "a CPU quota, which needs `--target millrace`, `kafka` or `relay`",
+            ),
+            (has_quota && has_broker_fault, "a CPU quota together with a fault"),
+            (is_secured && plan.has_stock_clients(), "stock clients with TLS or SASL"),
+            (is_baseline && plan.joins_groups(), "consumer groups"),
+            (
+                is_baseline && (has_broker_fault || plan.has_transactions()),
+                "faults or transactions",
+            ),
+            (is_baseline && has_topic_options, "a named topic, topic settings or replicas"),
+            (is_baseline && plan.partitions > PARTITIONS_MAX, "more than 5,000 partitions"),
+        ];
+        let of_protocol = self.protocol().and_then(|it| it.lacks(plan));
+        of_protocol.or(plan.client_lacks()).or(lacking.into_iter().find(|it| it.0).map(|it| it.1))
+    }
+
+    /// Applies the plan's CPU quota until the result is dropped.
+    pub(super) fn limit_cpu(&self, plan: &Plan) -> Result<Option<Cgroup>> {
+        let Some((cores, own)) = plan.cpu_quota.zip(self.own.as_ref()) else { return Ok(None) };
+        let cgroup = Cgroup::cpu()?;
+        cgroup.add(own.pid())?;
+        cgroup.set_quota(Some(cores))?;
+        Ok(Some(cgroup))
     }
 }

@@ -5,6 +5,7 @@ use std::fmt::Write as _;
 use super::found::{Found, Latency, Second};
 use super::max::{Maximum, Tried};
 use super::setup::{Pace, Plan};
+use super::stock::changed_properties;
 use crate::figures::Figures;
 use crate::units::{bytes, short, time};
 
@@ -53,16 +54,25 @@ pub fn plan_line(plan: &Plan) -> String {
         let _written =
             write!(rest, "; the last group starts after {:.0} s", plan.late * plan.load_s());
     }
+    if plan.joins_groups() {
+        rest.push_str("; group protocol");
+    }
+    if let Some(cores) = plan.cpu_quota {
+        let _written = write!(rest, "; broker limited to {cores} cores");
+    }
+    let settings = if plan.has_stock_clients() {
+        let defaults = format!("{} clients with their defaults", plan.client.name());
+        [vec![defaults], changed_properties(plan)].concat().join(", ")
+    } else {
+        let batch = bytes(plan.batch_bytes as f64);
+        format!(
+            "acks={acks}, codec {}, linger {} ms, batches up to {batch}",
+            plan.codec, plan.linger_ms
+        )
+    };
     format!(
-        "{load}; {size} each, {keys}; {} producers, {} x {} consumers, {} partitions; acks={acks}, codec {}, linger \
-         {} ms, batches up to {}{rest}",
-        plan.producers,
-        plan.groups,
-        plan.consumers,
-        plan.partitions,
-        plan.codec,
-        plan.linger_ms,
-        bytes(plan.batch_bytes as f64)
+        "{load}; {size} each, {keys}; {} producers, {} x {} consumers, {} partitions; {settings}{rest}",
+        plan.producers, plan.groups, plan.consumers, plan.partitions,
     )
 }
 
@@ -96,6 +106,18 @@ pub fn report(found: &Found) -> String {
     if let Some(seconds) = found.caught_up_s() {
         let _written =
             writeln!(out, "{:>16}  {seconds:.0} s after it started reading", "caught up");
+    }
+    for event in &found.events {
+        let _written = writeln!(out, "{:>14.2} s  the target {}", event.at_s, event.what);
+    }
+    if let Some(us) = found.rebalance_us() {
+        let (count, repeated) = (found.totals.assignments, found.totals.redelivered);
+        let _written = writeln!(
+            out,
+            "{:>16}  {count} assignments after {} on average; {repeated} uncommitted records repeated",
+            "rebalances",
+            time(us)
+        );
     }
     if let Some(process) = &found.process {
         let gb = found.totals.acknowledged_bytes.max(found.totals.received_bytes) as f64 / 1e9;

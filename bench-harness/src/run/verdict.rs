@@ -18,6 +18,10 @@ const STEAL_MAX: f64 = 1.0;
 const HALVES_MAX: f64 = 1.2;
 /// The share of the asked rate that must be reached.
 const RATE_SHARE: f64 = 0.99;
+/// The same for stock clients, whose counts arrive in steps, and the share that consumers must read.
+const STOCK_RATE_SHARE: f64 = 0.95;
+/// The share of its CPU quota that a target must use to count as the bottleneck.
+const QUOTA_SHARE: f64 = 0.9;
 
 /// Judges a run; failures come first.
 pub fn judge(found: &Found) -> Vec<Verdict> {
@@ -50,6 +54,7 @@ fn integrity(found: &Found) -> Verdict {
         (it.changed, "corrupted"),
         (it.unread, "not read in time"),
     ];
+    let is_stock = found.plan.has_stock_clients();
     let found_kinds = kinds.iter().filter(|(count, _)| *count > 0);
     let reported: Vec<String> =
         found_kinds.map(|(count, kind)| format!("{count} {kind}")).collect();
@@ -58,11 +63,20 @@ fn integrity(found: &Found) -> Verdict {
         return verdict("integrity", State::Unchecked, "no record was acknowledged".to_owned());
     }
     if reported.is_empty() {
-        let says = format!("{of} each arrived once, in order and unchanged");
+        let says = if is_stock {
+            format!("each group consumed as many records as were stored: {}", it.checked)
+        } else {
+            format!("{of} each arrived once, in order and unchanged")
+        };
         return verdict("integrity", State::Passed, says);
     }
     let excuse = if found.plan.acks == 0 { " (acks=0 does not guarantee delivery)" } else { "" };
-    let state = if it.is_whole() { State::Unchecked } else { State::Failed };
+    // Counts cannot tell a skipped record from an unread one.
+    let state = if it.is_whole() && (!is_stock || found.is_interrupted) {
+        State::Unchecked
+    } else {
+        State::Failed
+    };
     verdict("integrity", state, format!("{}{excuse}, {of}", reported.join(", ")))
 }
 
@@ -70,6 +84,9 @@ fn rate(found: &Found) -> Verdict {
     let refused: u64 = found.errors.values().sum();
     let errors = found.errors.iter().map(|(reason, count)| format!("{count} {reason}"));
     let errors = errors.collect::<Vec<_>>().join(", ");
+    if let Some(says) = shortfall(found).filter(|_| refused == 0) {
+        return verdict("rate", State::Failed, says);
+    }
     if found.plan.pace == Pace::Closed {
         let says = "closed loop: no record is scheduled while the broker stalls, so the latency \
             understates its pauses";
@@ -103,7 +120,54 @@ fn rate(found: &Found) -> Verdict {
     verdict("rate", State::Passed, format!("kept up with the schedule: {per_s:.0} records/s"))
 }
 
+/// Describes how far stock clients, or consumers under a CPU quota, fell behind during the load.
+fn shortfall(found: &Found) -> Option<String> {
+    let plan = &found.plan;
+    let written = steady_mean(found, |one| one.counts.acknowledged as f64)?;
+    let read = steady_mean(found, |one| one.counts.received as f64)? / plan.groups as f64;
+    if let Some(rate) = plan.constant_rate().filter(|_| plan.has_stock_clients())
+        && written < rate * STOCK_RATE_SHARE
+    {
+        return Some(format!("only {written:.0} of {rate:.0} records/s were acknowledged"));
+    }
+    let is_checked = plan.has_stock_clients() || plan.cpu_quota.is_some();
+    (is_checked && plan.consumers > 0 && plan.late == 0.0 && read < written * STOCK_RATE_SHARE)
+        .then(|| format!("the consumers read only {read:.0} of {written:.0} records/s"))
+}
+
+/// Returns the full seconds of the measured time.
+fn steady_seconds(found: &Found) -> Vec<&Second> {
+    let measured = found.plan.warmup_s..=found.plan.warmup_s + found.steady_s - 1.0;
+    found.seconds.iter().filter(|one| measured.contains(&(one.second as f64))).collect()
+}
+
+fn steady_mean(found: &Found, figure: fn(&Second) -> f64) -> Option<f64> {
+    let all = steady_seconds(found);
+    (!all.is_empty()).then(|| all.iter().copied().map(figure).sum::<f64>() / all.len() as f64)
+}
+
 fn generator(found: &Found) -> Verdict {
+    if let Some(quota) = found.plan.cpu_quota.filter(|_| found.plan.pace == Pace::Closed) {
+        let share = steady_mean(found, |one| one.target_cpus.unwrap_or(0.0)).unwrap_or(0.0) / quota;
+        let is_limit = share >= QUOTA_SHARE;
+        let advice = if is_limit { "" } else { ", so it was not the bottleneck; lower the quota" };
+        let says = format!("the target used {:.0} % of its CPU quota{advice}", share * 100.0);
+        return verdict("generator", state(is_limit), says);
+    }
+    if found.plan.has_stock_clients() {
+        let (thread, machine) =
+            (found.generator_busy, steady_mean(found, |one| one.busy).unwrap_or(0.0));
+        let has_cpu = thread.max(machine) <= BUSY_MAX;
+        let advice = if has_cpu {
+            ""
+        } else {
+            ": the clients may be the bottleneck; use a lower --rate or `compare --cpu-quota`"
+        };
+        let says = format!(
+            "the busiest client thread ran {thread:.0} % of the time, and the machine was {machine:.0} % busy{advice}"
+        );
+        return verdict("generator", state(has_cpu), says);
+    }
     let late = found.lateness.p99;
     let says = format!(
         "records were sent {late:.0} us late (p99); the busiest generator thread ran {:.0} % \
@@ -122,15 +186,8 @@ fn generator(found: &Found) -> Verdict {
 }
 
 fn noise(found: &Found) -> Verdict {
-    let warmup = found.plan.warmup_s;
-    let steady: Vec<&Second> = found
-        .seconds
-        .iter()
-        .filter(|one| {
-            one.second as f64 >= warmup && ((one.second + 1) as f64) <= warmup + found.steady_s
-        })
-        .collect();
-    let steal = steady.iter().map(|one| one.steal).sum::<f64>() / steady.len().max(1) as f64;
+    let steady = steady_seconds(found);
+    let steal = steady_mean(found, |one| one.steal).unwrap_or(0.0);
     if steady.len() < 6 {
         let says = format!("{} full seconds are too few to measure noise", steady.len());
         return verdict("noise", State::Unchecked, says);

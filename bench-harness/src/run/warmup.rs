@@ -27,8 +27,15 @@ pub(super) fn until_stable(
         return Ok(None);
     }
     let (warmup_s, duration_s) = (0.0, TRIAL_S);
-    let trial =
-        Plan { warmup_s, duration_s, late: 0.0, fault: None, counts_calls: false, ..plan.clone() };
+    let trial = Plan {
+        warmup_s,
+        duration_s,
+        late: 0.0,
+        fault: None,
+        cpu_quota: None,
+        counts_calls: false,
+        ..plan.clone()
+    };
     let mut costs = Vec::new();
     let seconds = |costs: &[f64]| costs.len() as f64 * TRIAL_S;
     while !is_stable(&costs)

@@ -1,0 +1,56 @@
+//! Finds a group's coordinator, and sends it the requests that need no membership.
+
+use std::fmt;
+
+use anyhow::Result;
+use millrace_net::messages::delete_groups::DeleteGroupsRequest;
+use millrace_net::messages::describe_groups::DescribeGroupsRequest;
+use millrace_net::messages::find_coordinator::FindCoordinatorRequest;
+
+use crate::run::broker::{Broker, name_of};
+use crate::run::shared::Shared;
+
+/// An error code in a coordinator's response.
+#[derive(Debug)]
+pub(super) struct Rejected(pub(super) i16);
+
+impl fmt::Display for Rejected {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&name_of(self.0))
+    }
+}
+
+impl std::error::Error for Rejected {}
+
+pub(super) fn check(code: i16) -> Result<()> {
+    if code == 0 { Ok(()) } else { Err(Rejected(code).into()) }
+}
+
+/// Connects to the group's current coordinator.
+pub(super) fn connect(shared: &Shared, group: &str) -> Result<Broker> {
+    let request = FindCoordinatorRequest { key: group.to_owned(), ..Default::default() };
+    let map = shared.leaders.map();
+    // A broker that still leads a partition is more likely to respond than a former leader.
+    let leader = map.leaders.first().map(|index| &map.brokers[*index]);
+    let brokers: Vec<&str> = leader.into_iter().chain(&map.brokers).map(String::as_str).collect();
+    let found = Broker::connect(&brokers.join(","), &shared.security)?.call(&request, 3)?;
+    check(found.error_code)?;
+    Broker::connect(&millrace_text::host_and_port(&found.host, found.port), &shared.security)
+}
+
+/// Returns whether the group is stable and has all consumers of the plan.
+pub(in crate::run) fn is_complete(shared: &Shared, group: &str) -> Result<bool> {
+    let request = DescribeGroupsRequest { groups: vec![group.to_owned()], ..Default::default() };
+    let groups = connect(shared, group)?.call(&request, 5)?.groups;
+    let consumers = shared.plan.consumers;
+    Ok(groups.iter().any(|it| it.group_state == "Stable" && it.members.len() == consumers))
+}
+
+pub(super) fn delete(shared: &Shared, group: &str) -> Result<()> {
+    let request = DeleteGroupsRequest { groups_names: vec![group.to_owned()] };
+    connect(shared, group)?
+        .call(&request, 2)?
+        .results
+        .iter()
+        .try_for_each(|it| check(it.error_code))
+}

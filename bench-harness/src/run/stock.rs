@@ -1,0 +1,220 @@
+//! A run whose load comes from stock clients: Kafka's Java performance tools, or librdkafka.
+//!
+//! Each producer and consumer is a process, and its progress lines give the figures. The
+//! measurement starts once the groups are stable and every producer has an acknowledgement. The
+//! records have no stamps, so the integrity check compares counts: acknowledged, stored and consumed.
+
+mod output;
+mod process;
+
+pub(super) use process::changed_properties;
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::mpsc::{Sender, channel};
+use std::time::{Duration, Instant};
+
+use anyhow::{Result, bail, ensure};
+use millrace_engine::{BatchBuilder, BatchSpec};
+use millrace_net::messages::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
+use millrace_uring::sys;
+
+use super::broker::Broker;
+use super::found::{Found, Integrity, Progress};
+use super::group::{JOIN_TIMEOUT, coordinator};
+use super::leaders::LATEST;
+use super::log::Log;
+use super::producer::wall_ms;
+use super::schedule::nanos;
+use super::shared::Shared;
+use super::tape::{SECOND_NS, Sheet};
+use super::target::Target;
+use super::watch::Watch;
+use crate::meter::SyscallCounter;
+use process::{Launcher, Process, REPORT_INTERVAL_MS, record_bytes};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(3 * REPORT_INTERVAL_MS);
+/// How long producers may take to finish their schedule, and consumers may make no progress.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(20);
+
+pub(super) fn play(
+    target: &Target,
+    shared: &Shared,
+    stop: &AtomicBool,
+    mut on_second: &mut dyn FnMut(Progress<'_>),
+) -> Result<(Found, Integrity)> {
+    let plan = &shared.plan;
+    let launcher = Launcher::install(plan.client)?;
+    let consumers = plan.members().map(|it| launcher.consumer(shared, &shared.groups[it.0].id));
+    let consumers = consumers.collect::<Result<Vec<_>>>()?;
+    for group in shared.groups.iter().filter(|_| plan.consumers > 0) {
+        await_clients("the consumers did not join their group", &consumers, stop, || {
+            coordinator::is_complete(shared, &group.id).unwrap_or(false)
+        })?;
+    }
+    let quota = target.limit_cpu(plan)?;
+    let producers = (0..plan.producers).map(|_| launcher.producer(shared));
+    let producers = producers.collect::<Result<Vec<_>>>()?;
+    await_clients("no record was acknowledged", &producers, stop, || {
+        producers.iter().all(|it| it.output().records > 0)
+    })?;
+
+    let mut watch = target.watch(&target.bootstrap);
+    let calls = watch.as_ref().filter(|_| plan.counts_calls).map(Watch::count_calls);
+    let ((sheets, written), start_ns) = (channel(), sys::mono().0);
+    let mut log = Log::new(plan, start_ns);
+    std::thread::scope(|scope| {
+        scope.spawn(|| sample(shared, &producers, &consumers, start_ns, sheets));
+        log.follow(&written, &shared.stop, stop, watch.as_mut(), &mut on_second);
+    });
+    let mut found = log.finish(plan, watch.as_ref(), calls.and_then(SyscallCounter::finish));
+    drop(quota);
+
+    let begun = Instant::now();
+    let is_waiting = || begun.elapsed() < DRAIN_TIMEOUT && !stop.load(Ordering::Relaxed);
+    while plan.constant_rate().is_some()
+        && !producers.iter().all(Process::has_ended)
+        && is_waiting()
+    {
+        std::thread::sleep(POLL_INTERVAL);
+    }
+    let latencies: Option<Vec<_>> =
+        producers.iter().map(|it| it.output().latency.clone()).collect();
+    let slowest = latencies.into_iter().flatten().max_by(|a, b| a.p99.total_cmp(&b.p99));
+    for process in producers.iter().chain(&consumers) {
+        for (reason, count) in &process.output().errors {
+            *found.errors.entry(reason.clone()).or_default() += count;
+        }
+        if process.has_ended() && process.output().latency.is_none() {
+            *found.errors.entry(format!("client exited: {}", process.messages())).or_default() += 1;
+        }
+    }
+    let (acknowledged, is_exact) =
+        (records(&producers), slowest.is_some() && found.errors.is_empty());
+    drop(producers);
+    found.publish = slowest.unwrap_or_default();
+    let mut integrity = drain(shared, &consumers, stop)?;
+    integrity.lost = acknowledged.saturating_sub(integrity.checked);
+    if is_exact {
+        integrity.doubled += integrity.checked.saturating_sub(acknowledged);
+    }
+    Ok((found, integrity))
+}
+
+/// Waits until `is_ready`, and fails with a client's messages if it exits or reports an error first.
+fn await_clients(
+    failure: &str,
+    clients: &[Process],
+    stop: &AtomicBool,
+    is_ready: impl Fn() -> bool,
+) -> Result<()> {
+    let begun = Instant::now();
+    loop {
+        let is_late = begun.elapsed() > 2 * JOIN_TIMEOUT;
+        let failed =
+            clients.iter().find(|it| is_late || it.has_ended() || !it.output().errors.is_empty());
+        if is_ready() {
+            return Ok(());
+        }
+        if let Some(client) = failed {
+            bail!("{failure}:\n{}", client.messages());
+        }
+        ensure!(!stop.load(Ordering::Relaxed), "interrupted");
+        std::thread::sleep(POLL_INTERVAL);
+    }
+}
+
+fn records(clients: &[Process]) -> u64 {
+    clients.iter().map(|it| it.output().records).sum()
+}
+
+/// Sends the clients' progress and the CPU time of their threads for each second of the load.
+fn sample(
+    shared: &Shared,
+    producers: &[Process],
+    consumers: &[Process],
+    start_ns: u64,
+    sheets: Sender<Sheet>,
+) {
+    let read = || {
+        let threads = producers.iter().chain(consumers).flat_map(|it| thread_cpu_ns(it.pid()));
+        (records(producers), records(consumers), threads.collect::<BTreeMap<_, _>>())
+    };
+    let (load_ns, size) = (nanos(shared.plan.load_s()), record_bytes(&shared.plan));
+    let mut before = read();
+    for second in 0..load_ns.div_ceil(SECOND_NS) {
+        let end_ns = start_ns + load_ns.min((second + 1) * SECOND_NS);
+        let is_stopped = || shared.stop.load(Ordering::Relaxed);
+        while let Some(left) = end_ns.checked_sub(sys::mono().0).filter(|_| !is_stopped()) {
+            std::thread::sleep(Duration::from_nanos(left).min(POLL_INTERVAL));
+        }
+        let (after, mut sheet) = (read(), Sheet::new(0, second));
+        let (sent, received) = (after.0.saturating_sub(before.0), after.1.saturating_sub(before.1));
+        let counts = &mut sheet.counts;
+        (counts.made, counts.acknowledged, counts.acknowledged_bytes) = (sent, sent, sent * size);
+        (counts.received, counts.received_bytes) = (received, received * size);
+        let threads = after.2.iter().map(|(thread, cpu_ns)| {
+            let mut sheet = Sheet::new(*thread, second);
+            sheet.counts.cpu_ns = cpu_ns.saturating_sub(*before.2.get(thread).unwrap_or(&0));
+            sheet
+        });
+        if threads.chain([sheet]).any(|it| sheets.send(it).is_err()) || is_stopped() {
+            return;
+        }
+        before = after;
+    }
+}
+
+/// Returns the ID and the CPU time of each thread of a process.
+fn thread_cpu_ns(pid: u32) -> impl Iterator<Item = (usize, u64)> {
+    let tasks = std::fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten();
+    tasks.filter_map(|task| {
+        let stat = std::fs::read_to_string(task.path().join("schedstat")).ok()?;
+        Some((task.file_name().to_str()?.parse().ok()?, stat.split(' ').next()?.parse().ok()?))
+    })
+}
+
+/// Waits until each group has consumed as many records as the topic has.
+///
+/// The Java consumer prints its count only when a record arrives. Whenever the counts stop changing,
+/// one more record is therefore written for the next consumer.
+fn drain(shared: &Shared, consumers: &[Process], stop: &AtomicBool) -> Result<Integrity> {
+    let members = shared.plan.consumers.max(1);
+    let (mut probes, mut least_unread, mut advanced_at) = (0, u64::MAX, Instant::now());
+    loop {
+        std::thread::sleep(POLL_INTERVAL);
+        let consumed: Vec<u64> = consumers.chunks(members).map(records).collect();
+        let ends = shared.leaders.map().offsets(&shared.topic, LATEST, &shared.security)?;
+        let stored = ends.iter().sum::<i64>() as u64;
+        let unread = consumed.iter().map(|it| stored.saturating_sub(*it)).sum();
+        let timeout = if stop.load(Ordering::Relaxed) { DRAIN_TIMEOUT / 10 } else { DRAIN_TIMEOUT };
+        if unread == 0 || advanced_at.elapsed() > timeout {
+            let doubled = consumed.iter().map(|it| it.saturating_sub(stored)).sum();
+            let checked = stored.saturating_sub(probes as u64);
+            return Ok(Integrity { checked, doubled, unread, ..Integrity::default() });
+        }
+        if unread < least_unread {
+            (least_unread, advanced_at) = (unread, Instant::now());
+        } else {
+            // This is the first partition that the range assignor gives to that consumer.
+            let next = probes % members.min(ends.len());
+            let partition = next * (ends.len() / members) + next.min(ends.len() % members);
+            probes += usize::from(probe(shared, partition)?);
+        }
+    }
+}
+
+/// Writes an empty record, and returns whether it was acknowledged.
+fn probe(shared: &Shared, partition: usize) -> Result<bool> {
+    let mut batch = BatchBuilder::new(BatchSpec::default());
+    batch.append(wall_ms(), None, Some(&[]), &[]);
+    let (index, records) = (i32::try_from(partition)?, Some(batch.build()?));
+    let (name, partition_data) =
+        (shared.topic.clone(), vec![PartitionProduceData { index, records }]);
+    let topic_data = vec![TopicProduceData { name, partition_data, ..Default::default() }];
+    let request = ProduceRequest { acks: -1, timeout_ms: 20_000, topic_data, ..Default::default() };
+    let map = shared.leaders.map();
+    let mut leader = Broker::connect(&map.brokers[map.leaders[partition]], &shared.security)?;
+    let topics = leader.call(&request, 12)?.responses;
+    Ok(topics.iter().flat_map(|it| &it.partition_responses).all(|it| it.error_code == 0))
+}

@@ -1,0 +1,19 @@
+# Large batches, acknowledged from the page cache of the in-sync replicas.
+# The client settings equal those of the OpenMessaging Benchmark's kafka-throughput profile.
+name: Millrace-throughput
+driverClass: io.openmessaging.benchmark.driver.kafka.KafkaBenchmarkDriver
+replicationFactor: 3
+# With `true`, some versions of the driver delete every topic of the cluster.
+reset: false
+commonConfig: |
+  bootstrap.servers=localhost:9092
+topicConfig: |
+  min.insync.replicas=2
+producerConfig: |
+  acks=all
+  linger.ms=1
+  batch.size=1048576
+consumerConfig: |
+  auto.offset.reset=earliest
+  enable.auto.commit=false
+  max.partition.fetch.bytes=10485760

@@ -191,7 +191,7 @@ impl Worker {
             } else {
                 self.make_due(now, end_ns)?
             };
-            self.end_lingering(if is_over { u64::MAX } else { now });
+            self.end_lingering(if is_over { u64::MAX } else { self.schedule_time(now) });
             let linger_ends = self.lingering.front().map_or(u64::MAX, |(time, _, _)| *time);
             self.end_transactions(now, is_over)?;
             self.follow_leaders()?;
@@ -360,6 +360,13 @@ impl Worker {
                 self.producers[producer].partition = (partition + 1) % partitions;
             }
         }
+    }
+
+    /// Returns the time up to which the records have been created. If batches lingered by the clock,
+    /// a thread that is behind would send them nearly empty, and fall further behind.
+    fn schedule_time(&self, now: u64) -> u64 {
+        let next = self.schedule.as_ref().filter(|_| !self.is_blocked).and_then(Schedule::due_ns);
+        next.map_or(now, |due| now.min(self.start_ns + due))
     }
 
     /// Marks batches that have waited long enough.

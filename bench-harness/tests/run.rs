@@ -10,6 +10,7 @@ mod mock;
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use millrace_bench::baseline::{Files, Kind, Loop};
 use millrace_bench::compare::Rounds;
 use millrace_bench::perf::end_to_end::{Records, end_to_end};
 use millrace_bench::run::content::Sizes;
@@ -19,7 +20,7 @@ use millrace_bench::run::schedule::Step;
 use millrace_bench::run::search::Bound;
 use millrace_bench::run::setup::{Pace, Plan};
 use millrace_bench::run::{Target, run, text};
-use millrace_bench::server::Place;
+use millrace_bench::server::{Place, Server, Spec};
 use millrace_bench::versus::{self, Load};
 use millrace_bench::{html, raw};
 use millrace_uring::sys;
@@ -305,6 +306,29 @@ fn text_of_users_stays_text_in_the_page() {
     let page = html::page(&[found.clone(), found]);
     assert!(!page.contains("<img") && !page.contains("<script") && !page.contains("<b>&quot;"));
     assert!(page.contains("&lt;img src=x onerror=alert(1)&gt;"));
+}
+
+#[test]
+fn the_relay_baseline_delivers_every_record_at_the_tail_and_from_its_files() {
+    let dir = tempfile::tempdir().unwrap();
+    let place = Place { dir: dir.path().to_owned(), server_cpu: None };
+    let spec = Spec::Baseline {
+        kind: Kind::Relay,
+        serve: Loop::Epoll,
+        files: Files::Fresh,
+        fetch_bytes: 0,
+    };
+    let server = Server::start(&spec, &place).unwrap();
+    let target = Target { bootstrap: server.addr().to_string(), ..Target::default() };
+    let pace = Pace::Open(vec![Step { rate: 4_000.0, seconds: f64::INFINITY }]);
+    let paced = Plan { pace, duration_s: 1.0, late: 0.7, ..plan() };
+    for plan in [paced, plan()] {
+        let plan =
+            Plan { groups: 2, consumers: 2, partitions: 3, partition_fetch_bytes: 20_000, ..plan };
+        let found = run(&target, &plan, &AtomicBool::new(false), |_| {}).unwrap();
+        assert_eq!(state(&found, "integrity"), State::Passed, "{}", text::report(&found));
+        assert_eq!((found.totals.received, found.errors.len()), (2 * found.totals.made, 0));
+    }
 }
 
 #[test]

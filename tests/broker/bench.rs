@@ -15,7 +15,7 @@ use millrace_bench::run::found::Found;
 use millrace_bench::run::injection::Own;
 use millrace_bench::run::interval_log::IntervalLog;
 use millrace_bench::run::schedule::Step;
-use millrace_bench::run::setup::{Pace, Plan};
+use millrace_bench::run::setup::{AssignmentMode, Pace, Plan};
 use millrace_bench::run::trace::Trace;
 use millrace_bench::run::{Progress, Target, run, text};
 use millrace_bench::server::{Place, Server, Spec};
@@ -250,6 +250,49 @@ fn beside(fault: Fault, on_second: impl FnMut(Progress<'_>)) -> Found {
     let found = run(&target, &plan, &stop, on_second).expect("a run");
     assert!(found.integrity.is_whole() && found.integrity.checked > 0, "{}", text::report(&found));
     found
+}
+
+#[test]
+fn a_group_reads_every_record_once_across_rebalances_and_a_restart() {
+    let dir = tempfile::tempdir().unwrap();
+    let spec = broker(&["group.initial.rebalance.delay.ms=0", "offsets.topic.num.partitions=1"]);
+    let server = Server::start(&spec, &place(dir.path())).unwrap();
+    let (bootstrap, own) = (server.addr().to_string(), Some(Arc::new(Own::new(server))));
+    let target = Target { bootstrap, own, ..Target::default() };
+    for fault in [Fault::Rebalance, Fault::Kill] {
+        let plan = Plan {
+            assignment: AssignmentMode::Group,
+            groups: 2,
+            consumers: 3,
+            threads: 2,
+            pace: open(500.0),
+            warmup_s: 0.0,
+            duration_s: 3.0,
+            fault: Some(fault),
+            ..Plan::default()
+        };
+        let found = run(&target, &plan, &AtomicBool::new(false), |_| {}).unwrap();
+        let (integrity, report) = (&found.integrity, text::report(&found));
+        assert!(integrity.is_whole() && integrity.checked > 0 && integrity.unread == 0, "{report}");
+        if fault == Fault::Rebalance {
+            assert_eq!(found.totals.received, 2 * found.totals.acknowledged, "{report}");
+            assert!(found.totals.assignments > 0, "{report}");
+        }
+    }
+}
+
+#[test]
+fn a_named_group_resumes_at_its_committed_offsets() {
+    let dir = tempfile::tempdir().unwrap();
+    let spec = broker(&["group.initial.rebalance.delay.ms=0", "offsets.topic.num.partitions=1"]);
+    let server = Server::start(&spec, &place(dir.path())).unwrap();
+    let plan = Plan { topic: Some("t".to_owned()), warmup_s: 0.0, ..Plan::default() };
+    let (assignment, group_id) = (AssignmentMode::Group, Some("g".to_owned()));
+    let reader = Plan { producers: 0, assignment, group_id, ..plan.clone() };
+    for records in [300, 200] {
+        load(&server, &Plan { records_max: Some(records), ..plan.clone() }, |_| {});
+        assert_eq!(load(&server, &reader, |_| {}).totals.received, records);
+    }
 }
 
 fn happened(found: &Found) -> Vec<Happened> {

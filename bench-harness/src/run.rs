@@ -28,6 +28,7 @@ pub mod max;
 mod outcome;
 mod producer;
 pub mod protocol;
+mod quota;
 pub mod schedule;
 pub mod search;
 pub mod setup;
@@ -65,6 +66,7 @@ use ledger::Writings;
 use log::Log;
 use outcome::{Begun, integrity_of};
 use protocol::{Address, without_login};
+use quota::Quota;
 use setup::{Pace, Plan, codec_named};
 use shared::{HEAD_START_NS, Shared, spawn};
 use trace::Trace;
@@ -143,11 +145,10 @@ fn play(
     mut on_second: &mut dyn FnMut(Progress<'_>),
 ) -> Result<(Found, Integrity)> {
     let plan = &shared.plan;
-    let members = Members::start(shared)?;
     // Without producers, the first rebalance is part of the measurement, as in Kafka's tool.
-    if plan.producers > 0 {
-        members.await_stable(stop)?;
-    }
+    let is_join_measured = plan.producers == 0 && plan.joins_groups();
+    let members = (!is_join_measured).then(|| Members::start(shared)).transpose()?;
+    members.iter().try_for_each(|it| it.await_stable(stop))?;
     let (sheets, written) = channel();
     let mut producers = Vec::new();
     let mut consumers = Vec::new();
@@ -160,9 +161,10 @@ fn play(
     drop(sheets);
     let mut watch = target.watch(&target.bootstrap);
     let calls = watch.as_ref().filter(|_| plan.counts_calls).map(Watch::count_calls);
-    let _quota = target.limit_cpu(plan)?;
+    let quota = Quota::apply(target, plan)?;
     shared.producing.store(producers.len() as u64, Ordering::Release);
-    let start_ns = sys::mono().0 + HEAD_START_NS;
+    let start_ns = sys::mono().0 + if is_join_measured { 0 } else { HEAD_START_NS };
+    let _members = members.map_or_else(|| Members::start(shared), Ok)?;
     let mut threads = Threads::default();
     for worker in producers {
         let shared = Arc::clone(shared);
@@ -186,7 +188,8 @@ fn play(
     });
     let outcome = threads.join(shared);
     let calls = calls.and_then(SyscallCounter::finish);
-    Ok((Found { events: events?, ..log.finish(plan, watch.as_ref(), calls) }, outcome?))
+    let verdicts = quota.and_then(Quota::finish).into_iter().collect();
+    Ok((Found { events: events?, verdicts, ..log.finish(plan, watch.as_ref(), calls) }, outcome?))
 }
 
 fn check(plan: &Plan) -> Result<()> {

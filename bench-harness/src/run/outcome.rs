@@ -44,7 +44,7 @@ impl Begun {
         });
         (found.host, found.started_s) = (self.host, self.since_1970.as_secs());
         (found.integrity, found.is_interrupted) = (integrity, stop.load(Ordering::Relaxed));
-        found.verdicts = verdict::judge(&found);
+        found.verdicts.extend(verdict::judge(&found));
         if found.plan.cpu_quota.is_some() {
             // Under a quota, latency mostly measures the scheduler's period.
             (found.publish, found.end_to_end) = Default::default();

@@ -25,11 +25,12 @@ use super::group::{JOIN_TIMEOUT, coordinator};
 use super::leaders::LATEST;
 use super::log::Log;
 use super::producer::wall_ms;
+use super::quota::Quota;
 use super::schedule::nanos;
 use super::shared::Shared;
 use super::tape::{SECOND_NS, Sheet};
 use super::target::Target;
-use super::watch::Watch;
+use super::watch::{Watch, threads_of};
 use crate::meter::SyscallCounter;
 use process::{Launcher, Process, REPORT_INTERVAL_MS, record_bytes};
 
@@ -52,7 +53,7 @@ pub(super) fn play(
             coordinator::is_complete(shared, &group.id).unwrap_or(false)
         })?;
     }
-    let quota = target.limit_cpu(plan)?;
+    let quota = Quota::apply(target, plan)?;
     let producers = (0..plan.producers).map(|_| launcher.producer(shared));
     let producers = producers.collect::<Result<Vec<_>>>()?;
     await_clients("no record was acknowledged", &producers, stop, || {
@@ -68,7 +69,7 @@ pub(super) fn play(
         log.follow(&written, &shared.stop, stop, watch.as_mut(), &mut on_second);
     });
     let mut found = log.finish(plan, watch.as_ref(), calls.and_then(SyscallCounter::finish));
-    drop(quota);
+    found.verdicts.extend(quota.and_then(Quota::finish));
 
     let begun = Instant::now();
     let is_waiting = || begun.elapsed() < DRAIN_TIMEOUT && !stop.load(Ordering::Relaxed);
@@ -137,7 +138,7 @@ fn sample(
     sheets: Sender<Sheet>,
 ) {
     let read = || {
-        let threads = producers.iter().chain(consumers).flat_map(|it| thread_cpu_ns(it.pid()));
+        let threads = producers.iter().chain(consumers).flat_map(|it| threads_of(it.pid()));
         (records(producers), records(consumers), threads.collect::<BTreeMap<_, _>>())
     };
     let (load_ns, size) = (nanos(shared.plan.load_s()), record_bytes(&shared.plan));
@@ -163,15 +164,6 @@ fn sample(
         }
         before = after;
     }
-}
-
-/// Returns the ID and the CPU time of each thread of a process.
-fn thread_cpu_ns(pid: u32) -> impl Iterator<Item = (usize, u64)> {
-    let tasks = std::fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten();
-    tasks.filter_map(|task| {
-        let stat = std::fs::read_to_string(task.path().join("schedstat")).ok()?;
-        Some((task.file_name().to_str()?.parse().ok()?, stat.split(' ').next()?.parse().ok()?))
-    })
 }
 
 /// Waits until each group has consumed as many records as the topic has.

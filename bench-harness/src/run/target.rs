@@ -2,15 +2,12 @@
 
 use std::sync::Arc;
 
-use anyhow::Result;
-
 use super::broker::PARTITIONS_MAX;
 use super::fault::Fault;
 use super::injection::Own;
 use super::protocol::Protocol;
 use super::setup::Plan;
 use super::watch::Watch;
-use crate::cgroup::Cgroup;
 use crate::security::Security;
 
 /// A broker and its connection settings.
@@ -69,14 +66,5 @@ impl Target {
         ];
         let of_protocol = self.protocol().and_then(|it| it.lacks(plan));
         of_protocol.or(plan.client_lacks()).or(lacking.into_iter().find(|it| it.0).map(|it| it.1))
-    }
-
-    /// Applies the plan's CPU quota until the result is dropped.
-    pub(super) fn limit_cpu(&self, plan: &Plan) -> Result<Option<Cgroup>> {
-        let Some((cores, own)) = plan.cpu_quota.zip(self.own.as_ref()) else { return Ok(None) };
-        let cgroup = Cgroup::cpu()?;
-        cgroup.add(own.pid())?;
-        cgroup.set_quota(Some(cores))?;
-        Ok(Some(cgroup))
     }
 }

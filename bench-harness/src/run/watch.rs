@@ -86,6 +86,15 @@ impl Watch {
     }
 }
 
+/// Returns the ID and the CPU time of each thread of a process.
+pub(super) fn threads_of(pid: u32) -> impl Iterator<Item = (usize, u64)> {
+    let tasks = std::fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten();
+    tasks.filter_map(|task| {
+        let stat = std::fs::read_to_string(task.path().join("schedstat")).ok()?;
+        Some((task.file_name().to_str()?.parse().ok()?, stat.split(' ').next()?.parse().ok()?))
+    })
+}
+
 /// The socket that listens at an address, by its inode.
 fn listening_inode(addr: SocketAddr) -> Option<String> {
     const LISTENS: &str = "0A";

@@ -59,10 +59,11 @@ impl<'a> Member<'a> {
     pub(super) fn run(mut self, is_closing: &AtomicBool) {
         let mut assigned_at = Instant::now();
         while !is_closing.load(Ordering::Relaxed) {
+            let result = self.step();
             if self.group.assignment(self.consumer).is_some() {
                 assigned_at = Instant::now();
             }
-            let Err(error) = self.step() else {
+            let Err(error) = result else {
                 std::thread::park_timeout(HEARTBEAT_INTERVAL);
                 continue;
             };
@@ -80,6 +81,7 @@ impl<'a> Member<'a> {
 
     fn step(&mut self) -> Result<()> {
         if self.consumer == 0 && self.group.is_first_absent.load(Ordering::Relaxed) {
+            // Fetching continues during the commit, so the next owner may repeat a few records.
             return self.leave();
         }
         let Some(assignment) = self.group.assignment(self.consumer).filter(|_| !self.id.is_empty())

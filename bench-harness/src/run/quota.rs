@@ -1,0 +1,58 @@
+//! Limits the target's CPU time during the load.
+
+use anyhow::Result;
+
+use super::found::{State, Verdict};
+use super::setup::Plan;
+use super::target::Target;
+use super::watch::threads_of;
+use crate::cgroup::Cgroup;
+
+/// The share of a JVM's CPU time that its compiler may take in a valid run.
+const COMPILER_SHARE_MAX: f64 = 0.1;
+
+/// A CPU quota, which applies until this is dropped.
+pub(super) struct Quota {
+    cgroup: Cgroup,
+    pid: u32,
+    compiler_ns: u64,
+}
+
+impl Quota {
+    /// Applies the plan's quota, if it has one.
+    pub(super) fn apply(target: &Target, plan: &Plan) -> Result<Option<Self>> {
+        let Some((cores, own)) = plan.cpu_quota.zip(target.own.as_ref()) else { return Ok(None) };
+        let (cgroup, pid) = (Cgroup::cpu()?, own.pid());
+        cgroup.add(pid)?;
+        cgroup.set_quota(Some(cores))?;
+        Ok(Some(Self { cgroup, pid, compiler_ns: compiler_ns(pid) }))
+    }
+
+    /// Removes the quota. For a JVM, it checks that little of the quota went into compiling.
+    pub(super) fn finish(self) -> Option<Verdict> {
+        if self.compiler_ns == 0 {
+            return None;
+        }
+        let compiler_s = compiler_ns(self.pid).saturating_sub(self.compiler_ns) as f64 / 1e9;
+        let share = compiler_s / self.cgroup.usage().ok()?.cpu_s.max(1e-9);
+        let (state, advice) = if share <= COMPILER_SHARE_MAX {
+            (State::Passed, "")
+        } else {
+            (State::Failed, ", so its capacity is understated; add --warmup rounds")
+        };
+        let says = format!(
+            "the JIT compiler took {:.0} % of the target's CPU time{advice}",
+            share * 100.0
+        );
+        Some(Verdict { about: "warm-up".to_owned(), state, says })
+    }
+}
+
+/// Returns the CPU time of HotSpot's compiler threads, whose names the kernel truncates.
+fn compiler_ns(pid: u32) -> u64 {
+    let is_compiler = |thread: usize| {
+        let name = std::fs::read_to_string(format!("/proc/{pid}/task/{thread}/comm"));
+        name.is_ok_and(|name| name.contains("CompilerThre"))
+    };
+    threads_of(pid).filter(|(thread, _)| is_compiler(*thread)).map(|(_, cpu_ns)| cpu_ns).sum()
+}

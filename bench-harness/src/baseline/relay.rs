@@ -121,7 +121,7 @@ impl Relay {
         let mut out = begin_response(header.key, header.version, header.correlation_id);
         out.array_count(Some(request.topic_count));
         for topic in request.topics() {
-            out.nullable_string(Some(topic.name));
+            out.nullable_string(Some(&self.topic.name));
             out.array_count(Some(topic.partition_count));
             for partition in topic.partitions() {
                 let batch = &frame[partition.records.context("the request has no records")?];

@@ -160,6 +160,7 @@ impl BatchHeader {
     /// Decodes the header at the start of `bytes`, which may be shorter or longer than the batch.
     ///
     /// It checks only the length of `bytes`, the magic byte and that `batch_length >= 49`.
+    #[inline]
     pub fn parse(bytes: &[u8]) -> Result<Self, BatchError> {
         let Some(header) = bytes.first_chunk::<HEADER_BYTES>() else {
             return Err(BatchError::Short { bytes: bytes.len() });

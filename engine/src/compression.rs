@@ -8,9 +8,12 @@
 //! caller's limit plus the codec's window.
 
 mod lz4;
+mod reuse;
 mod snappy;
 
 use std::io::{self, Read, Write};
+
+pub(crate) use reuse::with_decompressed;
 
 /// The compression ratio for which the output is allocated up front, so that it is seldom copied to
 /// grow.
@@ -76,7 +79,10 @@ pub fn decompress(
             packed.len(),
             limit_bytes,
         ),
-        Codec::Snappy => snappy::decompress(packed, limit_bytes),
+        Codec::Snappy => {
+            let mut plain = reuse::Output::default();
+            snappy::decompress(packed, &mut plain, limit_bytes).map(|()| plain.into_vec())
+        }
         Codec::Lz4 => read_bounded(
             codec,
             lz4_flex::frame::FrameDecoder::new(packed),

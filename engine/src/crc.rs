@@ -4,16 +4,16 @@
 //! at run time. This module adds [`replaced_prefix`], which updates a checksum after a prefix
 //! changes without reading the remaining data.
 
-use crc_fast::CrcAlgorithm::{Crc32Iscsi, Crc32IsoHdlc};
+use crc_fast::CrcAlgorithm::Crc32IsoHdlc;
 
 /// The CRC-32C of `bytes`.
 pub fn crc32c(bytes: &[u8]) -> u32 {
-    narrow(crc_fast::checksum(Crc32Iscsi, bytes))
+    crc_fast::crc32_iscsi(bytes)
 }
 
 /// The CRC-32 of `bytes` (IEEE 802.3): the checksum of messages before format 2.
 pub fn crc32(bytes: &[u8]) -> u32 {
-    narrow(crc_fast::checksum(Crc32IsoHdlc, bytes))
+    crc_fast::crc32_iso_hdlc(bytes)
 }
 
 /// Combines the CRC-32s of two consecutive pieces. It is slow, and only used for large legacy

@@ -16,7 +16,11 @@
     reason = "validation parses every record, and ignores most fields"
 )]
 
+mod summary;
+
 use millrace_wire::{Reader, WireError, Writer};
+
+pub(crate) use summary::Summary;
 
 /// The maximum size in bytes of a record's length prefix.
 const VARINT_BYTES_MAX: usize = 5;

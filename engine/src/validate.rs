@@ -17,25 +17,24 @@
 //! ```
 //!
 //! [`crate::producer_state`] makes the checks that need partition state (duplicates and epochs).
-//! This module allocates only when it decodes records, and can run on any shard.
+//! This module allocates only to reject or rebuild a batch, and can run on any shard.
 
 mod error;
-
-use std::borrow::Cow;
 
 use bytes::Bytes;
 use millrace_io::WallMs;
 
 use crate::batch::walk::BatchView;
 use crate::batch::{
-    BatchError, BatchFlags, BatchHeader, LOG_OVERHEAD_BYTES, MAGIC, MAGIC_AT, StampedHeader,
-    TimestampType, Timestamps,
+    ATTRIBUTES_AT, BatchError, BatchFlags, BatchHeader, LOG_OVERHEAD_BYTES, MAGIC, MAGIC_AT,
+    StampedHeader, TimestampType, Timestamps,
 };
 use crate::builder::{BatchBuilder, BatchSpec, NO_TIMESTAMP, ProducerStamp};
 use crate::compression::{self, Codec, Level};
+use crate::crc;
 use crate::ids::{LeaderEpoch, Offset};
 use crate::open_batch::timestamp_of;
-use crate::record::{Record, RecordIter};
+use crate::record::{Record, RecordIter, Summary};
 
 pub use error::{ProduceError, REJECTIONS_MAX, Rejection, RejectionReason};
 
@@ -230,7 +229,7 @@ pub fn validate(
         return Err(ProduceError::BaseOffset { base_offset: header.base_offset });
     }
     check_size(view.bytes.len(), rules)?;
-    let computed = view.crc_computed();
+    let computed = crc::crc32c(&view.bytes[ATTRIBUTES_AT..]);
     if computed != header.crc {
         return Err(ProduceError::Crc { stored: header.crc, computed });
     }
@@ -255,7 +254,13 @@ pub fn validate(
             producer_rules: ProducerRules::Numbered,
         });
     }
-    open(records, &view, (codec, target), rules, now)
+    if codec == Codec::None {
+        return open(records, &view, view.records(), target, rules, now);
+    }
+    compression::with_decompressed(codec, view.records(), UNPACKED_BYTES_MAX, move |body| {
+        open(records, &view, body, target, rules, now)
+    })
+    .map_err(ProduceError::Compression)?
 }
 
 /// Returns the batch in `records`, which must hold exactly one.
@@ -281,6 +286,7 @@ fn single_batch(records: &Bytes, origin: Origin) -> Result<BatchView<'_>, Produc
 
 /// Returns the length of the batch of any format at the start of `bytes`, or `None` if it is
 /// truncated.
+#[inline]
 fn next_batch_bytes(bytes: &[u8]) -> Result<Option<usize>, ProduceError> {
     let Some(front) = bytes.first_chunk::<LOG_OVERHEAD_BYTES>() else { return Ok(None) };
     let [.., a, b, c, d] = *front;
@@ -358,19 +364,16 @@ fn is_outside(timestamp: i64, rules: &ValidationRules, now: WallMs) -> bool {
 fn open(
     records: &Bytes,
     view: &BatchView<'_>,
-    (codec, target): (Codec, (Codec, Level)),
+    body: &[u8],
+    target: (Codec, Level),
     rules: &ValidationRules,
     now: WallMs,
 ) -> Result<ValidatedBatch, ProduceError> {
     let header = view.header;
-    let body = match codec {
-        Codec::None => Cow::Borrowed(view.records()),
-        Codec::Gzip | Codec::Snappy | Codec::Lz4 | Codec::Zstd => Cow::Owned(
-            compression::decompress_produced(codec, view.records(), UNPACKED_BYTES_MAX)
-                .map_err(ProduceError::Compression)?,
-        ),
+    let found = match accept_records(&header, body, rules, now) {
+        Some(found) => found,
+        None => check_records(&header, body, rules, now)?,
     };
-    let found = check_records(&header, &body, rules, now)?;
     let timestamps = match rules.timestamp_type {
         TimestampType::LogAppendTime => TimestampPlan::LogAppendTime,
         TimestampType::CreateTime => {
@@ -382,13 +385,13 @@ fn open(
     };
     // Kafka renumbers the offsets in a compressed batch that has gaps, and never checks those of an
     // uncompressed batch.
-    let keeps_offsets = codec == Codec::None || found.offsets == InnerOffsets::Consecutive;
-    if target.0 == codec && keeps_offsets {
+    let keeps_offsets = target.0 == Codec::None || found.offsets == InnerOffsets::Consecutive;
+    if header.codec() == Ok(target.0) && keeps_offsets {
         let bytes = records.slice(..view.bytes.len());
         let producer_rules = ProducerRules::Numbered;
         return Ok(ValidatedBatch { header, bytes, timestamps, producer_rules });
     }
-    let bytes = rebuild(&header, &body, target)?;
+    let bytes = rebuild(&header, body, target)?;
     check_size(bytes.len(), rules)?;
     let header = BatchHeader::parse(&bytes).map_err(ProduceError::Corrupt)?;
     let timestamps = match timestamps {
@@ -410,11 +413,40 @@ enum InnerOffsets {
 }
 
 /// The facts about a batch that were collected from its records.
+#[derive(Debug, PartialEq, Eq)]
 struct Found {
     max_timestamp: WallMs,
     offsets: InnerOffsets,
 }
 
+/// Returns the result of [`check_records`] if a summary of the records shows that all are valid.
+#[inline]
+fn accept_records(
+    header: &BatchHeader,
+    body: &[u8],
+    rules: &ValidationRules,
+    now: WallMs,
+) -> Option<Found> {
+    if header.timestamp_type() == TimestampType::LogAppendTime
+        || (body.len() > rules.record_bytes_max && header.codec() != Ok(Codec::None))
+    {
+        return None;
+    }
+    let summary = Summary::of(body, header.record_count)?;
+    let earliest = header.base_timestamp.checked_add(summary.timestamp_delta_min)?;
+    let latest = header.base_timestamp.checked_add(summary.timestamp_delta_max)?;
+    let is_in_window = rules.timestamp_type == TimestampType::LogAppendTime
+        || (now.0.checked_sub(earliest)? <= rules.timestamp_before_max_ms
+            && latest.checked_sub(now.0)? <= rules.timestamp_after_max_ms);
+    let lacks_key = summary.has_null_key && rules.keys == Keys::Required;
+    (is_in_window && !lacks_key).then_some(Found {
+        max_timestamp: WallMs(latest.max(NO_TIMESTAMP)),
+        offsets: InnerOffsets::Consecutive,
+    })
+}
+
+/// Checks the records one by one, so that the error can identify the invalid ones.
+#[cold]
 fn check_records(
     header: &BatchHeader,
     body: &[u8],
@@ -476,6 +508,7 @@ fn rejection_of(
 }
 
 /// Rebuilds a batch with consecutive offsets and the given codec.
+#[inline(never)]
 fn rebuild(
     header: &BatchHeader,
     body: &[u8],

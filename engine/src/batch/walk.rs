@@ -16,6 +16,7 @@ pub struct BatchView<'a> {
 
 impl<'a> BatchView<'a> {
     /// Parses the batch at the start of `bytes` and ignores any data after it.
+    #[inline]
     pub fn first(bytes: &'a [u8]) -> Result<Self, BatchError> {
         let header = BatchHeader::parse(bytes)?;
         let total = header.bytes_total();

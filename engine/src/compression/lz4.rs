@@ -1,4 +1,4 @@
-//! Checks that an LZ4 frame has the structure that every Kafka client can read.
+//! Checks and decodes LZ4 frames with the structure that every Kafka client can read.
 //!
 //! ```text
 //! magic u32 │ flags │ block size │ content size u64? │ dictionary u32? │ header checksum
@@ -7,7 +7,12 @@
 //!
 //! Source: the LZ4 frame format.
 
+use twox_hash::XxHash32;
+
+use crate::compression::reuse::Output;
+
 const MAGIC: [u8; 4] = [0x04, 0x22, 0x4d, 0x18];
+const VERSION_1: u8 = 0x40;
 const INDEPENDENT_BLOCKS: u8 = 0x20;
 const BLOCK_CHECKSUMS: u8 = 0x10;
 const CONTENT_SIZE: u8 = 0x08;
@@ -15,6 +20,8 @@ const CONTENT_CHECKSUM: u8 = 0x04;
 const DICTIONARY: u8 = 0x01;
 /// The highest bit of a block's length marks uncompressed data.
 const LENGTH_MASK: u32 = u32::MAX >> 1;
+/// No byte of a block yields more output than this.
+const RATIO_MAX: usize = 255;
 
 /// Walks the block lengths up to the end mark. The decoder verifies the data and the checksums.
 pub(super) fn check_frame(frame: &[u8]) -> Result<(), &'static str> {
@@ -35,4 +42,48 @@ pub(super) fn check_frame(frame: &[u8]) -> Result<(), &'static str> {
         }
         rest = data.get(length + optional(BLOCK_CHECKSUMS, 4)..).ok_or(TRUNCATED)?;
     }
+}
+
+/// Decodes one frame directly into `plain`. The library's frame decoder copies each block twice, and
+/// zeroes a buffer of the declared block size, which is 4 MiB with some clients.
+pub(super) fn decompress(frame: &[u8], plain: &mut Output, limit_bytes: usize) -> Option<()> {
+    let hash = |bytes: &[u8]| XxHash32::oneshot(0, bytes).to_le_bytes();
+    let rest = frame.strip_prefix(&MAGIC)?;
+    let [flags, block_size @ (0x40 | 0x50 | 0x60 | 0x70), ..] = *rest else { return None };
+    if flags & !(BLOCK_CHECKSUMS | CONTENT_SIZE | CONTENT_CHECKSUM)
+        != VERSION_1 | INDEPENDENT_BLOCKS
+    {
+        return None;
+    }
+    let block_bytes_max = 256_usize << (block_size >> 3);
+    let (descriptor, rest) =
+        rest.split_at_checked(if flags & CONTENT_SIZE == 0 { 2 } else { 10 })?;
+    let mut rest = rest.strip_prefix(&[hash(descriptor)[1]])?;
+    loop {
+        let length = u32::from_le_bytes(*rest.split_off(..4)?.first_chunk()?);
+        if length == 0 {
+            break;
+        }
+        let block = rest.split_off(..(length & LENGTH_MASK) as usize)?;
+        if flags & BLOCK_CHECKSUMS != 0 {
+            rest = rest.strip_prefix(&hash(block))?;
+        }
+        let room = plain.room(block_bytes_max.min(block.len().saturating_mul(RATIO_MAX)));
+        let written = if length > LENGTH_MASK {
+            room.get_mut(..block.len())?.copy_from_slice(block);
+            block.len()
+        } else {
+            lz4_flex::block::decompress_into(block, room).ok()?
+        };
+        plain.length += written;
+        if written == 0 || block.len() > block_bytes_max || plain.length > limit_bytes {
+            return None;
+        }
+    }
+    if flags & CONTENT_CHECKSUM != 0 {
+        rest = rest.strip_prefix(&hash(plain.written()))?;
+    }
+    let is_whole =
+        flags & CONTENT_SIZE == 0 || descriptor[2..] == (plain.length as u64).to_le_bytes();
+    (is_whole && rest.is_empty()).then_some(())
 }

@@ -11,6 +11,7 @@
 
 use millrace_wire::Reader;
 
+use crate::compression::reuse::Output;
 use crate::compression::{Codec, CompressionError};
 
 const MAGIC: [u8; 8] = *b"\x82SNAPPY\0";
@@ -22,11 +23,13 @@ const VERSION: [u8; 4] = [0, 0, 0, 1];
 const BLOCK_BYTES: usize = 32 * 1024;
 
 /// Decompresses framed or raw data, up to `limit_bytes` of output.
-pub(super) fn decompress(packed: &[u8], limit_bytes: usize) -> Result<Vec<u8>, CompressionError> {
-    let mut plain = Vec::new();
+pub(super) fn decompress(
+    packed: &[u8],
+    plain: &mut Output,
+    limit_bytes: usize,
+) -> Result<(), CompressionError> {
     if !packed.starts_with(&MAGIC) {
-        append_block(packed, &mut plain, limit_bytes)?;
-        return Ok(plain);
+        return append_block(packed, plain, limit_bytes);
     }
     let mut reader = Reader::new(packed);
     while reader.remaining() > 0 {
@@ -36,9 +39,9 @@ pub(super) fn decompress(packed: &[u8], limit_bytes: usize) -> Result<Vec<u8>, C
         }
         let length = reader.i32().map_err(corrupt)?;
         let length = usize::try_from(length).map_err(corrupt)?;
-        append_block(reader.raw(length).map_err(corrupt)?, &mut plain, limit_bytes)?;
+        append_block(reader.raw(length).map_err(corrupt)?, plain, limit_bytes)?;
     }
-    Ok(plain)
+    Ok(())
 }
 
 /// Compresses data in the Xerial framing.
@@ -61,18 +64,15 @@ pub(super) fn compress(plain: &[u8]) -> Result<Vec<u8>, CompressionError> {
 /// memory is allocated.
 fn append_block(
     block: &[u8],
-    plain: &mut Vec<u8>,
+    plain: &mut Output,
     limit_bytes: usize,
 ) -> Result<(), CompressionError> {
     let length = snap::raw::decompress_len(block).map_err(corrupt)?;
-    let start = plain.len();
-    if length > limit_bytes.saturating_sub(start) {
+    if length > limit_bytes.saturating_sub(plain.length) {
         return Err(CompressionError::TooLarge { limit_bytes });
     }
-    plain.resize(start + length, 0);
-    let written =
-        snap::raw::Decoder::new().decompress(block, &mut plain[start..]).map_err(corrupt)?;
-    plain.truncate(start + written);
+    plain.length +=
+        snap::raw::Decoder::new().decompress(block, plain.room(length)).map_err(corrupt)?;
     Ok(())
 }
 

@@ -133,3 +133,61 @@ proptest! {
         }
     }
 }
+
+/// Returns frames of `plain` with the options that clients use. Sarama declares LZ4 blocks of 4 MiB
+/// for batches of any size (<https://github.com/IBM/sarama/issues/3252>).
+fn client_frames(plain: &[u8]) -> Vec<(Codec, Vec<u8>)> {
+    use lz4_flex::frame::{BlockSize, FrameEncoder, FrameInfo};
+
+    let own = |codec: &Codec| (*codec, compress(*codec, plain, None).expect("packs"));
+    let mut frames: Vec<_> = CODECS[1..].iter().map(own).collect();
+    for info in [
+        FrameInfo::new().block_size(BlockSize::Max4MB).content_checksum(true),
+        FrameInfo::new().block_checksums(true).content_size(Some(plain.len() as u64)),
+    ] {
+        let mut encoder = FrameEncoder::with_frame_info(info, Vec::new());
+        encoder.write_all(plain).expect("in memory");
+        frames.push((Codec::Lz4, encoder.finish().expect("in memory")));
+    }
+    frames.push((Codec::Zstd, zstd::bulk::compress(plain, 1).expect("packs")));
+    frames.push((Codec::Snappy, snap::raw::Encoder::new().compress_vec(plain).expect("packs")));
+    frames
+}
+
+#[test]
+fn the_frames_of_clients_are_decoded_into_one_reused_buffer() {
+    let plain: Vec<u8> = (0..50_000_u32).flat_map(|i| (i / 7).to_be_bytes()).collect();
+    let frames = [plain.len(), 1, 300].map(|bytes| (bytes, client_frames(&plain[..bytes])));
+    let mut decompressor = reuse::Decompressor::default();
+    let mut addresses = Vec::new();
+    for (bytes, frames) in &frames {
+        for (codec, frame) in frames {
+            let decoded = decompressor.decompress(*codec, frame, usize::MAX);
+            assert_eq!(decoded, Some(&plain[..*bytes]), "{codec:?}");
+            addresses.extend(decoded.filter(|_| *bytes < plain.len()).map(<[u8]>::as_ptr));
+        }
+    }
+    addresses.dedup();
+    assert_eq!(addresses.len(), 1);
+}
+
+#[test]
+fn reused_decoders_agree_with_new_ones_on_damaged_frames() {
+    let plain: Vec<u8> = (0..400_u32).flat_map(|i| (i % 350 / 40).to_be_bytes()).collect();
+    for (codec, frame) in [0, 9, plain.len()].iter().flat_map(|end| client_frames(&plain[..*end])) {
+        let check = |frame: &[u8], limit_bytes| {
+            let reused = with_decompressed(codec, frame, limit_bytes, <[u8]>::to_vec);
+            assert_eq!(reused, decompress_produced(codec, frame, limit_bytes), "{frame:x?}");
+        };
+        for limit_bytes in [0, plain.len() - 1, plain.len()] {
+            check(&frame, limit_bytes);
+        }
+        let twice = frame.repeat(2);
+        (0..=twice.len()).for_each(|end| check(&twice[..end], 1 << 16));
+        for bit in 0..8 * frame.len() {
+            let mut damaged = frame.clone();
+            damaged[bit / 8] ^= 1 << (bit % 8);
+            check(&damaged, 1 << 16);
+        }
+    }
+}

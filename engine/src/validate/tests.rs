@@ -448,3 +448,87 @@ fn a_packed_record_above_the_limit_is_refused_and_a_plain_one_is_not() {
         }
     }
 }
+
+/// Generates a body and its record count, with varints of every width.
+fn any_body() -> impl Strategy<Value = (Vec<u8>, i32)> {
+    use crate::record::{Header, RecordPlace, write_record};
+
+    let length = || prop_oneof![30 => 0_usize..6, 4 => 60_usize..70, 1 => 8180_usize..8200];
+    let field = move || proptest::option::of(length());
+    let delta = (any::<i64>(), prop_oneof![9 => 40..64, 1 => 0..40]).prop_map(|(n, by)| n >> by);
+    let headers = proptest::collection::vec((length(), field()), 0..3);
+    proptest::collection::vec((delta, field(), field(), headers), 1..5).prop_map(|records| {
+        static FILLER: [u8; 8200] = [0; 8200];
+        let bytes = |length: usize| &FILLER[..length];
+        let (mut body, mut offset_delta) = (millrace_wire::Writer::new(), 0);
+        for (timestamp_delta, key, value, headers) in records {
+            let headers =
+                headers.iter().map(|it| Header { key: bytes(it.0), value: it.1.map(bytes) });
+            let place = RecordPlace { timestamp_delta, offset_delta };
+            write_record(&mut body, place, key.map(bytes), value.map(bytes), headers);
+            offset_delta += 1;
+        }
+        (body.into_vec(), offset_delta)
+    })
+}
+
+fn any_rules() -> impl Strategy<Value = ValidationRules> {
+    use proptest::sample::select;
+
+    let window = || select(&[0, 5000, HOUR_MS, i64::MAX][..]);
+    let keys = select(&[Keys::Optional, Keys::Required][..]);
+    let kind = select(&[TimestampType::CreateTime, TimestampType::LogAppendTime][..]);
+    let limit = select(&[20, RECORD_BYTES_UNLIMITED][..]);
+    (window(), window(), keys, kind, limit).prop_map(|(before, after, keys, kind, limit)| {
+        ValidationRules {
+            timestamp_before_max_ms: before,
+            timestamp_after_max_ms: after,
+            keys,
+            timestamp_type: kind,
+            record_bytes_max: limit,
+            ..full()
+        }
+    })
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig {
+        cases: 3000,
+        rng_seed: proptest::test_runner::RngSeed::Fixed(1),
+        ..ProptestConfig::default()
+    })]
+
+    #[test]
+    fn the_fast_path_accepts_only_what_the_general_parser_accepts(
+        (mut body, record_count) in any_body(),
+        rules in any_rules(),
+        attributes in proptest::sample::select(&[0, 0, 3, 8][..]),
+        base_timestamp in proptest::sample::select(&[NOW.0, NOW.0, -1, i64::MIN, i64::MAX][..]),
+    ) {
+        let header = BatchHeader::parse(&batch(spec(Codec::None))).expect("whole");
+        let check = |body: &[u8], record_count| {
+            let header = BatchHeader { attributes, base_timestamp, record_count, ..header };
+            if let Some(found) = accept_records(&header, body, &rules, NOW) {
+                assert_eq!(check_records(&header, body, &rules, NOW), Ok(found), "{body:x?}");
+            }
+        };
+        prop_assert!(Summary::of(&body, record_count).is_some());
+        (-1..6).for_each(|count| check(&body, count));
+        for at in 0..body.len().min(100) {
+            check(&body[..at], record_count);
+            for bit in 0..8 {
+                body[at] ^= 1 << bit;
+                check(&body, record_count);
+                body[at] ^= 1 << bit;
+            }
+        }
+    }
+}
+
+#[test]
+fn an_ordinary_batch_takes_the_fast_path() {
+    let batch = batch(spec(Codec::None));
+    let view = BatchView::first(&batch).expect("whole");
+    let found = accept_records(&view.header, view.records(), &full(), NOW);
+    assert_eq!(found.map(|found| found.max_timestamp), Some(WallMs(NOW.0 + 5)));
+}

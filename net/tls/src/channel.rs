@@ -252,20 +252,11 @@ impl Channel {
 
     /// Decrypts the records that the driver received into the connection's buffer.
     pub fn on_filled(&mut self, mut buffer: PooledBuffer, pool: &BufferPool) {
-        let (Receiving::Lent { plain, full, full_max }, Some(session)) =
-            (&self.receiving, &mut self.session)
-        else {
-            unreachable!("a buffer is filled that nobody gave")
+        let Receiving::Lent { plain, full, full_max } = self.receiving else {
+            unreachable!("the channel requested no bulk receive")
         };
-        let (bytes, mut records) = (buffer.as_mut_vec(), Vec::new());
-        let (gap, result) = session.take_in_place(&mut bytes[*plain..], &mut records);
-        let begun = &bytes[plain + gap.end..];
-        if !begun.is_empty() {
-            append(self.incoming.insert(pool.take(begun.len())), begun, pool);
-        }
-        bytes.truncate(plain + gap.start);
-        self.receiving = Receiving::Into { buffer, full: *full, full_max: *full_max };
-        self.after_taking(&records, result, pool);
+        self.decrypt(buffer.as_mut_vec(), plain, pool);
+        self.receiving = Receiving::Into { buffer, full, full_max };
     }
 
     /// Handles the completion of the channel's send.
@@ -408,14 +399,20 @@ impl Channel {
 
     /// Decrypts the received data and delivers it in the connection's receive mode.
     fn deliver(&mut self, pool: &BufferPool) -> Option<Event> {
+        if matches!(self.receiving, Receiving::Pooled | Receiving::Into { .. })
+            && std::mem::take(&mut self.has_arrived)
+            && let Some(mut buffer) =
+                self.incoming.take_if(|incoming| !Records::is_partial(incoming))
+        {
+            self.decrypt(buffer.as_mut_vec(), 0, pool);
+            match &mut self.rest {
+                Some(rest) => append(rest, &buffer, pool),
+                None => self.rest = Some(buffer).filter(|plain| !plain.is_empty()),
+            }
+        }
         match &mut self.receiving {
             Receiving::Stopped | Receiving::Lent { .. } => None,
-            Receiving::Pooled => {
-                if self.rest.is_none() {
-                    self.decrypt(None, pool);
-                }
-                self.rest.take().map(|plain| Event::Received(plain.freeze()))
-            }
+            Receiving::Pooled => self.rest.take().map(|plain| Event::Received(plain.freeze())),
             Receiving::Into { buffer, full, full_max } => {
                 if let Some(mut rest) = self.rest.take() {
                     let fits = rest.len().min(*full_max - buffer.len());
@@ -425,16 +422,6 @@ impl Channel {
                         self.rest = Some(rest);
                     }
                 }
-                if buffer.len() < *full {
-                    let Receiving::Into { mut buffer, full, full_max } =
-                        std::mem::replace(&mut self.receiving, Receiving::Stopped)
-                    else {
-                        return None;
-                    };
-                    self.decrypt(Some((buffer.as_mut_vec(), full_max)), pool);
-                    self.receiving = Receiving::Into { buffer, full, full_max };
-                }
-                let Receiving::Into { buffer, full, .. } = &self.receiving else { return None };
                 if buffer.len() < *full {
                     return None;
                 }
@@ -446,34 +433,17 @@ impl Channel {
         }
     }
 
-    /// Decrypts all complete records into `target` up to its limit, and the excess into `rest`.
-    fn decrypt(&mut self, mut target: Option<(&mut Vec<u8>, usize)>, pool: &BufferPool) {
-        if !std::mem::take(&mut self.has_arrived) {
-            return;
-        }
-        let (Some(session), Some(incoming)) = (&mut self.session, &mut self.incoming) else {
-            return;
-        };
-        let bytes = incoming.len();
-        let rest = &mut self.rest;
+    /// Replaces the records that start at `at` with their plaintext, and keeps a partial last record.
+    fn decrypt(&mut self, bytes: &mut Vec<u8>, at: usize, pool: &BufferPool) {
+        let session = self.session.as_mut().expect("the handshake is over");
         // Receiving rarely produces records to send, so this vector rarely allocates.
         let mut records = Vec::new();
-        let mut plain = |mut payload: &[u8]| {
-            if let Some((buffer, length_max)) = &mut target {
-                let (fits, behind) =
-                    payload.split_at(payload.len().min(*length_max - buffer.len()));
-                buffer.extend_from_slice(fits);
-                payload = behind;
-            }
-            if !payload.is_empty() {
-                let rest = rest.get_or_insert_with(|| pool.take(bytes));
-                rest.as_mut_vec().extend_from_slice(payload);
-            }
-        };
-        let result = session.take(incoming.as_mut_vec(), &mut plain, &mut records);
-        if incoming.is_empty() {
-            self.incoming = None;
+        let (gap, result) = session.take_in_place(&mut bytes[at..], &mut records);
+        let begun = &bytes[at + gap.end..];
+        if !begun.is_empty() {
+            append(self.incoming.insert(pool.take(begun.len())), begun, pool);
         }
+        bytes.truncate(at + gap.start);
         self.after_taking(&records, result, pool);
     }
 
@@ -513,22 +483,21 @@ impl Channel {
         if self.window.is_empty() {
             self.fill_window(names, ops);
         }
-        let mut parts = Vec::with_capacity(self.window.len());
+        let Some(session) = &mut self.session else { return };
+        let mut plain_bytes = 0;
         for ready in &self.window {
             let Ready::Bytes(bytes) = ready else { return };
-            parts.push(bytes.clone());
+            plain_bytes += bytes.len();
         }
-        self.window.clear();
-        let Some(session) = &mut self.session else { return };
-        let plain_bytes: usize = parts.iter().map(Bytes::len).sum();
         if plain_bytes == 0 {
             return;
         }
         let records = self.records.get_or_insert_with(|| pool.take(sealed_bytes(plain_bytes)));
         let mut seal = |plain: &[u8]| session.seal(plain, records.as_mut_vec());
-        if let Err(failure) = in_whole_records(parts, &mut seal) {
+        if let Err(failure) = in_whole_records(&self.window, pool, &mut seal) {
             self.failure = Some(failure);
         }
+        self.window.clear();
     }
 
     /// Moves the next window's worth of output from the queue, and starts reading its file ranges.
@@ -647,15 +616,22 @@ const fn sealed_bytes(plain_bytes: usize) -> usize {
 /// Encrypts `parts` as consecutive records, all full except the last. Data that is contiguous
 /// within a record is not copied first.
 fn in_whole_records(
-    parts: Vec<Bytes>,
+    parts: &[Ready],
+    pool: &BufferPool,
     seal: &mut impl FnMut(&[u8]) -> Result<(), Failure>,
 ) -> Result<(), Failure> {
-    let mut begun: Vec<u8> = Vec::new();
-    for mut part in parts {
+    if let [Ready::Bytes(only)] = parts {
+        return seal(only);
+    }
+    let mut begun = pool.take(RECORD_BYTES);
+    let begun = begun.as_mut_vec();
+    for part in parts {
+        let Ready::Bytes(part) = part else { unreachable!("all reads have completed") };
+        let mut part = part.clone();
         if !begun.is_empty() {
             begun.extend_from_slice(&part.split_to(part.len().min(RECORD_BYTES - begun.len())));
             if begun.len() == RECORD_BYTES {
-                seal(&begun)?;
+                seal(begun)?;
                 begun.clear();
             }
         }
@@ -665,5 +641,5 @@ fn in_whole_records(
         }
         begun.extend_from_slice(&part);
     }
-    if begun.is_empty() { Ok(()) } else { seal(&begun) }
+    if begun.is_empty() { Ok(()) } else { seal(begun) }
 }

@@ -250,6 +250,13 @@ impl Records {
         self.is_closed
     }
 
+    /// Returns whether `incoming` is the start of a record that cannot be processed or refused yet.
+    pub(crate) fn is_partial(incoming: &[u8]) -> bool {
+        let [_, _, _, high, low, body @ ..] = incoming else { return true };
+        let body_bytes = usize::from(u16::from_be_bytes([*high, *low]));
+        body.len() < body_bytes && body_bytes <= PLAIN_BYTES_MAX + EXTRA_BYTES_MAX
+    }
+
     /// Implements [`crate::Session::take`] after the handshake.
     pub(crate) fn take(
         &mut self,

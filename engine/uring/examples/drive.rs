@@ -12,9 +12,9 @@
 //! - `message rounds=N`: two shards send a message back and forth.
 //!
 //! The other keys are `inline` (the largest inline write, in bytes), `buffer` (the size of a pooled
-//! receive buffer), `wait` and `batch` (the minimum wait in µs and completions), `sent` (the wait
-//! after sends, in µs), `sndbuf` and `rcvbuf` (SO_SNDBUF and SO_RCVBUF), `deadline` (the timeout of
-//! each turn, in ms) and `policy` (auto, inline or ring).
+//! receive buffer), `wait` and `batch` (the minimum wait in µs and completions), `sndbuf` and
+//! `rcvbuf` (SO_SNDBUF and SO_RCVBUF), `deadline` (the timeout of each turn, in ms) and `policy`
+//! (auto, inline or ring).
 
 #![allow(clippy::cast_precision_loss, reason = "figures for people to read")]
 #![allow(clippy::wildcard_enum_match_arm, reason = "what does not belong to the mode is a bug")]
@@ -58,7 +58,7 @@ fn main() {
         socket_receive_buffer_bytes: options
             .get("rcvbuf")
             .map(|text| text.parse().expect("a number")),
-        sent_wait_us: u32::try_from(number(&options, "sent", 0)).expect("fits"),
+
         batch_completions: u16::try_from(number(&options, "batch", 16)).expect("fits"),
         ..DriverConfig::default()
     };

@@ -64,8 +64,8 @@ pub struct DriverConfig {
     pub stop_on_signals: bool,
     /// The size of a pooled receive buffer, which limits the size of one delivery.
     pub receive_buffer_bytes: u32,
-    /// The number of receive buffers per shard, a power of two. All connections share them, and an
-    /// idle connection holds none.
+    /// The maximum number of empty receive buffers that a shard provides to the kernel or keeps for
+    /// reuse, a power of two. An idle connection holds none.
     pub receive_buffer_count: u16,
     /// The SO_SNDBUF of connections, or `None` for the kernel's autotuning. The kernel doubles the
     /// value, up to twice `net.core.wmem_max`.
@@ -98,14 +98,6 @@ pub struct DriverConfig {
     pub batch_wait_us: u32,
     /// The number of completions that end the wait of [`Self::batch_wait_us`].
     pub batch_completions: u16,
-    /// How long an io_uring driver delays send completions while it waits for another event, in µs.
-    ///
-    /// Most sends complete within the call that submits them, so a turn for them alone adds a
-    /// system call per response. The delay also holds back the next send on the same connection.
-    /// The default is 0, no delay: 5 ms halves the system calls of a single connection but saves no
-    /// CPU time, and 100 µs costs a third more CPU time in a virtual machine, where short timers
-    /// are expensive.
-    pub sent_wait_us: u32,
 }
 
 impl Default for DriverConfig {
@@ -127,10 +119,6 @@ impl Default for DriverConfig {
             read_pool_class_bytes: 16 * 1024 * 1024,
             batch_wait_us: 0,
             batch_completions: 16,
-            sent_wait_us: 0,
         }
     }
 }
-
-/// Received data up to this size is copied, which is cheaper than holding its buffer.
-pub(crate) const COPY_BYTES_MAX: usize = 2048;

@@ -12,6 +12,7 @@ use bytes::Bytes;
 use millrace_io::{BufferPool, Completion, FileRef, ListenerId, Mono, Now, Op, ShardId, Token};
 
 use self::sockets::Sockets;
+use crate::alarm::Alarm;
 use crate::background::BackgroundTask;
 use crate::config::{AppendPolicy, DriverConfig};
 use crate::connect::{SocketBuffers, connect};
@@ -44,6 +45,7 @@ pub struct Driver<M> {
     /// This is set if there are more shards than CPUs.
     oversubscription: Option<Oversubscription>,
     backend: Sockets,
+    alarm: Alarm,
     shared: Shared,
     connections: Vec<Connection>,
     /// Outgoing connections that are established but not yet adopted.
@@ -76,7 +78,8 @@ impl<M: Send> Driver<M> {
         pool: BufferPool,
     ) -> io::Result<Self> {
         let inbox = Arc::clone(&mesh.wakers[usize::from(mesh.shard.0)]);
-        let backend = Sockets::new(&config, &pool, &inbox, &mesh.wakers, &counters)?;
+        let alarm = Alarm::new();
+        let backend = Sockets::new(&config, &pool, &inbox, &alarm, &mesh.wakers, &counters)?;
         Ok(Self {
             shard: mesh.shard,
             mesh,
@@ -86,6 +89,7 @@ impl<M: Send> Driver<M> {
             work: PendingWork::new(),
             oversubscription,
             backend,
+            alarm,
             shared: Shared { config, counters, inbox, helpers, pool, jobs: Vec::new() },
             connections: Vec::new(),
             connected: Vec::new(),
@@ -157,7 +161,7 @@ impl<M: Send> Driver<M> {
 
     /// Performs `ops`, waits for a completion or for `deadline`, and appends the results to
     /// `completions`. It does not wait if a completion is already available, and `None` means no
-    /// deadline. Returns the time, read once after the wait.
+    /// deadline. The wait may end early. Returns the time, read once after the wait.
     ///
     /// Panics if the wait itself fails, because a shard cannot recover from that.
     pub fn turn(
@@ -254,7 +258,7 @@ impl<M: Send> Driver<M> {
     /// Collects results, messages and connections from other threads.
     fn collect(&mut self, completions: &mut Vec<Completion<M>>) {
         self.shared.inbox.drain(completions, &mut self.connected);
-        for (token, connection) in self.connected.drain(..) {
+        while let Some((token, connection)) = self.connected.pop() {
             let before = completions.len();
             match &mut self.backend {
                 Sockets::Epoll(epoll) => {
@@ -270,6 +274,9 @@ impl<M: Send> Driver<M> {
             completions.push(Completion::Connected { token, result });
         }
         self.mesh.drain(completions, &mut self.connections, &self.shared.counters);
+        if self.connections.is_empty() {
+            return;
+        }
         let counters = &self.shared.counters;
         for connection in self.connections.drain(..) {
             match &mut self.backend {
@@ -294,7 +301,13 @@ impl<M: Send> Driver<M> {
                     Sockets::Uring(uring) => uring.deadline(),
                 };
                 let deadline = own.into_iter().chain(deadline).min();
-                timeout_ns = deadline.map(|at| at.since(clock::mono()));
+                timeout_ns = deadline.and_then(|at| {
+                    // Without a timeout, the kernel would end each batching wait after its minimum.
+                    if self.shared.config.batch_wait_us > 0 {
+                        return Some(at.since(clock::mono()));
+                    }
+                    self.alarm.timeout_ns(at, clock::mono(), &self.shared.counters)
+                });
             }
         }
         let is_away = self.inline_turn.is_some() && timeout_ns != Some(0);
@@ -312,8 +325,7 @@ impl<M: Send> Driver<M> {
         }
         match &mut self.backend {
             Sockets::Epoll(epoll) => {
-                let waker = self.shared.inbox.waker.event.as_fd();
-                epoll.reap(waker, &mut self.connections, completions, &self.shared.counters);
+                epoll.reap(&mut self.connections, completions, &self.shared.counters);
             }
             Sockets::Uring(uring) => uring.reap(&mut self.connections, completions),
         }

@@ -11,15 +11,14 @@ use std::collections::VecDeque;
 use std::os::fd::{AsFd as _, BorrowedFd, OwnedFd};
 use std::{io, mem};
 
-use bytes::Bytes;
-use millrace_io::{
-    BufferPool, Chunk, CloseReason, Completion, ListenerId, Mono, PooledBuffer, SocketId,
-};
+use millrace_io::{Chunk, CloseReason, Completion, ListenerId, Mono, SocketId};
 
-use crate::config::{COPY_BYTES_MAX, DriverConfig};
+use crate::alarm::Alarm;
+use crate::config::DriverConfig;
 use crate::connection::{ACCEPT_PAUSE_MS, Connection, Origin, Target, key_of, socket_id};
 use crate::counters::Counters;
 use crate::low_mark::LowMark;
+use crate::receive_buffers::ReceiveBuffers;
 use crate::send::{Cork, SendStep, Sending};
 use crate::table::{Key, Table};
 use crate::{clock, sys};
@@ -32,7 +31,9 @@ pub(crate) struct Epoll {
     listeners: Vec<Listener>,
     /// The sockets that have work to do. A key may be stale.
     ready: VecDeque<Key>,
-    pieces: Pieces,
+    buffers: ReceiveBuffers,
+    /// The buffer in which a send joins its small file ranges.
+    joined: Vec<u8>,
     /// The initial low-water mark of each socket.
     low_mark: LowMark,
     turn: u64,
@@ -68,34 +69,6 @@ struct Socket {
     reported_error: bool,
 }
 
-/// The buffers for receives that have no [`Target`].
-#[derive(Debug)]
-struct Pieces {
-    pool: BufferPool,
-    /// The maximum size of one receive.
-    bytes: usize,
-    /// The buffer for the next receive. It is empty except directly after a receive.
-    next: PooledBuffer,
-}
-
-impl Pieces {
-    fn new(pool: BufferPool, bytes: usize) -> Self {
-        Self { next: pool.take(bytes), pool, bytes }
-    }
-
-    /// Takes the received data. Small amounts are copied out, so that the buffer stays in the CPU
-    /// cache.
-    fn take(&mut self, counters: &Counters) -> Bytes {
-        if self.next.len() > COPY_BYTES_MAX {
-            return mem::replace(&mut self.next, self.pool.take(self.bytes)).freeze();
-        }
-        counters.copied_bytes.add(self.next.len() as u64);
-        let data = Bytes::copy_from_slice(&self.next);
-        self.next.as_mut_vec().clear();
-        data
-    }
-}
-
 /// The receive mode that the shard has requested.
 #[derive(Debug)]
 pub(crate) enum Receive {
@@ -107,18 +80,24 @@ pub(crate) enum Receive {
 impl Epoll {
     pub(crate) fn new(
         config: &DriverConfig,
-        pool: BufferPool,
         waker: BorrowedFd<'_>,
+        alarm: &Alarm,
     ) -> io::Result<Self> {
         let watch = sys::epoll_create()?;
-        sys::epoll_add(watch.as_fd(), waker, libc::EPOLLIN | libc::EPOLLET, WAKER)?;
+        for waker in alarm.fd().into_iter().chain([waker]) {
+            sys::epoll_add(watch.as_fd(), waker, libc::EPOLLIN | libc::EPOLLET, WAKER)?;
+        }
         Ok(Self {
             watch,
             events: Vec::with_capacity(EVENTS_MAX),
             sockets: Table::new(),
             listeners: Vec::new(),
             ready: VecDeque::new(),
-            pieces: Pieces::new(pool, config.receive_buffer_bytes as usize),
+            joined: Vec::new(),
+            buffers: ReceiveBuffers::new(
+                config.receive_buffer_count,
+                config.receive_buffer_bytes as usize,
+            ),
             low_mark: LowMark::new(config),
             turn: 0,
             accept_again: None,
@@ -263,6 +242,7 @@ impl Epoll {
 
     /// Waits for at most `timeout_ns`. The caller must call [`Self::reap`] next.
     pub(crate) fn wait(&mut self, timeout_ns: Option<u64>, counters: &Counters) -> io::Result<()> {
+        self.buffers.reclaim();
         counters.epoll_waits.bump();
         sys::epoll_wait(self.watch.as_fd(), &mut self.events, timeout_ns)
     }
@@ -270,7 +250,6 @@ impl Epoll {
     /// Handles the events of the last wait. New connections are appended to `connections`.
     pub(crate) fn reap<M>(
         &mut self,
-        waker: BorrowedFd<'_>,
         connections: &mut Vec<Connection>,
         completions: &mut Vec<Completion<M>>,
         counters: &Counters,
@@ -279,8 +258,7 @@ impl Epoll {
         for event in &events {
             let (mask, data) = (event.events, event.u64);
             if data == WAKER {
-                counters.other_calls.bump();
-                sys::event_clear(waker);
+                // Each signal is a new edge, so the descriptor need not be read.
             } else if data & LISTENER == LISTENER {
                 self.accept((data & 0xffff) as usize, connections, counters);
             } else {
@@ -315,13 +293,17 @@ impl Epoll {
             };
             socket.queued = false;
             if socket.delivered != self.turn {
-                let delivered =
-                    socket.advance_receive(socket_id(key), &mut self.pieces, completions, counters);
+                let delivered = socket.advance_receive(
+                    socket_id(key),
+                    &mut self.buffers,
+                    completions,
+                    counters,
+                );
                 if delivered {
                     socket.delivered = self.turn;
                 }
             }
-            socket.advance_send(socket_id(key), completions, counters);
+            socket.advance_send(socket_id(key), &mut self.joined, completions, counters);
             self.enqueue(key);
         }
     }
@@ -398,7 +380,7 @@ impl Socket {
     fn advance_receive<M>(
         &mut self,
         id: SocketId,
-        pieces: &mut Pieces,
+        buffers: &mut ReceiveBuffers,
         completions: &mut Vec<Completion<M>>,
         counters: &Counters,
     ) -> bool {
@@ -408,11 +390,12 @@ impl Socket {
         let result = match &mut self.receive {
             Receive::Stopped => return false,
             Receive::Pooled => {
-                let piece_bytes = pieces.bytes;
-                let result = receive(&self.fd, pieces.next.as_mut_vec(), piece_bytes, counters);
-                if let Ok(count @ 1..) = result {
-                    self.readable = count == piece_bytes || self.over;
-                    let data = pieces.take(counters);
+                let mut buffer = buffers.take();
+                counters.recv_calls.bump();
+                let result = sys::receive_fill(self.fd.as_fd(), &mut buffer);
+                let is_full = buffer.len() == buffer.capacity();
+                if let Some(data) = buffers.deliver(buffer, counters) {
+                    self.readable = is_full || self.over;
                     completions.push(Completion::Received { socket: id, data });
                     return true;
                 }
@@ -420,8 +403,10 @@ impl Socket {
             }
             Receive::Into(target) => {
                 let room = target.room();
-                let result = receive(&self.fd, target.buffer.as_mut_vec(), room, counters);
+                counters.recv_calls.bump();
+                let result = sys::receive_append(self.fd.as_fd(), target.buffer.as_mut_vec(), room);
                 if let Ok(count @ 1..) = result {
+                    counters.recv_bytes.add(count as u64);
                     self.readable = count == room || self.over;
                     if !target.is_filled() {
                         self.low_mark.raise(self.fd.as_fd(), target.missing(), counters);
@@ -483,6 +468,7 @@ impl Socket {
     fn advance_send<M>(
         &mut self,
         id: SocketId,
+        joined: &mut Vec<u8>,
         completions: &mut Vec<Completion<M>>,
         counters: &Counters,
     ) {
@@ -492,7 +478,7 @@ impl Socket {
         let Some(sending) = &mut self.sending else {
             return;
         };
-        match sending.advance(self.fd.as_fd(), &mut self.cork, counters) {
+        match sending.advance(self.fd.as_fd(), &mut self.cork, joined, counters) {
             SendStep::Done => {
                 self.sending = None;
                 completions.push(Completion::Sent { socket: id });
@@ -504,24 +490,12 @@ impl Socket {
     }
 }
 
-fn receive(
-    fd: &OwnedFd,
-    buffer: &mut Vec<u8>,
-    length: usize,
-    counters: &Counters,
-) -> io::Result<usize> {
-    counters.recv_calls.bump();
-    let count = sys::receive_append(fd.as_fd(), buffer, length)?;
-    counters.recv_bytes.add(count as u64);
-    Ok(count)
-}
-
 /// The maximum number of events per wait.
 const EVENTS_MAX: usize = 1024;
 /// The maximum number of accepts per listener and turn, so that a connection storm cannot starve
 /// existing connections.
 const ACCEPTS_PER_TURN: usize = 64;
-/// The event data of the waker's eventfd. Socket slots are far smaller.
+/// The event data of the waker's eventfd and of the alarm. Socket slots are far smaller.
 const WAKER: u64 = u64::MAX;
 /// The event data of a listener, combined with its index. It is larger than any socket slot.
 const LISTENER: u64 = 0xffff_0000;

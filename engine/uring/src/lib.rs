@@ -17,6 +17,7 @@
 //! This is the only crate with `unsafe` code, and the only one that reads clocks, opens files and
 //! sockets or starts threads. The only Millrace crate that it imports is `millrace-io`.
 
+mod alarm;
 mod append_probe;
 mod append_way;
 mod background;
@@ -37,7 +38,7 @@ mod mesh;
 mod oversubscription;
 mod parking;
 mod probe;
-mod returns;
+mod receive_buffers;
 mod send;
 mod shards;
 mod spsc;

@@ -141,7 +141,7 @@ impl<M: Send> MeshEnd<M> {
                 wake(waker);
             }
         }
-        for shard in self.to_wake.drain(..) {
+        while let Some(shard) = self.to_wake.pop() {
             let waker = &self.wakers[usize::from(shard.0)];
             if waker.waker.parking.must_wake() {
                 wake(waker);
@@ -183,7 +183,7 @@ impl<M: Send> MeshEnd<M> {
             }
             Envelope::Connection(connection) => connections.push(*connection),
         };
-        for envelope in self.own.drain(..) {
+        while let Some(envelope) = self.own.pop_front() {
             take(self.shard, envelope);
         }
         for (from, inbox) in (0..).map(ShardId).zip(self.inboxes.iter_mut()) {

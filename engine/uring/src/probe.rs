@@ -7,6 +7,7 @@ use std::os::unix::net::UnixStream;
 use io_uring::{IoUring, Probe, cqueue, opcode, types};
 
 use crate::config::Backend;
+use crate::counters::Counters;
 use crate::uring::{ProvidedBuffers, build};
 
 /// The selected backend and the reason for it.
@@ -58,7 +59,7 @@ fn try_uring() -> Result<&'static str, String> {
     let mut buffers = ProvidedBuffers::new(&io, 2, 4096)
         .map_err(|error| format!("no provided buffer rings: {}", refusal(&error)))?;
     let received = try_multishot(&mut io, &mut buffers);
-    // The ring must be closed before its buffers are unmapped.
+    // The ring must be closed before its buffers are freed.
     drop(io);
     drop(buffers);
     received.map(|()| flags)
@@ -66,11 +67,10 @@ fn try_uring() -> Result<&'static str, String> {
 
 /// The io_uring operations that the driver requires, with their names in the kernel's
 /// documentation.
-const NEEDED: [(&str, u8); 11] = [
+const NEEDED: [(&str, u8); 10] = [
     ("ACCEPT", opcode::Accept::CODE),
     ("RECV", opcode::Recv::CODE),
     ("SEND", opcode::Send::CODE),
-    ("SENDMSG", opcode::SendMsg::CODE),
     ("POLL_ADD", opcode::PollAdd::CODE),
     ("READ", opcode::Read::CODE),
     ("WRITEV", opcode::Writev::CODE),
@@ -103,8 +103,7 @@ fn try_multishot(io: &mut IoUring, buffers: &mut ProvidedBuffers) -> Result<(), 
                 let error = io::Error::from_raw_os_error(-result);
                 return Err(format!("multishot receive does not work: {}", refusal(&error)));
             }
-            let length = usize::try_from(result).unwrap_or(0);
-            got += buffers.received(entry.flags(), length).map_or(0, |_| length);
+            got += buffers.received(&entry, &Counters::default()).map_or(0, |data| data.len());
             if !cqueue::more(entry.flags()) {
                 return if got == 1 {
                     Ok(())

@@ -1,5 +1,5 @@
 //! Performs a resumable send with direct system calls: `sendmsg` for bytes and `sendfile` for file
-//! ranges.
+//! ranges. A short response with small file ranges is copied and sent with one call instead.
 
 use std::io::{self, IoSlice};
 use std::os::fd::{AsFd as _, BorrowedFd};
@@ -67,14 +67,10 @@ impl Sending {
         Self { chunks, index: 0, offset: 0, is_new: true }
     }
 
-    /// Returns whether all remaining chunks are in-memory bytes.
-    pub(crate) fn is_bytes_only(&self) -> bool {
-        self.chunks[self.index..].iter().all(|chunk| matches!(chunk, Chunk::Bytes(_)))
-    }
-
-    /// Returns the remaining chunks and the number of bytes already sent from the first one.
-    pub(crate) fn rest(&self) -> (&[Chunk], usize) {
-        (&self.chunks[self.index..], self.offset)
+    /// Returns the remaining data if it is one in-memory chunk.
+    pub(crate) fn only_bytes(&self) -> Option<&[u8]> {
+        let [Chunk::Bytes(only)] = &self.chunks[self.index..] else { return None };
+        Some(&only[self.offset..])
     }
 
     /// Sends as much as the socket accepts, up to a limit that keeps one fast reader from
@@ -83,11 +79,14 @@ impl Sending {
         &mut self,
         socket: BorrowedFd<'_>,
         cork: &mut Cork,
+        joined: &mut Vec<u8>,
         counters: &Counters,
     ) -> SendStep {
         let mut share = SEND_SHARE_BYTES;
+        let mut is_joined = false;
         if std::mem::take(&mut self.is_new) {
-            self.set_cork(socket, cork, counters);
+            is_joined = *cork != Cork::Never && self.join(joined, counters);
+            self.set_cork(socket, cork, is_joined, counters);
         }
         loop {
             self.settle(0);
@@ -102,6 +101,10 @@ impl Sending {
                 return SendStep::Yielded;
             }
             let sent = match chunk {
+                // Whatever the socket does not accept at once is sent from the chunks.
+                _ if std::mem::take(&mut is_joined) => {
+                    send(socket, &[IoSlice::new(joined)], sys::More::Last, counters)
+                }
                 Chunk::Bytes(_) => self.send_bytes(socket, counters),
                 Chunk::File { .. } => self.send_file(socket, share, counters),
                 Chunk::Tls(step) => self.send_step(socket, step, counters),
@@ -120,16 +123,48 @@ impl Sending {
         }
     }
 
+    /// Copies all chunks into `joined` if that costs less than `sendfile`. Returns whether it did.
+    fn join(&self, joined: &mut Vec<u8>, counters: &Counters) -> bool {
+        let ranges = self.chunks.iter().filter(|chunk| matches!(chunk, Chunk::File { .. })).count();
+        let bytes_max = (ranges * JOINED_BYTES_PER_RANGE).min(JOINED_BYTES_MAX);
+        if ranges == 0 || self.chunks.iter().map(Chunk::len).sum::<usize>() > bytes_max {
+            return false;
+        }
+        joined.clear();
+        joined.reserve(JOINED_BYTES_MAX);
+        self.chunks.iter().all(|chunk| match chunk {
+            Chunk::Bytes(bytes) => {
+                joined.extend_from_slice(bytes);
+                true
+            }
+            // After a failed or short read, `sendfile` meets the same error and reports it.
+            Chunk::File { file, position, .. } => {
+                let read = sys::read_append(handle(file).as_fd(), joined, chunk.len(), *position)
+                    .unwrap_or(0);
+                counters.read_calls.bump();
+                counters.read_bytes.add(read as u64);
+                read == chunk.len()
+            }
+            Chunk::Tls(_) => false,
+        })
+    }
+
     /// Corks the socket if bytes follow a file range, and uncorks it for a send of bytes only.
-    fn set_cork(&self, socket: BorrowedFd<'_>, cork: &mut Cork, counters: &Counters) {
+    fn set_cork(
+        &self,
+        socket: BorrowedFd<'_>,
+        cork: &mut Cork,
+        is_joined: bool,
+        counters: &Counters,
+    ) {
         let is_followed = |pair: &[Chunk]| matches!(pair, [Chunk::File { .. }, Chunk::Bytes(_)]);
         let is_tls = |chunk: &Chunk| matches!(chunk, Chunk::Tls(_));
         let wanted = if *cork == Cork::Never || self.chunks.iter().any(is_tls) {
             Cork::Never
+        } else if is_joined || self.chunks.iter().all(|chunk| matches!(chunk, Chunk::Bytes(_))) {
+            Cork::Out
         } else if self.chunks.windows(2).any(is_followed) {
             Cork::In
-        } else if self.is_bytes_only() {
-            Cork::Out
         } else {
             *cork
         };
@@ -155,7 +190,7 @@ impl Sending {
 
     /// Fills `parts` with the next consecutive byte chunks. Returns their number and whether more
     /// data follows.
-    pub(crate) fn gather<'a>(&'a self, parts: &mut [IoSlice<'a>]) -> (usize, sys::More) {
+    fn gather<'a>(&'a self, parts: &mut [IoSlice<'a>]) -> (usize, sys::More) {
         let mut count = 0;
         let mut offset = self.offset;
         for chunk in &self.chunks[self.index..] {
@@ -176,12 +211,12 @@ impl Sending {
     }
 
     fn send_bytes(&self, socket: BorrowedFd<'_>, counters: &Counters) -> io::Result<usize> {
+        if let Some(only) = self.only_bytes() {
+            return send(socket, &[IoSlice::new(only)], sys::More::Last, counters);
+        }
         let mut parts = [IoSlice::new(&[]); PARTS_MAX];
         let (count, more) = self.gather(&mut parts);
-        counters.send_calls.bump();
-        let sent = sys::send_vectored(socket, &parts[..count], more)?;
-        counters.send_bytes.add(sent as u64);
-        Ok(sent)
+        send(socket, &parts[..count], more, counters)
     }
 
     fn send_step(
@@ -226,7 +261,23 @@ impl Sending {
     }
 }
 
+fn send(
+    socket: BorrowedFd<'_>,
+    parts: &[IoSlice<'_>],
+    more: sys::More,
+    counters: &Counters,
+) -> io::Result<usize> {
+    counters.send_calls.bump();
+    let sent = sys::send_vectored(socket, parts, more)?;
+    counters.send_bytes.add(sent as u64);
+    Ok(sent)
+}
+
+/// Copying this much costs as much as the additional system calls for one file range.
+const JOINED_BYTES_PER_RANGE: usize = 20 * 1024;
+/// The largest send that is copied.
+const JOINED_BYTES_MAX: usize = 128 * 1024;
 /// The maximum that one socket may send per turn.
 const SEND_SHARE_BYTES: usize = 4 * 1024 * 1024;
 /// The maximum number of slices per `sendmsg`.
-pub(crate) const PARTS_MAX: usize = 64;
+const PARTS_MAX: usize = 64;

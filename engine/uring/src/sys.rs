@@ -19,7 +19,7 @@ pub use socket::{
     More, accept, listen, no_delay_everywhere, receive_append, receive_discard, send_vectored,
     sendfile, socket_error,
 };
-pub(crate) use socket::{addresses, push, set_cork, set_keepalive, set_low_mark};
+pub(crate) use socket::{addresses, push, receive_fill, set_cork, set_keepalive, set_low_mark};
 pub use tls::probe_kernel_tls;
 pub(crate) use tls::{send_tls_record, set_tls_key};
 
@@ -386,12 +386,26 @@ pub fn event_ring(fd: BorrowedFd<'_>) {
     debug_assert!(response == 8 || io::Error::last_os_error().raw_os_error() == Some(libc::EAGAIN));
 }
 
-/// Resets an eventfd.
-pub fn event_clear(fd: BorrowedFd<'_>) {
-    let mut count = 0_u64;
-    // SAFETY: eight bytes are written to `count`, which outlives the call.
-    let response = unsafe { libc::read(fd.as_raw_fd(), (&raw mut count).cast(), 8) };
-    debug_assert!(response == 8 || io::Error::last_os_error().raw_os_error() == Some(libc::EAGAIN));
+/// Creates a timerfd on the monotonic clock.
+pub(crate) fn timer() -> io::Result<OwnedFd> {
+    // SAFETY: no memory is passed.
+    check_int(unsafe { libc::timerfd_create(libc::CLOCK_MONOTONIC, libc::TFD_CLOEXEC) }).map(owned)
+}
+
+/// Makes a timerfd expire once, after `ns`, which must not be 0.
+pub(crate) fn set_timer(fd: BorrowedFd<'_>, ns: u64) -> io::Result<()> {
+    let time = libc::itimerspec { it_interval: timespec(0), it_value: timespec(ns) };
+    let none = std::ptr::null_mut();
+    // SAFETY: `time` outlives the call, and a null pointer asks for no previous value.
+    check_int(unsafe { libc::timerfd_settime(fd.as_raw_fd(), 0, &raw const time, none) }).map(drop)
+}
+
+/// Converts a duration for the kernel.
+pub(crate) const fn timespec(ns: u64) -> libc::timespec {
+    libc::timespec {
+        tv_sec: (ns / 1_000_000_000) as libc::time_t,
+        tv_nsec: (ns % 1_000_000_000) as libc::c_long,
+    }
 }
 
 /// Takes ownership of a descriptor that the kernel has just created.

@@ -5,8 +5,9 @@
 //! - After `Receive`, a new connection uses a multishot receive with provided buffers.
 //! - `ReceiveInto` cancels that receive, copies its undelivered data to the target buffer and then
 //!   receives into the target directly.
-//! - A connection that has used `ReceiveInto` uses single-shot receives. Each is armed only after
-//!   the shard has seen the previous delivery, so the next `ReceiveInto` has nothing to cancel.
+//! - A connection that has recently used `ReceiveInto`, or has sent faster than the shard reads, uses
+//!   single-shot receives. Each is armed only after the shard has seen the previous delivery, so the
+//!   next `ReceiveInto` has nothing to cancel, and the connection cannot take all buffers.
 //!
 //! Received data goes to the connection's backlog. The ready queue makes at most one delivery per
 //! connection and turn, because the shard may respond with a bulk receive that must get the
@@ -32,9 +33,10 @@ use millrace_io::{
 };
 
 pub(crate) use self::buffers::ProvidedBuffers;
-use self::flight::{Flight, Message, Writing};
+use self::flight::{Flight, Writing};
 pub(crate) use self::ring::build;
 use self::ring::{Batching, Ring, key_of as flight_of};
+use crate::alarm::Alarm;
 use crate::config::DriverConfig;
 use crate::connection::{ACCEPT_PAUSE_MS, Connection, Origin, Target, key_of, socket_id};
 use crate::counters::Counters;
@@ -47,19 +49,20 @@ use crate::{clock, sys};
 
 #[derive(Debug)]
 pub(crate) struct Uring {
-    // Fields drop in order, so the ring is closed before its buffers are unmapped.
+    // Fields drop in order, so the ring is closed before its buffers are freed.
     ring: Ring,
     buffers: ProvidedBuffers,
     sockets: Table<Socket>,
     listeners: Vec<Rc<OwnedFd>>,
     /// The connections that have work to do. A key may be stale.
     ready: VecDeque<Key>,
-    /// The connections that found no provided buffer.
-    starved: Vec<Key>,
-    /// When starved connections get a dedicated buffer.
-    relief: Option<Mono>,
+    /// The number of sends that the shard has requested in this turn.
+    sends: usize,
+    /// The buffer in which a send joins its small file ranges.
+    joined: Vec<u8>,
+    /// The vectors of finished writes, for reuse.
+    spare_vectors: Vec<Vec<libc::iovec>>,
     pool: BufferPool,
-    relief_bytes: usize,
     /// The initial low-water mark of each socket.
     low_mark: LowMark,
     inbox: Arc<Inbox>,
@@ -82,10 +85,9 @@ struct Socket {
     backlog: VecDeque<Bytes>,
     /// How the stream ended. This is reported after the backlog.
     ended: Option<CloseReason>,
-    /// Whether the connection has used `ReceiveInto`.
-    bulk: bool,
+    /// The connection uses single-shot receives until this count reaches 0.
+    single_shots: u8,
     queued: bool,
-    starved: bool,
     /// The last turn that delivered data.
     delivered: u64,
     send: SendState,
@@ -119,21 +121,26 @@ enum SendState {
     Idle,
     /// The send has been submitted to the ring.
     InFlight,
-    /// The send uses direct system calls and can continue.
+    /// The send can start or continue.
     Direct(Sending),
     /// The send uses direct system calls and is waiting for socket buffer space.
     Blocked(Sending),
 }
 
-/// How long a starved connection waits for a provided buffer before it gets a dedicated one. This
-/// is longer than a turn but too short to notice.
-const RELIEF_MS: u64 = 5;
+/// A turn with fewer sends uses direct system calls. The ring would need a call of its own to report
+/// their completions, and costs more for each send.
+const RING_SENDS_MIN: usize = 3;
+/// A connection with a longer backlog changes to single-shot receives.
+const BACKLOG_MAX: usize = 2;
+/// The number of single-shot receives that must drain the socket before multishot is used again.
+const SINGLE_SHOTS: u8 = 16;
 
 impl Uring {
     pub(crate) fn new(
         config: &DriverConfig,
         pool: BufferPool,
         inbox: Arc<Inbox>,
+        alarm: &Alarm,
         wakers: Arc<[Arc<Inbox>]>,
         counters: Arc<Counters>,
     ) -> io::Result<Self> {
@@ -141,10 +148,13 @@ impl Uring {
             wait_us: config.batch_wait_us,
             completions: config.batch_completions,
         });
-        let mut ring = Ring::new(Arc::clone(&counters), batching, config.sent_wait_us)?;
+        let mut ring = Ring::new(Arc::clone(&counters), batching)?;
         let buffer_bytes = config.receive_buffer_bytes as usize;
         let buffers = ProvidedBuffers::new(ring.io(), config.receive_buffer_count, buffer_bytes)?;
         ring.launch(Flight::Waker { fd: inbox.waker.event.as_raw_fd() });
+        if let Some(fd) = alarm.fd() {
+            ring.launch(Flight::Waker { fd: fd.as_raw_fd() });
+        }
         inbox.waker.ring_fd.store(ring.fd(), Ordering::Release);
         Ok(Self {
             ring,
@@ -152,10 +162,10 @@ impl Uring {
             sockets: Table::new(),
             listeners: Vec::new(),
             ready: VecDeque::new(),
-            starved: Vec::new(),
-            relief: None,
+            sends: 0,
+            joined: Vec::new(),
+            spare_vectors: Vec::new(),
             pool,
-            relief_bytes: buffer_bytes,
             low_mark: LowMark::new(config),
             inbox,
             wakers,
@@ -188,9 +198,8 @@ impl Uring {
             armed: None,
             backlog: VecDeque::new(),
             ended: None,
-            bulk: false,
+            single_shots: 0,
             queued: false,
-            starved: false,
             delivered: 0,
             send: SendState::Idle,
             cork: Cork::default(),
@@ -237,7 +246,9 @@ impl Uring {
             Want::Into(_) | Want::IntoArmed => return,
             Want::Stopped | Want::Pooled => {}
         }
-        socket.bulk |= matches!(want, Want::Into(_));
+        if matches!(want, Want::Into(_)) {
+            socket.single_shots = SINGLE_SHOTS;
+        }
         socket.receive = want;
         self.enqueue(key);
     }
@@ -246,16 +257,9 @@ impl Uring {
         let key = key_of(socket);
         let Some(socket) = self.sockets.get_mut(key) else { return };
         assert!(matches!(socket.send, SendState::Idle), "one send per socket at a time");
-        let mut sending = Sending::new(chunks);
-        sending.settle(0);
-        let is_empty = sending.rest().0.is_empty();
-        if is_empty || !sending.is_bytes_only() || socket.cork != Cork::Out {
-            socket.send = SendState::Direct(sending);
-            self.enqueue(key);
-            return;
-        }
-        self.counters.send_ring.bump();
-        self.launch_send(key, sending);
+        socket.send = SendState::Direct(Sending::new(chunks));
+        self.sends += 1;
+        self.enqueue(key);
     }
 
     fn launch_send(&mut self, key: Key, sending: Sending) {
@@ -263,7 +267,7 @@ impl Uring {
         socket.send = SendState::InFlight;
         socket.flights += 1;
         let fd = Rc::clone(&socket.fd);
-        self.ring.launch(Flight::Send { socket: key, fd, sending, message: Message::new() });
+        self.ring.launch(Flight::Send { socket: key, fd, sending });
     }
 
     pub(crate) fn close(&mut self, socket: SocketId) {
@@ -293,9 +297,9 @@ impl Uring {
         self.counters.write_ring.bump();
         let mut cursor = Cursor::default();
         cursor.advance(&chunks, 0);
-        let vectors = Vec::new();
+        let vectors = self.spare_vectors.pop().unwrap_or_default();
         let writing = Writing { token, file, chunks, cursor, position, vectors };
-        self.ring.launch(Flight::Write(Box::new(writing)));
+        self.ring.launch(Flight::Write(writing));
     }
 
     pub(crate) fn sync(&mut self, token: Token, file: FileRef) {
@@ -304,6 +308,7 @@ impl Uring {
 
     /// Submits the queued operations before the turn's wait.
     pub(crate) fn submit(&mut self) {
+        self.buffers.replenish();
         self.ring.submit();
     }
 
@@ -331,8 +336,8 @@ impl Uring {
     pub(crate) fn begin<M>(&mut self, completions: &mut Vec<Completion<M>>) {
         self.turn += 1;
         self.maybe_resume_accepting();
-        self.feed_starved();
         self.advance_ready(completions);
+        self.sends = 0;
     }
 
     pub(crate) fn has_ready(&self) -> bool {
@@ -341,11 +346,12 @@ impl Uring {
 
     /// Returns the next time at which the backend itself has work.
     pub(crate) fn deadline(&self) -> Option<Mono> {
-        self.accept_again.into_iter().chain(self.relief).min()
+        self.accept_again
     }
 
     /// Submits and waits for at most `timeout_ns`. The caller must call [`Self::reap`] next.
     pub(crate) fn wait(&mut self, timeout_ns: Option<u64>) -> io::Result<()> {
+        self.buffers.replenish();
         self.ring.enter(timeout_ns)
     }
 
@@ -385,8 +391,6 @@ impl Uring {
         let more = cqueue::more(entry.flags());
         match &launched.flight {
             Flight::Waker { .. } => {
-                self.counters.other_calls.bump();
-                sys::event_clear(self.inbox.waker.event.as_fd());
                 if !more {
                     self.ring.launch_again(key);
                 }
@@ -475,7 +479,7 @@ impl Uring {
 
     fn on_wrote<M>(
         &mut self,
-        mut writing: Box<Writing>,
+        mut writing: Writing,
         response: io::Result<usize>,
         completions: &mut Vec<Completion<M>>,
     ) {
@@ -492,7 +496,8 @@ impl Uring {
             }
             Err(error) => Err(sys::io_error(&error)),
         };
-        let Writing { token, chunks, .. } = *writing;
+        let Writing { token, chunks, vectors, .. } = writing;
+        self.spare_vectors.push(vectors);
         completions.push(Completion::Wrote { token, chunks, result });
     }
 
@@ -534,19 +539,22 @@ impl Uring {
     /// Handles a receive into provided buffers. Unless `more` is set, this is its last completion.
     fn on_received(&mut self, key: Key, entry: &cqueue::Entry, more: bool) {
         let result = entry.result();
-        let length = usize::try_from(result).unwrap_or(0);
         // The buffer must be recycled even if the socket has been closed.
-        let received = self.buffers.received(entry.flags(), length);
+        let received = self.buffers.received(entry, &self.counters);
         let Some(socket) = self.sockets.get_mut(key) else { return };
         if !more {
             socket.armed = None;
             socket.flights -= 1;
         }
         match (received, result) {
-            (Some((data, copied)), _) => {
-                self.counters.recv_bytes.add(length as u64);
-                self.counters.copied_bytes.add(copied as u64);
+            (Some(data), _) => {
                 socket.backlog.push_back(data);
+                if socket.backlog.len() > BACKLOG_MAX {
+                    socket.single_shots = SINGLE_SHOTS;
+                    self.disarm(key);
+                } else if !cqueue::sock_nonempty(entry.flags()) {
+                    socket.single_shots = socket.single_shots.saturating_sub(1);
+                }
             }
             (None, 0) => socket.ended = Some(CloseReason::Eof),
             (None, result) => {
@@ -563,10 +571,6 @@ impl Uring {
             libc::ENOBUFS => {
                 self.counters.recv_starved.bump();
                 self.buffers.on_starved();
-                if !socket.starved {
-                    socket.starved = true;
-                    self.starved.push(key);
-                }
             }
             // The driver cancelled the receive, or the receive must be retried.
             libc::ECANCELED | libc::EAGAIN | libc::EINTR => {}
@@ -576,39 +580,6 @@ impl Uring {
             }
         }
         self.enqueue(key);
-    }
-
-    /// Retries starved connections once provided buffers are available, and gives them dedicated
-    /// buffers after a delay. Partial frames may hold all provided buffers, and only more data can
-    /// release them.
-    fn feed_starved(&mut self) {
-        let has_buffers = self.buffers.replenish();
-        if self.starved.is_empty() {
-            return;
-        }
-        let now = clock::mono();
-        if !has_buffers {
-            match self.relief {
-                None => {
-                    self.relief = Some(now.plus_ms(RELIEF_MS));
-                    return;
-                }
-                Some(at) if now < at => return,
-                Some(_) => {}
-            }
-        }
-        self.relief = None;
-        for key in mem::take(&mut self.starved) {
-            let Some(socket) = self.sockets.get_mut(key) else { continue };
-            socket.starved = false;
-            let wants = matches!(socket.receive, Want::Pooled);
-            if !has_buffers && wants && socket.armed.is_none() && socket.ended.is_none() {
-                let buffer = self.pool.take(self.relief_bytes);
-                let target = Target::new(buffer, 1, self.relief_bytes);
-                self.arm(key, |socket, fd| Flight::ReceiveInto { socket, fd, target });
-            }
-            self.enqueue(key);
-        }
     }
 
     /// Submits a receive for a connection that has none in flight.
@@ -643,15 +614,7 @@ impl Uring {
                 }
             }
         }
-        match socket.receive {
-            Want::IntoArmed => socket.receive = Want::Into(target),
-            // The buffer was given to a starved connection.
-            Want::Pooled | Want::Stopped | Want::Into(_) => {
-                if !target.buffer.is_empty() {
-                    socket.backlog.push_back(target.buffer.freeze());
-                }
-            }
-        }
+        socket.receive = Want::Into(target);
         self.enqueue(key);
     }
 
@@ -669,7 +632,7 @@ impl Uring {
             Ok(count) => {
                 self.counters.send_bytes.add(count as u64);
                 sending.settle(count);
-                if sending.rest().0.is_empty() {
+                if sending.only_bytes().is_none() {
                     completions.push(Completion::Sent { socket: socket_id(key) });
                 } else {
                     self.launch_send(key, sending);
@@ -719,7 +682,9 @@ impl Uring {
                         socket.delivered = turn;
                         completions.push(Completion::Received { socket: socket_id(key), data });
                     }
-                    let again = !socket.backlog.is_empty() || socket.ended.is_some() || socket.bulk;
+                    let again = !socket.backlog.is_empty()
+                        || socket.ended.is_some()
+                        || socket.single_shots > 0;
                     if again || socket.armed.is_some() {
                         return again;
                     }
@@ -755,10 +720,10 @@ impl Uring {
             self.disarm(key);
             return false;
         }
-        if socket.armed.is_some() || socket.starved {
+        if socket.armed.is_some() {
             return false;
         }
-        if socket.bulk && matches!(socket.receive, Want::Pooled) {
+        if socket.single_shots > 0 && matches!(socket.receive, Want::Pooled) {
             if socket.delivered == turn {
                 return true;
             }
@@ -788,8 +753,7 @@ impl Uring {
         }
     }
 
-    /// Continues a send that uses direct system calls. Returns whether work is left for the next
-    /// turn.
+    /// Starts or continues a send. Returns whether work is left for the next turn.
     fn advance_send<M>(&mut self, key: Key, completions: &mut Vec<Completion<M>>) -> bool {
         let Some(socket) = self.sockets.get_mut(key) else { return false };
         let mut sending = match mem::replace(&mut socket.send, SendState::Idle) {
@@ -799,7 +763,16 @@ impl Uring {
                 return false;
             }
         };
-        match sending.advance(socket.fd.as_fd(), &mut socket.cork, &self.counters) {
+        if self.sends >= RING_SENDS_MIN
+            && socket.cork == Cork::Out
+            && sending.only_bytes().is_some()
+        {
+            self.counters.send_ring.bump();
+            self.launch_send(key, sending);
+            return false;
+        }
+        match sending.advance(socket.fd.as_fd(), &mut socket.cork, &mut self.joined, &self.counters)
+        {
             SendStep::Done => {
                 completions.push(Completion::Sent { socket: socket_id(key) });
                 false

@@ -1,9 +1,9 @@
 //! A shard's inbox, which receives helper results, stop requests and wake-ups from other threads.
 
+use std::io;
 use std::os::fd::{AsFd as _, OwnedFd};
 use std::sync::atomic::{AtomicBool, AtomicI32, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
-use std::{io, mem};
 
 use millrace_io::{Completion, Computed, DirEntry, FileRef, IoError, Token};
 
@@ -78,11 +78,10 @@ impl Inbox {
         completions: &mut Vec<Completion<M>>,
         connected: &mut Vec<(Token, Connection)>,
     ) {
-        if !self.pending.swap(false, Ordering::AcqRel) {
+        if !self.has_more() || !self.pending.swap(false, Ordering::AcqRel) {
             return;
         }
-        let results = mem::take(&mut *self.results());
-        for done in results {
+        for done in self.results().drain(..) {
             match done.into_completion() {
                 Ok(completion) => completions.push(completion),
                 Err(connection) => connected.push(connection),

@@ -6,6 +6,7 @@
 )]
 
 mod contract {
+    pub(crate) mod costs;
     pub(crate) mod files;
     pub(crate) mod inline_turns;
     pub(crate) mod rig;
@@ -14,7 +15,7 @@ mod contract {
     pub(crate) mod storm;
 }
 
-use contract::{files, inline_turns, shards, sockets, storm};
+use contract::{costs, files, inline_turns, shards, sockets, storm};
 use millrace_uring::Backend;
 
 /// Generates one test per function and backend. If io_uring is unavailable, its tests print a note
@@ -68,6 +69,10 @@ on_both_drivers! {
     sockets::a_resetting_peer_is_seen,
     sockets::a_half_closed_peer_gets_its_reply,
     storm::a_storm_leaves_nothing_behind,
+    costs::steady_traffic_does_not_allocate,
+    costs::small_file_ranges_leave_in_one_send,
+    costs::a_flooding_connection_is_read_only_as_fast_as_it_is_delivered,
+    costs::every_distant_deadline_ends_its_wait,
     shards::messages_keeps_its_order,
     shards::messages_to_oneself_arrives,
     shards::messages_beyond_the_ring_arrives,

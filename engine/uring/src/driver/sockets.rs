@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use millrace_io::{BufferPool, Chunk, FileRef, Mono, SocketId};
 
+use crate::alarm::Alarm;
 use crate::append_way::AppendWay;
 use crate::config::{Backend, DriverConfig};
 use crate::connection::{Connection, Target};
@@ -29,13 +30,14 @@ impl Sockets {
         config: &DriverConfig,
         pool: &BufferPool,
         inbox: &Arc<Inbox>,
+        alarm: &Alarm,
         wakers: &[Arc<Inbox>],
         counters: &Arc<Counters>,
     ) -> io::Result<Self> {
-        let epoll = || Epoll::new(config, pool.clone(), inbox.waker.event.as_fd());
+        let epoll = || Epoll::new(config, inbox.waker.event.as_fd(), alarm);
         let uring = || {
             let (inbox, wakers) = (Arc::clone(inbox), Arc::from(wakers));
-            Uring::new(config, pool.clone(), inbox, wakers, Arc::clone(counters))
+            Uring::new(config, pool.clone(), inbox, alarm, wakers, Arc::clone(counters))
         };
         match config.backend {
             Backend::Epoll => epoll().map(|epoll| Self::Epoll(Box::new(epoll))),

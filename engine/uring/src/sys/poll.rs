@@ -55,11 +55,7 @@ impl Poller {
     /// Like [`Self::wait`], but with the full timer resolution on Linux 5.11 and later.
     /// [`Self::wait`] rounds up to milliseconds.
     pub fn wait_exact(&mut self, timeout_ns: u64) -> io::Result<impl Iterator<Item = Ready>> {
-        let ns = |ns: u64| libc::timespec {
-            tv_sec: (ns / 1_000_000_000) as libc::time_t,
-            tv_nsec: (ns % 1_000_000_000) as libc::c_long,
-        };
-        let timeout = ns(timeout_ns);
+        let timeout = super::timespec(timeout_ns);
         self.events.clear();
         let room = libc::c_int::try_from(self.events.capacity()).unwrap_or(libc::c_int::MAX);
         // SAFETY: the spare capacity is writable for `room` events and `timeout` valid for the length of the

@@ -1,10 +1,12 @@
 //! System calls for sockets.
 
 use std::io::{self, IoSlice};
+use std::mem::MaybeUninit;
 use std::net::SocketAddr;
 use std::os::fd::{AsRawFd as _, BorrowedFd, OwnedFd};
 use std::time::Duration;
 
+use bytes::BytesMut;
 use socket2::{Domain, Protocol, SockRef, Socket, TcpKeepalive, Type};
 
 use super::{check, check_int, grow, offset, owned, while_held};
@@ -100,12 +102,23 @@ pub fn receive_append(
 ) -> io::Result<usize> {
     let room = buffer.spare_capacity_mut();
     let length = length.min(room.len());
-    let flags = libc::MSG_DONTWAIT;
-    // SAFETY: `room` is writable for `length` bytes and borrowed for the length of the call.
-    let response = unsafe { libc::recv(fd.as_raw_fd(), room.as_mut_ptr().cast(), length, flags) };
-    let count = check(response)?;
+    let count = receive(fd, &mut room[..length])?;
     grow(buffer, count);
     Ok(count)
+}
+
+/// Like [`receive_append`], for all of the spare capacity of `buffer`.
+pub(crate) fn receive_fill(fd: BorrowedFd<'_>, buffer: &mut BytesMut) -> io::Result<usize> {
+    let count = receive(fd, buffer.spare_capacity_mut())?;
+    // SAFETY: the kernel has initialized `count` bytes of the spare capacity.
+    unsafe { buffer.set_len(buffer.len() + count) };
+    Ok(count)
+}
+
+fn receive(fd: BorrowedFd<'_>, room: &mut [MaybeUninit<u8>]) -> io::Result<usize> {
+    let flags = libc::MSG_DONTWAIT;
+    // SAFETY: `room` is writable and borrowed for the length of the call.
+    check(unsafe { libc::recv(fd.as_raw_fd(), room.as_mut_ptr().cast(), room.len(), flags) })
 }
 
 /// Receives and discards up to `length` bytes without copying them (MSG_TRUNC), for load

@@ -6,7 +6,7 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use io_uring::{opcode, squeue, types};
-use millrace_io::{Chunk, FileRef, PooledBuffer, Token};
+use millrace_io::{FileRef, PooledBuffer, Token};
 
 use super::buffers::GROUP;
 use crate::connection::Target;
@@ -18,7 +18,7 @@ use crate::table::Key;
 /// An operation that has been submitted to the kernel.
 #[derive(Debug)]
 pub(crate) enum Flight {
-    /// A multishot poll on the shard's eventfd.
+    /// A multishot poll on the shard's eventfd or alarm. It reports each signal, so neither is read.
     Waker { fd: i32 },
     /// A multishot accept.
     Accept { listener: u16, fd: Rc<OwnedFd> },
@@ -28,14 +28,14 @@ pub(crate) enum Flight {
     ReceiveOnce { socket: Key, fd: Rc<OwnedFd> },
     /// A single receive into a dedicated buffer.
     ReceiveInto { socket: Key, fd: Rc<OwnedFd>, target: Target },
-    /// A send of in-memory bytes.
-    Send { socket: Key, fd: Rc<OwnedFd>, sending: Sending, message: Message },
+    /// A send of one in-memory chunk, which the kernel continues until all of it is sent.
+    Send { socket: Key, fd: Rc<OwnedFd>, sending: Sending },
     /// A poll for space in the socket's send buffer.
     Writable { socket: Key, fd: Rc<OwnedFd> },
     /// A read of a file range.
     Read { token: Token, file: FileRef, position: u64, length: usize, buffer: PooledBuffer },
     /// A write to a file.
-    Write(Box<Writing>),
+    Write(Writing),
     /// An `fdatasync`.
     Sync { token: Token, file: FileRef },
 }
@@ -50,20 +50,6 @@ pub(crate) struct Writing {
     /// The file position of the bytes at `cursor`.
     pub(crate) position: u64,
     pub(crate) vectors: Vec<libc::iovec>,
-}
-
-/// A message header and its vectors, at stable addresses.
-#[derive(Debug)]
-pub(crate) struct Message {
-    /// Most sends have one chunk and need no header.
-    header: Option<Box<libc::msghdr>>,
-    vectors: Vec<libc::iovec>,
-}
-
-impl Message {
-    pub(crate) const fn new() -> Self {
-        Self { header: None, vectors: Vec::new() }
-    }
 }
 
 impl Flight {
@@ -90,7 +76,13 @@ impl Flight {
                 let address = target.buffer.as_mut_vec().spare_capacity_mut().as_mut_ptr();
                 opcode::Recv::new(types::Fd(fd.as_raw_fd()), address.cast(), room).build()
             }
-            Self::Send { fd, sending, message, .. } => send_entry(fd, sending, message),
+            Self::Send { fd, sending, .. } => {
+                let rest = sending.only_bytes().expect("other sends use direct system calls");
+                let length = u32::try_from(rest.len()).unwrap_or(u32::MAX);
+                opcode::Send::new(types::Fd(fd.as_raw_fd()), rest.as_ptr(), length)
+                    .flags(libc::MSG_NOSIGNAL | libc::MSG_WAITALL)
+                    .build()
+            }
             Self::Writable { fd, .. } => {
                 opcode::PollAdd::new(types::Fd(fd.as_raw_fd()), libc::POLLOUT as u32).build()
             }
@@ -108,30 +100,6 @@ impl Flight {
             }
         }
     }
-}
-
-/// Builds a send that the kernel continues until all data is sent (MSG_WAITALL).
-fn send_entry(fd: &Rc<OwnedFd>, sending: &Sending, message: &mut Message) -> squeue::Entry {
-    let fd = types::Fd(fd.as_raw_fd());
-    let flags = libc::MSG_NOSIGNAL | libc::MSG_WAITALL;
-    let (chunks, offset) = sending.rest();
-    if let [Chunk::Bytes(only)] = chunks {
-        let rest = &only[offset..];
-        let length = u32::try_from(rest.len()).unwrap_or(u32::MAX);
-        return opcode::Send::new(fd, rest.as_ptr(), length).flags(flags).build();
-    }
-    message.vectors.clear();
-    let mut offset = offset;
-    for chunk in chunks.iter().take(sys::IOV_MAX) {
-        let Chunk::Bytes(bytes) = chunk else { break };
-        message.vectors.push(vector(&bytes[offset..]));
-        offset = 0;
-    }
-    // SAFETY: an all-zero msghdr is a valid one that names no address, vectors or control data.
-    let header = message.header.insert(Box::new(unsafe { std::mem::zeroed::<libc::msghdr>() }));
-    header.msg_iov = message.vectors.as_mut_ptr();
-    header.msg_iovlen = message.vectors.len() as _;
-    opcode::SendMsg::new(fd, &raw const **header).flags(flags as u32).build()
 }
 
 impl Writing {

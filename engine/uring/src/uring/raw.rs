@@ -3,7 +3,7 @@
 use std::io;
 use std::os::fd::RawFd;
 
-use crate::sys::check;
+use crate::sys::{check, timespec};
 
 /// The wait condition of one `io_uring_enter` call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -14,6 +14,9 @@ pub(crate) struct Wait {
     pub(crate) want: u32,
     /// After this time, one completion ends the wait. With 0, only `want` completions do.
     pub(crate) min_wait_us: u32,
+    /// Whether the wait counts as idle time (Linux 6.15). Otherwise an idle shard shows up as I/O
+    /// wait and I/O pressure, because it always has operations in flight.
+    pub(crate) no_iowait: bool,
 }
 
 /// The kernel's `io_uring_getevents_arg`.
@@ -36,6 +39,7 @@ struct ResourceUpdate {
 const ENTER_GETEVENTS: u32 = 1;
 const ENTER_EXT_ARG: u32 = 1 << 3;
 const ENTER_REGISTERED_RING: u32 = 1 << 4;
+const ENTER_NO_IOWAIT: u32 = 1 << 7;
 const REGISTER_RING_FDS: libc::c_long = 20;
 
 /// Submits `entries` and waits. Deferred task work always runs.
@@ -58,11 +62,10 @@ pub(crate) fn enter(
             unsafe { libc::syscall(libc::SYS_io_uring_enter, number, entries, 0, flags, none, 0) };
         return check(isize::try_from(response).unwrap_or(-1));
     }
-    let ns = wait.timeout_ns.unwrap_or(0);
-    let timespec = libc::timespec {
-        tv_sec: i64::try_from(ns / 1_000_000_000).unwrap_or(i64::MAX),
-        tv_nsec: i64::try_from(ns % 1_000_000_000).unwrap_or(0),
-    };
+    if wait.no_iowait {
+        flags |= ENTER_NO_IOWAIT;
+    }
+    let timespec = timespec(wait.timeout_ns.unwrap_or(0));
     let address = (&raw const timespec).addr() as u64;
     let argument = GetEvents {
         sigmask: 0,

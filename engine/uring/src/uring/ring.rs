@@ -23,10 +23,6 @@ pub(crate) struct Ring {
     pushed: u32,
     batching: Option<Batching>,
     wake_failed: bool,
-    /// The number of sends launched since the last `io_uring_enter`.
-    sends: usize,
-    /// See [`crate::DriverConfig::sent_wait_us`]. It is 0 if the kernel lacks support.
-    sent_wait_us: u32,
     /// The ring's index among the thread's registered rings, which saves the kernel a descriptor
     /// lookup.
     registered: Option<u32>,
@@ -96,11 +92,7 @@ pub(crate) fn build() -> io::Result<(IoUring, &'static str)> {
 }
 
 impl Ring {
-    pub(crate) fn new(
-        counters: Arc<Counters>,
-        batching: Option<Batching>,
-        sent_wait_us: u32,
-    ) -> io::Result<Self> {
+    pub(crate) fn new(counters: Arc<Counters>, batching: Option<Batching>) -> io::Result<Self> {
         let (io, _) = build()?;
         let has_min_wait = io.params().is_feature_min_timeout();
         let registered = raw::register_ring(io.as_raw_fd());
@@ -113,8 +105,6 @@ impl Ring {
             pushed: 0,
             batching: batching.filter(|_| has_min_wait),
             wake_failed: false,
-            sends: 0,
-            sent_wait_us: if has_min_wait { sent_wait_us } else { 0 },
             registered,
         })
     }
@@ -138,7 +128,6 @@ impl Ring {
     pub(crate) fn launch_again(&mut self, key: Key) {
         let launched = self.flights.get_mut(key).expect("the flight is in the table");
         launched.enter = self.enters;
-        self.sends += usize::from(matches!(launched.flight, Flight::Send { .. }));
         let entry = launched.flight.entry().user_data(user_data(key));
         // SAFETY: the entry points to descriptors that the flight keeps open and to heap memory
         // that it owns. No buffer, vector or header is stored inline in the enum. The flight stays
@@ -219,6 +208,8 @@ impl Ring {
     /// Submits the pushed entries, waits and reads the completions. `Some(0)` does not wait, and
     /// `None` waits indefinitely.
     pub(crate) fn enter(&mut self, timeout_ns: Option<u64>) -> io::Result<()> {
+        // A push into a full queue may already have read completions.
+        let timeout_ns = if self.reaped.is_empty() { timeout_ns } else { Some(0) };
         if timeout_ns == Some(0) && self.pushed == 0 {
             let queue = self.io.submission();
             if !queue.taskrun() && !queue.cq_overflow() {
@@ -231,19 +222,13 @@ impl Ring {
         self.counters.enters.bump();
         self.enters += 1;
         self.pushed = 0;
-        let sends = std::mem::take(&mut self.sends);
-        let mut wait = Wait { timeout_ns, want: 1, min_wait_us: 0 };
+        let no_iowait = self.io.params().is_feature_no_iowait();
+        let mut wait = Wait { timeout_ns, want: 1, min_wait_us: 0, no_iowait };
         if timeout_ns == Some(0) {
             wait.want = 0;
         } else if let Some(batching) = self.batching {
             wait.want = u32::from(batching.completions);
             wait.min_wait_us = batching.wait_us;
-        } else if self.sent_wait_us > 0 {
-            // For a limited time, the ring waits for one completion in addition to those of the
-            // sends.
-            let sends = u32::try_from(sends).unwrap_or(u32::MAX).min(COMPLETIONS / 4);
-            wait.want = 1 + sends;
-            wait.min_wait_us = if sends > 0 { self.sent_wait_us } else { 0 };
         }
         let entries = u32::try_from(self.io.submission().len()).unwrap_or(u32::MAX);
         let result = raw::enter(self.io.as_raw_fd(), self.registered, entries, &wait);

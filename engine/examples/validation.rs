@@ -20,15 +20,21 @@ const NOW: WallMs = WallMs(1_700_000_000_000);
 const ROUNDS: usize = 41;
 /// The size of the records of one round. They fit in the CPU cache, as a received request does.
 const ROUND_BYTES: u32 = 400_000;
+/// The records per batch, their mean size, and the most that a record differs from that size.
+const SHAPES: [[u32; 3]; 6] =
+    [[1, 200, 0], [16, 1000, 0], [80, 200, 50], [1000, 200, 0], [1000, 100, 0], [1000, 100, 25]];
 
 fn main() {
     println!(
-        "codec  records bytes | ns per record: header     full     bare | (full - header) / bare"
+        "codec  records bytes spread | ns per record: header     full     bare | added / bare"
     );
     for codec in [Codec::None, Codec::Gzip, Codec::Snappy, Codec::Lz4, Codec::Zstd] {
-        for (records, bytes) in [(1, 200), (16, 1000), (80, 200), (1000, 100), (1000, 200)] {
-            let [header, full, bare] = measure(codec, records, bytes);
-            print!("{:6} {records:7} {bytes:5} | {header:21.1} {full:8.1}", codec.name());
+        for shape @ [records, bytes, spread] in SHAPES {
+            let [header, full, bare] = measure(codec, shape);
+            print!(
+                "{:6} {records:7} {bytes:5} {spread:6} | {header:21.1} {full:8.1}",
+                codec.name()
+            );
             if codec != Codec::None {
                 print!(" {bare:8.1} | {:.2}", (full - header) / bare);
             }
@@ -38,9 +44,9 @@ fn main() {
 }
 
 /// Returns the nanoseconds per record of header validation, full validation and bare decompression.
-fn measure(codec: Codec, records: u32, bytes: u32) -> [f64; 3] {
+fn measure(codec: Codec, shape @ [records, bytes, _]: [u32; 3]) -> [f64; 3] {
     let count = ROUND_BYTES / (records * bytes);
-    let batches: Vec<_> = (0..count).map(|seed| batch(codec, records, bytes, seed)).collect();
+    let batches: Vec<_> = (0..count).map(|seed| batch(codec, shape, seed)).collect();
     let blocks: Vec<_> = batches.iter().flat_map(|it| blocks(codec, &it[HEADER_BYTES..])).collect();
     let validate_all = |strictness| {
         let rules = ValidationRules { strictness, ..ValidationRules::default() };
@@ -68,7 +74,7 @@ fn seconds(work: impl FnOnce()) -> f64 {
     start.elapsed().as_secs_f64()
 }
 
-fn batch(codec: Codec, records: u32, bytes: u32, seed: u32) -> Bytes {
+fn batch(codec: Codec, [records, bytes, spread]: [u32; 3], seed: u32) -> Bytes {
     let mut state = u64::from(seed);
     let mut field = || {
         state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
@@ -76,10 +82,11 @@ fn batch(codec: Codec, records: u32, bytes: u32, seed: u32) -> Bytes {
         format!("{}{} ", names[(state >> 62) as usize], (state >> 32) % 1000).into_bytes()
     };
     let mut builder = BatchBuilder::new(BatchSpec { codec, ..BatchSpec::default() });
-    for index in 0..i64::from(records) {
+    for index in 0..records {
+        let bytes = bytes - spread + index * 37 % (2 * spread + 1);
         let line: Vec<u8> =
             std::iter::repeat_with(&mut field).flatten().take(bytes as usize).collect();
-        builder.append(NOW.0 + index / 100, None, Some(&line), &[]);
+        builder.append(NOW.0 + i64::from(index / 100), None, Some(&line), &[]);
     }
     builder.build().expect("the build includes the codec")
 }

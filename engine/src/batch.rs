@@ -160,7 +160,8 @@ impl BatchHeader {
     /// Decodes the header at the start of `bytes`, which may be shorter or longer than the batch.
     ///
     /// It checks only the length of `bytes`, the magic byte and that `batch_length >= 49`.
-    #[inline]
+    #[inline(always)]
+    #[expect(clippy::inline_always, reason = "most callers need only some of the fields")]
     pub fn parse(bytes: &[u8]) -> Result<Self, BatchError> {
         let Some(header) = bytes.first_chunk::<HEADER_BYTES>() else {
             return Err(BatchError::Short { bytes: bytes.len() });
@@ -209,6 +210,7 @@ impl BatchHeader {
     }
 
     /// Returns the length of the whole batch in bytes, including the header.
+    #[inline]
     pub fn bytes_total(&self) -> usize {
         LOG_OVERHEAD_BYTES + usize::try_from(self.batch_length).unwrap_or(0)
     }

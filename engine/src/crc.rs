@@ -7,6 +7,7 @@
 use crc_fast::CrcAlgorithm::Crc32IsoHdlc;
 
 /// The CRC-32C of `bytes`.
+#[inline]
 pub fn crc32c(bytes: &[u8]) -> u32 {
     crc_fast::crc32_iscsi(bytes)
 }

@@ -19,6 +19,8 @@
 //! [`crate::producer_state`] makes the checks that need partition state (duplicates and epochs).
 //! This module allocates only to reject or rebuild a batch, and can run on any shard.
 
+#![expect(clippy::inline_always, reason = "the header stays in registers on the common path")]
+
 mod error;
 
 use bytes::Bytes;
@@ -26,8 +28,8 @@ use millrace_io::WallMs;
 
 use crate::batch::walk::BatchView;
 use crate::batch::{
-    ATTRIBUTES_AT, BatchError, BatchFlags, BatchHeader, LOG_OVERHEAD_BYTES, MAGIC, MAGIC_AT,
-    StampedHeader, TimestampType, Timestamps,
+    ATTRIBUTES_AT, BatchError, BatchFlags, BatchHeader, HEADER_BYTES, LOG_OVERHEAD_BYTES, MAGIC,
+    MAGIC_AT, StampedHeader, TimestampType, Timestamps,
 };
 use crate::builder::{BatchBuilder, BatchSpec, NO_TIMESTAMP, ProducerStamp};
 use crate::compression::{self, Codec, Level};
@@ -177,9 +179,10 @@ pub struct ValidatedBatch {
 }
 
 impl ValidatedBatch {
-    /// Wraps a batch that this process built itself, without validating it.
+    /// Wraps a batch that is known to be valid, such as one that this process built.
+    #[inline(always)]
     pub fn own(bytes: Bytes, producer_rules: ProducerRules) -> Self {
-        let header = BatchHeader::parse(&bytes).expect("the builder makes whole batches");
+        let header = BatchHeader::parse(&bytes).expect("a valid batch has a header");
         Self { header, bytes, timestamps: TimestampPlan::Keep, producer_rules }
     }
 
@@ -223,13 +226,46 @@ pub fn validate(
     rules: &ValidationRules,
     now: WallMs,
 ) -> Result<ValidatedBatch, ProduceError> {
+    if is_ordinary(records, rules, now) {
+        return Ok(ValidatedBatch::own(records.clone(), ProducerRules::Numbered));
+    }
+    validate_in_order(records, origin, rules, now)
+}
+
+/// Returns whether `records` is exactly one valid uncompressed batch that is stored unchanged, under
+/// full validation. This is the common case, and it needs no error to be built.
+#[inline(always)]
+fn is_ordinary(records: &[u8], rules: &ValidationRules, now: WallMs) -> bool {
+    let Ok(header) = BatchHeader::parse(records) else { return false };
+    rules.strictness == Strictness::Full
+&& rules.timestamp_type == TimestampType::CreateTime
+&& matches!(rules.compression, CompressionPolicy::Producer)
+&& matches!(header.codec(), Ok(Codec::None))
+// Some clients leave the maximum unset. Their batches must not be read twice.
+&& header.max_timestamp >= header.base_timestamp
+&& header.base_offset == Offset(0)
+&& header.bytes_total() == records.len()
+&& records.len() <= rules.message_bytes_max
+&& check_client_header(&header).is_ok()
+&& crc::crc32c(&records[ATTRIBUTES_AT..]) == header.crc
+&& accept_records(&header, &records[HEADER_BYTES..], rules, now).is_some_and(|found| found.max_timestamp.0 == header.max_timestamp)
+}
+
+/// Validates any batch, and returns the error that Kafka finds first.
+#[inline(never)]
+fn validate_in_order(
+    records: &Bytes,
+    origin: Origin,
+    rules: &ValidationRules,
+    now: WallMs,
+) -> Result<ValidatedBatch, ProduceError> {
     let view = single_batch(records, origin)?;
     let header = view.header;
     if matches!(origin, Origin::Client { .. }) && header.base_offset != Offset(0) {
         return Err(ProduceError::BaseOffset { base_offset: header.base_offset });
     }
     check_size(view.bytes.len(), rules)?;
-    let computed = crc::crc32c(&view.bytes[ATTRIBUTES_AT..]);
+    let computed = view.crc_computed();
     if computed != header.crc {
         return Err(ProduceError::Crc { stored: header.crc, computed });
     }
@@ -309,6 +345,7 @@ fn check_size(bytes: usize, rules: &ValidationRules) -> Result<(), ProduceError>
     if bytes > bytes_max { Err(ProduceError::TooLarge { bytes, bytes_max }) } else { Ok(()) }
 }
 
+#[inline(always)]
 fn check_client_header(header: &BatchHeader) -> Result<(), ProduceError> {
     let BatchHeader { last_offset_delta, record_count, producer_id, base_sequence, .. } = *header;
     if last_offset_delta < 0 {
@@ -420,7 +457,7 @@ struct Found {
 }
 
 /// Returns the result of [`check_records`] if a summary of the records shows that all are valid.
-#[inline]
+#[inline(always)]
 fn accept_records(
     header: &BatchHeader,
     body: &[u8],

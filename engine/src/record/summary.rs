@@ -10,6 +10,8 @@ use super::RecordIter;
 const HEAD_BYTES: usize = 14;
 /// The zig-zag encoding of the length -1.
 const NULL: u8 = 1;
+/// After this many records in a row that differ from the next one, [`count_alike`] is not tried again.
+const MISSES_MAX: u32 = 3;
 
 /// The facts about a batch's records that validation needs.
 #[derive(Clone, Copy, Debug)]
@@ -21,13 +23,32 @@ pub(crate) struct Summary {
 }
 
 impl Summary {
+    const EMPTY: Self =
+        Self { timestamp_delta_min: 0, timestamp_delta_max: i64::MIN, has_null_key: false };
+
     /// Returns `None` unless `body` consists of `count` well-formed records, at least one, whose
     /// offset deltas count from 0.
+    #[inline(always)]
+    pub(crate) fn of(body: &[u8], count: i32) -> Option<Self> {
+        let mut summary = Self::EMPTY;
+        if count == 1 && matches!(summary.add_common(body, 0), Some([])) {
+            return Some(summary);
+        }
+        Self::of_many(body, count)
+    }
+
     #[inline(never)]
-    pub(crate) fn of(mut body: &[u8], count: i32) -> Option<Self> {
-        let mut summary =
-            Self { timestamp_delta_min: 0, timestamp_delta_max: i64::MIN, has_null_key: false };
-        let mut index = 0;
+    fn of_many(mut body: &[u8], count: i32) -> Option<Self> {
+        let mut summary = Self::EMPTY;
+        let (mut index, mut misses) = (0, 0);
+        while misses < MISSES_MAX
+            && let Some(rest) = summary.add_common(body, index)
+        {
+            let record = &body[..body.len() - rest.len()];
+            let alike = count_alike(record, rest).unwrap_or(0);
+            misses = if alike == 0 { misses + 1 } else { 0 };
+            (body, index) = (&rest[alike * record.len()..], index + 1 + alike);
+        }
         while !body.is_empty() {
             while let Some(rest) = summary.add_common(body, index) {
                 (body, index) = (rest, index + 1);
@@ -85,6 +106,34 @@ impl Summary {
         self.timestamp_delta_min = self.timestamp_delta_min.min(delta);
         self.timestamp_delta_max = self.timestamp_delta_max.max(delta);
     }
+}
+
+/// Counts the records at the start of `rest` that continue the offsets of the valid `record`, and have
+/// its timestamp, its field lengths and no headers. Such records are compared instead of parsed, and
+/// the CPU can load several at once, because their positions are known.
+#[inline(never)]
+fn count_alike(record: &[u8], rest: &[u8]) -> Option<usize> {
+    let word = |bytes: &[u8], at: usize| Some(u64::from_le_bytes(*bytes.get(at..)?.first_chunk()?));
+    let mask = |bytes: usize| Some(u64::MAX >> (8 * 8_usize.checked_sub(bytes)?));
+    let (_, attributes_at) = varint(record, 0)?;
+    let (_, offset_at) = varint(record, attributes_at + 1)?;
+    let (offset_delta, key_at) = varint(record, offset_at)?;
+    let value_at = skip_nullable(record, key_at)?;
+    if skip_nullable(record, value_at)? + 1 != record.len() {
+        return None;
+    }
+    let (mut head, head_mask) = (word(record, 0)?, mask(varint(record, key_at)?.1)?);
+    let (value, value_mask) =
+        (word(record, value_at)?, mask(varint(record, value_at)?.1 - value_at)?);
+    let is_alike = |next: &&[u8]| {
+        head += 2 << (8 * offset_at);
+        word(next, 0).is_some_and(|next| (next ^ head) & head_mask == 0)
+            && word(next, value_at).is_some_and(|next| (next ^ value) & value_mask == 0)
+            && next.last() == Some(&0)
+    };
+    // The run ends before the first byte of the offset delta overflows.
+    let count_max = (0x7f - (offset_delta & 0x7f)) / 2;
+    Some(rest.chunks_exact(record.len()).take(count_max).take_while(is_alike).count())
 }
 
 /// Returns the position after a header count and its headers.

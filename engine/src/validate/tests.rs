@@ -526,9 +526,47 @@ proptest! {
 }
 
 #[test]
-fn an_ordinary_batch_takes_the_fast_path() {
-    let batch = batch(spec(Codec::None));
-    let view = BatchView::first(&batch).expect("whole");
-    let found = accept_records(&view.header, view.records(), &full(), NOW);
-    assert_eq!(found.map(|found| found.max_timestamp), Some(WallMs(NOW.0 + 5)));
+fn the_path_for_ordinary_batches_changes_no_result() {
+    let producer = ProducerStamp { id: ProducerId(3), epoch: 0, base_sequence: 0 };
+    let batch = batch(BatchSpec { producer, ..BatchSpec::default() });
+    assert!(is_ordinary(&batch, &full(), NOW));
+    let compression = CompressionPolicy::Topic { codec: Codec::Snappy, level: None };
+    for rules in [
+        full(),
+        ValidationRules { compression, ..full() },
+        ValidationRules { message_bytes_max: batch.len() - 1, ..full() },
+        ValidationRules { timestamp_type: TimestampType::LogAppendTime, ..full() },
+    ] {
+        for bit in 0..8 * batch.len() {
+            let mut damaged = batch.to_vec();
+            damaged[bit / 8] ^= 1 << (bit % 8);
+            for bytes in [patched(&batch, 0, &damaged), damaged.into()] {
+                assert_eq!(
+                    validate(&bytes, CLIENT, &rules, NOW),
+                    validate_in_order(&bytes, CLIENT, &rules, NOW),
+                    "bit {bit}"
+                );
+            }
+        }
+    }
+}
+
+#[test]
+fn damage_is_found_in_a_run_of_records_of_one_size() {
+    for (key, value_bytes) in [(None, 8), (Some(&b"key"[..]), 70)] {
+        let mut builder = BatchBuilder::new(BatchSpec::default());
+        for index in 0..70 {
+            builder.append(NOW.0 + index / 40, key, Some(&vec![0; value_bytes]), &[]);
+        }
+        let batch = builder.build().expect("not compressed");
+        let header = BatchHeader::parse(&batch).expect("whole");
+        let mut body = batch[HEADER_BYTES..].to_vec();
+        for bit in 0..8 * body.len() {
+            body[bit / 8] ^= 1 << (bit % 8);
+            let checked = check_records(&header, &body, &full(), NOW).ok();
+            let expected = checked.filter(|found| found.offsets == InnerOffsets::Consecutive);
+            assert_eq!(accept_records(&header, &body, &full(), NOW), expected, "bit {bit}");
+            body[bit / 8] ^= 1 << (bit % 8);
+        }
+    }
 }

@@ -24,7 +24,9 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 use millrace_io::slab::{Key, Slab};
-use millrace_io::{BufferPool, Chunk, Computed, IoError, Op, PooledBuffer, SocketId, Token, Work};
+use millrace_io::{
+    BufferPool, Chunk, Computed, IoError, Op, PooledBuffer, SocketId, Token, Work, recycle,
+};
 
 use crate::records::Records;
 use crate::session::{Failure, Phase, Session};
@@ -234,9 +236,10 @@ impl Channel {
                 let (full, full_max) = (buffer.len() + bytes_min, buffer.len() + bytes_max);
                 self.receiving = Receiving::Into { buffer, full, full_max };
             }
-            Op::Send { chunks, .. } => {
+            Op::Send { mut chunks, .. } => {
                 assert!(!self.is_requested, "one send at a time");
-                self.outgoing.extend(chunks);
+                self.outgoing.extend(chunks.drain(..));
+                recycle::put(chunks);
                 self.is_requested = true;
             }
             other => ops.push(other),
@@ -538,12 +541,15 @@ impl Channel {
         if self.is_sending {
             return;
         }
-        let sealed = self.records.take().map(|records| Chunk::Bytes(records.freeze()));
-        let chunks: Vec<Chunk> = sealed.into_iter().chain(self.take_offloaded()).collect();
-        if !chunks.is_empty() {
-            self.is_sending = true;
-            ops.push(Op::Send { socket: self.socket, chunks });
+        let offloaded = self.take_offloaded();
+        if self.records.is_none() && offloaded.is_empty() {
+            return;
         }
+        let mut chunks = recycle::take();
+        chunks.extend(self.records.take().map(|records| Chunk::Bytes(records.freeze())));
+        chunks.extend(offloaded);
+        self.is_sending = true;
+        ops.push(Op::Send { socket: self.socket, chunks });
     }
 
     /// Starts or stops the driver's delivery of data as needed.

@@ -454,7 +454,7 @@ pub const BROKER: &[ConfigKey] = keys! {
     "millrace.io.batch.wait.us" Int Some("0"), Between(0, 10_000), ReadOnly, Used,
         "Time for which a busy shard waits for more io_uring completions in one event loop iteration, in microseconds. Waiting saves CPU time and adds latency.";
     "millrace.io.buffer.bytes" Int Some("65536"), Between(4096, 1_048_576), ReadOnly, Used,
-        "Size of each of a shard's 256 receive buffers, in bytes. It limits how much one read of a connection's small requests returns.";
+        "Size of each of a shard's receive buffers, in bytes. It limits how much one read of a connection's small requests returns.";
     "millrace.join" List Some(""), Any, ReadOnly, Used,
         "Nodes of the cluster to join, as host:port. If every node has the same list of all nodes, they create the cluster at their first start.";
     "millrace.logging.format" String Some("text"), OneOf(&["text", "json"]), ReadOnly, Used,

@@ -1,9 +1,9 @@
 //! Cold reads: data that may not be in the page cache is prefetched before it is served.
 //!
-//! `sendfile` blocks the shard on a page that is not resident. Offsets at or above the *hot mark*
-//! are assumed to be resident. A read below it first runs [`millrace_io::Op::Prefetch`]. The size
-//! of each prefetch and the total in flight are limited, so a consumer of old records neither
-//! delays reads of the tail nor evicts the tail from the cache.
+//! `sendfile` blocks the shard on a page that is not resident. Only the end of the active segment
+//! is assumed to be resident, and any other read first runs [`millrace_io::Op::Prefetch`], which is
+//! cheap for a cached range. Offsets below the *hot mark* are expected to be on disk only, so the
+//! size of their reads is limited too.
 
 use millrace_io::{FileRef, IoError, Op};
 
@@ -11,13 +11,27 @@ use crate::Offset;
 use crate::log::Log;
 use crate::wires::Pending;
 
-/// The maximum size of a prefetch. A cold read returns more only if its first batch is larger.
+/// The maximum size of a read below the hot mark, unless its first batch is larger.
 pub const COLD_READ_BYTES_MAX: u32 = 1 << 20;
 /// The maximum number of prefetch bytes in flight per partition.
 pub const COLD_IN_FLIGHT_BYTES_MAX: u64 = 4 << 20;
 
+/// A batch that is followed by more than this many bytes may have been evicted.
+const RESIDENT_BYTES: u64 = 1 << 20;
+
 impl Log {
-    /// Sets the offset at and above which data is assumed to be in the page cache.
+    /// Returns whether a read that starts with this batch of segment `index` needs no prefetch.
+    pub(crate) fn is_resident(
+        &self,
+        index: usize,
+        (position, base_offset, bytes): (u64, Offset, u64),
+    ) -> bool {
+        base_offset >= self.reader.hot_from
+            && index + 1 == self.segments.len()
+            && self.segments[index].bytes <= position + bytes + RESIDENT_BYTES
+    }
+
+    /// Sets the offset at and above which data is likely to be in the page cache.
     ///
     /// By default that covers everything written since the log was opened. Raise the mark when
     /// memory is short, or lower it when another reader has loaded the range.
@@ -25,7 +39,7 @@ impl Log {
         self.reader.hot_from = offset;
     }
 
-    /// Returns the offset at and above which data is assumed to be in the page cache.
+    /// Returns the offset at and above which data is likely to be in the page cache.
     pub const fn hot_mark(&self) -> Offset {
         self.reader.hot_from
     }

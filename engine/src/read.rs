@@ -67,7 +67,7 @@ impl Log {
         }
         let file = segment.file.get()?;
         let found = self.reader.recent_batch(segment, request.offset)?;
-        if found.1 < self.reader.hot_from || segment.quarantined_from.is_some() {
+        if !self.is_resident(index, found) || segment.quarantined_from.is_some() {
             return None;
         }
         if request.skips_aborted && !self.aborted.is_loaded() {

@@ -90,7 +90,7 @@ impl Log {
             });
         };
         let plan = self.read_plan(request, index, file.clone(), (found, end), length);
-        if base_offset >= self.reader.hot_from {
+        if self.is_resident(index, found) {
             return Step::Read(ReadOutcome::Ready(plan));
         }
         job.is_waiting = self.maybe_prefetch(job.id, file, position, length, ops);

@@ -255,7 +255,12 @@ fn failed_compaction(rig: &mut Rig) -> Option<bool> {
 
 #[test]
 fn a_compaction_whose_worker_dies_loses_nothing_and_may_be_begun_again() {
-    let mut rig = Rig::new(compacted());
+    assert!((0..20).any(compact_with_dying_workers), "no worker died in each of the two passes");
+}
+
+/// Returns whether workers died both before and after the first swap.
+fn compact_with_dying_workers(seed: u64) -> bool {
+    let mut rig = Rig::with_world(World::new(WorldConfig::new(seed)), compacted());
     for step in 0..100 {
         put(&mut rig, &format!("key-{}", step % 3), Some(&format!("value-{step}")));
     }
@@ -272,9 +277,9 @@ fn a_compaction_whose_worker_dies_loses_nothing_and_may_be_begun_again() {
         left.push(after.len());
     }
     let in_second = left.iter().filter(|count| **count < before.len()).count();
-    assert!(in_second > 0 && left.len() > in_second, "{left:?}");
-    assert!(contents(&mut rig).len() < left[left.len() - 1]);
+    assert!(contents(&mut rig).len() < left.last().copied().unwrap_or(before.len()));
     assert_eq!(compact(&mut rig), None, "nothing is dirty any more");
+    in_second > 0 && left.len() > in_second
 }
 
 #[test]

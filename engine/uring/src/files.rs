@@ -6,7 +6,7 @@ use std::ops::Range;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd, RawFd};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, PoisonError, RwLock};
 use std::thread;
 use std::time::UNIX_EPOCH;
@@ -30,6 +30,8 @@ pub struct FileHandle {
     /// nanoseconds.
     slow_until: AtomicU64,
     bytes_at_open: u64,
+    /// Whether a prefetch has needed the disk. See [`is_cached`].
+    is_cold: AtomicBool,
     /// Whether most of the file was cached before its first background read. See
     /// [`FileHandle::begin_behind`].
     cached: OnceLock<bool>,
@@ -105,6 +107,10 @@ impl FileHandle {
     /// Returns the append path of this file.
     pub(crate) const fn append_way(&self) -> AppendWay {
         self.append_way
+    }
+
+    pub(crate) fn is_cold(&self) -> bool {
+        self.is_cold.load(Ordering::Relaxed)
     }
 
     pub(crate) fn is_slow(&self, now: Mono) -> bool {
@@ -199,6 +205,7 @@ pub(crate) fn open(
         slow_streak: AtomicU32::new(0),
         slow_until: AtomicU64::new(0),
         bytes_at_open: length,
+        is_cold: AtomicBool::new(false),
         cached: OnceLock::new(),
         ahead: AtomicU64::new(0),
         closer,
@@ -321,12 +328,17 @@ const PARTS_SMALL: usize = 64;
 
 /// Returns whether a whole range is in the page cache, if the kernel can report that cheaply. A
 /// range on tmpfs always is.
+///
+/// After one miss, no range of the file counts as cached. The kernel also counts pages that its
+/// readahead is still loading, and the thread that touches them first starts the next readahead.
+/// Both would fall to the shard.
 pub(crate) fn is_cached(handle: &FileHandle, position: u64, length: u64) -> bool {
     if handle.fs() == FsKind::Tmpfs || length == 0 {
         return true;
     }
     let pages = pages_of(position, length, sys::page_bytes() as u64);
-    sys::cached_pages(handle.as_fd(), position, length).is_ok_and(|cached| cached >= pages)
+    !handle.is_cold()
+        && sys::cached_pages(handle.as_fd(), position, length).is_ok_and(|cached| cached >= pages)
 }
 
 /// Returns the number of pages that a non-empty range covers.
@@ -336,12 +348,12 @@ const fn pages_of(position: u64, length: u64, page_bytes: u64) -> u64 {
 
 /// Loads a range into the page cache, blocking. Any part beyond the end of the file is ignored.
 pub(crate) fn prefetch(handle: &FileHandle, position: u64, length: u64) -> io::Result<()> {
-    if is_cached(handle, position, length) {
-        return Ok(());
-    }
+    handle.is_cold.store(true, Ordering::Relaxed);
+    let length = length + PREFETCH_MARGIN_BYTES;
     let mut scratch = Vec::with_capacity(PREFETCH_STEP_BYTES);
     let mut done = 0;
     while done < length {
+        give_way();
         scratch.clear();
         let step = usize::try_from(length - done).unwrap_or(usize::MAX);
         let step = step.min(PREFETCH_STEP_BYTES);
@@ -355,9 +367,10 @@ pub(crate) fn prefetch(handle: &FileHandle, position: u64, length: u64) -> io::R
     Ok(())
 }
 
-/// The size of one prefetch read. It is large enough for the disk and small enough for the CPU
-/// cache.
-const PREFETCH_STEP_BYTES: usize = 256 * 1024;
+/// The size of one prefetch read. A shard that wakes on the same CPU may have to wait for the call.
+const PREFETCH_STEP_BYTES: usize = 64 << 10;
+/// A prefetch also loads the batch headers at which the shard starts the consumer's next read.
+const PREFETCH_MARGIN_BYTES: u64 = 16 << 10;
 
 /// A reserved file descriptor for operations that open a file only briefly. It lets logs be flushed
 /// and closed when descriptors are exhausted. Every other open holds the read lock, so it cannot
@@ -448,10 +461,13 @@ pub(crate) fn make_dir(path: &Path, is_new: bool) -> io::Result<()> {
     if !is_new {
         return fs::create_dir_all(path);
     }
-    if let Some(above) = path.parent() {
-        fs::create_dir_all(above)?;
+    match fs::create_dir(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {
+            path.parent().map_or(Ok(()), fs::create_dir_all)?;
+            fs::create_dir(path)
+        }
+        other => other,
     }
-    fs::create_dir(path)
 }
 
 /// Removes a file, or a directory with its contents. A missing path is not an error.

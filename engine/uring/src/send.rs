@@ -106,7 +106,12 @@ impl Sending {
                     send(socket, &[IoSlice::new(joined)], sys::More::Last, counters)
                 }
                 Chunk::Bytes(_) => self.send_bytes(socket, counters),
-                Chunk::File { .. } => self.send_file(socket, share, counters),
+                Chunk::File { file, .. } => {
+                    if handle(file).is_cold() {
+                        share = share.min(COLD_SHARE_BYTES);
+                    }
+                    self.send_file(socket, share, counters)
+                }
                 Chunk::Tls(step) => self.send_step(socket, step, counters),
             };
             match sent {
@@ -279,5 +284,7 @@ const JOINED_BYTES_PER_RANGE: usize = 20 * 1024;
 const JOINED_BYTES_MAX: usize = 128 * 1024;
 /// The maximum that one socket may send per turn.
 const SEND_SHARE_BYTES: usize = 4 * 1024 * 1024;
+/// The same for a consumer that reads from disk, so that other requests run between its pieces.
+const COLD_SHARE_BYTES: usize = 128 * 1024;
 /// The maximum number of slices per `sendmsg`.
 const PARTS_MAX: usize = 64;

@@ -179,8 +179,7 @@ pub struct Setup {
     pub group_snapshot_bytes: u64,
     /// `millrace.wal.bytes`: the maximum size of a write-ahead log. 0 disables it.
     pub wal_bytes: u64,
-    /// The number of user topic logs that a shard opens before it serves clients, after a clean
-    /// shutdown.
+    /// A standalone node with at most this many logs opens them all before it serves clients.
     pub logs_awaited: usize,
     /// The interval between a shard's checkpoints.
     pub checkpoint_ms: u64,

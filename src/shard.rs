@@ -210,7 +210,7 @@ impl Shard {
                 self.supervisor().on_metadata_completion(token.owner, completion);
             }
             LIFECYCLE_OWNER => self.supervisor().on_lifecycle_completion(completion),
-            REPLAY_OWNER => self.supervisor().on_replay_completion(token, completion),
+            REPLAY_OWNER => self.supervisor().on_replay_completion(completion),
             WAL_OWNER => self.replicas.on_wal_completion(&mut self.cx, token, completion),
             SCRUB_OWNER => {
                 self.replicas.on_scrub_completion(&mut self.cx, &mut self.network, completion);

@@ -29,6 +29,7 @@ impl Log {
         }
         self.phase = Phase::Closing;
         self.fail_jobs();
+        self.store_topic_id(ops);
         self.janitor.is_flushed = false;
         self.give_up_compaction(now, ops);
         self.end_turn(now, ops);

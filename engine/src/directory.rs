@@ -18,6 +18,21 @@ const DIRECTORY_TIMEOUT_MS: u64 = 30_000;
 const METADATA_BYTES_MAX: u32 = 4096;
 
 impl Log {
+    /// Postpones the `partition.metadata` of a log that was just created until
+    /// [`Self::store_topic_id`]. Until then no other topic may get the same name, because after a
+    /// crash it would adopt the directory.
+    pub const fn defer_topic_id(&mut self) {
+        self.is_topic_id_deferred = true;
+    }
+
+    /// Starts writing a postponed `partition.metadata`. Returns false while that is in flight.
+    pub fn store_topic_id<M>(&mut self, ops: &mut Vec<Op<M>>) -> bool {
+        if std::mem::take(&mut self.is_topic_id_deferred) && !self.appender.is_directory_missing {
+            self.write_partition_metadata(ops);
+        }
+        !self.wires.has(|pending| matches!(pending, Pending::MetadataWritten))
+    }
+
     /// Creates the log's directory, unless that is already in progress.
     pub(crate) fn make_directory<M>(&mut self, ops: &mut Vec<Op<M>>) {
         let is_of_it = |pending: &Pending| {
@@ -79,7 +94,9 @@ impl Log {
         if matches!(self.phase, Phase::Deleting) {
             return;
         }
-        self.write_partition_metadata(ops);
+        if !self.is_topic_id_deferred {
+            self.write_partition_metadata(ops);
+        }
         if self.phase_takes_writes() {
             self.open_segment(self.segments.len() - 1, ops);
         }

@@ -16,7 +16,7 @@ use crate::wal::format::Place;
 #[derive(Debug)]
 pub enum LogEvent {
     /// The log is open and accepts appends and reads.
-    Ready(RecoveryReport),
+    Ready(Box<RecoveryReport>),
     /// A batch counts as committed under the topic's contract.
     Appended {
         /// The ticket that was passed with the append.

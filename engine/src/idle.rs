@@ -39,6 +39,7 @@ impl Log {
             self.sync.is_wanted = true;
             self.maybe_sync(now, ops);
         }
+        self.maybe_write_epochs(ops);
         let bases: Vec<Offset> = self.segments.iter().map(|segment| segment.base_offset).collect();
         for base in bases {
             self.flush_indexes(base, ops);

@@ -83,6 +83,15 @@ impl<const ENTRY: usize> SparseIndex<ENTRY> {
         self.loaded = Some(bytes.into());
     }
 
+    /// Counts rebuilt entries as stored if `file` already ends with exactly those.
+    pub(crate) fn keep_stored(&mut self, file: &[u8]) {
+        let rest = file.get(self.stored_bytes as usize..).unwrap_or_default();
+        if !rest.is_empty() && rest.len().is_multiple_of(ENTRY) && self.tail.starts_with(rest) {
+            self.flushing_bytes = u32::try_from(rest.len()).unwrap_or(0);
+            self.end_flush(true);
+        }
+    }
+
     /// Frees the in-memory copy of the stored entries.
     pub(crate) fn unload(&mut self) {
         self.loaded = None;

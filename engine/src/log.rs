@@ -48,7 +48,6 @@ use crate::event::{AppendError, LogEvent};
 use crate::leader_epoch::LeaderEpochs;
 use crate::producer_state::ProducerState;
 use crate::read::jobs::Reader;
-use crate::recovery::report::RecoveryReport;
 use crate::recovery::state::Cutting;
 use crate::recovery::state::{Opening, Recovery};
 use crate::retention::janitor::Janitor;
@@ -120,6 +119,8 @@ pub struct Log {
     pub(crate) cutting: Option<Cutting>,
     /// Whether an fsync failed, which the next recovery must know.
     pub(crate) has_sync_failed: bool,
+    /// Whether `partition.metadata` waits for [`Log::store_topic_id`].
+    pub(crate) is_topic_id_deferred: bool,
     /// Whether anything was appended since the log was opened.
     pub(crate) is_touched: bool,
     /// The time of the last request, used to close the files of an idle log.
@@ -165,7 +166,7 @@ impl Log {
         log.appender.reset_tip(&log.segments);
         log.appender.is_directory_missing = true;
         log.make_directory(ops);
-        log.events.push(LogEvent::Ready(RecoveryReport::default()));
+        log.events.push(LogEvent::Ready(Box::default()));
         log
     }
 
@@ -175,14 +176,7 @@ impl Log {
     /// Otherwise the end of the log is recovered from its files (see `recovery.rs`).
     pub fn open<M>(spec: LogSpec, opening: Opening, now: Now, ops: &mut Vec<Op<M>>) -> Self {
         let mut log = Self::bare(spec, now);
-        match opening.replay_error {
-            None => log.begin_recovery(opening, ops),
-            Some(error) => log.fail(format!(
-                "cannot replay the write-ahead log into {}; it is kept for the next startup: \
-                 {error}",
-                log.spec.dir.display()
-            )),
-        }
+        log.begin_recovery(opening, ops);
         log
     }
 
@@ -216,6 +210,7 @@ impl Log {
             loose_snapshot: None,
             cutting: None,
             has_sync_failed: false,
+            is_topic_id_deferred: false,
             is_touched: false,
             last_activity: now.mono,
             ticks: 0,

@@ -2,8 +2,9 @@
 //!
 //! ```text
 //! list directory ─▶ matches a clean shutdown's checkpoint ─▶ Ready
-//! otherwise: remove orphans ─▶ epochs ─▶ newest producer snapshot ─▶ first segment's index
-//! ─▶ verify every batch from the recovery point ─▶ truncate, rewrite indexes ─▶ Ready
+//! otherwise: replay the write-ahead log ─▶ remove orphans ─▶ epochs ─▶ newest producer snapshot
+//! ─▶ first segment's index ─▶ verify every batch from the recovery point
+//! ─▶ truncate, rewrite indexes ─▶ Ready
 //! ```
 //!
 //! - The scan starts at the last index entry before the recovery point, or before the newest
@@ -27,6 +28,7 @@ pub(crate) mod doubt;
 pub(crate) mod finish;
 pub(crate) mod listing;
 pub(crate) mod removed;
+mod replaying;
 pub(crate) mod report;
 pub(crate) mod scan;
 pub(crate) mod search;
@@ -182,7 +184,7 @@ impl Log {
         self.reader.hot_from = self.log_end;
         self.cover.own_end = self.written;
         self.sync.dirty_since = (self.durable < self.written).then_some(now.mono);
-        self.events.push(LogEvent::Ready(report));
+        self.events.push(LogEvent::Ready(Box::new(report)));
     }
 
     fn recovery_op<M>(
@@ -219,6 +221,7 @@ impl Log {
             return;
         }
         if let (Step::Looked | Step::Listed, Outcome::Listed(Ok(entries))) = (step, &outcome)
+            && recovery.opening.tails.is_empty()
             && self.open_as_left(now, &mut recovery, entries)
         {
             self.remove_leftovers(entries, ops);
@@ -230,10 +233,11 @@ impl Log {
                 Ok(())
             }
             Step::Listed => self.on_listed(now, &mut recovery, outcome.listed(), ops),
+            Step::Replay => self.on_replay(&mut recovery, outcome, ops).map_err(Failure::Replay),
             Step::Epochs => self.on_epochs_read(&mut recovery, outcome.read(), ops),
             Step::Snapshot => self.on_snapshot_read(&mut recovery, outcome.read(), ops),
             Step::OffsetIndex => self.on_offset_index(&mut recovery, outcome.read(), ops),
-            Step::TimeIndex => self.on_time_index(&mut recovery, &outcome.read(), ops),
+            Step::TimeIndex => self.on_time_index(&mut recovery, outcome.read(), ops),
             Step::File => self.on_file_opened(&mut recovery, outcome.opened(), ops),
             Step::Bytes => self.on_bytes(&mut recovery, outcome.read(), ops),
             Step::Rewritten => self.on_rewritten(&mut recovery, outcome.done(), ops),
@@ -249,6 +253,10 @@ impl Log {
             let dir = self.spec.dir.display().to_string();
             self.fail(match failure {
                 Failure::Io(error) => format!("recovery of {dir} failed: {error}"),
+                Failure::Replay(error) => format!(
+                    "cannot replay the write-ahead log into {dir}; it is kept for the next \
+                     startup: {error}"
+                ),
                 Failure::Missing { end } => format!(
                     "{dir} is missing or empty, but it held records up to offset {end}, and no \
                      other replica has them all; nothing was changed. Restore the directory, or \
@@ -279,6 +287,7 @@ impl Log {
         if recovery.is_exhausted && recovery.retry_at.is_none() && self.wires.count() == 0 {
             recovery.retry_at = Some(now.mono.plus_ms(SPACE_RETRY_MS));
             (recovery.file, recovery.scanner, recovery.swap) = (None, None, None);
+            recovery.replay = None;
             self.segments.clear();
         }
         recovery.is_exhausted
@@ -328,7 +337,11 @@ impl Log {
         // An invalid epoch file is rebuilt from the scanned batches and the checkpoint, if there is
         // one. A device error fails recovery instead, because the file may be readable later.
         let result = unless_device_failed(result)?;
-        let read = result.ok().and_then(|bytes| read_epochs(&bytes).ok());
+        recovery.epoch_file = match result {
+            Err(error) if error.kind == IoErrorKind::NotFound => None,
+            result => Some(result.unwrap_or_default()),
+        };
+        let read = recovery.epoch_file.as_ref().and_then(|bytes| read_epochs(bytes).ok());
         match (read, &recovery.opening.checkpoint) {
             // The log is being reopened, and the epochs in memory may be newer than the file.
             _ if recovery.opening.truncated_at.is_some() && self.epochs.latest().is_some() => {}

@@ -36,6 +36,8 @@ pub const RESERVE_FROM_BYTES: u64 = 256 << 10;
 /// If the contract requires fsync, indexes are also flushed once the segment has grown by this many
 /// bytes and this many milliseconds have passed. Crash recovery scans from the last stored entry.
 const INDEX_LAG_MAX: (u64, u64) = (512 << 10, 5_000);
+/// The same limits under the page-cache contract, where a flush is a larger part of the cost.
+const CACHED_INDEX_LAG_MAX: (u64, u64) = (2 << 20, 1_000);
 /// The early writeback window in bytes while a write-ahead log covers the writes. It is small
 /// because the write-ahead log's next sync queues behind each writeback.
 const WAL_WRITEBACK_BYTES: u32 = 256 << 10;
@@ -215,11 +217,11 @@ impl Log {
         let active = self.active();
         let base = active.base_offset;
         let is_due = |bytes: usize| bytes >= INDEX_FLUSH_BYTES;
-        let (lag_bytes, lag_ms) = INDEX_LAG_MAX;
+        let is_cached = self.appender.contract == Durability::PageCache;
+        let (lag_bytes, lag_ms) = if is_cached { CACHED_INDEX_LAG_MAX } else { INDEX_LAG_MAX };
         let (flushed_bytes, flushed_at) = self.appender.index_flushed;
-        let lags = self.appender.contract != Durability::PageCache
-            && active.bytes >= flushed_bytes + lag_bytes
-            && now.mono >= flushed_at.plus_ms(lag_ms);
+        let lags =
+            active.bytes >= flushed_bytes + lag_bytes && now.mono >= flushed_at.plus_ms(lag_ms);
         if lags || is_due(active.offsets.unflushed_bytes().max(active.times.unflushed_bytes())) {
             self.appender.index_flushed = (active.bytes, now.mono);
             self.flush_indexes(base, ops);

@@ -6,8 +6,8 @@
 //! The file has two halves. When one is full, writing continues in the other. The logs with data in
 //! the full half then sync their own files, and a new header marks that half as free.
 //!
-//! - The file is filled with zeros once and then only overwritten, so its syncs need neither the
-//!   file system's journal nor free space.
+//! - The file is preallocated, so writes need no free space. During its first use it is filled with
+//!   zeros just ahead of the groups, so few syncs need the file system's journal, and later none.
 //! - The WAL is only an optimization. If it rejects a write, because it is being created, is full
 //!   or has failed, the partition's log syncs that write itself.
 //! - One operation is in flight at a time. Under load, a group may wait for more writes
@@ -15,18 +15,19 @@
 //!
 //! | Phase | Until | Then |
 //! | --- | --- | --- |
-//! | `Making` | the file is filled and durable | `Open`; after an error `Ending` |
+//! | `Making` | the file is allocated and durable | `Open`; after an error `Ending` |
 //! | `Open` | an error, or [`Wal::close`] | `Ending` |
 //! | `Ending` | its logs are synced and the file is removed | `Gone`; after an error `Left` |
 //!
-//! `wal/cover.rs` and `wal/held.rs` implement the partition log's side, and `wal/replay.rs`
-//! implements crash recovery. `docs/FORMAT.md` explains why no record is lost.
+//! `wal/cover.rs` and `wal/held.rs` implement the partition log's side, and `wal/scan.rs` and
+//! `wal/replay.rs` implement crash recovery. `docs/FORMAT.md` explains why no record is lost.
 
 mod cover;
 pub mod format;
 mod held;
 mod linger;
 pub mod replay;
+pub mod scan;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -36,7 +37,7 @@ use millrace_io::{Completion, FileRef, IoError, Mono, Op, OpenMode, Token};
 
 use crate::Offset;
 use crate::wal::format::{
-    ENTRY_FRONT_BYTES, GROUP_FRONT_BYTES, Group, Head, LogId, Place, bytes_of,
+    ENTRY_FRONT_BYTES, GROUP_FRONT_BYTES, Group, HEAD_BYTES, Head, LogId, Place, bytes_of,
 };
 pub use crate::wal::held::HeldBatches;
 use crate::wal::linger::Linger;
@@ -83,9 +84,13 @@ pub struct Wal {
     generation: u64,
     /// The number of bytes used in the current half.
     used_bytes: u64,
+    /// The position up to which the file has been written, at least with zeros.
+    filled: u64,
     /// Whether the current half has rejected a write for lack of space.
     has_refused: bool,
     gathered: Group,
+    /// The last group that was written, whose buffer is reused.
+    last_group: Bytes,
     linger: Linger,
     /// The responses due when the collected group is durable. `in_flight` has those of the
     /// in-flight group.
@@ -114,7 +119,9 @@ enum Phase {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Step {
     Create,
-    /// Writing zeros up to this position.
+    Allocate,
+    Extend,
+    /// Writing zeros, which continues up to this position.
     Fill(u64),
     Head(Head),
     Group,
@@ -141,8 +148,10 @@ impl Wal {
             head: Head { salt: spec.salt, half_bytes: spec.bytes / 2, oldest: 0 },
             generation: 0,
             used_bytes: 0,
+            filled: 2 * HEAD_BYTES,
             has_refused: false,
             gathered: Group::default(),
+            last_group: Bytes::new(),
             linger: Linger::default(),
             waiting: Vec::new(),
             in_flight: Vec::new(),
@@ -174,6 +183,11 @@ impl Wal {
     /// Returns whether the file is still being created, so that writes are rejected.
     pub fn is_making(&self) -> bool {
         self.phase == Phase::Making
+    }
+
+    /// Returns whether a sync of the open file is in flight.
+    pub fn is_syncing(&self) -> bool {
+        matches!(self.step, Some(Step::Sync(_))) && !self.is_making()
     }
 
     /// Returns whether an operation is in flight.
@@ -335,18 +349,24 @@ impl Wal {
         if self.is_busy() {
             return;
         }
+        let position = self.head.start_of(self.generation) + self.used_bytes;
+        let end = position + self.gathered.bytes();
         match self.phase {
             Phase::Open if self.generation > self.head.oldest && self.behind.is_empty() => {
                 self.write_head(Head { oldest: self.generation, ..self.head }, ops);
             }
+            Phase::Open if !self.gathered.is_empty() && self.filled < end => {
+                self.fill(end.next_multiple_of(FILL_AHEAD_BYTES).min(self.head.file_bytes()), ops);
+            }
             Phase::Open if !self.gathered.is_empty() && !self.linger.waits(now) => {
                 self.linger.on_sent(now);
-                let position = self.head.start_of(self.generation) + self.used_bytes;
                 self.used_bytes += self.gathered.bytes();
                 assert!(self.used_bytes <= self.head.half_bytes, "{} in a half", self.used_bytes);
-                let group = self.gathered.take().seal(self.head, self.generation);
+                let buffer = std::mem::take(&mut self.last_group).into();
+                let group = self.gathered.take(buffer).seal(self.head, self.generation);
+                self.last_group = group.clone();
                 self.in_flight.append(&mut self.waiting);
-                let padding = self.padding_from(position + group.len() as u64);
+                let padding = self.padding_from(end);
                 let (token, file) = self.begin(Step::Group);
                 ops.push(Op::Write { token, file, position, chunks: vec![group, padding] });
             }
@@ -397,7 +417,15 @@ impl Wal {
             }
             (_, Err(_)) => self.close(),
             (_, Ok(())) if self.phase == Phase::Ending => {}
-            (Step::Create, Ok(())) => self.fill(0, ops),
+            (Step::Create, Ok(())) => {
+                let (token, file) = self.begin(Step::Allocate);
+                ops.push(Op::Allocate { token, file, position: 0, length: self.head.file_bytes() });
+            }
+            (Step::Allocate, Ok(())) => {
+                let (token, file) = self.begin(Step::Extend);
+                ops.push(Op::Truncate { token, file, length: self.head.file_bytes() });
+            }
+            (Step::Extend, Ok(())) => self.write_head(self.head, ops),
             (Step::Fill(end), Ok(())) => self.fill(end, ops),
             (Step::Head(head), Ok(())) => self.sync(Some(head), ops),
             (Step::Group, Ok(())) => self.sync(None, ops),
@@ -417,13 +445,13 @@ impl Wal {
 
     /// Writes the next block of zeros. Preallocation is not enough, because the first write to each
     /// block would change metadata that the file system has to sync.
-    fn fill<M>(&mut self, position: u64, ops: &mut Vec<Op<M>>) {
-        let left = usize::try_from(self.head.file_bytes() - position).unwrap_or(usize::MAX);
-        if left == 0 {
-            return self.write_head(self.head, ops);
+    fn fill<M>(&mut self, until: u64, ops: &mut Vec<Op<M>>) {
+        let position = self.filled;
+        self.filled = until.min((position + 1).next_multiple_of(FILL_BYTES));
+        let zeros = &ZEROS[..usize::try_from(self.filled - position).expect("one block")];
+        if !zeros.is_empty() {
+            self.write(Step::Fill(until), position, Bytes::from_static(zeros), ops);
         }
-        let zeros = Bytes::from_static(&ZEROS[..left.min(FILL_BYTES)]);
-        self.write(Step::Fill(position + zeros.len() as u64), position, zeros, ops);
     }
 
     fn write_head<M>(&mut self, head: Head, ops: &mut Vec<Op<M>>) {
@@ -451,7 +479,7 @@ impl Wal {
     }
 }
 
-/// The maximum size of a write-ahead log in bytes. Startup loads a whole file into memory.
+/// The maximum size of a write-ahead log in bytes. Startup may load a whole file into memory.
 pub const WAL_BYTES_MAX: u64 = 1 << 30;
 /// The maximum number of logs that sync concurrently to free a half.
 const SYNCING_LOGS_MAX: usize = 32;
@@ -459,7 +487,9 @@ const NAME_PREFIX: &str = "millrace-";
 const NAME_SUFFIX: &str = ".wal";
 /// The size of each write that fills the file. The page cache uses folios as large as the first
 /// writes, and processes a whole folio to sync any part of it.
-const FILL_BYTES: usize = 32 << 10;
+const FILL_BYTES: u64 = 32 << 10;
+/// The file is filled in steps of this size. The next group waits for a step to reach the disk.
+const FILL_AHEAD_BYTES: u64 = 256 << 10;
 /// Enough zeros for one fill write, or to pad a 64 KiB page.
 static ZEROS: [u8; 64 << 10] = [0; 64 << 10];
 

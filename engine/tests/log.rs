@@ -14,6 +14,8 @@ mod changed;
 mod committed;
 #[path = "log/compaction.rs"]
 mod compaction;
+#[path = "log/costs.rs"]
+mod costs;
 #[path = "log/covered.rs"]
 mod covered;
 #[path = "log/exhausted.rs"]

@@ -63,7 +63,7 @@ pub(crate) enum Phase {
     Starting,
     /// The shard opens its partitions.
     Opening,
-    /// The partitions are open, and the checkpoint of an unclean shutdown is being replaced.
+    /// The shard waits until the checkpoints of an unclean shutdown are replaced.
     Renewing,
     /// The shard waits for the other shards and for the broker's registration.
     Ready,

@@ -8,10 +8,12 @@
 //! replay it, starting from a snapshot if there is one
 //! locate each partition; those in a missing directory are offline
 //! format new directories, rename strays, remove clean shutdown markers
-//! after an unclean shutdown: replay the write-ahead logs
+//! after an unclean shutdown: scan the write-ahead logs
 //! Open(image, checkpoints) ────────────────────────────────────▶ open partitions
 //! after an unclean shutdown: rewrite and fsync the checkpoints   the same
-//! all partitions are open ◀──────────────────────────── Ready ── partitions are open
+//! remove the write-ahead logs ◀──────────────────── Recovered ── checkpoints are durable
+//! Renewed ─────────────────────────────────────────────────────▶
+//! all shards can serve ◀─────────────────────────────── Ready ── the shard can serve
 //! register the broker
 //! Serve ───────────────────────────────────────────────────────▶ serve clients
 //! …
@@ -21,8 +23,8 @@
 //! Exit ────────────────────────────────────────────────────────▶ finished
 //! ```
 //!
-//! Connections that arrive before `Serve` wait in their sockets. After a clean shutdown, most logs
-//! are opened after `Serve` (`replicas/deferred.rs`).
+//! Connections that arrive before `Serve` wait in their sockets. A standalone node with many logs
+//! sends `Ready` early, and opens most of them after `Serve` (`replicas/deferred.rs`).
 
 mod dirs;
 mod files;
@@ -48,11 +50,11 @@ use bytes::Bytes;
 use millrace_engine::{LeaderEpoch, ShardCheckpoint};
 use millrace_io::deadlines::Deadlines;
 use millrace_io::{Completion, Mono, Op, OpenMode, ShardId, Token};
-use millrace_replication::Image;
+use millrace_replication::{Image, ImageDelta};
 
 use crate::shard::context::{
     CONTROLLER_OWNER, ComponentMessage, Context, Known, LIFECYCLE_OWNER, LogOffsets, MessageBatch,
-    Phase, QUORUM_OWNER,
+    PartitionId, Phase, QUORUM_OWNER,
 };
 use crate::shard::coordinators::Coordinators;
 use crate::shard::lifecycle::start::Start;
@@ -64,7 +66,7 @@ use crate::shard::replicas::Replicas;
 enum Timer {
     /// The shard writes its checkpoints.
     Checkpoint,
-    /// The first checkpoint after an unclean shutdown is retried.
+    /// A step of the renewal is retried.
     Renewal,
     /// Kafka's checkpoint files are written.
     OffsetFiles,
@@ -80,7 +82,13 @@ enum Timer {
 pub(crate) enum LifecycleMessage {
     /// The receiver opens its partitions of `image`, using the checkpoints in `known`.
     Open { image: Arc<Image>, known: Arc<Known>, cluster_id: Arc<str>, metadata_epoch: LeaderEpoch },
-    /// The sender's partitions are open.
+    /// The sender cannot serve before the renewal, so the receiver opens its deferred logs now.
+    OpenDeferred,
+    /// The sender has opened all its logs, except for these, and has replaced its checkpoints.
+    Recovered { failed: Vec<PartitionId> },
+    /// No checkpoint or write-ahead log describes records that recovery has dropped.
+    Renewed,
+    /// The sender can serve clients.
     Ready,
     /// A notice waits in the same queue as the other messages while logs are deferred.
     Notice(MetadataNotice),
@@ -105,6 +113,10 @@ pub(crate) struct Lifecycle {
     founding: founding::Founding,
     /// The checkpoints that are being written, by job.
     writes: BTreeMap<u32, files::SlowWrite>,
+    /// The size of the last checkpoints.
+    checkpoint_bytes: u64,
+    /// Whether another shard waits for the deferred logs before it can serve.
+    is_awaited: bool,
     /// Kafka's checkpoint files (shard 0 only).
     offset_files: offsets::OffsetFiles,
     stop: stop::Stop,
@@ -115,7 +127,7 @@ pub(crate) struct Lifecycle {
     registration: Registration,
     renewal: renewal::Renewal,
     truncations: truncations::Truncations,
-    /// Messages that concern all logs and wait until the deferred ones are open.
+    /// The messages that wait because of [`Supervisor::must_hold`].
     held: Vec<LifecycleMessage>,
     /// The work that startup could not do on a full disk (shard 0 only).
     postponed: postponed::Postponed,
@@ -154,15 +166,23 @@ impl Supervisor<'_> {
         }
     }
 
+    /// Whether a message concerns logs that cannot take it yet.
+    fn must_hold(&self, message: &LifecycleMessage) -> bool {
+        let is_opening = self.replicas.has_deferred_logs() && self.cx.phase >= Phase::Serving;
+        let LifecycleMessage::Notice(MetadataNotice::Image(_, delta)) = message else {
+            return is_opening && matches!(message, LifecycleMessage::ReportOffsets);
+        };
+        // A new idempotent producer needs a block of ids before its first record.
+        let others = ImageDelta { producer_ids_changed: false, ..ImageDelta::clone(delta) };
+        // After a crash, a successor of the deleted topic would adopt a directory without an id.
+        let frees_name = !delta.deleted_topics.is_empty() && self.replicas.has_unidentified_logs();
+        is_opening && !others.is_empty() || frees_name
+    }
+
     pub(crate) fn on_lifecycle_message(&mut self, from: ShardId, message: LifecycleMessage) {
-        if self.replicas.has_deferred_logs()
-            && self.cx.phase >= Phase::Serving
-            && matches!(
-                message,
-                LifecycleMessage::Notice(MetadataNotice::Image(..))
-                    | LifecycleMessage::ReportOffsets
-            )
-        {
+        let is_image = |it: &_| matches!(it, LifecycleMessage::Notice(MetadataNotice::Image(..)));
+        let is_queued = is_image(&message) && self.lifecycle.held.iter().any(is_image);
+        if is_queued || self.must_hold(&message) {
             return self.lifecycle.held.push(message);
         }
         match message {
@@ -174,6 +194,12 @@ impl Supervisor<'_> {
                 self.cx.phase = Phase::Opening;
                 self.plan_renewal(&known);
                 self.apply_first_image(image, known);
+            }
+            LifecycleMessage::OpenDeferred => self.lifecycle.is_awaited = true,
+            LifecycleMessage::Recovered { failed } => self.on_shard_recovered(failed),
+            LifecycleMessage::Renewed => {
+                self.replicas.end_deferral(self.cx);
+                self.report_ready();
             }
             LifecycleMessage::Ready => self.on_shard_ready(),
             LifecycleMessage::Notice(notice) => self.on_notice(notice),
@@ -228,38 +254,63 @@ impl Supervisor<'_> {
             return true;
         }
         if is_opening && self.replicas.partitions().opening == 0 {
-            self.replicas.report_recovery(self.cx);
-            self.begin_renewal();
+            self.cx.phase = Phase::Renewing;
+            if !self.replicas.has_deferred_logs() {
+                self.renew_next();
+            } else if self.replicas.has_diverged_logs() {
+                self.cx.send_all(|| LifecycleMessage::OpenDeferred);
+            } else {
+                self.report_ready();
+            }
             return true;
         }
-        if !self.lifecycle.held.is_empty() && !self.replicas.has_deferred_logs() {
+        if self.replicas.take_much_written(self.lifecycle.checkpoint_bytes) {
+            self.begin_checkpoints();
+        }
+        if self.lifecycle.held.first().is_some_and(|message| !self.must_hold(message)) {
             for message in std::mem::take(&mut self.lifecycle.held) {
                 self.on_lifecycle_message(ShardId(0), message);
             }
             return true;
         }
-        self.replicas.open_deferred(self.cx) || self.settle_truncations() || self.maybe_close_logs()
+        self.open_deferred() || self.settle_truncations() || self.maybe_close_logs()
     }
 
-    /// Counts a shard whose partitions are open, and continues startup after the last one.
+    /// Opens more deferred logs, and starts the renewal after the last. Returns true on progress.
+    fn open_deferred(&mut self) -> bool {
+        if !self.replicas.has_deferred_logs() {
+            return false;
+        }
+        let from = if self.lifecycle.is_awaited { Phase::Renewing } else { Phase::Serving };
+        let is_due = (from..=Phase::Draining).contains(&self.cx.phase);
+        if is_due && self.replicas.take_all_opened() {
+            self.renew_next();
+            return true;
+        }
+        is_due && self.replicas.open_deferred(self.cx)
+    }
+
+    fn report_ready(&mut self) {
+        if self.cx.phase == Phase::Renewing {
+            self.cx.phase = Phase::Ready;
+            self.cx.send(ShardId(0), LifecycleMessage::Ready);
+        }
+    }
+
+    /// Counts a shard that can serve, and registers the broker after the last one.
     fn on_shard_ready(&mut self) {
         self.lifecycle.shards_left -= 1;
         if self.lifecycle.shards_left > 0 {
             return;
         }
         self.lifecycle.shards_left = self.cx.setup.shards;
-        self.remove_extra_checkpoints();
+        let registration = std::mem::take(&mut self.lifecycle.registration);
+        self.metadata.register_broker(self.cx, self.network, registration);
     }
 
-    /// Writes the shard's checkpoints, unless a write is already in flight.
     fn on_checkpoint_due(&mut self) {
         self.replicas.tally_topics(self.cx, self.cx.now.mono);
-        let is_possible = !self.replicas.has_deferred_logs()
-            && !self.is_writing_checkpoints()
-            && !self.cx.is_stopping();
-        if is_possible && self.replicas.take_is_changed() {
-            self.begin_checkpoints();
-        }
+        self.begin_checkpoints();
         self.lifecycle.truncations.try_again();
         self.pursue_postponed();
         self.lifecycle
@@ -334,18 +385,12 @@ impl Supervisor<'_> {
         let Some(timer) = self.lifecycle.deadlines.pop_due(self.cx.now.mono) else { return };
         match timer {
             Timer::Checkpoint => self.on_checkpoint_due(),
-            Timer::Renewal => self.on_renewal_due(),
+            Timer::Renewal => self.renew_next(),
             Timer::OffsetFiles => self.on_offset_files_due(),
             Timer::MetadataLog => self.on_metadata_due(),
             Timer::Founding => self.on_founding_due(),
             Timer::Stop => self.on_stop_due(),
         }
-    }
-
-    /// Registers the broker (shard 0 only).
-    pub(crate) fn register(&mut self) {
-        let registration = std::mem::take(&mut self.lifecycle.registration);
-        self.metadata.register_broker(self.cx, self.network, registration);
     }
 }
 

@@ -85,7 +85,7 @@ fn lost_writes_are_replayed_after_a_change_of_shards_settings_and_path_on_each_d
             assert_eq!(&read(&mut connection, partition), log, "{backend}, {partition}");
             produce(&mut connection, partition, "more");
         }
-        broker.wait_for_log("restored 2 batches from the write-ahead log");
+        broker.wait_for_log("restored 3 batches from the write-ahead log");
         assert!(wals(&moved).is_empty());
     }
 }

@@ -17,6 +17,7 @@ import cluster
 import inputs
 import operations
 import security
+import storage
 import transactions
 from mutant import Mutant
 
@@ -24,7 +25,7 @@ ROOT = Path(__file__).resolve().parents[2]
 COPY = ROOT / "target/mutants"
 # How many seeds a mutant may survive.
 SEEDS = 1000
-MUTANTS = transactions.MUTANTS + security.MUTANTS + cluster.MUTANTS + operations.MUTANTS + inputs.MUTANTS
+MUTANTS = transactions.MUTANTS + security.MUTANTS + cluster.MUTANTS + operations.MUTANTS + inputs.MUTANTS + storage.MUTANTS
 
 
 def mutated() -> dict[str, str]:

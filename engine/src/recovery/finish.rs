@@ -2,9 +2,11 @@
 
 use std::path::PathBuf;
 
+use bytes::Bytes;
 use millrace_io::{Now, Op};
 
 use crate::Offset;
+use crate::checkpoint_file::write_epochs;
 use crate::config::Durability;
 use crate::index::{offset_entries_before, sane_offset_bytes};
 use crate::leader_epoch::LeaderEpochs;
@@ -13,6 +15,7 @@ use crate::recovery::report::TailTruncated;
 use crate::recovery::scan::{Scanner, TruncationReason};
 use crate::recovery::state::{Progress, Recovery, Step};
 use crate::segment::{LazyFile, SEGMENT_SUFFIXES, SNAPSHOT_SUFFIX, Segment, file_name};
+use crate::sync::BACKGROUND_SYNC_MS;
 use crate::txn_index::AbortedTxns;
 
 impl Recovery {
@@ -108,12 +111,19 @@ impl Log {
         self.log_end = self.written;
         self.aborted.end_recovery(recovery.has_txn_indexes, recovery.opening.is_clean);
         self.epochs.truncate_from_end(self.log_end);
-        self.is_epochs_dirty = true;
+        let epochs = Bytes::from(write_epochs(&self.epochs));
+        self.is_epochs_dirty = recovery.epoch_file.as_ref() != Some(&epochs);
         self.log_start = self.log_start.max(self.segments[0].base_offset).min(self.log_end);
         self.high_watermark = recovery.opening.high_watermark.max(self.log_start).min(self.log_end);
         let durable = if recovery.opening.is_clean { self.log_end } else { recovery.durable };
         self.durable = durable.min(self.log_end);
         self.drop_stale_files(recovery, ops);
+        if !recovery.is_sync_pending {
+            // An index that needs no truncation needs no sync either.
+            let first = &mut self.segments[recovery.first_scanned];
+            first.offsets.keep_stored(&recovery.offset_index);
+            first.times.keep_stored(&recovery.time_index);
+        }
         let bases: Vec<Offset> = self.segments.iter().map(|segment| segment.base_offset).collect();
         for (index, base) in bases.into_iter().enumerate() {
             if self.segment_end(index) > self.durable {
@@ -131,7 +141,10 @@ impl Log {
         if !recovery.has_metadata {
             self.write_partition_metadata(ops);
         }
-        self.maybe_write_epochs(ops);
+        // A missing file with at most one epoch is written by the next append or when the log is idle.
+        if recovery.epoch_file.is_some() || self.epochs.entries().len() > 1 {
+            self.maybe_write_epochs(ops);
+        }
         recovery.is_finishing = true;
         Ok(())
     }
@@ -212,8 +225,10 @@ impl Log {
             // If the contract requires fsync, records that a crashed process acknowledged are
             // synced before the log opens. Otherwise the high watermark would briefly move
             // backwards.
-            let is_strict =
-                recovery.is_sync_pending || self.appender.contract != Durability::PageCache;
+            let is_strict = recovery.is_sync_pending
+                || !recovery.opening.tails.is_empty()
+                || self.appender.contract != Durability::PageCache;
+            let synced_bytes = self.synced_if_intact(recovery);
             if is_strict && self.durable < self.written {
                 self.sync.is_wanted = true;
                 self.sync.is_directory_dirty |= !is_directory_synced;
@@ -237,9 +252,31 @@ impl Log {
             // must be synced before data in that file is acknowledged.
             self.sync.is_directory_dirty |= !is_directory_synced;
             self.drop_what_producers_needed(ops);
-            self.sync.is_wanted =
-                self.durable < self.written || self.segments.iter().any(Segment::is_unsynced);
+            if let Some(bytes) = synced_bytes {
+                self.active_mut().synced_bytes = bytes;
+            } else {
+                self.sync.is_wanted =
+                    self.durable < self.written || self.segments.iter().any(Segment::is_unsynced);
+            }
         }
+    }
+
+    /// Returns the synced length of the active segment, if the log can wait for its next regular
+    /// sync. Syncing every log at once would delay those that are still recovering.
+    ///
+    /// A log that recovery has changed cannot wait. Neither can a compacted one, which may be a
+    /// coordinator's log with a record whose demanded sync the crash prevented.
+    fn synced_if_intact(&self, recovery: &Recovery) -> Option<u64> {
+        let (config, active) = (&self.spec.config, self.active());
+        let is_intact = recovery.first_scanned + 1 == self.segments.len()
+            && self.durable >= active.base_offset
+            && !(recovery.is_directory_synced || recovery.is_sync_pending || active.is_truncated);
+        if self.durable == self.written {
+            return is_intact.then_some(active.bytes);
+        }
+        let synced = recovery.synced_bytes(active.base_offset);
+        let can_wait = !config.cleanup_compact && config.flush_ms >= BACKGROUND_SYNC_MS;
+        (is_intact && can_wait && synced < active.bytes).then_some(synced)
     }
 
     /// Deletes the segments below the log start that were kept only to rebuild producer state.

@@ -35,7 +35,7 @@ impl Log {
             }
             Err(error) => return Err(Failure::Io(error)),
         };
-        if self.begin_swap(recovery, &entries, ops) {
+        if self.begin_replay(recovery, &entries, ops) || self.begin_swap(recovery, &entries, ops) {
             return Ok(());
         }
         check_not_missing(&recovery.opening, &entries)?;

@@ -2,6 +2,7 @@
 
 use crate::Offset;
 use crate::recovery::scan::TruncationReason;
+use crate::wal::replay::Replayed;
 
 /// The result of opening a log.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -33,6 +34,8 @@ pub struct RecoveryReport {
     /// External changes to the directory since the last process used it, which the log now
     /// reflects.
     pub change: Option<DirectoryChange>,
+    /// The result of replaying the log's entries in write-ahead logs.
+    pub replayed: Replayed,
 }
 
 /// A truncation of the log's tail during recovery.
@@ -55,6 +58,12 @@ impl RecoveryReport {
     pub fn remarks(&self) -> Vec<String> {
         let mut lines = Vec::new();
         let (start, end) = (self.log_start, self.log_end);
+        if let Some(offset) = self.replayed.foreign_from {
+            lines.push(format!(
+                "the log differs from the write-ahead log from offset {offset} on and keeps its \
+                 own records; another program may have written to it since the crash"
+            ));
+        }
         if let Some(change) = self.change.filter(|_| self.skipped.is_none()) {
             lines.push(format!(
                 "the partition directory was changed while no broker had it open (segments: \

@@ -74,10 +74,11 @@ impl Log {
     pub(crate) fn on_time_index<M>(
         &mut self,
         recovery: &mut Recovery,
-        result: &Result<Bytes, IoError>,
+        result: Result<Bytes, IoError>,
         ops: &mut Vec<Op<M>>,
     ) -> Progress {
-        let times = result.as_ref().map_or(&[][..], |bytes| bytes);
+        recovery.time_index = result.unwrap_or_default();
+        let times = &recovery.time_index;
         let from = recovery.scan_from();
         let known = recovery.known_segment(self.segments[recovery.index].base_offset).cloned();
         let segment = &mut self.segments[recovery.index];

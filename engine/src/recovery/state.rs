@@ -8,6 +8,7 @@ use crate::checkpoint::{PartitionCheckpoint, SegmentCheckpoint};
 use crate::config::Durability;
 use crate::recovery::report::RecoveryReport;
 use crate::recovery::scan::Scanner;
+use crate::wal::replay::{Replay, Tail};
 
 /// The information that the caller has about a log before opening it.
 #[derive(Clone, Debug, Default)]
@@ -28,8 +29,8 @@ pub struct Opening {
     pub cleaned_to: Offset,
     /// The offset at which to truncate the log, because the leader lacks the later records.
     pub truncated_at: Option<Offset>,
-    /// The error from replaying a write-ahead log into this log. If it is set, opening fails.
-    pub replay_error: Option<IoError>,
+    /// The log's entries in write-ahead logs. They are synced in the log before it is ready.
+    pub tails: Vec<Tail>,
     /// The state of the other replicas, which decides how a log with missing files is opened.
     pub other_replicas: OtherReplicas,
 }
@@ -53,6 +54,20 @@ impl Opening {
         let Some(checkpoint) = &self.checkpoint else { return Offset(0) };
         let is_intact = self.is_clean || self.is_same_boot;
         Offset(if is_intact { checkpoint.written } else { checkpoint.recovery_point })
+    }
+
+    /// Returns whether the recovered log may lack something that its checkpoint or a write-ahead log
+    /// describes. Those files must then be replaced before its offsets are assigned again.
+    pub fn has_diverged(&self, report: &RecoveryReport) -> bool {
+        let is_outdated = |known: &PartitionCheckpoint| {
+            report.log_end.0 < known.written || !(self.is_same_boot || self.is_clean)
+        };
+        self.checkpoint.as_ref().is_some_and(is_outdated)
+            || report.replayed.is_partial
+            || report.truncation.is_some()
+            || report.dropped_segments > 0
+            || report.change.is_some()
+            || report.skipped.is_some()
     }
 
     /// Returns the checkpoint to store for a log that could not be opened, which may still be
@@ -83,6 +98,7 @@ pub(crate) enum Step {
     Looked,
     /// A listing with the details of all files.
     Listed,
+    Replay,
     Epochs,
     Snapshot,
     OffsetIndex,
@@ -129,6 +145,12 @@ pub(crate) struct Recovery {
     /// The position at which the current segment's scan began.
     pub(crate) start: u64,
     pub(crate) offset_index: Bytes,
+    pub(crate) time_index: Bytes,
+    /// The content of the leader epoch file, or `None` if the file does not exist.
+    pub(crate) epoch_file: Option<Bytes>,
+    /// The number of `opening.tails` whose replay has begun.
+    pub(crate) tails_begun: usize,
+    pub(crate) replay: Option<Replay>,
     pub(crate) file: Option<FileRef>,
     pub(crate) scanner: Option<Scanner>,
     pub(crate) has_metadata: bool,
@@ -174,6 +196,10 @@ impl Recovery {
             index: 0,
             start: 0,
             offset_index: Bytes::new(),
+            time_index: Bytes::new(),
+            epoch_file: None,
+            tails_begun: 0,
+            replay: None,
             file: None,
             scanner: None,
             has_metadata: false,
@@ -196,7 +222,7 @@ impl Recovery {
 
     pub(crate) fn known_segment(&self, base: Offset) -> Option<&SegmentCheckpoint> {
         let segments = &self.opening.checkpoint.as_ref()?.segments;
-        segments.iter().find(|segment| segment.base_offset == base.0)
+        segments.get(segments.binary_search_by_key(&base.0, |segment| segment.base_offset).ok()?)
     }
 
     /// Returns the number of bytes of a segment that are known to be on disk.
@@ -209,6 +235,7 @@ impl Recovery {
 /// The reason that a recovery failed.
 pub(crate) enum Failure {
     Io(IoError),
+    Replay(IoError),
     Missing { end: Offset },
     Corrupt { segment: Offset, position: u64 },
     Format { segment: Offset, position: u64, magic: i8 },

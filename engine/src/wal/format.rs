@@ -47,13 +47,6 @@ pub struct Write {
     pub chunks: Vec<Bytes>,
 }
 
-impl Write {
-    /// Returns the length of the write in bytes.
-    pub fn bytes(&self) -> u64 {
-        bytes_of(&self.chunks)
-    }
-}
-
 pub(crate) fn bytes_of(chunks: &[impl AsRef<[u8]>]) -> u64 {
     chunks.iter().map(|chunk| chunk.as_ref().len() as u64).sum()
 }
@@ -126,7 +119,7 @@ impl Head {
         bytes
     }
 
-    fn decode(page: &[u8]) -> Option<Result<Self, FormatError>> {
+    pub(crate) fn decode(page: &[u8]) -> Option<Result<Self, FormatError>> {
         let (checked, mut rest) = page.split_at_checked(HEAD_CHECKED_BYTES)?;
         let mut fields = checked.strip_prefix(MAGIC)?;
         (rest.try_get_u32().ok()? == crc32c(checked)).then(|| match fields.get_u32() {
@@ -160,9 +153,11 @@ impl Group {
     }
 
     /// Takes the group and leaves an empty one with slightly more capacity, because consecutive
-    /// groups have similar sizes.
-    pub(crate) fn take(&mut self) -> Self {
-        let mut next = Vec::with_capacity(self.0.len() + self.0.len() / 4);
+    /// groups have similar sizes. It reuses the buffer `next`, because new pages are expensive.
+    pub(crate) fn take(&mut self, mut next: Vec<u8>) -> Self {
+        next.clear();
+        next.shrink_to(REUSED_BYTES_MAX.max(2 * self.0.len()));
+        next.reserve(self.0.len() + self.0.len() / 4);
         next.resize(GROUP_FRONT_BYTES, 0);
         Self(std::mem::replace(&mut self.0, next))
     }
@@ -194,41 +189,6 @@ impl Group {
     }
 }
 
-/// Decodes a complete write-ahead log file.
-pub fn decode(file: &Bytes) -> Result<Content, FormatError> {
-    let from = |position: u64| {
-        file.slice(usize::try_from(position).map_or(file.len(), |at| at.min(file.len()))..)
-    };
-    let heads = [0, HEAD_BYTES].into_iter().filter_map(|at| Head::decode(&from(at)));
-    let heads = heads.collect::<Result<Vec<_>, _>>()?;
-    let is_sure = heads.len() == 2;
-    let mut content = Content::default();
-    let Some(head) = heads.into_iter().max_by_key(|head| head.oldest) else {
-        let is_unused = from(2 * HEAD_BYTES).iter().all(|byte| *byte == 0);
-        return if is_unused { Ok(content) } else { Err(FormatError::Heads) };
-    };
-    // If the other header is corrupt, it may have been the newer one.
-    let newest = head.oldest.saturating_add(if is_sure { 1 } else { 2 });
-    for generation in head.oldest..=newest {
-        let mut half = from(head.start_of(generation));
-        half.truncate(usize::try_from(head.half_bytes).unwrap_or(usize::MAX));
-        let mark = (u128::from(head.salt) << 64 | u128::from(generation)).to_be_bytes();
-        loop {
-            while let Some(mut entries) = next_group(&mut half, mark) {
-                while let Some((log, write)) = next_entry(&mut entries) {
-                    join(content.tails.entry(log).or_default(), write);
-                }
-            }
-            let behind = half.get(CRC_BYTES + 1..).unwrap_or_default();
-            let Some(at) = behind.array_windows().position(|it| *it == mark) else { break };
-            half.advance(at + 1);
-            content.damaged_groups += 1;
-        }
-    }
-    content.tails.retain(|_, writes| !writes.is_empty());
-    Ok(content)
-}
-
 /// Encodes a file that holds exactly these writes and has no free space.
 pub fn encode(tails: &Tails) -> Bytes {
     let mut group = Group::default();
@@ -244,131 +204,14 @@ pub fn encode(tails: &Tails) -> Bytes {
     Bytes::from(file)
 }
 
-/// Splits the next valid group off `half`. `mark` is the expected salt and generation.
-fn next_group(half: &mut Bytes, mark: [u8; 16]) -> Option<Bytes> {
-    let mut front = half.get(..GROUP_FRONT_BYTES)?;
-    let crc = front.get_u32();
-    let is_ours = front.get_u128().to_be_bytes() == mark;
-    let end = GROUP_FRONT_BYTES + front.get_u32() as usize;
-    let is_whole = is_ours && crc32c(half.get(CRC_BYTES..end)?) == crc;
-    is_whole.then(|| half.split_to(end).slice(GROUP_FRONT_BYTES..))
-}
-
-fn next_entry(entries: &mut Bytes) -> Option<(LogId, Write)> {
-    let mut front = entries.get(..ENTRY_FRONT_BYTES)?;
-    let log = LogId { topic: Uuid(front.get_u128()), index: front.get_i32() };
-    let (segment, position) = (Offset(front.get_i64()), front.get_u64());
-    let end = ENTRY_FRONT_BYTES + front.get_u32() as usize;
-    (end <= entries.len() && u32::try_from(position).is_ok()).then(|| {
-        let chunks = vec![entries.split_to(end).slice(ENTRY_FRONT_BYTES..)];
-        (log, Write { place: Place { segment, position }, chunks })
-    })
-}
-
-/// Adds a write to a log's replay list. A write to another segment or an earlier position clears
-/// the list, because the log synced all earlier writes first.
-fn join(writes: &mut Vec<Write>, write: Write) {
-    let goes_on = writes.last().is_some_and(|last| {
-        last.place.segment == write.place.segment
-            && last.place.position + last.bytes() <= write.place.position
-    });
-    if !goes_on {
-        writes.clear();
-    }
-    if write.bytes() > 0 {
-        writes.push(write);
-    }
-}
-
 const MAGIC: &[u8; 8] = b"MILLRWAL";
 const VERSION: u32 = 1;
-const HEAD_BYTES: u64 = 4096;
+/// The capacity that the buffer of a small group may keep.
+const REUSED_BYTES_MAX: usize = 2 << 20;
+pub(crate) const HEAD_BYTES: u64 = 4096;
 const HEAD_CHECKED_BYTES: usize = 36;
-const CRC_BYTES: usize = 4;
+pub(crate) const CRC_BYTES: usize = 4;
 /// The size of a group's header in bytes.
 pub(crate) const GROUP_FRONT_BYTES: usize = 24;
 /// The size of an entry's header in bytes.
 pub(crate) const ENTRY_FRONT_BYTES: usize = 40;
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    const LOG: LogId = LogId { topic: Uuid(7), index: 3 };
-    const HEAD: Head = Head { salt: 99, half_bytes: 1000, oldest: 4 };
-
-    fn write(segment: i64, position: u64) -> Write {
-        Write {
-            place: Place { segment: Offset(segment), position },
-            chunks: vec![Bytes::from_static(b"0123456789")],
-        }
-    }
-
-    fn group(head: Head, generation: u64, write: Option<&Write>) -> Bytes {
-        let mut group = Group::default();
-        match write {
-            Some(write) => group.push(LOG, write.place, &write.chunks),
-            None => group.push_void(LOG),
-        }
-        group.seal(head, generation)
-    }
-
-    fn file(halves: [&[Bytes]; 2]) -> Vec<u8> {
-        let mut file = HEAD.encode();
-        for (start, groups) in [8192, 9192].into_iter().zip(halves) {
-            file.resize(start, 0);
-            file.extend(groups.concat());
-        }
-        file
-    }
-
-    fn writes(file: Vec<u8>) -> Vec<Write> {
-        decode(&Bytes::from(file)).expect("it has a head").tails.remove(&LOG).unwrap_or_default()
-    }
-
-    #[test]
-    fn a_wrong_byte_costs_its_group_alone_and_is_told_unless_that_is_the_last() {
-        let all = [write(0, 0), write(0, 10), write(0, 20)];
-        let groups = all.each_ref().map(|write| group(HEAD, 4, Some(write)));
-        assert_eq!(writes(file([&groups, &[]])), all);
-        for at in 0..groups[1].len() {
-            let mut torn = file([&groups, &[]]);
-            torn[8192 + groups[0].len() + at] ^= 1;
-            let damaged =
-                |file: &[u8]| decode(&Bytes::copy_from_slice(file)).map(|it| it.damaged_groups);
-            assert_eq!(damaged(&torn), Ok(1), "byte {at}");
-            assert_eq!(damaged(&torn[..8192 + 2 * groups[0].len()]), Ok(0), "byte {at}");
-            assert_eq!(writes(torn), [write(0, 0), write(0, 20)], "byte {at}");
-        }
-    }
-
-    #[test]
-    fn groups_of_older_generations_and_of_other_salts_do_not_count() {
-        let first = group(HEAD, 4, Some(&write(0, 0)));
-        let forged = group(Head { salt: 0, ..HEAD }, 4, Some(&write(0, 10)));
-        let retired = group(HEAD, 3, Some(&write(0, 10)));
-        assert_eq!(writes(file([&[first, forged], &[retired]])), [write(0, 0)]);
-    }
-
-    #[test]
-    fn a_void_and_a_new_segment_take_back_what_came_before() {
-        let first = [group(HEAD, 4, Some(&write(0, 0)))];
-        assert_eq!(writes(file([&first, &[group(HEAD, 5, None)]])), []);
-        let rolled = [group(HEAD, 5, Some(&write(8, 50)))];
-        assert_eq!(writes(file([&first, &rolled])), [write(8, 50)]);
-    }
-
-    #[test]
-    fn a_file_without_a_head_is_empty_or_refused() {
-        assert_eq!(decode(&Bytes::new()), Ok(Content::default()));
-        assert_eq!(decode(&Bytes::from(vec![0; 20_000])), Ok(Content::default()));
-        let tails = Tails::from([(LOG, vec![write(0, 0), write(0, 30)])]);
-        let mut file = encode(&tails).to_vec();
-        assert_eq!(decode(&Bytes::from(file.clone())), Ok(Content { tails, damaged_groups: 0 }));
-        file[11] = 2;
-        assert_eq!(decode(&Bytes::from(file.clone())), Err(FormatError::Heads));
-        let crc = crc32c(&file[..36]);
-        file[36..40].copy_from_slice(&crc.to_be_bytes());
-        assert_eq!(decode(&Bytes::from(file)), Err(FormatError::Version(2)));
-    }
-}

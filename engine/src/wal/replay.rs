@@ -1,140 +1,161 @@
-//! Replays a write-ahead log's writes into one partition log after a crash, before it is opened.
+//! Replays a write-ahead log's writes into one partition log, as the first step of its recovery.
 //!
 //! ```text
-//! list the directory ─▶ open the segment ─▶ read and rewrite each range ─▶ sync
+//! open the segment ─▶ for each piece: read it ─▶ read the entries that differ ─▶ write it
 //! ```
 //!
 //! Replay is idempotent, because it writes the same bytes to the same positions. It also rewrites
 //! data that appears to be present, because after a failed fsync the page cache may hold data that
-//! the disk lacks.
+//! the disk lacks. Recovery syncs the segment before the log opens.
 
-use std::collections::VecDeque;
-use std::path::PathBuf;
+use std::ops::Range;
+use std::sync::Arc;
 
 use bytes::Bytes;
-use millrace_io::{Completion, Details, DirEntry, FileRef, IoError, Op, OpenMode, Token};
+use millrace_io::{FileRef, IoError, IoErrorKind, Op, Token};
 
 use crate::Offset;
 use crate::batch::HEADER_BYTES;
 use crate::batch::walk::BatchIter;
-use crate::segment::{LOG_SUFFIX, log_name, parse_file_name};
-use crate::wal::format::Write;
-use crate::wires::Outcome;
+use crate::crc::crc32c;
+use crate::wal::scan::Entry;
+
+/// A piece takes no further entry once it has this many bytes.
+const PIECE_BYTES: u64 = 256 << 10;
+
+/// The entries of one log in one write-ahead log.
+#[derive(Clone, Debug)]
+pub struct Tail {
+    /// The write-ahead log.
+    pub file: FileRef,
+    /// At least one entry. All are for the same segment, in ascending order.
+    pub entries: Arc<[Entry]>,
+}
 
 /// The result of a replay.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Replayed {
     /// The number of batches that the segment had lost in whole or in part.
     pub restored: u64,
+    /// The base offset of the first of those batches.
+    pub restored_from: Option<Offset>,
     /// The offset from which the segment holds different batches and was left unchanged. Another
     /// program has used the directory since the crash.
     pub foreign_from: Option<Offset>,
-    /// Whether the segment was removed externally, so that neither it nor a later one exists.
-    pub is_segment_gone: bool,
+    /// The segment, if it was removed externally, so that neither it nor a later one exists.
+    pub missing_segment: Option<Offset>,
+    /// Whether the write-ahead log has entries that did not become part of the log.
+    pub is_partial: bool,
 }
 
 /// The state of replaying one log's writes.
 #[derive(Debug)]
-pub struct Replay {
-    token: Token,
-    dir: PathBuf,
-    segment: Offset,
-    /// The positions and data that remain to be written, in ascending order.
-    ranges: VecDeque<(u64, Vec<u8>)>,
+pub(crate) struct Replay {
+    tail: Tail,
     /// The segment's file and its length.
-    file: Option<(FileRef, u64)>,
-    outcome: Replayed,
+    segment: (FileRef, u64),
+    /// The entries of the current piece that are not yet known to be in `bytes`. The entries of a
+    /// piece are adjacent in the segment.
+    piece: Range<usize>,
+    /// The position of the piece in the segment.
+    position: u64,
+    /// The content of the piece, once the segment has been read.
+    bytes: Option<Vec<u8>>,
+}
+
+/// The next operation of a replay.
+pub(crate) enum Request {
+    Read(FileRef, u64, u32),
+    Write(FileRef, u64, Bytes),
+}
+
+impl Request {
+    pub(crate) fn into_op<M>(self, token: Token) -> Op<M> {
+        match self {
+            Self::Read(file, position, length) => Op::Read { token, file, position, length },
+            Self::Write(file, position, bytes) => {
+                Op::Write { token, file, position, chunks: vec![bytes] }
+            }
+        }
+    }
 }
 
 impl Replay {
-    /// Starts a replay. Completions with `token` must go to [`Self::on_completion`].
-    ///
-    /// `dir` is the partition directory. `writes` must be non-empty, ascending and all for one
-    /// segment.
-    pub fn begin<M>(token: Token, dir: PathBuf, writes: &[Write], ops: &mut Vec<Op<M>>) -> Self {
-        let mut ranges: VecDeque<(u64, Vec<u8>)> = VecDeque::new();
-        for write in writes {
-            match ranges.back_mut() {
-                Some((position, bytes))
-                    if *position + bytes.len() as u64 == write.place.position =>
-                {
-                    write.chunks.iter().for_each(|chunk| bytes.extend_from_slice(chunk));
-                }
-                Some(_) | None => ranges.push_back((write.place.position, write.chunks.concat())),
-            }
-        }
-        ops.push(Op::List { token, path: dir.clone(), details: Details::None });
-        let segment = writes[0].place.segment;
-        Self { token, dir, segment, ranges, file: None, outcome: Replayed::default() }
+    /// Creates a replay of the entries that end after the first `synced` bytes of the segment.
+    pub(crate) fn new(tail: Tail, segment: (FileRef, u64), synced: u64) -> Self {
+        let first = tail.entries.partition_point(|entry| entry.end() <= synced.min(segment.1));
+        Self { tail, segment, piece: first..first, position: 0, bytes: None }
     }
 
-    /// Takes the next step. It returns `Ok(None)` exactly if another operation is in flight.
-    pub fn on_completion<M>(
+    /// Starts the next piece. Returns `None` if the replay is complete.
+    pub(crate) fn next_piece(&mut self, outcome: &mut Replayed) -> Option<Request> {
+        self.position = self.tail.entries.get(self.piece.end)?.place.position;
+        if self.position > self.segment.1 {
+            // The entry follows a lost write, so it was never acknowledged.
+            outcome.is_partial = true;
+            return None;
+        }
+        let mut length = 0;
+        while let Some(entry) = self.tail.entries.get(self.piece.end)
+            && entry.place.position == self.position + u64::from(length)
+            && u64::from(length) < PIECE_BYTES
+        {
+            length = entry.length.saturating_add(length);
+            self.piece.end += 1;
+        }
+        Some(Request::Read(self.segment.0.clone(), self.position, length))
+    }
+
+    /// Handles the data of the last read. Returns `None` if the replay ends early.
+    pub(crate) fn on_read(
         &mut self,
-        completion: Completion<M>,
-        ops: &mut Vec<Op<M>>,
-    ) -> Result<Option<Replayed>, IoError> {
-        let (token, outcome) = Outcome::of(completion).expect("it is of a file");
-        let next = match outcome {
-            // A segment with a successor was synced, and may since have been compacted or deleted.
-            Outcome::Listed(entries) => {
-                let last = last_segment(&entries?);
-                self.outcome.is_segment_gone = last < Some(self.segment);
-                (last == Some(self.segment)).then(|| {
-                    let path = self.dir.join(log_name(self.segment));
-                    Op::Open { token, path, mode: OpenMode::ReadWrite }
-                })
-            }
-            Outcome::Opened(file) => {
-                self.file = Some(file?);
-                self.read_or_sync()
-            }
-            Outcome::Read(found) => self.write_over(&found?),
-            Outcome::Wrote(_, result) => result.map(|()| self.read_or_sync())?,
-            synced @ (Outcome::Done(_) | Outcome::Computed(_)) => synced.done().map(|()| None)?,
+        read: &[u8],
+        outcome: &mut Replayed,
+    ) -> Result<Option<Request>, IoError> {
+        let (mut bytes, mut fetched) = match self.bytes.take() {
+            Some(bytes) => (bytes, Some(read)),
+            None => (read.to_vec(), None),
         };
-        let ended = next.is_none().then_some(self.outcome);
-        ops.extend(next);
-        Ok(ended)
-    }
-
-    /// Returns the next read, or the final sync. A range beyond the end of the file follows a lost
-    /// write, so it was never acknowledged and is skipped.
-    fn read_or_sync<M>(&self) -> Option<Op<M>> {
-        let (token, (file, end)) = (self.token, self.file.clone()?);
-        Some(match self.ranges.front().filter(|(position, _)| *position <= end) {
-            Some((position, bytes)) => {
-                let length = u32::try_from(bytes.len()).expect("a write-ahead log is below 4 GiB");
-                Op::Read { token, file, position: *position, length }
+        for entry in &self.tail.entries[self.piece.clone()] {
+            let start = usize::try_from(entry.place.position - self.position).expect("in memory");
+            let end = start + entry.length as usize;
+            if let Some(batches) = fetched.take() {
+                if batches.len() != end - start || crc32c(batches) != entry.crc {
+                    // The write-ahead log had other bytes here when it was scanned.
+                    return Err(IoError { kind: IoErrorKind::Device, errno: 0 });
+                }
+                if !outcome.compare(&bytes[start..], batches) {
+                    return Ok(None);
+                }
+                bytes.resize(bytes.len().max(end), 0);
+                bytes[start..end].copy_from_slice(batches);
+            } else if bytes.get(start..end).is_none_or(|found| crc32c(found) != entry.crc) {
+                self.bytes = Some(bytes);
+                return Ok(Some(Request::Read(self.tail.file.clone(), entry.source, entry.length)));
             }
-            None => Op::Sync { token, file },
-        })
-    }
-
-    fn write_over<M>(&mut self, found: &[u8]) -> Option<Op<M>> {
-        let (position, bytes) = self.ranges.pop_front()?;
-        let (mut rest, mut restored) = (found, 0);
-        for batch in BatchIter::new(&bytes) {
-            let there;
-            (there, rest) = rest.split_at(batch.bytes.len().min(rest.len()));
-            if is_foreign(there, batch.bytes) {
-                self.outcome.foreign_from = Some(batch.header.base_offset);
-                self.ranges.clear();
-                return self.read_or_sync();
-            }
-            restored += u64::from(there != batch.bytes);
+            self.piece.start += 1;
         }
-        self.outcome.restored += restored;
-        let (file, end) = self.file.as_mut()?;
-        *end = (*end).max(position + bytes.len() as u64);
-        let chunks = vec![Bytes::from(bytes)];
-        Some(Op::Write { token: self.token, file: file.clone(), position, chunks })
+        self.segment.1 = self.segment.1.max(self.position + bytes.len() as u64);
+        Ok(Some(Request::Write(self.segment.0.clone(), self.position, Bytes::from(bytes))))
     }
 }
 
-fn last_segment(entries: &[DirEntry]) -> Option<Offset> {
-    let names = entries.iter().filter_map(|entry| parse_file_name(&entry.name));
-    names.filter(|(_, suffix)| *suffix == LOG_SUFFIX).map(|(base, _)| base).max()
+impl Replayed {
+    /// Counts the batches that the segment lacks. Returns false if it holds others in their place.
+    fn compare(&mut self, mut found: &[u8], batches: &[u8]) -> bool {
+        for batch in BatchIter::new(batches) {
+            let there;
+            (there, found) = found.split_at(batch.bytes.len().min(found.len()));
+            if is_foreign(there, batch.bytes) {
+                (self.foreign_from, self.is_partial) = (Some(batch.header.base_offset), true);
+                return false;
+            } else if there != batch.bytes {
+                self.restored += 1;
+                self.restored_from.get_or_insert(batch.header.base_offset);
+            }
+        }
+        true
+    }
 }
 
 /// Returns whether the segment holds a different batch. A power loss leaves the original bytes or

@@ -33,6 +33,9 @@ pub(crate) struct Rig {
     pub(crate) skips_aborted: bool,
     /// The position and length of every early writeback.
     pub(crate) written_back: Vec<(u64, u64)>,
+    /// The number of operations that fsync.
+    pub(crate) syncs: usize,
+    pub(crate) prefetches: usize,
 }
 
 pub(crate) fn spec(config: &Arc<LogConfig>) -> LogSpec {
@@ -70,6 +73,8 @@ impl Rig {
             is_recent: false,
             skips_aborted: false,
             written_back: Vec::new(),
+            syncs: 0,
+            prefetches: 0,
         };
         rig.settle();
         rig.report();
@@ -93,8 +98,13 @@ impl Rig {
     /// Runs one turn of the driver.
     pub(crate) fn step(&mut self, deadline: Option<Mono>) {
         for op in &self.ops {
-            if let Op::Writeback { position, length, .. } = op {
-                self.written_back.push((*position, *length));
+            match op {
+                Op::Writeback { position, length, .. } => {
+                    self.written_back.push((*position, *length));
+                }
+                Op::Sync { .. } | Op::SyncDir { .. } | Op::WriteWhole { .. } => self.syncs += 1,
+                Op::Prefetch { .. } => self.prefetches += 1,
+                _ => {}
             }
         }
         let mut completions: Vec<Completion<()>> = Vec::new();
@@ -148,7 +158,7 @@ impl Rig {
         let at = self.events.iter().position(|event| matches!(event, LogEvent::Ready(_)));
         let at = at.unwrap_or_else(|| panic!("not ready: {:?}", self.events));
         match self.events.remove(at) {
-            LogEvent::Ready(report) => report,
+            LogEvent::Ready(report) => *report,
             other => panic!("{other:?}"),
         }
     }

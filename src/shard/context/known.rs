@@ -8,8 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use millrace_engine::checkpoint_file::{OffsetEntry, read_offsets};
+use millrace_engine::wal::replay::Tail;
 use millrace_engine::{Offset, Opening, OtherReplicas, PartitionCheckpoint, ShardCheckpoint};
-use millrace_io::IoError;
 use millrace_replication::image::Partition;
 use millrace_replication::{BrokerId, Image};
 use millrace_wire::Uuid;
@@ -28,8 +28,8 @@ pub(crate) struct Known {
     pub(crate) has_new_disks: bool,
     /// The location of each of this node's partitions.
     pub locations: BTreeMap<PartitionId, Location>,
-    /// The partitions for which replaying the write-ahead log failed.
-    pub replay_errors: BTreeMap<PartitionId, IoError>,
+    /// The entries of each partition in the write-ahead logs.
+    pub tails: BTreeMap<PartitionId, Vec<Tail>>,
     /// Stray directories that could not be renamed, by log directory and name.
     pub(crate) occupied: BTreeSet<(usize, String)>,
     /// The entry names in each log directory.
@@ -44,6 +44,8 @@ pub(crate) struct Known {
     by_path_in: BTreeSet<usize>,
     /// Keyed by log directory and partition directory. Version 1 entries have no log directory.
     checkpoints: BTreeMap<(Option<usize>, String), Entry>,
+    /// The number of entries that were added to `checkpoints`, including those replaced since.
+    entries_read: usize,
     /// Kafka's recovery points.
     pub recovery_points: Offsets,
     pub log_starts: Offsets,
@@ -79,6 +81,7 @@ impl Known {
         if broker_epoch.is_none() {
             self.by_path_in.insert(dir);
         }
+        self.entries_read += partitions.len();
         for (directory, topic, state) in partitions {
             let (key, is_cached) = match directory.rsplit_once('/') {
                 None => ((Some(dir), directory), written_at == cache_id),
@@ -171,7 +174,7 @@ impl Known {
             is_same_boot: checkpoint
                 .is_some_and(|entry| entry.is_cached && !self.is_foreign(dir, directory)),
             checkpoint: checkpoint.map(|entry| entry.state.clone()),
-            replay_error: self.replay_errors.get(&id).copied(),
+            tails: self.tails.get(&id).cloned().unwrap_or_default(),
             ..Opening::default()
         };
         if stopped.is_some() || !self.has_checkpoints {
@@ -207,6 +210,17 @@ impl Known {
     pub(crate) fn is_as_left(&self, shards: u16) -> bool {
         let is_current = |dir| self.epochs.get(&dir).is_some_and(|it| self.clean[dir] == Some(*it));
         !self.has_stale_checkpoints(shards) && self.used_dirs().all(is_current)
+    }
+
+    /// Returns true if the previous process crashed and the page cache survived. Every partition
+    /// must also exist and have at most one checkpoint, so that its recovery can tell whether it has
+    /// diverged (`renewal.rs`).
+    pub(crate) fn is_process_crash(&self) -> bool {
+        let cached = self.checkpoints.iter().filter(|(_, entry)| entry.is_cached);
+        let names: BTreeSet<&String> = cached.map(|((_, name), _)| name).collect();
+        names.len() == self.entries_read
+            && self.clean.iter().all(Option::is_none)
+            && !self.locations.values().any(|home| matches!(home, Location::New(_)))
     }
 
     /// Returns the indexes of the log directories that are in use.

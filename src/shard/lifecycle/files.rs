@@ -47,9 +47,18 @@ impl Supervisor<'_> {
         self.cx.setup.log_dirs[log_dir].path.join(checkpoint_name(self.cx.id.0))
     }
 
+    /// Writes the shard's checkpoints if they are outdated and no write is in flight.
     pub(super) fn begin_checkpoints(&mut self) {
+        let is_possible = self.cx.is_serving()
+            && !self.replicas.has_deferred_logs()
+            && !self.is_writing_checkpoints();
+        if !is_possible || !self.replicas.take_is_changed() {
+            return;
+        }
+        self.lifecycle.checkpoint_bytes = 0;
         for dir in self.cx.used_log_dirs() {
             let (path, content) = (self.checkpoint_path(dir), self.shard_checkpoint(dir));
+            self.lifecycle.checkpoint_bytes += content.len() as u64;
             self.begin_slow_write(job(dir, 0), path, content);
         }
     }

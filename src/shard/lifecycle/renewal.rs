@@ -1,164 +1,152 @@
-//! Durably replaces the checkpoints after an unclean shutdown, before anything is appended.
+//! Durably replaces the previous process's checkpoints and removes its write-ahead logs (WALs),
+//! once all logs are open.
 //!
 //! A checkpoint holds the producer state at some offset. A power failure can lose the log's tail
 //! below that offset and keep the checkpoint. Once new batches reuse those offsets, the checkpoint
 //! looks valid again. After a second crash, a retry of a lost batch would then be acknowledged as a
-//! duplicate. The checkpoint of a shard that no longer exists has the same problem. The recovered
-//! state is therefore written and fsynced before clients are served. If the disk is full, the old
-//! checkpoint is removed, and logs are later recovered from their directories alone.
+//! duplicate. A WAL can likewise hold batches that recovery dropped. A log that has *diverged* from
+//! those files in this way serves nothing until the renewal is complete.
 //!
-//! Log directories are processed in sequence. One with a version 1 checkpoint, which covers the
-//! logs of all directories, comes last, so that the others have their own before it is replaced.
-//!
-//! Between two such startups, all checkpoints describe the same history, though they may be torn or
-//! outdated.
+//! 1. Each shard writes and fsyncs its checkpoints, or removes them if the disk is full. A log
+//!    directory with a version 1 checkpoint, which covers the logs of all directories, comes last.
+//! 2. Shard 0 removes the WALs, and the checkpoints of shards that no longer exist. A WAL keeps the
+//!    entries of logs that could not be opened, and only those, because other logs may be truncated.
 
 use std::collections::{BTreeSet, VecDeque};
+use std::path::{Path, PathBuf};
 
-use millrace_io::{Completion, IoErrorKind, Op, ShardId};
+use bytes::Bytes;
+use millrace_engine::wal::format::{self, LogId};
+use millrace_engine::wal::scan;
+use millrace_io::{Completion, IoErrorKind, Op, ShardId, Token};
 
-use crate::shard::context::{Known, MessageBatch, Phase, checkpoint_name};
+use crate::shard::context::{Known, MessageBatch, PartitionId, Phase, checkpoint_name};
+use crate::shard::lifecycle::replay::with_advice;
 use crate::shard::lifecycle::{LifecycleMessage, Supervisor, Timer, token};
 
-/// The token sequence numbers of these operations.
-const SEQ_WRITE: u32 = (1 << 28) + 1;
-const SEQ_REMOVE: u32 = SEQ_WRITE + 1;
-const SEQ_SYNC: u32 = SEQ_WRITE + 2;
-const SEQ_REMOVE_EXTRA: u32 = SEQ_WRITE + 3;
-const SEQ_SYNC_EXTRA: u32 = SEQ_WRITE + 4;
+const TOKEN: Token = token((1 << 28) + 1);
 /// The delay before a step is retried after file descriptors ran out.
 const RETRY_MS: u64 = 200;
 
-/// The progress of replacing old checkpoints.
+/// The progress of the renewal. All fields but the first are used on shard 0 only.
 #[derive(Debug, Default)]
 pub(super) struct Renewal {
-    /// The log directories whose checkpoint this shard must rewrite. The first is in flight.
-    due: VecDeque<usize>,
-    /// The checkpoints of shards that no longer exist, as log directory and shard (shard 0 only).
-    extra: BTreeSet<(usize, u16)>,
-    /// The number of operations in flight for removing `extra`.
-    removing: usize,
-    /// Whether one of those operations ran out of file descriptors.
-    is_short: bool,
+    /// The remaining steps with their files. The first is in flight.
+    steps: VecDeque<(Step, PathBuf)>,
+    /// The checkpoints of shards that no longer exist.
+    extra: Vec<PathBuf>,
+    /// The WALs, and the logs that have entries in each.
+    pub(super) wals: Vec<(PathBuf, BTreeSet<LogId>)>,
+    /// The logs that could not be opened.
+    failed: BTreeSet<LogId>,
+    shards_recovered: u16,
+}
+
+#[derive(Clone, Debug)]
+enum Step {
+    /// Writes the shard's checkpoint of this log directory.
+    Checkpoint(usize),
+    ReadWal,
+    WriteWal(Bytes),
+    Remove,
+    SyncRemoval,
 }
 
 impl Supervisor<'_> {
     pub(super) fn plan_renewal(&mut self, known: &Known) {
-        let shards = self.cx.setup.shards;
-        let extra = known.checkpoint_files().filter(|(_, shard)| *shard >= shards).collect();
-        let mut due = VecDeque::new();
-        if known.has_stale_checkpoints(shards) {
-            due.extend(known.used_dirs());
-            due.make_contiguous().sort_by_key(|dir| known.has_checkpoint_by_path(*dir));
+        let setup = &self.cx.setup;
+        let extra = known.checkpoint_files().filter(|(_, shard)| *shard >= setup.shards);
+        let extra = extra.map(|(dir, shard)| setup.log_dirs[dir].path.join(checkpoint_name(shard)));
+        self.lifecycle.renewal.extra = extra.collect();
+        if known.has_stale_checkpoints(setup.shards) {
+            let mut dirs: Vec<usize> = known.used_dirs().collect();
+            dirs.sort_by_key(|dir| known.has_checkpoint_by_path(*dir));
+            let steps = dirs.into_iter().map(|it| (Step::Checkpoint(it), self.checkpoint_path(it)));
+            self.lifecycle.renewal.steps = steps.collect();
         }
-        self.lifecycle.renewal = Renewal { due, extra, removing: 0, is_short: false };
     }
 
-    /// Starts replacing the checkpoints, once the shard's partitions are open.
-    pub(super) fn begin_renewal(&mut self) {
-        self.cx.phase = Phase::Renewing;
-        self.renew_next();
-    }
-
-    /// Retries the step that ran out of file descriptors.
-    pub(super) fn on_renewal_due(&mut self) {
-        if self.cx.phase == Phase::Renewing {
+    /// Counts a shard that has replaced its checkpoints, and removes the old files after the last.
+    pub(super) fn on_shard_recovered(&mut self, failed: Vec<PartitionId>) {
+        let renewal = &mut self.lifecycle.renewal;
+        renewal.failed.extend(failed.into_iter().map(LogId::from));
+        renewal.shards_recovered += 1;
+        if renewal.shards_recovered == self.cx.setup.shards {
+            renewal.steps.extend(renewal.extra.drain(..).map(|path| (Step::Remove, path)));
+            for (path, logs) in renewal.wals.drain(..) {
+                let is_replayed = logs.is_disjoint(&renewal.failed);
+                let step = if is_replayed { Step::Remove } else { Step::ReadWal };
+                renewal.steps.push_back((step, path));
+            }
             self.renew_next();
-        } else if std::mem::take(&mut self.lifecycle.renewal.is_short) && !self.cx.is_stopping() {
-            self.remove_extra_checkpoints();
         }
     }
 
-    fn renew_next(&mut self) {
-        if let Some(dir) = self.lifecycle.renewal.due.front().copied() {
-            let (path, content) = (self.checkpoint_path(dir), self.shard_checkpoint(dir));
-            self.cx.ops.push(Op::WriteWhole { token: token(SEQ_WRITE), path, content });
-        } else {
-            self.cx.phase = Phase::Ready;
-            self.cx.send(ShardId(0), LifecycleMessage::Ready);
+    /// Starts the next step, or reports that there is none.
+    pub(super) fn renew_next(&mut self) {
+        if self.cx.phase > Phase::Draining {
+            return;
         }
+        let Some((step, path)) = self.lifecycle.renewal.steps.front().cloned() else {
+            if self.lifecycle.renewal.shards_recovered == self.cx.setup.shards {
+                return self.cx.send_all(|| LifecycleMessage::Renewed);
+            }
+            let failed = self.replicas.report_recovery(self.cx);
+            return self.cx.send(ShardId(0), LifecycleMessage::Recovered { failed });
+        };
+        let token = TOKEN;
+        self.cx.ops.push(match step {
+            Step::Checkpoint(dir) => {
+                Op::WriteWhole { token, path, content: self.shard_checkpoint(dir) }
+            }
+            Step::ReadWal => Op::ReadWhole { token, path, length_max: u32::MAX / 2 },
+            Step::WriteWal(content) => Op::WriteWhole { token, path, content },
+            Step::Remove => Op::Remove { token, path },
+            Step::SyncRemoval => {
+                Op::SyncDir { token, path: path.parent().map(Path::to_owned).unwrap_or_default() }
+            }
+        });
     }
 
-    /// Runs the next step. Returns true if the completion belonged to the renewal.
+    /// Finishes a step. Returns true if the completion belonged to the renewal.
     pub(super) fn on_renewal_completion(&mut self, completion: &Completion<MessageBatch>) -> bool {
-        let Completion::Done { token: done, result } = completion else { return false };
-        if !(SEQ_WRITE..=SEQ_SYNC_EXTRA).contains(&done.seq) {
+        let result = if let Completion::Done { token: TOKEN, result } = completion {
+            result.map(|()| Bytes::new())
+        } else if let Completion::Read { token: TOKEN, result } = completion {
+            result.clone()
+        } else {
             return false;
-        }
-        if self.cx.is_stopping() {
-            return true;
-        }
-        let dir = self.lifecycle.renewal.due.front().copied();
-        if let Err(error) = result
-            && error.kind == IoErrorKind::Exhausted
-        {
-            // The logs that were just opened may hold all file descriptors.
-            self.replicas.note_shortage(self.cx, "a checkpoint".to_owned(), error.errno);
-            if dir.is_some() {
+        };
+        let Renewal { steps, failed, .. } = &mut self.lifecycle.renewal;
+        let Some((step, path)) = steps.front_mut() else { return true };
+        let next = match (&*step, result) {
+            (_, Err(error)) if error.kind == IoErrorKind::Exhausted => {
+                // The logs that were just opened may hold all file descriptors.
+                self.replicas.note_shortage(self.cx, "a checkpoint".to_owned(), error.errno);
                 self.lifecycle.deadlines.add(self.cx.now.mono.plus_ms(RETRY_MS), Timer::Renewal);
                 return true;
             }
-            self.lifecycle.renewal.is_short = true;
-        } else if let (Err(error), true) = (result, done.seq != SEQ_WRITE) {
-            let path = self.cx.setup.log_dirs[dir.unwrap_or(0)].path.display();
-            self.cx.fail(format!("{path}: an old checkpoint cannot be removed: {error}"));
-            return true;
-        }
-        match (done.seq, dir) {
-            (SEQ_WRITE, Some(dir)) if result.is_err() => {
-                let path = self.checkpoint_path(dir);
-                self.cx.ops.push(Op::Remove { token: token(SEQ_REMOVE), path });
+            (Step::Checkpoint(_), Err(_)) => Ok(Some(Step::Remove)),
+            (_, Err(error)) => Err(with_advice(error)),
+            (Step::Remove, Ok(_)) => Ok(Some(Step::SyncRemoval)),
+            (Step::ReadWal, Ok(bytes)) => {
+                scan::decode(&bytes).map_err(|error| error.to_string()).map(|mut content| {
+                    content.tails.retain(|log, _| failed.contains(log));
+                    Some(Step::WriteWal(format::encode(&content.tails)))
+                })
             }
-            (SEQ_REMOVE, Some(dir)) => {
-                let path = self.cx.setup.log_dirs[dir].path.clone();
-                self.cx.ops.push(Op::SyncDir { token: token(SEQ_SYNC), path });
-            }
-            (SEQ_REMOVE_EXTRA, _) => {
-                self.lifecycle.renewal.removing -= 1;
-                if self.lifecycle.renewal.removing == 0 {
-                    self.sync_extra_dirs();
-                }
-            }
-            (SEQ_SYNC_EXTRA, _) => {
-                self.lifecycle.renewal.removing -= 1;
-                match self.lifecycle.renewal {
-                    Renewal { removing: 0, is_short: false, .. } => self.register(),
-                    Renewal { removing: 0, .. } => {
-                        self.lifecycle
-                            .deadlines
-                            .add(self.cx.now.mono.plus_ms(RETRY_MS), Timer::Renewal);
-                    }
-                    Renewal { .. } => {}
-                }
-            }
-            _ => {
-                self.lifecycle.renewal.due.pop_front();
-                self.renew_next();
+            (_, Ok(_)) => Ok(None),
+        };
+        match next {
+            Ok(Some(next)) => *step = next,
+            Ok(None) => drop(steps.pop_front()),
+            Err(reason) => {
+                let path = path.display();
+                self.cx.fail(format!("{path}: this outdated file cannot be replaced: {reason}"));
+                return true;
             }
         }
+        self.renew_next();
         true
-    }
-
-    /// Removes the checkpoints of shards that no longer exist, once all shards have written theirs.
-    pub(super) fn remove_extra_checkpoints(&mut self) {
-        self.lifecycle.renewal.removing = self.lifecycle.renewal.extra.len();
-        if self.lifecycle.renewal.extra.is_empty() {
-            self.register();
-        }
-        for (dir, shard) in &self.lifecycle.renewal.extra {
-            let path = self.cx.setup.log_dirs[*dir].path.join(checkpoint_name(*shard));
-            self.cx.ops.push(Op::Remove { token: token(SEQ_REMOVE_EXTRA), path });
-        }
-    }
-
-    /// Fsyncs the log directories to make those removals durable.
-    fn sync_extra_dirs(&mut self) {
-        let dirs: BTreeSet<usize> =
-            self.lifecycle.renewal.extra.iter().map(|(dir, _)| *dir).collect();
-        self.lifecycle.renewal.removing = dirs.len();
-        for dir in dirs {
-            let path = self.cx.setup.log_dirs[dir].path.clone();
-            self.cx.ops.push(Op::SyncDir { token: token(SEQ_SYNC_EXTRA), path });
-        }
     }
 }

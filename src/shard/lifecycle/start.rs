@@ -63,7 +63,7 @@ enum Stage {
     SyncDirs,
     /// The clean shutdown markers are removed.
     Unmark,
-    /// The write-ahead logs are replayed.
+    /// The write-ahead logs are scanned.
     Replay,
     Done,
 }

@@ -185,9 +185,13 @@ impl Supervisor<'_> {
         }
     }
 
-    /// Fsyncs the log directories to make the renames durable.
+    /// Fsyncs the log directories to make the renames durable. That includes those of a crashed
+    /// process, so that a power failure cannot bring back a checkpoint that it had replaced.
     pub(super) fn sync_stray_dirs(&mut self) {
-        for dir in std::mem::take(&mut self.lifecycle.start.renamed_in) {
+        let start = &mut self.lifecycle.start;
+        let is_unclean = |dir: &usize| start.known.clean[*dir].is_none();
+        start.renamed_in.extend(start.known.used_dirs().filter(is_unclean));
+        for dir in std::mem::take(&mut start.renamed_in) {
             let path = self.cx.setup.log_dirs[dir].path.clone();
             self.start_op(What::Directory, dir, |token| Op::SyncDir { token, path });
         }

@@ -1,12 +1,12 @@
 //! Opens logs in the background while the shard already serves clients.
 //!
-//! After a clean shutdown, opening a log only lists its directory, but on a cold disk that takes
-//! longer than the rest of startup. A standalone node therefore waits only for the coordinators'
-//! logs and a few others. The remaining logs are then opened in small batches, starting with those
-//! that clients request.
+//! After a clean shutdown or a crash of the process, a standalone node with many logs waits only
+//! for those of the coordinators. The remaining logs are then opened in small batches, starting with
+//! those that clients request.
 //!
-//! A request waits until its log is open. Work that involves all logs (applying an image,
-//! checkpoints and shutdown) waits for the last one.
+//! A request waits until its log is open, and if the log has diverged, for the renewal
+//! (`lifecycle/renewal.rs`). So does work that involves all logs: applying an image, checkpoints,
+//! creating a write-ahead log and shutdown.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -15,12 +15,13 @@ use millrace_io::ticket::Ticket;
 use millrace_transactions::TRANSACTION_TOPIC;
 
 use crate::shard::context::{
-    Context, Known, Location, Message, OFFSETS_TOPIC, OwnerRequest, PartitionId, Phase, owner_of,
+    Context, Known, Location, Message, OFFSETS_TOPIC, OwnerRequest, PartitionId, owner_of,
 };
 use crate::shard::replicas::{ReplicaEvent, Replicas};
 
 /// The most logs that open concurrently. This bounds the directory listings ahead of client I/O.
-const OPENING_MAX: usize = 16;
+const OPENING_MAX: usize = 32;
+const BATCH_LOGS: usize = 8;
 
 /// The logs that startup did not wait for.
 #[derive(Debug)]
@@ -30,7 +31,10 @@ pub(super) struct Deferred {
     /// The logs that were moved out of `unopened` by a request, in request order.
     wanted: VecDeque<PartitionId>,
     opening: Vec<PartitionId>,
-    /// The waiting requests of each log in `wanted` or `opening`.
+    /// The open logs that wait for the renewal.
+    pub(super) diverged: BTreeSet<PartitionId>,
+    is_renewing: bool,
+    /// The waiting requests of each log in `wanted`, `opening` or `diverged`.
     requests: BTreeMap<PartitionId, Vec<(Ticket, OwnerRequest)>>,
 }
 
@@ -39,28 +43,50 @@ impl Replicas {
         self.deferred.is_some()
     }
 
+    pub(crate) fn has_diverged_logs(&self) -> bool {
+        self.deferred.as_ref().is_some_and(|it| !it.diverged.is_empty())
+    }
+
+    /// Returns true once, when the last deferred log has opened or failed.
+    pub(crate) fn take_all_opened(&mut self) -> bool {
+        let Some(it) = &mut self.deferred else { return false };
+        let is_done = it.unopened.is_empty() && it.wanted.is_empty() && it.opening.is_empty();
+        is_done && !std::mem::replace(&mut it.is_renewing, true)
+    }
+
+    /// Releases the requests that have waited for the renewal.
+    pub(crate) fn end_deferral(&mut self, cx: &mut Context) {
+        for (id, requests) in self.deferred.take().into_iter().flat_map(|it| it.requests) {
+            self.on_deferred_open(cx, id, requests);
+        }
+    }
+
     /// Removes the logs that startup need not wait for from the queue of logs to open.
     pub(super) fn defer_logs(&mut self, cx: &Context, known: &Arc<Known>) {
         let is_alone = !cx.has_peers && cx.setup.membership.is_none();
-        if !is_alone || !known.is_as_left(cx.setup.shards) {
+        let is_large = known.locations.len() > cx.setup.logs_awaited;
+        if !(is_alone
+            && is_large
+            && (known.is_as_left(cx.setup.shards) || known.is_process_crash()))
+        {
             return;
         }
-        let (mut unopened, mut count) = (BTreeSet::new(), 0);
+        let mut unopened = BTreeSet::new();
         self.partitions.unopened.retain(|(topic, index)| {
             let id = PartitionId { topic: topic.id, index: *index };
             let can_wait = owner_of(id, cx.setup.shards) == cx.id
                 && ![OFFSETS_TOPIC, TRANSACTION_TOPIC].contains(&&*topic.name)
                 && matches!(known.home(id), Some(Location::Found(_)));
-            count += usize::from(can_wait);
-            let is_deferred = can_wait && count > cx.setup.logs_awaited;
-            unopened.extend(is_deferred.then_some(id));
-            !is_deferred
+            unopened.extend(can_wait.then_some(id));
+            !can_wait
         });
-        self.deferred = (!unopened.is_empty()).then(|| Deferred {
+        self.deferred = Some(Deferred {
             known: Arc::clone(known),
             unopened,
             wanted: VecDeque::new(),
             opening: Vec::new(),
+            diverged: BTreeSet::new(),
+            is_renewing: false,
             requests: BTreeMap::new(),
         });
     }
@@ -81,27 +107,27 @@ impl Replicas {
     /// Releases the requests of a log that has opened, or starts opening more logs. Returns true if
     /// it made progress.
     pub(crate) fn open_deferred(&mut self, cx: &mut Context) -> bool {
-        let is_due = matches!(cx.phase, Phase::Serving | Phase::Draining);
-        let Some(deferred) = self.deferred.as_mut().filter(|_| is_due) else {
-            return false;
-        };
+        let Some(deferred) = &mut self.deferred else { return false };
         let is_open = |id: &PartitionId| self.partitions.get(*id).is_none_or(|it| !it.is_awaited);
         if let Some(at) = deferred.opening.iter().position(is_open) {
             let id = deferred.opening.swap_remove(at);
-            let requests = deferred.requests.remove(&id).unwrap_or_default();
-            self.on_deferred_open(cx, id, requests);
+            if !deferred.diverged.contains(&id) {
+                let requests = deferred.requests.remove(&id).unwrap_or_default();
+                self.on_deferred_open(cx, id, requests);
+            }
             return true;
         }
-        // Logs are opened in batches, because each batch costs a wakeup.
-        if deferred.opening.len() > OPENING_MAX / 2 {
+        // Logs are opened in batches, because each batch costs a wakeup. Requested logs have more
+        // room, so that the first requests do not wait for other logs.
+        let most =
+            if deferred.wanted.is_empty() { BATCH_LOGS / 2 } else { OPENING_MAX - BATCH_LOGS };
+        if deferred.opening.len() > most {
             return false;
         }
-        let next = || deferred.wanted.pop_front().or_else(|| deferred.unopened.pop_first());
-        let ids: Vec<_> = std::iter::from_fn(next).take(OPENING_MAX / 2).collect();
-        if ids.is_empty() && deferred.opening.is_empty() {
-            self.deferred = None;
-            return true;
-        }
+        let ids: Vec<_> = match deferred.wanted.len().min(BATCH_LOGS) {
+            0 => std::iter::from_fn(|| deferred.unopened.pop_first()).take(BATCH_LOGS).collect(),
+            count => deferred.wanted.drain(..count).collect(),
+        };
         for id in &ids {
             deferred.opening.push(*id);
             deferred.requests.entry(*id).or_default();

@@ -222,7 +222,8 @@ impl Replicas {
         });
         let leader_epoch = LeaderEpoch(partition.leader_epoch);
         let config = Arc::clone(&info.log_config);
-        let kept = opening.clone();
+        // A log that fails to open must not keep the write-ahead logs open.
+        let kept = opening.clone().map(|opening| Opening { tails: Vec::new(), ..opening });
         let is_new = opening.is_none();
         let name = Arc::clone(&topic.name);
         self.add_partition(cx, id, name, log_dir, kept, |owner, cx| {

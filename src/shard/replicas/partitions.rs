@@ -511,7 +511,8 @@ impl Replicas {
         request: PartitionRead,
     ) -> Option<Result<ReadDone, ErrorCode>> {
         let key = self.partitions.by_id.get(&id).copied()?;
-        let partition = self.partitions.slab.get_mut(key).filter(|it| !it.has_failed)?;
+        let partition =
+            self.partitions.slab.get_mut(key).filter(|it| it.is_ready && !it.has_failed)?;
         let replica = partition.replica.as_ref();
         if replica.is_some_and(|it| it.instead(&cx.image, &OwnerRequest::Read(request)).is_some())
             || request.fetched.is_some()

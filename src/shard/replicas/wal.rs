@@ -1,7 +1,7 @@
 //! Connects the shard's logs to its write-ahead logs (WALs). The shard has one WAL for each log
 //! directory in which it has `group-commit` logs, and creates it on first use.
 //!
-//! The WAL itself is in `engine/src/wal.rs`, and its replay at startup is in `lifecycle/replay.rs`.
+//! The WAL itself is in `engine/src/wal.rs`, and `lifecycle/replay.rs` scans it at startup.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -31,6 +31,8 @@ const LOG_BYTES: u64 = 512 << 10;
 const WAL_BYTES_MIN: u64 = 64 << 20;
 /// The longest time that a metadata change waits for the files of its new logs.
 const MAKING_MS_MAX: u64 = 3_000;
+/// The number of new logs for whose `partition.metadata` the change waits too.
+const IDENTIFIED_AT_ONCE: usize = 8;
 
 /// The write-ahead logs of one shard.
 #[derive(Debug, Default)]
@@ -53,6 +55,9 @@ pub(super) struct Wals {
     /// The new logs whose files must exist before the latest image counts as applied.
     making: Vec<PartitionId>,
     making_until: Option<Mono>,
+    /// The new logs that write their `partition.metadata` afterwards, one at a time. Each takes two
+    /// fsyncs, which no record has to wait for.
+    unidentified: Vec<PartitionId>,
 }
 
 /// The batches that a log passes to the WAL.
@@ -176,6 +181,8 @@ impl Replicas {
     fn maybe_make_wal(&mut self, cx: &mut Context, dir: usize) {
         let is_due = !self.wals.by_dir.contains_key(&dir)
             && cx.is_serving()
+            // The previous process's WALs are removed first, so that crashes do not accumulate them.
+            && !self.has_deferred_logs()
             && cx.directory_ids[dir].is_some()
             && self.wals.retry_at.get(&dir).is_none_or(|at| *at <= cx.now.mono);
         let Some(bytes) = is_due.then(|| self.wal_bytes(cx, dir)).flatten() else { return };
@@ -201,7 +208,7 @@ impl Replicas {
     ) {
         let dir = token.seq as usize;
         let Some((wal, since)) = self.wals.by_dir.get_mut(&dir) else { return };
-        let was_making = wal.is_making();
+        let was_syncing = wal.is_syncing();
         if wal.is_writing_group() {
             for id in self.wals.to_follow.drain(..) {
                 if let Some(partition) = self.partitions.touch_id(id) {
@@ -217,7 +224,7 @@ impl Replicas {
                  which is slower",
                 wal.path().display()
             );
-        } else if !was_making && !wal.is_busy() {
+        } else if was_syncing {
             cx.counters.stage(Stage::Sync).observe(cx.now.mono.since(*since));
         }
         if wal.is_gone() {
@@ -280,7 +287,17 @@ impl Replicas {
         if self.wals.making_until.is_some() {
             self.maybe_report_applied(cx);
         }
+        let mut is_stored = |id: &mut PartitionId| {
+            self.wals.making.is_empty()
+                && self.partitions.get_mut(*id).is_none_or(|it| it.log.store_topic_id(&mut cx.ops))
+        };
+        while self.wals.unidentified.pop_if(&mut is_stored).is_some() {}
         has_touched
+    }
+
+    /// Whether the directory of some new log does not name its topic's id yet.
+    pub(crate) const fn has_unidentified_logs(&self) -> bool {
+        !self.wals.unidentified.is_empty()
     }
 
     /// Closes the WALs after the logs have closed. Once no I/O is in flight, it returns the log
@@ -298,12 +315,16 @@ impl Replicas {
     /// On a standalone node, the request that created the log waits instead. In a cluster it does
     /// not, because the next metadata change may be an election, which must not be delayed.
     pub(super) fn prepare_for_syncs(&mut self, cx: &Context, id: PartitionId) {
-        let Some(partition) = self.partitions.get(id).filter(|it| it.log.wants_wal()) else {
+        let Some(partition) = self.partitions.get_mut(id).filter(|it| it.log.wants_wal()) else {
             return;
         };
         self.wals.grown.insert(partition.log_dir);
         if cx.is_serving() && !cx.has_peers {
             self.wals.making.push(id);
+            if self.wals.making.len() > IDENTIFIED_AT_ONCE {
+                partition.log.defer_topic_id();
+                self.wals.unidentified.push(id);
+            }
         }
     }
 

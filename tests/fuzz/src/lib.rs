@@ -354,7 +354,7 @@ pub fn fuzz_handshake(data: &[u8]) {
 
 /// Fuzzes the metadata files of a log directory, and segment file names.
 pub fn fuzz_log_files(data: &[u8]) {
-    let _ = millrace_engine::wal::format::decode(&data.to_vec().into());
+    let _ = millrace_engine::wal::scan::decode(&data.to_vec().into());
     let _ = checkpoint_file::read_offsets(data);
     let _ = checkpoint_file::read_epochs(data);
     let _ = partition_metadata::read_partition_metadata(data);

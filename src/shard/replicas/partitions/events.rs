@@ -29,6 +29,9 @@ impl Replicas {
     ) {
         let mut events = std::mem::take(&mut self.partitions.events);
         if let Some(partition) = self.partitions.slab.at_mut(slot) {
+            if let Completion::Wrote { chunks, .. } = &completion {
+                self.partitions.recovered.note_write(&partition.log, chunks);
+            }
             partition.log.on_completion(cx.now, completion, &mut cx.ops, &mut events);
             if let Some(ns) = partition.log.take_sync_ns() {
                 cx.counters.stage(Stage::Sync).observe(ns);
@@ -166,9 +169,7 @@ impl Replicas {
         let Some(partition) = self.partitions.slab.at_mut(slot) else { return };
         let was_truncated = partition.replica.as_ref().is_some_and(|it| it.is_truncated);
         partition.is_ready = !was_truncated;
-        if partition.opening.take().is_some_and(|opening| !opening.is_clean) {
-            self.partitions.recovered.add(report);
-        }
+        let opening = partition.opening.take();
         let id = partition.id;
         let is_replicated = partition.replica.is_some();
         if !is_replicated {
@@ -176,6 +177,9 @@ impl Replicas {
             partition.log.set_high_watermark(committed);
         }
         self.end_opening(slot);
+        if let Some(opening) = opening {
+            self.on_recovered(id, &opening, report);
+        }
         self.note_recovery(cx, slot, report);
         if let Some(offset) = report.damaged_from {
             self.suspect_segment(cx, id, offset);
@@ -239,6 +243,13 @@ impl Replicas {
         cx.counters.corruptions.add(u64::from(report.damaged_batches));
         let remarks = report.remarks();
         let name = self.partitions.name(slot);
+        if let Some(offset) = report.replayed.missing_segment {
+            error!(
+                target: target::STORAGE,
+                partition = name,
+                "its last segment is missing; acknowledged records from offset {offset} on are lost"
+            );
+        }
         for remark in remarks {
             warn!(target: target::STORAGE, partition = name, "{remark}");
         }

@@ -25,7 +25,7 @@ const DIRS: [&str; 3] = ["/data", "/b", "/c"];
 /// KAFKA_STORAGE_ERROR.
 const STORAGE_ERROR: i16 = 56;
 
-fn run(machine: &mut Machine, until: u64) {
+pub(crate) fn run(machine: &mut Machine, until: u64) {
     while machine.world.time() < until && !machine.has_finished() {
         if let Next::Shard(shard) = machine.advance(until) {
             machine.step(shard);
@@ -33,7 +33,7 @@ fn run(machine: &mut Machine, until: u64) {
     }
 }
 
-fn call<R: Request>(machine: &mut Machine, request: &R, version: i16) -> R::Response {
+pub(crate) fn call<R: Request>(machine: &mut Machine, request: &R, version: i16) -> R::Response {
     let mut link = Link::connect(&mut machine.world);
     link.send(&mut machine.world, request, version);
     let end = machine.world.time() + 30_000 * MS;
@@ -48,11 +48,15 @@ fn call<R: Request>(machine: &mut Machine, request: &R, version: i16) -> R::Resp
 }
 
 fn create(machine: &mut Machine, name: &str) {
+    create_with(machine, name, PARTITIONS);
+}
+
+pub(crate) fn create_with(machine: &mut Machine, name: &str, num_partitions: i32) {
     let config =
         CreatableTopicConfig { name: "flush.messages".to_owned(), value: Some("1".to_owned()) };
     let topic = CreatableTopic {
         name: name.to_owned(),
-        num_partitions: PARTITIONS,
+        num_partitions,
         replication_factor: 1,
         configs: vec![config],
         ..CreatableTopic::default()
@@ -62,7 +66,7 @@ fn create(machine: &mut Machine, name: &str) {
 }
 
 /// The error code of producing one record.
-fn produce(machine: &mut Machine, topic: &str, index: i32) -> i16 {
+pub(crate) fn produce(machine: &mut Machine, topic: &str, index: i32) -> i16 {
     let mut builder = BatchBuilder::new(BatchSpec::default());
     builder.append(0, None, Some(b"value"), &[]);
     let records: Option<Bytes> = Some(builder.build().expect("no codec"));
@@ -78,7 +82,7 @@ fn produce(machine: &mut Machine, topic: &str, index: i32) -> i16 {
 }
 
 /// Where a partition ends, or why that is not told.
-fn end(machine: &mut Machine, topic: &str, partition: i32) -> Result<i64, i16> {
+pub(crate) fn end(machine: &mut Machine, topic: &str, partition: i32) -> Result<i64, i16> {
     let partition =
         FetchPartition { partition, partition_max_bytes: 1, ..FetchPartition::default() };
     let topic = FetchTopic {

@@ -2,6 +2,7 @@
 
 mod cluster;
 mod contract;
+mod crashes;
 mod full_disk;
 mod log_dirs;
 mod seeds;

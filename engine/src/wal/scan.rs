@@ -1,0 +1,347 @@
+//! Finds the valid entries of a write-ahead log, reading the file in pieces.
+//!
+//! The scanner does no I/O: it requests byte ranges and is fed the data. It keeps only the location
+//! and the checksum of each entry, so that every log can later replay its own entries.
+
+use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
+
+use bytes::{Buf as _, Bytes};
+use millrace_wire::Uuid;
+
+use crate::Offset;
+use crate::crc::{combine, crc32c};
+use crate::wal::format::{
+    CRC_BYTES, Content, ENTRY_FRONT_BYTES, FormatError, GROUP_FRONT_BYTES, HEAD_BYTES, Head, LogId,
+    Place, Write,
+};
+
+/// The size of a read, unless it is for one large group.
+const READ_BYTES: u64 = 256 << 10;
+/// A group of this size gets a read of its own, so that no part of the next one is read twice.
+const LARGE_GROUP_BYTES: u64 = READ_BYTES / 8;
+/// How far more groups are searched for after what looks like the regular end of a generation.
+/// After anything else, the rest of the half is searched.
+const SEARCH_BYTES: u64 = 4 << 20;
+/// From this size on, reusing an entry's CRC for its group is cheaper than reading it again.
+const COMBINED_BYTES: u32 = 4096;
+const FRONT_BYTES: u64 = GROUP_FRONT_BYTES as u64;
+
+/// One write in a write-ahead log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Entry {
+    pub(crate) place: Place,
+    /// The position of the batches in the write-ahead log.
+    pub(crate) source: u64,
+    pub(crate) length: u32,
+    /// The CRC-32C of the batches.
+    pub(crate) crc: u32,
+}
+
+impl Entry {
+    /// Returns the position in the segment at which the write ends.
+    pub(crate) const fn end(&self) -> u64 {
+        self.place.position + self.length as u64
+    }
+}
+
+/// A scan over one write-ahead log.
+#[derive(Debug)]
+pub struct Scanner {
+    /// The writes to replay for each log. They all go to one segment, in ascending order.
+    pub entries: BTreeMap<LogId, Vec<Entry>>,
+    /// See [`Content::damaged_groups`].
+    pub damaged_groups: u32,
+    state: State,
+    file_bytes: u64,
+    head: Head,
+    /// The generations that follow the current one.
+    generations: RangeInclusive<u64>,
+    /// The salt and the current generation, as each group has them.
+    mark: [u8; 16],
+    position: u64,
+    /// The end of the current half.
+    end: u64,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum State {
+    Heads,
+    /// The file has no header, so it must hold only zeros.
+    Unused,
+    /// A group is expected. It has this many bytes, or 0 if that is not known yet.
+    Group(u64),
+    /// Another group of the generation is searched for, up to this position.
+    Search(u64),
+    Done,
+}
+
+impl Scanner {
+    /// Creates a scan of a file of this length.
+    pub const fn new(file_bytes: u64) -> Self {
+        Self {
+            entries: BTreeMap::new(),
+            damaged_groups: 0,
+            state: State::Heads,
+            file_bytes,
+            head: Head { salt: 0, half_bytes: 0, oldest: 0 },
+            generations: 0..=0,
+            mark: [0; 16],
+            position: 0,
+            end: file_bytes,
+        }
+    }
+
+    /// Returns the position and the length of the next read, or `None` if the scan is complete.
+    pub fn want(&self) -> Option<(u64, u32)> {
+        let length = match self.state {
+            State::Done => return None,
+            State::Heads => 2 * HEAD_BYTES,
+            State::Group(bytes) if bytes >= LARGE_GROUP_BYTES => bytes + FRONT_BYTES,
+            State::Group(_) | State::Unused | State::Search(_) => READ_BYTES,
+        };
+        let length = length.min(self.end - self.position);
+        Some((self.position, u32::try_from(length).unwrap_or(u32::MAX)))
+    }
+
+    /// Processes the requested bytes. If there are fewer, the file is taken to end there.
+    pub fn feed(&mut self, bytes: &[u8]) -> Result<(), FormatError> {
+        let read_end = self.position + bytes.len() as u64;
+        if self.want().is_some_and(|(_, length)| bytes.len() < length as usize) {
+            self.end = read_end;
+        }
+        match self.state {
+            State::Heads => self.on_heads(bytes)?,
+            State::Unused if bytes.iter().any(|byte| *byte != 0) => return Err(FormatError::Heads),
+            State::Unused if read_end < self.end => self.position = read_end,
+            State::Unused | State::Done => self.state = State::Done,
+            State::Group(_) => self.on_groups(bytes),
+            State::Search(until) => {
+                let later = bytes.get(CRC_BYTES + 1..).unwrap_or_default();
+                if let Some(at) = later.array_windows().position(|it| *it == self.mark) {
+                    self.damaged_groups += 1;
+                    self.position += at as u64 + 1;
+                    self.state = State::Group(0);
+                } else if read_end < until.min(self.end) {
+                    self.position = read_end - FRONT_BYTES;
+                } else {
+                    self.next_generation();
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn on_heads(&mut self, bytes: &[u8]) -> Result<(), FormatError> {
+        let pages = bytes.chunks(usize::try_from(HEAD_BYTES).expect("one page"));
+        let heads = pages.filter_map(Head::decode).collect::<Result<Vec<_>, _>>()?;
+        let Some(head) = heads.iter().max_by_key(|head| head.oldest) else {
+            (self.state, self.position) = (State::Unused, bytes.len() as u64);
+            return Ok(());
+        };
+        // If the other header is corrupt, it may have been the newer one.
+        let newest = head.oldest.saturating_add(if heads.len() == 2 { 1 } else { 2 });
+        (self.head, self.generations) = (*head, head.oldest..=newest);
+        self.next_generation();
+        Ok(())
+    }
+
+    fn next_generation(&mut self) {
+        let Some(generation) = self.generations.next() else {
+            self.entries.retain(|_, entries| !entries.is_empty());
+            self.state = State::Done;
+            return;
+        };
+        self.mark = (u128::from(self.head.salt) << 64 | u128::from(generation)).to_be_bytes();
+        self.position = self.head.start_of(generation).min(self.file_bytes);
+        self.end = self.position.saturating_add(self.head.half_bytes).min(self.file_bytes);
+        self.state = State::Group(0);
+    }
+
+    fn on_groups(&mut self, mut bytes: &[u8]) {
+        self.state = loop {
+            let left = (self.end - self.position).min(u32::MAX.into());
+            let Some(mut front) = bytes.get(..GROUP_FRONT_BYTES) else {
+                break if left < FRONT_BYTES { State::Search(0) } else { State::Group(0) };
+            };
+            let (crc, mark) = (front.get_u32(), front.get_u128().to_be_bytes());
+            let length = GROUP_FRONT_BYTES + front.get_u32() as usize;
+            if mark != self.mark {
+                // A generation ends with zeros up to a page boundary, or before an older group.
+                let padding = (self.position % HEAD_BYTES..HEAD_BYTES).zip(bytes);
+                let is_padded = padding.take(GROUP_FRONT_BYTES).all(|(_, byte)| *byte == 0);
+                let is_regular = is_padded || mark[..8] == self.mark[..8];
+                break State::Search(self.position + if is_regular { SEARCH_BYTES } else { left });
+            }
+            let Some(group) = bytes.split_off(..length) else {
+                let fits = length as u64 <= left;
+                break if fits { State::Group(length as u64) } else { State::Search(self.end) };
+            };
+            let (entries, actual_crc) = parse_group(group, self.position);
+            if actual_crc != crc {
+                break State::Search(self.end);
+            }
+            self.position += length as u64;
+            for (log, entry) in entries {
+                join(self.entries.entry(log).or_default(), entry);
+            }
+        };
+    }
+}
+
+/// Returns the entries and the CRC of the group at `position`.
+fn parse_group(group: &[u8], position: u64) -> (Vec<(LogId, Entry)>, u32) {
+    let append = |crc, bytes: &[u8]| combine(crc, crc32c(bytes), bytes.len() as u64);
+    let (mut entries, mut rest) = (Vec::new(), &group[GROUP_FRONT_BYTES..]);
+    let (mut group_crc, mut covered) = (0, CRC_BYTES);
+    while rest.len() >= ENTRY_FRONT_BYTES {
+        let log = LogId { topic: Uuid(rest.get_u128()), index: rest.get_i32() };
+        let place = Place { segment: Offset(rest.get_i64()), position: rest.get_u64() };
+        let length = rest.get_u32();
+        let start = group.len() - rest.len();
+        let batches = rest.split_off(..length as usize);
+        let (Some(batches), Ok(_)) = (batches, u32::try_from(place.position)) else { break };
+        let crc = crc32c(batches);
+        if length >= COMBINED_BYTES {
+            group_crc = combine(append(group_crc, &group[covered..start]), crc, length.into());
+            covered = start + batches.len();
+        }
+        entries.push((log, Entry { place, source: position + start as u64, length, crc }));
+    }
+    (entries, append(group_crc, &group[covered..]))
+}
+
+/// Adds an entry to a log's replay list. A write to another segment or an earlier position clears
+/// the list, because the log synced all earlier writes first.
+fn join(entries: &mut Vec<Entry>, entry: Entry) {
+    let Place { segment, position } = entry.place;
+    if !entries.last().is_some_and(|last| last.place.segment == segment && last.end() <= position) {
+        entries.clear();
+    }
+    if entry.length > 0 {
+        entries.push(entry);
+    }
+}
+
+/// Decodes a write-ahead log that is in memory.
+pub fn decode(file: &Bytes) -> Result<Content, FormatError> {
+    let slice = |position: u64, length: u32| {
+        let position = usize::try_from(position).expect("the position is within the file");
+        file.slice(position..position + length as usize)
+    };
+    let mut scanner = Scanner::new(file.len() as u64);
+    while let Some((position, length)) = scanner.want() {
+        scanner.feed(&slice(position, length))?;
+    }
+    let write = |it: &Entry| Write { place: it.place, chunks: vec![slice(it.source, it.length)] };
+    let tails = scanner.entries.iter().map(|(log, all)| (*log, all.iter().map(write).collect()));
+    Ok(Content { tails: tails.collect(), damaged_groups: scanner.damaged_groups })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::wal::format::{Group, Tails, encode};
+
+    const LOG: LogId = LogId { topic: Uuid(7), index: 3 };
+    const HEAD: Head = Head { salt: 99, half_bytes: 1000, oldest: 4 };
+
+    fn write(segment: i64, position: u64) -> Write {
+        Write {
+            place: Place { segment: Offset(segment), position },
+            chunks: vec![Bytes::from_static(b"0123456789")],
+        }
+    }
+
+    fn group(head: Head, generation: u64, write: Option<&Write>) -> Bytes {
+        let mut group = Group::default();
+        match write {
+            Some(write) => group.push(LOG, write.place, &write.chunks),
+            None => group.push_void(LOG),
+        }
+        group.seal(head, generation)
+    }
+
+    fn file(halves: [&[Bytes]; 2]) -> Vec<u8> {
+        let mut file = HEAD.encode();
+        for (start, groups) in [8192, 9192].into_iter().zip(halves) {
+            file.resize(start, 0);
+            file.extend(groups.concat());
+        }
+        file
+    }
+
+    fn writes(file: Vec<u8>) -> Vec<Write> {
+        decode(&Bytes::from(file)).expect("it has a head").tails.remove(&LOG).unwrap_or_default()
+    }
+
+    #[test]
+    fn a_wrong_byte_costs_its_group_alone_and_is_told_unless_that_is_the_last() {
+        let all = [write(0, 0), write(0, 10), write(0, 20)];
+        let groups = all.each_ref().map(|write| group(HEAD, 4, Some(write)));
+        assert_eq!(writes(file([&groups, &[]])), all);
+        for at in 0..groups[1].len() {
+            let mut torn = file([&groups, &[]]);
+            torn[8192 + groups[0].len() + at] ^= 1;
+            let damaged =
+                |file: &[u8]| decode(&Bytes::copy_from_slice(file)).map(|it| it.damaged_groups);
+            assert_eq!(damaged(&torn), Ok(1), "byte {at}");
+            assert_eq!(damaged(&torn[..8192 + 2 * groups[0].len()]), Ok(0), "byte {at}");
+            assert_eq!(writes(torn), [write(0, 0), write(0, 20)], "byte {at}");
+        }
+    }
+
+    #[test]
+    fn groups_of_older_generations_and_of_other_salts_do_not_count() {
+        let first = group(HEAD, 4, Some(&write(0, 0)));
+        let forged = group(Head { salt: 0, ..HEAD }, 4, Some(&write(0, 10)));
+        let retired = group(HEAD, 3, Some(&write(0, 10)));
+        assert_eq!(writes(file([&[first, forged], &[retired]])), [write(0, 0)]);
+    }
+
+    #[test]
+    fn a_void_and_a_new_segment_take_back_what_came_before() {
+        let first = [group(HEAD, 4, Some(&write(0, 0)))];
+        assert_eq!(writes(file([&first, &[group(HEAD, 5, None)]])), []);
+        let rolled = [group(HEAD, 5, Some(&write(8, 50)))];
+        assert_eq!(writes(file([&first, &rolled])), [write(8, 50)]);
+    }
+
+    #[test]
+    fn a_file_without_a_head_is_empty_or_refused() {
+        assert_eq!(decode(&Bytes::new()), Ok(Content::default()));
+        assert_eq!(decode(&Bytes::from(vec![0; 20_000])), Ok(Content::default()));
+        let tails = Tails::from([(LOG, vec![write(0, 0), write(0, 30)])]);
+        let mut file = encode(&tails).to_vec();
+        assert_eq!(decode(&Bytes::from(file.clone())), Ok(Content { tails, damaged_groups: 0 }));
+        file[11] = 2;
+        assert_eq!(decode(&Bytes::from(file.clone())), Err(FormatError::Heads));
+        let crc = crc32c(&file[..36]);
+        file[36..40].copy_from_slice(&crc.to_be_bytes());
+        assert_eq!(decode(&Bytes::from(file)), Err(FormatError::Version(2)));
+    }
+
+    #[test]
+    fn groups_of_any_size_are_read_about_once_and_unused_space_is_not_read() {
+        let head = Head { half_bytes: 32 << 20, ..HEAD };
+        let mut file = head.encode();
+        file.resize(8192, 0);
+        let sizes = [10, 20_000, 300_000, 31_000, 40_000, 900_000, 10].repeat(3);
+        for (number, size) in (0..).zip(&sizes) {
+            let write = Write { chunks: vec![vec![1; *size].into()], ..write(0, number << 20) };
+            file.extend(group(head, 4, Some(&write)));
+        }
+        let used = file.len() as u64;
+        file.resize(usize::try_from(head.file_bytes()).unwrap(), 0);
+        let (mut scanner, mut read) = (Scanner::new(head.file_bytes()), 0);
+        while let Some((position, length)) = scanner.want() {
+            scanner.feed(&file[usize::try_from(position).unwrap()..][..length as usize]).unwrap();
+            read += u64::from(length);
+        }
+        assert!(scanner.entries[&LOG].iter().map(|it| it.length as usize).eq(sizes));
+        assert!(read < 2 * used + 3 * SEARCH_BYTES, "{read} bytes were read");
+        // The search for the next group crosses several reads.
+        file[500_000] ^= 1;
+        assert_eq!(writes(file).len(), 20);
+    }
+}

@@ -1,0 +1,25 @@
+"""One planted bug for each rule that lets a broker serve before its recovery or a topic's creation is complete."""
+
+from mutant import Mutant
+
+FINISH, DEFERRED = "engine/src/recovery/finish.rs", "src/shard/replicas/deferred.rs"
+CRASH_LOOP = ("sim", "a_broker_that_is_killed_during_every_recovery")
+
+MUTANTS = [
+    Mutant("early-renewal", "the write-ahead logs are removed before all logs have replayed them", DEFERRED,
+           "is_done && !", "(is_done || @) && !", test=CRASH_LOOP),
+    Mutant("unsynced-replay", "a log opens before its replayed batches are synced", FINISH,
+           "if is_strict &&", "if is_strict && (recovery.opening.tails.is_empty() || !@) &&", test=CRASH_LOOP),
+    Mutant("skipped-replay", "entries that a checkpoint does not show as synced are skipped", "engine/src/wal/replay.rs",
+           "synced.min(segment.1)", "if @ { segment.1 } else { synced.min(segment.1) }",
+           test=("broker", "lost_writes_are_replayed")),
+    Mutant("diverged-serves", "a diverged log serves before the renewal", DEFERRED,
+           "if !deferred.diverged.contains(&id)", "if @ || !deferred.diverged.contains(&id)",
+           test=("sim", "a_diverged_log_waits")),
+    Mutant("lazy-coordinator", "a coordinator's log stays unsynced after its recovery", FINISH,
+           "= !config.cleanup_compact", "= (@ || !config.cleanup_compact)", test=("log", "a_coordinators_log_is_synced")),
+    Mutant("early-deletion", "a topic is deleted while directories lack their topic id", "src/shard/lifecycle.rs",
+           "|| frees_name", "|| frees_name && !@", test=("sim", "a_large_topic_is_created")),
+    Mutant("late-fill", "zeros are written over groups of the write-ahead log", "engine/src/wal.rs",
+           "self.filled < end", "self.filled < if @ { position } else { end }", kind=("--power",)),
+]

@@ -1,0 +1,97 @@
+//! Tests what may happen while a broker serves before its recovery or a topic's creation is complete.
+
+use millrace_net::messages::delete_topics::DeleteTopicsRequest;
+use millrace_net::messages::init_producer_id::InitProducerIdRequest;
+use millrace_sim::machine::Machine;
+use millrace_sim::plan::{MS, Plan};
+use millrace_world::Faults;
+
+use crate::log_dirs::{call, create_with, end, produce, run};
+
+const LOGS: i32 = 100;
+const LAST: i32 = LOGS - 1;
+
+fn pass(machine: &mut Machine, ms: u64) {
+    run(machine, machine.world.time() + ms * MS);
+}
+
+fn start(seed: u64) -> Machine {
+    let plan =
+        Plan { faults: Faults::none(), shards: 1, wal_bytes: 1 << 20, ..Plan::of_seed(seed) };
+    let mut machine = Machine::new(&plan);
+    pass(&mut machine, 2_000);
+    machine
+}
+
+fn slow_down(machine: &mut Machine) {
+    machine.world.set_faults(Faults { spike: 1000, spike_ms_max: 20, ..Faults::none() });
+}
+
+/// Returns a slow machine with a checkpoint. Each log has three records that only the write-ahead
+/// log makes durable.
+fn loaded(seed: u64) -> Machine {
+    let mut machine = start(seed);
+    create_with(&mut machine, "t", LOGS);
+    pass(&mut machine, 6_000);
+    for index in (0..LOGS).flat_map(|index| [index; 3]) {
+        assert_eq!(produce(&mut machine, "t", index), 0);
+    }
+    slow_down(&mut machine);
+    machine
+}
+
+fn files(machine: &Machine, suffix: &str) -> Vec<String> {
+    let paths = machine.world.disk().files().into_iter().map(|(path, _)| path);
+    paths.filter(|path| path.ends_with(suffix) && !path.contains("__cluster")).collect()
+}
+
+/// <https://github.com/strimzi/strimzi-kafka-operator/issues/5263>
+#[test]
+fn a_broker_that_is_killed_during_every_recovery_serves_and_loses_nothing() {
+    for seed in 0..6 {
+        let mut machine = loaded(seed);
+        let wals = files(&machine, ".wal");
+        for _ in 0..3 {
+            machine.kill();
+            let request = InitProducerIdRequest { transactional_id: None, ..Default::default() };
+            assert_eq!(call(&mut machine, &request, 1).error_code, 0);
+            assert_eq!(produce(&mut machine, "t", LAST), 0);
+            assert!(machine.open_logs() < 80, "seed {seed}: the requests waited for other logs");
+            assert_eq!(files(&machine, ".wal"), wals);
+        }
+        pass(&mut machine, seed * seed * 400);
+        assert!(seed < 5 || files(&machine, ".wal").is_empty());
+        machine.lose_power();
+        machine.world.set_faults(Faults::none());
+        for index in 0..LOGS {
+            let records = if index == LAST { 6 } else { 3 };
+            assert_eq!(end(&mut machine, "t", index), Ok(records), "seed {seed}, {index}");
+        }
+    }
+}
+
+#[test]
+fn a_diverged_log_waits_until_the_files_that_describe_its_lost_records_are_gone() {
+    let mut machine = loaded(0);
+    let wal = files(&machine, ".wal").remove(0);
+    machine.kill();
+    machine.world.disk_mut().erase("/data/t-0/00000000000000000000.log");
+    assert_eq!(produce(&mut machine, "t", LAST), 0);
+    assert_eq!(files(&machine, &wal).len(), 1);
+    assert_eq!(produce(&mut machine, "t", 0), 0);
+    assert_eq!(files(&machine, &wal).len(), 0);
+}
+
+#[test]
+fn a_large_topic_is_created_before_its_ids_are_stored_but_deleted_only_afterwards() {
+    let mut machine = start(0);
+    slow_down(&mut machine);
+    create_with(&mut machine, "other", 1);
+    create_with(&mut machine, "t", LOGS);
+    assert_eq!(produce(&mut machine, "t", LAST), 0);
+    assert!(files(&machine, "partition.metadata").len() < 50);
+    let topic_names = vec!["other".to_owned()];
+    let request = DeleteTopicsRequest { topic_names, timeout_ms: 30_000, ..Default::default() };
+    assert_eq!(call(&mut machine, &request, 5).responses[0].error_code, 0);
+    assert!(files(&machine, "partition.metadata").len() >= 100);
+}

@@ -1,5 +1,6 @@
 //! Commands that measure any broker by its address, and the flags they share.
 
+pub(crate) mod backfill;
 pub(crate) mod budgets;
 pub(crate) mod cluster;
 pub(crate) mod compare;

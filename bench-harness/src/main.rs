@@ -94,6 +94,8 @@ enum Command {
     Transactions(TransactionsArgs),
     /// Measure acknowledgements that wait for an fsync, with one partition and with many.
     Synced(SyncedArgs),
+    /// Measure produce latency while a consumer reads a backlog from disk. This needs root.
+    Backfill(commands::backfill::BackfillArgs),
     /// Measure acks=all with three replicas, compared with a server that only forwards.
     Replicas(ReplicasArgs),
     /// Measure topic creation on three nodes, and failover after one is killed.
@@ -315,6 +317,9 @@ struct StartArgs {
     /// The number of partitions of the topic.
     #[arg(long, default_value_t = 1_000)]
     partitions: i32,
+    /// The MB that are written before each kill under load. With 0, those kills are skipped.
+    #[arg(long, default_value_t = 600)]
+    load_mb: u32,
     /// The number of starts of each kind.
     #[arg(long, default_value_t = 3)]
     repeats: usize,
@@ -634,10 +639,12 @@ fn partitions(args: &PartitionsArgs) -> Result<()> {
 fn start(args: &StartArgs) -> Result<()> {
     let mut report = new_report();
     let place = args.place.place()?;
-    let (partitions, repeats) = (args.partitions, args.repeats);
-    for figures in
-        suites::start(&args.brokers.specs()?, StartOptions { partitions, repeats }, &place)?
-    {
+    let StartArgs { partitions, repeats, load_mb, .. } = *args;
+    for figures in suites::start(
+        &args.brokers.specs()?,
+        StartOptions { partitions, repeats, load_mb },
+        &place,
+    )? {
         say(&report::figures_table(&figures))?;
         report.tables.push(figures);
     }
@@ -874,6 +881,7 @@ fn main() -> Result<()> {
         Command::Compaction(args) => compaction(&args),
         Command::Groups(args) => groups(&args),
         Command::Transactions(args) => transactions(&args),
+        Command::Backfill(args) => commands::backfill::backfill_command(&args),
         Command::Synced(args) => commands::synced::synced_command(&args),
         Command::Replicas(args) => commands::cluster::replicas_command(&args),
         Command::Failover(args) => commands::cluster::failover_command(&args),

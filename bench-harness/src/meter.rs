@@ -60,6 +60,12 @@ pub struct Memory {
     pub threads: u64,
 }
 
+/// Returns a counter of `/proc/PID/io`.
+pub(crate) fn io_counter(pid: u32, name: &str) -> Option<u64> {
+    let io = std::fs::read_to_string(format!("/proc/{pid}/io")).ok()?;
+    io.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(": ")?.parse().ok())
+}
+
 /// Reads a process's memory.
 pub fn memory(pid: u32) -> Result<Memory> {
     let status = std::fs::read_to_string(format!("/proc/{pid}/status"))?;

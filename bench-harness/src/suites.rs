@@ -1,5 +1,6 @@
 //! The named benchmark suites and their goals.
 
+mod backfill;
 mod budgets;
 mod compaction;
 mod failover;
@@ -16,6 +17,7 @@ mod synced;
 mod transactions;
 mod trio;
 
+pub use backfill::{BackfillOptions, backfill};
 pub use budgets::{Case, Cost, Costs, cost_figures, costs, over_budget};
 pub use compaction::{
     CompactionOptions, CompactionResult, UNBOUNDED, compaction_beside, compaction_figures,

@@ -21,8 +21,8 @@ use millrace_bench::run::{Progress, Target, run, text};
 use millrace_bench::server::{Place, Server, Spec};
 use millrace_bench::suites::{
     CompactionOptions, GROUP_LOAD_SETTINGS, GroupLoadOptions, ReplicasOptions, ReturningOptions,
-    ShardsOptions, Suite, SyncedOptions, TransactionsOptions, compaction_beside,
-    compaction_figures, compaction_quiet, failover, group_load, replicas, returning, shards,
+    ShardsOptions, StartOptions, Suite, SyncedOptions, TransactionsOptions, compaction_beside,
+    compaction_figures, compaction_quiet, failover, group_load, replicas, returning, shards, start,
     synced, transactions,
 };
 use millrace_bench::versus::{Compared, Load, Side};
@@ -374,12 +374,23 @@ fn a_recorded_workload_is_replayed_with_its_sizes_and_keys() {
 #[test]
 fn synced_acknowledgements_are_measured_with_their_syncs() {
     let dir = tempfile::tempdir().expect("a directory");
-    let options = SyncedOptions { partitions: 20, rate: 200, seconds: 1, rounds: 1 };
+    let options = SyncedOptions { partitions: 20, rate: 200, seconds: 1, rounds: 1, brief: false };
     let specs = [broker(&["millrace.wal.bytes=1048576"])];
     let (figures, latencies) = synced(&specs, options, &place(dir.path())).expect("measured");
     assert!(cell::<u64>(&figures, 0, "syncs/s") > 0);
     assert_eq!((figures.rows.len(), latencies.len()), (8, 1));
     assert_reported(&Report { tables: vec![figures], latencies, ..Report::default() }, dir.path());
+}
+
+#[test]
+fn a_start_after_a_kill_under_load_is_measured_for_both_contracts() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let options = StartOptions { partitions: 70, repeats: 1, load_mb: 5 };
+    let tables = start(&[broker(&[])], options, &place(dir.path())).expect("measured");
+    for (row, contract) in ["page-cache", "group-commit"].into_iter().enumerate() {
+        assert_eq!(tables[1].rows[row][0], contract);
+        assert!(cell::<u64>(&tables[1], row, "MB in the logs") >= 5);
+    }
 }
 
 #[test]

@@ -24,6 +24,9 @@ pub(crate) struct SyncedArgs {
     /// The number of measured rounds.
     #[arg(long, default_value_t = 5)]
     pairs: usize,
+    /// Measure only a new topic and 16 kB requests, and only with the write-ahead log.
+    #[arg(long)]
+    brief: bool,
     #[command(flatten)]
     brokers: BrokerArgs,
     #[command(flatten)]
@@ -35,13 +38,13 @@ pub(crate) fn synced_command(args: &SyncedArgs) -> Result<()> {
     let (kind, serve, files) = (Kind::Syncsink, Loop::Epoll, Files::Fresh);
     let mut specs = vec![Spec::Baseline { kind, serve, files, fetch_bytes: 0 }];
     specs.extend(args.brokers.specs()?);
-    let mut without = specs.get(1).cloned();
+    let mut without = specs.get(1).filter(|_| !args.brief).cloned();
     if let Some(Spec::Millrace { set, .. }) = &mut without {
         set.push(NO_WAL.to_owned());
         specs.extend(without);
     }
-    let SyncedArgs { partitions, rate, seconds, pairs: rounds, .. } = *args;
-    let options = SyncedOptions { partitions, rate, seconds, rounds };
+    let SyncedArgs { partitions, rate, seconds, pairs: rounds, brief, .. } = *args;
+    let options = SyncedOptions { partitions, rate, seconds, rounds, brief };
     let mut report = new_report();
     let (figures, curves) = synced(&specs, options, &args.place.place()?)?;
     say(&report.machine)?;

@@ -52,6 +52,18 @@ pub struct Outcome {
     pub lateness: Histogram<u64>,
 }
 
+impl Outcome {
+    /// Adds a later run of the same load.
+    pub fn extend(&mut self, next: &Self) -> Result<()> {
+        self.requests += next.requests;
+        self.record_bytes += next.record_bytes;
+        self.wall_ns += next.wall_ns;
+        self.client_cpu_ns += next.client_cpu_ns;
+        self.latency.add(&next.latency)?;
+        Ok(self.lateness.add(&next.lateness)?)
+    }
+}
+
 /// The longest latency that the histogram distinguishes, ns.
 const LATENCY_NS_MAX: u64 = 120 * 1_000_000_000;
 /// What a wait for readiness may end late, ns: epoll counts in milliseconds, rounded up.

@@ -3,10 +3,11 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
+use indicatif::ProgressBar;
 
 use crate::client::Client;
 use crate::figures::Figures;
-use crate::load::{self, BatchShape, Pace, ProducePlan, ProduceShape, RunOptions};
+use crate::load::{self, BatchShape, Pace, Plan as _, ProducePlan, ProduceShape, RunOptions};
 use crate::meter;
 use crate::server::{Place, Server, Spec};
 use crate::stats::median;
@@ -18,6 +19,8 @@ pub struct StartOptions {
     pub partitions: i32,
     /// The number of starts of each kind. The median is reported.
     pub repeats: usize,
+    /// The MB that are written before each kill under load. With 0, those kills are skipped.
+    pub load_mb: u32,
 }
 
 /// One start, or the making of the partitions.
@@ -44,10 +47,14 @@ struct Arm {
 }
 
 const TOPIC: &str = "start";
+/// The request that loads the broker before a kill.
+const LOAD: BatchShape = BatchShape { batch_bytes: 0, record_bytes: 1000, records_max: 16 };
+const CONNECTIONS: usize = 16;
 
-/// Measures brokers in rounds of alternating order, and returns a table for each.
+/// Measures brokers in rounds of alternating order, and returns a table for each. A second table
+/// for each has its starts after a kill under load.
 pub fn start(specs: &[Spec], options: StartOptions, place: &Place) -> Result<Vec<Figures>> {
-    let StartOptions { partitions, repeats } = options;
+    let StartOptions { partitions, repeats, load_mb } = options;
     ensure!(repeats > 0, "--repeats must be above 0");
     let mut arms: Vec<Arm> = specs.iter().map(|_| Arm::default()).collect();
     let last = specs.len().saturating_sub(1);
@@ -82,7 +89,75 @@ pub fn start(specs: &[Spec], options: StartOptions, place: &Place) -> Result<Vec
         server.kill()?;
         killed.push(restart(server, partitions)?);
     }
-    Ok(specs.iter().zip(&arms).map(|(spec, arm)| figures(spec, arm, partitions)).collect())
+    let mut tables: Vec<_> =
+        specs.iter().zip(arms).map(|(spec, arm)| figures(spec, &arm, partitions)).collect();
+    for spec in specs.iter().filter(|_| load_mb > 0) {
+        tables.push(under_load(spec, options, place)?);
+    }
+    Ok(tables)
+}
+
+/// Kills a broker repeatedly under each durability contract, while its logs grow.
+fn under_load(spec: &Spec, options: StartOptions, place: &Place) -> Result<Figures> {
+    let StartOptions { partitions, repeats, load_mb } = options;
+    let shape = ProduceShape { topic: TOPIC.to_owned(), partitions, batch: LOAD, acks: -1 };
+    let synced = [("flush.messages".to_owned(), "1".to_owned())];
+    let (mut rows, progress) = (Vec::new(), ProgressBar::new(2 * repeats as u64));
+    for (contract, configs) in [("page-cache", &[][..]), ("group-commit", &synced)] {
+        let mut server = Server::start(spec, place)?;
+        Client::connect(server.addr())?.create_topic(TOPIC, partitions, configs)?;
+        let mut bytes = 0;
+        for _ in 0..repeats {
+            bytes += load_and_kill(&mut server, &shape, load_mb)?;
+            let mut plan = ProducePlan::over(&shape, &[&[partitions / 2]])?;
+            let one = RunOptions { connections: 1, depth: 1, requests: 1, pace: Pace::Closed };
+            let begun = Instant::now();
+            server.restart()?;
+            // Kafka responds before it leads its partitions.
+            while let Err(error) = load::run(server.addr(), &mut plan, one) {
+                ensure!(begun.elapsed() < Duration::from_mins(1), error);
+                std::thread::sleep(Duration::from_millis(10));
+            }
+            let first_ms = ms(begun.elapsed());
+            Client::connect(server.addr())?.await_leaders(TOPIC, partitions)?;
+            let all = sample(&server, None, ms(begun.elapsed()))?;
+            let cells = [bytes as f64 / 1e6, first_ms, all.all_ms, all.cpu_ms, all.resident_mb];
+            let cells = cells.map(|cell| format!("{cell:.0}"));
+            rows.push([contract.to_owned()].into_iter().chain(cells).collect());
+            progress.inc(1);
+        }
+    }
+    progress.finish_and_clear();
+    let title = format!(
+        "{}: start after kill -9 under 16 kB requests to {partitions} partitions",
+        spec.name()
+    );
+    let columns = [
+        "contract",
+        "MB in the logs",
+        "first record acknowledged ms",
+        "all partitions ms",
+        "CPU ms since start",
+        "RSS MB",
+    ];
+    Ok(Figures { title, columns: columns.map(str::to_owned).to_vec(), rows })
+}
+
+/// Writes `load_mb`, and then kills the broker with requests in flight. Returns the bytes that were
+/// acknowledged.
+fn load_and_kill(server: &mut Server, shape: &ProduceShape, load_mb: u32) -> Result<u64> {
+    let (addr, mut plan) = (server.addr(), ProducePlan::new(shape)?);
+    plan.spread(usize::try_from(shape.partitions)?.div_ceil(CONNECTIONS));
+    let requests = (u64::from(load_mb) * 1_000_000).div_ceil(plan.batch_bytes() as u64);
+    let run = RunOptions { connections: CONNECTIONS, depth: 5, requests, pace: Pace::Closed };
+    load::run(addr, &mut plan, run)?;
+    std::thread::scope(|scope| {
+        // This run ends with an error when its connections break.
+        scope.spawn(|| load::run(addr, &mut plan, RunOptions { requests: u32::MAX.into(), ..run }));
+        std::thread::sleep(Duration::from_millis(100));
+        server.kill()
+    })?;
+    Ok(plan.record_bytes())
 }
 
 /// Something in every partition, so that there is something to recover.

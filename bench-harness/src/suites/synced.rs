@@ -16,6 +16,7 @@ use crate::canary;
 use crate::client::Client;
 use crate::figures::Figures;
 use crate::load::{self, BatchShape, Outcome, Pace, ProducePlan, ProduceShape, RunOptions};
+use crate::meter;
 use crate::server::{Place, Server, Spec};
 use crate::stats::{estimate, median};
 
@@ -30,6 +31,8 @@ pub struct SyncedOptions {
     pub seconds: u32,
     /// The number of measured rounds.
     pub rounds: usize,
+    /// Whether to measure only a new topic and 16 kB requests.
+    pub brief: bool,
 }
 
 /// One load.
@@ -105,7 +108,10 @@ pub fn synced(
             let is_closed = case.pace == Pace::Closed;
             let against = if is_closed { &samples[0][at] } else { &own[ONE_PARTITION] };
             rows.push(row(*case, spec.name(), &own[at], against, &samples[0][at]));
-            if !is_closed && case.age != Age::New && case.partitions == options.partitions {
+            if !is_closed
+                && (case.age != Age::New || options.brief)
+                && case.partitions == options.partitions
+            {
                 let runs: Vec<Outcome> = own[at].iter().map(|it| it.outcome.clone()).collect();
                 curves.push(result(spec.name(), f64::from(options.rate), &runs)?);
             }
@@ -131,23 +137,35 @@ pub fn synced(
     Ok((Figures { title, columns: columns.map(str::to_owned).to_vec(), rows }, curves))
 }
 
-fn cases(options: SyncedOptions) -> [Case; 9] {
+fn cases(options: SyncedOptions) -> Vec<Case> {
     let (many, requests) =
         (options.partitions, u64::from(options.rate) * u64::from(options.seconds));
     let pace = Pace::Open(f64::from(options.rate));
     let one = Case { partitions: 1, records: 1, requests, pace, age: Age::Established };
     let piece = requests * 2;
     let closed = Case { partitions: many, pace: Pace::Closed, requests: piece, ..one };
-    [
+    let first = Case { partitions: many, age: Age::New, requests: many as u64, ..one };
+    let medium = Case { records: 16, requests: piece.div_ceil(8), ..closed };
+    if options.brief {
+        let one = Case { requests: first.requests, ..one };
+        return vec![
+            Case { age: Age::New, ..one },
+            one,
+            first,
+            Case { age: Age::Young, ..medium },
+            medium,
+        ];
+    }
+    vec![
         // Warms up, and is not told.
         Case { age: Age::New, requests: requests.div_ceil(4), ..one },
         one,
-        Case { partitions: many, age: Age::New, requests: many as u64, ..one },
+        first,
         Case { age: Age::Young, ..closed },
         closed,
         // Behind that one, so that the logs are busy ones, and may owe syncs for a full half of the write-ahead log.
         Case { partitions: many, ..one },
-        Case { records: 16, requests: piece.div_ceil(8), ..closed },
+        medium,
         Case {
             partitions: 16,
             age: Age::New,
@@ -191,10 +209,7 @@ fn measure(server: &Server, case: Case, seconds: u32) -> Result<Sample> {
         (whole_ns / 2, CLOSED_BYTES_MAX)
     };
     while pace == Pace::Closed && outcome.wall_ns < ns_max && outcome.record_bytes < bytes_max {
-        let next = piece()?;
-        outcome.record_bytes += next.record_bytes;
-        outcome.wall_ns += next.wall_ns;
-        outcome.latency.add(next.latency)?;
+        outcome.extend(&piece()?)?;
     }
     let syncs = syncs(server).zip(before).map(|(after, before)| after - before);
     Ok(Sample { outcome, syncs, created_ms })
@@ -205,8 +220,7 @@ fn syncs(server: &Server) -> Option<f64> {
     if !server.spec().is_baseline() {
         return server.metrics().get("millrace_driver_syncs_total").copied();
     }
-    let io = std::fs::read_to_string(format!("/proc/{}/io", server.pid())).ok()?;
-    io.lines().find_map(|line| line.strip_prefix("syscw: ")?.parse().ok())
+    meter::io_counter(server.pid(), "syscw").map(|count| count as f64)
 }
 
 /// - `against`: what latency or throughput is held against. `first`: the same load on the first server.

@@ -14,7 +14,7 @@ use tracing::warn;
 use crate::logging::target;
 use crate::setup::METADATA_LEADER_EPOCH;
 use crate::shard::context::{CONTROLLER_OWNER, METADATA_OWNER, MessageBatch};
-use crate::shard::lifecycle::start::{TEXT_BYTES_MAX, What};
+use crate::shard::lifecycle::start::What;
 use crate::shard::lifecycle::{Supervisor, Timer};
 use crate::shard::metadata::{controller, has_quorum, metadata_log_config, snapshot};
 
@@ -32,8 +32,7 @@ impl Supervisor<'_> {
             directory.join(snapshot::name(0, 0)),
             directory.with_file_name(snapshot::BOOTSTRAP_FILE),
         ] {
-            let read = |token| Op::ReadWhole { token, path, length_max: TEXT_BYTES_MAX };
-            self.start_op(What::Bootstrap, self.cx.metadata_dir, read);
+            self.start_read(What::Bootstrap, self.cx.metadata_dir, path);
         }
     }
 

@@ -8,6 +8,7 @@
 //! directories, `locations.rs` locates the partitions, and `placing.rs` acts on the result.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -18,7 +19,7 @@ use millrace_engine::partition_metadata::{
     CLEAN_SHUTDOWN_FILE, META_PROPERTIES_FILE, read_clean_shutdown, read_meta_properties,
 };
 use millrace_engine::{LeaderEpoch, Log, ShardCheckpoint};
-use millrace_io::{Completion, Details, IoError, IoErrorKind, Op, Token};
+use millrace_io::{Completion, Details, DirEntry, IoError, IoErrorKind, Op, Token};
 use millrace_quorum::election::{ElectionState, FILE_NAME};
 use millrace_replication::{Image, ImageDraft};
 use millrace_wire::Uuid;
@@ -35,7 +36,7 @@ use crate::shard::lifecycle::{LifecycleMessage, Supervisor, token};
 use crate::shard::metadata::{has_quorum, snapshot as metadata_snapshot};
 
 /// The size limit of a text file. It allows for the offsets of several hundred thousand partitions.
-pub(super) const TEXT_BYTES_MAX: u32 = 64 << 20;
+const TEXT_BYTES_MAX: u32 = 64 << 20;
 /// The size limit of a shard checkpoint or a metadata snapshot.
 const ARCHIVE_BYTES_MAX: u32 = 1 << 30;
 
@@ -128,16 +129,12 @@ pub(super) struct Start {
 }
 
 impl Start {
-    /// Records a metadata log's listing: the name, is-directory flag and size of each entry.
-    fn note_metadata_entries(&mut self, dir: usize, names: Vec<(String, bool, u64)>) {
-        let is_log = |(name, _, length): &(String, bool, u64)| {
-            *length > 0 && matches!(name.rsplit_once('.'), Some((_, "log" | "checkpoint")))
-        };
-        self.found[dir].has_metadata_log = names.iter().any(is_log);
-        let parse = |(name, ..): (String, bool, u64)| {
-            metadata_snapshot::parse_name(&name).map(|at| (at, name))
-        };
-        if let Some(newest) = names.into_iter().filter_map(parse).max() {
+    fn note_metadata_entries(&mut self, dir: usize, entries: Vec<DirEntry>) {
+        self.found[dir].has_metadata_log = entries.iter().any(|it| {
+            it.length > 0 && matches!(it.name.rsplit_once('.'), Some((_, "log" | "checkpoint")))
+        });
+        let parse = |it: DirEntry| metadata_snapshot::parse_name(&it.name).map(|at| (at, it.name));
+        if let Some(newest) = entries.into_iter().filter_map(parse).max() {
             self.snapshots.insert(dir, newest);
         }
     }
@@ -186,17 +183,17 @@ impl Supervisor<'_> {
         seq
     }
 
+    pub(super) fn start_read(&mut self, what: What, dir: usize, path: PathBuf) -> u32 {
+        let is_archive = matches!(what, What::Checkpoint | What::Snapshot);
+        let length_max = if is_archive { ARCHIVE_BYTES_MAX } else { TEXT_BYTES_MAX };
+        self.start_op(what, dir, |token| Op::ReadWhole { token, path, length_max })
+    }
+
     pub(super) fn on_start_completion(&mut self, completion: Completion<MessageBatch>) {
         let (token, outcome) = match completion {
-            Completion::Read { token, result } => (token, Outcome::Read(result)),
-            Completion::Done { token, result } => (token, Outcome::Done(result)),
-            Completion::Listed { token, result } => (
-                token,
-                Outcome::Listed(result.map(|entries| {
-                    let entry = |it: millrace_io::DirEntry| (it.name, it.is_dir, it.length);
-                    entries.into_iter().map(entry).collect()
-                })),
-            ),
+            Completion::Read { token, result } => (token, result.map(Outcome::Read)),
+            Completion::Done { token, result } => (token, result.map(|()| Outcome::Done)),
+            Completion::Listed { token, result } => (token, result.map(Outcome::Listed)),
             Completion::Opened { .. }
             | Completion::Wrote { .. }
             | Completion::Computed { .. }
@@ -212,15 +209,17 @@ impl Supervisor<'_> {
         let Some((what, dir)) = self.lifecycle.start.pending.remove(&token.seq) else { return };
         let job = self.lifecycle.start.deferrable.remove(&token.seq);
         if let Some(job) = job
-            && let Outcome::Done(Err(error)) = &outcome
+            && let Err(error) = &outcome
             && error.kind == IoErrorKind::NoSpace
         {
             self.postponed(job);
         } else if let Some(suspect) = self.lifecycle.start.suspects.remove(&token.seq) {
             self.on_suspect(suspect, outcome);
-        } else if let Err(reason) = self.on_start_outcome(what, dir, outcome) {
-            self.cx.fail(reason);
-            return;
+        } else if let Err(reason) = match outcome {
+            Ok(outcome) => self.on_start_outcome(what, dir, outcome),
+            Err(error) => self.on_start_error(what, dir, error),
+        } {
+            return self.cx.fail(reason);
         }
         if self.lifecycle.start.pending.is_empty() && self.cx.failure.is_none() {
             self.next_stage();
@@ -229,41 +228,38 @@ impl Supervisor<'_> {
 
     fn on_start_outcome(&mut self, what: What, dir: usize, outcome: Outcome) -> Result<(), String> {
         let path = self.cx.setup.dir(dir).path.display().to_string();
-        if let Some(error) = outcome.error() {
-            return self.on_start_error(what, dir, error);
-        }
         let start = &mut self.lifecycle.start;
         let known = &mut start.known;
         match (what, outcome) {
-            (What::Properties, Outcome::Read(Ok(bytes))) => {
+            (What::Properties, Outcome::Read(bytes)) => {
                 let properties = read_meta_properties(&bytes)
                     .map_err(|error| format!("{path}/{META_PROPERTIES_FILE}: {error}"))?;
                 start.found[dir].properties = Some(properties);
             }
-            (What::Entries, Outcome::Listed(Ok(names))) => {
+            (What::Entries, Outcome::Listed(names)) => {
                 if let Some(known) = known.names.get_mut(dir) {
-                    let directories = names.iter().filter(|(_, is_dir, _)| *is_dir);
-                    start.directories.extend(directories.map(|(name, ..)| (dir, name.clone())));
-                    *known = names.iter().map(|(name, ..)| name.clone()).collect();
+                    let directories = names.iter().filter(|it| it.is_dir);
+                    start.directories.extend(directories.map(|it| (dir, it.name.clone())));
+                    *known = names.iter().map(|it| it.name.clone()).collect();
                 }
-                start.found[dir].names = names.into_iter().map(|(name, ..)| name).collect();
+                start.found[dir].names = names.into_iter().map(|it| it.name).collect();
             }
-            (What::Marker, Outcome::Read(Ok(bytes))) => {
+            (What::Marker, Outcome::Read(bytes)) => {
                 known.clean[dir] = Some(read_clean_shutdown(&bytes).unwrap_or(-1));
             }
-            (What::RecoveryPoints, Outcome::Read(Ok(bytes))) => {
+            (What::RecoveryPoints, Outcome::Read(bytes)) => {
                 note_offsets(&mut known.recovery_points, dir, &bytes);
             }
-            (What::LogStarts, Outcome::Read(Ok(bytes))) => {
+            (What::LogStarts, Outcome::Read(bytes)) => {
                 note_offsets(&mut known.log_starts, dir, &bytes);
             }
-            (What::HighWatermarks, Outcome::Read(Ok(bytes))) => {
+            (What::HighWatermarks, Outcome::Read(bytes)) => {
                 note_offsets(&mut known.high_watermarks, dir, &bytes);
             }
-            (What::Cleaned, Outcome::Read(Ok(bytes))) => {
+            (What::Cleaned, Outcome::Read(bytes)) => {
                 note_offsets(&mut known.cleaned, dir, &bytes);
             }
-            (What::Checkpoint, Outcome::Read(Ok(bytes))) => {
+            (What::Checkpoint, Outcome::Read(bytes)) => {
                 // A corrupt checkpoint is ignored, and its partitions are recovered by scanning.
                 if let Ok(checkpoint) = ShardCheckpoint::decode(&bytes) {
                     let paths =
@@ -272,22 +268,22 @@ impl Supervisor<'_> {
                     known.add_checkpoint((dir, self.cx.setup.dir(dir).cache_id), boot, checkpoint);
                 }
             }
-            (What::MetadataEntries, Outcome::Listed(Ok(names))) => {
+            (What::MetadataEntries, Outcome::Listed(names)) => {
                 start.note_metadata_entries(dir, names);
             }
-            (What::Snapshot, Outcome::Read(Ok(bytes))) => {
+            (What::Snapshot, Outcome::Read(bytes)) => {
                 let (end, name) = start.snapshots.get(&dir).cloned().unwrap_or_default();
                 let image = metadata_snapshot::read(end, &bytes)
                     .map_err(|error| format!("{path}/{METADATA_DIRECTORY}/{name}: {error}"))?;
                 start.draft = Some(ImageDraft::new(&image));
                 start.replay_at = end;
             }
-            (What::Bootstrap, Outcome::Read(Ok(bytes))) => {
+            (What::Bootstrap, Outcome::Read(bytes)) => {
                 let read = metadata_snapshot::read_bootstrap(&bytes)
                     .map_err(|why| format!("{path}: cannot read the bootstrap metadata: {why}"))?;
                 self.metadata.set_formatted(read);
             }
-            (What::Election, Outcome::Read(Ok(bytes))) => {
+            (What::Election, Outcome::Read(bytes)) => {
                 // A corrupt file is reported later, by the code that needs it.
                 let text = String::from_utf8_lossy(&bytes);
                 let leader = ElectionState::from_json(&text).ok().and_then(|it| it.leader);
@@ -432,12 +428,7 @@ impl Supervisor<'_> {
                 ]);
             }
             for (what, file) in files {
-                let path = path.join(file);
-                self.start_op(what, dir, |token| Op::ReadWhole {
-                    token,
-                    path,
-                    length_max: TEXT_BYTES_MAX,
-                });
+                self.start_read(what, dir, path.join(file));
             }
             let details = Details::None;
             self.start_op(What::Entries, dir, |token| Op::List { token, path, details });
@@ -497,12 +488,7 @@ impl Supervisor<'_> {
             let Some(names) = self.lifecycle.start.known.names.get(dir) else { continue };
             let is_one = |name: &&String| checkpointed_shard(name).is_some();
             for name in names.iter().filter(is_one).cloned().collect::<Vec<_>>() {
-                let path = path.join(name);
-                self.start_op(What::Checkpoint, dir, |token| Op::ReadWhole {
-                    token,
-                    path,
-                    length_max: ARCHIVE_BYTES_MAX,
-                });
+                self.start_read(What::Checkpoint, dir, path.join(name));
             }
         }
         if !self.has_own_log() {
@@ -510,20 +496,10 @@ impl Supervisor<'_> {
         }
         self.read_formatted();
         if self.lifecycle.start.found[metadata].has_metadata_log {
-            let path = self.cx.metadata_directory().join(FILE_NAME);
-            self.start_op(What::Election, metadata, |token| Op::ReadWhole {
-                token,
-                path,
-                length_max: TEXT_BYTES_MAX,
-            });
+            self.start_read(What::Election, metadata, self.cx.metadata_directory().join(FILE_NAME));
         }
         if let Some((_, name)) = self.lifecycle.start.snapshots.get(&metadata) {
-            let path = self.cx.metadata_directory().join(name);
-            self.start_op(What::Snapshot, metadata, |token| Op::ReadWhole {
-                token,
-                path,
-                length_max: ARCHIVE_BYTES_MAX,
-            });
+            self.start_read(What::Snapshot, metadata, self.cx.metadata_directory().join(name));
         }
     }
 
@@ -585,21 +561,9 @@ pub(crate) fn failure_text(error: &std::io::Error) -> String {
     format!("{error}{advice}")
 }
 
-/// The result of a startup operation.
+/// The result of a successful startup operation.
 pub(crate) enum Outcome {
-    Read(Result<Bytes, IoError>),
-    Done(Result<(), IoError>),
-    /// The name, is-directory flag and size of each entry.
-    Listed(Result<Vec<(String, bool, u64)>, IoError>),
-}
-
-impl Outcome {
-    const fn error(&self) -> Option<IoError> {
-        match self {
-            Self::Read(Err(error)) | Self::Done(Err(error)) | Self::Listed(Err(error)) => {
-                Some(*error)
-            }
-            Self::Read(Ok(_)) | Self::Done(Ok(())) | Self::Listed(Ok(_)) => None,
-        }
-    }
+    Read(Bytes),
+    Done,
+    Listed(Vec<DirEntry>),
 }

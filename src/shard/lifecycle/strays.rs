@@ -15,7 +15,7 @@
 //! Source: Kafka's `LogManager.isStrayKraftReplica`, KIP-858.
 
 use millrace_engine::partition_metadata::{PARTITION_METADATA_FILE, read_partition_metadata};
-use millrace_io::{Details, Op, Token};
+use millrace_io::{Details, IoError, Op, Token};
 use millrace_replication::{BrokerId, Image};
 use tracing::warn;
 
@@ -25,7 +25,7 @@ use crate::shard::context::{LIFECYCLE_OWNER, PartitionId};
 use crate::shard::lifecycle::Supervisor;
 use crate::shard::lifecycle::dirs::is_partition;
 use crate::shard::lifecycle::postponed::Job;
-use crate::shard::lifecycle::start::{Outcome, TEXT_BYTES_MAX, What};
+use crate::shard::lifecycle::start::{Outcome, What};
 
 /// The maximum length of a file name.
 const NAME_BYTES_MAX: usize = 255;
@@ -120,12 +120,11 @@ impl Supervisor<'_> {
     pub(super) fn look_into(&mut self, suspect: Suspect) {
         let path = self.cx.setup.log_dirs[suspect.dir].path.join(&suspect.directory);
         let seq = if suspect.partition.is_some() {
-            let path = path.join(PARTITION_METADATA_FILE);
-            self.start_op(What::PartitionMetadata, suspect.dir, |token| Op::ReadWhole {
-                token,
-                path,
-                length_max: TEXT_BYTES_MAX,
-            })
+            self.start_read(
+                What::PartitionMetadata,
+                suspect.dir,
+                path.join(PARTITION_METADATA_FILE),
+            )
         } else {
             let list = |token| Op::List { token, path, details: Details::All };
             self.start_op(What::PartitionEntries, suspect.dir, list)
@@ -134,12 +133,12 @@ impl Supervisor<'_> {
     }
 
     /// Handles the result of inspecting a directory.
-    pub(super) fn on_suspect(&mut self, suspect: Suspect, outcome: Outcome) {
+    pub(super) fn on_suspect(&mut self, suspect: Suspect, outcome: Result<Outcome, IoError>) {
         let Suspect { dir, directory, partition } = suspect;
         let start = &mut self.lifecycle.start;
         let Some(id) = partition else {
-            let Outcome::Listed(Ok(names)) = outcome else { return };
-            if !is_partition(names.iter().map(|(name, ..)| name.as_str())) {
+            let Ok(Outcome::Listed(entries)) = outcome else { return };
+            if !is_partition(entries.iter().map(|entry| entry.name.as_str())) {
                 return;
             }
             if start.image.is_some() {
@@ -149,7 +148,7 @@ impl Supervisor<'_> {
             }
             return;
         };
-        if let Outcome::Read(Ok(content)) = outcome {
+        if let Ok(Outcome::Read(content)) = outcome {
             match read_partition_metadata(&content) {
                 Ok(topic) if topic == id.topic => {}
                 Ok(_) => return start.strays.push((dir, directory)),
